@@ -9,8 +9,8 @@ use crate::data::id::{NodeId, Partition};
 use crate::ring::record::{FIRST_VERSION, Phase, Record};
 use crate::ring::view::View;
 
-/// Fails unless a backup may be taken now. The cluster must be past its first version, and the members of the layout
-/// that serves reads must hold every acknowledged write: no eviction, and no layout change past its copy phase.
+/// Fails unless a backup may be taken now. The cluster version must be above `FIRST_VERSION`. An eviction, or a layout
+/// change past its copy phase, also forbids a backup: the members that serve reads may then lack acknowledged writes.
 pub(crate) fn check_record(record: &Record) -> Result<(), &'static str> {
     if record.version == FIRST_VERSION {
         Err("backups need cluster version 6; run `tidewater upgrade finalize` first")
@@ -34,8 +34,9 @@ impl Coverage {
     /// Selects the checkpoints that form a backup. If a member is missing, every partition needs checkpoints from a
     /// majority of its owners, not counting those still catching up. The error counts the partitions that fail this.
     ///
-    /// A checkpoint is left out if any member has fenced its store (excluded it after a long absence). It may have
-    /// missed tombstones that are now collected. A restore clears fences, so deleted values could return.
+    /// A checkpoint is left out if any member has fenced its store (excluded it after a long absence). That store may
+    /// have missed tombstones that were garbage-collected since. A restore clears fences, so deleted values could
+    /// return.
     pub(crate) fn of(view: &View, checkpoints: &BTreeMap<NodeId, Inventory>) -> Result<Self, u32> {
         let is_fenced =
             |node: NodeId| checkpoints.values().any(|other| other.fences.contains(&(node, checkpoints[&node].store)));

@@ -25,10 +25,10 @@ const ROWS_PER_REST: u64 = 512;
 /// A Unix time in milliseconds so far ahead that a key that is still live then counts as never expiring.
 const FAR_FUTURE_MS: u64 = 1 << 46;
 
-/// The summary of one checkpoint. It is encoded by position, as part of the manifest format.
+/// The summary of one checkpoint. The manifest format encodes these fields by position, so their order is fixed.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Inventory {
-    /// The Unix time in milliseconds by which expiry was evaluated.
+    /// The Unix time in milliseconds at which keys were checked for expiry.
     pub as_of_ms: u64,
     pub store: StoreId,
     /// The stores that this member had fenced: excluded from the cluster after too long an absence.
@@ -81,7 +81,7 @@ impl Inventory {
         })
     }
 
-    /// Describes the first partition in which `found` differs from this inventory or is unsound.
+    /// Describes the first partition in which `found` differs from this inventory, or has dots outside its context.
     pub(crate) fn difference(&self, found: &Self) -> Option<String> {
         self.partitions.iter().zip(&found.partitions).enumerate().find_map(|(number, (listed, found))| {
             let problem = if listed.rows != found.rows {

@@ -16,7 +16,7 @@ use crate::wire::codec;
 
 /// The key of the store's ID in the `Meta` space.
 pub(crate) const STORE_ID_KEY: &[u8] = b"i";
-/// The key in the `Meta` space of the time from which the age of the last backup is counted.
+/// The `Meta` key of the time at which the last backup began or, without one, at which the node first looked for one.
 pub(crate) const LAST_BACKUP_KEY: &[u8] = b"B";
 
 /// Returns the cluster record of a restored cluster. `layout` is the backup's layout with the new addresses, and

@@ -44,10 +44,10 @@ pub(crate) struct ControlOutbox {
     pub outcome: Option<Result<(), CommandError>>,
 }
 
-/// A question to all members that are not evicted, for their Paxos votes and the newest cluster version they support.
+/// A poll of all members that are not evicted, for their Paxos votes and the newest cluster version they support.
 struct Survey {
     nonce: u64,
-    /// The newest cluster version that each member that has answered supports.
+    /// For each member that has answered, the newest cluster version that it supports.
     versions: BTreeMap<NodeId, u16>,
 }
 

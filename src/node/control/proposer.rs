@@ -7,8 +7,8 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::ring::record::Record;
 use crate::wire::control::{Ballot, ControlBody, Vote};
 
-/// A Paxos ballot gets between one and two times this long before the next one starts. The random part keeps competing
-/// proposers from colliding again.
+/// A proposer waits a random time, between this and twice this, before it starts its next Paxos ballot. The randomness
+/// keeps competing proposers from colliding again.
 const BALLOT_US: u64 = 400_000;
 
 impl Control {

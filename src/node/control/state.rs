@@ -21,8 +21,8 @@ pub(crate) struct ControlState {
     pub record: Record,
     /// This node's Paxos vote on the next cluster record (the agreed layout and version).
     pub vote: Vote,
-    /// True if this node may vote in Paxos. A new store starts with false, until it has copied the other members' votes
-    /// and so cannot contradict a vote that the node cast before it was wiped.
+    /// True if this node may vote in Paxos. False for a new store until it has copied the other members' votes;
+    /// otherwise a node whose disk was wiped could contradict its own earlier vote.
     pub may_vote: bool,
     /// True if the cluster has dropped this member while its store still held data. That data could bring deleted
     /// values back, so the store never takes part again.

@@ -4,9 +4,9 @@
 //! another owner's row under its operation ID. The coordinator asks the owners without that row whether one of their
 //! totals contains the operation.
 //!
-//! Only the owner that made a total knows which increments it contains. The receipt therefore counts an increment as
-//! `doubted` (possibly counted twice) if an owner did not reply, may have forgotten the ID ([`RECENT_US`]), or was not
-//! asked. A read from a single replica asks no other owner.
+//! Only the owner that made a total knows which increments it contains. The receipt therefore reports an increment as
+//! `doubted` (possibly counted twice) if an owner was not asked, did not reply, or may have forgotten the operation ID
+//! (after [`RECENT_US`]). A read from a single replica asks no other owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -18,7 +18,7 @@ use crate::wire::message::{Count, Counted};
 pub struct Counts {
     reporters: SmallVec<[Incarnation; 4]>,
     counts: Vec<Count>,
-    /// True if an owner could not fit all the entries that the new value replaces into its report.
+    /// True if an owner's report was truncated, so the new value replaces more entries than were reported.
     more: bool,
 }
 

@@ -112,8 +112,8 @@ impl Coordinator {
     }
 }
 
-/// Returns true if `hint` holds more of its operation than the log entries `known`: every mutation of theirs, and a
-/// last one that they lack. A log page can end inside an operation, so an owner may have only the first mutations.
+/// Returns true if `hint` contains every mutation that the log entries `known` hold for its operation, and its last
+/// mutation is not in `known`. An owner can have such a partial operation because a log page may end inside one.
 fn extends(hint: &Delta, known: &[LogRow]) -> bool {
     let is_in_hint = |entry: &LogRow| hint.mutations.iter().any(|mutation| mutation.dot == entry.dot);
     known.iter().filter(|entry| entry.op_id == hint.op_id).all(is_in_hint)

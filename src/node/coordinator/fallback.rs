@@ -26,8 +26,8 @@ pub(super) fn fallbacks_for_down_owners(cx: &CoordinatorContext, partition: Part
 }
 
 /// Returns true if the fallback node `node` is redundant, and so free to replace another owner. The quorum counts one
-/// acknowledgement per owner, but two arrive if a node that was replaced as slow answers after all. The one that is
-/// kept is the owner's own, or else preferably that of a fallback node in the owner's zone.
+/// acknowledgement per owner, but two arrive if a node that was replaced as slow answers after all. The owner's own
+/// acknowledgement is then preferred, followed by one from a fallback node in the owner's zone.
 fn is_surplus(cx: &CoordinatorContext, acks: &NodeMap<Ack>, node: NodeId) -> bool {
     let Some(place) = acks.get(node).and_then(|ack| ack.stand_in_for) else { return false };
     let fillers = acks.values().filter(|ack| ack.stand_in_for.unwrap_or(ack.node) == place);
@@ -36,8 +36,8 @@ fn is_surplus(cx: &CoordinatorContext, acks: &NodeMap<Ack>, node: NodeId) -> boo
 }
 
 impl Coordinator {
-    /// Returns the delta that a fallback node keeps as a hint for this write. A write that only resends stored rows
-    /// gets `None` if its quorum needs no hint, or if no hint can be built from those rows.
+    /// Returns the delta that a fallback node keeps as a hint for this write. If the write only resends stored rows,
+    /// returns `None` when the quorum needs no hint or no hint can be built from those rows.
     fn hint_for(
         &mut self,
         cx: &mut CoordinatorContext,

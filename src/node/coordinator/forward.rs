@@ -165,10 +165,9 @@ impl Coordinator {
 
 /// Returns true if the request adds to a key for which this owner stores a TTL, expired or not.
 ///
-/// Such a request may re-create an expired key, which then gets a separate expiry. The client that re-creates the key
-/// must be the one that sees it empty (`docs/design/ttl.md`). These additions therefore go to the first reachable
-/// owner, which already coordinates every TTL change. `LocalQuorum` is exempt, because that level promises not to wait
-/// for another zone.
+/// Such a request may re-create an expired key with a new expiry. The client that re-creates the key must also be the
+/// one whose reply shows an empty key (`docs/design/ttl.md`). These additions therefore go to the first reachable
+/// owner, which already coordinates every TTL change. `LocalQuorum` is exempt: it must not wait for another zone.
 fn adds_to_key_with_ttl(cx: &mut CoordinatorContext, running: &InFlightRequest) -> Result<bool, StoreError> {
     let Request { key, consistency, .. } = &running.request;
     Ok(running.needs.is_relocatable()

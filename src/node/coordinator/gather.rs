@@ -189,8 +189,8 @@ impl Coordinator {
         if stays { quorum } else { at(mine) }
     }
 
-    /// Recomputes the quorum of a `LocalQuorum` read that came from another zone, whose owners may have stopped
-    /// responding. Returns `None` for other requests.
+    /// Recomputes the quorum of a `LocalQuorum` read that was forwarded from another zone: if that zone's owners have
+    /// stopped responding, this node's zone is used instead. Returns `None` for other requests.
     pub(super) fn nearer(
         &self,
         cx: &CoordinatorContext,
@@ -526,8 +526,8 @@ impl Coordinator {
         self.ask(cx, ticket, running, reads)
     }
 
-    /// Waits for more read replies. If last-resort replies have arrived (from owners that are catching up, or from
-    /// fallback nodes without hints), the coordinator soon checks whether a better one can still come.
+    /// Waits for more read replies. If some replies count only as a last resort (from owners that are catching up, or
+    /// fallback nodes without hints), sets an early timer to check whether the missing nodes are still responsive.
     pub(super) fn wait_on(
         &mut self,
         cx: &CoordinatorContext,

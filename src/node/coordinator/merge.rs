@@ -119,7 +119,7 @@ pub fn name_superseded(delta: &mut Delta, merged: &Object, surplus: &[Effect]) {
     }
 }
 
-/// Returns the row kinds of which a `Scope::Glance` read returns only the first few rows: all kinds but expiry rows.
+/// Returns the row kinds that a bounded probe (`Scope::Glance`) limits to a few rows each: all but expiry rows.
 fn glanced() -> impl Iterator<Item = Component> {
     Component::ALL.into_iter().filter(|component| *component != Component::Deadline)
 }
@@ -130,8 +130,8 @@ pub fn is_short(rows: &BTreeMap<Path, Row>) -> bool {
     glanced().any(|component| count(component) >= GLANCE)
 }
 
-/// Truncates the owners' replies to a read of only a key's first rows (`Scope::Glance`) to the range that all replies
-/// cover. Returns true if any reply had reached the row limit.
+/// Trims the owners' replies to a bounded probe (`Scope::Glance`, which reads a key's first rows) so that they all
+/// cover the same range of rows. Returns true if any reply had reached the row limit.
 pub fn cut_to_common(held: &mut [(NodeId, ReplicaRows)]) -> bool {
     let mut is_short = false;
     for component in glanced() {

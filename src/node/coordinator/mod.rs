@@ -86,15 +86,14 @@ pub mod leaning {
 /// The maximum number of times that one write is replicated again, either with a later timestamp or to correct which
 /// expiry of its key applies to it.
 const ROUNDS_MAX: u8 = 5;
-/// The time after a request's arrival during which its sender certainly still waits and has not retried elsewhere. A
-/// quarter of the request's timeout is used if that is less. A request that counts as a first attempt may already be
-/// `admit::FRESH_MAX_MS` old on arrival. The sum of the two times stays within the shortest retry interval, unless the
-/// sender's clock is ahead.
+/// How long after a request's arrival its sender is certain to be waiting still, without a retry elsewhere. A quarter
+/// of the request's timeout is used if that is less. A first attempt may already be `admit::FRESH_MAX_MS` old on
+/// arrival; that age plus this time stays within the shortest retry interval, unless the sender's clock is ahead.
 pub const AWAITED_US: u64 = 100_000;
 
-/// The clock skew allowed for an increment's operation ID. A node may have counted an ID before a restart and forgotten
-/// it. The node therefore adds a possibly retried increment to its own counter total only if the ID's timestamp is more
-/// than this long after the node's start, and at most this far ahead of the local clock.
+/// The clock skew allowed for the timestamp in an increment's operation ID. A node may have applied an increment before
+/// a restart and forgotten its ID. It therefore adds a possible retry to its own counter total only if the ID is dated
+/// more than this long after the node's start, and at most this far ahead of the local clock.
 const OP_ID_AHEAD_MS: u64 = 1_000;
 
 /// The memory limit for the entries of a key that one request deletes or replaces. `ShardOptions::entries_max` limits

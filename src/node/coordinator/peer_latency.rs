@@ -14,7 +14,7 @@ const HEDGE_MIN_US: u64 = 2_000;
 const HEDGE_MAX_US: u64 = 100_000;
 /// The assumed 99th-percentile latency of a peer that has not replied yet.
 const HIGH_FIRST_US: u64 = 20_000;
-/// A peer that missed a reply becomes unresponsive this long after the request was sent, unless it has sent anything.
+/// A peer that missed a reply counts as unresponsive once it has sent nothing for this long since it was asked.
 pub(super) const SILENT_US: u64 = 50_000;
 /// A peer counts as responsive again this long after it last failed to reply in time, so that one lost reply on a quiet
 /// link does not exclude the peer forever.

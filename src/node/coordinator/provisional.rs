@@ -14,8 +14,8 @@ use crate::data::id::{Dot, Partition};
 use crate::data::mutation::{Delta, Entry};
 use crate::wire::message::PlacementReport;
 
-/// Capacity of each cache of writes that were recently found to have adopted the wrong expiry of their key. The entry
-/// for such a write is needed only while a later write that copied its expiry is in flight.
+/// Capacity of each cache of recently reported or relocated dots. A dot is needed only while a write that uses it as
+/// its anchor (the entry whose expiry that write adopts) is in flight.
 const CACHE_ENTRIES_MAX: usize = 4_096;
 
 #[derive(Default)]
@@ -23,12 +23,12 @@ pub struct ProvisionalWrites {
     /// For each dot of an addition in flight, the existing entry whose expiry the addition adopted. The other owners
     /// have not yet confirmed that this entry is live.
     beside: BTreeMap<(Partition, Dot), Entry>,
-    /// The dots of writes that this node has rewritten under another expiry of their key. They are kept because a
-    /// counter's stored total does not show which increments were moved out of it. For an increment, the value is the
-    /// dot counter of the last increment that remains in the old total.
+    /// The dots of writes that this node has relocated (rewritten under another expiry of their key). An increment's
+    /// dot maps to the dot counter of the last increment left in the old counter total, because the stored total does
+    /// not show which increments were moved out of it.
     strayed: FifoCache<Option<u64>>,
-    /// The dots of other coordinators' writes that this node has reported as possibly having adopted the wrong expiry.
-    /// The value is true if the write adopted the expiry of a deleted entry, and no other live entry here shares it.
+    /// The dots of other coordinators' writes that this node has reported as possibly having the wrong expiry. A dot
+    /// maps to true if its write adopted the expiry of a deleted entry, and no other live local entry has that expiry.
     told: FifoCache<bool>,
 }
 
@@ -45,8 +45,8 @@ impl ProvisionalWrites {
         self.beside.extend(dots.iter().map(|dot| ((partition, *dot), beside.clone())));
     }
 
-    /// Records that the write with these `dots` has finished, so that later writes can adopt its expiry like that of
-    /// any other entry.
+    /// Records that the write with these `dots` has finished and is no longer provisional. A later addition may now
+    /// adopt its expiry directly from the members or fields that this write added.
     pub fn end(&mut self, partition: Partition, dots: &[Dot]) {
         dots.iter().for_each(|dot| drop(self.beside.remove(&(partition, *dot))));
     }
@@ -83,8 +83,8 @@ impl ProvisionalWrites {
         self.told.known.contains_key(&(partition, dot))
     }
 
-    /// Returns true if, as far as this node knows, the write with this dot adopted the expiry of a deleted value, and
-    /// will expire at that time unless its coordinator rewrites it.
+    /// Returns true if this node has reported that the write with this dot adopted the expiry of a deleted value.
+    /// Unless its coordinator rewrites it, the write will disappear when that value would have expired.
     pub fn is_lost(&self, partition: Partition, dot: Dot) -> bool {
         self.told.known.get(&(partition, dot)) == Some(&true)
     }

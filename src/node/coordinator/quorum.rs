@@ -59,9 +59,9 @@ impl Quorum {
         Self { joint: Some(Box::new(Self { owners: co_owners, zones: 1, ..self.clone() })), ..self }
     }
 
-    /// Returns the number of acknowledgements needed, and those of `acks` that count, for the client's receipt. If a
-    /// layout change requires a quorum of both the old and the new owners, the result describes the set with fewer
-    /// acknowledgements to spare, so the receipt shows a degraded quorum in either set.
+    /// Returns, for the client's receipt, the number of acknowledgements needed and the `acks` that count. A layout
+    /// change can require a quorum of both the old and the new owners. The result then describes the group with fewer
+    /// owner acknowledgements to spare, so that the receipt shows if either quorum was degraded.
     pub(crate) fn summary(&self, acks: &NodeMap<Ack>) -> (u8, Vec<Ack>) {
         let of = |quorum: &Self| (quorum.needed(), acks.values().filter(|ack| quorum.counts(ack)).cloned().collect());
         let strength = |(needed, acks): &(u8, Vec<Ack>)| {

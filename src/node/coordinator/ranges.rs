@@ -20,7 +20,7 @@ const WHOLE_ROWS: usize = 256;
 /// Phases that need only the local replica would otherwise all run without a break.
 const UNINTERRUPTED_PHASES: u32 = 2;
 
-/// A request, the rows that were read for it, and the number of leading members of its range that were only counted.
+/// A request, the rows read for it, and how many members at the start of its sorted-set range were skipped.
 type Walked = (Box<InFlightRequest>, Object, u64);
 
 /// Returns the rows that a request reads next. For a range of a sorted set, first starts a `RangeWalk` in `paging`.
@@ -47,7 +47,7 @@ pub(super) fn scope(
 }
 
 impl Coordinator {
-    /// Compares the owners' replies for a window (a stretch of a sorted set in score order), then answers or reads on.
+    /// Compares the owners' replies for one stretch of a sorted set, then answers or starts the next read phase.
     pub(super) fn compare_windows(
         &mut self,
         cx: &mut CoordinatorContext,

@@ -292,9 +292,9 @@ impl Coordinator {
         self.restart(cx, running, Restart::CheckType)
     }
 
-    /// Restarts a request with `object`, the result of an extra read of the other replicas that looked for other data
-    /// types or for any live entry. If that read covered only the first rows and may have missed live ones, all rows
-    /// are read.
+    /// Restarts a request after a probe: an extra read of other replicas, for other data types or any live entry. The
+    /// request continues with the result, `object`, unless the probe read only the key's first rows and may have missed
+    /// live ones. In that case the probe is repeated for all rows.
     fn finish_probe(
         &mut self,
         cx: &mut CoordinatorContext,
@@ -377,8 +377,8 @@ impl Coordinator {
     }
 }
 
-/// Returns the object with its expiries adjusted to `as_of`. If the local clock is behind, this keeps a value expired
-/// that garbage collection may already have dropped. The object is copied only if the clock is behind.
+/// Returns `object` with its expiries adjusted to `as_of`, so that a value that garbage collection may have dropped
+/// stays expired even if the local clock is behind. The object is copied only if the clock is behind.
 pub(super) fn with_expiry(object: &Object, as_of: AsOf) -> Cow<'_, Object> {
     let mut with_expiry = Cow::Borrowed(object);
     if as_of.is_behind() {

@@ -12,9 +12,9 @@ use crate::wire::message::{LogRow, Scope};
 
 pub struct ReadPhase {
     pub quorum: Quorum,
-    /// An alternative quorum, at the request's write level. Set when a sloppy-quorum write reads first although it does
-    /// not depend on the stored rows. Once no more replies are expected, this quorum suffices in place of `quorum`, so
-    /// the read never fails a write that could succeed.
+    /// A second quorum, at the request's write level, that suffices instead of `quorum` once no more replies are
+    /// expected. Set for the pre-read of a sloppy-quorum write that does not depend on the stored rows, so that the
+    /// pre-read never fails a write that could succeed.
     pub write_quorum: Option<Quorum>,
     /// True for a strict quorum: fallback nodes never count, and an owner that is catching up counts only once every
     /// owner has replied.
@@ -53,9 +53,9 @@ pub struct ReadPhase {
     /// True if an owner reported that the key may hold a type other than a string.
     pub mixed: bool,
     pub hedged: bool,
-    /// True if the write proceeds even if this read gets no quorum. The write must not depend on the rows. In addition,
-    /// either the read quorum need not intersect the write quorum, so it could miss an earlier attempt anyway, or the
-    /// read only looks for a live entry whose expiry the write can adopt.
+    /// True if the write proceeds even if this read gets no quorum. Set only if the write does not depend on the rows,
+    /// and the read is optional for one of two reasons: it only seeks a live entry whose expiry the write can adopt, or
+    /// it could miss an earlier attempt anyway because the read and write quorums need not intersect.
     pub best_effort: bool,
     /// True if the write may be a retry, so every owner that is up is asked whether it has an earlier attempt. The
     /// search waits for a slow owner only until the hedge delay. If the read and write quorums do not intersect, the

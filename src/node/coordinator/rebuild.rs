@@ -17,8 +17,8 @@ use crate::data::path::{Component, Path};
 use crate::data::row::{Put, Register, Row};
 use crate::wire::message::LogRow;
 
-/// The limit on rows times removed dots in a removal that is rebuilt from a log entry. The log does not record which
-/// row each removed dot was in, so the rebuilt removal lists every dot for every row.
+/// The maximum size (rows multiplied by removed dots) of a removal that is rebuilt from a log entry. The log does not
+/// record which row each removed dot was in, so the rebuilt removal lists every dot for every row.
 const REMOVED_DOTS_MAX: usize = 1 << 16;
 
 /// Returns a delta with the same effect as `state`, or `None` if no delta can express that state.

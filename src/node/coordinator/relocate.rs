@@ -16,8 +16,7 @@ use crate::node::types::generation::TargetGeneration;
 use crate::node::types::mutations::Mutations;
 use crate::wire::message::{BESIDE_MAX, PlacementReport};
 
-/// A decision to move a write to another TTL generation (the part of a key's history that shares one expiry), with the
-/// generation to move it to.
+/// A decision to move a write to the TTL generation `joins` (a group of a key's entries that expire together).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Move {
     pub joins: TargetGeneration,
@@ -128,8 +127,8 @@ pub fn has_later_increments(delta: &Delta, here: &Object) -> bool {
     })
 }
 
-/// If `delta` adds to a node's sum of its own increments, returns the dot counter of the previous increment in that
-/// sum. `here` holds the key's rows before `delta`.
+/// If `delta` adds to a node's running total of its own increments, returns the dot counter of the previous increment
+/// in that total. `here` holds the key's rows before `delta`.
 pub fn previous_increment(delta: &Delta, here: &Object) -> Option<u64> {
     let mut effects = delta.mutations.iter().flat_map(|one| &one.effects);
     let counted = effects.find(|effect| matches!(effect.put, Some(Put::Tally { added: None, .. })))?;
@@ -139,9 +138,8 @@ pub fn previous_increment(delta: &Delta, here: &Object) -> Option<u64> {
     }
 }
 
-/// Builds the mutations that remove a write from its TTL generation (the part of a key's history that shares one
-/// expiry) and repeat it in the generation `facts.joins`, with the new reply. Returns `None` if no part of the write is
-/// live any more.
+/// Builds the mutations that move the write `delta` from its TTL generation (a group of entries that expire together)
+/// to the generation `facts.joins`. Returns them with the write's new reply, or `None` if no part of the write is live.
 ///
 /// Entries are removed by dot, and an increment by subtracting its amount. Entries that were removed or replaced since
 /// are not repeated. The function strips the old generation's entries from `delta`, which keeps only its removals.

@@ -518,9 +518,9 @@ impl Coordinator {
     }
 }
 
-/// Applies a write on a coordinator that owns the key only in the other layout of a layout change. Returns false if
-/// this node must not count toward the quorum: a running full sync will deliver the write instead, the write may have
-/// adopted the wrong expiry, or it lost to a newer write.
+/// Applies a write locally during a layout change, on a coordinator that owns the key only in the layout that is not
+/// serving reads. Returns false if this node must not count toward the quorum: a running full sync will deliver the
+/// write instead, the write may have adopted the wrong expiry, or it lost to a newer write.
 fn store_as_co_owner(
     cx: &mut CoordinatorContext,
     running: &InFlightRequest,

@@ -97,8 +97,8 @@ pub struct Paging {
     pub walk: Option<Box<RangeWalk>>,
     /// The number of read phases completed so far for a range of a sorted set.
     pub phases: u32,
-    /// The acknowledgements of the latest earlier read phase of a sorted set that had a degraded quorum. The receipt
-    /// shows these instead of the final phase's, so that the client learns of the degradation.
+    /// The replies of the most recent read phase that had a degraded quorum, when a sorted set takes several phases.
+    /// The receipt shows these instead of the final phase's, so that the client learns of the degradation.
     pub degraded_acks: Option<Vec<Ack>>,
 }
 
@@ -191,8 +191,8 @@ impl InFlightRequest {
         }
     }
 
-    /// Returns true if only this node can add the increment to its per-node counter total, whichever nodes the client
-    /// has tried. Even a retry then needs no separate row for deduplication.
+    /// Returns true if no attempt of this increment can have been added to another node's counter total, or forgotten
+    /// by this node. Even a retry can then go into this node's total, without a separate row for deduplication.
     pub fn counts_alone(&self, cx: &CoordinatorContext) -> bool {
         // This node may have counted an ID from before its start and forgotten it. An ID from a clock that is too far
         // ahead cannot prove that it is newer.
@@ -242,7 +242,7 @@ pub enum ProbeState {
 pub enum Stage {
     Starting,
     Queued,
-    /// The request waits for a transaction or script on its key. `place_us` is its position in the queue.
+    /// The request waits for a transaction or script on its key. The queue is sorted by `place_us`, its deadline.
     AwaitingUnit {
         place_us: u64,
     },
@@ -267,8 +267,8 @@ pub struct Replicating {
     pub refused: Option<RequestError>,
     /// The nodes that refused the write or whose link broke. They are not asked again.
     pub refusers: NodeSet,
-    /// The number of times that this write has been replicated again after a correction. Setting it to `ROUNDS_MAX`
-    /// forbids a new timestamp or expiry.
+    /// How often this write has been replicated again after a correction. It is also set to `ROUNDS_MAX` to forbid any
+    /// further correction of the timestamp or expiry.
     pub rounds: u8,
     pub sync: bool,
     /// Set once the quorum is met: the time until which the coordinator still waits for the remaining owners.

@@ -34,8 +34,8 @@ impl Coordinator {
     /// stall. Call this before the first input of a batch.
     ///
     /// A stall is not the peers' fault: their replies may already be waiting. Only requests whose client cannot retry
-    /// elsewhere get more time. A deadline is extended by at most one stall, so that a node that is always late still
-    /// times out, and never beyond `settle_us`, the maximum request lifetime that garbage collection relies on.
+    /// elsewhere get more time. Extensions do not add up over several stalls, so a node that is always late still times
+    /// out. No request is extended beyond `settle_us`, the maximum lifetime that garbage collection relies on.
     pub fn stood_still(&mut self, now_us: u64, settle_us: u64) -> bool {
         let Some((since_us, _)) = self.wakes.first().copied() else { return false };
         if now_us < since_us.saturating_add(STALL_US) {

@@ -29,11 +29,11 @@ const UNCONTESTED_LEASE_US: u64 = 10_000_000;
 /// A forwarded request waits at most this long for a locked key before this node replies that it is still waiting.
 /// Without that reply, the sender would take the silence for a failure and try the next owner.
 const REPORT_AFTER_US: u64 = 150_000;
-/// Bounds of the margin before a key's expiry in which no transaction or script may begin; see [`expires_within`].
+/// A transaction or script does not begin shortly before its key expires. These bound that margin ([`expires_within`]).
 const EXPIRY_MARGIN_US_MIN: u64 = 20_000;
 const EXPIRY_MARGIN_US_MAX: u64 = 100_000;
 
-/// The text of the report that a forwarded request still waits. Nodes compare against it, so it must not change.
+/// The error text that tells a forwarding node that its request is still queued. Nodes match on it: never change it.
 const STILL_WAITING: &str = "a transaction or script holds the key";
 
 /// A request's state with respect to the per-key lock of transactions and scripts.

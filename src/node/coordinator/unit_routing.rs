@@ -32,8 +32,8 @@ impl InFlightRequest {
 }
 
 impl Coordinator {
-    /// Returns the node for a request of a transaction, script or the script cache: the node that granted its lock, or
-    /// else the first responsive owner not in `tried`. Returns `None` to handle it here: no other node comes first.
+    /// Routes a request of a transaction, script or the script cache: to the node that granted its lock, or else to the
+    /// first responsive owner not in `tried`. Returns `None` if that is this node, or if there is no such owner.
     pub(super) fn route_unit(
         &self,
         cx: &CoordinatorContext,

@@ -218,8 +218,8 @@ impl Coordinator {
         self.replicate(cx, running, Payload::Delta(Arc::new(delta)), reply, 0)
     }
 
-    /// Finds a live local entry, in any member or field of the key, whose expiry an addition adopts. Returns `None` if
-    /// there is none, or if none is needed: the key has no pending TTL, or `object` already has a live entry.
+    /// Searches all local members and fields of the key for a live entry whose expiry an addition can adopt. Returns
+    /// `None` if there is none, or if none is needed: the key has no pending TTL, or `object` already has a live entry.
     fn find_anchor(
         &self,
         cx: &mut CoordinatorContext,

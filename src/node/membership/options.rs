@@ -30,7 +30,7 @@ pub struct SwimOptions {
     /// loss.
     pub transmissions: u8,
     /// Interval at which a node announces itself to members that it believes are down, so that a healed partition or a
-    /// restarted node rejoins automatically. A quarter of the interval is jitter.
+    /// restarted node rejoins automatically. Each interval varies randomly by up to an eighth in either direction.
     pub announce_period_ms: u64,
     /// Maximum size of a datagram, sent or received. It must be equal on all nodes and fit the transport: a QUIC
     /// datagram holds about 1,150 bytes before path MTU discovery.

@@ -24,7 +24,7 @@ use crate::data::id::{NodeId, StoreId, mix64};
 const TRANSMIT_BOUND: usize = 1_024;
 /// Maximum number of queued events. Only a host that never polls reaches it.
 const EVENT_BOUND: usize = 1_024;
-/// When this many timers are pending, those that a change of this node's identity has made obsolete are dropped.
+/// When this many timers are pending, the timers left over from this node's earlier identities are dropped.
 const TIMER_BOUND: usize = 128;
 /// Maximum number of members announced to in one round. The next round continues with the following members.
 const ANNOUNCE_BOUND: usize = 32;

@@ -15,8 +15,8 @@ pub enum Reach {
     Beginning,
     /// Read a range of the set that starts at a random position, for `SPOP` or `SRANDMEMBER`.
     Somewhere,
-    /// The random range read for `SPOP` or `SRANDMEMBER` reached the end of the set, and continues at the start for
-    /// `places` more positions in the members' hash order.
+    /// Wrap around to the start of the set, because the random range for `SPOP` or `SRANDMEMBER` reached its end. Read
+    /// the members of up to `places` more distinct member hashes.
     Around {
         places: u32,
     },
@@ -52,8 +52,8 @@ pub struct Facts<'a> {
     /// The key's rows of the data types that the operation does not work on: all of them for `SET`, which replaces
     /// them, otherwise at most the first few.
     pub others: &'a Object,
-    /// A live entry of the key, outside the rows read for this write, whose expiry the write adopts: the one that
-    /// expires last. Set only if the rows that were read have no live entry and the key has a pending TTL.
+    /// The live entry whose expiry the write adopts, if that entry is not in `object`; of several, the last to expire.
+    /// Set only if `object` has no live entry and the key has a pending TTL.
     pub beside: Option<&'a Entry>,
     /// The TTL generation (the part of a key's history that shares one expiry) to write to. Set only when a write is
     /// repeated because it first went to the wrong one.
@@ -73,8 +73,8 @@ pub struct Facts<'a> {
     pub op_id: Option<OpId>,
     /// True if the request was never sent before with this operation ID, so it cannot be a retry.
     pub fresh: bool,
-    /// True if no other node can add this increment to its per-node counter total, whichever nodes the client has
-    /// tried. Even a retry then needs no separate row for deduplication.
+    /// True if no attempt of this increment can have been added to another node's counter total. Even a retry can then
+    /// go into this node's total, without a separate row for deduplication.
     pub counts_alone: bool,
     /// True if the coordinator's rows contain all of its own earlier increments, so it may add this increment to their
     /// stored sum.

@@ -27,13 +27,13 @@ pub enum TargetGeneration {
 /// before a write reuses one. Reuse is not free: it leaves a row that every read of the key examines.
 const EMPTY_GENERATIONS_MAX: usize = 3;
 
-/// Chooses the TTL generation (the part of a key's history that shares one expiry) for a string value without a TTL:
-/// the default generation 0 while that has no expiry row, otherwise a new or an empty generation. `replaced` is the
-/// generation of the old value, which is not reused.
+/// Chooses the TTL generation (a group of entries that expire together) for a string value without a TTL. That is
+/// generation 0 if it has no expiry row; otherwise a new generation is started or an empty one is reused. The old
+/// value's generation, `replaced`, is never reused.
 ///
-/// Reuse keeps a key that alternates between `SET` and `EXPIRE` from accumulating expiry rows. Clearing the reused
-/// generation's TTL overrides only the TTL seen here; an owner that knows a later one reports it, and the coordinator
-/// then moves the value to another generation.
+/// Reuse keeps a key that alternates between `SET` and `EXPIRE` from accumulating expiry rows. It clears the reused
+/// generation's TTL, but only the TTL that the coordinator has seen. If an owner reports a newer TTL, the coordinator
+/// moves the value to another generation.
 pub(super) fn endless_life(out: &mut Mutations, facts: &Facts, replaced: Option<Generation>) -> Generation {
     let Facts { object, others, joins, lags, wall_ms, .. } = *facts;
     if joins.is_some() || lags {
@@ -126,8 +126,8 @@ fn start_generation(out: &mut Mutations, object: &Object, life: Generation) -> G
     life
 }
 
-/// Starts the TTL generation `life` (a group of the key's entries that expire together), which another attempt of this
-/// operation may have started already, and on which a TTL may have been set since.
+/// Starts the TTL generation `life` (a group of entries that expire together) for a possible retry. An earlier attempt
+/// may have started `life` already, and a TTL may have been set on it since; that TTL must not be overwritten.
 ///
 /// The generation needs an expiry row, because a read of only the key's first rows finds the generation by that row.
 /// The row's timestamp is just before the previous generation's expiry, so any TTL set on `life` overrides it.

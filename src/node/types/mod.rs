@@ -78,8 +78,8 @@ pub(crate) trait DataType {
     /// Returns the reply to a retry of an applied write, or `None` if the original reply cannot be reconstructed.
     fn duplicate_reply(&self, found: &Found, traces: &Traces) -> Option<Reply>;
 
-    /// Plans a write again, to move it to another expiry of its key. Only the rows in `live` are written: those that
-    /// still hold the write's entries.
+    /// Plans a write again, after it adopted the wrong expiry of its key. Only the rows in `live` are written: those
+    /// from which the original write has not been removed or replaced since.
     fn plan_again(&self, out: &mut Mutations, facts: &Facts, _live: &BTreeSet<Path>) -> Result<Reply, RequestError> {
         self.plan(out, facts)
     }
@@ -90,7 +90,7 @@ pub(crate) trait DataType {
         None
     }
 
-    /// Returns the amount of an increment. Moving the increment to another expiry subtracts this from the old total.
+    /// Returns the amount of an increment, which is subtracted again if the increment must move to another expiry.
     fn amount(&self) -> Option<Decimal> {
         None
     }

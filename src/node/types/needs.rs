@@ -68,14 +68,14 @@ pub(crate) enum Handling {
     Increments,
     /// The write removes all rows of the key, which may be too many for one request.
     DeletesAll,
-    /// The write removes only the value that it returns, so it must not be re-timestamped to beat a newer write.
+    /// The write removes only the value that it returns. A later timestamp could make it remove a newer value too.
     KeepsTimestamp,
     /// The write changes the key's expiry. If `stores_rows` is set, the coordinator also stores the rows that it read
     /// from other replicas, so that its next addition to the key expires with them.
     SetsExpiry {
         stores_rows: bool,
     },
-    /// The reply lists the write's dots, so a relocation must compute the reply again.
+    /// The reply lists the write's dots, so it must be recomputed if the write is moved to another expiry.
     ReturnsDots,
 }
 
@@ -129,8 +129,8 @@ impl Needs {
     }
 
     /// Returns true if the request should go to the key's first reachable owner, even from another owner. With one
-    /// coordinator, conditional writes run in sequence, and increments with client-chosen IDs are all added to that
-    /// node's counter total. `alike` is true if no attempt of the request claims to be the first (`Request::alike`).
+    /// coordinator, conditional writes run in sequence, and increments with client-chosen IDs all go into one counter
+    /// total. `alike` is true if the client marks no attempt as its first, so any may be a retry (`Request::alike`).
     pub fn prefers_first_owner(self, alike: bool) -> bool {
         self.is_conditional() || alike && self.handling == Handling::Increments
     }
@@ -195,7 +195,7 @@ impl OwnRows {
     }
 
     /// Returns the rows of `object` that belong to other data types. Hashes, sorted sets and HyperLogLogs are all
-    /// stored as fields. If the operation's type is one of these and is live, the other two are left out.
+    /// stored as fields: if the operation's type is one of these and has a live row, no field counts as foreign.
     pub fn foreign(self, object: &Object, wall_ms: u64) -> Object {
         let keeps_fields = self.shares_fields() && self.has_live(object, wall_ms);
         let is_foreign = |path: &Path| !(self.contains(path) || keeps_fields && path.field().is_some());

@@ -22,8 +22,8 @@ const ROWS: OwnRows = OwnRows::Of(Type::Set);
 /// The maximum count of an `SRANDMEMBER` that may repeat members, so that a one-member set cannot produce a huge reply.
 const PICKS_MAX: u32 = 1_000_000;
 
-/// The minimum length of the range of a set from which `SPOP` or `SRANDMEMBER` chooses, in distinct member hashes. A
-/// member after a wide gap in hash order is more likely to start the range; a long range makes that bias small.
+/// `SPOP` and `SRANDMEMBER` choose from a random range of the set that spans at least this many distinct member hashes.
+/// A member after a wide gap in hash order is more likely to start the range; a long range makes that bias small.
 const PICK_PLACES: u32 = 64;
 
 impl DataType for SetOp<'_> {

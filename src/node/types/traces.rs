@@ -14,8 +14,8 @@ pub struct Traces {
     /// if it only removed entries.
     rows: BTreeMap<Path, bool>,
     is_known: bool,
-    /// True if an earlier attempt of the retried operation had no effect. That attempt's removals, if any, only
-    /// repaired replicas.
+    /// True if an earlier attempt of the retried operation had no effect. Any removals recorded for that attempt only
+    /// passed on earlier removals that some replica had missed.
     was_idle: bool,
 }
 
@@ -44,8 +44,8 @@ impl Traces {
         self.was_idle |= is_empty;
     }
 
-    /// Returns the number of distinct fields in which the operation wrote to a row (if `put` is set) or only removed
-    /// from a row. Returns `None` if the rows are not known.
+    /// Counts the distinct fields that the operation wrote or, if `put` is false, the fields with a row from which it
+    /// only removed entries. Returns `None` if the rows are not known.
     pub(super) fn fields(&self, put: bool) -> Option<usize> {
         let fields = self.rows.iter().filter(|(path, _)| path.field().is_some());
         // A new score also resets the member's increments, which is not a write of its own.
@@ -58,7 +58,7 @@ impl Traces {
         self.is_known.then(|| self.rows.iter().map(|(path, put)| (path, *put)))
     }
 
-    /// Like [`Traces::rows`], but also `None` if an attempt had no effect, so the rows may only be its replica repairs.
+    /// Like [`Traces::rows`], but also `None` if an attempt had no effect yet changed rows, to repair stale replicas.
     pub(super) fn own_rows(&self) -> Option<impl Iterator<Item = (&Path, bool)>> {
         self.rows().filter(|_| !self.was_idle || self.rows.is_empty())
     }

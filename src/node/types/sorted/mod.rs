@@ -184,8 +184,8 @@ fn add(out: &mut Mutations, facts: &Facts, members: &[Scored], rule: ScoreRule, 
     Reply::Integer(count)
 }
 
-/// Plans `ZINCRBY`, and returns the new score unless `rule` forbids the change. An increment that a counter cannot hold
-/// is written as a new score, which does not merge with concurrent increments.
+/// Plans `ZINCRBY`, and returns the new score unless `rule` forbids the change. If the member's counter cannot
+/// represent the increment or the sum, the new score is written instead, and does not merge with concurrent increments.
 fn increment(
     out: &mut Mutations,
     facts: &Facts,

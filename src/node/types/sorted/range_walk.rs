@@ -1,9 +1,8 @@
 //! Decides which rows to read for an operation on a range of a sorted set, one read phase after another.
 //!
-//! A small set is read whole. In a large one, each owner lists its first members in score order. Owners that disagree
-//! list different members, and a member's absence from a list does not show whether it was removed or has another
-//! score. The coordinator then reads all listed members again by name, and trusts the merged result only up to the
-//! position at which the first list ended.
+//! A small set is read whole. In a large one, each owner lists its first members in score order. If the lists differ, a
+//! member that is missing from one may have been removed or may have another score. The coordinator then looks up each
+//! listed member individually, and trusts the merged result only up to the earliest end of any list.
 //!
 //! ```text
 //!  Whole ──too large──> Count ──owners disagree, or the members to skip are counted──> List <──> Verify
@@ -32,8 +31,8 @@ const BYTES_MAX: usize = 16 << 20;
 
 /// The maximum number of members that one read lists with their rows.
 const LISTED_MAX: u64 = 2_048;
-/// The bounds on the number of members that one read counts without fetching their rows. The number shrinks while the
-/// owners disagree, until the stretch in which they differ is short enough to fetch with its rows.
+/// The bounds on how many members one read skips by counting them, without fetching their rows. The number shrinks
+/// while the owners disagree, until the stretch in which they differ is short enough to fetch with its rows.
 const STRIDE_MAX: u64 = 32_768;
 const STRIDE_MIN: u64 = 512;
 /// If at most this many members remain to be skipped, they are fetched with their rows instead of being counted.
@@ -51,7 +50,7 @@ enum Step {
     Count,
     /// List the next members with their rows.
     List,
-    /// Read by name the members that the owners listed. All lists covered the range up to `end`, or all of it.
+    /// Look up the members that the owners listed. Every list reached `end`; `None` means the end of the range.
     Verify { fields: Vec<Bytes>, end: Option<Position> },
     /// For a random pick, read members in hash order from the cursor `from`, wrapping around to end at `start`.
     Sample { start: u64, from: u64, has_wrapped: bool },
@@ -62,7 +61,7 @@ enum Step {
 pub(crate) enum Progress {
     /// The walk needs another read phase, with [`RangeWalk::scope`].
     Continues,
-    /// `rows` suffice for the operation, apart from `skipped` members at the start of its range.
+    /// `rows` suffice for the operation. They omit the first `skipped` members of its range, which were only counted.
     Done { rows: Object, skipped: u64 },
 }
 
@@ -73,7 +72,7 @@ pub(crate) struct RangeWalk {
     /// The first step in a set that is too large to read whole.
     first_step: Step,
     window: Window,
-    /// The number of members to count at the start of the window, and the number to keep after those.
+    /// The number of members to skip at the start of the window. The `take` members after them are kept.
     skip: u64,
     take: u64,
     skipped: u64,
@@ -172,8 +171,9 @@ impl RangeWalk {
         }
     }
 
-    /// Compares the owners' replies to a read in score order. Returns their rows for [`RangeWalk::absorb`] if they
-    /// agree, need no merging (as with `hinted` writes) and `may_trust` is set. Otherwise prepares another read.
+    /// Compares the owners' replies to a read in score order. Returns their rows for [`RangeWalk::absorb`] if
+    /// `may_trust` is set, the replies agree, and no `hinted` write or retried increment needs merging. Otherwise
+    /// prepares another read.
     pub fn compare(&mut self, mut replies: Vec<Object>, hinted: &[Delta], may_trust: bool) -> Option<Object> {
         let agree = hinted.is_empty() && !replies.is_empty() && replies.windows(2).all(|two| two[0] == two[1]);
         // Only a merged read detects a retried increment that counts twice.
