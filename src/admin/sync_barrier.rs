@@ -27,8 +27,8 @@ pub(crate) struct SyncBarrier {
     view: View,
     /// The members that have not reported yet that they store no hints.
     hinting: BTreeSet<NodeId>,
-    /// The partitions that are not yet known to be complete on all owners. Each has a key that maps to it, with which
-    /// to query its owners, and, once they have answered, the causal context that every owner must reach.
+    /// The partitions not yet known to be complete on all owners. Each value holds a key in that partition, used to
+    /// query its owners, and the causal context that every owner must reach (`None` until they have first answered).
     pending: BTreeMap<Partition, (Bytes, Option<Context>)>,
     /// True if an owner did not answer the latest request for its causal context.
     pub is_refused: bool,

@@ -135,7 +135,7 @@ fn has_stream(paths: &[PathBuf]) -> bool {
     paths.iter().any(|path| is_stdin(path))
 }
 
-/// Opens the import's journal. Also returns true if its path is the default one for this command.
+/// Opens the import's journal. The returned flag is true if the journal is at the default path for these arguments.
 fn open_journal(args: &ImportArgs, namespace: Namespace) -> Result<(Journal, bool), CliError> {
     // The CA certificate identifies the cluster independently of its addresses.
     let path = args.connect.tls_dir.join(connect::AUTHORITY);

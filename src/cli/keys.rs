@@ -96,7 +96,7 @@ async fn ask(client: &Client, request: &RequestArgs, key: &Bytes, op: Op) -> Res
     Ok(named.as_ref().unwrap_or(client).request(key, op).await?)
 }
 
-/// A reply formatted as text and JSON. `absent` selects exit code 4.
+/// A reply formatted both as text and as JSON. If `absent` is true, the command exits with code 4.
 struct Shown {
     text: String,
     value: Value,

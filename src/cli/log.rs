@@ -96,7 +96,7 @@ pub(super) fn effective_filter(configured: &str) -> String {
     std::env::var("RUST_LOG").ok().filter(|text| !text.is_empty()).unwrap_or_else(|| configured.to_owned())
 }
 
-/// Formats a line that does not pass through the subscriber, so that a JSON log contains nothing but JSON.
+/// Formats a message that is written to the log without `tracing`. In a JSON log, the message becomes a JSON line too.
 fn raw_line(format: LogFormat, level: &str, message: &str) -> String {
     if format == LogFormat::Text {
         return format!("{message}\n");
@@ -116,7 +116,7 @@ fn queue(out: impl Write + Send + 'static, format: LogFormat) -> (NonBlocking, W
     (lines, writer)
 }
 
-/// The log's output, plus the count of dropped lines to report there.
+/// The log's writer. It also reports in the log how many lines were dropped because the queue was full.
 struct Counted<W> {
     out: W,
     dropped: Arc<OnceLock<ErrorCounter>>,

@@ -101,7 +101,8 @@ fn hosts(args: &TlsIssueArgs, out: &Path) -> Result<Vec<String>, CliError> {
     })
 }
 
-/// Returns the user named in the client certificate being renewed. A certificate without a user would have all rights.
+/// Returns the user in the client certificate that `--force` replaces, so that the new certificate keeps that user.
+/// Without a user, the new certificate would have all rights.
 fn renewed_user(args: &TlsIssueArgs, out: &Path) -> Result<Option<String>, CliError> {
     let replaced = out.join(format!("{}.crt", args.name));
     if !args.force || args.role != TlsRole::Client || !replaced.exists() {

@@ -100,8 +100,8 @@ impl ClientError {
         }
     }
 
-    /// If the write was not applied because the timestamp in its operation ID was outside the period in which nodes
-    /// deduplicate retries, returns the length of that period in milliseconds.
+    /// Returns the length of the nodes' deduplication window, in milliseconds, if the write was not applied because the
+    /// timestamp in its operation ID was outside that window.
     pub(super) fn expired_op_id_window_ms(&self) -> Option<u64> {
         match self {
             ClientError::Refused {

@@ -94,14 +94,14 @@ impl WaitLimits {
     }
 }
 
-/// A node is considered unreachable if no packet arrives after a request for this long, or for
-/// `UNREACHABLE_ROUND_TRIPS` round trips if that is longer.
+/// A node counts as unreachable if it sends no packet within this time after a request was sent to it. The time is
+/// extended to `UNREACHABLE_ROUND_TRIPS` round trips if that is longer.
 const UNREACHABLE_AFTER: Duration = Duration::from_millis(60);
 const UNREACHABLE_ROUND_TRIPS: u32 = 4;
 /// The number of replies needed before a link's latency is known well enough to call a reply late.
 const ANSWERS_MIN: u64 = 64;
-/// If more bytes than this have arrived from a node since a request was sent, the reply may be in transit, so the
-/// client does not give up early on the node for answering no requests.
+/// A node that answers no requests does not count as stuck ([`CallFailure::Stuck`]) if this many bytes have arrived
+/// from it since the request was sent, because a large reply may be in transit.
 const STUCK_BYTES_MAX: u64 = 16 << 10;
 
 /// The reason why a request on a link got no reply.
@@ -133,12 +133,13 @@ enum WaitEnd {
 /// The number of consecutive timeouts after which a link is closed, to be dialled again. A timeout counts only if its
 /// request was sent after the previous counted timeout, so concurrent requests count as one.
 const TIMEOUTS_MAX: u32 = 3;
-/// A timeout shorter than this does not count against the link, which other callers with longer timeouts share.
+/// A timeout shorter than this counts toward [`TIMEOUTS_MAX`] only if the node is unreachable, because callers with
+/// longer timeouts share the link.
 const COUNTED_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
-/// The amount added to the send times that a link reports with its requests, when the client's clock has fallen behind
-/// the node's because this machine was suspended. It exceeds any suspension that a connection survives, so the node
-/// measures the offset between the clocks again from the next request.
+/// How far a link moves its send times forward after this machine was suspended. Each request carries its send time
+/// (see [`transit`]), and a suspension stops the client's clock, so later requests look delayed to the node. The step
+/// exceeds any suspension that a connection survives, so the node then measures the clock offset afresh.
 const CLOCK_SKIP_MS: u64 = 60_000;
 
 /// An open connection to a node. Dropping it closes the connection.
@@ -163,8 +164,8 @@ pub(crate) struct LinkState {
     skipped_ms: AtomicU64,
     /// The number of consecutive request timeouts on this link, with no frame received in between.
     silent: AtomicU32,
-    /// The sequence number that the next request had when a frame last arrived or a timeout was last counted. Timeouts
-    /// of earlier requests do not count toward closing the link.
+    /// The value of `next_ticket` when a frame last arrived or a timeout was last counted. Timeouts of requests with a
+    /// lower sequence number do not count toward closing the link.
     last_event_ticket: AtomicU64,
     answers: AtomicU64,
     /// A decaying maximum of recent reply latencies, in microseconds.
@@ -207,9 +208,9 @@ impl LinkState {
         counts && self.silent.fetch_add(1, Ordering::Relaxed) + 1 >= TIMEOUTS_MAX
     }
 
-    /// Advances the send times reported with later requests, after the node wrongly found a request to have expired in
-    /// transit. That happens if this machine was suspended, which stops its monotonic clock. `skipped_ms` is the total
-    /// advance that applied when the request was sent, so concurrent rejections cause only one advance.
+    /// Adds [`CLOCK_SKIP_MS`] to the send times of later requests. Called when the node wrongly rejects a request as
+    /// expired in transit, because a suspension stopped this machine's monotonic clock. `skipped_ms` is the value that
+    /// `self.skipped_ms` had when that request was sent, so that concurrent rejections add only one step.
     fn skip_clock(&self, skipped_ms: u64) {
         let _ = self.skipped_ms.compare_exchange(
             skipped_ms,

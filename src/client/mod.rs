@@ -207,8 +207,8 @@ impl Client {
     /// Like [`named`](Client::named), for an operation ID that was never sent or is known not to have been applied.
     /// This saves the coordinator a search for earlier attempts.
     ///
-    /// You may retry the write with `named` until it gets a reply, but not afterwards. Nodes do not remember the ID of
-    /// a `freshly_named` write that changed no data, so a later retry would run again and could change data.
+    /// You may retry the write with `named` only until one attempt gets a reply. If the write changed no data, the
+    /// nodes do not remember its ID, so a retry after the reply would run it again and could change data.
     pub fn freshly_named(&self, op_id: OpId) -> Self {
         self.name(CallOpId { op_id, fresh: true })
     }

@@ -22,8 +22,8 @@ const AVOID_BASE: Duration = Duration::from_millis(250);
 const AVOID_MAX: Duration = Duration::from_secs(5);
 /// The time for which a node that cannot reach other owners is avoided before one request probes it again.
 const ISOLATED_AVOID: Duration = Duration::from_millis(500);
-/// The time after which a node that is marked [`Isolated`] loses the mark on any successful request, even one in which
-/// no majority of the owners took part. A mark caused by the node's clock still needs a successful write.
+/// Once a node has been marked [`Isolated`] for this long, a successful request clears the mark even if no majority of
+/// the owners took part. If the node was marked for a wrong clock, that request must be a write.
 const ISOLATED_MAX: Duration = Duration::from_secs(5);
 /// A node that has replied within this time counts as up, even if other nodes report it down.
 const ANSWER_HOLDS: Duration = Duration::from_secs(1);

@@ -37,9 +37,9 @@ impl Hop {
     }
 }
 
-/// Returns true if an error shows that its node is in a minority partition: the node can reach, or got replies from, at
-/// most half of the owners. Timeouts count because they are the first symptom of a partition. A failure to reach all
-/// owners does not count, because every node would report it.
+/// Returns true if `error` suggests that the node that returned it is on the minority side of a network partition: it
+/// can reach, or got replies from, at most half of the owners. Timeouts count, as the first symptom of a partition.
+/// Reaching a majority but not every owner does not count, because every node would report the same error.
 pub fn is_isolated(error: &RequestError, replicas: u8) -> bool {
     match error {
         RequestError::Unavailable { reachable: reached, .. } => !is_most(usize::from(*reached), replicas),
@@ -124,9 +124,10 @@ const OTHERS_MAX: usize = 2;
 /// The limit is `first`, doubled for each attempt, plus the time to send `payload_bytes` at 1 MB/s. An abandoned
 /// attempt keeps sending, so a premature retry would compete with it for bandwidth.
 ///
-/// An attempt gets all the time `left` if the remainder would be too short for another. But a share is always reserved
-/// for up to two of the `others` (healthy members not yet tried), so that two dead nodes cannot fail a call that a
-/// third could serve. A large payload reserves only one share, as a third of the time may be too short to send it.
+/// If `left` is under 1.5 times that limit, the limit becomes `left`. It is then capped at an equal share of `left`
+/// between this member and up to two of the `others` (healthy members not yet tried), so that two dead nodes cannot
+/// fail a call that a third could serve. With a large payload, the cap allows for only one other member, as a third of
+/// the time may be too short to send it.
 pub fn allowance(attempt: u32, first: Duration, payload_bytes: usize, left: Duration, others: usize) -> Duration {
     let sending = Duration::from_micros(payload_bytes as u64);
     let wanted = first.saturating_mul(1_u32.checked_shl(attempt).unwrap_or(u32::MAX)).saturating_add(sending);

@@ -162,7 +162,7 @@ impl Export {
     }
 }
 
-/// The size and number of types exported for one key.
+/// The totals for one exported key: the bytes written and the number of data types.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sent {
     /// The size of the lines exported for the key. Zero if the key was deleted or expired after the scan listed it.
@@ -210,8 +210,8 @@ async fn read(client: &Client, key: &Bytes, listed: Kind, lines: &mpsc::Sender<S
     Ok(sent)
 }
 
-/// A start cursor that avoids the type check made at cursor 0, which fails if the first page holds only rows of other
-/// types. In practice it skips no entry: only one field or member name in 2^53 sorts before it.
+/// A cursor that starts a hash scan just after 0. At cursor 0, the read fails with a type error if its first page holds
+/// only rows of other types. In practice starting at 1 skips nothing: only one name in 2^53 sorts before it.
 const UNCHECKED_START: u64 = 1;
 
 /// Returns true if [`Client::types`], which reads only a key's first rows, may have missed some of the key's types. The

@@ -35,7 +35,7 @@ pub(super) enum Stored {
 }
 
 impl Stored {
-    /// Returns `None` if `pairs` are the fields of a hash.
+    /// Decodes `pairs` as a sorted set or a HyperLogLog. Returns `None` if they are the fields of an ordinary hash.
     pub(super) fn of(pairs: &[(Bytes, Bytes)]) -> Option<Self> {
         let scored =
             |(field, score): &(Bytes, Bytes)| Some((Type::SortedSet.entry(field)?, sorted::decode_score(score)?));

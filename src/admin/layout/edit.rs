@@ -69,8 +69,8 @@ impl Edit {
         Ok(next)
     }
 
-    /// Fails if `next` has more replicas than members. A cluster that already has too few members, as after an
-    /// eviction, may still make a change that neither increases the shortfall nor sets the replica count.
+    /// Fails if `next` has more replicas than members. Exception: if `current` already has too few members, as after an
+    /// eviction, the edit is allowed provided that it does not increase the shortfall or set the replica count.
     fn check_replicas(&self, current: &Layout, next: &Layout) -> Result<(), ChangeError> {
         let missing = |layout: &Layout| usize::from(layout.replicas).saturating_sub(layout.members.len());
         if missing(next) <= if self.replicas.is_some() { 0 } else { missing(current) } {

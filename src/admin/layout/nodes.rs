@@ -126,8 +126,8 @@ impl Nodes {
 }
 
 /// Returns true if the cluster record in `status` should replace `known`: it is of the same cluster and has a later
-/// epoch (revision). At equal epochs it wins if a member sent it, because the addresses of the first layout come from
-/// the members' configuration files.
+/// epoch (revision). A record of the same epoch also replaces `known` if its sender is a member, because the first
+/// layout takes its addresses from the members' own configuration files.
 fn supersedes(status: &ControlStatus, known: &Record) -> bool {
     let record = &status.record;
     let is_member = record.layout.member(status.member.id).is_some();

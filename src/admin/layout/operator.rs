@@ -40,7 +40,7 @@ impl Operator {
         self.nodes.survey().await
     }
 
-    /// Fetches the member description of each node at `addresses` that waits to join, and applies `edit` to each.
+    /// Fetches the [`Member`] entries of the joining nodes at `addresses`, and returns them with `edit` applied.
     pub(crate) async fn joiners(
         &self,
         survey: &Survey,
@@ -72,7 +72,7 @@ impl Operator {
         Err(ChangeError::CannotJoin { address: address.to_owned(), reason })
     }
 
-    /// Returns the layout of the plan that members store under `hash`. Fails unless it succeeds the current layout.
+    /// Fetches the planned layout that the members store under `hash`. Fails unless it was built on the current layout.
     pub(crate) async fn staged(&self, survey: &Survey, hash: PlanHash) -> Result<Layout, ChangeError> {
         let record = &survey.record;
         let replies = self.nodes.ask_members(survey, AdminRequest::Staged { hash: hash.0 }).await;

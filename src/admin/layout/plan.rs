@@ -13,7 +13,7 @@ use crate::ring::record::Record;
 use crate::ring::view::View;
 use crate::wire::codec;
 
-/// A node needs this much more space than its new partitions take, in percent, for compaction and new writes.
+/// The extra disk space that a node needs for compaction and new writes, as a percentage of the data that it receives.
 const DISK_MARGIN_PERCENT: u64 = 25;
 
 /// A plan's ID: a hash of `Record::origin`, which identifies the cluster, and of every field of the new layout.

@@ -98,7 +98,7 @@ mod tests {
     use crate::ring::record::tests::layout;
     use crate::ring::record::{Command, Record};
 
-    /// Returns the records of a change that adds `b` and `c` to `a`, from the copy phase to the stable one.
+    /// Returns the successive cluster records while `b` and `c` join `a`, from the copy phase to the change's end.
     fn records() -> Vec<Record> {
         let before = Record::first(layout(3, &["a"])).after(&Command::Finalize, |_| true).expect("allowed");
         let next = Layout { members: layout(3, &["a", "b", "c"]).members, ..before.layout.successor() };

@@ -3,7 +3,7 @@
 //!
 //! 1. Each restored store must have exactly the rows and hints that its checkpoint had.
 //! 2. The nodes must start and get in sync. The recovery time ends there.
-//! 3. Every key must be readable from all of its owners, and the number of keys must be the expected one.
+//! 3. Every key must be readable from all of its owners, and the key count must be in the range the inventories allow.
 //! 4. Every owner must have applied every write that any checkpoint held.
 
 use std::collections::BTreeMap;
@@ -42,7 +42,7 @@ pub(super) struct Options<'a> {
 
 /// The measurements of a successful drill.
 pub(super) struct DrillReport {
-    /// The time to restore the files of all members, one after the other.
+    /// The total time taken to restore the files of all members, which are restored one after the other.
     pub download: Duration,
     /// The time from starting the nodes until all were in sync.
     pub catch_up: Duration,

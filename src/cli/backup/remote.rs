@@ -73,7 +73,7 @@ impl Node {
         reply.map_err(|error| CliError::failed(error.to_string()))?
     }
 
-    /// Starts a backup and returns its last status, or the reason why the coordinator gave none.
+    /// Starts a backup and polls until it ends. Returns its final status, or `Ok(Err(_))` if replies stop.
     async fn follow(&self, timeout: Duration, quiet: bool) -> Result<Result<JobStatus, AdminError>, CliError> {
         let mut bar = (!quiet).then(|| ShareProgress::new("backup"));
         let (mut request, mut answered) = (BackupRequest::Create, entropy::instant());

@@ -73,7 +73,7 @@ fn describe(manifest: &Manifest) -> String {
     format!("backup {} of the cluster {}, which is {age} old", manifest.id, manifest.cluster)
 }
 
-/// Returns the backup's layout with the addresses in the node's `[layout]`, if it has one.
+/// Returns the backup's layout. If `config` has a `[layout]` section, its addresses replace those in the backup.
 fn new_layout(manifest: &Manifest, config: &NodeConfig) -> Result<Layout, CliError> {
     let mut layout = manifest.layout.clone();
     let names = |layout: &Layout| layout.members.iter().map(|one| &one.name[..]).collect::<Vec<_>>().join(", ");

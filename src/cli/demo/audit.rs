@@ -75,7 +75,7 @@ impl Audit {
         }
     }
 
-    /// Reads back the keys of one file or word. The lost and unread totals stay 0 until [`Audit::add`] merges it.
+    /// Audits the keys of one file or word. Leaves `lost_count` and `unread_count` at 0; [`Audit::add`] counts them.
     async fn of(client: &Client, texts: &[Text], check: Check) -> Self {
         let mut finding = Self::default();
         match check {

@@ -137,7 +137,7 @@ impl Nodes {
         self.cluster.stop_all(STOP_GRACE).await;
     }
 
-    /// Releases the cluster and deletes its directory unless `keep` is true.
+    /// Kills any node that is still running, and deletes the cluster's data directory unless `keep` is true.
     fn end(self, keep: bool) -> Result<(), CliError> {
         let data = self.cluster.data.clone();
         drop(self);

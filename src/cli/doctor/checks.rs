@@ -38,7 +38,7 @@ pub(super) fn all(probed: &Probed, own_certificate_days: i64) -> Vec<Check> {
     ]
 }
 
-/// The only check that can be made when no seed node answers.
+/// Returns a failed reachability check. It is the only result to report when no seed node answers.
 pub(super) fn no_connection(error: &str) -> Check {
     let advice = "Check that the nodes run, that --connect names their QUIC addresses, that UDP reaches them from this \
                   machine, and that --tls-dir holds a certificate of their cluster.";

@@ -82,7 +82,7 @@ async fn requests(client: &Client, member: &Member, is_read_only: bool) -> Resul
     }
 }
 
-/// The test requests of one member.
+/// The state of the test requests that are sent through one member.
 struct Test<'a> {
     client: &'a Client,
     member: &'a Member,

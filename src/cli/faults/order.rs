@@ -22,8 +22,8 @@ pub struct Plan {
 pub struct Part {
     pub node: Member,
     pub order: FaultOrder,
-    /// Nodes whose commands have the same effect as this one if they all succeed. Empty if only this node can apply the
-    /// fault.
+    /// The nodes on the other side of a network cut. If all their commands succeed, the cut holds even if this command
+    /// fails. Empty for other faults, which only this node can apply.
     pub instead: Vec<NodeId>,
     /// True if a rejection counts as success: a node with fault injection disabled has no faults to heal.
     pub may_refuse: bool,

@@ -18,7 +18,7 @@ use crate::admin::progress::ShareProgress;
 use crate::ring::layout::Layout;
 use crate::ring::record::{Command, LATEST_VERSION};
 
-/// The reason why a subcommand ended. A [`ChangeError`] has exit codes that [`CliError`] cannot express.
+/// A subcommand's error. A [`ChangeError`] is kept as it is, because [`CliError`] cannot express all its exit codes.
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     #[error(transparent)]

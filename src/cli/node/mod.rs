@@ -231,7 +231,8 @@ fn open_files_max() -> u64 {
     })
 }
 
-/// Returns `wanted`, reduced if the open-file limit `files` would leave the store too few descriptors.
+/// Returns the limit on RESP connections: `wanted`, reduced if the open-file limit `files` would otherwise leave the
+/// store too few descriptors.
 fn connections_max(wanted: u32, files: u64) -> u32 {
     let left = files.saturating_sub(OTHER_FILES).max(files / 8);
     let most = u32::try_from(left).unwrap_or(u32::MAX);

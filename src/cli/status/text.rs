@@ -22,8 +22,8 @@ const DISK_WARNING_FACTOR: u64 = 4;
 /// time to collect.
 const GC_WARNING_MS: u64 = 60_000;
 
-/// A node that replies is reported as unreachable from its peers only after this long, because a node that has just
-/// started has not reached every peer yet.
+/// If a node answers this command but its peers cannot reach it, a warning appears only once that has lasted this long.
+/// A node that has just started has not reached every peer yet.
 const ABSENCE_WARNING_MS: u64 = 2_000;
 
 /// Clock skew is reported if it exceeds this value by more than the measurement error.

@@ -34,7 +34,7 @@ impl Versions {
         }
     }
 
-    /// Returns the newest cluster version that a member supports. The member must be up.
+    /// Returns the newest cluster version that `member` supports. The result is meaningful only if the member is up.
     pub(super) fn of_node(&self, member: &Member) -> Option<u16> {
         self.0.as_ref().map_or(self.of_cluster(), |survey| survey.version_max(member))
     }

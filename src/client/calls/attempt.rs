@@ -12,7 +12,7 @@ use crate::net::entropy;
 use crate::ring::layout::Member;
 use crate::wire::client::{ClientMessage, ServerMessage};
 
-/// A node is given 1/10 less time than the client waits for it, so that the node's timeout error arrives in time.
+/// The timeout sent to a node is a tenth shorter than the client's wait, so the node's timeout error arrives in time.
 const RETURN_SHARES: u32 = 10;
 
 /// An attempt that produced no usable reply.

@@ -51,7 +51,7 @@ impl ClusterMap {
     }
 }
 
-/// The subject of a request, which determines the nodes to prefer.
+/// The key or partition that a request is about, if any. The client prefers its owners when it picks a node.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Subject<'a> {
     Key(&'a Key),

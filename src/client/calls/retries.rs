@@ -25,9 +25,10 @@ const BACKOFF_BASE: Duration = Duration::from_millis(10);
 const BACKOFF_CAP: Duration = Duration::from_secs(1);
 /// The minimum interval between layout refreshes that failures trigger.
 const REFRESH_GAP: Duration = Duration::from_millis(300);
-/// Replaces [`REFRESH_GAP`] if a node reports that it is out of service: it may have left the layout and stop soon.
+/// A shorter [`REFRESH_GAP`], used when a node reports being out of service: it may have left the layout and be about
+/// to stop.
 const REFRESH_GAP_AFTER_LEAVING: Duration = Duration::from_millis(20);
-/// A call that finds too few replicas at every node fails after this fraction (1/4) of its timeout.
+/// If every healthy node reports too few reachable replicas, a call gives up after its timeout divided by this number.
 const UNAVAILABLE_SHARES: u32 = 4;
 
 /// The retry state of one call.
@@ -50,7 +51,8 @@ pub(super) struct Attempts<'a> {
     asked: Option<NodeId>,
     /// True if an attempt of this write may have been applied.
     perhaps_applied: bool,
-    /// True if an earlier call sent this write. Its outcome stays unknown until a node evaluates the operation.
+    /// True if an earlier call sent this write with the same operation ID. If this call fails, the outcome is then
+    /// unknown, unless the error comes from evaluating the operation itself (see [`is_operation_error`]).
     pub sent_before: bool,
     /// The last retryable error from a node. An `Unavailable` error is kept in preference to later errors of other
     /// kinds.
@@ -253,9 +255,8 @@ impl<'a> Attempts<'a> {
 
     /// Returns the backoff to use, or `None` if retrying is pointless.
     ///
-    /// It is pointless once the client is closed. It is also pointless if every healthy node reports too few replicas
-    /// and a grace period has passed, which gives nodes time to reconnect after a start or crash. The call then fails
-    /// early.
+    /// Retrying is pointless once the client is closed, or if every healthy node reports too few replicas and the call
+    /// has used a quarter of its timeout. That quarter gives nodes time to reconnect after a start or crash.
     fn backoff_if_useful(&self, pause: Duration) -> Option<Duration> {
         if self.calls.pool.is_closed() {
             return None;
@@ -298,7 +299,7 @@ impl<'a> Attempts<'a> {
     }
 }
 
-/// Returns true if a node evaluated the operation itself to produce this error, rather than being unable to run it.
+/// Returns true if `error` is the result of running the operation (such as a wrong type), not a failure to run it.
 fn is_operation_error(error: &RequestError) -> bool {
     match Failure::of(error) {
         Failure::Denied(_) | Failure::NotFinalized(_) | Failure::Invalid(_) => false,

@@ -9,8 +9,8 @@ use crate::data::id::OpId;
 use crate::net::entropy;
 use crate::wire::status::TIME;
 
-/// The largest clock error that the client ignores. It is harmless, because the nodes accept operation IDs whose time
-/// is within `op_id_window` of theirs, and that setting cannot be shorter than this.
+/// The largest difference from the cluster's time that the client leaves uncorrected. It is harmless: nodes accept
+/// operation IDs whose timestamp is within `op_id_window` of their own time, and that setting is at least this long.
 const CLOCK_WRONG_MS: u64 = 1_000;
 
 impl Calls {
@@ -30,9 +30,9 @@ impl Calls {
     /// Returns true if a write should be resent under a new ID, after the nodes rejected `op_id` because its timestamp
     /// is more than `window_ms` from their time.
     ///
-    /// That is so if the ID is outside the window by the client's time too: the write waited too long, or another call
-    /// has just corrected the clock. Otherwise this fetches the cluster's time and, if the ID is outside the window by
-    /// that time, adopts the time and returns true.
+    /// Returns true at once if the client's own time also puts the ID outside the window: the write waited too long, or
+    /// another call has just corrected the clock. Otherwise fetches the cluster's time. If that time puts the ID
+    /// outside the window, the client's clock is wrong, so this adopts the cluster's time and returns true.
     pub async fn needs_new_op_id(self: &Arc<Self>, op_id: OpId, window_ms: u64, timeout: Duration) -> bool {
         let _learning = self.learning.lock().await;
         if !is_within_window(op_id, window_ms, self.wall_ms()) {

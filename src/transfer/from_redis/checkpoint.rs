@@ -21,7 +21,7 @@ use crate::data::id::Namespace;
 #[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct State {
-    /// The source's processes and slots, for which the cursors are valid.
+    /// The source's Redis processes and their slots. The saved cursors are valid only while this text is unchanged.
     topology: String,
     /// The next `SCAN` cursor of each keyspace that the import has started, or `None` if the keyspace is finished.
     cursors: BTreeMap<String, Option<u64>>,

@@ -18,7 +18,7 @@ use crate::net::entropy;
 use crate::transfer::ndjson::{CHUNK_BYTES, CHUNK_ITEMS, chunks};
 use crate::wire::codec::MESSAGE_BYTES_MAX;
 
-/// The limit on the total size of the strings in flight, in KiB. No node accepts a larger string.
+/// The limit, in KiB, on the total size of the string values in flight. Any string that a node accepts fits within it.
 pub(super) const STRINGS_KIB_MAX: usize = MESSAGE_BYTES_MAX >> 10;
 const PAUSE_BASE: Duration = Duration::from_millis(200);
 const PAUSE_CAP: Duration = Duration::from_secs(5);
@@ -66,7 +66,7 @@ impl Collection {
         }
     }
 
-    /// Returns the writes that add one page of the scan's reply.
+    /// Converts one page of an `SSCAN`, `HSCAN` or `ZSCAN` reply into the writes that add its entries to a key.
     fn writes(self, page: &[Bytes]) -> Result<Vec<Op>, NotCopied> {
         let pairs = || {
             let pairs: Vec<_> = page.chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();

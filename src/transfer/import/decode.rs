@@ -27,7 +27,7 @@ const PEEK_BYTES_MAX: usize = 64 << 10;
 /// The most bytes that [`Decoder::starts_with_record`] reads; a file with a larger first record is not recognised.
 const SNIFF_BYTES_MAX: u64 = 32 << 20;
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
-/// The magic numbers of unreadable compression formats, with names for the error. gzip is listed for nested gzip data.
+/// The magic numbers and names of the compression formats that import rejects. gzip here means gzip inside gzip.
 const UNSUPPORTED: [(&[u8], &str); 6] = [
     (b"\x28\xb5\x2f\xfd", "zstd"),
     (b"\xfd7zX", "xz"),

@@ -125,8 +125,8 @@ pub(crate) struct ImportReport {
     pub counts: Counts,
     /// True if repeating the import would write more items.
     pub is_resumable: bool,
-    /// The number of imported records that would count twice if repeated (counter increments, siblings), and for which
-    /// the journal was therefore kept after a complete import. 0 if the journal was kept or deleted for another reason.
+    /// The number of imported records that would count twice if repeated (counter increments, siblings). It is nonzero
+    /// only if the import is complete and these records are the reason why its journal was kept.
     pub non_idempotent: u64,
     pub bytes: u64,
     pub elapsed: Duration,
@@ -289,7 +289,7 @@ async fn read_records(import: &Arc<Import>, path: &Path, in_flight: &mut InFligh
     Ok(())
 }
 
-/// Returns a suffix for the input of an item's journal ID, so that the item has a different ID in each namespace.
+/// Returns a suffix that is hashed into an item's journal ID, so that the item has a different ID in each namespace.
 fn id_suffix(namespace: Namespace) -> String {
     if namespace == Namespace::default() { String::new() } else { format!("\0db {}", namespace.0) }
 }
@@ -330,8 +330,8 @@ fn record_id(journal: &Journal, source: &str, line: &str) -> ItemId {
 struct InFlight {
     tasks: JoinSet<()>,
     order: KeyOrder,
-    /// For each key (by hash) that this run has written: true if any of those writes overwrote data, so that its order
-    /// matters. Maintained only while the journal has completed items left to skip.
+    /// Maps the hash of each key that this run has written to whether any of those writes overwrote data, and so
+    /// depends on write order. Maintained only while the journal has completed items left to skip.
     written: HashMap<u64, bool>,
 }
 

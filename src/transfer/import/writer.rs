@@ -96,12 +96,12 @@ impl Writer {
     /// Runs before `item` is added to `key`, and extends the key's expiry if it is earlier than the item's. Returns the
     /// expiry (Unix milliseconds) to set after the write in case the key then has none, or `None` to set no expiry.
     ///
-    /// If the key does not exist, this fact is journalled. After a partial write, a resumed import could not otherwise
-    /// distinguish its own data from an existing value that must never expire.
+    /// If the key does not exist, the journal records that. Otherwise an import resumed after a partial write could not
+    /// tell its own data from an existing value that must never expire.
     ///
-    /// An item that may be stored alongside other types (`Item::mixes`) ignores that journal entry and checks the key
-    /// again when resumed. If the key has no expiry, its value may be a string that another client wrote since, which
-    /// must not expire with the item. The item then gets no expiry either, and a warning is printed.
+    /// For an item with `Item::mixes` (stored alongside other types), a resumed import does not trust that journal
+    /// entry and checks the key again. If the key exists without an expiry, it may hold a string that another client
+    /// has written since and that must not expire. The item then gets no expiry either, and a warning is printed.
     async fn prepare_expiry(&self, pending: &mut PendingItem, key: &Key, item: &Item) -> Result<Option<u64>, Failure> {
         let Some(at_ms) = item.shared_deadline() else { return Ok(None) };
         if pending.is_first() && !item.mixes {
