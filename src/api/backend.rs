@@ -97,8 +97,8 @@ pub trait Backend: Clone + Send + Sync + 'static {
     fn random_u64(&self) -> u64;
 }
 
-/// Submits a client's requests, and the steps of its paged deletes, through a backend. It also reports when the client
-/// has disconnected.
+/// Adapts a backend to [`StepExecutor`] for one client: submits the client's requests, including each step of a paged
+/// delete, and reports whether the client has disconnected.
 pub struct Through<'a, B> {
     pub door: &'a B,
     pub hung_up: &'a Arc<HungUp>,

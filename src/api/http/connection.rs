@@ -25,7 +25,7 @@ pub(super) struct Connection {
     /// The socket's descriptor. It is valid during a request: the connection's task owns both socket and request.
     socket: RawFd,
     accepted_us: u64,
-    /// The start of the latest outage after which this connection has waited for a FIN.
+    /// The start time of the latest node outage for which this connection has already waited for the client's FIN.
     waited_for_us: Mutex<u64>,
     api_slot: OnceLock<OwnedSemaphorePermit>,
 }
@@ -41,7 +41,7 @@ impl Connection {
         head.extensions.get::<Arc<Self>>().cloned().expect("the listener adds the connection to every request")
     }
 
-    /// Takes one of `slots` until the connection ends, unless it has one already. Returns false if none is free.
+    /// Reserves one of `slots` for this connection's lifetime. Returns false if it holds no slot yet and none is free.
     pub fn take_api_slot(&self, slots: &Arc<Semaphore>) -> bool {
         self.api_slot.get().is_some()
             || slots.clone().try_acquire_owned().is_ok_and(|slot| self.api_slot.set(slot).is_ok())

@@ -175,7 +175,7 @@ struct Server {
     router: Router,
     tls: Option<TlsAcceptor>,
     timeout: Duration,
-    /// The time that a connection of [`CONNECTION_AGE_MAX`] gets to finish its last request.
+    /// The time that a connection gets to finish its last request once it is [`CONNECTION_AGE_MAX`] old.
     request_time_max: Duration,
     stop: watch::Receiver<bool>,
 }

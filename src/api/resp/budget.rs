@@ -31,10 +31,10 @@ pub struct Budget {
     largest_bytes: AtomicUsize,
     /// Charges the collected data to the node's client buffer budget.
     account: Option<Mutex<Account>>,
-    /// True once the node's memory budget for client buffers has had no capacity for the data collected for this reply.
+    /// True once the node's client buffer budget has refused memory for this reply.
     is_denied: AtomicBool,
-    /// Set when the client closes the connection, which stops multi-step commands. A half-close looks the same as a
-    /// disconnect, and the client may already be re-adding, through another node, data that the next step would remove.
+    /// Set when the client closes the connection, even only its sending side. A multi-step command then stops, because
+    /// its next step could remove data that the client has since written again through another node.
     pub hung_up: Arc<HungUp>,
     /// The keys that the command may list. Kept here because a key scan's plan has no field for its namespace.
     pub(super) key_scope: Scope,
@@ -76,8 +76,8 @@ impl Budget {
         Self { caller, ..self }
     }
 
-    /// Returns an unused budget for one command of a transaction or script. That command does not stop when the client
-    /// disconnects.
+    /// Returns a fresh budget for one command of a transaction or script. It has its own `hung_up` flag, so the command
+    /// does not stop when the client disconnects.
     pub(super) fn detached(&self) -> Self {
         Self::new(self.value_bytes_max, Arc::default()).scanning(self.key_scope).for_caller(self.caller.clone())
     }

@@ -186,8 +186,8 @@ impl WriteAcks {
         *self = Self { least: Some(before.map_or(acks, |least| least.min(acks))), reported: false };
     }
 
-    /// Returns, for `WAIT`, the fewest replica acknowledgements that any write in the current series had, or `None` if
-    /// there has been no write. Later calls return the same count until the next write starts a new series.
+    /// Returns, for `WAIT`, the lowest acknowledgement count among the recorded writes, or `None` if there has been no
+    /// write. Later calls return the same count, until the next write discards it and starts counting afresh.
     pub(crate) fn report(&mut self) -> Option<usize> {
         self.reported = true;
         self.least

@@ -143,7 +143,7 @@ pub struct Server {
     /// The key counts of the whole cluster and of this node's own slots.
     key_counters: [Arc<KeyCounter>; 2],
     node: OnceLock<WeakHandle>,
-    /// The node's access rules, from the first connection on.
+    /// The node's access rules. Set when the first connection starts.
     pub(super) access: OnceLock<Access>,
 }
 

@@ -20,8 +20,8 @@ use crate::ring::slot;
 
 /// Number of distinct slots sampled per connection to recognize a cluster client.
 const SLOTS_SAMPLED: usize = 16;
-/// A connection is closed only if it is at least this old and has applied no write for this long. A client that
-/// reconnects then sees the real error, and a client that resends its pipeline repeats no write.
+/// A cut-off node closes a connection only if it has been open, with no write applied, for at least this long. A client
+/// that has just reconnected thus gets the real error, and one that resends its pipeline repeats no write.
 const QUIET_MS: u64 = 1_000;
 
 /// Returns true if clients at level `consistency` should use other nodes.
@@ -44,7 +44,7 @@ pub(super) fn is_cut_off(node: &dyn NodeInfo, consistency: &Consistency) -> bool
     coverage(&layout, &unreachable, other.id, |partition| node.owners(partition), consistency).is_sufficient()
 }
 
-/// Returns one flag per member, true for the peers that this node cannot work with.
+/// Returns one flag per member: true for each unreachable peer, or for every peer if this node is misconfigured.
 fn other_side(node: &dyn NodeInfo) -> Vec<bool> {
     let (layout, up) = node.layout();
     let is_misconfigured = node.is_misconfigured();
@@ -150,8 +150,8 @@ impl ClusterClient {
         }
     }
 
-    /// Returns this node's highest position in the owner lists of the sampled slots (0 is the first owner), or `None`
-    /// if it does not own all of them.
+    /// Returns the largest index that this node has in the owner lists of the sampled slots (0 is the first owner), or
+    /// `None` if it does not own all of those slots.
     fn worst_rank(&self, node: &dyn NodeInfo) -> Option<usize> {
         let (layout, _) = node.layout();
         let me = layout.index_of(node.me())?;

@@ -24,11 +24,11 @@ const SAMPLED_KEYS: u32 = 32_768;
 /// The keys are counted exactly if the first pages suggest that there are at most this many.
 const EXACT_KEYS_MAX: f64 = 100_000.0;
 const PAGE_KEYS: u32 = 1_000;
-/// The number of keys of each namespace whose expiry is read.
+/// The number of keys per namespace whose expiry is read as a sample for the expiry figures.
 const EXPIRIES_READ: usize = 256;
 const REQUESTS_AT_ONCE: usize = 32;
-/// A plain `INFO` reuses a count for this many times as long as the count took, and for at least `REUSED_MIN_US`. Many
-/// clients send `INFO` on every new connection.
+/// A key count that took time T is reused for this many times T, and for at least `REUSED_MIN_US`, because many clients
+/// send `INFO` on every new connection. Only `INFO keyspace` always asks for a new count.
 const REUSE_FACTOR: u64 = 50;
 const REUSED_MIN_US: u64 = 1_000_000;
 /// How long a plain `INFO` waits for a new count before it reports the previous one.
@@ -67,8 +67,8 @@ impl KeyCounter {
         lock(&self.latest).counts.clone()
     }
 
-    /// Counts the keys unless the latest count is recent. If `is_fresh`, only a count that starts after this call is
-    /// recent. A count that takes too long continues in the background.
+    /// Counts the keys, unless the latest count may still be reused. If `is_fresh`, only a count that began after this
+    /// call may be reused. If counting takes too long, this returns and the count continues in the background.
     pub async fn refresh(self: Arc<Self>, node: Handle, scope: Scope, terms: RequestOptions, is_fresh: bool) {
         let asked_us = clock::mono_us();
         let is_recent = move |latest: &Latest| {

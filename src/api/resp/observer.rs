@@ -154,7 +154,7 @@ impl Observer {
         self.record(running, &done.frame, receipt, phases, ended_us);
     }
 
-    /// Reports a command. `receipt` comes with a flag that is true if the command wrote.
+    /// Reports a finished command to the telemetry. The `bool` in `receipt` is true if the command was a write.
     #[inline]
     fn record(
         &self,

@@ -49,7 +49,7 @@ impl Default for RespOptions {
     }
 }
 
-/// Settings of the RESP server that [`RespOptions`] cannot hold, because its fields are part of the public API.
+/// Further settings of the RESP server. Adding them as fields of [`RespOptions`] would break the public API.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ServerSettings {
     /// If true, errors that applied no change start with `TRYAGAIN` or `CLUSTERDOWN`, on which cluster clients retry.

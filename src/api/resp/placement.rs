@@ -9,7 +9,7 @@ use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, KeyLocation};
 use crate::ring::layout::{Layout, Member};
 
-/// A node whose layout, liveness and owners were all read under one layout.
+/// A view of a node in which the layout, the members' liveness and the owners all belong to one layout version.
 pub(super) struct Placement<'a> {
     node: &'a dyn NodeInfo,
     layout: Arc<Layout>,

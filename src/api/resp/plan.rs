@@ -94,8 +94,8 @@ pub enum Goal {
 pub struct RequestOptions {
     pub consistency: Consistency,
     pub timeout_us: u64,
-    /// The operation ID supplied by the client, if any. The owners are checked for an earlier attempt with this ID and
-    /// remember it.
+    /// The operation ID supplied by the client, if any. The owners remember it, and are checked for an earlier attempt
+    /// with the same ID so that a retry is not applied twice.
     pub op_id: Option<OpId>,
 }
 

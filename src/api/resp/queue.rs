@@ -72,8 +72,8 @@ pub struct Queue<W, A> {
     slots: VecDeque<Slot<W, A>>,
     keys: HashMap<u64, Holders>,
     unfinished: usize,
-    /// The sequence number of the unfinished command, if it has been the only one since it started. Its keys are added
-    /// to the `keys` map only when a second command arrives, so a client that does not pipeline never pays for the map.
+    /// The ticket of the only unfinished command, if no other has been queued since it started. Its keys enter the
+    /// `keys` map only when a second command arrives, so a client that does not pipeline never pays for the map.
     alone: Option<u64>,
 }
 
@@ -159,8 +159,8 @@ impl<W, A> Queue<W, A> {
         blockers
     }
 
-    /// Iterates over the chain of commands behind command `ticket` in which each command is the only one that waits for
-    /// its predecessor, and waits for nothing else.
+    /// Iterates over the commands that wait in a single line behind command `ticket`. Stops when a command does not
+    /// have exactly one waiter, or when that waiter is also blocked by another command.
     pub(super) fn successors(&self, mut ticket: u64) -> impl Iterator<Item = &W> {
         std::iter::from_fn(move || {
             let [next] = self.slots[(ticket - self.first) as usize].dependents[..] else { return None };

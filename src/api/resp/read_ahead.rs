@@ -53,8 +53,9 @@ impl ReadAhead {
         Self { server, client, chunks: VecDeque::new(), ended: false, pause: None, rechecks: 0 }
     }
 
-    /// Reads once if the buffer has capacity. Returns `Ready(Ok)` when the caller should poll again, and an error if
-    /// the buffer has been full for too long. The caller must also be waiting to write, which may be its only wake-up.
+    /// Reads from `stream` once if the buffer has capacity. Returns `Ready(Ok)` when the caller should poll again, and
+    /// an error if the buffer has been full for too long. After EOF it returns `Pending` without registering a waker,
+    /// so the caller must also be polling a write.
     pub fn poll_read<S: AsyncRead + Unpin>(
         &mut self,
         stream: &mut S,

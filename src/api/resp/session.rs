@@ -1,4 +1,4 @@
-//! The public names of the state of one connection, and of the state that all connections share.
+//! Re-exports the types for per-connection state and for the state that all connections share.
 
 pub use super::arguments::parse_op_id;
 pub use super::client_state::{Client, ClientTexts, ReplyMode, Session, WriteAcks};

@@ -17,7 +17,7 @@ use crate::host::handle::Handle;
 use crate::host::reply::HungUp;
 use crate::ring::slot;
 
-/// The most slots that are remembered for a connection. After writes to more, `WAIT` checks every partition.
+/// The most written slots that are tracked per connection. If it writes to more, `WAIT` checks every partition.
 const SLOTS_MAX: usize = 256;
 /// The longest time that a `WAIT` blocks, even with a timeout of 0 (unlimited in Redis).
 const WAIT_MAX: Duration = Duration::from_secs(600);
@@ -31,7 +31,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(250);
 pub(super) struct RecentWrites {
     /// The written slots, sorted. Empty if any slot may have been written.
     slots: Vec<u16>,
-    /// The fewest owners that acknowledged one of the writes; `None` before the connection's first write.
+    /// The lowest number of owner acknowledgements among these writes; `None` before the connection's first write.
     owners_min: Option<usize>,
     is_reported: bool,
 }
@@ -57,14 +57,14 @@ impl RecentWrites {
         self.is_reported = false;
     }
 
-    /// Returns the writes for a `WAIT`. The next write starts a new series.
+    /// Returns the writes that a `WAIT` must cover. They stay recorded until the next write replaces them.
     pub fn report(&mut self) -> Self {
         self.is_reported = true;
         self.clone()
     }
 }
 
-/// One `WAIT` command. Its counts exclude one copy, which takes the place of Redis's master.
+/// One `WAIT` command. Redis does not count the master, so `known` and `wanted` are the number of copies minus one.
 pub(super) struct Wait {
     pub writes: RecentWrites,
     /// The number of replicas that are known to have all the writes.
@@ -131,7 +131,8 @@ struct Copies {
 }
 
 impl Copies {
-    /// Records one round of answers. `includes_writes` is true if every write was acknowledged by one of these owners.
+    /// Records the causal contexts that owners returned in one round. `includes_writes` is true if each write was
+    /// acknowledged by at least one of those owners, so that the join of `contexts` contains all the writes.
     fn record(&mut self, contexts: &[(NodeId, Context)], includes_writes: bool) {
         if self.target.is_none() && includes_writes {
             let target = self.target.insert(Context::default());

@@ -104,7 +104,7 @@ fn status_page(status: &NodeStatus) -> Page {
     page
 }
 
-/// Writes a copy in seconds of the gauges that count milliseconds or days, as Prometheus's naming rules ask.
+/// Repeats the gauges that count milliseconds or days as gauges in seconds, the unit that Prometheus recommends.
 fn base_units(page: &mut Page, status: &NodeStatus) {
     let from_ms: fn(f64) -> f64 = |ms| ms / 1e3;
     for (released, name, help, convert) in [

@@ -203,8 +203,8 @@ impl Action {
 }
 
 impl Plan {
-    /// Runs the operation. `number` is its position in a batch, or 0. Only a read can fail after the node has answered
-    /// it: the result of a write is small, and must reach the client.
+    /// Runs the operation. `number` is its position in a batch, or 0. Only a read's result is charged to the memory
+    /// budget, which may refuse it: a write's result is small, and must reach the client because the write was applied.
     pub async fn run(self, call: &Call, number: usize) -> Result<Output, Problem> {
         let is_read = self.op.is_read();
         let (reply, receipt) = call.execute(self.key, self.op, number).await?;
@@ -217,7 +217,7 @@ impl Plan {
     }
 }
 
-/// Runs the action of a single request. A string is returned as it is, and every other result as JSON.
+/// Runs the action of a non-batch request. The body is the raw bytes for a string value, and JSON for any other result.
 pub(super) async fn respond(call: &Call, action: Action) -> Result<Response, Problem> {
     let output = action.plan()?.run(call, 0).await?;
     let mut response = match &output {

@@ -1,8 +1,8 @@
 //! `POST /v1/batch`: several operations in one request. A batch is not a transaction.
 //!
 //! Operations on one key run in order, and different keys run concurrently. After an operation has failed, the later
-//! ones on its key are skipped. If they ran, a retry of the batch would skip them as duplicates and apply the failed
-//! write last.
+//! ones on its key are skipped. Otherwise a retry of the batch would reorder the writes: it would apply the failed
+//! write, but drop the later ones as duplicates.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -24,7 +24,7 @@ use crate::data::op::RequestError;
 const OPERATIONS_MAX: usize = 1_000;
 /// The most keys of one batch that have an operation in flight.
 const KEYS_IN_FLIGHT_MAX: usize = 16;
-/// Once the results of a batch take this much memory, its further reads fail. That is about 16 MiB of stored data.
+/// Once a batch's results use this much memory (enough for about 16 MiB of stored data), its remaining reads fail.
 const RESULT_MEMORY_MAX: usize = 48 << 20;
 /// The memory for the receipt or the error of one operation, including its JSON form.
 const RECEIPT_BYTES: usize = 2 << 10;

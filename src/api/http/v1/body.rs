@@ -16,12 +16,12 @@ use super::problem::Problem;
 /// Time limits for receiving a whole body, and for each pause within it.
 pub(super) const RECEIVE_TIME_MAX: Duration = Duration::from_secs(30);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// The most values in a JSON body. A parsed value takes far more memory than the two bytes that it may take as text.
+/// The most JSON values in one body. A value can be two bytes of text, but needs far more memory when parsed.
 const VALUES_MAX: usize = 100_000;
 /// The memory charged for each parsed value, besides its text.
 const VALUE_BYTES: usize = 256;
 
-/// Receives a body of at most `limit` bytes. `setting` names the source of that limit.
+/// Receives a body of at most `limit` bytes. The error for a larger body cites `setting` as the source of the limit.
 pub(super) async fn receive(mut body: Body, limit: usize, setting: &str, charge: &Charge) -> Result<Bytes, Problem> {
     let too_large = || Problem::too_large(format!("the body has more than {limit} bytes ({setting})"));
     let too_slow = || Problem::new(StatusCode::REQUEST_TIMEOUT, "ERR", "the request's body arrived too slowly");
@@ -56,7 +56,7 @@ pub(super) fn parse<T: DeserializeOwned>(body: &[u8], charge: &Charge) -> Result
     serde_json::from_slice(body).map_err(|error| Problem::malformed(format!("the body is not valid: {error}")))
 }
 
-/// Deserializes a whole number. As in JSON Schema, `5.0` is one too.
+/// Deserializes a whole number. As in JSON Schema, a number with a zero fraction, such as `5.0`, is accepted.
 pub(super) fn whole<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
     optional_whole(deserializer)?.ok_or_else(|| Error::custom("expected a whole number, not null"))
 }

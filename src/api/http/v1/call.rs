@@ -49,7 +49,7 @@ pub(super) struct Call {
     pub connection: Arc<Connection>,
     consistency: Consistency,
     idempotency_key: Option<OpId>,
-    /// The monotonic times at which the body had arrived, and at which the request times out.
+    /// The monotonic time at which the whole body had arrived. The request times out at `deadline_us`.
     began_us: u64,
     deadline_us: u64,
     hung_up: Arc<HungUp>,
@@ -250,8 +250,8 @@ fn idempotency_key(head: &Parts, route: &Route) -> Result<Option<OpId>, Problem>
     })
 }
 
-/// Derives the operation ID of one write from the request's `Idempotency-Key`, keeping its timestamp. The ID depends on
-/// the key, so that a client that reuses an `Idempotency-Key` for another key does not lose that write.
+/// Derives the operation ID of one write from `id`, the request's `Idempotency-Key`, keeping its timestamp. The data
+/// `key` is hashed in, so a write that reuses an `Idempotency-Key` on another data key is not dropped as a duplicate.
 fn derive_op_id(id: OpId, key: &Key, number: usize) -> OpId {
     let seed = [&id.0[..], &(number as u64).to_be_bytes(), &key.namespace.0.to_be_bytes(), &key.bytes].concat();
     let hash = hash64(&seed);

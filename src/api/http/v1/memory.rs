@@ -1,7 +1,7 @@
 //! The memory budget for the bodies and replies of all HTTP requests to a node.
 //!
-//! A request may grow while it is small, or while the other requests together are below the limit. Small requests are
-//! therefore always served, and a request that is alone can be as large as the size limits allow.
+//! A request gets more memory if its total stays small, or if all other requests together are below the budget. Small
+//! requests are therefore always served, and a request that is alone can be as large as the size limits allow.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -13,7 +13,7 @@ use crate::data::op::RequestError;
 /// The budget is a quarter of the node's `memory` setting, within these bounds.
 const LIMIT_MIN: u64 = 32 << 20;
 const LIMIT_MAX: u64 = 512 << 20;
-/// Every request may hold this many bytes. The connection limit bounds their sum.
+/// The bytes that a request may hold even if the budget is exhausted. The connection limit bounds the total.
 const SMALL_BYTES: usize = 64 << 10;
 
 pub(super) struct Memory {

@@ -62,7 +62,8 @@ use routes::ROUTES;
 use state::CONNECTIONS_MAX;
 pub(crate) use state::{Api, ApiSettings};
 
-/// An upper bound on the time from the head of a request to its response: the body, the timeout, and a delayed login.
+/// The longest time from a request's headers to its response: receiving the body, the longest timeout, and 10 s for a
+/// delayed login.
 pub(super) const REQUEST_TIME_MAX: Duration =
     Duration::from_secs(body::RECEIVE_TIME_MAX.as_secs() + query::TIMEOUT_MAX_MS / 1_000 + 10);
 

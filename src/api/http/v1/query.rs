@@ -122,7 +122,7 @@ impl Query {
         self.text(parameter)?.parse().ok()
     }
 
-    /// Returns `default` with the options of this request applied. The result may be impossible to meet.
+    /// Returns `default`, overridden by this request's parameters. Does not check that the cluster can meet the result.
     pub fn consistency(&self, default: Consistency) -> Result<Consistency, Problem> {
         let level = |parameter: &Parameter| {
             let parsed = self.text(parameter).map(|text| text.parse::<Level>()).transpose();
@@ -151,7 +151,7 @@ impl Query {
 }
 
 impl Parameter {
-    /// Checks a value against a list or a range. The parser of a parameter with a pattern checks that pattern.
+    /// Checks `text` against this parameter's allowed words or range. Patterns are checked later, during parsing.
     fn check(&self, text: &str) -> Result<(), Problem> {
         let allowed = match self.values {
             Values::OneOf(words) if !words.contains(&text) => words.join(", "),

@@ -25,7 +25,7 @@ pub(super) struct Route {
     /// The OpenAPI operation ID.
     pub id: &'static str,
     pub summary: &'static str,
-    /// The query parameters besides those that every route with this kind of handler takes.
+    /// The query parameters that this route accepts in addition to the standard ones for its [`Handler`].
     extra: &'static [Parameter],
     pub input: Input,
     /// The schema of the response, or `None` for raw bytes.

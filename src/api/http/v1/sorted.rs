@@ -73,7 +73,7 @@ impl PartialSchema for SortedSetWritten {
 
 impl ToSchema for SortedSetWritten {}
 
-/// Returns the read of the members whose scores are within the inclusive `bounds`.
+/// Builds the operation that reads the members whose scores are within the inclusive `bounds`.
 pub(super) fn range(bounds: [Option<Score>; 2], reverse: bool, offset: u32, limit: Option<u32>) -> Result<Op, Problem> {
     let bound = |score: Option<Score>| score.map_or(Ok(Bound::Unbounded), |score| score.value().map(Bound::Included));
     let range = match bounds {

@@ -15,7 +15,7 @@ use crate::net::tls::Identity;
 /// The most connections that may use the API. The rest of the listener's 256 remain for probes and metrics, so that
 /// load or an outage does not fail a liveness probe.
 pub(super) const CONNECTIONS_MAX: usize = 192;
-/// The most reads that all batches of a node have in flight.
+/// The maximum number of reads in flight, summed over all batch requests on this node.
 const BATCH_READS_IN_FLIGHT_MAX: usize = 64;
 
 /// The settings of the `[http]` section that concern the API.

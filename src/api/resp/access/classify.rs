@@ -1,4 +1,4 @@
-//! The right that each command needs. A command that neither its flags nor this file classify needs `@admin`.
+//! The right that each command needs. The default, if neither a command's flags nor its name select one, is `@admin`.
 
 use bytes::Bytes;
 
@@ -17,12 +17,12 @@ pub(super) enum Need {
     Write,
     /// `@read` or `@write`. Each command of the script is checked as well.
     Script,
-    /// `@pubsub`, and the channels in the first `count` arguments.
+    /// `@pubsub`, and access to each channel that the first `count` arguments name.
     Channels {
         count: usize,
         are_patterns: bool,
     },
-    /// `is_audited` is false for commands that change nothing, or that write their own audit line.
+    /// `@admin`. `is_audited` is false for commands that change nothing, or that write their own audit line.
     Admin {
         is_audited: bool,
     },
@@ -64,7 +64,8 @@ pub(super) fn need(command: &Command, arguments: &[Bytes]) -> Need {
 /// The subcommands of `CLIENT` that concern only the client's own connection.
 const CLIENT_SELF: [&str; 9] = ["id", "getname", "setname", "setinfo", "info", "reply", "no-evict", "no-touch", "help"];
 
-/// Returns the commands that need `category`, for `ACL CAT`. A command with subcommands counts by its strictest one.
+/// Returns the commands that need `category`, for `ACL CAT`. A command whose subcommands need different rights is
+/// listed under the strictest right.
 pub(in crate::api::resp) fn commands_of(table: Table, category: Category) -> Vec<&'static str> {
     let has = |command: &Command| match need(command, &[]) {
         Need::Connect => false,

@@ -1,7 +1,7 @@
 //! Applies the access rules to RESP commands.
 //!
-//! A command is checked three times: by its category and declared keys before its handler runs, by the requests of its
-//! plan before any of them is sent, and by each later request of a plan with several steps.
+//! Rights are checked at three points: the command's category and declared keys before its handler runs, all requests
+//! of its plan before any is sent, and, in a plan with several steps, each request of the later steps.
 
 mod classify;
 
@@ -21,8 +21,8 @@ use crate::host::submit;
 pub(super) use classify::commands_of;
 use classify::{Need, need};
 
-/// The error of a handler that has left its work in `Login::deferred`. A connection awaits that work instead of
-/// sending the error; a transaction or script cannot.
+/// The error that a handler returns after storing asynchronous work in `Login::deferred`. The connection normally
+/// awaits that work and drops the error. The client sees it only in a transaction or script, which cannot await it.
 const DEFERRED: &str = "ERR this command must be sent on its own, outside a transaction or script";
 
 impl From<Denial> for Refusal {
@@ -78,8 +78,8 @@ pub(super) fn log_in(call: &Call<'_>, user: Bytes, password: Bytes, then: Finish
     })
 }
 
-/// Checks a command before its handler runs. `arguments` starts with the command's name. Returns the caller if the
-/// command's plan must be checked too.
+/// Checks the user's rights to a command before its handler runs. `arguments` starts with the command's name. Returns
+/// the user if their rights are restricted, so that the requests of the command's plan must be checked too.
 pub(super) fn check_command(
     command: &Command,
     arguments: &[Bytes],

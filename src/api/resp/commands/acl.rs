@@ -1,4 +1,4 @@
-//! `ACL`: manages the users of the whole cluster, and lists this node's refusals.
+//! `ACL`: manages the users of the whole cluster, and lists the access that this node has denied (`ACL LOG`).
 
 use bytes::Bytes;
 

@@ -1,11 +1,11 @@
 //! `CLUSTER`: presents the layout as a Redis Cluster, so that cluster clients connect directly to an owner.
 //!
 //! Every owner accepts reads and writes. The first live owner of a slot is reported as its master and the other live
-//! owners as replicas. If all owners are down, the first owner is reported, because clients reject a map with gaps.
-//! A node that is cut off from its peers reports those peers in its own place (see `failover`).
+//! owners as replicas. If all owners are down, the first owner is reported, because clients reject a map with gaps. A
+//! node that is cut off from its peers reports those peers as live instead of itself (see `failover`).
 //!
-//! With `resp.cluster_port_offset`, the map names each node's second listener and lists masters only. Some clients keep
-//! the first role in which they find a node, and would otherwise not scan every node.
+//! With `resp.cluster_port_offset`, the slot map gives each node's second listener and lists masters only. Some clients
+//! scan only masters, and would skip a node that they first saw listed as a replica.
 
 use std::fmt::Write;
 

@@ -150,7 +150,8 @@ impl Transfer {
         step(self.from.clone(), op, move |value| self.read_expiry(kind, value))
     }
 
-    /// Reads a sorted set from the cursor `from` on. `read` holds the earlier pages, whose members have `bytes` bytes.
+    /// Reads the source sorted set, starting at cursor `from`. `read` holds the members and scores of the earlier
+    /// pages, and `bytes` is the total length of those members.
     fn read_sorted_set(self, mut read: Vec<(Bytes, Bytes)>, bytes: usize, from: u64) -> Plan {
         let op = SortedOp::Page { from, limit: STEP_ENTRIES_MAX as u32 }.into_op();
         step(self.from.clone(), op, move |page| {
@@ -317,13 +318,14 @@ impl Transfer {
 struct SortedDrain {
     copied: HashMap<Bytes, f64>,
     removed: HashSet<Bytes>,
-    /// Members that were removed a second time, because a client had added them again. They belong to the source.
+    /// Members that a client added to the source again after their removal, and that a later step removed once more.
+    /// They are written back to the source at the end.
     recreated: Vec<Scored>,
 }
 
 impl SortedDrain {
-    /// Records members removed from the source. Returns those that are new or have a new score since the copy, except
-    /// members removed for the second time, which go to `recreated`.
+    /// Records `members` as removed from the source. Returns those that the destination needs because they were added
+    /// or changed after the copy. A member that was already removed once goes to `recreated` instead.
     fn record(&mut self, members: Vec<Scored>) -> Vec<Scored> {
         let mut changed = Vec::new();
         for (member, score) in members {
@@ -337,7 +339,8 @@ impl SortedDrain {
     }
 }
 
-/// Returns the write that gives a member back to the source. It is an increment, so that later increments survive.
+/// Returns the write that puts a removed member back into the source. It adds the score instead of setting it, so that
+/// it does not overwrite increments made since the removal.
 fn restore((member, by): Scored) -> Op {
     SortedOp::Increment { member, by, rule: ScoreRule::ALWAYS }.into_op()
 }

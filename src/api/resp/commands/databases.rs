@@ -28,7 +28,8 @@ fn select(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     Ok(Plan::Now(Frame::OK))
 }
 
-/// Validates a flush, which the connection then runs (see `flush`). The plan is the error for use in a transaction.
+/// Validates `FLUSHDB` or `FLUSHALL`; the connection does the work (see `flush`). The returned plan is an error reply
+/// that is used only in a transaction or script.
 fn flush(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     match &call.arguments[1..] {
         [] => {}

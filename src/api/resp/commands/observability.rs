@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::prelude::*;
 use crate::host::telemetry::{HotKey, SLOW_ENTRIES_MAX, SlowEntry, Telemetry, log_filter};
 
-/// These commands reveal the keys of all users.
+/// The flags of the commands that reveal the keys of all users, and so are for administrators only.
 const INSPECTS: Flags = ADMIN | NOSCRIPT | LOADING | STALE;
 
 pub const COMMANDS: &[Command] = &[

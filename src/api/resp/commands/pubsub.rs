@@ -37,7 +37,8 @@ fn check_name(call: &Call<'_>, name: &[u8]) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Checks the names of a command that changes subscriptions. Its plan runs only in a transaction or a script.
+/// Validates the channels or patterns of a subscribe or unsubscribe command; the connection makes the change. The
+/// returned plan is an error reply that is used only in a transaction or script.
 fn subscription(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     call.arguments[1..].iter().try_for_each(|name| check_name(call, name))?;
     Ok(outside_transactions(call))

@@ -175,9 +175,9 @@ fn reset(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     now(Frame::Simple("RESET"))
 }
 
-/// Returns how many replicas other than the coordinator had acknowledged the connection's recent writes when they were
-/// answered (see [`WriteAcks`](crate::api::resp::session::WriteAcks)). If those are too few, the connection then waits
-/// for more, except in a transaction (see `wait`).
+/// Implements `WAIT`. Plans a reply with the lowest acknowledgement count among the connection's recent writes (see
+/// [`WriteAcks`](crate::api::resp::session::WriteAcks)), minus one for Redis's master. If the client wants more, the
+/// connection then waits for them, except in a transaction (see `api::resp::wait`).
 fn wait(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     integer(&call.arguments[1])?;
     if integer_or(&call.arguments[2], "ERR timeout is not an integer or out of range")? < 0 {

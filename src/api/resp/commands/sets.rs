@@ -16,7 +16,7 @@ use crate::wire::message::{PAGE_BYTES, PAGE_PLACES};
 const PICKED_MAX: u32 = PAGE_PLACES / 2;
 /// The number of members that a large `SPOP` removes with its first request, before the members' size is known.
 const TAKEN_FIRST: u32 = 1_000;
-/// The bytes that a set member counts toward the size limit of one page of a paged read, in addition to its length.
+/// The overhead in bytes that each set member adds, on top of its length, to the size of a page in a paged read.
 const MEMBER_ROW_BYTES: usize = 32;
 
 pub const COMMANDS: &[Command] = &[

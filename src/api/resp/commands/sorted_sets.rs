@@ -41,7 +41,7 @@ pub(super) const COMMANDS: &[Command] = &[
     keyed("zscan", -3, READ, GROUP, "Iterate over the members", zscan),
 ];
 
-/// The maximum number of distinct members from which `ZRANDMEMBER` chooses with repetition.
+/// With a negative count, `ZRANDMEMBER` fetches at most this many distinct members and picks from them with repetition.
 const REPEATED_FROM_MAX: u64 = 10_000;
 
 fn score(argument: &[u8]) -> Result<f64, Refusal> {
@@ -306,7 +306,7 @@ fn zmpop(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     Ok(pop_first(keys.iter().rev().cloned().collect(), pop(count, highest)))
 }
 
-/// Plans `op` on each key, starting with the last of `keys`, until one has members.
+/// Plans the pop `op` on one key after another until a key yields members. `keys` is in reverse: the last goes first.
 fn pop_first(mut keys: Vec<Bytes>, op: SortedOp) -> Plan {
     let Some(key) = keys.pop() else { return Plan::Now(Frame::NullArray) };
     let name = Frame::Bulk(key.clone());

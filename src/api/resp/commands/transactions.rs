@@ -28,7 +28,7 @@ fn multi(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     Ok(Plan::Now(Frame::OK))
 }
 
-/// Closes the transaction. The plan replies with an empty array; the connection runs the queued commands instead.
+/// Closes the transaction. The plan's empty array is a placeholder: the connection runs the queued commands instead.
 fn exec(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     end(call, "ERR EXEC without MULTI")?;
     if call.is_named {

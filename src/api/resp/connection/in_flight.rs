@@ -21,10 +21,11 @@ use crate::host::clock;
 use crate::host::reply::HungUp;
 use crate::host::telemetry::{Phases, in_scope};
 
-/// The connection's own data that travels with a single request.
+/// The connection's bookkeeping for a single-request command. It comes back with the request's response.
 pub(super) struct RequestTag {
     pub style: ReplyStyle,
-    /// A copy of a read with a possibly large result, so that it can be repeated if memory is short.
+    /// A copy of the request if it is a read whose result may be large. If that result is dropped for lack of memory,
+    /// the read runs again from this copy.
     pub read: Option<(Key, Op, RequestOptions)>,
     pub phases: Phases,
 }

@@ -73,7 +73,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         (prepared, job.map_or(Extra::None, Extra::Job))
     }
 
-    /// Returns the job of a `WAIT`, unless the acknowledgements that its `plan` reports are enough.
+    /// Returns the job that waits for more replicas for a `WAIT`, or `None` if the count in `plan` is already enough.
     fn wait_job(&mut self, arguments: &[Bytes], plan: &Plan, terms: RequestOptions) -> Option<Job> {
         let writes = self.recent_writes.report();
         let Plan::Now(Frame::Integer(known)) = plan else { return None };

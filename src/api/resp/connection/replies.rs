@@ -52,8 +52,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.finish(Finished { done, style }, phases, started);
     }
 
-    /// Returns a read to run again because its large result was dropped for lack of memory. The read is returned only
-    /// once its reply is the next to send and the unsent output is below its limit.
+    /// Returns a read that must run again because its large result was dropped for lack of memory. Returns `None` until
+    /// such a read is the oldest command in the queue and the unsent output is below its limit.
     pub(super) fn next_deferred(&mut self) -> Option<(u64, Work)> {
         if self.out.len() >= self.out_bytes_high() {
             return None;
@@ -134,8 +134,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Returns true if the connection should be closed in place of the "unavailable" error that was just dequeued.
     ///
-    /// Other commands must not be in flight, because they might be applied. The session must have the default
-    /// consistency and timeout, because a client that reconnects automatically would silently lose any other setting.
+    /// No other command may be queued, because the client would not learn whether it was applied. The session must have
+    /// the default consistency and timeout, because an automatic reconnect would silently lose any other setting.
     fn should_fail_over<B: Backend>(&mut self, backend: &B) -> bool {
         let defaults = &self.server.options;
         !self.server.settings.retry_prefixes

@@ -86,7 +86,7 @@ pub(super) struct Finished {
 pub(super) struct Group {
     /// The request that the first command would have made alone.
     pub first: (Key, Op, RequestOptions),
-    /// The number of further commands, and the sum of their increments.
+    /// The number of commands after the first. `later_sum` is the sum of their increments.
     pub followers: usize,
     pub later_sum: i64,
 }
@@ -103,7 +103,8 @@ pub(super) struct Connection<S> {
     pub queue: Queue<Work, QueuedReply>,
     /// Sum of `ReplyStyle::queue_bytes` over all queued commands.
     pub queue_bytes: usize,
-    /// A parsed command that cannot start yet: it must run alone after all earlier ones, or it just waited for memory.
+    /// A parsed command that cannot start yet. Either it must run alone and earlier commands are still queued, or it
+    /// waited for memory and the connection must first check that the client is still there.
     pub held: Option<(Resolved, ReplyStyle)>,
     /// True while a command that must run alone (a barrier) is in flight; later commands wait for it.
     pub exclusive: bool,

@@ -36,7 +36,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.reaches_eof(wait).await
     }
 
-    /// Returns true if the client's input ends within `wait` and within one more buffer of data.
+    /// Reads more input. Returns true if the stream ends or fails before `wait` elapses and before the buffer is full.
     pub(super) async fn reaches_eof(&mut self, wait: Duration) -> bool {
         tokio::time::timeout(wait, unconstrained(poll_fn(|context| self.poll_eof(context)))).await.unwrap_or(false)
     }

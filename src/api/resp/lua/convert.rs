@@ -15,7 +15,7 @@ use crate::host::locks::lock_anyway as lock;
 
 /// The maximum nesting of the tables in a reply.
 const DEPTH_MAX: usize = 64;
-/// The limits on the distinct status lines that scripts return during the life of the process.
+/// The most distinct status replies of scripts that are kept for the life of the process, and the longest one kept.
 const STATUSES_MAX: usize = 1_000;
 const STATUS_BYTES_MAX: usize = 256;
 

@@ -13,7 +13,7 @@ use super::errors::{out_of_memory, stopped};
 
 /// The maximum nesting of encoded tables. The parser has the same limit.
 const DEPTH_MAX: usize = 128;
-/// An array longer than this must have at least half of its elements.
+/// An array whose highest index exceeds this is refused as too sparse if more than half of its elements are `nil`.
 const SPARSE_LENGTH_MAX: i64 = 10;
 
 /// Returns `value` as JSON. Fails if the text exceeds `bytes_max`, or once `stop` is true.

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The maximum number of captures in a pattern, as in Lua.
 const CAPTURES_MAX: usize = 32;
-/// The maximum number of nested choices, which bounds the matcher's stack.
+/// The matcher's maximum recursion depth, which bounds its stack. Captures and quantifiers recurse.
 const DEPTH_MAX: usize = 200;
 
-/// A message for the script about an invalid pattern, or about the interruption.
+/// The result of a matching step. The error tells the script that the pattern is invalid or the match was interrupted.
 type Matched<T> = Result<T, &'static str>;
 
 #[derive(Clone, PartialEq, Eq, Debug)]

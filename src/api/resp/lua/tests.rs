@@ -99,7 +99,7 @@ fn a_script_reaches_nothing_outside_the_interpreter() {
     assert_eq!(reply("return string.left"), "$-1", "a run leaves no state");
 }
 
-/// The reference is the C matcher of an interpreter without the sandbox.
+/// Compares the sandbox's pattern matcher with Lua's own C matcher, run in an interpreter without the sandbox.
 #[test]
 fn patterns_behave_like_luas_own() {
     let source = r#"

@@ -24,7 +24,7 @@ use crate::wire::relay::Publication;
 
 use inbox::{Inbox, Push};
 
-/// The matching steps that each pattern may take per message, beyond a linear scan of the channel.
+/// The work limit for matching one pattern against one message's channel name, in glob steps beyond a linear scan.
 const PATTERN_STEPS: usize = 4_096;
 
 /// The kind of a subscription.

@@ -132,7 +132,7 @@ impl Subscriber {
         }
     }
 
-    /// Queues the confirmation of a change. `words` is indexed by [`Topic`].
+    /// Queues the reply to a subscription change. `words` has its first element, such as `subscribe`, per [`Topic`].
     fn confirm(&self, topic: Topic, words: [&'static str; 3], name: Option<Bytes>) {
         let of = |topic: Topic| self.names[topic as usize].len();
         self.client.state.subscriptions[topic as usize].store(of(topic), Ordering::Relaxed);

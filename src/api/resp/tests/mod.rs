@@ -569,7 +569,7 @@ async fn random_picks_are_limited_by_reply_size() {
     }
 }
 
-/// Each set alone is within the reply limit.
+/// One read of the set fits in the reply size limit, but two reads by the same command do not.
 #[tokio::test]
 async fn the_reply_limit_covers_all_sets_of_a_command() {
     let large = Bytes::from(vec![0; 8 * MIB]);
@@ -632,7 +632,7 @@ async fn spop_stops_after_the_client_disconnects() {
     assert_eq!(node.state().keys["s".as_bytes()], set("b c"));
 }
 
-/// With these options, one write holds about 1,000 members.
+/// The test lowers `message_size_max` so that one write request can carry only about 1,000 members.
 #[tokio::test]
 async fn an_oversized_store_is_rejected_before_the_first_step() {
     let options = RespOptions { message_size_max: 160_000, ..RespOptions::default() };
@@ -722,7 +722,7 @@ async fn a_failed_step_reports_whether_earlier_steps_changed_data() {
     client.expect("SUNIONSTORE text s\r\nSUNIONSTORE ending s\r\n", part.repeat(2)).await;
 }
 
-/// A used operation ID is deduplicated, so a retry must not assign it to a different step.
+/// A write that reuses an operation ID is dropped as a duplicate, so a retry must give each step the same ID as before.
 #[tokio::test]
 async fn steps_keep_their_operation_ids_when_an_earlier_one_is_not_needed_any_more() {
     let node = Node::new([("text", Value::Text("v".into())), ("s", set("a"))]);

@@ -51,7 +51,7 @@ impl<B: Backend> Lease<B> {
     }
 }
 
-/// A backend that sends every request to the locked key, as a command of the transaction or script (the unit).
+/// A backend that runs every request under the lock that a transaction or script (the unit) holds on its key.
 ///
 /// The caller checks that its commands name only that key. The key's namespace is the one in which the unit began, even
 /// if the connection has selected another since.

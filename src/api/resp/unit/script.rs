@@ -135,8 +135,8 @@ struct Progress {
 }
 
 impl Progress {
-    /// Returns the reply of a script that was ended by the error `cause`. Unless the script certainly changed nothing,
-    /// the reply has a code on which no client retries.
+    /// Returns the reply of a script that was ended by the error `cause`. If the script may have changed data, the
+    /// error code is `INCOMPLETE`, on which no client retries. Otherwise the reply is `cause` itself.
     fn interrupted(&self, cause: &str) -> Frame {
         let Self { commands, writes } = self;
         let outcome = match cause.strip_suffix(MAY_HAVE_HAPPENED) {

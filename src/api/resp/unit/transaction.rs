@@ -157,8 +157,8 @@ impl Transaction {
     }
 }
 
-/// Returns true for a command that copies its first key and then removes it. Such a command locks that key; otherwise a
-/// second one could find a partly removed value, and replace the complete copy with it.
+/// Returns true for a command that copies its source key and then removes it. Such a command locks the source;
+/// otherwise a concurrent move could read the partly removed source, and overwrite the complete copy with it.
 fn moves_a_key(name: &str) -> bool {
     matches!(name, "rename" | "renamenx" | "move")
 }
