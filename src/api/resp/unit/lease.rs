@@ -51,10 +51,10 @@ impl<B: Backend> Lease<B> {
     }
 }
 
-/// A backend that runs every request under the lock that a transaction or script (the unit) holds on its key.
+/// A backend that runs requests under the lock that a transaction or script (the unit) holds on its key.
 ///
-/// The caller checks that its commands name only that key. The key's namespace is the one in which the unit began, even
-/// if the connection has selected another since.
+/// The caller checks that its commands name only that key, unless it used [`Lease::backend_for_any_key`]. The key stays in
+/// the namespace in which the unit began, even if the connection has selected another since.
 #[derive(Clone)]
 pub(super) struct Held<B> {
     backend: B,
