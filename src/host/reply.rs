@@ -48,7 +48,7 @@ pub trait Answered: Send {
         None
     }
 
-    /// Receives the timing of a request that may be slow, just before its response.
+    /// Receives a request's timing just before its response, if it took at least an eighth of the slow log's threshold.
     #[doc(hidden)]
     fn record_phases(&mut self, _: Phases) {}
 }

@@ -169,8 +169,8 @@ pub enum Answer {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Kept {
     pub fsynced: bool,
-    /// Set if the replica stores a row with a later timestamp than the delta's. The coordinator must then re-timestamp
-    /// the write to be later than this.
+    /// The timestamp to beat, if the write lost to a later row or may have lost to a collected tombstone. The coordinator
+    /// then stamps the write again, apart from the exceptions in `coordinator::replicate`.
     pub newer: Option<Stamp>,
     /// Set if the replica suspects that the write joined the wrong TTL generation, and so would get the wrong expiry.
     pub strays: Option<Box<PlacementReport>>,

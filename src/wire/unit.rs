@@ -36,7 +36,7 @@ pub(crate) enum Action {
     StoreScript { id: ScriptId, source: Bytes },
     /// Returns a script from the directory as `Reply::Value`.
     FetchScript { id: ScriptId },
-    /// Removes all scripts from the script directory.
+    /// Empties the script directory: the in-memory cache that nodes consult when their own script cache misses.
     FlushScripts,
 }
 

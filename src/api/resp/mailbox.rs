@@ -97,7 +97,7 @@ impl<S: Send + 'static> Mailbox<S> {
         Self::with_timing(hung_up, |_, _| {})
     }
 
-    /// Like [`Mailbox::new`]. `record_phases` receives the timing of each request that may be slow.
+    /// Like [`Mailbox::new`], but `record_phases` is told where each slow request spent its time.
     pub(super) fn with_timing(hung_up: Arc<HungUp>, record_phases: fn(&mut S, Phases)) -> Self {
         let inner = Inner { delivered: Mutex::new(Vec::new()), waker: AtomicWaker::new(), hung_up, record_phases };
         Self { inner: Arc::new(inner), awaited: 0 }

@@ -306,9 +306,9 @@ impl Search {
     }
 }
 
-/// Returns true if the mutation wrote an entry that a later mutation may have removed by dot. That applies to fields,
-/// members, flags and siblings. Registers are removed by dot only after every owner has seen them; counter and expiry
-/// rows never are.
+/// Returns true if the mutation added a field, member, flag or sibling whose dot is no longer in its row, so a later
+/// mutation may have removed it by dot. Other rows are not checked: registers are removed by dot only after every owner
+/// has seen them, and counter and expiry rows never are.
 fn may_be_removed(one: &LogRow) -> bool {
     let is_missing = |(path, row): &(Path, Option<Row>)| {
         let by_name =

@@ -140,7 +140,7 @@ mod tests {
 
     const SECOND_US: u64 = 1_000_000;
 
-    /// One thread on which some kinds of work never end, in steps of 500 µs.
+    /// A simulated thread whose background work always has more to do. Its clock advances in steps of 500 µs.
     struct Thread {
         budget: Budget,
         now_us: u64,

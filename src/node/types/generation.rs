@@ -60,10 +60,12 @@ pub(super) fn endless_life(out: &mut Mutations, facts: &Facts, replaced: Option<
     }
 }
 
-/// Chooses the TTL generation (the part of a key's history that shares one expiry) for an addition such as `SADD`. The
-/// addition joins the key's live entries, to expire with them; any other unexpired generation may belong to a deleted
-/// value. If a new generation is needed, it gets an expiry row, so that a later `EXPIRE` finds it. If the operation ID
-/// `named` is given, the new generation is derived from it, so that all attempts choose the same one.
+/// Chooses the TTL generation (the part of a key's history that shares one expiry) for an addition such as `SADD`.
+///
+/// Unless `facts.joins` dictates the choice, the addition joins the key's live entries, to expire with them. If there
+/// are none, it avoids generations with a pending expiry, because that expiry may belong to a deleted value. A new
+/// generation gets an expiry row, so that a later `EXPIRE` finds it. Where possible, the new generation is derived from
+/// the operation ID `named`, so that all attempts choose the same one.
 pub(super) fn generation_for_addition(out: &mut Mutations, facts: &Facts, named: Option<OpId>) -> Generation {
     let Facts { object, joins, .. } = *facts;
     match joins {

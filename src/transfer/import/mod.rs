@@ -195,8 +195,8 @@ pub(crate) async fn run(
     read.map(|()| report)
 }
 
-/// Reads all sources in order and starts writing each item. An unreadable record source ends the import; other failures
-/// are reported and counted.
+/// Reads all sources in order and starts writing each item. An I/O error in a file of records ends the import. Other
+/// failures, such as an invalid record or an unreadable file that would become one value, are reported and counted.
 async fn read_all(import: &Arc<Import>, options: &ImportOptions, in_flight: &mut InFlight) -> Result<(), CliError> {
     for Source { path, reading, .. } in &options.sources {
         match reading {
