@@ -92,6 +92,24 @@ fn a_subscriber_that_does_not_read_is_disconnected_and_delays_nobody() {
 }
 
 #[test]
+fn a_burst_slows_its_publisher_and_no_message_is_lost() {
+    let cluster = Cluster::start("");
+    cluster.until_all_answer();
+    let (mut subscriber, mut publisher) = (cluster.resp(1), cluster.resp(2));
+    subscriber.line("SUBSCRIBE burst");
+    let publish = encode(&["PUBLISH", "burst", &"x".repeat(1 << 20)]);
+    // Each burst is larger than the backlog at which a link is congested, and smaller than a subscriber's inbox.
+    let transaction = [&b"MULTI\r\n"[..], &publish.repeat(28), b"EXEC\r\n"].concat();
+    for burst in [publish.repeat(28), transaction] {
+        publisher.send(&burst);
+        for _ in 0..28 {
+            assert!(subscriber.reply().starts_with("[message, burst, xxx"));
+        }
+    }
+    assert!(cluster.resp(2).line("INFO stats").contains("tidewater_pubsub_unsent_messages:0\r\n"));
+}
+
+#[test]
 fn a_subscriber_that_loses_its_rights_is_disconnected() {
     let cluster = Cluster::start("");
     cluster.until_all_answer();

@@ -1,5 +1,5 @@
-//! Applies the client buffer budget to one connection over time: it admits large commands and detects a client that
-//! stalls while holding memory.
+//! Applies the client buffer budget to one connection over time: it admits large commands, and limits how long a
+//! client may hold memory that other clients need.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -12,6 +12,9 @@ use crate::api::resp::memory::{Account, Threshold};
 /// A client counts as stalled after this many consecutive timer ticks (seconds, except in tests) in which the server
 /// waited for it and it transferred less than [`PROGRESS_BYTES`].
 const STALL_TICKS: u32 = 5;
+/// The timer ticks (seconds, except in tests) that a client has to complete one command or transaction, however much it
+/// sends meanwhile. A client within its guaranteed share of buffer memory may stall for this long too.
+const DEADLINE_TICKS: u32 = 30;
 /// Bytes that a client must send or receive per timer tick (one second, except in tests) to count as making progress.
 const PROGRESS_BYTES: usize = 16 << 10;
 /// How many times per timer tick (one second, except in tests) a command that waits for buffer memory checks whether
@@ -42,9 +45,20 @@ pub(super) enum Tick {
     Recheck,
     /// The connection transferred almost no data during the last timer period and should free its empty buffers.
     Idle,
-    /// The client must lose its buffers: it has stalled while holding more than its guaranteed share of buffer memory,
-    /// and other clients are short of memory.
+    /// The client must lose its incomplete command and its transaction: it has taken too long to complete them, and
+    /// other clients are short of memory.
+    Overdue,
+    /// The client must lose its buffers: it has stalled, and other clients are short of memory.
     Evict,
+}
+
+/// The ways in which a connection is waiting for its client.
+#[derive(Clone, Copy)]
+pub(super) struct Awaiting {
+    /// The client has yet to send the rest of a command or transaction.
+    pub input: bool,
+    /// The client has yet to read replies or messages.
+    pub output: bool,
 }
 
 /// One connection's share of the client buffer budget, with the timers that enforce it.
@@ -59,6 +73,8 @@ pub(super) struct Backpressure {
     /// Bytes sent and received during the current period of `stall_timer`.
     transferred: usize,
     stalled_ticks: u32,
+    /// The periods of `stall_timer` spent waiting for the rest of the current command or transaction.
+    input_ticks: u32,
     /// The node-wide number of refused requests for buffer memory at the start of the current period of `stall_timer`.
     /// An increase shows that clients are competing for memory.
     denials: u64,
@@ -75,6 +91,7 @@ impl Backpressure {
             stall_timer: None,
             transferred: 0,
             stalled_ticks: 0,
+            input_ticks: 0,
             denials: 0,
         }
     }
@@ -102,6 +119,11 @@ impl Backpressure {
         std::mem::replace(&mut self.admission, Admission::NotNeeded) == Admission::Admitted { waited: true }
     }
 
+    /// Gives the client the full time limit for completing its next command or transaction.
+    pub fn restart_deadline(&mut self) {
+        self.input_ticks = 0;
+    }
+
     /// Returns true if the connection must not read, because its incomplete command is waiting for memory.
     pub fn is_waiting(&self) -> bool {
         matches!(self.admission, Admission::Waiting { .. })
@@ -118,8 +140,7 @@ impl Backpressure {
     }
 
     /// Polls the timer of a command that waits for memory, or else the timer that detects a stalled client.
-    /// `awaits_client` is true if the connection cannot proceed until the client reads or sends.
-    pub fn poll_tick(&mut self, context: &mut Context<'_>, awaits_client: bool) -> Poll<Tick> {
+    pub fn poll_tick(&mut self, context: &mut Context<'_>, awaiting: Awaiting) -> Poll<Tick> {
         if let Admission::Waiting { retries } = &mut self.admission {
             ready!(poll_timer(&mut self.retry_timer, self.tick / RETRIES_PER_TICK, context));
             *retries = retries.saturating_add(1);
@@ -128,21 +149,27 @@ impl Backpressure {
         let memory = self.account.memory();
         if self.stall_timer.is_none() {
             if self.account.charged() == 0 {
-                self.stalled_ticks = 0;
+                (self.stalled_ticks, self.input_ticks) = (0, 0);
                 return Poll::Pending;
             }
             self.denials = memory.denials();
         }
         ready!(poll_timer(&mut self.stall_timer, self.tick, context));
         let is_idle = std::mem::take(&mut self.transferred) < PROGRESS_BYTES;
-        self.stalled_ticks = if is_idle && awaits_client { self.stalled_ticks.saturating_add(1) } else { 0 };
+        let is_stalled = is_idle && (awaiting.input || awaiting.output);
+        self.stalled_ticks = if is_stalled { self.stalled_ticks.saturating_add(1) } else { 0 };
+        self.input_ticks = self.input_ticks.saturating_add(u32::from(awaiting.input));
         let is_contended = memory.denials() != self.denials;
-        let must_evict =
-            self.stalled_ticks >= STALL_TICKS && is_contended && self.account.charged() > memory.fair_share();
-        Poll::Ready(match (must_evict, is_idle) {
-            (true, _) => Tick::Evict,
-            (false, true) => Tick::Idle,
-            (false, false) => Tick::Recheck,
+        // Many clients can fill the budget together although each stays within its share.
+        let stalled_ticks_max = if self.account.charged() > memory.fair_share() { STALL_TICKS } else { DEADLINE_TICKS };
+        Poll::Ready(if is_contended && self.stalled_ticks >= stalled_ticks_max {
+            Tick::Evict
+        } else if is_contended && awaiting.input && self.input_ticks >= DEADLINE_TICKS {
+            Tick::Overdue
+        } else if is_idle {
+            Tick::Idle
+        } else {
+            Tick::Recheck
         })
     }
 }

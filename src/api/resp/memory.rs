@@ -1,9 +1,10 @@
 //! The node-wide memory budget for the buffers of Redis clients.
 //!
 //! Every connection charges all its buffers to one [`ClientMemory`]: incomplete commands, read-ahead input, queued
-//! commands, replies being collected and unsent replies. One rule decides whether a buffer may grow: it may if it is
-//! within the connection's fair share, or if the *other* holders together are below a threshold. Small clients are
-//! therefore always served, and a client that is alone can use the largest command and reply that the limits allow.
+//! commands, running scripts, subscriptions, replies being collected and unsent replies. One rule decides whether a
+//! buffer may grow: it may if it is within the connection's fair share, or if the *other* holders together are below a
+//! threshold. Small clients are therefore always served, and a client that is alone can use the largest command and
+//! reply that the limits allow.
 //!
 //! | Memory held by others | Effect on a connection above its fair share |
 //! |---|---|
@@ -11,7 +12,8 @@
 //! | [`Threshold::Reject`] | large commands and large replies to reads fail with `OVERLOADED` |
 //! | [`Threshold::Critical`] | writes that return stored values (`GETDEL`) fail before they are executed |
 //!
-//! A client that stalls while holding memory that other clients need loses that memory (see `backpressure`).
+//! A client that stalls, or is slow to complete a command or transaction, loses the memory that other clients need (see
+//! `backpressure`). Subscriptions have no deadline, so they may fill only a part of the budget.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -68,6 +70,11 @@ impl ClientMemory {
 
     pub fn limit(&self) -> usize {
         self.limit
+    }
+
+    /// Returns the limit on the memory of all subscriptions. It is too low for subscriptions alone to slow any client.
+    pub fn subscription_bytes_max(&self) -> usize {
+        self.bytes_at(Threshold::Throttle) / 2
     }
 
     pub fn used(&self) -> usize {

@@ -1,7 +1,7 @@
 //! Carries the frontends' traffic between nodes: published messages, and the causal contexts that `WAIT` compares.
 //!
 //! None of it is stored or resent. It travels in the transfer class, whose priority is below that of replication, and
-//! it may fill only a fraction of that class's queue.
+//! it may fill only a part of that class's queue.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,17 +15,23 @@ use tokio::sync::{Semaphore, oneshot};
 use super::Handle;
 use crate::data::context::Context;
 use crate::data::id::NodeId;
-use crate::data::op::Key;
+use crate::data::op::{Key, RequestError};
 use crate::host::clock;
 use crate::host::locks::lock_anyway as lock;
+use crate::net::link::Link;
+use crate::ring::layout::Member;
 use crate::ring::slot;
+use crate::ring::view::View;
 use crate::wire::frame::Class;
 use crate::wire::peer_frame::PeerFrame;
 use crate::wire::relay::{Publication, RelayMessage};
 
-/// A relayed message is dropped if this many bytes, or `QUEUED_FRAMES_MAX` frames, already wait on the peer's link.
-const QUEUED_BYTES_MAX: usize = 16 << 20;
-const QUEUED_FRAMES_MAX: usize = 24 << 10;
+/// The backlog of a congested link. Publishers wait for such a link if its peer is up; other relayed messages are dropped.
+const CONGESTED: Backlog = Backlog { bytes: 16 << 20, frames: 24 << 10 };
+/// The backlog at which publishing fails. It is below the link's own limit, at which the link would drop the message.
+const FULL: Backlog = Backlog { bytes: 32 << 20, frames: 28 << 10 };
+/// How often the first waiting publisher checks the links, which do not report when their queues shrink.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(2);
 /// The most requests for causal contexts that a node serves at once. It ignores further ones, and their senders repeat
 /// them.
 const SERVED_MAX: usize = 1_024;
@@ -41,6 +47,20 @@ static KEY_OF_SLOT: LazyLock<Vec<[u8; 2]>> = LazyLock::new(|| {
     keys
 });
 
+/// An amount of data that waits on a link, as a size and as a number of frames.
+#[derive(Clone, Copy)]
+struct Backlog {
+    bytes: usize,
+    frames: usize,
+}
+
+impl Backlog {
+    fn is_reached_on(self, link: &Link) -> bool {
+        let (bytes, frames) = link.waiting(Class::Transfer);
+        bytes >= self.bytes || frames >= self.frames
+    }
+}
+
 /// The subscribers of one node.
 pub(crate) trait Subscribers: Send + Sync {
     /// Queues a message for each matching subscriber, and returns their number. Must not block.
@@ -55,6 +75,10 @@ pub(super) struct Relay {
     /// The requests for causal contexts that wait for a reply, by peer and ticket.
     pending: Mutex<HashMap<(NodeId, u64), oneshot::Sender<Contexts>>>,
     serving: Arc<Semaphore>,
+    /// Orders the publishers that wait for a congested link.
+    publishers: tokio::sync::Mutex<()>,
+    /// Held from checking the links' backlogs until the published message is queued on all links.
+    broadcasting: Mutex<()>,
     unsent: AtomicU64,
 }
 
@@ -64,6 +88,8 @@ impl Default for Relay {
             subscribers: Mutex::default(),
             pending: Mutex::default(),
             serving: Arc::new(Semaphore::new(SERVED_MAX)),
+            publishers: tokio::sync::Mutex::default(),
+            broadcasting: Mutex::default(),
             unsent: AtomicU64::new(0),
         }
     }
@@ -87,26 +113,55 @@ impl Handle {
         *lock(&self.inner.relay.subscribers) = Some(subscribers);
     }
 
-    /// Sends a published message to every other member, at most once.
-    pub(crate) fn broadcast(&self, publication: Publication) {
-        let frame = PeerFrame::Relay(RelayMessage::Publish(publication)).encode();
-        for member in self.view().peers_of(self.me()) {
-            if !self.send_relayed(member.id, &frame) {
-                self.inner.relay.unsent.fetch_add(1, Ordering::Relaxed);
-            }
+    /// Waits until no link to a member that is up is congested, or until `timeout` has passed.
+    pub(crate) async fn wait_to_broadcast(&self, timeout: Duration) {
+        let is_congested = || self.peer_with_backlog(&self.view(), CONGESTED).is_some();
+        if is_congested() {
+            let drained = async {
+                let _turn = self.inner.relay.publishers.lock().await;
+                while is_congested() {
+                    tokio::time::sleep(RECHECK_INTERVAL).await;
+                }
+            };
+            let _ = tokio::time::timeout(timeout, drained).await;
         }
     }
 
-    /// Returns how often a published message was not sent to a member, because the link was down or busy.
+    /// Sends a published message to every other member, at most once. Fails, without sending it to any member, if the
+    /// link to a member that is up has no capacity for it.
+    pub(crate) fn broadcast(&self, publication: Publication) -> Result<(), RequestError> {
+        let (view, frame) = (self.view(), PeerFrame::Relay(RelayMessage::Publish(publication)).encode());
+        let _broadcasting = lock(&self.inner.relay.broadcasting);
+        if let Some(member) = self.peer_with_backlog(&view, FULL) {
+            let cause = format!("the link to {} is congested; the message was not published", member.name);
+            return Err(RequestError::Overloaded(cause));
+        }
+        for member in view.peers_of(self.me()) {
+            let link = self.inner.shared.peers.control_link(member.id);
+            let link = link.filter(|link| view.is_up(member.id) || !CONGESTED.is_reached_on(link));
+            if link.is_none_or(|link| link.send(Class::Transfer, &frame).is_err()) {
+                self.inner.relay.unsent.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns a member that is up and whose link has reached `backlog`, if there is one.
+    fn peer_with_backlog<'a>(&self, view: &'a View, backlog: Backlog) -> Option<&'a Member> {
+        view.peers_of(self.me()).find(|member| {
+            let link = self.inner.shared.peers.control_link(member.id);
+            link.is_some_and(|link| backlog.is_reached_on(&link)) && view.is_up(member.id)
+        })
+    }
+
+    /// Returns how often a published message was not sent to a member, because the member or its link was down.
     pub(crate) fn unsent_publications(&self) -> u64 {
         self.inner.relay.unsent.load(Ordering::Relaxed)
     }
 
     fn send_relayed(&self, to: NodeId, frame: &Bytes) -> bool {
-        self.inner.shared.peers.control_link(to).is_some_and(|link| {
-            let (bytes, frames) = link.waiting(Class::Transfer);
-            bytes < QUEUED_BYTES_MAX && frames < QUEUED_FRAMES_MAX && link.send(Class::Transfer, frame).is_ok()
-        })
+        let link = self.inner.shared.peers.control_link(to);
+        link.is_some_and(|link| !CONGESTED.is_reached_on(&link) && link.send(Class::Transfer, frame).is_ok())
     }
 
     /// Returns the causal contexts that `node` has for the partitions that contain `slots`, in the same order. The

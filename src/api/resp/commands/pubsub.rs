@@ -60,12 +60,9 @@ fn publish(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     };
     let (broker, node) = (call.server.broker.clone(), call.server.node());
     // The message is sent when the plan runs, so that it keeps its place in a transaction.
-    Ok(Plan::many(Vec::new(), move |_| {
-        let receivers = broker.deliver(&publication);
-        if let Some(node) = node {
-            node.broadcast(publication);
-        }
-        Frame::Integer(receivers as i64)
+    Ok(Plan::many(Vec::new(), move |_| match node.map_or(Ok(()), |node| node.broadcast(publication.clone())) {
+        Ok(()) => Frame::Integer(broker.deliver(&publication) as i64),
+        Err(error) => Frame::Error(error.into()),
     }))
 }
 

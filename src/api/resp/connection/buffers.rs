@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::state::{Connection, READ_BYTES_MIN};
-use crate::api::resp::backpressure::Tick;
+use crate::api::resp::backpressure::{Awaiting, Tick};
 use crate::api::resp::error;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::memory::{self, Threshold};
@@ -164,16 +164,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Polls the timers that retry a command waiting for buffer memory and detect a stalled client. Returns
     /// `Ready(false)` if the connection must be closed.
     pub(super) fn poll_backpressure(&mut self, context: &mut Context<'_>) -> Poll<bool> {
-        let is_sending = !self.blocked && (!self.parser.is_between_commands() || !self.buffer.is_empty());
-        // A client blocked by a full read-ahead buffer is not evicted: its pipeline overflows, which gives it errors.
-        let awaits_client = (is_sending || !self.out.is_empty()) && !self.read_ahead.is_paused();
-        match ready!(self.backpressure.poll_tick(context, awaits_client)) {
+        let can_discard = !self.parser.is_between_commands() || self.transaction.bytes() > 0;
+        let awaiting = Awaiting {
+            input: !self.blocked && (can_discard || !self.buffer.is_empty()),
+            // A client blocked by a full read-ahead buffer is not evicted: its pipeline overflows, which gives it errors.
+            output: !self.out.is_empty() && !self.read_ahead.is_paused(),
+        };
+        match ready!(self.backpressure.poll_tick(context, awaiting)) {
             Tick::Recheck => {}
             Tick::Idle => self.free_empty_buffers(),
-            Tick::Evict if self.out.is_empty() && !self.parser.is_between_commands() => {
-                self.discard_incomplete_command();
-                self.free_empty_buffers();
-            }
+            Tick::Overdue => self.discard_input(),
+            Tick::Evict if self.out.is_empty() && can_discard => self.discard_input(),
             Tick::Evict => {
                 tracing::warn!(
                     peer = self.session.client.peer,
@@ -184,6 +185,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
         }
         Poll::Ready(true)
+    }
+
+    /// Frees the incomplete command and the queued transaction. The client gets an error when it completes them.
+    fn discard_input(&mut self) {
+        self.discard_incomplete_command();
+        self.transaction.expire();
+        self.backpressure.restart_deadline();
+        self.free_empty_buffers();
     }
 
     fn free_empty_buffers(&mut self) {

@@ -48,6 +48,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     let style =
                         ReplyStyle { version: self.session.version, silent: self.is_silent(), queue_bytes, slot: None };
                     let has_waited = self.backpressure.end_command();
+                    if !self.session.in_transaction {
+                        self.backpressure.restart_deadline();
+                    }
                     let resolved = match command.is_discarded() {
                         true => Err(memory::exhausted().into()),
                         false => dispatch::resolve(command, &self.session, backend),

@@ -1,4 +1,4 @@
-//! Commands whose work a [`Plan`] cannot express: `WAIT`, flushes, the key counts of `INFO`, and subscriptions.
+//! Commands whose work a [`Plan`] cannot express: `WAIT`, flushes, the key counts of `INFO`, and pub/sub.
 //!
 //! Their handlers check the arguments like any other, and return the plan that applies inside a transaction. Outside a
 //! transaction, once the handler has accepted the command, the connection changes its subscriptions or adds a [`Job`].
@@ -18,6 +18,7 @@ use crate::api::resp::execute::{Done, execute};
 use crate::api::resp::flush;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::{Plan, RequestOptions};
+use crate::api::resp::pubsub::{pace, publishes};
 use crate::api::resp::unit::Unit;
 use crate::api::resp::wait::Wait;
 
@@ -55,6 +56,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         let prepared = dispatch::plan(&resolved, &mut self.session, &self.server, backend);
         self.observer.begin(resolved);
+        if let Some(terms) = prepared.as_ref().ok().filter(|_| publishes(name)).map(|prepared| prepared.terms) {
+            return (prepared, Extra::Job(self.publish_job(terms, backend.clone())));
+        }
         let (Ok(Prepared { plan, terms }), Some(arguments)) = (&prepared, arguments) else {
             return (prepared, Extra::None);
         };
@@ -103,6 +107,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 execute(node, ticket, plan, terms, budget).await
             })
         }))
+    }
+
+    fn publish_job<B: Backend>(&self, terms: RequestOptions, backend: B) -> Job {
+        let node = self.server.node();
+        Box::new(move |ticket, plan, budget| {
+            Box::pin(async move {
+                pace(node, terms).await;
+                execute(backend, ticket, plan, terms, budget).await
+            })
+        })
     }
 
     fn flush_job<B: Backend>(&self, name: &str, terms: RequestOptions, backend: B) -> Job {

@@ -48,7 +48,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 if !self.backpressure.account.allows(bytes, Threshold::Reject) {
                     return Err(memory::exhausted().into());
                 }
-                subscriber.subscribe(topic, names)
+                subscriber.subscribe(topic, names, self.server.memory.subscription_bytes_max())
             }
             Change::Unsubscribe(topic) => {
                 subscriber.unsubscribe(topic, names);

@@ -5,20 +5,24 @@
 //!               '-> every other member (`host::handle::relay`) -> its Broker -> ...
 //! ```
 //!
-//! Subscriptions are local to their node, because every message goes to every member. A publisher never waits: a
-//! subscriber whose inbox overflows is disconnected.
+//! Subscriptions are local to their node, because every message goes to every member. No message is skipped without
+//! notice while the members are up and linked: a publisher waits for congested links (see [`pace`]), and a subscriber
+//! whose inbox overflows is disconnected.
 
 mod inbox;
 pub(super) mod subscriber;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::api::resp::frame::Frame;
 use crate::api::resp::glob::Matcher;
+use crate::api::resp::plan::RequestOptions;
+use crate::host::handle::Handle;
 use crate::host::handle::relay::Subscribers;
 use crate::wire::relay::Publication;
 
@@ -26,6 +30,19 @@ use inbox::{Inbox, Push};
 
 /// The work limit for matching one pattern against one message's channel name, in glob steps beyond a linear scan.
 const PATTERN_STEPS: usize = 4_096;
+
+/// Returns true if the command `name`, in lower case, publishes a message.
+pub(super) fn publishes(name: &str) -> bool {
+    matches!(name, "publish" | "spublish")
+}
+
+/// Slows a publisher down to the speed of the links of `node`, waiting at most the request timeout. The plan of the
+/// publishing command must run directly afterwards; it fails if a link is still too congested.
+pub(super) async fn pace(node: Option<Handle>, terms: RequestOptions) {
+    if let Some(node) = node {
+        node.wait_to_broadcast(Duration::from_micros(terms.timeout_us)).await;
+    }
+}
 
 /// The kind of a subscription.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,6 +61,8 @@ type Table = HashMap<Bytes, BTreeMap<u64, Arc<Inbox>>>;
 pub(super) struct Broker {
     /// Indexed by [`Topic`].
     tables: RwLock<[Table; 3]>,
+    /// The approximate memory that all subscriptions use.
+    subscription_bytes: AtomicUsize,
     /// The number of subscribers that were disconnected because they read too slowly.
     pub disconnected: AtomicU64,
 }

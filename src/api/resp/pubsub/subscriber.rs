@@ -15,6 +15,7 @@ use crate::api::resp::client_state::Client;
 use crate::api::resp::error::Refusal;
 use crate::api::resp::frame::Frame;
 use crate::data::acl::Action;
+use crate::data::op::RequestError;
 
 /// The most channels and patterns to which one connection can subscribe.
 const SUBSCRIPTIONS_MAX: usize = 100_000;
@@ -24,6 +25,8 @@ const NAME_BYTES_MAX: usize = 8 << 20;
 const PATTERNS_MAX: usize = 10_000;
 /// The approximate memory that a subscription needs besides its name.
 const SUBSCRIPTION_BYTES: usize = 256;
+/// A connection may use this much memory for subscriptions even if the node's limit for all subscriptions is reached.
+const GUARANTEED_BYTES: usize = 16 << 10;
 /// How often a subscriber checks that its user may still connect. A subscriber may never send another command.
 const USER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -81,13 +84,12 @@ impl Subscriber {
     }
 
     /// Subscribes to all of `names`, or to none if that would exceed a limit. Each name's confirmation is queued before
-    /// its first message.
-    pub fn subscribe(&mut self, topic: Topic, names: &[Bytes]) -> Result<(), Refusal> {
+    /// its first message. `node_bytes_max` limits the memory of all connections' subscriptions together.
+    pub fn subscribe(&mut self, topic: Topic, names: &[Bytes], node_bytes_max: usize) -> Result<(), Refusal> {
         let own = &self.names[topic as usize];
         let new: BTreeSet<&Bytes> = names.iter().filter(|name| !own.contains(*name)).collect();
-        if self.count() + new.len() > SUBSCRIPTIONS_MAX
-            || self.name_bytes + new.iter().map(|name| name.len()).sum::<usize>() > NAME_BYTES_MAX
-        {
+        let new_name_bytes: usize = new.iter().map(|name| name.len()).sum();
+        if self.count() + new.len() > SUBSCRIPTIONS_MAX || self.name_bytes + new_name_bytes > NAME_BYTES_MAX {
             return Err(format!(
                 "ERR a connection can have at most {SUBSCRIPTIONS_MAX} subscriptions, with names of {NAME_BYTES_MAX} \
                  bytes together"
@@ -101,6 +103,15 @@ impl Subscriber {
         {
             return Err(format!("ERR a node can have at most {PATTERNS_MAX} distinct patterns").into());
         }
+        let new_bytes = new_name_bytes + new.len() * SUBSCRIPTION_BYTES;
+        if new_bytes > 0
+            && self.subscription_bytes() + new_bytes > GUARANTEED_BYTES
+            && broker.subscription_bytes.load(Ordering::Relaxed) + new_bytes > node_bytes_max
+        {
+            let cause = format!("the subscriptions of one node may use {node_bytes_max} bytes (setting memory)");
+            return Err(RequestError::Overloaded(cause).into());
+        }
+        broker.subscription_bytes.fetch_add(new_bytes, Ordering::Relaxed);
         for name in names {
             // A slice would keep the connection's whole input buffer in memory.
             let name = Bytes::copy_from_slice(name);
@@ -126,6 +137,7 @@ impl Subscriber {
         for name in names {
             if self.names[topic as usize].remove(&name) {
                 self.name_bytes -= name.len();
+                broker.subscription_bytes.fetch_sub(name.len() + SUBSCRIPTION_BYTES, Ordering::Relaxed);
                 remove(table, &name, self.client.id);
             }
             self.confirm(topic, WORDS, Some(name));
@@ -157,6 +169,7 @@ impl Drop for Subscriber {
         for (table, names) in self.broker.write().iter_mut().zip(&self.names) {
             names.iter().for_each(|name| remove(table, name, self.client.id));
         }
+        self.broker.subscription_bytes.fetch_sub(self.subscription_bytes(), Ordering::Relaxed);
         self.client.state.subscriptions.iter().for_each(|count| count.store(0, Ordering::Relaxed));
     }
 }

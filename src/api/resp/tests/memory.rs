@@ -1,15 +1,19 @@
 //! Tests of the node-wide budget for client buffers.
 
 use super::*;
-use crate::api::resp::memory::{Account, ClientMemory, exhausted};
+use crate::api::resp::memory::{Account, ClientMemory, Threshold, exhausted};
 
 const LIMIT: usize = 4 * MIB;
 
-/// Returns a server with a budget of [`LIMIT`] whose timeouts are 20 times shorter than usual.
-fn small_server() -> Arc<Server> {
+/// Returns a server with a budget of [`LIMIT`] whose timeouts count `tick_ms` as one second.
+fn server_with_tick(tick_ms: u64) -> Arc<Server> {
     let mut server = Server::new(RespOptions::default(), 7001);
-    (server.memory, server.tick) = (Arc::new(ClientMemory::new(LIMIT)), Duration::from_millis(50));
+    (server.memory, server.tick) = (Arc::new(ClientMemory::new(LIMIT)), Duration::from_millis(tick_ms));
     Arc::new(server)
+}
+
+fn small_server() -> Arc<Server> {
+    server_with_tick(50)
 }
 
 /// Occupies `bytes` of the budget until the result is dropped.
@@ -196,4 +200,81 @@ async fn client_names_are_limited() {
         let reply = client.ask(format!("{command} {}\r\n", "n".repeat(4_097))).await;
         assert!(reply.ends_with("at most 4096 bytes"), "{reply}");
     }
+}
+
+/// Opens a transaction and queues a small `SET` and one of `bytes` in it.
+async fn open_transaction(server: &Arc<Server>, node: &Node, bytes: usize) -> TestClient {
+    let mut client = TestClient::on(server, node);
+    client.expect("MULTI\r\nSET small 1\r\n", "+OK\r\n+QUEUED\r\n").await;
+    client.expect(set_large("queued", bytes), "+QUEUED\r\n").await;
+    client
+}
+
+#[tokio::test]
+async fn idle_transactions_lose_their_memory_even_within_their_shares() {
+    for (count, bytes) in [(1, 3 * MIB), (40, 64 << 10)] {
+        let (server, node) = (server_with_tick(10), Node::new([]));
+        let mut idle = Vec::new();
+        for _ in 0..count {
+            idle.push(open_transaction(&server, &node, bytes).await);
+        }
+        retry_large_set(&mut TestClient::on(&server, &node)).await;
+        let mut replies = Vec::new();
+        for client in &mut idle {
+            replies.push(client.ask("EXEC\r\n").await);
+        }
+        assert!(replies.iter().any(|reply| reply.contains("stayed open too long")), "{replies:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_transaction_cannot_keep_its_memory_by_sending() {
+    let (server, node) = (server_with_tick(10), Node::new([]));
+    let mut holder = open_transaction(&server, &node, 3 * MIB).await;
+    let other = Account::new(server.memory.clone());
+    // The server ignores empty lines, but they count as traffic.
+    let padding = [vec![b' '; 20 << 10], b"\r\n".to_vec()].concat();
+    within(async {
+        while !other.allows(MIB, Threshold::Throttle) {
+            holder.stream.write_all(&padding).await.unwrap();
+            tokio::task::yield_now().await;
+        }
+    })
+    .await;
+    let reply = holder.ask("EXEC\r\n").await;
+    assert!(reply.starts_with("-EXECABORT") && reply.contains("stayed open too long"), "{reply}");
+    holder.expect("GET queued\r\n", "$-1\r\n").await;
+}
+
+#[tokio::test]
+async fn a_transaction_may_stay_open_while_memory_is_plentiful() {
+    let (server, node) = (server_with_tick(10), Node::new([]));
+    let mut client = open_transaction(&server, &node, 3 * MIB).await;
+    tokio::time::sleep(50 * server.tick).await;
+    client.expect("EXEC\r\n", "*2\r\n+OK\r\n+OK\r\n").await;
+}
+
+#[tokio::test]
+async fn subscriptions_cannot_fill_the_budget() {
+    let (server, node) = (small_server(), Node::new([]));
+    let name = "c".repeat(30_000);
+    let confirmation = format!("$9\r\nsubscribe\r\n$30000\r\n{name}\r\n:1\r\n");
+    let mut subscribers = Vec::new();
+    let (mut refused, reply) = loop {
+        assert!(subscribers.len() * name.len() <= LIMIT / 4);
+        let mut client = TestClient::on(&server, &node);
+        let reply = client.ask(format!("SUBSCRIBE {name}\r\n")).await;
+        if reply != "*3" {
+            break (client, reply);
+        }
+        client.expect("", &confirmation).await;
+        subscribers.push(client);
+    };
+    assert!(reply.starts_with("-OVERLOADED") && reply.contains("subscriptions"), "{reply}");
+    assert_eq!(TestClient::on(&server, &node).ask("SUBSCRIBE small\r\n").await, "*3");
+    retry_large_set(&mut refused).await;
+    assert_eq!(subscribers[0].ask("UNSUBSCRIBE\r\n").await, "*3");
+    assert_eq!(refused.ask(format!("SUBSCRIBE {name}\r\n")).await, "*3");
+    subscribers.pop().unwrap().hang_up().await;
+    assert_eq!(TestClient::on(&server, &node).ask(format!("SUBSCRIBE {name}\r\n")).await, "*3");
 }

@@ -19,6 +19,7 @@ use super::execute::Done;
 use super::failover::code_if_not_applied;
 use super::frame::Frame;
 use super::plan::{Plan, RequestOptions, Scope};
+use super::pubsub;
 use super::queue::Touched;
 use super::scripts::CacheCommand;
 use crate::api::backend::Backend;
@@ -40,6 +41,8 @@ enum Step {
     Scan(Plan, RequestOptions, Scope),
     /// A `RENAME`, `RENAMENX` or `MOVE`, and its source key, which is locked while the command runs.
     Move(Plan, RequestOptions, Key),
+    /// A `PUBLISH` or `SPUBLISH`, which may have to wait for congested links.
+    Publish(Plan, RequestOptions),
     Script(Box<Invocation>),
     Cache(CacheCommand, RequestOptions),
 }
@@ -50,7 +53,7 @@ impl Step {
         match self {
             Step::Plan(plan, _) | Step::Move(plan, ..) => add_plan_keys(plan, namespace, keys),
             Step::Script(invocation) => keys.extend(invocation.key.clone()),
-            Step::Scan(..) | Step::Cache(..) => {}
+            Step::Scan(..) | Step::Publish(..) | Step::Cache(..) => {}
         }
     }
 }
@@ -121,6 +124,10 @@ impl<B: Backend> Runner<B> {
                 Ok(lease) => self.plan_on(plan, terms, Some(lease.backend_for_any_key())).await.0,
                 Err(reply) => reply,
             },
+            Step::Publish(plan, terms) => {
+                pubsub::pace(self.server.node(), terms).await;
+                self.plan(plan, terms, lease).await.0
+            }
             Step::Script(invocation) => self.script(*invocation, lease).await,
             Step::Cache(command, terms) => self.server.scripts.run(command, &self.backend, terms).await,
         }

@@ -10,11 +10,13 @@ use crate::api::resp::error::Refusal;
 use crate::api::resp::flags::ENDS_MULTI;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::{Plan, RequestOptions};
+use crate::api::resp::pubsub::publishes;
 use crate::api::resp::scripts::{CacheCommand, parse_id};
 use crate::api::resp::session::{NodeInfo, Server, Session};
 use crate::data::op::Key;
 
 const EARLIER_ERRORS: &str = "EXECABORT Transaction discarded because of previous errors.";
+const EXPIRED: &str = "EXECABORT Transaction discarded: it stayed open too long while other clients needed its memory";
 const SEVERAL_KEYS: &str = "EXECABORT Transaction discarded: it names several keys, which would run without isolation \
     (setting resp.multi_key_transactions)";
 const CONSISTENCY_OF_EXEC: &str =
@@ -33,8 +35,8 @@ pub(in crate::api::resp) enum Dispatched {
 pub(in crate::api::resp) struct Transaction {
     queued: Vec<Resolved>,
     bytes: usize,
-    /// True if a command could not be queued, so that `EXEC` must run nothing.
-    is_aborted: bool,
+    /// The error with which `EXEC` must fail, because a command could not be queued or the queue was freed.
+    abort_error: Option<&'static str>,
 }
 
 impl Transaction {
@@ -45,7 +47,14 @@ impl Transaction {
 
     /// Records that a command was refused. That aborts the transaction, if one is open.
     pub fn note_refusal(&mut self, session: &Session) {
-        *self = Self { is_aborted: session.in_transaction, ..Self::default() };
+        *self = Self { abort_error: session.in_transaction.then_some(EARLIER_ERRORS), ..Self::default() };
+    }
+
+    /// Frees the queued commands, if there are any, and aborts the transaction.
+    pub fn expire(&mut self) {
+        if !self.queued.is_empty() {
+            *self = Self { abort_error: Some(EXPIRED), ..Self::default() };
+        }
     }
 
     /// Returns true if [`Self::dispatch`] must handle the command.
@@ -101,7 +110,7 @@ impl Transaction {
         if bytes > limit {
             return Err(format!("ERR the commands of one transaction may have {limit} bytes together").into());
         }
-        if !self.is_aborted {
+        if self.abort_error.is_none() {
             self.bytes = bytes;
             self.queued.push(resolved);
         }
@@ -116,8 +125,8 @@ impl Transaction {
         server: &Server,
         facts: &dyn NodeInfo,
     ) -> Result<Box<Unit>, Refusal> {
-        if self.is_aborted {
-            return Err(EARLIER_ERRORS.into());
+        if let Some(error) = self.abort_error {
+            return Err(error.into());
         }
         // Each queued command already has its own consistency.
         if terms.consistency != session.consistency {
@@ -173,6 +182,7 @@ fn prepare(resolved: Resolved, session: &mut Session, server: &Server, facts: &d
         return Ok(Step::Move(plan, terms, Key { namespace: session.client.namespace(), bytes }));
     }
     Ok(match scripting {
+        None if publishes(command.name) => Step::Publish(plan, terms),
         None if matches!(plan, Plan::Walk(_)) => Step::Scan(plan, terms, session.client.scope()),
         None => Step::Plan(plan, terms),
         Some(arguments) if command.name == "script" => match cache_command(&arguments) {
