@@ -1,6 +1,6 @@
 //! Reads the settings of the HTTP API.
 
-use super::kinds::{host_names, switch};
+use super::kinds::{host_names, switch, time_ms};
 use super::reader::{Reader, Section};
 use crate::api::http::ApiSettings;
 use crate::host::options::NodeConfig;
@@ -11,6 +11,7 @@ pub(super) fn read<'a>(reader: &mut Reader<'a>, http: &Section<'a>) -> ApiSettin
         tls: reader.or(http, "tls", switch(), false),
         protect_status: reader.or(http, "protect_status", switch(), false),
         hosts: reader.or(http, "hosts", host_names(), Vec::new()),
+        idle_timeout_ms: reader.or(http, "idle_timeout", time_ms(1_000, 3_600_000), 5_000),
     }
 }
 

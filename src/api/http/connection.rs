@@ -9,6 +9,7 @@ use axum::http::request::Parts;
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
+use super::slots::Activity;
 use crate::host::clock;
 use crate::host::stall_detector::Absence;
 
@@ -22,6 +23,7 @@ const BACKLOG_DRAINED_US: u64 = 100_000;
 pub(super) struct Connection {
     pub peer: SocketAddr,
     pub is_tls: bool,
+    pub activity: Arc<Activity>,
     /// The socket's descriptor. It is valid during a request: the connection's task owns both socket and request.
     socket: RawFd,
     accepted_us: u64,
@@ -31,9 +33,17 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub fn new(stream: &TcpStream, peer: SocketAddr) -> Self {
+    pub fn new(stream: &TcpStream, peer: SocketAddr, activity: Arc<Activity>) -> Self {
         let (socket, accepted_us) = (stream.as_raw_fd(), clock::mono_us());
-        Self { peer, is_tls: false, socket, accepted_us, waited_for_us: Mutex::new(0), api_slot: OnceLock::new() }
+        Self {
+            peer,
+            is_tls: false,
+            activity,
+            socket,
+            accepted_us,
+            waited_for_us: Mutex::new(0),
+            api_slot: OnceLock::new(),
+        }
     }
 
     /// Returns the connection on which a request arrived.
@@ -43,8 +53,17 @@ impl Connection {
 
     /// Reserves one of `slots` for this connection's lifetime. Returns false if it holds no slot yet and none is free.
     pub fn take_api_slot(&self, slots: &Arc<Semaphore>) -> bool {
-        self.api_slot.get().is_some()
-            || slots.clone().try_acquire_owned().is_ok_and(|slot| self.api_slot.set(slot).is_ok())
+        let has_slot = self.api_slot.get().is_some()
+            || slots.clone().try_acquire_owned().is_ok_and(|slot| self.api_slot.set(slot).is_ok());
+        if has_slot {
+            self.activity.record_api_use();
+        }
+        has_slot
+    }
+
+    /// Returns the time since the connection was accepted.
+    pub fn age(&self) -> Duration {
+        Duration::from_micros(clock::mono_us().saturating_sub(self.accepted_us))
     }
 
     /// Returns true if the client closed the connection during or soon after `outage`.

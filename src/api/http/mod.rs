@@ -9,11 +9,11 @@
 //! ```
 //! This module drives hyper itself, because `axum::serve` can limit neither the wait for a request nor the number of
 //! connections. Every connection ends, regardless of the client's behaviour:
-//! 1. The head of the next request must be short and arrive within the timeout.
+//! 1. The head of the next request must be short and arrive within the idle timeout.
 //! 2. Each request is answered within the timeout, with 503 if the node has not replied. The routes of `v1` have time
 //!    limits of their own, and only they read request bodies.
-//! 3. After [`CONNECTION_AGE_MAX`] a connection accepts no more requests, and gets a limited time to finish the current
-//!    one.
+//! 3. After [`CONNECTION_AGE_MAX`] the next response closes the connection, and the client gets a limited time to read it.
+//! 4. At the connection limit, a new connection replaces one that waits for its client (see `slots`).
 //!
 //! Only the routes of `v1` change or reveal stored data. With `http.tls` the port accepts both TLS and plain HTTP, so
 //! that probes keep working.
@@ -24,11 +24,13 @@ mod dashboard;
 mod health;
 mod metrics;
 mod response;
+mod slots;
 #[cfg(test)]
 mod tests;
 mod url;
 mod v1;
 
+use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -37,7 +39,8 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Request, State};
-use axum::http::{Method, StatusCode, Uri};
+use axum::http::header::CONNECTION;
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use axum::middleware::{self, Next};
 use axum::response::Response;
 use axum::routing::get;
@@ -57,12 +60,13 @@ use crate::api::stream::AnyStream;
 use crate::net::task;
 use crate::net::tls::{TlsAcceptor, resp_server_config};
 use connection::Connection;
+use slots::{Activity, Slots};
 pub(crate) use v1::{Api, ApiSettings, JsonReceipt};
 
 /// Settings of the HTTP listener.
 #[derive(Clone, Debug)]
 pub struct HttpOptions {
-    /// Maximum concurrent connections. Further connections get a 503 and are closed.
+    /// Maximum concurrent connections. A further one replaces an idle connection, or else gets a 503 and is closed.
     pub max_connections: usize,
     /// Time limit in milliseconds for each of: receiving a request, getting the node's reply, and sending the response.
     pub timeout_ms: u64,
@@ -82,7 +86,7 @@ impl HttpOptions {
     }
 }
 
-/// Age after which a connection accepts no more requests, so that no client holds a slot forever.
+/// Age after which a connection closes with its next response, so that no client holds a slot forever.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
 /// Maximum size of the request line and headers, in bytes. hyper itself refuses paths over 64 KiB.
 const HEAD_BYTES_MAX: usize = 80 << 10;
@@ -114,12 +118,13 @@ pub(crate) async fn serve_with<B: Backend>(
     api: Option<Api>,
     mut shutdown: watch::Receiver<bool>,
 ) -> io::Result<()> {
-    let slots = Arc::new(Semaphore::new(options.max_connections.min(Semaphore::MAX_PERMITS)));
+    let mut slots = Slots::new(options.max_connections);
     let reject_slots = Arc::new(Semaphore::new(REJECTING_MAX));
     let tls = api.as_ref().and_then(Api::tls_identity).map(|identity| resp_server_config(identity, false));
     let server = Server {
         tls: tls.transpose().map_err(io::Error::other)?,
         timeout: options.timeout(),
+        idle_timeout: api.as_ref().map_or(options.timeout(), Api::idle_timeout),
         request_time_max: if api.is_some() { v1::REQUEST_TIME_MAX } else { options.timeout() },
         router: router(node, options, api),
         stop: shutdown.clone(),
@@ -136,12 +141,10 @@ pub(crate) async fn serve_with<B: Backend>(
         };
         match accepted {
             Ok((stream, peer)) => {
-                if let Ok(slot) = slots.clone().try_acquire_owned() {
-                    let server = server.clone();
-                    connections.spawn(task::boxed(async move {
-                        server.accept(stream, peer).await;
-                        drop(slot);
-                    }));
+                if slots.free_one().await {
+                    let activity = Activity::start();
+                    let serving = server.clone().accept(stream, peer, activity.clone());
+                    slots.insert(activity, connections.spawn(task::boxed(serving)));
                 } else if let Ok(slot) = reject_slots.clone().try_acquire_owned() {
                     connections.spawn(task::boxed(async move {
                         reject(stream).await;
@@ -164,7 +167,9 @@ pub(crate) async fn serve_with<B: Backend>(
 }
 
 fn report(ended: Result<(), tokio::task::JoinError>) {
-    if let Err(error) = ended {
+    if let Err(error) = ended
+        && error.is_panic()
+    {
         tracing::error!(%error, "an HTTP connection task panicked");
     }
 }
@@ -175,19 +180,21 @@ struct Server {
     router: Router,
     tls: Option<TlsAcceptor>,
     timeout: Duration,
-    /// The time that a connection gets to finish its last request once it is [`CONNECTION_AGE_MAX`] old.
+    /// The time limit for receiving the head of the first or next request.
+    idle_timeout: Duration,
+    /// The time that a connection gets to finish its last request once it accepts no more.
     request_time_max: Duration,
     stop: watch::Receiver<bool>,
 }
 
 impl Server {
-    async fn accept(self, stream: TcpStream, peer: SocketAddr) {
+    async fn accept(self, stream: TcpStream, peer: SocketAddr, activity: Arc<Activity>) {
         // Responses are written in one piece, so Nagle's algorithm would only delay them.
         let _ = stream.set_nodelay(true);
-        let mut connection = Connection::new(&stream, peer);
+        let mut connection = Connection::new(&stream, peer, activity);
         let Some(tls) = self.tls.clone() else { return self.serve(AnyStream::new(stream), connection).await };
         let mut first = [0];
-        if !matches!(timeout(self.timeout, stream.peek(&mut first)).await, Ok(Ok(1))) {
+        if !matches!(timeout(self.idle_timeout, stream.peek(&mut first)).await, Ok(Ok(1))) {
             return;
         }
         if first != [TLS_HANDSHAKE] {
@@ -202,16 +209,24 @@ impl Server {
     }
 
     async fn serve(self, stream: AnyStream, connection: Connection) {
-        let Self { router, timeout: limit, request_time_max, mut stop, .. } = self;
+        let Self { router, timeout: limit, idle_timeout, request_time_max, mut stop, .. } = self;
         let (connection, router) = (Arc::new(connection), TowerToHyperService::new(router));
         let service = service_fn(move |mut request: Request<Incoming>| {
+            let connection = connection.clone();
+            connection.activity.begin_request();
             request.extensions_mut().insert(connection.clone());
-            router.call(request)
+            let responding = router.call(request);
+            async move {
+                let mut response: Response = responding.await?;
+                connection.activity.end_request();
+                announce_lifetime(response.headers_mut(), connection.age(), idle_timeout);
+                Ok::<_, Infallible>(response)
+            }
         });
         let mut serving = pin!(
             http1::Builder::new()
                 .timer(TokioTimer::new())
-                .header_read_timeout(limit)
+                .header_read_timeout(idle_timeout)
                 .max_header_size(HEAD_BYTES_MAX)
                 // hyper would otherwise copy a body into a buffer that the memory budget does not cover.
                 .writev(true)
@@ -220,7 +235,8 @@ impl Server {
         let ended = tokio::select! {
             ended = serving.as_mut() => Some(ended),
             () = stopped(&mut stop) => None,
-            () = sleep(CONNECTION_AGE_MAX) => None,
+            // By then, the idle time that any response has promised is over.
+            () = sleep(CONNECTION_AGE_MAX + idle_timeout) => None,
         };
         let ended = match ended {
             Some(ended) => Some(ended),
@@ -241,6 +257,20 @@ impl Server {
             Some(Err(error)) => tracing::debug!(%error, "an HTTP connection broke"),
             None => tracing::debug!("an HTTP connection was closed because its client did not read the response"),
         }
+    }
+}
+
+/// Adds the response header that either closes a connection of this `age` or says how long it may stay idle. A proxy
+/// that knows neither could send a request just as the node closes the connection.
+fn announce_lifetime(headers: &mut HeaderMap, age: Duration, idle_timeout: Duration) {
+    if age >= CONNECTION_AGE_MAX {
+        headers.insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    if headers.contains_key(CONNECTION) {
+        // A relayed response has the other member's header.
+        headers.remove("keep-alive");
+    } else if let Ok(value) = HeaderValue::try_from(format!("timeout={}", idle_timeout.as_secs())) {
+        headers.insert("keep-alive", value);
     }
 }
 

@@ -614,13 +614,40 @@ async fn an_unresponsive_node_yields_503_after_the_timeout() {
 }
 
 #[tokio::test]
-async fn excess_connections_get_503_until_a_slot_is_free() {
+async fn a_probe_replaces_the_connection_that_has_waited_longest() {
+    let server = Server::open(HttpOptions { max_connections: 4, timeout_ms: 60_000, ..HttpOptions::default() }).await;
+    for sent in ["", "GET /live HTTP/1.1\r\nhos", "GET /live HTTP/1.1\r\nhost: node\r\n\r\n"] {
+        let mut held = Vec::new();
+        for _ in 0..10 {
+            let mut stream = server.connect().await;
+            stream.write_all(sent.as_bytes()).await.unwrap();
+            held.push(stream);
+        }
+        assert_eq!(server.get("/live").await.code, 200, "{sent:?}");
+        // The read ends, possibly with a reset, because the node has closed the connection.
+        let _ = within(held[0].read_to_end(&mut Vec::new())).await;
+    }
+}
+
+#[tokio::test]
+async fn a_response_announces_how_long_its_connection_stays_open() {
+    let server = Server::open(HttpOptions { timeout_ms: 75_000, ..HttpOptions::default() }).await;
+    assert_eq!(server.get("/live").await.headers["keep-alive"], "timeout=75");
+    let mut headers = axum::http::HeaderMap::new();
+    super::announce_lifetime(&mut headers, super::CONNECTION_AGE_MAX, Duration::from_secs(75));
+    assert!(headers["connection"] == "close" && !headers.contains_key("keep-alive"));
+}
+
+#[tokio::test]
+async fn excess_connections_get_503_while_all_others_are_busy() {
     let server = Server::open(HttpOptions { max_connections: 2, ..HttpOptions::default() }).await;
+    server.node.change(|node| node.unresponsive = true);
     let mut held = Vec::new();
     for _ in 0..2 {
-        // The first response proves that the connection holds a slot.
+        // The first response proves that the connection holds a slot, and the second request keeps it busy.
         let mut stream = server.connect().await;
-        stream.write_all(b"GET /health HTTP/1.1\r\nhost: node\r\n\r\n").await.unwrap();
+        let requests = b"GET /health HTTP/1.1\r\nhost: node\r\n\r\nGET /status HTTP/1.1\r\nhost: node\r\n\r\n";
+        stream.write_all(requests).await.unwrap();
         let mut first = [0; 15];
         within(stream.read_exact(&mut first)).await.unwrap();
         assert_eq!(&first, b"HTTP/1.1 200 OK");

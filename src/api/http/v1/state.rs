@@ -1,6 +1,7 @@
 //! The API's settings, and the state that all its requests share.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::Serialize;
 use serde_json::Value;
@@ -29,6 +30,8 @@ pub(crate) struct ApiSettings {
     pub protect_status: bool,
     /// Host names under which clients reach this node, besides `localhost` and its advertised name.
     pub hosts: Vec<String>,
+    /// The time after which a connection without a request is closed.
+    pub idle_timeout_ms: u64,
 }
 
 /// The state that all requests to the API share.
@@ -62,6 +65,10 @@ impl Api {
     /// Returns the identity with which the listener accepts TLS, if `http.tls` is set.
     pub(in crate::api::http) fn tls_identity(&self) -> Option<&Identity> {
         self.settings.tls.then_some(&self.identity)
+    }
+
+    pub(in crate::api::http) fn idle_timeout(&self) -> Duration {
+        Duration::from_millis(self.settings.idle_timeout_ms)
     }
 }
 
