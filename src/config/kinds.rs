@@ -50,7 +50,7 @@ impl Raw<'_> {
     }
 
     /// Reads a list of strings: a TOML array, or comma-separated text from the environment or `--set`.
-    fn texts(&self) -> Option<Vec<String>> {
+    pub(super) fn texts(&self) -> Option<Vec<String>> {
         match self {
             Raw::Typed(text) => Some(text.split(',').filter(|part| !part.is_empty()).map(str::to_owned).collect()),
             Raw::Toml(value) => {

@@ -127,6 +127,7 @@ fn parse_all(
     let config = config.expect("`finish` fails if a required setting is missing");
     warnings.extend(risky_settings(&config));
     warnings.extend(http::warning(&config, &extra.http));
+    warnings.extend(telemetry::warning(&extra.host.telemetry, environment));
     Ok((Loaded { config, meanings, warnings }, extra))
 }
 

@@ -2,7 +2,7 @@
 
 use url::Url;
 
-use super::kinds::{Kind, Raw, passwords, switch, text_kind, time_ms, whole};
+use super::kinds::{Kind, Raw, switch, text_kind, time_ms, whole};
 use super::reader::{Reader, Section};
 use super::{DAY_MS, ExtraSettings};
 use crate::host::options::Password;
@@ -11,6 +11,9 @@ use crate::net::http_post::is_header;
 
 /// The path at which an OTLP/HTTP collector receives traces.
 const TRACES_PATH: &str = "/v1/traces";
+/// The limits of `trace.headers`. A bearer token can have several kilobytes.
+const HEADERS_MAX: usize = 16;
+const HEADER_BYTES_MAX: usize = 8 << 10;
 
 /// `log.format`: the form of a node's log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,6 +41,13 @@ pub(super) fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, log: &Sectio
         trace_key_names: reader.or(&trace, "key_names", switch(), default.trace_key_names),
         metrics_key_names: reader.or(&metrics, "key_names", switch(), default.metrics_key_names),
     };
+}
+
+/// Returns a warning if `environment` names a collector in OpenTelemetry's own variables while tracing is off.
+pub(super) fn warning(settings: &TelemetrySettings, environment: &[(String, String)]) -> Option<String> {
+    let is_endpoint = |name: &str| matches!(name, "OTEL_EXPORTER_OTLP_ENDPOINT" | "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT");
+    let (name, _) = environment.iter().find(|(name, _)| is_endpoint(name) && settings.trace_endpoint.is_none())?;
+    Some(format!("environment variable {name} is ignored; set trace.endpoint to send traces"))
 }
 
 /// An OTLP/HTTP trace collector's URL, or `none`. A URL without a path gets [`TRACES_PATH`].
@@ -88,12 +98,15 @@ fn share() -> Kind<u32> {
 
 /// A list of HTTP headers, which usually hold credentials.
 fn headers() -> Kind<Vec<Password>> {
-    let texts = passwords().read;
-    let read = move |raw: Raw| texts(raw)?.into_iter().map(|text| is_header(&text).then_some(Password(text))).collect();
+    let read = |raw: Raw| {
+        let texts = raw.texts().filter(|texts| texts.len() <= HEADERS_MAX)?;
+        let header = |text: String| (text.len() <= HEADER_BYTES_MAX && is_header(&text)).then_some(Password(text));
+        texts.into_iter().map(header).collect()
+    };
     Kind {
         read: Box::new(read),
         show: Box::new(|list: &Vec<Password>| format!("({} given)", list.len())),
-        allowed: "a list of at most 16 HTTP headers of up to 512 bytes, as [\"authorization=Bearer TOKEN\"]".into(),
+        allowed: "a list of at most 16 HTTP headers of up to 8KiB, as [\"authorization=Bearer TOKEN\"]".into(),
         secret: true,
     }
 }
@@ -126,5 +139,11 @@ mod tests {
         let valid = read("authorization=Basic c2VjcmV0==,x-team=a").unwrap();
         assert_eq!((headers().show)(&valid), "(2 given)");
         assert_eq!(["no value", "a b=c", "a=line\nbreak"].map(read), [None, None, None]);
+    }
+
+    #[test]
+    fn a_header_may_hold_a_long_token() {
+        let is_valid = |bytes: usize| (headers().read)(Raw::Typed(&format!("a={}", "t".repeat(bytes - 2)))).is_some();
+        assert!(is_valid(HEADER_BYTES_MAX) && !is_valid(HEADER_BYTES_MAX + 1));
     }
 }

@@ -292,6 +292,12 @@ fn an_unknown_variable_warns_but_a_client_variable_does_not() {
 }
 
 #[test]
+fn an_opentelemetry_endpoint_variable_is_not_ignored_silently() {
+    let loaded = with_variable("OTEL_EXPORTER_OTLP_ENDPOINT", "http://127.0.0.1:4318").expect("fine");
+    assert!(loaded.warnings.iter().any(|warning| warning.contains("set trace.endpoint")), "{:?}", loaded.warnings);
+}
+
+#[test]
 fn an_unreadable_file_is_named_in_the_error() {
     let error = load(Path::new("/nowhere/node.toml"), &[], &[]).expect_err("there is none");
     assert!(error.to_string().contains("cannot read the settings in /nowhere/node.toml"), "{error}");

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
+use opentelemetry_proto::tonic::collector::trace::v1::{ExportTraceServiceRequest, ExportTraceServiceResponse};
 use opentelemetry_proto::tonic::common::v1::{AnyValue, InstrumentationScope, KeyValue, any_value};
 use opentelemetry_proto::tonic::resource::v1::Resource;
 use opentelemetry_proto::tonic::trace::v1 as otlp;
@@ -31,6 +31,10 @@ const BATCH_WAIT_US: u64 = 500_000;
 const POST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pauses before the second and third attempt of a post.
 const RETRY_PAUSES: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(1)];
+/// The longest pause that a collector can ask for with `Retry-After`.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
+/// The most characters of a collector's message that are logged.
+const MESSAGE_CHARS_MAX: usize = 500;
 /// How long a stopping node waits for its last spans to be sent.
 const FLUSH_WAIT: Duration = Duration::from_secs(1);
 
@@ -100,7 +104,7 @@ struct ExportTask {
     poster: HttpPoster,
     resource: Resource,
     counts: Arc<Counts>,
-    /// True if the latest batch was lost. Only changes of this state are logged.
+    /// True if spans of the latest batch were lost. Only changes of this state are logged.
     is_failing: bool,
 }
 
@@ -116,7 +120,7 @@ impl ExportTask {
                 }
             }
             if !batch.is_empty() {
-                self.export(batch).await;
+                self.export(batch.len() as u64, encode(self.resource.clone(), batch)).await;
             }
             if let Some(Input::Flush(done)) = next {
                 let _ = done.send(());
@@ -124,27 +128,49 @@ impl ExportTask {
         }
     }
 
-    async fn export(&mut self, batch: Vec<Span>) {
-        let count = batch.len() as u64;
-        let result = self.post(encode(self.resource.clone(), batch)).await;
-        let counter = if result.is_ok() { &self.counts.exported } else { &self.counts.dropped };
-        counter.fetch_add(count, Ordering::Relaxed);
-        match (std::mem::replace(&mut self.is_failing, result.is_err()), result) {
-            (false, Err(error)) => tracing::warn!(%error, "cannot send traces to trace.endpoint; spans are dropped"),
-            (true, Ok(())) => tracing::info!("trace.endpoint accepts traces again"),
+    /// Posts the `count` spans that are encoded in `body`, and counts them as exported or dropped.
+    async fn export(&mut self, count: u64, body: Bytes) {
+        let result = self.post(body).await;
+        let (dropped, cause) = match &result {
+            Ok(response) => rejection(response, count),
+            Err(error) => (count, error.to_string()),
+        };
+        self.counts.exported.fetch_add(count - dropped, Ordering::Relaxed);
+        self.counts.dropped.fetch_add(dropped, Ordering::Relaxed);
+        match (std::mem::replace(&mut self.is_failing, dropped > 0), dropped > 0) {
+            (false, true) => tracing::warn!(error = %cause, "cannot send traces to trace.endpoint; spans are dropped"),
+            (true, false) => tracing::info!("trace.endpoint accepts traces again"),
             _ => {}
+        }
+        // The pause that the collector asked for applies to the next batch too.
+        if let Err(error) = result {
+            sleep(pause_after(&error, Duration::ZERO)).await;
         }
     }
 
-    async fn post(&self, body: Bytes) -> Result<(), PostError> {
+    async fn post(&self, body: Bytes) -> Result<Vec<u8>, PostError> {
         for pause in RETRY_PAUSES {
             match self.poster.post(body.clone()).await {
-                Err(error) if error.is_transient => sleep(pause).await,
+                Err(error) if error.is_transient => sleep(pause_after(&error, pause)).await,
                 result => return result,
             }
         }
         self.poster.post(body).await
     }
+}
+
+/// Returns the pause before the post that follows `error`: `least`, or longer if the collector asked for that.
+fn pause_after(error: &PostError, least: Duration) -> Duration {
+    error.retry_after.unwrap_or_default().min(RETRY_AFTER_MAX).max(least)
+}
+
+/// Returns how many of `count` spans the collector rejected in its successful `response`, and a text with its reason. A
+/// response that is not OTLP rejects none.
+fn rejection(response: &[u8], count: u64) -> (u64, String) {
+    let partial = ExportTraceServiceResponse::decode(response).unwrap_or_default().partial_success.unwrap_or_default();
+    let rejected = u64::try_from(partial.rejected_spans).unwrap_or(0).min(count);
+    let message: String = partial.error_message.chars().take(MESSAGE_CHARS_MAX).collect();
+    (rejected, format!("the collector rejected {rejected} of {count} spans: {message:?}"))
 }
 
 fn encode(resource: Resource, batch: Vec<Span>) -> Bytes {
@@ -187,4 +213,58 @@ fn attribute(name: &str, value: Value) -> KeyValue {
         Value::Bool(is) => any_value::Value::BoolValue(is),
     };
     KeyValue { key: name.to_owned(), value: Some(AnyValue { value: Some(value) }), ..KeyValue::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use opentelemetry_proto::tonic::collector::trace::v1::ExportTracePartialSuccess;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    fn rejecting(rejected_spans: i64) -> Vec<u8> {
+        let partial = ExportTracePartialSuccess { rejected_spans, error_message: "too\nold".into() };
+        ExportTraceServiceResponse { partial_success: Some(partial) }.encode_to_vec()
+    }
+
+    /// Starts a collector that sends `responses`, each a head and a body, and returns a task that posts to it.
+    async fn task_with(responses: Vec<(&'static str, Vec<u8>)>) -> ExportTask {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = Url::parse(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
+        tokio::spawn(async move {
+            for (head, body) in responses {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let mut request = Vec::new();
+                while !request.ends_with(b"\r\n\r\n") {
+                    request.push(stream.read_u8().await.unwrap());
+                }
+                let head = format!("HTTP/1.1 {head}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n", body.len());
+                stream.write_all(&[head.into_bytes(), body].concat()).await.unwrap();
+            }
+        });
+        let poster = HttpPoster::new(url, "application/x-protobuf", std::iter::empty(), POST_TIMEOUT).unwrap();
+        ExportTask { poster, resource: Resource::default(), counts: Arc::default(), is_failing: false }
+    }
+
+    #[tokio::test]
+    async fn spans_that_the_collector_rejects_count_as_dropped() {
+        let mut task = task_with(vec![("503 Busy", Vec::new()), ("200 OK", rejecting(3))]).await;
+        task.export(10, Bytes::new()).await;
+        let counts = [&task.counts.exported, &task.counts.dropped].map(|count| count.load(Ordering::Relaxed));
+        assert_eq!((counts, task.is_failing), ([7, 3], true));
+        assert_eq!(rejection(&rejecting(3), 10).1, r#"the collector rejected 3 of 10 spans: "too\nold""#);
+        let responses = [rejecting(-1), rejecting(99), Vec::new(), b"{}".to_vec()];
+        assert_eq!(responses.map(|response| rejection(&response, 10).0), [0, 10, 0, 0]);
+    }
+
+    #[tokio::test]
+    async fn the_collector_chooses_the_pause_within_limits() {
+        let heads = ["429 Slow\r\nretry-after: 5", "503 Busy\r\nretry-after: 86400", "503 Busy\r\nretry-after: 0"];
+        let task = task_with(heads.map(|head| (head, Vec::new())).into()).await;
+        for seconds in [5, 60, 1] {
+            let error = task.poster.post(Bytes::new()).await.unwrap_err();
+            assert_eq!(pause_after(&error, Duration::from_secs(1)).as_secs(), seconds);
+        }
+    }
 }
