@@ -17,6 +17,9 @@
 //! after writes on both sides of a network partition, has records for each type, all with `"mixes":true` (see
 //! [`Item::mixes`]).
 //!
+//! Data-frame libraries write a gap as `null`, and an integer in a column with gaps as `3.0`. So a field that is `null`
+//! counts as absent, and a numeric field accepts a whole number in either form.
+//!
 //! A string replaces the key's contents (with `"mixes":true`, only its string) and sets its own expiry. All other types
 //! are added to the existing value and share the key's expiry. An import never shortens that expiry: the record's
 //! expiry applies only if the key did not exist or would have expired earlier.
@@ -41,6 +44,21 @@ pub(super) const CHUNK_BYTES: usize = 1 << 20;
 /// counts as its length plus `ENTRY_BYTES`.
 const LINE_BYTES: usize = 8 << 20;
 const ENTRY_BYTES: usize = 32;
+/// The names that a record's fields may have.
+const FIELDS: &[&str] = &[
+    "key",
+    "string",
+    "counter",
+    "set",
+    "hash",
+    "zset",
+    "hyperloglog",
+    "siblings",
+    "flag",
+    "mixes",
+    "expire_at_ms",
+    "db",
+];
 
 /// One import or export record: a key, its values and its expiry.
 #[derive(Clone, PartialEq, Debug)]
@@ -107,8 +125,9 @@ impl Item {
         for (name, value) in &fields {
             let part = match name.as_str() {
                 "key" | "db" => continue,
+                known if value.is_null() && FIELDS.contains(&known) => continue,
                 "expire_at_ms" => {
-                    let at_ms = value.as_u64().ok_or("expire_at_ms: use whole milliseconds since 1970")?;
+                    let at_ms = whole_number(value).ok_or("expire_at_ms: use whole milliseconds since 1970")?;
                     item.expire_at_ms = Some(at_ms);
                     continue;
                 }
@@ -124,12 +143,7 @@ impl Item {
                 "hyperloglog" => Part::hyperloglog(&named(name, sketch(value))?),
                 "siblings" => Part::Siblings(named(name, list(value))?),
                 "flag" => Part::Flag(value.as_bool().ok_or("flag: use true or false")?),
-                other => {
-                    return Err(format!(
-                        "\"{other}\" is not a known field: use key, string, counter, set, hash, zset, \
-                         hyperloglog, siblings, flag, mixes, expire_at_ms, db"
-                    ));
-                }
+                other => return Err(format!("\"{other}\" is not a known field: use {}", FIELDS.join(", "))),
             };
             item.parts.push(part);
         }
@@ -143,8 +157,9 @@ impl Item {
         item.parts.sort_by_key(|part| !matches!(part, Part::String(_)));
         let first = item.parts[0].kind();
         item.mixes |= item.parts.iter().any(|part| part.kind() != first);
-        let namespace = |db: &Value| db.as_u64().and_then(Namespace::numbered).ok_or("db: use a number from 0 to 15");
-        Ok((fields.get("db").map(namespace).transpose()?, item))
+        let namespace =
+            |db: &Value| whole_number(db).and_then(Namespace::numbered).ok_or("db: use a number from 0 to 15");
+        Ok((fields.get("db").filter(|db| !db.is_null()).map(namespace).transpose()?, item))
     }
 
     /// Serialises the record as one line of JSON, without a line terminator.
@@ -308,12 +323,18 @@ fn named<T>(name: &str, read: Result<T, String>) -> Result<T, String> {
     read.map_err(|why| format!("{name}: {why}"))
 }
 
+/// Returns the value of a non-negative whole number, written as `3`, `3.0` or `3e0`.
+pub(super) fn whole_number(value: &Value) -> Option<u64> {
+    // From 2^53 on, the JSON parser may have rounded one whole number to another.
+    let is_exact = |number: &f64| number.fract() == 0.0 && (0.0..(1_u64 << 53) as f64).contains(number);
+    value.as_u64().or_else(|| value.as_f64().filter(is_exact).map(|number| number as u64))
+}
+
 fn number(value: &Value) -> Result<Decimal, String> {
+    let digits = |text: String| text.trim_end_matches(".0").bytes().filter(u8::is_ascii_digit).count();
     let text = match value {
         // The JSON parser has already rounded a number with more than 15 digits to `f64`.
-        Value::Number(number)
-            if number.is_f64() && number.to_string().bytes().filter(u8::is_ascii_digit).count() > 15 =>
-        {
+        Value::Number(number) if number.is_f64() && digits(number.to_string()) > 15 => {
             return Err(format!("{number} may have had more digits: put it in quotes"));
         }
         Value::Number(number) => number.to_string(),
@@ -532,6 +553,19 @@ mod tests {
     }
 
     #[test]
+    fn whole_numbers_may_have_a_decimal_point_and_null_is_an_absent_field() {
+        for (written, plain) in [
+            (r#""string":"v","db":3.0,"expire_at_ms":4.1e12"#, r#""string":"v","db":3,"expire_at_ms":4100000000000"#),
+            (r#""counter":123456789012345.0"#, r#""counter":123456789012345"#),
+            (r#""hyperloglog":{"7":3.0}"#, r#""hyperloglog":{"7":3}"#),
+            (r#""flag":true,"db":null,"expire_at_ms":null,"mixes":null,"string":null,"set":null"#, r#""flag":true"#),
+        ] {
+            let parse = |fields: &str| Item::parse_with_namespace(&format!(r#"{{"key":"k",{fields}}}"#)).expect(fields);
+            assert_eq!(parse(written), parse(plain));
+        }
+    }
+
+    #[test]
     fn parse_errors_name_the_accepted_forms() {
         for (line, expected) in [
             ("", "invalid JSON"),
@@ -546,6 +580,12 @@ mod tests {
             (r#"{"key":{"base64":"%"},"string":"x"}"#, "base64 is damaged"),
             (r#"{"key":"a","flag":1}"#, "true or false"),
             (r#"{"key":"a","string":"x","expire_at_ms":-1}"#, "milliseconds since 1970"),
+            (r#"{"key":"a","string":"x","expire_at_ms":1e30}"#, "milliseconds since 1970"),
+            (r#"{"key":"a","string":"x","db":0.5}"#, "from 0 to 15"),
+            (r#"{"key":"a","string":3.0}"#, "put it in quotes"),
+            (r#"{"key":"a","string":null}"#, "holds no value"),
+            (r#"{"key":"a","string":"x","strin":null}"#, "not a known field"),
+            (r#"{"key":null,"string":"x"}"#, "key: use a string"),
         ] {
             let error = Item::parse(line).expect_err(line);
             assert!(error.contains(expected), "{line}: {error}");

@@ -10,7 +10,7 @@
 use bytes::Bytes;
 use serde_json::Value;
 
-use super::ndjson::{Part, pairs_json};
+use super::ndjson::{Part, pairs_json, whole_number};
 use crate::data::hyperloglog::{REGISTER_MAX, REGISTERS, Sketch, SketchOp};
 use crate::data::op::Op;
 use crate::data::sorted::{self, ScoreRule, Scored, SortedOp, format_score, parse_score};
@@ -81,7 +81,7 @@ pub(super) fn sketch(value: &Value) -> Result<Sketch, String> {
     let mut registers = vec![0; REGISTERS];
     for (number, value) in value.as_object().ok_or_else(invalid)? {
         let register = number.parse::<usize>().ok().and_then(|number| registers.get_mut(number)).ok_or_else(invalid)?;
-        *register = value.as_u64().and_then(|value| u8::try_from(value).ok()).ok_or_else(invalid)?;
+        *register = whole_number(value).and_then(|value| u8::try_from(value).ok()).ok_or_else(invalid)?;
     }
     Sketch::from_registers(&registers).ok_or_else(invalid)
 }
