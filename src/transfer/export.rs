@@ -11,13 +11,15 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
 
 use super::ndjson::{Item, Part};
+use super::overload::OverloadQueue;
 use crate::admin::lock::FolderLock;
 use crate::admin::progress::Progress;
 use crate::admin::{CliError, format};
@@ -74,11 +76,13 @@ pub(crate) async fn run(client: &Client, options: ExportOptions) -> Result<Expor
         unread: 0,
         mixed: 0,
     };
-    let mut scan = match options.namespace {
+    let queue = Arc::new(OverloadQueue::default());
+    // The mutex lets a closure that the queue calls repeatedly advance the scan.
+    let scan = &Mutex::new(match options.namespace {
         Some(namespace) => client.in_namespace(namespace).scan(PAGE_KEYS),
         None => client.scan_every_namespace(PAGE_KEYS),
-    };
-    while let Some(page) = scan.next_page().await? {
+    });
+    while let Some(page) = queue.run(|| async move { scan.lock().await.next_page().await }).await? {
         for (key, kind) in page {
             if options.prefix.as_ref().is_some_and(|prefix| !key.bytes.starts_with(prefix)) {
                 continue;
@@ -87,9 +91,9 @@ pub(crate) async fn run(client: &Client, options: ExportOptions) -> Result<Expor
             while export.reading.len() >= usize::from(options.concurrency) {
                 export.write_next().await?;
             }
-            let (client, sender) = (client.in_namespace(key.namespace), sender.clone());
+            let (client, queue, sender) = (client.in_namespace(key.namespace), queue.clone(), sender.clone());
             export.reading.spawn(async move {
-                let read = read(&client, &key.bytes, kind, &sender).await;
+                let read = read(&client, &queue, &key.bytes, kind, &sender).await;
                 (key, read)
             });
         }
@@ -171,11 +175,18 @@ struct Sent {
 }
 
 /// Reads the current value of `key` and sends it to `lines` as records. `listed` is the type that the scan reported.
-async fn read(client: &Client, key: &Bytes, listed: Kind, lines: &mpsc::Sender<String>) -> Result<Sent, ClientError> {
+async fn read(
+    client: &Client,
+    queue: &OverloadQueue,
+    key: &Bytes,
+    listed: Kind,
+    lines: &mpsc::Sender<String>,
+) -> Result<Sent, ClientError> {
     // A scan lists a sorted set or a HyperLogLog as a hash. The loop then finds the exact type.
     let (mut kind, mut changes) = (Type::from(listed), 0);
     let (first, held) = loop {
-        let (first, held) = tokio::join!(page(client, key, kind, 0), client.types(key));
+        let (first, held) =
+            tokio::join!(queue.run(move || page(client, key, kind, 0)), queue.run(move || client.types(key)));
         let held = held?.value;
         match first {
             Err(error) if is_wrong_type(&error) && changes < CHANGES_MAX => {}
@@ -191,19 +202,20 @@ async fn read(client: &Client, key: &Bytes, listed: Kind, lines: &mpsc::Sender<S
     let mut kinds = kinds_to_export(kind, held);
     let has_fields = kinds.iter().any(|one| one.kind() == Kind::Hash);
     if has_fields && (has_other_fields || may_hide_types(&first)) {
-        add_hidden_types(client, key, &mut kinds).await?;
+        add_hidden_types(client, queue, key, &mut kinds).await?;
     }
     let (mut first, mut sent, mixes) = (Some(first), Sent::default(), kinds.len() > 1);
     for one in kinds {
+        let from = if one.kind() == Kind::Hash { UNCHECKED_START } else { 0 };
         let begin = match first.take_if(|_| one == kind) {
             Some(first) => first,
-            None => match page(client, key, one, if one.kind() == Kind::Hash { UNCHECKED_START } else { 0 }).await {
+            None => match queue.run(move || page(client, key, one, from)).await {
                 // The value of this type was removed after the key's types were read.
                 Err(error) if is_wrong_type(&error) => continue,
                 begin => begin?,
             },
         };
-        let bytes = send(client, key, one, mixes, begin, lines).await?;
+        let bytes = send(client, queue, key, one, mixes, begin, lines).await?;
         sent.bytes += bytes;
         sent.kinds += usize::from(bytes > 0);
     }
@@ -228,17 +240,17 @@ fn may_hide_types((part, next): &(Option<Part>, Option<u64>)) -> bool {
 
 /// Adds to `kinds` the key's types that [`Client::types`] has missed. Hashes, sorted sets and HyperLogLogs are all
 /// stored as hash rows, and that call reads only the first [`GLANCE`] of those rows.
-async fn add_hidden_types(client: &Client, key: &Bytes, kinds: &mut Vec<Type>) -> Result<(), ClientError> {
+async fn add_hidden_types(
+    client: &Client,
+    queue: &OverloadQueue,
+    key: &Bytes,
+    kinds: &mut Vec<Type>,
+) -> Result<(), ClientError> {
     for kind in [Type::Hash, Type::SortedSet, Type::HyperLogLog] {
         if kinds.contains(&kind) {
             continue;
         }
-        let is_held = match kind {
-            Type::Hash => has_hash_fields(client, key).await,
-            Type::SortedSet => client.sorted_range(key, Selection::lowest(1)).await.map(|one| !one.value.is_empty()),
-            _ => client.hyperloglog(key).await.map(|sketch| sketch.value.is_some()),
-        };
-        match is_held {
+        match queue.run(move || holds(client, key, kind)).await {
             Ok(is_held) => kinds.extend(is_held.then_some(kind)),
             Err(error) => match error.failure() {
                 Some(Failure::Request(RequestError::WrongType)) => {}
@@ -250,6 +262,15 @@ async fn add_hidden_types(client: &Client, key: &Bytes, kinds: &mut Vec<Type>) -
     }
     kinds.sort_unstable();
     Ok(())
+}
+
+/// Returns true if the key holds a value of type `kind`, which is a hash, a sorted set or a HyperLogLog.
+async fn holds(client: &Client, key: &Bytes, kind: Type) -> Result<bool, ClientError> {
+    match kind {
+        Type::Hash => has_hash_fields(client, key).await,
+        Type::SortedSet => client.sorted_range(key, Selection::lowest(1)).await.map(|one| !one.value.is_empty()),
+        _ => client.hyperloglog(key).await.map(|sketch| sketch.value.is_some()),
+    }
 }
 
 async fn has_hash_fields(client: &Client, key: &Bytes) -> Result<bool, ClientError> {
@@ -275,6 +296,7 @@ fn kinds_to_export(read: Type, held: Vec<Type>) -> Vec<Type> {
 /// page, already read, and the cursor of the next. `mixes` is true if the key also holds other types.
 async fn send(
     client: &Client,
+    queue: &OverloadQueue,
     key: &Bytes,
     kind: Type,
     mixes: bool,
@@ -282,7 +304,7 @@ async fn send(
     lines: &mpsc::Sender<String>,
 ) -> Result<u64, ClientError> {
     // All pages share the key's expiry, so it is read once.
-    let deadline = client.deadline(key).await?.value;
+    let deadline = queue.run(move || client.deadline(key)).await?.value;
     let (mut bytes, mut read) = (0, first);
     loop {
         let (part, next) = read;
@@ -294,7 +316,7 @@ async fn send(
             let _ = lines.send(line).await;
         }
         let Some(from) = next else { break };
-        read = page(client, key, kind, from).await?;
+        read = queue.run(move || page(client, key, kind, from)).await?;
     }
     Ok(bytes)
 }
