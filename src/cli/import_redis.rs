@@ -1,6 +1,6 @@
 //! `tidewater import --from`: copies a running Redis, and prints a summary.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Arg, ArgMatches, Command};
@@ -15,7 +15,7 @@ use crate::transfer::import::sources::JOURNAL_NAME;
 /// The environment variable for the Redis password, as in `redis-cli`. Unlike a URL, it is not in the process list.
 const PASSWORD_VARIABLE: &str = "REDISCLI_AUTH";
 
-/// Adds `--from` to the definition of `tidewater import`.
+/// Adds `--from`, `--from-cert` and `--from-key` to the definition of `tidewater import`.
 pub(super) fn add_flag(import: Command) -> Command {
     let from = Arg::new("from")
         .long("from")
@@ -26,30 +26,73 @@ pub(super) fn add_flag(import: Command) -> Command {
              REDISCLI_AUTH can hold the password",
         )
         .help_heading(None::<&str>);
-    import.arg(from).mut_arg("paths", |paths| paths.required(false).required_unless_present("from"))
+    let file = |name: &'static str, partner: &'static str, help: &'static str| {
+        Arg::new(name)
+            .long(name)
+            .value_name("FILE")
+            .value_parser(clap::value_parser!(PathBuf))
+            .requires("from")
+            .requires(partner)
+            .conflicts_with("paths")
+            .help(help)
+            .help_heading(None::<&str>)
+    };
+    let certificate = file("from-cert", "from-key", "Client certificate (PEM) to present to a rediss:// source");
+    let key = file("from-key", "from-cert", "Private key (PEM) of --from-cert");
+    import
+        .args([from, certificate, key])
+        .mut_arg("paths", |paths| paths.required(false).required_unless_present("from"))
 }
 
-/// Returns the value of `--from` in a parsed command line.
-pub(super) fn url_of(matches: &ArgMatches) -> Option<&String> {
-    matches.subcommand_matches("import")?.get_one("from")
+/// The value of `--from`, with the files that `--from-cert` and `--from-key` name.
+pub(super) struct SourceUrl<'a> {
+    text: &'a String,
+    certificate_and_key: Option<(&'a PathBuf, &'a PathBuf)>,
+}
+
+impl SourceUrl<'_> {
+    fn load(&self) -> Result<RedisUrl, CliError> {
+        let url = RedisUrl::parse(self.text, std::env::var(PASSWORD_VARIABLE).ok().as_deref())?;
+        match self.certificate_and_key {
+            Some((certificate, key)) => url.with_certificate(read(certificate)?, read(key)?),
+            None => Ok(url),
+        }
+    }
+}
+
+/// Returns the Redis that a parsed command line names, if it has `--from`.
+pub(super) fn url_of(matches: &ArgMatches) -> Option<SourceUrl<'_>> {
+    let import = matches.subcommand_matches("import")?;
+    let file = |name: &str| import.get_one::<PathBuf>(name);
+    Some(SourceUrl { text: import.get_one("from")?, certificate_and_key: file("from-cert").zip(file("from-key")) })
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, CliError> {
+    std::fs::read(path).map_err(CliError::io(format!("reading {}", path.display())))
 }
 
 /// Copies the Redis at `url`, into `namespace` if that is given. The exit code is 0 only if no key was rejected.
-pub(super) async fn run(args: ImportArgs, url: &str, namespace: Option<Namespace>) -> Result<ExitCode, CliError> {
-    let source = RedisUrl::parse(url, std::env::var(PASSWORD_VARIABLE).ok().as_deref())?;
+pub(super) async fn run(
+    args: ImportArgs,
+    url: SourceUrl<'_>,
+    namespace: Option<Namespace>,
+) -> Result<ExitCode, CliError> {
+    let source = url.load()?;
     if namespace.is_some() && !source.names_a_database() {
         return Err(CliError::usage("with --db, --from must name one database, as in redis://HOST:PORT/0"));
     }
     let client = connect::connect(&args.connect, args.consistency.consistency()).await?;
-    client.learn_time().await;
+    let client_large = connect::connect(&args.connect, args.consistency.consistency()).await?;
+    tokio::join!(client.learn_time(), client_large.learn_time());
     let journal = match &args.journal {
         Some(named) => named.clone(),
         None => default_journal(&args, &source, namespace)?,
     };
     let ImportArgs { afresh, concurrency, retries, quiet, .. } = args;
     let options = CopyOptions { source, namespace, journal, afresh, concurrency, retries, quiet };
-    let report = from_redis::run(&client, &options).await;
+    let report = from_redis::run(&client, &client_large, &options).await;
     client.close();
+    client_large.close();
     let report = report?;
     let summary = json!({
         "copied": report.copied, "not_taken": report.not_taken, "complete": report.not_taken == 0,
@@ -62,8 +105,7 @@ pub(super) async fn run(args: ImportArgs, url: &str, namespace: Option<Namespace
 
 /// Returns a journal path in the working directory, named after a hash of the source, namespace and target cluster.
 fn default_journal(args: &ImportArgs, source: &RedisUrl, namespace: Option<Namespace>) -> Result<PathBuf, CliError> {
-    let path = args.connect.tls_dir.join(connect::AUTHORITY);
-    let mut identity = std::fs::read(&path).map_err(CliError::io(format!("reading {}", path.display())))?;
+    let mut identity = read(&args.connect.tls_dir.join(connect::AUTHORITY))?;
     identity.extend_from_slice(format!("{} {:?}", source.label(), namespace.map(|namespace| namespace.0)).as_bytes());
     Ok(PathBuf::from(format!("{JOURNAL_NAME}redis-{:016x}", hash64(&identity))))
 }

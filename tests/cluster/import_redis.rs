@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
-use crate::harness::{Cluster, Resp, WAIT_MAX, free_ports, until, within};
+use crate::harness::{Cluster, Resp, WAIT_MAX, command, free_ports, output_of, until, within};
 
 const LONGEST: Duration = Duration::from_secs(180);
 
@@ -154,6 +154,65 @@ async fn an_oversized_member_fails_only_its_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_source_without_current_data_is_refused_and_a_full_one_is_copied() {
+    within(LONGEST, async {
+        let cluster = finalized().await;
+        let redis = Redis::start(cluster.path(), &[]).await;
+        let (mut source, mut target) = (redis.connect().await, cluster.resp(1).await);
+        source.line("SET text hello EX 1000").await;
+        // This value is above the nodes' frame limit, so a node closes the connection that carries it.
+        source.ask(&[b"HSET", b"wide", b"small", b"1", b"large", &vec![b'x'; 17 << 20]]).await;
+        let line = format!("import --from redis://{}", redis.address);
+
+        let missing = cluster.operate(&format!("{line}/99")).await.expect(1);
+        assert!(missing.err.contains("select database 99"), "{missing:?}");
+        let empty = cluster.operate(&format!("{line}/5")).await.expect(0);
+        assert!(empty.err.contains("the databases with keys are 0"), "{empty:?}");
+
+        // No server listens on this port, because this Redis is not part of a Redis Cluster.
+        assert_eq!(source.line(&format!("REPLICAOF 127.0.0.1 {}", redis.bus_port)).await, "+OK");
+        let stale = cluster.operate(&line).await.expect(1);
+        assert!(stale.err.contains("not in sync with its master"), "{stale:?}");
+        source.line("REPLICAOF NO ONE").await;
+
+        source.line("CONFIG SET maxmemory 1").await;
+        assert!(source.line("SET more x").await.starts_with("-OOM"));
+        let full = cluster.operate(&line).await.expect(1);
+        assert!(full.out.contains("1 key copied") && full.out.contains("1 key not taken"), "{full:?}");
+        assert!((800..=1_000).contains(&number(&target.line("TTL text").await)));
+        assert_eq!(number(&target.line("EXISTS wide").await), 0, "a part of the hash was kept");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_certificate_is_presented_to_redis() {
+    within(LONGEST, async {
+        let cluster = finalized().await;
+        let port = free_ports(1);
+        let flags = format!(
+            "--tls-port {port} --tls-cert-file data/n1/n1.crt --tls-key-file data/n1/n1.key \
+             --tls-ca-cert-file data/tls/ca.crt"
+        );
+        let redis = Redis::start(cluster.path(), &flags.split(' ').collect::<Vec<_>>()).await;
+        redis.connect().await.line("SET text hello").await;
+        let import = async |from: String| {
+            let line = format!("import --connect {} --tls-dir data/tls --from {from}", cluster.node(1).quic);
+            let mut import = command(line.split(' '));
+            output_of(import.current_dir(cluster.path()).env("SSL_CERT_FILE", "data/tls/ca.crt")).await
+        };
+        let certificate = "--from-cert data/tls/client.crt --from-key data/tls/client.key";
+
+        import(format!("rediss://127.0.0.1:{port}")).await.expect(1);
+        import(format!("rediss://127.0.0.1:{port} --from-cert data/tls/client.crt")).await.expect(2);
+        import(format!("redis://{} {certificate}", redis.address)).await.expect(2);
+        import(format!("rediss://127.0.0.1:{port} {certificate}")).await.expect(0);
+        assert_eq!(cluster.resp(1).await.line("GET text").await, "hello");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stopped_copy_resumes() {
     within(LONGEST, async {
         // Without finalization the cluster refuses database 1, which stops the copy after database 0.
@@ -164,6 +223,9 @@ async fn a_stopped_copy_resumes() {
         source.line("SELECT 1").await;
         source.line("SET late x").await;
         source.line("SADD session a").await;
+        // The cluster refuses this key, and so also its deletion.
+        let long_key = "k".repeat(100_000);
+        source.line(&format!("SET {long_key} x")).await;
         let line = format!("import --from redis://{}", redis.address);
         let stopped = cluster.operate(&line).await.expect(1);
         assert!(stopped.err.contains("upgrade finalize") && stopped.err.contains("to resume"), "{stopped:?}");
@@ -174,7 +236,7 @@ async fn a_stopped_copy_resumes() {
         // A key of the unfinished page was partly written, and has ended in Redis since.
         target.line("SELECT 1").await;
         target.line("SADD session a").await;
-        source.line("DEL session").await;
+        source.line(&format!("DEL session {long_key}")).await;
         let resumed = cluster.operate(&line).await.expect(0);
         assert!(resumed.out.contains("1,201 keys copied"), "{resumed:?}");
         assert_eq!(number(&target.line("EXISTS session").await), 0);

@@ -17,9 +17,12 @@ use crate::data::types::names_reserved_field;
 use crate::net::entropy;
 use crate::transfer::ndjson::{CHUNK_BYTES, CHUNK_ITEMS, chunks};
 use crate::wire::codec::MESSAGE_BYTES_MAX;
+use crate::wire::frame::FRAME_BYTES_MAX_DEFAULT;
 
 /// The limit, in KiB, on the total size of the string values in flight. Any string that a node accepts fits within it.
 pub(super) const STRINGS_KIB_MAX: usize = MESSAGE_BYTES_MAX >> 10;
+/// A write with more bytes than this may exceed the nodes' default frame limit.
+const ORDINARY_BYTES_MAX: usize = FRAME_BYTES_MAX_DEFAULT - (64 << 10);
 const PAUSE_BASE: Duration = Duration::from_millis(200);
 const PAUSE_CAP: Duration = Duration::from_secs(5);
 
@@ -44,10 +47,14 @@ impl From<ReadError> for NotCopied {
 
 impl From<ClientError> for NotCopied {
     fn from(error: ClientError) -> Self {
-        let is_about_the_key = matches!(error.kind(), ErrorKind::Denied | ErrorKind::InvalidInput)
-            || matches!(error.refusal(), Some(RequestError::CollectionTooLarge { .. } | RequestError::WrongType));
-        if is_about_the_key { Self::NotTaken(error.to_string()) } else { Self::Failed(error.into()) }
+        if is_about_the_key(&error) { Self::NotTaken(error.to_string()) } else { Self::Failed(error.into()) }
     }
+}
+
+/// Returns true if the cluster refuses only this key or its contents, and would accept other keys.
+pub(super) fn is_about_the_key(error: &ClientError) -> bool {
+    matches!(error.kind(), ErrorKind::Denied | ErrorKind::InvalidInput)
+        || matches!(error.refusal(), Some(RequestError::CollectionTooLarge { .. } | RequestError::WrongType))
 }
 
 #[derive(Clone, Copy)]
@@ -93,6 +100,9 @@ impl Collection {
 pub(super) struct Copier<'a> {
     pub source: &'a Reader,
     pub target: Client,
+    /// A client with separate connections for writes above [`ORDINARY_BYTES_MAX`]. A node closes a connection that
+    /// carries an oversized frame, which would also fail the writes of other keys on that connection.
+    pub target_large: Client,
     /// The maximum number of times that a write is retried after a retryable error.
     pub retries: u32,
     /// Limits the size of the strings held in memory; one permit is 1 KiB.
@@ -120,25 +130,39 @@ impl Copier<'_> {
         let _reservation = self.memory.acquire_many((length >> 10) as u32).await;
         let (value, lifetime) = self.source.string(key).await?;
         let (value, at_ms) = (value.ok_or(NotCopied::Gone)?, self.expiry(lifetime)?);
-        let size = value.len() as u64;
+        let size = value.len();
         if let Some(sketch) = hyperloglog::decode(&value) {
-            self.write(key, Op::Delete).await?;
-            self.write(key, SketchOp::Merge(sketch).into_op()).await?;
-            self.expire(key, at_ms).await?;
-        } else {
-            let expiry = at_ms.map_or(SetExpiry::Never, SetExpiry::At);
-            self.write(key, Op::Set { value, expiry, condition: Condition::Always, old: false }).await?;
+            let fill = async {
+                self.write(key, SketchOp::Merge(sketch).into_op(), size).await?;
+                self.expire(key, at_ms).await.map(|()| size as u64)
+            };
+            return self.replace(key, fill).await;
         }
-        Ok(size)
+        let expiry = at_ms.map_or(SetExpiry::Never, SetExpiry::At);
+        let set = Op::Set { value, expiry, condition: Condition::Always, old: false };
+        match self.write(key, set.clone(), size).await {
+            // The key holds a collection that is too large for one write to replace.
+            Err(error) if matches!(error.refusal(), Some(RequestError::CollectionTooLarge { .. })) => {
+                self.write(key, Op::Delete, 0).await?;
+                self.write(key, set, size).await?;
+            }
+            written => written?,
+        }
+        Ok(size as u64)
     }
 
     async fn copy_collection(&self, key: &Bytes, collection: Collection) -> Result<u64, NotCopied> {
         let first = self.source.entries(collection.scan_command(), key, 0).await?;
-        self.write(key, Op::Delete).await?;
-        let copied = self.copy_pages(key, collection, first).await;
+        self.replace(key, self.copy_pages(key, collection, first)).await
+    }
+
+    /// Deletes `key` and runs `fill`, which copies it in several writes. If the key turns out to be gone or is not
+    /// taken, it is deleted again, so that a part does not pass for the whole.
+    async fn replace(&self, key: &Bytes, fill: impl Future<Output = Result<u64, NotCopied>>) -> Result<u64, NotCopied> {
+        self.write(key, Op::Delete, 0).await?;
+        let copied = fill.await;
         if let Err(NotCopied::Gone | NotCopied::NotTaken(_)) = copied {
-            // A part of a collection must not pass for the whole.
-            self.write(key, Op::Delete).await?;
+            self.write(key, Op::Delete, 0).await?;
         }
         copied
     }
@@ -151,12 +175,13 @@ impl Copier<'_> {
     ) -> Result<u64, NotCopied> {
         let ((mut cursor, mut page), mut size) = (first, 0);
         loop {
-            size += page.iter().map(|entry| entry.len() as u64).sum::<u64>();
+            let page_bytes: usize = page.iter().map(Bytes::len).sum();
+            size += page_bytes as u64;
             for op in collection.writes(&page)? {
                 if names_reserved_field(&op) {
                     return Err(NotCopied::NotTaken("a field name starts with bytes that Tidewater reserves".into()));
                 }
-                self.write(key, op).await?;
+                self.write(key, op, page_bytes).await?;
             }
             if cursor == 0 {
                 break;
@@ -178,20 +203,21 @@ impl Copier<'_> {
     }
 
     async fn expire(&self, key: &Bytes, at_ms: Option<u64>) -> Result<(), NotCopied> {
-        match at_ms {
-            Some(_) => self.write(key, Op::SetDeadline { at_ms, condition: DeadlineCondition::Always }).await,
-            None => Ok(()),
+        if at_ms.is_some() {
+            self.write(key, Op::SetDeadline { at_ms, condition: DeadlineCondition::Always }, 0).await?;
         }
+        Ok(())
     }
 
-    /// Sends one idempotent write, with retries.
-    async fn write(&self, key: &Bytes, op: Op) -> Result<(), NotCopied> {
+    /// Sends one idempotent write, with retries. The values in `op` have at most `bytes` bytes.
+    async fn write(&self, key: &Bytes, op: Op, bytes: usize) -> Result<(), ClientError> {
+        let client = if key.len() + bytes > ORDINARY_BYTES_MAX { &self.target_large } else { &self.target };
         let mut attempt = 0;
         loop {
-            match self.target.request(key, op.clone()).await {
+            match client.request(key, op.clone()).await {
                 Ok(_) => return Ok(()),
                 Err(error) if error.retryable() && attempt < self.retries => attempt += 1,
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(error),
             }
             tokio::time::sleep(backoff(attempt, PAUSE_BASE, PAUSE_CAP, entropy::random_u64())).await;
         }

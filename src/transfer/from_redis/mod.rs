@@ -9,6 +9,7 @@
 mod checkpoint;
 mod copy;
 pub(crate) mod hyperloglog;
+mod info;
 mod source;
 
 use std::path::PathBuf;
@@ -19,7 +20,7 @@ use serde_json::json;
 use tokio::sync::Semaphore;
 
 use self::checkpoint::{Checkpoint, Page};
-use self::copy::{Copier, NotCopied, STRINGS_KIB_MAX};
+use self::copy::{Copier, NotCopied, STRINGS_KIB_MAX, is_about_the_key};
 pub(crate) use self::source::RedisUrl;
 use self::source::{Keyspace, Reader, Survey};
 use crate::admin::progress::Progress;
@@ -56,7 +57,8 @@ pub(crate) struct CopyReport {
 }
 
 /// Copies all keys of the source. After an error or Ctrl-C, a call with the same options resumes.
-pub(crate) async fn run(client: &Client, options: &CopyOptions) -> Result<CopyReport, CliError> {
+/// `client_large` has connections of its own, for the writes that may exceed a node's frame limit.
+pub(crate) async fn run(client: &Client, client_large: &Client, options: &CopyOptions) -> Result<CopyReport, CliError> {
     let survey = source::survey(&options.source).await?;
     let mut checkpoint = Checkpoint::open(&options.journal, &survey.topology, options.afresh)?;
     let (copied, not_taken) = checkpoint.totals();
@@ -67,12 +69,16 @@ pub(crate) async fn run(client: &Client, options: &CopyOptions) -> Result<CopyRe
     } else if copied > 0 {
         progress.say(&format!("import: resuming after {}", format::counted(copied, "key")));
     }
+    if keys == 0 && !survey.other_databases.is_empty() {
+        let others: Vec<String> = survey.other_databases.iter().map(u32::to_string).collect();
+        progress.say(&format!("import: this database is empty; the databases with keys are {}", others.join(", ")));
+    }
     let copy_all = async {
         if let Some(page) = checkpoint.unfinished() {
             delete_leftovers(client, page, &survey, checkpoint.is_restarted).await?;
         }
         for keyspace in &survey.keyspaces {
-            copy_keyspace(client, keyspace, options, &mut checkpoint, &progress).await?;
+            copy_keyspace(client, client_large, keyspace, options, &mut checkpoint, &progress).await?;
         }
         // A key that moved from a master that was scanned later to one that was scanned earlier has been missed.
         match source::survey(&options.source).await?.topology == survey.topology {
@@ -109,8 +115,12 @@ async fn delete_leftovers(client: &Client, page: &Page, survey: &Survey, has_cha
             Some(source) => source.is_gone(key).await?,
             None => true,
         };
-        if is_gone {
-            client.in_namespace(page.namespace).delete(key).await?;
+        // The cluster may refuse this key, for example as too long. The interrupted run has then not written it either.
+        if is_gone
+            && let Err(error) = client.in_namespace(page.namespace).delete(key).await
+            && !is_about_the_key(&error)
+        {
+            return Err(error.into());
         }
     }
     Ok(())
@@ -118,6 +128,7 @@ async fn delete_leftovers(client: &Client, page: &Page, survey: &Survey, has_cha
 
 async fn copy_keyspace(
     client: &Client,
+    client_large: &Client,
     keyspace: &Keyspace,
     options: &CopyOptions,
     checkpoint: &mut Checkpoint,
@@ -128,6 +139,7 @@ async fn copy_keyspace(
     let copier = options.namespace.or(Namespace::numbered(keyspace.db.into())).map(|namespace| Copier {
         source: &source,
         target: client.in_namespace(namespace),
+        target_large: client_large.in_namespace(namespace),
         retries: options.retries,
         memory: Semaphore::new(STRINGS_KIB_MAX),
     });

@@ -5,8 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, RedisError, Value};
+use redis::{
+    AsyncConnectionConfig, ClientTlsConfig, ConnectionAddr, ConnectionInfo, IntoConnectionInfo, RedisError,
+    TlsCertificates, Value,
+};
 
+use super::info::Info;
 use crate::admin::CliError;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,6 +49,18 @@ impl RedisUrl {
             info = info.set_redis_settings(settings);
         }
         Ok(Self { info, db })
+    }
+
+    /// Presents this certificate chain and private key, both in PEM form, to every server of the source.
+    pub(crate) fn with_certificate(self, client_cert: Vec<u8>, client_key: Vec<u8>) -> Result<Self, CliError> {
+        if !matches!(self.info.addr(), ConnectionAddr::TcpTls { .. }) {
+            return Err(CliError::usage("--from-cert needs a rediss:// URL in --from"));
+        }
+        let client_tls = Some(ClientTlsConfig { client_cert, client_key });
+        match redis::Client::build_with_tls(self.info, TlsCertificates { client_tls, root_cert: None }) {
+            Ok(client) => Ok(Self { info: client.get_connection_info().clone(), db: self.db }),
+            Err(error) => Err(CliError::usage(format!("--from-cert and --from-key need PEM files: {error}"))),
+        }
     }
 
     /// Returns `HOST:PORT`, with `/DB` if the URL names a database.
@@ -93,19 +109,18 @@ pub(super) struct Survey {
     pub keyspaces: Vec<Keyspace>,
     /// Describes the source's processes and their slots. A scan is complete only if this text was the same throughout.
     pub topology: String,
+    /// The databases that have keys but that the URL does not select.
+    pub other_databases: BTreeSet<u32>,
 }
 
-/// Finds the keyspaces to copy: those of every master if `url` is a node of a Redis Cluster.
+/// Finds the keyspaces to copy: those of every master if `url` is a node of a Redis Cluster. Fails if a scan of the
+/// source would not return its current data.
 pub(super) async fn survey(url: &RedisUrl) -> Result<Survey, CliError> {
     let seed = Reader::connect(url, 0).await?;
-    // The source could be the target itself, and copying a collection onto itself would destroy it.
-    if seed.info("server").await?.contains_key("tidewater_version") {
-        return Err(CliError::usage(
-            "--from names a Tidewater node: use `tidewater export` or a backup to copy its data",
-        ));
-    }
+    let seed_info = seed.info().await?;
+    seed_info.check_is_data_server().map_err(CliError::usage)?;
     let mut masters = BTreeMap::new();
-    if seed.info("cluster").await?.get("cluster_enabled").is_some_and(|enabled| enabled == "1") {
+    if seed_info.get("cluster_enabled") == Some("1") {
         if url.db.is_some_and(|db| db != 0) {
             return Err(CliError::usage("a Redis Cluster has only database 0: remove the number from --from"));
         }
@@ -121,20 +136,26 @@ pub(super) async fn survey(url: &RedisUrl) -> Result<Survey, CliError> {
     } else {
         masters.insert(url.label(), (url.clone(), BTreeSet::new()));
     }
-    let mut survey = Survey { keyspaces: Vec::new(), topology: String::new() };
+    let mut survey = Survey { keyspaces: Vec::new(), topology: String::new(), other_databases: BTreeSet::new() };
     for (master, slots) in masters.into_values() {
-        let reader = Reader::connect(&master, 0).await?;
-        let run_id = reader.info("server").await?.remove("run_id");
-        let run_id = run_id.ok_or_else(|| reader.failed("INFO has no run_id"))?;
+        // Redis refuses the connection if it has no database with this number.
+        let first_db = url.db.unwrap_or(0);
+        let reader = Reader::connect(&master, first_db).await?;
+        let info = reader.info().await?;
+        info.check_is_current().map_err(|why| reader.failed(&why))?;
+        let run_id = info.get("run_id").ok_or_else(|| reader.failed("INFO has no run_id"))?;
         if !slots.is_empty() && is_migrating(&reader.query::<String>(redis::cmd("CLUSTER").arg("NODES")).await?) {
             return Err(reader.failed("a slot is being migrated; repeat the command when the resharding has finished"));
         }
         survey.topology.push_str(&format!("{run_id} {slots:?};"));
-        for (name, counts) in reader.info("keyspace").await? {
-            let Some(db) = name.strip_prefix("db").and_then(|number| number.parse().ok()) else { continue };
-            let keys = counts.split(',').find_map(|count| count.strip_prefix("keys=")?.parse().ok()).unwrap_or(0);
+        let mut databases = info.databases();
+        // One database is scanned even if `INFO` lists none, so that only a finished scan can report an empty source.
+        databases.entry(first_db).or_insert(0);
+        for (db, keys) in databases {
             if url.db.is_none_or(|wanted| wanted == db) {
-                survey.keyspaces.push(Keyspace { url: master.clone(), run_id: run_id.clone(), db, keys });
+                survey.keyspaces.push(Keyspace { url: master.clone(), run_id: run_id.to_owned(), db, keys });
+            } else {
+                survey.other_databases.insert(db);
             }
         }
     }
@@ -204,7 +225,10 @@ impl Reader {
 
     async fn connect(url: &RedisUrl, db: u32) -> Result<Self, CliError> {
         let label = url.info.addr().to_string();
-        let failed = |error: RedisError| CliError::failed(format!("cannot connect to Redis at {label}: {error}"));
+        let failed = |error: RedisError| {
+            let place = if db == 0 { String::new() } else { format!(" and select database {db}") };
+            CliError::failed(format!("cannot connect to Redis at {label}{place}: {}", describe(&error)))
+        };
         let info = url.info.clone().set_redis_settings(url.info.redis_settings().clone().set_db(db.into()));
         let config = AsyncConnectionConfig::new()
             .set_connection_timeout(Some(CONNECT_TIMEOUT))
@@ -239,11 +263,11 @@ impl Reader {
         self.query(redis::cmd("STRLEN").arg(key)).await
     }
 
-    /// Reads a string and its lifetime in one transaction.
+    /// Reads a string and its lifetime in one pipeline. A Redis that is above `maxmemory` would refuse a transaction.
     pub(super) async fn string(&self, key: &[u8]) -> Result<(Option<Bytes>, Lifetime), ReadError> {
-        let mut transaction = redis::pipe();
-        transaction.atomic().cmd("GET").arg(key).cmd("PTTL").arg(key);
-        let replies = transaction.query_async(&mut self.connection.clone()).await;
+        let mut pipeline = redis::pipe();
+        pipeline.cmd("GET").arg(key).cmd("PTTL").arg(key);
+        let replies = pipeline.query_async(&mut self.connection.clone()).await;
         let (value, pttl): (Option<Vec<u8>>, i64) = replies.map_err(|error| self.classify(error))?;
         Ok((value.map(Bytes::from), Lifetime::of_pttl(pttl)))
     }
@@ -259,10 +283,9 @@ impl Reader {
         Ok((next, entries.into_iter().map(Bytes::from).collect()))
     }
 
-    async fn info(&self, section: &str) -> Result<BTreeMap<String, String>, CliError> {
-        let text: String = self.query(redis::cmd("INFO").arg(section)).await?;
-        let fields = text.lines().filter_map(|line| line.split_once(':'));
-        Ok(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    async fn info(&self) -> Result<Info, CliError> {
+        let text: Vec<u8> = self.query(&redis::cmd("INFO")).await?;
+        Ok(Info::parse(&String::from_utf8_lossy(&text)))
     }
 
     async fn query<T: redis::FromRedisValue>(&self, command: &redis::Cmd) -> Result<T, ReadError> {
@@ -270,8 +293,8 @@ impl Reader {
     }
 
     fn classify(&self, error: RedisError) -> ReadError {
-        let text = error.to_string();
-        // A transaction reports the errors of its commands only in its text.
+        let text = describe(&error);
+        // A pipeline reports the errors of its commands only in its text.
         match ["WRONGTYPE", "NOPERM", "NoPerm"].iter().any(|code| text.contains(code)) {
             true => ReadError::Key(format!("Redis at {} refused: {text}", self.label)),
             false => ReadError::Source(self.failed(&text)),
@@ -280,6 +303,18 @@ impl Reader {
 
     fn failed(&self, why: &str) -> CliError {
         CliError::failed(format!("cannot read from Redis at {}: {why}", self.label))
+    }
+}
+
+/// Returns the text of `error`, with the remedy if a certificate is the cause.
+fn describe(error: &RedisError) -> String {
+    let text = error.to_string();
+    if text.contains("CertificateRequired") {
+        format!("{text}; give a client certificate with --from-cert and --from-key")
+    } else if text.contains("UnknownIssuer") {
+        format!("{text}; set SSL_CERT_FILE to the certificate of the authority that signed Redis's certificate")
+    } else {
+        text
     }
 }
 
