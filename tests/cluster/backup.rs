@@ -294,6 +294,21 @@ async fn an_unreachable_s3_server_is_reported() {
     within(LONGEST, fails_without_showing_credentials(&settings, "Connection refused")).await;
 }
 
+#[tokio::test]
+async fn only_https_needs_the_certificate_authorities_of_the_system() {
+    let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+    socket.bind(([127, 0, 0, 1], 0).into()).expect("bound");
+    let empty = tempfile::tempdir().expect("a directory");
+    for (scheme, expected) in [("http", "Connection refused"), ("https", "install the package ca-certificates")] {
+        let mut list = command(["backup", "list", "--from", "s3://tidewater/x"]);
+        list.env("AWS_ENDPOINT_URL_S3", format!("{scheme}://{}", socket.local_addr().expect("an address")));
+        list.env("AWS_ACCESS_KEY_ID", "test-key-id").env("AWS_SECRET_ACCESS_KEY", "test-secret");
+        list.env_remove("AWS_SESSION_TOKEN").env_remove("SSL_CERT_FILE").env("SSL_CERT_DIR", empty.path());
+        let failed = output_of(&mut list).await.expect(1);
+        assert!(failed.err.contains(expected), "{failed:?}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backups_need_a_finalized_cluster_an_admin_and_a_shared_target() {
     within(LONGEST, async {

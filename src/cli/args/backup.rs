@@ -32,8 +32,8 @@ Examples:
 
 Stop all nodes of the old cluster. Run this command for every node, with the same backup and
 the same --restore-id, and then start the nodes. The data directory must be empty. If the file
-has a [layout], the members get its addresses; otherwise they keep their old ones. An interrupted
-restore can be repeated.";
+has a [layout], the members get its addresses; otherwise they keep their old ones. Repeat the
+command to resume an interrupted restore.";
 
 /// The subcommands that create and restore backups.
 #[derive(Debug, Subcommand)]

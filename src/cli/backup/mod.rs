@@ -39,7 +39,7 @@ pub(super) async fn run(verb: BackupVerb) -> Result<ExitCode, CliError> {
 
 async fn list(source: &SourceArgs) -> Result<ExitCode, CliError> {
     let listing = match local_settings(source)? {
-        Some(settings) => Catalog::load(&Target::open(&settings).await?).await?.listing(),
+        Some(settings) => Catalog::load(&Target::open(&settings).await?.without_waiting()).await?.listing(),
         None => Node::find(&source.connect).await?.list().await?,
     };
     emit(source.connect.output, || show::listing(&listing), || show::listing_json(&listing))?;

@@ -37,6 +37,8 @@ const UNRESPONSIVE_US_MAX: u64 = 10_000_000;
 const JOBS_MAX: usize = 16;
 /// The most incarnations that a manifest lists.
 const WRITERS_MAX: usize = 64;
+/// The most times that the lock may lapse while the manifest is being written.
+const LAPSES_MAX: u32 = 5;
 
 impl Service {
     /// Registers a backup for the caller to pass to [`Service::run_job`]. Fails if this node already coordinates one.
@@ -58,7 +60,7 @@ impl Service {
     }
 
     /// Runs the backup `id` and returns true on success. If `prunes` is set, it then prunes the target, even after a
-    /// failure, provided that the backup had acquired the target's lock.
+    /// failure, provided that the backup still holds the target's lock.
     pub(super) async fn run_job(self: Arc<Self>, id: String, prunes: bool) -> bool {
         tracing::info!(backup = id, "starting a backup");
         let outcome = self.lock_and_back_up(&id, prunes).await;
@@ -84,10 +86,10 @@ impl Service {
         let target = Target::open_or_create(&self.settings).await?;
         let client = AdminClient::new(self.identity.clone(), DIAL_TIMEOUT);
         let client = client.map_err(|error| BackupError(error.to_string()))?;
-        let lock = TargetLock::acquire(&target, id).await?;
-        let job = Job { service: self, id, record: self.record(), target, client, lock };
+        let mut lock = TargetLock::acquire(&target, id).await?;
+        let job = Job { service: self, id, record: self.record(), target, client };
         let mut taking_part = Vec::new();
-        let result = job.run(&mut taking_part).await;
+        let result = job.run(&mut lock, &mut taking_part).await;
         let began_ms = result.as_ref().ok().filter(|manifest| manifest.is_complete()).map(|manifest| manifest.began_ms);
         // After a failure, pruning spares what this attempt has stored, so that the next one can reuse it. It still
         // deletes the leftovers of earlier attempts, which would otherwise fill the target.
@@ -97,15 +99,15 @@ impl Service {
                 spared.extend(objects);
             }
         }
-        if prunes {
+        if prunes && lock.check().is_ok() {
             let (origin, options) = (Some(job.record.origin), PruneOptions::default());
-            match prune_locked(&job.target, &job.lock, &self.settings, origin, &options, &spared).await {
+            match prune_locked(&job.target, &lock, &self.settings, origin, &options, &spared).await {
                 Ok(report) => tracing::info!(deleted = ?report.deleted, report.bytes_freed, "pruned the backups"),
                 Err(error) => tracing::error!("cannot prune the backups: {error}"),
             }
         }
         job.client.close().await;
-        job.lock.release().await;
+        lock.release().await;
         result.map(|manifest| manifest.summary())
     }
 }
@@ -124,12 +126,11 @@ struct Job<'a> {
     record: Arc<Record>,
     target: Target,
     client: AdminClient,
-    lock: TargetLock,
 }
 
 impl Job<'_> {
     /// Creates the backup. `taking_part` receives the members that may have paused hinted handoff for it.
-    async fn run(&self, taking_part: &mut Vec<Member>) -> Result<Manifest, BackupError> {
+    async fn run(&self, lock: &mut TargetLock, taking_part: &mut Vec<Member>) -> Result<Manifest, BackupError> {
         check_record(&self.record).map_err(BackupError::new)?;
         let (began_ms, began_us) = (clock::wall_ms(), clock::mono_us());
         let (origin, epoch, layout) = (self.record.origin, self.record.epoch, &self.record.layout);
@@ -154,7 +155,11 @@ impl Job<'_> {
         let view = View::new(Arc::new(layout.clone()));
         let is_taking_part = |node, _| taking_part.iter().any(|member| member.id == node);
         Coverage::check_majorities(&view, is_taking_part).map_err(no_majority)?;
-        let mut members = self.collect(taking_part).await?;
+        // The uploads continue while the lock has lapsed. `publish` notices if a pruning has deleted any of them.
+        let mut members = tokio::select! {
+            members = self.collect(taking_part) => members?,
+            error = lock.keep() => return Err(error),
+        };
 
         self.show("writing the manifest", 0, 0);
         let mut inventories = BTreeMap::new();
@@ -183,7 +188,7 @@ impl Job<'_> {
             members,
             missing,
         };
-        self.publish(&manifest).await?;
+        publish(&self.target, lock, &manifest).await?;
         Ok(manifest)
     }
 
@@ -194,7 +199,6 @@ impl Job<'_> {
         let mut progress: HashMap<NodeId, (u64, u64, u64)> = HashMap::new();
         let began_us = clock::mono_us();
         while !pending.is_empty() {
-            self.lock.check()?;
             let step = |member: &Member| if progress.contains_key(&member.id) { Step::Poll } else { Step::Checkpoint };
             let answers = self.ask_all(&pending, step).await;
             let now_us = clock::mono_us();
@@ -247,20 +251,6 @@ impl Job<'_> {
         Ok((series, writers.into_iter().take(WRITERS_MAX).collect()))
     }
 
-    async fn publish(&self, manifest: &Manifest) -> Result<(), BackupError> {
-        let (name, bytes) = (file_name(self.id), manifest.encode());
-        Manifest::decode(self.id, &bytes).map_err(|why| BackupError(format!("the new manifest is invalid: {why}")))?;
-        check_files(&self.target, manifest).await?;
-        self.lock.check()?;
-        self.target.write(Folder::Manifests, &name, bytes).await?;
-        // If the lock was lost during the write, a pruning may not have seen the manifest.
-        if let Err(error) = self.lock.check() {
-            self.target.delete(Folder::Manifests, &name).await?;
-            return Err(error);
-        }
-        Ok(())
-    }
-
     fn show(&self, activity: &str, done_bytes: u64, total_bytes: u64) {
         self.service.update_job(self.id, |job| {
             (job.activity, job.done_bytes, job.total_bytes) = (activity.to_owned(), done_bytes, total_bytes);
@@ -289,4 +279,31 @@ impl Job<'_> {
             Err(error) => Answer::NoReply(error.to_string()),
         }
     }
+}
+
+/// Writes `manifest` if the target has all of its objects. The check and the write happen without a lapse of the lock
+/// between them, so no pruning can have deleted an object without seeing the manifest.
+pub(super) async fn publish(target: &Target, lock: &mut TargetLock, manifest: &Manifest) -> Result<(), BackupError> {
+    let (name, bytes) = (file_name(&manifest.id), manifest.encode());
+    Manifest::decode(&manifest.id, &bytes).map_err(|why| BackupError(format!("the new manifest is invalid: {why}")))?;
+    let mut lapses = 0;
+    let result = loop {
+        if let Err(error) = lock.regain().await {
+            break Err(error);
+        }
+        let mut written = lock.while_held(check_files(target, manifest)).await;
+        if written.is_ok() {
+            written = lock.while_held(target.write(Folder::Manifests, &name, bytes.clone())).await;
+        }
+        match lock.check() {
+            Ok(()) => break written,
+            Err(error) if lapses == LAPSES_MAX => break Err(error),
+            Err(_) => lapses += 1,
+        }
+    };
+    if result.is_err() {
+        // A write that failed or was cancelled may still have taken effect.
+        target.clean_up(Folder::Manifests, &name).await;
+    }
+    result
 }

@@ -24,6 +24,8 @@ use crate::wire::codec;
 /// A member abandons a backup whose coordinator has not asked for its progress for this long. That frees the disk space
 /// which the checkpoint pins.
 const ABANDONED_AFTER: Duration = Duration::from_secs(45);
+/// How long a member looks for the coordinator's lock. This must be well below the time that it has for its reply.
+const FIND_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const INVENTORY: &str = "inventory";
 
 /// The backup in which this node takes part.
@@ -94,7 +96,10 @@ impl Service {
             ))
         };
         let target = Target::open(&self.settings).await.map_err(|error| not_shared(&error))?;
-        if target.find(Folder::Locks, &id).await?.is_none() {
+        // During an outage of the target the member begins anyway. The coordinator checks its objects in the end.
+        if let Ok(found) = tokio::time::timeout(FIND_LOCK_TIMEOUT, target.find(Folder::Locks, &id)).await
+            && found?.is_none()
+        {
             return Err(not_shared(&format_args!("{target} lacks the lock that the coordinator has written")));
         }
         let progress = Arc::new(Progress {

@@ -110,4 +110,6 @@ fn open_read_only(_: &Path) -> Result<Box<dyn Storage>, BackupError> {
 }
 
 #[cfg(test)]
+mod s3_tests;
+#[cfg(test)]
 mod tests;

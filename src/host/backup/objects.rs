@@ -78,15 +78,24 @@ pub(super) async fn read(target: &Target, file: &BackupFile) -> Result<Vec<u8>, 
     Ok(bytes)
 }
 
-/// Creates and fsyncs a file in `folder` from its object. `advance` receives the size of each chunk.
+/// Creates and fsyncs a file in `folder` from its object, unless an earlier download has left an intact copy there.
+/// `advance` receives the size of each chunk.
 pub(super) async fn download(
     target: &Target,
     file: &BackupFile,
     folder: &Path,
     advance: &impl Fn(u64),
 ) -> Result<(), BackupError> {
-    let (mut reader, path) = (ObjectReader::open(target, file).await?, folder.join(&file.name));
+    let path = folder.join(&file.name);
     let failed = || BackupError::io("write", &path);
+    if let Ok(existing) = tokio::fs::metadata(&path).await {
+        if existing.len() == file.bytes && has_hash(&path, &file.sha256).await? {
+            advance(file.bytes);
+            return File::open(&path).await.map_err(failed())?.sync_all().await.map_err(failed());
+        }
+        tokio::fs::remove_file(&path).await.map_err(failed())?;
+    }
+    let mut reader = ObjectReader::open(target, file).await?;
     let mut out = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).await.map_err(failed())?;
     while let Some(chunk) = reader.next().await? {
         out.write_all(&chunk).await.map_err(failed())?;
@@ -95,6 +104,14 @@ pub(super) async fn download(
     // Only `flush` reports the error of the last write.
     out.flush().await.map_err(failed())?;
     out.sync_all().await.map_err(failed())
+}
+
+async fn has_hash(path: &Path, sha256: &str) -> Result<bool, BackupError> {
+    let (mut source, mut hash) = (Source::open(path).await?, Context::new(&SHA256));
+    while let Some(chunk) = source.next().await? {
+        hash.update(&chunk);
+    }
+    Ok(hex::encode(hash.finish()) == sha256)
 }
 
 /// Stores one member's files in the target, at a limited rate and within the budget for background work.

@@ -82,13 +82,11 @@ pub(super) async fn prune_locked(
     if !options.is_dry_run {
         // Manifests go first, so that an interruption leaves no backup without its objects.
         for id in &deleted {
-            lock.check()?;
-            target.delete(Folder::Manifests, &file_name(id)).await?;
+            lock.while_held(target.delete(Folder::Manifests, &file_name(id))).await?;
         }
         target.sync_deletions(Folder::Manifests).await?;
         for entry in &unused {
-            lock.check()?;
-            target.delete(Folder::Objects, &entry.name).await?;
+            lock.while_held(target.delete(Folder::Objects, &entry.name)).await?;
         }
         lock.check()?;
         target.delete_unfinished_uploads().await?;

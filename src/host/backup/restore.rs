@@ -35,7 +35,7 @@ pub(super) async fn download_member(
 /// Fills the data directory `data` for the member `name` of the cluster `cluster`, whose record is `record`. A member
 /// that the backup lacks gets an empty store. `advance` receives the number of bytes of each download step.
 ///
-/// After an error or an interruption, no node starts in the directory, and the restore can be repeated.
+/// After an error or an interruption, no node starts in the directory, and a repeated restore resumes.
 pub(crate) async fn restore_member(
     target: &Target,
     manifest: &Manifest,
@@ -44,9 +44,11 @@ pub(crate) async fn restore_member(
     data: &Path,
     advance: &impl Fn(u64),
 ) -> Result<(), BackupError> {
-    let folder = RestoreFolder::begin(data)?;
+    let member = manifest.members.get(name);
+    let names: Vec<&str> = member.iter().flat_map(|member| &member.files).map(|file| file.name.as_str()).collect();
+    let folder = RestoreFolder::begin(data, &names)?;
     let (store_path, record) = (folder.store_path(), record.clone());
-    if let Some(member) = manifest.members.get(name) {
+    if let Some(member) = member {
         download_member(target, member, &store_path, advance).await?;
         // Opening for writing would create whatever is missing, so first make sure that the files are a whole store.
         drop(open_read_only(&store_path)?);

@@ -193,7 +193,8 @@ impl Service {
                 )
             }
             BackupRequest::List => {
-                BackupReply::Listed(Catalog::load(&Target::open_or_create(&self.settings).await?).await?.listing())
+                let target = Target::open_or_create(&self.settings).await?.without_waiting();
+                BackupReply::Listed(Catalog::load(&target).await?.listing())
             }
             BackupRequest::Prune(options) => {
                 let (target, origin) = (Target::open_or_create(&self.settings).await?, self.record().origin);

@@ -1,6 +1,9 @@
 //! The store that holds the backups: a directory or an S3 bucket, behind `object_store`.
+//!
+//! A request to S3 is repeated for minutes, so that a backup or a restore outlasts an outage. Only a server that has
+//! never answered is given up within seconds, because its address is probably wrong.
 
-use std::error::Error as _;
+use std::error::Error;
 use std::fmt;
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -8,16 +11,28 @@ use std::ops::Range;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use object_store::client::HttpError;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path as ObjectPath;
 use object_store::{MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt as _};
 
 use super::{BackupError, BackupSettings, TargetUrl, blocking, s3};
+use crate::host::clock;
 
 /// The most characters of a server's error that are passed on.
 const ERROR_CHARS_MAX: usize = 600;
+/// The pause before a request is sent again after an error that the library does not retry.
+const RESEND_PAUSE: Duration = Duration::from_secs(1);
+/// The time limit for cleaning up, which must not wait for the end of an outage.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+type Store = Arc<dyn ObjectStore>;
 
 /// One of the three folders of a target.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -55,7 +70,12 @@ impl From<ObjectMeta> for Entry {
 /// An open target. Every write is atomic, and durable when it returns. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Target {
-    store: Arc<dyn ObjectStore>,
+    store: Store,
+    /// For S3, a client that gives up within seconds. It sends the requests until `has_answered` is set.
+    quick: Option<Store>,
+    has_answered: Arc<AtomicBool>,
+    /// False if a request that fails with the `quick` client is not repeated.
+    waits: bool,
     url: TargetUrl,
     prefix: String,
     secrets: Arc<[String]>,
@@ -78,15 +98,25 @@ impl Target {
                 fs::read_dir(&path).map_err(BackupError::io("open the backup target", &path))?;
                 let store = LocalFileSystem::new_with_prefix(&path)
                     .map_err(|error| BackupError(format!("cannot open the backup target: {error}")))?;
-                let (store, url) = (Arc::new(store.with_fsync(true)), TargetUrl::Directory(path));
-                Ok(Self { store, url, prefix: String::new(), secrets: Arc::new([]) })
+                Ok(Self::new(Arc::new(store.with_fsync(true)), TargetUrl::Directory(path)))
             }
             TargetUrl::S3 { bucket, prefix } => {
-                let (store, secrets) = s3::client(bucket, &s3)?;
-                Ok(Self { store: Arc::new(store), url: url.clone(), prefix: prefix.clone(), secrets: secrets.into() })
+                let s3::Clients { quick, patient, secrets } = s3::clients(bucket, &s3)?;
+                let (quick, target) = (Arc::new(quick) as Store, Self::new(Arc::new(patient), url.clone()));
+                Ok(Self { quick: Some(quick), prefix: prefix.clone(), secrets: secrets.into(), ..target })
             }
         })
         .await
+    }
+
+    fn new(store: Store, url: TargetUrl) -> Self {
+        let (has_answered, secrets) = (Arc::default(), Vec::<String>::new().into());
+        Self { store, quick: None, has_answered, waits: true, url, prefix: String::new(), secrets }
+    }
+
+    /// Makes requests fail within seconds during an outage, for a command that has no work to lose.
+    pub(crate) fn without_waiting(self) -> Self {
+        Self { waits: false, ..self }
     }
 
     /// Like [`Target::open`], but creates a missing directory. Its parent must exist, so that a backup does not land on
@@ -107,7 +137,8 @@ impl Target {
 
     /// Lists a folder, sorted by name.
     pub(super) async fn list(&self, folder: Folder) -> Result<Vec<Entry>, BackupError> {
-        let listed = self.store.list_with_delimiter(Some(&self.path(folder, ""))).await;
+        let path = &self.path(folder, "");
+        let listed = self.request(|store| async move { store.list_with_delimiter(Some(path)).await }.boxed()).await;
         let listed = listed.map_err(|error| self.failed("list", folder, "", &error))?;
         let mut entries: Vec<Entry> = listed.objects.into_iter().map(Entry::from).collect();
         entries.sort_by(|one, other| one.name.cmp(&other.name));
@@ -116,7 +147,8 @@ impl Target {
 
     /// Returns `None` if there is no such file.
     pub(super) async fn find(&self, folder: Folder, name: &str) -> Result<Option<Entry>, BackupError> {
-        match self.store.head(&self.path(folder, name)).await {
+        let path = &self.path(folder, name);
+        match self.request(|store| async move { store.head(path).await }.boxed()).await {
             Ok(meta) => Ok(Some(meta.into())),
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             Err(error) => Err(self.failed("read", folder, name, &error)),
@@ -128,12 +160,14 @@ impl Target {
         if range.is_empty() {
             return Ok(Bytes::new());
         }
-        let read = self.store.get_range(&self.path(folder, name), range).await;
+        let (path, range) = (&self.path(folder, name), &range);
+        let read = self.request(|store| async move { store.get_range(path, range.clone()).await }.boxed()).await;
         read.map_err(|error| self.failed("read", folder, name, &error))
     }
 
     pub(super) async fn write(&self, folder: Folder, name: &str, bytes: Bytes) -> Result<(), BackupError> {
-        let written = self.store.put(&self.path(folder, name), bytes.into()).await;
+        let (path, bytes) = (&self.path(folder, name), &bytes);
+        let written = self.request(|store| async move { store.put(path, bytes.clone().into()).await }.boxed()).await;
         written.map(drop).map_err(|error| self.failed("write", folder, name, &error))
     }
 
@@ -147,9 +181,18 @@ impl Target {
 
     /// Deletes a file. A missing file is not an error.
     pub(super) async fn delete(&self, folder: Folder, name: &str) -> Result<(), BackupError> {
-        match self.store.delete(&self.path(folder, name)).await {
+        let path = &self.path(folder, name);
+        match self.request(|store| async move { store.delete(path).await }.boxed()).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(self.failed("delete", folder, name, &error)),
+        }
+    }
+
+    /// Deletes a leftover file if that is possible within seconds, and logs a failure.
+    pub(super) async fn clean_up(&self, folder: Folder, name: &str) {
+        let deleted = tokio::time::timeout(CLEANUP_TIMEOUT, self.delete(folder, name)).await;
+        if let Err(error) = deleted.unwrap_or_else(|_| Err(BackupError::new("the target is failing or slow"))) {
+            tracing::warn!("{}/{} stays in the backup target: {error}", folder.name(), name.escape_debug());
         }
     }
 
@@ -178,6 +221,34 @@ impl Target {
         .await
     }
 
+    /// Sends a request with `send`, and repeats it as the module's documentation describes.
+    async fn request<'a, T>(
+        &self,
+        send: impl Fn(Store) -> BoxFuture<'a, object_store::Result<T>>,
+    ) -> object_store::Result<T> {
+        let is_quick = !self.waits || !self.has_answered.load(Ordering::Relaxed);
+        if let Some(quick) = self.quick.clone().filter(|_| is_quick) {
+            let result = send(quick).await;
+            if !self.waits || result.as_ref().is_err_and(is_connection_error) {
+                return result;
+            }
+            self.has_answered.store(true, Ordering::Relaxed);
+            // The library reports every status that is worth a repeat as `Generic`.
+            if !matches!(result, Err(object_store::Error::Generic { .. })) {
+                return result;
+            }
+        }
+        let give_up_us = clock::mono_us() + s3::PATIENCE.as_micros() as u64;
+        loop {
+            let result = send(self.store.clone()).await;
+            // The library does not repeat a request after every broken connection, such as one in a listing.
+            if !result.as_ref().is_err_and(is_connection_error) || clock::mono_us() > give_up_us {
+                return result;
+            }
+            tokio::time::sleep(RESEND_PAUSE).await;
+        }
+    }
+
     fn directory(&self, folder: Folder) -> Option<PathBuf> {
         match &self.url {
             TargetUrl::Directory(path) => Some(Path::join(path, folder.name())),
@@ -190,14 +261,27 @@ impl Target {
     }
 
     fn failed(&self, doing: &str, folder: Folder, name: &str, error: &object_store::Error) -> BackupError {
-        let mut cause = error.to_string();
-        // The reason for a failed connection is only in the innermost error.
-        let innermost = std::iter::successors(error.source(), |&error| error.source()).last();
-        if let Some(innermost) = innermost.map(ToString::to_string).filter(|text| !cause.contains(text)) {
-            cause = format!("{innermost}: {cause}");
-        }
-        let cause = redacted(cause, &self.secrets);
+        let cause = redacted(describe(error), &self.secrets);
         BackupError(format!("cannot {doing} {}/{name} in the backup target {self}: {cause}", folder.name()))
+    }
+}
+
+/// Returns the errors that have caused `error`, from the outermost to the innermost.
+fn causes(error: &object_store::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    std::iter::successors(error.source(), |&error| error.source())
+}
+
+/// Returns true if the request got no complete answer.
+fn is_connection_error(error: &object_store::Error) -> bool {
+    causes(error).any(|cause| cause.is::<HttpError>())
+}
+
+/// Returns the text of `error` after that of its innermost cause, which alone says why a connection failed.
+pub(super) fn describe(error: &object_store::Error) -> String {
+    let text = error.to_string();
+    match causes(error).last().map(ToString::to_string).filter(|innermost| !text.contains(innermost)) {
+        Some(innermost) => format!("{innermost}: {text}"),
+        None => text,
     }
 }
 
@@ -229,6 +313,6 @@ impl Upload<'_> {
 
     /// Discards the parts after an error. That may fail for the same reason, which the caller already reports.
     pub(super) async fn abort(mut self) {
-        let _ = self.parts.abort().await;
+        let _ = tokio::time::timeout(CLEANUP_TIMEOUT, self.parts.abort()).await;
     }
 }

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use tempfile::TempDir;
 
 use super::catalog::file_name;
+use super::coordinator::publish;
 use super::lock::TargetLock;
 use super::objects::{Uploader, download, sha256};
 use super::prune::{expired, prune_locked};
@@ -129,6 +130,38 @@ async fn an_intact_object_is_reused_and_a_damaged_one_is_replaced() {
     assert_eq!(fixture.store(&contents).await.1, file.bytes);
     download(&fixture.target, &file, second.path(), &|_| ()).await.unwrap();
     assert!(fs::read(second.path().join("f")).unwrap() == contents);
+}
+
+#[tokio::test]
+async fn a_repeated_download_keeps_an_intact_file_and_replaces_any_other() {
+    let (fixture, folder) = (Fixture::new().await, tempfile::tempdir().unwrap());
+    let (file, path) = (fixture.store(b"whole").await.0, folder.path().join("f"));
+    for leftover in ["who", "wrong", "whole and more"] {
+        fs::write(&path, leftover).unwrap();
+        download(&fixture.target, &file, folder.path(), &|_| ()).await.unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "whole");
+    }
+    fs::remove_file(fixture.path("objects").join(&file.sha256)).unwrap();
+    assert_eq!(download(&fixture.target, &file, folder.path(), &|_| ()).await, Ok(()));
+}
+
+#[tokio::test]
+async fn a_backup_whose_lock_has_lapsed_is_published_only_if_its_objects_are_still_there() {
+    let fixture = Fixture::new().await;
+    let mut lock = TargetLock::acquire(&fixture.target, "one").await.unwrap();
+    let (own, shared) = (fixture.store(b"own").await.0, fixture.store(b"shared").await.0);
+    lock.lapse();
+    assert!(lock.while_held(fixture.target.delete(Folder::Objects, &own.sha256)).await.is_err());
+    assert_eq!(publish(&fixture.target, &mut lock, &manifest(1, own, shared.clone())).await, Ok(()));
+    assert_eq!((fixture.count("manifests"), fixture.count("locks"), lock.check()), (1, 1, Ok(())));
+
+    let pruned = fixture.store(b"pruned during the outage").await.0;
+    lock.lapse();
+    fs::remove_file(fixture.path("objects").join(&pruned.sha256)).unwrap();
+    let failed = publish(&fixture.target, &mut lock, &manifest(2, pruned, shared)).await;
+    assert!(failed.unwrap_err().0.contains("is missing"));
+    lock.release().await;
+    assert_eq!((fixture.count("manifests"), fixture.count("locks")), (1, 0));
 }
 
 #[tokio::test]
@@ -261,14 +294,18 @@ fn a_server_error_loses_its_credentials() {
 fn no_node_starts_on_an_interrupted_restore_and_no_restore_overwrites_a_node() {
     let folder = tempfile::tempdir().unwrap();
     let open = |path: &Path| DataFolder::open(path, "n", "c", "").map(|(_, start)| start);
-    let interrupted = RestoreFolder::begin(folder.path()).unwrap();
+    let interrupted = RestoreFolder::begin(folder.path(), &[]).unwrap();
+    fs::write(interrupted.store_path().join("000008.sst"), "wanted").unwrap();
     fs::write(interrupted.store_path().join("000009.sst"), "half").unwrap();
     drop(interrupted);
     assert!(open(folder.path()).unwrap_err().to_string().contains("run `tidewater restore` again"));
 
-    let repeated = RestoreFolder::begin(folder.path()).unwrap();
-    assert_eq!(fs::read_dir(repeated.store_path()).unwrap().count(), 0);
+    let repeated = RestoreFolder::begin(folder.path(), &["000008.sst"]).unwrap();
+    let kept: Vec<_> = fs::read_dir(repeated.store_path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    assert_eq!(kept, ["000008.sst"]);
     repeated.finish("n", "c", crate::ring::record::LATEST_VERSION).unwrap();
     assert!(open(folder.path()).is_ok_and(|start| !start.first && start.clean.is_none()));
-    assert!(RestoreFolder::begin(folder.path()).is_err_and(|error| error.to_string().contains("empty data directory")));
+    assert!(
+        RestoreFolder::begin(folder.path(), &[]).is_err_and(|error| error.to_string().contains("empty data directory"))
+    );
 }

@@ -1,10 +1,12 @@
 //! A data directory that a restore is filling.
 //!
 //! The file `restore-incomplete` is created first, and removed after `tidewater.toml` is written. A node refuses a
-//! directory that has only the former, and another restore may start over in it.
+//! directory that has only the former, and another restore may continue in it.
 
-use std::fs::{self, DirBuilder, File};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use super::{
@@ -31,9 +33,9 @@ pub(crate) struct RestoreFolder {
 }
 
 impl RestoreFolder {
-    /// Locks `path` and creates an empty store directory in it. `path` must be missing, be empty, or hold an
-    /// interrupted restore, whose files are discarded.
-    pub(crate) fn begin(path: &Path) -> Result<Self, FolderError> {
+    /// Locks `path` and creates a store directory in it. `path` must be missing, be empty, or hold an interrupted
+    /// restore. Of that restore's files, only those named in `wanted` stay, and the caller must check their contents.
+    pub(crate) fn begin(path: &Path, wanted: &[&str]) -> Result<Self, FolderError> {
         create(path)?;
         // Check before taking the lock, so that no lock file is created in an unrelated directory.
         refuse_data(path)?;
@@ -44,9 +46,10 @@ impl RestoreFolder {
         sync_folder(path)?;
         remove_if_there(&path.join(WIPE))?;
         if store.exists() {
-            fs::remove_dir_all(&store).map_err(|error| failed("removing", &store, &error))?;
+            keep_only(&store, wanted).map_err(|error| failed("clearing", &store, &error))?;
+        } else {
+            DirBuilder::new().mode(0o700).create(&store).map_err(|error| failed("creating", &store, &error))?;
         }
-        DirBuilder::new().mode(0o700).create(&store).map_err(|error| failed("creating", &store, &error))?;
         Ok(Self { path: path.to_owned(), _lock: lock })
     }
 
@@ -64,6 +67,22 @@ impl RestoreFolder {
         write_marker(&self.path, node_name, cluster_name, &marker)?;
         remove_if_there(&self.path.join(INCOMPLETE))
     }
+}
+
+/// Makes the directory `store` private, and deletes everything in it except the regular files named in `wanted`.
+fn keep_only(store: &Path, wanted: &[&str]) -> io::Result<()> {
+    fs::set_permissions(store, Permissions::from_mode(0o700))?;
+    let wanted: BTreeSet<&str> = wanted.iter().copied().collect();
+    for entry in fs::read_dir(store)? {
+        let entry = entry?;
+        let kind = entry.file_type()?;
+        if kind.is_dir() {
+            fs::remove_dir_all(entry.path())?;
+        } else if !kind.is_file() || !entry.file_name().to_str().is_some_and(|name| wanted.contains(name)) {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
 }
 
 fn refuse_data(path: &Path) -> Result<(), FolderError> {
