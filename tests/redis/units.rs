@@ -219,6 +219,30 @@ fn one_pipeline_cannot_take_every_script_thread() {
 }
 
 #[test]
+fn scripts_share_the_memory_of_their_node() {
+    let cluster = Cluster::start("script_timeout = \"60s\"\nscript_memory = \"200MiB\"");
+    cluster.until_all_answer();
+    let allocate = |mib: u32| {
+        format!("local s, t = string.rep(string.rep('x', 1024), 1024), {{}} for i = 1, {mib} do t[i] = s .. i end")
+    };
+    let (mut holder, mut other, mut listener) = (patient(&cluster, 1), patient(&cluster, 1), cluster.resp(1));
+    assert_eq!(listener.line("SUBSCRIBE held"), "[subscribe, held, :1]");
+    // The script holds over half of the budget for as long as the listener is subscribed.
+    let hold = format!("{} while redis.call('PUBLISH', 'held', '') > 0 do end return #t", allocate(130));
+    holder.send(&encode(&["EVAL", hold.as_str(), "0"]));
+    assert_starts(&listener.reply(), "[message");
+    // The node measures a script's memory at every call.
+    let large = format!("{} redis.call('PING') return #t", allocate(4));
+    assert_starts(&other.ask(&["EVAL", large.as_str(), "0"]), "-OVERLOADED");
+    assert_eq!(other.ask(&["EVAL", ADD_ONE, "1", "small"]), ":1");
+    let writer = format!("redis.call('SET', KEYS[1], 1) {large}");
+    assert_eq!(other.ask(&["EVAL", writer.as_str(), "1", "written"]), ":4");
+    drop(listener);
+    assert_eq!(holder.reply(), ":130");
+    assert_eq!(other.ask(&["EVAL", large.as_str(), "0"]), ":4");
+}
+
+#[test]
 fn a_unit_finishes_after_its_client_has_left() {
     let cluster = Cluster::shared();
     let mut listener = cluster.resp(3);

@@ -153,6 +153,7 @@ const TURNED_AWAY_MAX: usize = 64;
 
 impl Server {
     pub(super) fn with_settings(options: RespOptions, settings: ServerSettings, port: u16, commands: Table) -> Self {
+        let memory = Arc::new(ClientMemory::new(memory::limit_for(settings.memory_bytes)));
         Self {
             options,
             port,
@@ -164,11 +165,11 @@ impl Server {
             commands_total: AtomicU64::new(0),
             ahead_bytes: AtomicUsize::new(0),
             turned_away: Semaphore::new(TURNED_AWAY_MAX),
-            memory: Arc::new(ClientMemory::new(memory::limit_for(settings.memory_bytes))),
+            memory: memory.clone(),
             tick: Duration::from_secs(1),
             settings,
             cut_off: CutOffCache::default(),
-            scripts: Scripts::new(settings.units),
+            scripts: Scripts::new(settings.units, memory),
             broker: Arc::default(),
             key_counters: Default::default(),
             node: OnceLock::new(),

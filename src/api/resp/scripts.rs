@@ -11,9 +11,11 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::api::backend::Backend;
+use crate::api::resp::error;
 use crate::api::resp::execute::send_action;
 use crate::api::resp::frame::Frame;
-use crate::api::resp::lua::{self, Failure};
+use crate::api::resp::lua::{self, Failure, Meter, Turns};
+use crate::api::resp::memory::{self, ClientMemory};
 use crate::api::resp::options::UnitSettings;
 use crate::api::resp::plan::RequestOptions;
 use crate::data::op::{Key, Reply};
@@ -31,6 +33,8 @@ pub(super) struct Scripts {
     settings: UnitSettings,
     cache: Mutex<ScriptCache>,
     threads: Arc<Semaphore>,
+    turns: Arc<Turns>,
+    memory: Arc<ClientMemory>,
 }
 
 /// A `SCRIPT` subcommand that may involve the script directory.
@@ -47,8 +51,19 @@ pub(super) fn parse_id(text: &[u8]) -> Option<ScriptId> {
 }
 
 impl Scripts {
-    pub fn new(settings: UnitSettings) -> Self {
-        Self { settings, cache: Mutex::default(), threads: Arc::new(Semaphore::new(RUNNING_MAX)) }
+    pub fn new(settings: UnitSettings, memory: Arc<ClientMemory>) -> Self {
+        Self {
+            settings,
+            cache: Mutex::default(),
+            threads: Arc::new(Semaphore::new(RUNNING_MAX)),
+            turns: Arc::default(),
+            memory,
+        }
+    }
+
+    /// Returns the limits for one run of a script.
+    pub(super) fn meter(&self) -> Meter {
+        Meter::new(self.settings.script_memory_bytes as usize, self.memory.clone(), self.turns.clone())
     }
 
     pub(super) fn cache(&self) -> MutexGuard<'_, ScriptCache> {
@@ -107,8 +122,8 @@ impl Scripts {
 
     async fn load<B: Backend>(&self, source: Bytes, backend: &B, terms: RequestOptions) -> Result<Frame, Frame> {
         let (id, permit) = (lua::digest(&source), self.thread(terms).await?);
-        let (text, memory_bytes) = (source.clone(), self.settings.script_memory_bytes as usize);
-        let checked = tokio::task::spawn_blocking(move || (lua::check(&text, memory_bytes), permit).0).await;
+        let (text, meter) = (source.clone(), self.meter());
+        let checked = tokio::task::spawn_blocking(move || (lua::check(&text, &meter), permit).0).await;
         checked.unwrap_or(Err(Failure::Stopped)).map_err(|failure| Frame::error(self.describe(failure, id)))?;
         self.cache().insert(id, &source);
         ask_directory(Action::StoreScript { id, source }, backend, terms).await;
@@ -122,6 +137,7 @@ impl Scripts {
             Failure::Syntax(text) => format!("ERR Error compiling script (new function): {text}"),
             Failure::Raised(text) => format!("{text} script: {}", hex::encode(id)),
             Failure::OutOfMemory => format!("ERR the script needs over {bytes} bytes (setting resp.script_memory)"),
+            Failure::Overloaded => error::of(&memory::exhausted()).into_owned(),
             Failure::Stopped => format!("ERR the script was stopped after {ms} ms (setting resp.script_timeout)"),
         }
     }

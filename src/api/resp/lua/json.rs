@@ -4,21 +4,21 @@
 //! directly, so that the interpreter's memory limit applies to them.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use mlua::{Error, Lua, Table, Value};
 use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 
-use super::errors::{out_of_memory, stopped};
+use super::errors::out_of_memory;
+use super::meter::Meter;
 
 /// The maximum nesting of encoded tables. The parser has the same limit.
 const DEPTH_MAX: usize = 128;
 /// An array whose highest index exceeds this is refused as too sparse if more than half of its elements are `nil`.
 const SPARSE_LENGTH_MAX: i64 = 10;
 
-/// Returns `value` as JSON. Fails if the text exceeds `bytes_max`, or once `stop` is true.
-pub(super) fn encode(lua: &Lua, value: &Value, bytes_max: usize, stop: &AtomicBool) -> mlua::Result<Vec<u8>> {
-    let mut encoder = Encoder { lua, out: Vec::new(), bytes_max, stop };
+/// Returns `value` as JSON. Fails if the text exceeds the script's memory limit, or if the script must end.
+pub(super) fn encode(lua: &Lua, value: &Value, meter: &Meter) -> mlua::Result<Vec<u8>> {
+    let mut encoder = Encoder { lua, out: Vec::new(), meter };
     encoder.value(value, 0)?;
     Ok(encoder.out)
 }
@@ -26,16 +26,13 @@ pub(super) fn encode(lua: &Lua, value: &Value, bytes_max: usize, stop: &AtomicBo
 struct Encoder<'a> {
     lua: &'a Lua,
     out: Vec<u8>,
-    bytes_max: usize,
-    stop: &'a AtomicBool,
+    meter: &'a Meter,
 }
 
 impl Encoder<'_> {
     fn put(&mut self, bytes: &[u8]) -> mlua::Result<()> {
-        if self.stop.load(Ordering::Relaxed) {
-            return Err(stopped());
-        }
-        if self.out.len() + bytes.len() > self.bytes_max {
+        self.meter.check_stop()?;
+        if self.out.len() + bytes.len() > self.meter.bytes_max {
             return Err(out_of_memory());
         }
         self.out.extend_from_slice(bytes);
@@ -43,6 +40,7 @@ impl Encoder<'_> {
     }
 
     fn value(&mut self, value: &Value, depth: usize) -> mlua::Result<()> {
+        self.meter.checkpoint(self.lua, self.out.len())?;
         match value {
             Value::Nil | Value::LightUserData(_) => self.put(b"null"),
             Value::Boolean(is_true) => self.put(is_true.to_string().as_bytes()),
@@ -127,22 +125,26 @@ fn refused(what: &str) -> Error {
 }
 
 /// Parses one JSON value. `null` becomes `cjson.null`.
-pub(super) fn decode(lua: &Lua, text: &[u8]) -> mlua::Result<Value> {
+pub(super) fn decode(lua: &Lua, text: &[u8], meter: &Meter) -> mlua::Result<Value> {
     let mut parser = serde_json::Deserializer::from_slice(text);
-    let value = Builder(lua).deserialize(&mut parser).and_then(|value| parser.end().map(|()| value));
-    // The builder fails only if an allocation is refused.
+    let value = Builder { lua, meter }.deserialize(&mut parser).and_then(|value| parser.end().map(|()| value));
+    // The builder fails only if an allocation is refused or the script must end.
     value.map_err(
         |error| if error.is_data() { out_of_memory() } else { Error::runtime(format!("invalid JSON: {error}")) },
     )
 }
 
 #[derive(Clone, Copy)]
-struct Builder<'a>(&'a Lua);
+struct Builder<'a> {
+    lua: &'a Lua,
+    meter: &'a Meter,
+}
 
 impl<'de> DeserializeSeed<'de> for Builder<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<Value, D::Error> {
+        self.meter.checkpoint(self.lua, 0).map_err(<D::Error as de::Error>::custom)?;
         parser.deserialize_any(self)
     }
 }
@@ -175,11 +177,11 @@ impl<'de> Visitor<'de> for Builder<'_> {
     }
 
     fn visit_str<E: de::Error>(self, value: &str) -> Result<Value, E> {
-        self.0.create_string(value).map(Value::String).map_err(E::custom)
+        self.lua.create_string(value).map(Value::String).map_err(E::custom)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Value, A::Error> {
-        let table = self.0.create_table().map_err(<A::Error as de::Error>::custom)?;
+        let table = self.lua.create_table().map_err(<A::Error as de::Error>::custom)?;
         while let Some(element) = elements.next_element_seed(self)? {
             table.raw_push(element).map_err(<A::Error as de::Error>::custom)?;
         }
@@ -187,7 +189,7 @@ impl<'de> Visitor<'de> for Builder<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
-        let table = self.0.create_table().map_err(<A::Error as de::Error>::custom)?;
+        let table = self.lua.create_table().map_err(<A::Error as de::Error>::custom)?;
         while let Some((name, value)) = entries.next_entry_seed(self, self)? {
             table.raw_set(name, value).map_err(<A::Error as de::Error>::custom)?;
         }

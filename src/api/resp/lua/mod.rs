@@ -3,41 +3,47 @@
 //! Every run gets a new interpreter, so no script can leave state for another. The functions here block, and must run
 //! on a thread of their own.
 //!
-//! The caller ends a run by setting a flag, which an instruction hook checks. `sandbox.lua` removes or replaces every
+//! A run ends early through its [`Meter`], which an instruction hook consults. `sandbox.lua` removes or replaces every
 //! library function that could ignore the hook's error or run for long without executing an instruction.
 
 mod convert;
 mod errors;
 mod json;
+mod meter;
 mod pattern;
+mod random;
 #[cfg(test)]
 mod tests;
+mod turns;
 
+use std::cell::Cell;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Value, Variadic, VmState};
 
 use crate::api::resp::frame::Frame;
+use crate::host::clock::random_u64;
 use crate::wire::unit::ScriptId;
 use errors::{NO_MEMORY, message, stopped};
+pub(super) use meter::Meter;
 use pattern::Capture;
+use random::Generator;
+pub(super) use turns::Turns;
 
 const SANDBOX: &str = include_str!("sandbox.lua");
-/// The number of instructions between two checks of the stop flag. One instruction can copy megabytes, so it is small.
+/// The number of instructions between two checkpoints. One instruction can copy megabytes, so it is small.
 const HOOK_INSTRUCTIONS: u32 = 100;
+/// The number of steps of the pattern matcher between two checkpoints.
+const MATCHER_STEPS: u64 = 256;
 
 /// A script with its inputs and limits.
 pub(super) struct Job {
     pub source: Bytes,
     pub keys: Vec<Bytes>,
     pub arguments: Vec<Bytes>,
-    /// The limit on the interpreter's memory, and on each value that the script passes out of the interpreter.
-    pub memory_bytes: usize,
-    /// Ends the script once it is true.
-    pub stop: Arc<AtomicBool>,
+    pub meter: Arc<Meter>,
 }
 
 /// The reason why a script returned no value.
@@ -47,7 +53,10 @@ pub(super) enum Failure {
     Syntax(String),
     /// The script raised an error. The text starts with an error code.
     Raised(String),
+    /// The script reached its own memory limit.
     OutOfMemory,
+    /// The node's client memory budget had no capacity for the script.
+    Overloaded,
     Stopped,
 }
 
@@ -59,16 +68,25 @@ pub(super) fn digest(source: &[u8]) -> ScriptId {
 }
 
 /// Compiles a script without running it.
-pub(super) fn check(source: &[u8], memory_bytes: usize) -> Result<(), Failure> {
-    let lua = Lua::new_with(StdLib::NONE, LuaOptions::default()).map_err(failure)?;
-    lua.set_memory_limit(memory_bytes).map_err(failure)?;
-    compile(&lua, source).map(drop).map_err(failure)
+pub(super) fn check(source: &[u8], meter: &Meter) -> Result<(), Failure> {
+    let result = Lua::new_with(StdLib::NONE, LuaOptions::default()).and_then(|lua| {
+        lua.set_memory_limit(meter.bytes_max)?;
+        meter.checkpoint(&lua, 0)?;
+        compile(&lua, source).map(drop)
+    });
+    meter.finish(0);
+    result.map_err(failure)
 }
 
 /// Runs a script and returns its reply. `call` runs one command for the script; `None` ends the script.
 pub(super) fn run(job: &Job, call: impl Fn(Vec<Bytes>) -> Option<Frame> + Send + 'static) -> Result<Frame, Failure> {
     let result = interpret(job, call).map_err(failure).and_then(|result| result);
-    if job.stop.load(Ordering::Relaxed) { Err(Failure::Stopped) } else { result }
+    job.meter.finish(result.as_ref().map_or(0, Frame::weight));
+    match (job.meter.is_denied(), job.meter.is_stopped()) {
+        (true, _) => Err(Failure::Overloaded),
+        (false, true) => Err(Failure::Stopped),
+        (false, false) => result,
+    }
 }
 
 fn interpret(
@@ -76,21 +94,26 @@ fn interpret(
     call: impl Fn(Vec<Bytes>) -> Option<Frame> + Send + 'static,
 ) -> mlua::Result<Result<Frame, Failure>> {
     let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
-    lua.set_memory_limit(job.memory_bytes)?;
+    lua.set_memory_limit(job.meter.bytes_max)?;
+    // The sandbox has a small, fixed size, so building it needs no turn.
+    let protected_call: Function = lua.load(SANDBOX).set_name("=sandbox").call(natives(&lua, &job.meter, call)?)?;
+    job.meter.checkpoint(&lua, 0)?;
     let script = compile(&lua, &job.source)?;
     for (name, values) in [("KEYS", &job.keys), ("ARGV", &job.arguments)] {
         let table = lua.create_table_with_capacity(values.len(), 0)?;
-        values.iter().try_for_each(|value| table.raw_push(lua.create_string(value)?))?;
+        for value in values {
+            table.raw_push(lua.create_string(value)?)?;
+            job.meter.checkpoint(&lua, 0)?;
+        }
         lua.globals().raw_set(name, table)?;
     }
-    let protected_call: Function = lua.load(SANDBOX).set_name("=sandbox").call(natives(&lua, job, call)?)?;
-    let stop = job.stop.clone();
-    lua.set_global_hook(HookTriggers::new().every_nth_instruction(HOOK_INSTRUCTIONS), move |_, _| {
-        if stop.load(Ordering::Relaxed) { Err(stopped()) } else { Ok(VmState::Continue) }
+    let meter = job.meter.clone();
+    lua.set_global_hook(HookTriggers::new().every_nth_instruction(HOOK_INSTRUCTIONS), move |lua, _| {
+        meter.checkpoint(lua, 0).map(|()| VmState::Continue)
     })?;
     let (is_ok, value): (bool, Value) = protected_call.call(script)?;
     if is_ok {
-        let mut capacity = job.memory_bytes;
+        let mut capacity = job.meter.bytes_max;
         return Ok(Ok(convert::to_frame(&value, 0, &mut capacity)?));
     }
     let (code, text) = match value {
@@ -115,28 +138,49 @@ fn compile(lua: &Lua, source: &[u8]) -> mlua::Result<Function> {
 }
 
 /// Returns the Rust functions from which `sandbox.lua` builds the script's libraries.
-fn natives(lua: &Lua, job: &Job, call: impl Fn(Vec<Bytes>) -> Option<Frame> + Send + 'static) -> mlua::Result<Table> {
-    let (natives, bytes_max) = (lua.create_table()?, job.memory_bytes);
-    let stop = job.stop.clone();
-    let call = move |lua: &Lua, (arguments, count): (Table, usize)| {
-        let reply = match convert::to_arguments(&arguments, count, bytes_max)? {
-            Ok(arguments) => call(arguments),
+fn natives(
+    lua: &Lua,
+    shared: &Arc<Meter>,
+    call: impl Fn(Vec<Bytes>) -> Option<Frame> + Send + 'static,
+) -> mlua::Result<Table> {
+    let natives = lua.create_table()?;
+    let meter = shared.clone();
+    let call = move |lua: &Lua, (arguments, count): (Table, usize)| -> mlua::Result<Value> {
+        let reply = match convert::to_arguments(&arguments, count, meter.bytes_max)? {
+            Ok(arguments) => {
+                meter.pause(lua, arguments.iter().map(Bytes::len).sum())?;
+                call(arguments)
+            }
             Err(text) => Some(Frame::error(text)),
         };
-        stop.fetch_or(reply.is_none(), Ordering::Relaxed);
-        convert::to_value(lua, reply.ok_or_else(stopped)?)
+        let Some(reply) = reply else {
+            meter.stop();
+            return Err(stopped());
+        };
+        let reply_bytes = reply.weight();
+        convert::to_value(lua, reply, &|| meter.checkpoint(lua, reply_bytes))
     };
     natives.raw_set("call", lua.create_function(call)?)?;
-    let stop = job.stop.clone();
-    natives.raw_set("is_stopped", lua.create_function(move |_, ()| Ok(stop.load(Ordering::Relaxed)))?)?;
-    let stop = job.stop.clone();
-    natives.raw_set("find", lua.create_function(move |lua, arguments: FindArguments| find(lua, arguments, &stop))?)?;
+    let meter = shared.clone();
+    natives.raw_set("is_stopped", lua.create_function(move |_, ()| Ok(meter.is_stopped()))?)?;
+    let meter = shared.clone();
+    natives.raw_set("find", lua.create_function(move |lua, arguments: FindArguments| find(lua, arguments, &meter))?)?;
     let sha1hex = |_: &Lua, text: LuaString| Ok(hex::encode(digest(&text.as_bytes())));
     natives.raw_set("sha1hex", lua.create_function(sha1hex)?)?;
-    let stop = job.stop.clone();
-    let encode = move |lua: &Lua, value: Value| lua.create_string(json::encode(lua, &value, bytes_max, &stop)?);
+    let meter = shared.clone();
+    let encode = move |lua: &Lua, value: Value| lua.create_string(json::encode(lua, &value, &meter)?);
     natives.raw_set("encode", lua.create_function(encode)?)?;
-    natives.raw_set("decode", lua.create_function(|lua, text: LuaString| json::decode(lua, &text.as_bytes()))?)?;
+    let meter = shared.clone();
+    let decode = move |lua: &Lua, text: LuaString| json::decode(lua, &text.as_bytes(), &meter);
+    natives.raw_set("decode", lua.create_function(decode)?)?;
+    let generator = Arc::new(Generator::new(random_u64()));
+    let seeded = generator.clone();
+    natives.raw_set("random", lua.create_function(move |_, bounds: Variadic<f64>| generator.draw(&bounds))?)?;
+    let randomseed = move |_: &Lua, seed: f64| {
+        seeded.seed(seed);
+        Ok(())
+    };
+    natives.raw_set("randomseed", lua.create_function(randomseed)?)?;
     natives.raw_set("null", Value::NULL)?;
     Ok(natives)
 }
@@ -144,18 +188,19 @@ fn natives(lua: &Lua, job: &Job, call: impl Fn(Vec<Bytes>) -> Option<Frame> + Se
 type FindArguments = (LuaString, LuaString, Option<i64>, Option<bool>);
 
 /// Implements `string.find`.
-fn find(
-    lua: &Lua,
-    (text, pattern, start, is_plain): FindArguments,
-    stop: &AtomicBool,
-) -> mlua::Result<Variadic<Value>> {
+fn find(lua: &Lua, (text, pattern, start, is_plain): FindArguments, meter: &Meter) -> mlua::Result<Variadic<Value>> {
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
     let length = text.len() as i64;
     let start = match start.unwrap_or(1) {
         start if start < 0 => length.saturating_add(start),
         start => start - 1,
     };
-    let found = pattern::find(&text, &pattern, start.clamp(0, length) as usize, is_plain == Some(true), stop);
+    let steps = Cell::new(0_u64);
+    let is_stopped = || {
+        steps.set(steps.get() + 1);
+        meter.is_stopped() || steps.get().is_multiple_of(MATCHER_STEPS) && meter.checkpoint(lua, 0).is_err()
+    };
+    let found = pattern::find(&text, &pattern, start.clamp(0, length) as usize, is_plain == Some(true), &is_stopped);
     let mut values = Variadic::new();
     let Some((range, captures)) = found.map_err(Error::runtime)? else {
         values.push(Value::Nil);

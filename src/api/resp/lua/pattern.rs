@@ -1,7 +1,6 @@
 //! Lua 5.1's string patterns, with a matcher that can be interrupted.
 
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The maximum number of captures in a pattern, as in Lua.
 const CAPTURES_MAX: usize = 32;
@@ -24,15 +23,15 @@ pub(super) enum Capture {
 pub(super) type Found = (Range<usize>, Vec<Capture>);
 
 /// Returns the first match of `pattern` in `text` at or after the offset `start`. If `is_plain` is true, no byte of the
-/// pattern is special. Fails soon after `stop` becomes true.
+/// pattern is special. Calls `is_stopped` at every step, and fails once it returns true.
 pub(super) fn find(
     text: &[u8],
     pattern: &[u8],
     start: usize,
     is_plain: bool,
-    stop: &AtomicBool,
+    is_stopped: &dyn Fn() -> bool,
 ) -> Matched<Option<Found>> {
-    let mut matcher = Matcher { text, captures: Vec::new(), stop };
+    let mut matcher = Matcher { text, captures: Vec::new(), is_stopped };
     let anchored = pattern.strip_prefix(b"^").filter(|_| !is_plain);
     for from in start..=if anchored.is_some() { start } else { text.len() } {
         matcher.check_stop()?;
@@ -50,12 +49,12 @@ pub(super) fn find(
 struct Matcher<'a> {
     text: &'a [u8],
     captures: Vec<Capture>,
-    stop: &'a AtomicBool,
+    is_stopped: &'a dyn Fn() -> bool,
 }
 
 impl Matcher<'_> {
     fn check_stop(&self) -> Matched<()> {
-        if self.stop.load(Ordering::Relaxed) { Err("the script was stopped") } else { Ok(()) }
+        if (self.is_stopped)() { Err("the script was stopped") } else { Ok(()) }
     }
 
     /// Returns the end of a match of `pattern` that starts at the offset `at`. A failure leaves the captures unchanged.

@@ -16,8 +16,8 @@ for _, name in ipairs({
   _G[name] = nil
 end
 string.dump, string.gfind, table.foreach, table.foreachi = nil, nil, nil, nil
--- The C library's generator is shared by the whole process.
-math.randomseed = function() end
+-- The C library's generator is shared by the whole process, and starts with the same state on every node.
+math.random, math.randomseed = natives.random, natives.randomseed
 
 -- Errors -------------------------------------------------------------------------------------------------------------
 

@@ -1,24 +1,32 @@
 //! Tests the sandbox, its libraries and its limits, with a command handler that echoes its arguments.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use super::{Failure, Job, check, digest, run};
+use super::{Failure, Job, Meter, Turns, check, digest, run};
 use crate::api::resp::frame::{Frame, Version};
+use crate::api::resp::memory::{Account, ClientMemory};
 
 const MEMORY_BYTES: usize = 8 << 20;
 
+/// Returns a client memory budget that has one turn for scripts.
+fn budget() -> Arc<ClientMemory> {
+    Arc::new(ClientMemory::new(2 * MEMORY_BYTES))
+}
+
 fn job(source: &str) -> Job {
+    job_on(source, &budget(), &Arc::default())
+}
+
+fn job_on(source: &str, memory: &Arc<ClientMemory>, turns: &Arc<Turns>) -> Job {
     Job {
         source: Bytes::copy_from_slice(source.as_bytes()),
         keys: vec!["key".into()],
         arguments: vec!["one".into(), "2".into()],
-        memory_bytes: MEMORY_BYTES,
-        stop: Arc::default(),
+        meter: Arc::new(Meter::new(MEMORY_BYTES, memory.clone(), turns.clone())),
     }
 }
 
@@ -34,8 +42,12 @@ fn echo(arguments: Vec<Bytes>) -> Option<Frame> {
 
 /// Returns a script's reply in RESP2, with spaces for line ends.
 fn reply(source: &str) -> String {
+    reply_in(Version::Two, source)
+}
+
+fn reply_in(version: Version, source: &str) -> String {
     let mut out = BytesMut::new();
-    run(&job(source), echo).unwrap_or_else(|failure| panic!("{source}: {failure:?}")).encode(Version::Two, &mut out);
+    run(&job(source), echo).unwrap_or_else(|failure| panic!("{source}: {failure:?}")).encode(version, &mut out);
     String::from_utf8_lossy(&out).replace("\r\n", " ").trim_end().to_string()
 }
 
@@ -74,6 +86,39 @@ fn values_are_converted_as_in_redis() {
 }
 
 #[test]
+fn typed_tables_are_converted_in_both_protocols() {
+    for (table, two, three) in [
+        ("{double = 3.5}", "$3 3.5", ",3.5"),
+        ("{{double = 2}, {double = -1/0}, {double = 0/0}}", "*3 $1 2 $4 -inf $3 nan", "*3 ,2 ,-inf ,nan"),
+        ("{map = {a = {set = {b = false}}}}", "*2 $1 a *1 $1 b", "%1 $1 a ~1 $1 b"),
+        ("{big_number = '123'}", "$3 123", "$3 123"),
+        ("{verbatim_string = {format = 'txt', string = 'hi'}}", "$2 hi", "=6 txt:hi"),
+        ("{7, double = '1', map = 1, set = 1, big_number = 1, verbatim_string = {}}", "*1 :7", "*1 :7"),
+    ] {
+        let replies = [Version::Two, Version::Three].map(|version| reply_in(version, &format!("return {table}")));
+        assert_eq!(replies, [two, three], "{table}");
+    }
+    assert!(raised("local t = {} t.map = t return t").contains("levels of tables"));
+    assert!(raised("local t = {set = {}} t.set[t] = true return t").contains("levels of tables"));
+}
+
+#[test]
+fn every_run_draws_other_numbers_unless_it_sets_a_seed() {
+    let draws = "return math.random() .. ' ' .. math.random()";
+    assert_eq!(reply("math.randomseed(0) return tostring(math.random())"), "$16 0.17082803611217");
+    assert_ne!(reply(draws), reply(draws));
+    let seeded = |seed: &str| reply(&format!("math.randomseed({seed}) {draws}"));
+    assert_eq!(seeded("7"), seeded("'7.5'"));
+    assert_ne!(seeded("7"), seeded("8"));
+    let extremes = "math.randomseed(1) local a, b = {}, {} \
+                    for i = 1, 200 do a[i], b[i] = math.random(3), math.random(-2, 2) end \
+                    return {math.min(unpack(a)), math.max(unpack(a)), math.min(unpack(b)), math.max(unpack(b))}";
+    assert_eq!(reply(extremes), "*4 :1 :3 :-2 :2");
+    assert_eq!(raised("math.random(0)"), "ERR bad argument #1 to 'random' (interval is empty)");
+    assert!(raised("math.random(1, 2, 3)").contains("wrong number of arguments"));
+}
+
+#[test]
 fn errors_name_their_cause() {
     assert_eq!(raised("redis.call('fail')"), "WRONGTYPE wrong");
     assert_eq!(raised("\nerror('boom')"), "ERR user_script:2: boom");
@@ -82,10 +127,10 @@ fn errors_name_their_cause() {
     assert!(raised("local t = {} t[1] = t return t").contains("levels of tables"));
     assert!(raised("local function f() return 1 + f() end f()").contains("stack overflow"));
     assert!(
-        matches!(check(b"return +", MEMORY_BYTES), Err(Failure::Syntax(text)) if text.starts_with("user_script:1:"))
+        matches!(check(b"return +", &job("").meter), Err(Failure::Syntax(text)) if text.starts_with("user_script:1:"))
     );
-    assert_eq!(check(b"\x1bLuaQ", MEMORY_BYTES), Err(Failure::Syntax("bytecode is not accepted".into())));
-    assert_eq!(check(b"while true do end", MEMORY_BYTES), Ok(()));
+    assert_eq!(check(b"\x1bLuaQ", &job("").meter), Err(Failure::Syntax("bytecode is not accepted".into())));
+    assert_eq!(check(b"while true do end", &job("").meter), Ok(()));
 }
 
 #[test]
@@ -158,10 +203,87 @@ fn memory_is_limited_inside_and_outside_the_interpreter() {
         "return string.rep('x', 2^30)".to_string(),
         "return cjson.decode('[' .. string.rep('[],', 500000) .. '1]')".to_string(),
         format!("{shared} return t"),
+        format!("{shared} return {{map = t}}"),
         format!("{shared} return cjson.encode(t)"),
         format!("{shared} return redis.call(unpack(t))"),
     ] {
         assert_eq!(run(&job(&source), echo), Err(Failure::OutOfMemory), "{source}");
+    }
+}
+
+#[test]
+fn only_small_scripts_run_when_others_hold_the_budget() {
+    let (memory, turns) = (budget(), Arc::default());
+    let mut others = Account::new(memory.clone());
+    others.charge(MEMORY_BYTES);
+    assert_eq!(run(&job_on("return redis.call('ok')", &memory, &turns), echo), Ok(Frame::OK));
+    let shared = "local s, t = string.rep('x', 2^16), {} for i = 1, 32 do t[i] = s end";
+    for source in [
+        "pcall(function() local t = {} for i = 1, 1e5 do t[i] = {} end end)".to_string(),
+        "local s = string.rep('x', 2^21) redis.call('ok')".to_string(),
+        "pcall(cjson.decode, '[' .. string.rep('[],', 50000) .. '1]')".to_string(),
+        format!("{shared} return t"),
+        format!("{shared} cjson.encode(t)"),
+        format!("{shared} redis.pcall(unpack(t))"),
+    ] {
+        assert_eq!(run(&job_on(&source, &memory, &turns), echo), Err(Failure::Overloaded), "{source}");
+    }
+    let large_reply = |_: Vec<Bytes>| Some(Frame::Bulk(vec![0; 2 << 20].into()));
+    assert_eq!(run(&job_on("redis.call('get')", &memory, &turns), large_reply), Err(Failure::Overloaded));
+
+    for (held, expected) in [(MEMORY_BYTES, Ok(Frame::OK)), (2 * MEMORY_BYTES, Err(Failure::Overloaded))] {
+        others.charge(held);
+        let writer = job_on("local s = string.rep('x', 2^21) return redis.call('ok')", &memory, &turns);
+        writer.meter.record_write();
+        assert_eq!(run(&writer, echo), expected);
+    }
+    drop(others);
+    assert_eq!(memory.used(), 0);
+}
+
+#[test]
+fn scripts_that_run_at_once_share_one_budget() {
+    const SCRIPTS: usize = 12;
+    let (memory, turns) = (budget(), Arc::default());
+    // Each script either is refused, or holds its string in a call until the test drops the call's channel.
+    let (report, reports) = mpsc::channel();
+    std::thread::scope(|scope| {
+        for _ in 0..SCRIPTS {
+            let job = job_on("local s = string.rep('x', 2^21) redis.call('hold')", &memory, &turns);
+            let (holding, refused) = (report.clone(), report.clone());
+            let hold = move |_: Vec<Bytes>| {
+                let (release, released) = mpsc::channel::<Frame>();
+                holding.send(Some(release)).ok()?;
+                released.recv().ok()
+            };
+            scope.spawn(move || {
+                if run(&job, hold) == Err(Failure::Overloaded) {
+                    refused.send(None).expect("the test waits");
+                }
+            });
+        }
+        let next = |_| reports.recv_timeout(Duration::from_secs(60)).expect("each script reports");
+        let holders: Vec<_> = (0..SCRIPTS).filter_map(next).collect();
+        assert!((1..=4).contains(&holders.len()), "{} scripts hold 2 MiB each", holders.len());
+        assert!((holders.len() * (2 << 20)..=memory.limit()).contains(&memory.used()));
+    });
+    assert_eq!(memory.used(), 0);
+}
+
+#[test]
+fn an_endless_script_passes_its_turn_on() {
+    for body in ["while true do end", "string.find(string.rep('a', 200), string.rep('a*', 50) .. 'b')"] {
+        let (memory, turns) = (budget(), Arc::default());
+        let endless = job_on(&format!("redis.call('ok') {body}"), &memory, &turns);
+        let other = job_on("for i = 1, 20 do redis.call('ok') end return 1", &memory, &turns);
+        let meter = endless.meter.clone();
+        let ((started, has_started), (ended, has_ended)) = (mpsc::channel(), mpsc::channel());
+        std::thread::spawn(move || run(&endless, move |arguments| started.send(()).ok().and(echo(arguments))));
+        has_started.recv().expect("the script starts");
+        std::thread::spawn(move || ended.send(run(&other, echo)));
+        let result = has_ended.recv_timeout(Duration::from_secs(60));
+        meter.stop();
+        assert_eq!(result, Ok(Ok(Frame::Integer(1))), "{body}");
     }
 }
 
@@ -179,12 +301,12 @@ fn no_script_outlives_its_stop_flag() {
         "while true do pcall(redis.pcall, 'stop') end",
     ] {
         let job = job(&format!("redis.call('ok') {body}"));
-        let stop: Arc<AtomicBool> = job.stop.clone();
+        let meter = job.meter.clone();
         let ((started, has_started), (ended, has_ended)) = (mpsc::channel(), mpsc::channel());
         std::thread::spawn(move || ended.send(run(&job, move |arguments| started.send(()).ok().and(echo(arguments)))));
         has_started.recv().expect("the script starts");
         std::thread::sleep(Duration::from_millis(50));
-        stop.store(true, Ordering::Relaxed);
+        meter.stop();
         assert_eq!(has_ended.recv_timeout(Duration::from_secs(60)), Ok(Err(Failure::Stopped)), "{body}");
     }
 }

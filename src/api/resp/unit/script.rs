@@ -2,7 +2,6 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,9 +15,10 @@ use crate::api::resp::dispatch::{self, Prepared};
 use crate::api::resp::error::{MAY_HAVE_HAPPENED, Refusal};
 use crate::api::resp::flags::{ADMIN, MOVABLE, NOSCRIPT, WRITE};
 use crate::api::resp::frame::Frame;
-use crate::api::resp::lua::{self, Failure, Job};
+use crate::api::resp::lua::{self, Failure, Job, Meter};
 use crate::api::resp::parser;
 use crate::api::resp::plan::{Plan, RequestOptions};
+use crate::api::resp::pubsub;
 use crate::api::resp::scripts::{ask_directory, parse_id};
 use crate::api::resp::session::{Server, Session};
 use crate::data::id::Namespace;
@@ -119,11 +119,11 @@ fn declares_no_writes(source: &[u8]) -> bool {
 }
 
 /// Stops the interpreter when dropped, however the script's task ends.
-struct StopOnDrop(Arc<AtomicBool>);
+struct StopOnDrop(Arc<Meter>);
 
 impl Drop for StopOnDrop {
     fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
+        self.0.stop();
     }
 }
 
@@ -158,7 +158,9 @@ impl<B: Backend> Runner<B> {
         };
         let Some(source) = source else { return Frame::error(NO_SCRIPT) };
         invocation.is_read_only |= declares_no_writes(&source);
-        let reply = self.interpret(&mut invocation, source.clone(), lease).await.unwrap_or_else(|reply| reply);
+        // The meter keeps the reply charged until this function returns.
+        let meter = Arc::new(server.scripts.meter());
+        let reply = self.interpret(&mut invocation, source.clone(), &meter, lease).await.unwrap_or_else(|reply| reply);
         if invocation.is_new && server.scripts.cache().get(&id).is_some() {
             ask_directory(Action::StoreScript { id, source }, &self.backend, terms).await;
         }
@@ -186,6 +188,7 @@ impl<B: Backend> Runner<B> {
         &mut self,
         invocation: &mut Invocation,
         source: Bytes,
+        meter: &Arc<Meter>,
         lease: Option<&Lease<B>>,
     ) -> Result<Frame, Frame> {
         let (server, id) = (self.server.clone(), invocation.id);
@@ -195,13 +198,12 @@ impl<B: Backend> Runner<B> {
         let _turn = client.state.script_turns.take(limit).await?;
         let own_key = invocation.key.clone().filter(|_| lease.is_none());
         let (own_lease, permit) = self.take_key_and_thread(own_key.as_ref(), terms).await?;
-        let stop = StopOnDrop(Arc::default());
+        let _stop = StopOnDrop(meter.clone());
         let job = Job {
             source,
             keys: std::mem::take(&mut invocation.keys),
             arguments: std::mem::take(&mut invocation.arguments),
-            memory_bytes: server.settings.units.script_memory_bytes as usize,
-            stop: stop.0.clone(),
+            meter: meter.clone(),
         };
         let (caller, mut calls) = mpsc::channel::<(Vec<Bytes>, oneshot::Sender<Frame>)>(1);
         let call = move |arguments: Vec<Bytes>| {
@@ -219,6 +221,9 @@ impl<B: Backend> Runner<B> {
                 () = &mut time_limit => break Err(Failure::Stopped),
                 Some(call) = calls.recv() => call,
             };
+            if arguments.first().is_some_and(|name| name.eq_ignore_ascii_case(b"publish")) {
+                pubsub::pace(server.node(), terms).await;
+            }
             let (reply, has_written) = match invocation.prepare(arguments, &server, &self.backend) {
                 Ok(Prepared { plan, terms }) => self.plan(plan, terms, lease.or(own_lease.as_ref())).await,
                 Err(refusal) => (Frame::Error(refusal), false),
@@ -229,11 +234,14 @@ impl<B: Backend> Runner<B> {
             }
             progress.commands += 1;
             progress.writes += usize::from(has_written && !matches!(reply, Frame::Error(_)));
+            if progress.writes > 0 {
+                meter.record_write();
+            }
             // The interpreter is waiting for this reply, unless its thread has failed.
             drop(answer.send(reply));
         };
         result.map_err(|failure| {
-            let is_limit = matches!(failure, Failure::Stopped | Failure::OutOfMemory);
+            let is_limit = matches!(failure, Failure::Stopped | Failure::OutOfMemory | Failure::Overloaded);
             if matches!(failure, Failure::Syntax(_)) {
                 server.scripts.cache().remove(&id);
             }
