@@ -43,6 +43,8 @@ pub(crate) enum Rule {
         is_granted: bool,
     },
     Reset,
+    /// A rule of Redis that concerns `RESTORE` or selectors, which Tidewater does not have.
+    NotApplicable(&'static str),
 }
 
 /// The reason why rules were rejected. The text never contains a rule, which could be a mistyped password.
@@ -115,6 +117,9 @@ impl Rule {
                 "allcommands" => Self::parse(b"+@all"),
                 "nocommands" => Self::parse(b"-@all"),
                 "reset" => Ok(Self::Reset),
+                "sanitize-payload" => Ok(Self::NotApplicable("sanitize-payload")),
+                "skip-sanitize-payload" => Ok(Self::NotApplicable("skip-sanitize-payload")),
+                "clearselectors" => Ok(Self::NotApplicable("clearselectors")),
                 _ => Err(RuleError::Syntax),
             },
         }
@@ -157,6 +162,7 @@ impl Rule {
                 user.categories = if *is_granted { user.categories | bits } else { user.categories & !bits };
             }
             Self::Reset => *user = User { exists: true, salt: user.salt, logouts: user.logouts, ..User::default() },
+            Self::NotApplicable(_) => {}
         }
         Ok(())
     }
@@ -185,6 +191,7 @@ impl fmt::Display for Rule {
                 write!(out, "{}@{}", if *is_granted { '+' } else { '-' }, category.map_or("all", Category::name))
             }
             Self::Reset => out.write_str("reset"),
+            Self::NotApplicable(word) => out.write_str(word),
         }
     }
 }
@@ -210,10 +217,20 @@ pub(crate) fn apply(before: &User, rules: &[Rule], salt: Salt) -> Result<User, R
     if pattern_bytes > ALL_PATTERNS_BYTES_MAX || kinds.into_iter().any(|kind| kind.iter().count() > PATTERNS_MAX) {
         return Err(RuleError::TooManyPatterns);
     }
-    if before.is_enabled && !user.is_enabled {
+    if ends_logins(before, rules, &user) {
         user.logouts = user.logouts.saturating_add(1);
     }
     Ok(user)
+}
+
+/// Returns true if `rules`, which turn `before` into `after`, end the user's logins. `off` always does, even if `on`
+/// follows. `reset` does unless later rules restore every way to log in, so that tools can repeat a user's definition.
+fn ends_logins(before: &User, rules: &[Rule], after: &User) -> bool {
+    let loses_a_login = (before.is_enabled && !after.is_enabled)
+        || (before.needs_no_password && !after.needs_no_password)
+        || (before.accepts_configured && !after.accepts_configured)
+        || !before.passwords.is_subset(&after.passwords);
+    rules.contains(&Rule::Enable(false)) || (rules.contains(&Rule::Reset) && loses_a_login)
 }
 
 /// Joins rules with spaces.
@@ -244,9 +261,9 @@ impl User {
     }
 }
 
-/// Returns the first 16 bytes of `word` in lower case. Every keyword is shorter, so a truncated word matches none.
+/// Returns the first 32 bytes of `word` in lower case. Every keyword is shorter, so a truncated word matches none.
 fn keyword(word: &[u8]) -> String {
-    String::from_utf8_lossy(&word[..word.len().min(16)]).to_ascii_lowercase()
+    String::from_utf8_lossy(&word[..word.len().min(32)]).to_ascii_lowercase()
 }
 
 fn secret(password: &[u8]) -> Result<Secret, RuleError> {
