@@ -17,8 +17,10 @@ use crate::api::resp::key_scan::Scanner;
 use crate::api::resp::plan::{RequestOptions, Scope};
 use crate::api::resp::{error, paged_read};
 use crate::data::consistency::Level;
+use crate::data::failure::Failure;
 use crate::data::id::Namespace;
 use crate::data::op::{Key, Op, Outcome, RequestError};
+use crate::host::submit;
 
 const PARTITIONS_AT_ONCE: usize = 16;
 /// The number of concurrent deletes in each partition.
@@ -86,6 +88,10 @@ impl<B: Backend> Flush<'_, B> {
     }
 
     async fn delete_once(&self, key: Key) -> Result<(), RequestError> {
+        // The user's rights may have changed since the flush began.
+        if let Some(caller) = self.budget.caller() {
+            submit::authorize(caller, &key, &Op::Delete, None).map_err(Failure::Denied)?;
+        }
         let delete = request(self.backend, key, Op::Delete, &self.terms, 0);
         paged_read::submit(self.backend, delete, self.budget).await.result.map(drop)
     }

@@ -77,6 +77,8 @@ pub(crate) enum Action<'a> {
     Read(&'a [u8]),
     Write(&'a [u8]),
     ReadWrite(&'a [u8]),
+    /// Writes keys whatever their names are, as a flush does.
+    WriteAll,
     /// Looks up a key's placement, or names the key in a command whose requests are not known yet. Either right to the
     /// key is enough.
     Touch(&'a [u8]),

@@ -49,6 +49,7 @@ fn an_action_needs_its_category_and_its_pattern() {
         (Action::ReadWrite(b"inbox:1"), Missing::Key(b"inbox:1")),
         (Action::Write(b"inbox:12"), Missing::Key(b"inbox:12")),
         (Action::ChannelPattern(b"news.e*"), Missing::Channel(b"news.e*")),
+        (Action::WriteAll, Missing::Key(b"*")),
         (Action::Admin, Missing::Category(Category::Admin)),
     ] {
         assert_eq!(user.permits(action), Err(missing), "{action:?}");
@@ -84,6 +85,28 @@ fn passwords_are_added_and_removed_in_every_form() {
     }
     let closed = try_apply(&User::initial_default(), ">one <one").unwrap();
     assert!(!closed.needs_no_password, "removing the last password must not open the user");
+}
+
+#[test]
+fn off_ends_logins_even_if_on_follows() {
+    let before = user("on >old ~* +@read");
+    for (line, ends_logins) in [
+        ("off", true),
+        ("off on", true),
+        ("off resetpass >new on", true),
+        ("reset", true),
+        ("reset on >new", true),
+        ("reset on >old >new ~a +@write", false),
+        ("<old >new", false),
+        ("on -@all", false),
+    ] {
+        assert_eq!(try_apply(&before, line).unwrap().logouts != before.logouts, ends_logins, "{line}");
+    }
+}
+
+#[test]
+fn rules_for_features_that_tidewater_lacks_change_nothing() {
+    assert_eq!(user("on sanitize-payload ~* SKIP-SANITIZE-PAYLOAD clearselectors"), user("on ~*"));
 }
 
 #[test]

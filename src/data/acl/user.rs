@@ -132,6 +132,9 @@ impl User {
             Action::Read(key) => category(Category::Read).and(require(self.readable.matches(key), Missing::Key(key))),
             Action::Write(key) => category(Category::Write).and(require(self.writable.matches(key), Missing::Key(key))),
             Action::ReadWrite(key) => self.permits(Action::Write(key)).and(self.permits(Action::Read(key))),
+            Action::WriteAll => {
+                category(Category::Write).and(require(self.writable.is_everything(), Missing::Key(EVERYTHING)))
+            }
             Action::Touch(key) => {
                 let is_allowed = self.permits(Action::Read(key)).is_ok() || self.permits(Action::Write(key)).is_ok();
                 require(is_allowed, Missing::Key(key))

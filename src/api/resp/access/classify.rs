@@ -15,6 +15,8 @@ pub(super) enum Need {
     Monitor,
     Read,
     Write,
+    /// `@admin`, and the right to write every key. The command writes keys that it does not name, and is audited.
+    Flush,
     /// `@read` or `@write`. Each command of the script is checked as well.
     Script,
     /// `@pubsub`, and access to each channel that the first `count` arguments name.
@@ -34,6 +36,7 @@ pub(super) fn need(command: &Command, arguments: &[Bytes]) -> Need {
     let has_keys = command.keys.0 > 0 || command.has(MOVABLE);
     match command.name {
         "slowlog" | "tw.hotkeys" => Need::Admin { is_audited: is_one_of(&["reset"]) },
+        _ if command.has(WRITE) && (command.has(ADMIN) || !has_keys) => Need::Flush,
         _ if command.has(ADMIN) => Need::Admin { is_audited: true },
         "tw.flag" if arguments.len() == 2 => Need::Read,
         "eval" | "evalsha" | "eval_ro" | "evalsha_ro" => Need::Script,
@@ -42,15 +45,14 @@ pub(super) fn need(command: &Command, arguments: &[Bytes]) -> Need {
         "subscribe" | "ssubscribe" => Need::Channels { count: usize::MAX, are_patterns: false },
         "psubscribe" => Need::Channels { count: usize::MAX, are_patterns: true },
         "pubsub" => Need::Channels { count: 0, are_patterns: false },
-        _ if command.has(WRITE) && has_keys => Need::Write,
-        _ if command.has(WRITE) => Need::Admin { is_audited: true },
+        _ if command.has(WRITE) => Need::Write,
         _ if command.has(READ) => Need::Read,
         "auth" | "hello" | "quit" | "reset" | "ping" | "echo" | "select" | "readonly" | "readwrite" | "asking"
         | "wait" | "time" | "command" | "multi" | "exec" | "discard" | "unsubscribe" | "punsubscribe"
         | "sunsubscribe" | "tw.consistency" | "tw.with" | "tw.id" | "tw.receipt" | "tw.help" => Need::Connect,
         "acl" if is_one_of(&["whoami", "cat", "genpass", "help"]) => Need::Connect,
         "acl" => Need::Admin { is_audited: false },
-        "client" if is_one_of(&["list"]) => Need::Admin { is_audited: false },
+        "client" if is_one_of(&["list", "kill"]) => Need::Admin { is_audited: false },
         "client" if is_one_of(&CLIENT_SELF) => Need::Connect,
         "cluster" if is_one_of(&["slots", "shards", "nodes", "info", "myid", "myshardid", "keyslot", "help"]) => {
             Need::Connect
@@ -72,6 +74,7 @@ pub(in crate::api::resp) fn commands_of(table: Table, category: Category) -> Vec
         Need::Monitor => category == Category::Monitor,
         Need::Read => category == Category::Read,
         Need::Write => category == Category::Write,
+        Need::Flush => matches!(category, Category::Write | Category::Admin),
         Need::Script => matches!(category, Category::Read | Category::Write),
         Need::Channels { .. } => category == Category::PubSub,
         Need::Admin { .. } => category == Category::Admin,
@@ -87,8 +90,8 @@ mod tests {
     #[test]
     fn an_unclassified_command_or_subcommand_needs_admin() {
         let (_, ping) = commands::find(b"ping").unwrap();
-        for flags in [0, WRITE] {
-            assert_eq!(need(&Command { name: "new", flags, ..*ping }, &[]), Need::Admin { is_audited: true });
+        for (flags, expected) in [(0, Need::Admin { is_audited: true }), (WRITE, Need::Flush)] {
+            assert_eq!(need(&Command { name: "new", flags, ..*ping }, &[]), expected);
         }
         for name in ["client", "cluster", "config", "acl"] {
             let (_, command) = commands::find(name.as_bytes()).unwrap();

@@ -116,7 +116,7 @@ pub(super) fn check_command(
 /// Audits an administrative command that its handler has accepted. Rejected ones are left out, because client libraries
 /// try unsupported subcommands on every new connection.
 pub(super) fn audit(command: &Command, arguments: &[Bytes], client: &Client) {
-    if need(command, arguments) == (Need::Admin { is_audited: true })
+    if matches!(need(command, arguments), Need::Admin { is_audited: true } | Need::Flush)
         && let Some(caller) = client.caller()
     {
         // Only the subcommand and the name of a setting are known not to be secret.
@@ -147,6 +147,7 @@ fn authorize(caller: &Caller, need: Need, command: &Command, arguments: &[Bytes]
         Need::Write => {
             check(Action::Use(Category::Write)).and_then(|()| keys.try_for_each(|key| check(Action::Touch(key))))
         }
+        Need::Flush => check(Action::Admin).and_then(|()| check(Action::WriteAll)),
         Need::Script if caller.allows(Action::Use(Category::Write)) => Ok(()),
         Need::Script => check(Action::Use(Category::Read)),
         Need::Channels { count, are_patterns } => {
