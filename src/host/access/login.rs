@@ -17,6 +17,8 @@ use crate::net::link::Link;
 
 /// The longest wait for the check of a password. It is shorter than the time that a RESP client has to authenticate.
 const LOGIN_WAIT: Duration = Duration::from_secs(8);
+/// Replaces a name that no user has in the logs. Such a name may be a password, sent in the wrong position.
+const UNKNOWN_USER: &str = "(unknown)";
 /// Maximum number of remembered password hashes.
 const HASHES_MAX: usize = 8_192;
 
@@ -90,7 +92,8 @@ impl Access {
         if let Ok(Some(caller)) = checked {
             return Ok(caller);
         }
-        self.shared.denials.record(Reason::Login, "AUTH".to_owned(), user, origin);
+        let logged = if name.is_empty() { UNKNOWN_USER } else { name };
+        self.shared.denials.record(Reason::Login, "AUTH".to_owned(), logged.as_bytes(), origin);
         if checked.is_err() {
             return Err(Denial::Throttled);
         }
