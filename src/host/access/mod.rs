@@ -19,6 +19,7 @@ mod task;
 #[cfg(test)]
 mod tests;
 mod throttle;
+mod warnings;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -90,6 +91,9 @@ struct Shared {
     restores_default: bool,
     /// The queue of the task that replicates the users. `None` without a cluster.
     inputs: Option<mpsc::Sender<task::Input>>,
+    /// The members that have not confirmed a change made on this node, and have not reported equal users since. It
+    /// starts with all other members, because confirmations are not stored.
+    pending: Mutex<warnings::MemberNames>,
     throttle: throttle::Throttle,
     hasher: login::Hasher,
     denials: denials::DenialLog,
@@ -111,6 +115,7 @@ impl Access {
             version: AtomicU64::new(0),
             restores_default,
             inputs,
+            pending: Mutex::default(),
             throttle: throttle::Throttle::default(),
             hasher: login::Hasher::default(),
             denials: denials::DenialLog::default(),

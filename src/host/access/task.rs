@@ -10,7 +10,8 @@ use tokio::time::MissedTickBehavior;
 
 use super::audit::AuditLog;
 use super::change::{Change, ChangeError};
-use super::{Access, Caller};
+use super::warnings::{self, MemberNames};
+use super::{Access, Caller, lock};
 use crate::data::acl::password::Salt;
 use crate::data::acl::rules;
 use crate::data::acl::user::User;
@@ -40,14 +41,24 @@ pub(super) enum Input {
     Change { caller: Caller, change: Change, reply: Reply },
 }
 
+/// A change that this node has made, and whose client waits for the other members to confirm it.
+struct Waiting {
+    caller: Caller,
+    /// The number of users to report.
+    count: usize,
+    /// The users that the change takes a login or a right from.
+    revoked: Vec<String>,
+    unconfirmed: MemberNames,
+}
+
 /// The state of the task that replicates the users between nodes, loaded but not yet running.
 pub(in crate::host) struct UsersTask {
     access: Access,
     cluster: String,
     sync: UserSync,
     inputs: mpsc::Receiver<Input>,
-    /// The clients that wait for confirmations, by ticket, each with the number of users to report.
-    waiting: HashMap<u64, (Reply, usize)>,
+    /// The clients that wait for confirmations, by ticket.
+    waiting: HashMap<u64, (Reply, Waiting)>,
 }
 
 pub(in crate::host) struct RunningUsersTask {
@@ -95,6 +106,7 @@ impl UsersTask {
 
     /// Starts the task. On a node without peers, the user table is already marked complete when this returns.
     pub(in crate::host) async fn start(mut self, handle: Handle, shared: Arc<LaneShared>) -> RunningUsersTask {
+        *lock(&self.access.shared.pending) = other_members(&handle);
         self.step(None, &handle, &shared).await;
         let (stop, mut stopped) = oneshot::channel();
         let task = task::spawn(async move {
@@ -118,28 +130,42 @@ impl UsersTask {
         match input {
             None => self.sync.tick(clock::mono_us(), &members, &mut out),
             Some(Input::Greet(peer)) => self.sync.greet(clock::mono_us(), peer, &members, &mut out),
-            Some(Input::Message(from, message)) => {
-                self.sync.handle(clock::mono_us(), from, message, &members, &mut out)
-            }
+            Some(Input::Message(from, message)) => self.receive(from, message, &members, &mut out),
             Some(Input::Change { caller, change, reply }) => {
-                match self.change(&caller, change, handle, &members, &mut out).await {
-                    Ok((ticket, count)) => drop(self.waiting.insert(ticket, (reply, count))),
+                match self.change(caller, change, handle, &members, &mut out).await {
+                    Ok((ticket, waiting)) => drop(self.waiting.insert(ticket, (reply, waiting))),
                     Err(error) => drop(reply.send(Err(error))),
                 }
             }
         }
+        lock(&self.access.shared.pending).retain(|member, _| members.others.contains(member));
         self.act_on(out, shared).await;
     }
 
-    /// Makes and audits a change. Returns its ticket and the number of users that it sets or deletes.
+    /// Handles a peer's message, and records which changes the message proves the peer to have. `out` must be empty.
+    fn receive(&mut self, from: NodeId, message: UsersMessage, members: &Members, out: &mut UsersOutbox) {
+        if let UsersMessage::Stored { ticket } = &message
+            && let Some((_, waiting)) = self.waiting.get_mut(ticket)
+        {
+            waiting.unconfirmed.remove(&from);
+        }
+        let is_comparison = matches!(message, UsersMessage::Summary { is_reply: false, .. });
+        self.sync.handle(clock::mono_us(), from, message, members, out);
+        // Such a summary gets a reply unless both nodes have the same users.
+        if is_comparison && out.sends.is_empty() {
+            lock(&self.access.shared.pending).remove(&from);
+        }
+    }
+
+    /// Makes and audits a change, and returns it with its ticket.
     async fn change(
         &mut self,
-        caller: &Caller,
+        caller: Caller,
         change: Change,
         handle: &Handle,
         members: &Members,
         out: &mut UsersOutbox,
-    ) -> Result<(u64, usize), ChangeError> {
+    ) -> Result<(u64, Waiting), ChangeError> {
         let record = handle.control().snapshot().record;
         if handle.fenced().is_some() {
             return Err(ChangeError::Stopped);
@@ -162,9 +188,16 @@ impl UsersTask {
                 ("acl deluser", names.join(" "), count, deleted.map(|(name, user)| (name, user.deleted())).collect())
             }
         };
+        let table = &self.sync.state().table;
+        let revoked = users.iter().filter(|(name, user)| warnings::is_revocation(&table.user(name), user));
+        let revoked: Vec<String> = revoked.map(|(name, _)| name.clone()).collect();
+        let had_administrator = self.access.has_administrator(table);
         let ticket = self.sync.write(clock::mono_us(), users, members, out)?;
         caller.audit(action, detail.trim_end());
-        Ok((ticket, count))
+        if had_administrator && !self.access.has_administrator(&self.sync.state().table) {
+            warnings::warn_of_lockout(&caller);
+        }
+        Ok((ticket, Waiting { caller, count, revoked, unconfirmed: other_members(handle) }))
     }
 
     /// Stores and publishes changed users, then sends the messages and replies in `out`. A node whose store has failed
@@ -193,12 +226,22 @@ impl UsersTask {
             }
         }
         for (ticket, confirmed) in out.outcomes {
-            if let Some((reply, count)) = self.waiting.remove(&ticket) {
-                let unconfirmed = ChangeError::Unconfirmed { stored: confirmed.stored, members: confirmed.members };
-                drop(reply.send(if confirmed.is_majority() { Ok(count) } else { Err(unconfirmed) }));
+            if let Some((reply, Waiting { caller, count, revoked, unconfirmed })) = self.waiting.remove(&ticket) {
+                if !revoked.is_empty() && !unconfirmed.is_empty() {
+                    warnings::warn_of_unconfirmed(&caller, &revoked, &unconfirmed);
+                }
+                lock(&self.access.shared.pending).extend(unconfirmed);
+                let error = ChangeError::Unconfirmed { stored: confirmed.stored, members: confirmed.members };
+                drop(reply.send(if confirmed.is_majority() { Ok(count) } else { Err(error) }));
             }
         }
     }
+}
+
+fn other_members(handle: &Handle) -> MemberNames {
+    let record = handle.control().snapshot().record;
+    let others = record.active().filter(|member| member.id != handle.me());
+    others.map(|member| (member.id, member.name.clone())).collect()
 }
 
 fn members(handle: &Handle, shared: &LaneShared) -> Members {

@@ -111,5 +111,27 @@ async fn the_log_of_denials_is_bounded_and_printable() {
     assert!(login(&access, "a\r\n\u{1b}[2J", "wrong").await.is_err());
     let entries = access.denials();
     assert_eq!((entries.len(), access.denial_counts()), (128, (1, 200)));
-    assert_eq!([&entries[0].user, &entries[1].object], ["a\\r\\n\\x1b[2J", "other\\n199"]);
+    assert_eq!([&entries[0].user, &entries[1].object], ["(unknown)", "other\\n199"]);
+}
+
+#[tokio::test]
+async fn a_failed_login_records_only_the_name_of_an_existing_user() {
+    let access = with_ada();
+    assert!(login(&access, "secret", "ada").await.is_err() && login(&access, "ada", "wrong").await.is_err());
+    assert_eq!(access.denials().into_iter().map(|entry| entry.user).collect::<Vec<_>>(), ["ada", "(unknown)"]);
+}
+
+#[test]
+fn an_administrator_is_enabled_and_can_log_in() {
+    let access = Access::standalone(&[]);
+    assert!(access.has_administrator(&Table::default()));
+    for (line, is_administrator) in
+        [("on >pw +@admin", true), ("off >pw +@all", false), ("on +@all", false), ("on nopass +@all -@admin", false)]
+    {
+        access.add_test_user("ada", &format!("reset {line}"));
+        let mut table = Table::default();
+        table.write(1, DEFAULT_USER, User::default());
+        table.write(1, "ada", User::clone(&access.users()["ada"]));
+        assert_eq!(access.has_administrator(&table), is_administrator, "{line}");
+    }
 }

@@ -14,13 +14,14 @@ use crate::host::clock;
 pub(super) const COMMANDS: &[Command] =
     &[barrier(plain("acl", -2, NOSCRIPT | LOADING | STALE, "server", "Manage users and their rights", acl))];
 
-const HELP: [&str; 9] = [
+const HELP: [&str; 10] = [
     "ACL SETUSER <user> [<rule> ...]",
     "ACL DELUSER <user> [<user> ...]",
     "ACL GETUSER <user>",
     "ACL LIST",
     "ACL USERS",
     "ACL WHOAMI",
+    "ACL PENDING",
     "ACL LOG [<count> | RESET]",
     "ACL CAT [<category>]",
     "ACL GENPASS [<bits>]",
@@ -55,6 +56,7 @@ fn acl(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         }
         ("USERS", []) => Frame::Array(access.users().into_keys().map(Frame::text).collect()),
         ("WHOAMI", []) => Frame::text(caller.name().to_owned()),
+        ("PENDING", []) => Frame::Array(access.pending_members().into_iter().map(Frame::text).collect()),
         ("LOG", [] | [_]) => log(&caller, rest.first(), call.facts.wall_ms())?,
         ("CAT", [] | [_]) => Frame::Array(categories(call, rest.first())?.into_iter().map(Frame::text).collect()),
         ("GENPASS", [] | [_]) => Frame::text(generate_password(rest.first())?),
@@ -62,7 +64,10 @@ fn acl(call: &mut Call<'_>) -> Result<Plan, Refusal> {
             return Err("ERR there is no ACL file: every node stores each change to users at once".into());
         }
         ("HELP", _) => Frame::lines(&HELP),
-        ("SETUSER" | "DELUSER" | "GETUSER" | "LIST" | "USERS" | "WHOAMI" | "LOG" | "CAT" | "GENPASS", _) => {
+        (
+            "SETUSER" | "DELUSER" | "GETUSER" | "LIST" | "USERS" | "WHOAMI" | "PENDING" | "LOG" | "CAT" | "GENPASS",
+            _,
+        ) => {
             return Err(wrong_subcommand_arity(call));
         }
         _ => return Err(unknown_subcommand(call)),
