@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize, Ordering}
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
 use super::error::Refusal;
 use super::frame::{Frame, Version};
@@ -69,6 +69,9 @@ pub(super) type Deferred = Pin<Box<dyn Future<Output = Finish> + Send>>;
 pub(super) struct Login {
     pub caller: Mutex<Option<Caller>>,
     pub deferred: Mutex<Option<Deferred>>,
+    /// True once `CLIENT KILL` has ordered the connection to close. `killed` then wakes its task.
+    is_killed: AtomicBool,
+    killed: Notify,
 }
 
 impl Client {
@@ -104,6 +107,21 @@ impl Client {
     /// Returns the connection's user, or `None` before it has authenticated.
     pub(crate) fn caller(&self) -> Option<Caller> {
         lock(&self.login.caller).clone()
+    }
+
+    /// Closes the connection at once, without the replies that are still due.
+    pub(super) fn kill(&self) {
+        self.login.is_killed.store(true, Ordering::Relaxed);
+        self.login.killed.notify_one();
+    }
+
+    pub(super) fn is_killed(&self) -> bool {
+        self.login.is_killed.load(Ordering::Relaxed)
+    }
+
+    /// Waits for [`Client::kill`]. Only the connection's own task may call this.
+    pub(super) async fn killed(&self) {
+        self.login.killed.notified().await;
     }
 
     pub(super) fn origin(&self) -> Origin {

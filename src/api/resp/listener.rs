@@ -1,9 +1,11 @@
 //! Accepts connections, starts a task for each, and waits for those tasks at shutdown.
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -158,7 +160,11 @@ async fn serve_one<A: Accept, B: Backend>(
     let _ = stream.set_nodelay(true);
     keep_alive(&stream);
     match tokio::time::timeout(server.options.stranger_wait, accept.accept(stream)).await {
-        Ok(Ok(stream)) => connection::run(AnyStream::new(stream), backend, server.clone(), client.clone(), stop).await,
+        Ok(Ok(stream)) => {
+            let served = pin!(connection::run(AnyStream::new(stream), backend, server.clone(), client.clone(), stop));
+            // The kill is polled first, so that a killed connection starts no further command.
+            future::select(pin!(client.killed()), served).await;
+        }
         Ok(Err(error)) => tracing::debug!(%error, peer = client.peer, "TLS handshake with a RESP client failed"),
         Err(_) => tracing::debug!(peer = client.peer, "TLS handshake with a RESP client timed out"),
     }

@@ -67,7 +67,10 @@ const DIFFERENCES: &[(&str, &str)] = &[
         "Returns once [all owners](redis-compatibility.md#wait) have the writes, and after ten minutes at the latest.",
     ),
     ("info", "Has fewer fields. [Large key counts](redis-cluster-clients.md#counting-keys) are estimates."),
-    ("client", "No `KILL`, `PAUSE`, `TRACKING` or `UNBLOCK`. Fields that do not apply are constant."),
+    (
+        "client",
+        "`LIST` and `KILL` cover one node. No `PAUSE`, `TRACKING` or `UNBLOCK`. Fields that do not apply are constant.",
+    ),
     ("config", "Covers only the settings that clients and monitoring tools ask for."),
     ("cluster", "Only [describes the layout](redis-cluster-clients.md)."),
     ("hello", "Always reports the mode `cluster`."),
