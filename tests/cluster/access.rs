@@ -149,8 +149,41 @@ async fn every_resp_command_is_refused_without_its_right() {
             assert_refused(&mut outsider, line).await;
         }
         assert_refused(&mut reader, "TW.FLAG k ON").await;
+        for rights in ["~* +@all -@write", "~own:* %R~* +@all", "~* +@admin"] {
+            set_user(&cluster, &format!("nobody resetkeys -@all {rights}")).await;
+            assert_refused(&mut nobody, "FLUSHDB").await;
+            assert_refused(&mut nobody, "FLUSHALL").await;
+        }
         assert_eq!(flat(&mut reader, "DBSIZE").await, ":0", "no refused command has written");
         assert_eq!(nobody.line("ACL WHOAMI").await, "nobody");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_kill_closes_the_matching_connections() {
+    within(LONGEST, async {
+        let cluster = start(1).await;
+        let mut idle = user(&cluster, "ada", "&* +@pubsub").await;
+        let (mut root, mut subscriber) = (login(&cluster, 1, "default root").await, login(&cluster, 1, "ada pw").await);
+        assert_eq!(flat(&mut subscriber, "SUBSCRIBE a").await, "subscribe a :1");
+        assert_refused(&mut idle, "CLIENT KILL USER default").await;
+        for (line, reply) in [
+            ("CLIENT KILL 127.0.0.1:1", "-ERR No such client"),
+            ("CLIENT KILL USER eve", "-ERR No such user 'eve'"),
+            ("CLIENT KILL ID 0", "-ERR client-id should be greater than 0"),
+            ("CLIENT KILL USER ada SKIPME", "-ERR syntax error"),
+            ("CLIENT KILL USER ada MAXAGE 3600", ":0"),
+            ("CLIENT KILL USER ada TYPE pubsub", ":1"),
+        ] {
+            assert_eq!(root.line(line).await, reply, "{line}");
+        }
+        assert_eq!([subscriber.reply().await, idle.line("PING").await], ["(end)", "+PONG"]);
+        assert_eq!([root.line("CLIENT KILL USER ada").await, idle.reply().await], [":1", "(end)"]);
+        let own = format!("CLIENT KILL ID {}", &root.line("CLIENT ID").await[1..]);
+        assert_eq!(root.line(&own).await, ":0");
+        assert_eq!([root.line(&format!("{own} SKIPME no")).await, root.reply().await], [":1", "(end)"]);
+        until("the kill is audited", WAIT_MAX, async || cluster.log(1).contains("\"client kill\" detail=\"ada@")).await;
     })
     .await;
 }
@@ -333,8 +366,11 @@ async fn changes_reach_every_node_and_survive_restarts_and_wipes() {
         let mut cluster = start(3).await;
         set_user(&cluster, "ada on >first ~* +@all").await;
         set_user(&cluster, "bob on >pw ~* +@read").await;
-        let (mut ada, mut bob) = (login(&cluster, 2, "ada first").await, login(&cluster, 2, "bob pw").await);
-        login(&cluster, 3, "bob pw").await;
+        let mut ada = login(&cluster, 2, "ada first").await;
+        let mut leaked = login(&cluster, 3, "bob pw").await;
+        set_user(&cluster, "bob off resetpass >pw on").await;
+        assert!(leaked.line("GET a").await.starts_with("-NOAUTH"));
+        let mut bob = login(&cluster, 2, "bob pw").await;
 
         // n3 misses a deletion, a new password and the end of `default`.
         cluster.kill(3).await;
@@ -344,8 +380,13 @@ async fn changes_reach_every_node_and_survive_restarts_and_wipes() {
         assert_eq!(bob.reply().await, "(end)");
         assert_eq!(ada.line("ACL SETUSER ada <first >second").await, "+OK");
         assert_eq!(ada.line("ACL SETUSER default off").await, "+OK");
+        until("n3 is pending", WAIT_MAX, async || flat(&mut ada, "ACL PENDING").await == "n3").await;
+        until("n2 warns", WAIT_MAX, async || cluster.log(2).contains("revocation for default has not reached n3"))
+            .await;
+        assert!(!cluster.log(2).contains("last administrator"));
         cluster.restart(3).await;
-        until("n3 has caught up", WAIT_MAX, async || try_login(&cluster, 3, "ada second").await == "+OK").await;
+        until("n3 has caught up", WAIT_MAX, async || flat(&mut ada, "ACL PENDING").await.is_empty()).await;
+        login(&cluster, 3, "ada second").await;
         for number in 1..=3 {
             for revoked in ["ada first", "bob pw", "default root"] {
                 assert!(try_login(&cluster, number, revoked).await.starts_with("-WRONGPASS"), "{revoked}");
@@ -424,13 +465,13 @@ async fn failures_and_administrative_actions_are_logged_without_secrets() {
         assert!(root.line("ACL DELUSER default").await.starts_with("-ERR The 'default' user cannot be removed"));
 
         let mut ada = cluster.resp(1).await;
-        assert!(ada.line("AUTH eve\r\nFORGED\u{1b}[2J hunter4").await.starts_with("-WRONGPASS"));
+        assert!(ada.line("AUTH hunter2 ada").await.starts_with("-WRONGPASS"));
         assert!(flat(&mut ada, "HELLO 2 AUTH ada hunter2 SETNAME shop").await.starts_with("server redis"));
         assert!(ada.line("CLIENT INFO").await.contains(" user=ada "));
         assert_refused(&mut ada, "GET other").await;
         let log = flat(&mut root, "ACL LOG").await;
         assert!(log.starts_with("count :1 reason key context toplevel object other username ada"), "{log}");
-        assert!(log.contains("reason auth context toplevel object AUTH username eve\\r\\nFORGED\\x1b[2J"), "{log}");
+        assert!(log.contains("reason auth context toplevel object AUTH username (unknown)"), "{log}");
         assert_eq!(cluster.metric(1, "logins_failed_total").await, 1);
         assert_eq!(root.line("ACL LOG RESET").await, "+OK");
         assert_eq!(flat(&mut root, "ACL LOG").await, "");
@@ -453,9 +494,13 @@ async fn failures_and_administrative_actions_are_logged_without_secrets() {
         ] {
             assert!(audit.contains(line), "no {line} in\n{audit}");
         }
-        assert!(log.contains("login failed: user=\"eve\\r\\nFORGED") && !log.contains("\nFORGED"), "{log}");
+        assert!(log.contains("login failed: user=\"(unknown)\""), "{log}");
         assert!(!audit.contains("unsupported"), "{audit}");
         assert!(!audit.contains("hunter") && !log.contains("hunter") && !list.contains("hunter"));
+
+        assert!(!audit.contains("acl warning"), "{audit}");
+        assert_eq!(root.line("ACL SETUSER default -@admin").await, "+OK");
+        until("the node warns", WAIT_MAX, async || read().contains("the last administrator is gone")).await;
     })
     .await;
 }
