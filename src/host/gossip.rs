@@ -23,6 +23,8 @@ use crate::ring::view::View;
 
 /// Capacity of the gossip task's input queue. Further inputs are dropped, which SWIM treats as packet loss.
 const QUEUE_MAX: usize = 4_096;
+/// The interval at which the task samples the packet loss of the links.
+const LOSS_SAMPLE_US: u64 = 1_000_000;
 
 pub enum GossipInput {
     Datagram {
@@ -99,7 +101,7 @@ pub async fn run(
     shared: Arc<LaneShared>,
 ) {
     let mut snapshots = handle.control().snapshots();
-    let mut epoch = None;
+    let (mut epoch, mut sample_at_us) = (None, 0);
     loop {
         let snapshot = snapshots.borrow_and_update().clone();
         if epoch.replace(snapshot.view.epoch()) != Some(snapshot.view.epoch()) && !snapshot.is_retired {
@@ -114,6 +116,10 @@ pub async fn run(
             let _ = peers.send_datagram(to, datagram);
         }
         let now_us = clock::mono_us();
+        if now_us >= sample_at_us {
+            sample_at_us = now_us + LOSS_SAMPLE_US;
+            peers.sample_losses(now_us);
+        }
         let wait_us = membership.poll_timeout().map_or(HEARTBEAT_US, |at_us| at_us.saturating_sub(now_us));
         let wait = Duration::from_micros(wait_us.min(HEARTBEAT_US));
         let input = tokio::select! {

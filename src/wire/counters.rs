@@ -1,5 +1,7 @@
 //! The names and descriptions of a node's metrics, used by `/metrics` and by simulator reports.
 
+use std::collections::BTreeMap;
+
 use super::status::{
     CERTIFICATE_DAYS, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED, EPOCH, HINT_BYTES_MAX,
     HINTS_FULLEST, IS_MEMBER, LANES_SILENT, LAYOUT_HASH, OUTVOTED, PARTITIONS_LEFT, PHASE, TIME, WALL_CLOCK,
@@ -10,6 +12,47 @@ pub(crate) const BACKUP_INTERVAL: &str = "backup_interval_seconds";
 
 pub(crate) const BACKGROUND_BUDGET: &str = "background_budget_percent";
 pub(crate) const LOG_BYTES: &str = "log_bytes";
+pub(crate) const DEFAULT_USER_OPEN: &str = "default_user_open";
+
+/// A metric that has one value for each value of a label. A node's status lists each under the name `NAME/VALUE`.
+#[derive(Clone, Copy)]
+pub(crate) struct Labelled {
+    pub name: &'static str,
+    pub label: &'static str,
+    pub meaning: &'static str,
+}
+
+pub(crate) const PACKET_LOSS: Labelled = Labelled {
+    name: "peer_packet_loss_permille",
+    label: "peer",
+    meaning: "lost share of the latest packets to the peer, in thousandths; absent if hardly any were lost",
+};
+pub(crate) const UNSUPPORTED_COMMANDS: Labelled = Labelled {
+    name: "unsupported_commands_total",
+    label: "command",
+    meaning: "Redis commands refused because Tidewater does not have them",
+};
+pub(crate) const LABELLED: [Labelled; 2] = [PACKET_LOSS, UNSUPPORTED_COMMANDS];
+
+/// The label in [`UNSUPPORTED_COMMANDS`] for all names that the program does not know. Such a name may be a password.
+pub(crate) const UNKNOWN_COMMAND: &str = "unknown";
+
+impl Labelled {
+    /// Returns the name under which a status lists this metric for the label value `value`.
+    pub(crate) fn key(self, value: &str) -> String {
+        format!("{}/{value}", self.name)
+    }
+
+    /// Returns the label value in `key`, or `None` if `key` does not belong to this metric.
+    pub(crate) fn label_of(self, key: &str) -> Option<&str> {
+        key.strip_prefix(self.name)?.strip_prefix('/')
+    }
+
+    /// Returns this metric's samples among the counters of a status, each with its label value.
+    pub(crate) fn samples(self, counters: &BTreeMap<String, u64>) -> impl Iterator<Item = (&str, u64)> {
+        counters.iter().filter_map(move |(key, count)| Some((self.label_of(key)?, *count)))
+    }
+}
 
 /// For each kind of background work, in the scheduler's order: the metric that counts its time, and its display name.
 pub(crate) const BACKGROUND_TIME: [(&str, &str); 7] = [
@@ -22,8 +65,8 @@ pub(crate) const BACKGROUND_TIME: [(&str, &str); 7] = [
     ("background_backup_microseconds_total", "backup"),
 ];
 
-/// Every metric as `(name, description)`. Names that end in `_total` count since the node started; the others are
-/// gauges.
+/// Every metric without labels, as `(name, description)`. Names that end in `_total` count since the node started; the
+/// others are gauges.
 pub const COUNTERS: &[(&str, &str)] = &[
     ("access_denied_total", "requests refused because their user lacks a right"),
     (BACKGROUND_TIME[6].0, "time used by backups"),
@@ -48,6 +91,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("counter_rows_dropped_total", "removed counter rows garbage-collected"),
     ("counts_reset_total", "overwrites that needed a second write to remove increments held by other owners"),
     ("deadlines_dropped_total", "expiry rows garbage-collected"),
+    (DEFAULT_USER_OPEN, "1 if other users exist while the user `default` has every right and needs no password"),
     ("delete_rows_dropped_total", "tombstones garbage-collected"),
     (DISK_FREE, "free disk space in bytes"),
     (DISK_LOW, "1 while low disk space makes the node reject writes other than removals"),

@@ -19,6 +19,7 @@ use crate::host::clock;
 use crate::host::telemetry::{
     Access, CommandName, Completed, Details, Frontend, Phases, Scope, Span, Telemetry, shorten_arguments,
 };
+use crate::wire::counters::UNKNOWN_COMMAND;
 
 /// The telemetry entry of each command, in the order of the command table.
 static NAMES: LazyLock<Vec<&'static CommandName>> =
@@ -93,6 +94,12 @@ impl Observer {
 
     /// Records a reply that needed no request. If no command is being dispatched, the reply counts as rejected input.
     pub(super) fn answer(&mut self, frame: &Frame) {
+        if let Frame::Error(text) = frame
+            && let Some(telemetry) = &self.telemetry
+            && let Some(name) = unsupported_command(text)
+        {
+            telemetry.unsupported_commands().count(name);
+        }
         if let Some(running) = self.current.take() {
             let ended_us = running.began_us;
             return self.record(running, frame, None, Phases::default(), ended_us);
@@ -192,6 +199,20 @@ fn error_code(frame: &Frame) -> Option<&str> {
     if let Frame::Error(text) = frame { text.split(' ').next() } else { None }
 }
 
+/// Returns the name of the command, such as `lpush` or `config|set`, if `error` refuses it as unsupported. The error
+/// must not come from a script, which can invent any text.
+#[cold]
+fn unsupported_command(error: &str) -> Option<String> {
+    let text = error.strip_prefix("ERR ")?;
+    if text.starts_with("unknown command ") {
+        return Some(UNKNOWN_COMMAND.to_owned());
+    }
+    let (name, _) = text.split_once(" is not supported: ")?;
+    // An error that quotes the client's input has other characters before the quotation.
+    let is_name = name.bytes().all(|byte| byte.is_ascii_uppercase() || b" _-".contains(&byte));
+    is_name.then(|| name.to_ascii_lowercase().replace(' ', "|"))
+}
+
 /// Returns the arguments that the slow log may keep, and the first key.
 ///
 /// Only a command that has keys at fixed positions is shown in full. Any other command may carry a password (`AUTH`,
@@ -212,6 +233,16 @@ mod tests {
     fn disclosed(line: &'static str) -> (Vec<Bytes>, Option<Bytes>) {
         let arguments: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
         disclose(commands::find(&arguments[0]).unwrap().1, &arguments)
+    }
+
+    #[test]
+    fn unsupported_commands_are_counted_only_under_names_from_the_program() {
+        let name = |command: &'static str| unsupported_command(&commands::unknown(&[Bytes::from(command)]));
+        assert_eq!(name("LPush").as_deref(), Some("lpush"));
+        assert_eq!(name("SECRET is not supported: ").as_deref(), Some(UNKNOWN_COMMAND));
+        assert_eq!(unsupported_command("ERR CONFIG SET is not supported: why").as_deref(), Some("config|set"));
+        assert_eq!(unsupported_command("ERR unknown subcommand 'SECRET is not supported: '"), None);
+        assert_eq!(unsupported_command("ERR syntax error"), None);
     }
 
     #[test]

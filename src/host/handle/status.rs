@@ -8,12 +8,13 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::Handle;
+use crate::data::acl::DEFAULT_USER;
 use crate::data::id::NodeId;
 use crate::host::clock;
 use crate::host::inbox::{LaneInput, LaneSender};
 use crate::node::shard::ShardStatus;
 use crate::ring::record::{LATEST_VERSION, Phase};
-use crate::wire::counters::COUNTERS;
+use crate::wire::counters::{COUNTERS, DEFAULT_USER_OPEN, PACKET_LOSS, UNSUPPORTED_COMMANDS};
 use crate::wire::status::{
     AbsenceStatus, CERTIFICATE_DAYS, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED, EPOCH,
     HINT_BYTES_MAX, HINTS_FULLEST, IS_MEMBER, LANES_SILENT, LAYOUT_HASH, NodeStatus, OUTVOTED, PARTITIONS_LEFT, PHASE,
@@ -66,6 +67,15 @@ impl Handle {
         ]
     }
 
+    /// Returns true if other users exist, but a client can avoid their passwords and limits by not logging in.
+    fn is_default_user_open(&self) -> bool {
+        let (access, users) = (self.access(), self.access().users());
+        let is_open = users.get(DEFAULT_USER).is_some_and(|user| {
+            user.is_enabled && user.is_unrestricted() && access.needs_no_password(DEFAULT_USER, user)
+        });
+        is_open && users.len() > 1
+    }
+
     /// Returns this node's status, after querying every lane.
     pub async fn status(&self) -> NodeStatus {
         let LaneTotals { sum, mut counters } = self.query_lanes().await;
@@ -85,6 +95,10 @@ impl Handle {
         counters.extend(self.scheduler().counters());
         counters.extend(self.telemetry().status_counters().into_iter().map(|(name, value)| (name.to_owned(), value)));
         counters.insert(CERTIFICATE_DAYS.into(), shared.peers.certificate_days());
+        counters.insert(DEFAULT_USER_OPEN.into(), self.is_default_user_open().into());
+        counters.extend(shared.peers.losses().into_iter().map(|(peer, permille)| (PACKET_LOSS.key(&peer), permille)));
+        let unsupported = self.telemetry().unsupported_commands().counts();
+        counters.extend(unsupported.into_iter().map(|(name, count)| (UNSUPPORTED_COMMANDS.key(&name), count)));
         let (net, (clients, strangers)) = (shared.peers.net_counts(), shared.peers.refused());
         let (traffic, (failed_logins, refused_actions)) = (&shared.traffic, self.access().denial_counts());
         for (name, count) in [
@@ -110,6 +124,8 @@ impl Handle {
         let view = self.view();
         let me = self.inner.me;
         let name_of = |node: NodeId| view.name_of(node).to_string();
+        // A node that is cut off from the majority never fences its peers.
+        let may_fence = view.up_members().count() * 2 > view.layout.members.len();
         NodeStatus {
             node: me,
             name: self.name().into(),
@@ -145,7 +161,7 @@ impl Handle {
                     connected: shared.peers.connected(member.id),
                     absence: sum.absences.get(&member.id).map(|absence| AbsenceStatus {
                         for_ms: absence.for_us / 1_000,
-                        left_ms: absence.left_us.map(|left_us| left_us / 1_000),
+                        left_ms: absence.left_us.filter(|_| may_fence).map(|left_us| left_us / 1_000),
                         fenced: absence.fenced,
                     }),
                 })

@@ -18,6 +18,7 @@ mod dial;
 mod guests;
 pub mod layouts;
 mod links;
+mod loss;
 mod peer;
 
 use std::collections::BTreeMap;
@@ -231,6 +232,19 @@ impl Peers {
     /// QUIC's counters for the link to `node`, if there is one.
     pub(super) fn path(&self, node: NodeId) -> Option<link::PathCounts> {
         Some(self.0.peer(node)?.current()?.path())
+    }
+
+    /// Updates the measurement of each member's packet loss. Call it about once a second.
+    pub(super) fn sample_losses(&self, now_us: u64) {
+        let peers = self.0.peers.read().expect("no code panics under the lock");
+        peers.values().for_each(|peer| peer.sample_loss(now_us));
+    }
+
+    /// Returns the name of each member to which packets were lost lately, with the lost share in thousandths.
+    pub(super) fn losses(&self) -> Vec<(String, u64)> {
+        let peers = self.0.peers.read().expect("no code panics under the lock");
+        let losses = peers.values().map(|peer| (peer.member.name.clone(), lock(&peer.loss).permille()));
+        losses.filter(|(_, permille)| *permille > 0).collect()
     }
 
     /// The smoothed round-trip time to the most distant connected member; 0 without links.

@@ -6,6 +6,7 @@ use std::sync::{Mutex, RwLock};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
+use super::loss::LossWindow;
 use crate::data::id::NodeId;
 use crate::host::breaker::{Breaker, Circuit};
 use crate::host::clock;
@@ -98,6 +99,7 @@ pub(super) struct Peer {
     pub ups: AtomicU64,
     pub dials_failed: AtomicU64,
     pub trouble: Mutex<String>,
+    pub loss: Mutex<LossWindow>,
 }
 
 /// The links to one member.
@@ -133,6 +135,7 @@ impl Peer {
             ups: AtomicU64::new(0),
             dials_failed: AtomicU64::new(0),
             trouble: Mutex::default(),
+            loss: Mutex::default(),
         }
     }
 
@@ -230,6 +233,14 @@ impl Peer {
             links.ended += 1;
         }
         *current = chosen;
+    }
+
+    /// Updates the measurement of packet loss from the current link, or discards it if there is no link.
+    pub fn sample_loss(&self, now_us: u64) {
+        match self.current().map(|link| link.path()) {
+            Some(path) => lock(&self.loss).sample(now_us, path.packets_sent, path.packets_lost),
+            None => *lock(&self.loss) = LossWindow::default(),
+        }
     }
 
     pub fn report(&self) -> PeerReport {

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Two rules hold throughout:
-//! 1. A command that is neither slow nor sampled costs a few relaxed counter updates, and takes no lock.
+//! 1. A supported command that is neither slow nor sampled costs a few relaxed counter updates, and takes no lock.
 //! 2. Logs, traces and metrics contain no value, argument or error text, because those can hold secrets. They contain a
 //!    key only if the operator has configured that.
 
@@ -24,6 +24,7 @@ mod settings;
 mod slow_log;
 mod span;
 mod timing;
+mod unsupported;
 
 use std::sync::{Arc, Mutex};
 
@@ -55,11 +56,13 @@ pub(super) use timing::{BatchHistory, BatchTime};
 use commands::CommandTable;
 use export::Exporter;
 use hot_keys::HotKeys;
+use unsupported::UnsupportedCommands;
 
 /// The telemetry of one node, shared by its frontends and lanes.
 pub(crate) struct Telemetry {
     settings: TelemetrySettings,
     commands: CommandTable,
+    unsupported: UnsupportedCommands,
     slow_log: SlowLog,
     hot_keys: Mutex<HotKeys>,
     /// `None` while tracing is off.
@@ -113,6 +116,7 @@ impl Telemetry {
         Ok(Arc::new(Self {
             exporter: exporter.map_err(|error| format!("trace.endpoint: {error}"))?,
             commands: CommandTable::default(),
+            unsupported: UnsupportedCommands::default(),
             slow_log: SlowLog::new(settings.slow_threshold_us(), settings.slow_entries),
             hot_keys: Mutex::default(),
             view: Mutex::new(view),
@@ -235,6 +239,10 @@ impl Telemetry {
 
     pub(crate) fn slow_log(&self) -> &SlowLog {
         &self.slow_log
+    }
+
+    pub(crate) fn unsupported_commands(&self) -> &UnsupportedCommands {
+        &self.unsupported
     }
 
     pub(crate) fn command_report(&self) -> CommandReport {

@@ -14,7 +14,7 @@ use axum::response::Response;
 
 use super::{AppState, response};
 use crate::api::backend::Backend;
-use crate::wire::counters::meaning;
+use crate::wire::counters::{LABELLED, meaning};
 use crate::wire::status::{CERTIFICATE_DAYS, NodeStatus, PeerStatus, RequestStatus, TIME, TOOK_US, WALL_CLOCK};
 
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -96,12 +96,24 @@ fn status_page(status: &NodeStatus) -> Page {
     );
     let left = absences().filter_map(|(name, absence)| Some((name, absence.left_ms? / 1_000)));
     page.by("peer_fenced_in_seconds", "Seconds until the absent peer is fenced.", "peer", left);
-    for (name, count) in &status.counters {
-        let kind = if name.ends_with("_total") { Kind::Counter } else { Kind::Gauge };
-        page.family(name, kind, &sentence(meaning(name).unwrap_or(name))).sample(&[], count);
-    }
+    counters(&mut page, status);
     base_units(&mut page, status);
     page
+}
+
+fn counters(page: &mut Page, status: &NodeStatus) {
+    let kind = |name: &str| if name.ends_with("_total") { Kind::Counter } else { Kind::Gauge };
+    for (name, count) in &status.counters {
+        if LABELLED.iter().all(|metric| metric.label_of(name).is_none()) {
+            page.family(name, kind(name), &sentence(meaning(name).unwrap_or(name))).sample(&[], count);
+        }
+    }
+    for metric in LABELLED {
+        let mut family = page.family(metric.name, kind(metric.name), &sentence(metric.meaning));
+        for (value, count) in metric.samples(&status.counters) {
+            family.sample(&[(metric.label, value)], count);
+        }
+    }
 }
 
 /// Repeats the gauges that count milliseconds or days as gauges in seconds, the unit that Prometheus recommends.
