@@ -44,12 +44,28 @@ pub(crate) enum ChangeError {
         bytes(*.free)
     )]
     NoSpace { name: String, needed: u64, free: u64 },
+    /// The members `names` answer but cannot vote on the cluster record, and the members `down` do not answer.
+    #[error(
+        "too few members can vote; nothing was changed. {} cannot vote: a member loses its vote when its store fails or \
+         its data directory is emptied, and regains it only once it has reached every other member. {}",
+        .names.join(", "),
+        regain_votes(.down)
+    )]
+    CannotVote { names: Vec<String>, down: Vec<String> },
     #[error("{name} did not reply ({cause}), so the command may still take effect; check `tidewater layout show`")]
     NoReply { name: String, cause: String },
     #[error("the change was aborted; the cluster is stable at layout {0}")]
     Aborted(u64),
     #[error("the change is still in progress and continues in the background: {0}")]
     StillChanging(String),
+}
+
+/// Returns the advice on how members can regain their votes while the members `down` do not answer.
+fn regain_votes(down: &[String]) -> String {
+    match down {
+        [] => "Run `tidewater doctor` to find a failed store or a broken link.".to_owned(),
+        _ => format!("Start {}, with an empty data directory if the old one is lost.", down.join(", ")),
+    }
 }
 
 impl ChangeError {

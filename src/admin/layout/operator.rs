@@ -199,7 +199,7 @@ impl Operator {
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
-        Err(error.into())
+        Err(survey.explain(error))
     }
 
     /// Waits until the cluster is stable, for at most `longest`, and passes each survey of a running change to `watch`.

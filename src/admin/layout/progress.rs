@@ -28,6 +28,8 @@ pub(crate) struct ChangeProgress {
     pub waiting_for: Vec<String>,
     /// The names of the members that do not answer.
     pub down: Vec<String>,
+    /// The names of the members in `waiting_for` that have too little disk space to accept data.
+    pub disk_full: Vec<String>,
 }
 
 impl ChangeProgress {
@@ -54,8 +56,10 @@ impl ChangeProgress {
             Some(phase) => COPY_PERMILLE + (1_000 - COPY_PERMILLE) * (phase as u64 - 1) / later_phases,
         };
         let down = survey.down();
+        let full = record.active().filter(|member| waiting_for.contains(&member.name) && survey.is_disk_full(member));
+        let disk_full: Vec<String> = full.map(|member| member.name.clone()).collect();
         let estimates = statuses().filter(|status| status.partitions_left > 0).map(|status| status.time_left_ms);
-        let estimates = estimates.collect::<Option<Vec<u64>>>().filter(|_| down.is_empty());
+        let estimates = estimates.collect::<Option<Vec<u64>>>().filter(|_| down.is_empty() && disk_full.is_empty());
         Some(Self {
             phase: record.phase(),
             target: record.target().version + u64::from(record.change.is_none() && !record.is_stable()),
@@ -64,6 +68,7 @@ impl ChangeProgress {
             time_left: estimates.and_then(|estimates| estimates.into_iter().max()).map(Duration::from_millis),
             waiting_for,
             down,
+            disk_full,
         })
     }
 
@@ -83,7 +88,11 @@ impl fmt::Display for ChangeProgress {
         if let Some(left) = self.time_left {
             write!(out, ", about {} left", format::duration(Duration::from_secs(left.as_secs() + 1)))?;
         }
-        let name = |name: &String| if self.down.contains(name) { format!("{name} (down)") } else { name.clone() };
+        let name = |name: &String| match (self.down.contains(name), self.disk_full.contains(name)) {
+            (true, _) => format!("{name} (down)"),
+            (false, true) => format!("{name} (disk full)"),
+            (false, false) => name.clone(),
+        };
         match self.waiting_for.iter().map(name).collect::<Vec<_>>() {
             names if names.is_empty() => Ok(()),
             names => write!(out, ", waiting for {}", names.join(", ")),

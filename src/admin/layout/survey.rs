@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{AskError, ChangeError};
 use crate::data::id::NodeId;
 use crate::ring::layout::Member;
-use crate::ring::record::{CommandError, FIRST_VERSION, LATEST_VERSION, Record};
+use crate::ring::record::{CommandError, FIRST_VERSION, LATEST_VERSION, Phase, Record};
 use crate::wire::admin::ControlStatus;
 
 /// The answers to status requests, by the address that was asked.
@@ -47,6 +47,37 @@ impl Survey {
     pub(crate) fn down(&self) -> Vec<String> {
         let down = self.record.active().filter(|member| self.version_max(member).is_none());
         down.map(|member| member.name.clone()).collect()
+    }
+
+    /// Returns true if a member answered that its disk is so full that it refuses writes, and copies no partition.
+    pub(crate) fn is_disk_full(&self, member: &Member) -> bool {
+        self.status(member).is_some_and(|status| status.disk_free_bytes == Some(0))
+    }
+
+    /// Returns the names of the members that should vote on the cluster record and answered, but cannot vote.
+    ///
+    /// A status has no field for that. However, a member that has no work left in the current phase reports that it is
+    /// done only if it can vote. A member that still has work is never listed.
+    fn without_vote(&self) -> Vec<String> {
+        let record = &self.record;
+        let is_idle = |status: &ControlStatus| status.partitions_left == 0 && record.phase() != Some(Phase::Release);
+        let lacks_vote = |status: &ControlStatus| {
+            record.epoch > 0 && status.record.epoch == record.epoch && is_idle(status) && !status.is_done
+        };
+        let voters = record.voters().filter_map(|node| record.layout.member(node));
+        voters.filter(|member| self.status(member).is_some_and(lacks_vote)).map(|member| member.name.clone()).collect()
+    }
+
+    /// Converts the members' refusal of a command to an error. If votes were missing, the error names the members that
+    /// cannot vote.
+    pub(super) fn explain(&self, refusal: CommandError) -> ChangeError {
+        let names = self.without_vote();
+        match refusal {
+            CommandError::NoMajority | CommandError::NotAVoter if !names.is_empty() => {
+                ChangeError::CannotVote { names, down: self.down() }
+            }
+            refusal => refusal.into(),
+        }
     }
 
     /// Returns the disk space available to each node that reported it.
@@ -98,5 +129,27 @@ impl Survey {
             (member.quic.clone(), Ok(status))
         };
         Self { record: record.clone(), replies: record.members().map(reply).collect() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::EXIT_FAILED;
+    use crate::ring::record::tests::finalized;
+
+    #[test]
+    fn a_failed_vote_names_the_member_that_cannot_vote() {
+        let record = finalized(3, &["a", "b", "c"]);
+        let mut survey = Survey::sample(&record, |status| status.is_done = status.member.name != "b");
+        survey.replies.remove("c:1");
+        let error = survey.explain(CommandError::NoMajority);
+        assert_eq!(error, ChangeError::CannotVote { names: vec!["b".into()], down: vec!["c".into()] });
+        assert!(error.to_string().contains("b cannot vote") && error.to_string().contains("Start c,"), "{error}");
+        assert_eq!(error.exit_code(), EXIT_FAILED);
+        assert_eq!(survey.explain(CommandError::Busy), ChangeError::Refused(CommandError::Busy));
+
+        let copying = Survey::sample(&record, |status| (status.is_done, status.partitions_left) = (false, 1));
+        assert_eq!(copying.explain(CommandError::NoMajority), ChangeError::Refused(CommandError::NoMajority));
     }
 }

@@ -83,10 +83,17 @@ pub(super) fn text(survey: &Survey) -> String {
         table.push(cells);
     }
     let _ = write!(text, "\n{}", columns(&table));
-    if let Some(down) = progress.map(|progress| progress.down.join(", ")).filter(|down| !down.is_empty()) {
+    if let Some(ChangeProgress { down, disk_full, .. }) = &progress {
         let abort =
             if record.phase().is_some_and(|phase| phase < Phase::Switch) { ", or abort the change" } else { "" };
-        let _ = writeln!(text, "\nThe change cannot finish without {down}. Start or evict each of them{abort}.");
+        if !down.is_empty() {
+            let down = down.join(", ");
+            let _ = writeln!(text, "\nThe change cannot finish without {down}. Start or evict each of them{abort}.");
+        }
+        if !disk_full.is_empty() {
+            let full = disk_full.join(", ");
+            let _ = writeln!(text, "\nThe change waits for disk space on {full}. Free some space there{abort}.");
+        }
     }
     if let Some(shortfall) = layout.shortfall().filter(|_| record.is_stable()) {
         let _ = writeln!(text, "\nWarning: {shortfall}");
@@ -98,6 +105,9 @@ fn node_progress(record: &Record, status: &ControlStatus) -> String {
     match status {
         _ if status.record.epoch < record.epoch => "has not reached this phase".into(),
         _ if status.is_done => "done".into(),
+        ControlStatus { partitions_left: 1.., disk_free_bytes: Some(0), .. } => {
+            format!("{} %, stopped by a full disk", status.permille / 10)
+        }
         ControlStatus { partitions, partitions_left: partitions_left @ 1.., .. } => {
             let left = status.time_left_ms.map(|ms| render::duration(Duration::from_secs(ms / 1_000 + 1)));
             format!(
@@ -148,7 +158,7 @@ pub(in crate::cli) fn change_json(survey: &Survey) -> Value {
             "layout": progress.target, "phase": progress.step(), "permille": progress.permille,
             "bytes_per_second": progress.bytes_per_second,
             "time_left_ms": progress.time_left.map(|left| left.as_millis() as u64),
-            "waiting_for": progress.waiting_for, "down": progress.down,
+            "waiting_for": progress.waiting_for, "down": progress.down, "disk_full": progress.disk_full,
         })
     })
 }
@@ -169,6 +179,24 @@ mod tests {
     use crate::ring::layout::Layout;
     use crate::ring::record::Command;
     use crate::ring::record::tests::layout;
+
+    #[test]
+    fn a_joiner_with_a_full_disk_is_named() {
+        let before = Record::first(layout(1, &["a"])).after(&Command::Finalize, |_| true).expect("allowed");
+        let next = Layout { members: layout(1, &["a", "b"]).members, ..before.layout.successor() };
+        let copy = before.after(&Command::Apply(next), |_| true).expect("all are up");
+        let survey = Survey::sample(&copy, |status| {
+            if status.member.name == "b" {
+                (status.is_done, status.partitions, status.partitions_left, status.permille) = (false, 4, 2, 500);
+                (status.time_left_ms, status.disk_free_bytes) = (Some(9_000), Some(0));
+            }
+        });
+        let text = text(&survey);
+        for expected in ["45 % done, waiting for b (disk full)", "50 %, stopped by a full disk", "disk space on b."] {
+            assert!(text.contains(expected), "{text}");
+        }
+        assert_eq!(change_json(&survey)["disk_full"], json!(["b"]));
+    }
 
     #[test]
     fn roles_stay_the_same_in_every_phase_and_an_abort_reverses_them() {
