@@ -45,6 +45,7 @@ impl ClusterStatus {
             "layout": self.layout,
             "well": self.is_healthy(),
             "level": self.is_in_sync(),
+            "network_partition": self.partition(),
             "nodes": self.nodes.iter().map(node).collect::<Vec<_>>(),
         })
     }

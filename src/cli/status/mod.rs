@@ -4,6 +4,7 @@
 //! scripts need not parse the table.
 
 mod json;
+mod partition;
 mod text;
 mod versions;
 
@@ -13,7 +14,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 pub use self::text::held_by;
-use self::versions::Versions;
+pub(super) use self::versions::Versions;
 use super::args::{ConnectArgs, StatusArgs, StatusWait};
 use super::{CliError, connect, emit, exit_code, render};
 use crate::admin::ClusterStatus;

@@ -158,6 +158,54 @@ fn absence_warning_precedes_fencing() {
     assert!(!started.contains("unreachable"), "n3 has just started and replies: {started}");
 }
 
+/// Returns a cluster whose nodes reach only those on their own side, and count down to fencing all the others.
+fn split(sides: &[&[&str]]) -> ClusterStatus {
+    let names = sides.concat();
+    let report = |name: &str| {
+        let side = sides.iter().find(|side| side.contains(&name)).expect("every node has a side");
+        let mut report = status(name);
+        for other in names.iter().filter(|other| **other != name) {
+            let up = side.contains(other);
+            report.peers.push(PeerStatus {
+                node: NodeId::from_name(other),
+                name: (*other).into(),
+                zone: "a".into(),
+                quic: String::new(),
+                up,
+                connected: up,
+                absence: (!up).then_some(AbsenceStatus { for_ms: 7_000, left_ms: Some(3_000), fenced: false }),
+            });
+        }
+        report
+    };
+    cluster(names.iter().map(|name| (*name, Ok(report(name)))).collect())
+}
+
+#[test]
+fn a_partition_is_named_and_only_a_majority_fences() {
+    let cut = split(&[&["n3"], &["n1", "n2"]]);
+    let text = cut.text();
+    assert!(text.contains("network partition: n1, n2 | n3;"), "{text}");
+    for part in ["cut off", "will be fenced"] {
+        let named: Vec<&str> = text.lines().filter(|line| line.contains(part)).map(|line| &line[..2]).collect();
+        assert_eq!(named, ["n3"], "{text}");
+    }
+    assert_eq!(cut.json()["network_partition"], serde_json::json!([["n1", "n2"], ["n3"]]));
+    let even = split(&[&["n1", "n3"], &["n2", "n4"]]).text();
+    assert!(even.contains("network partition: n1, n3 | n2, n4;") && !even.contains("fenced"), "{even}");
+    assert!(split(&[&["n1", "n2", "n3"]]).partition().is_empty());
+}
+
+#[test]
+fn a_restart_or_a_failed_store_is_not_a_partition() {
+    let changes: [fn(&mut NodeStatus); 2] = [|n3| n3.uptime_ms = 500, |n3| n3.fenced = Some("I/O error".into())];
+    for change in changes {
+        let mut cluster = split(&[&["n1", "n2"], &["n3"]]);
+        change(cluster.nodes[2].1.as_mut().expect("n3 answers"));
+        assert!(cluster.partition().is_empty(), "{}", cluster.text());
+    }
+}
+
 #[test]
 fn injected_faults_are_reported() {
     let clock = crate::wire::fault::ClockFault { offset_ms: 60_000, left_ms: None };

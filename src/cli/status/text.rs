@@ -22,25 +22,10 @@ const DISK_WARNING_FACTOR: u64 = 4;
 /// time to collect.
 const GC_WARNING_MS: u64 = 60_000;
 
-/// If a node answers this command but its peers cannot reach it, a warning appears only once that has lasted this long.
-/// A node that has just started has not reached every peer yet.
-const ABSENCE_WARNING_MS: u64 = 2_000;
-
 /// Clock skew is reported if it exceeds this value by more than the measurement error.
 const SKEW_WARNING_MS: u64 = 250;
 
 impl ClusterStatus {
-    /// The absence of `member` as reported by its peers. A report that it is fenced takes priority, then the longest
-    /// absence.
-    fn absence_of(&self, member: &Member) -> Option<AbsenceStatus> {
-        let reported =
-            self.nodes.iter().filter_map(|(_, status)| status.as_ref().ok()).flat_map(|status| &status.peers);
-        reported
-            .filter(|peer| peer.node == member.id)
-            .filter_map(|peer| peer.absence)
-            .max_by_key(|absence| (absence.fenced, absence.for_ms))
-    }
-
     /// Returns one warning for each node whose clock is skewed relative to the median clock. The warning also says
     /// whether the node has switched to its peers' time.
     pub(in crate::cli) fn clock_notes(&self) -> Vec<String> {
@@ -89,15 +74,29 @@ impl ClusterStatus {
         heads.extend(versions.map(|_| "PROTOCOL"));
         let mut rows = vec![heads.iter().map(|head| (*head).to_owned()).collect::<Vec<_>>()];
         let mut notes = versions.map(Versions::notes).unwrap_or_default();
+        let sides = self.partition();
+        if !sides.is_empty() {
+            let sides: Vec<String> = sides.iter().map(|side| side.join(", ")).collect();
+            let _ = writeln!(
+                notes,
+                "network partition: {}; the nodes run, but these sides cannot reach each other: restore UDP between them",
+                sides.join(" | ")
+            );
+        }
         for (member, status) in &self.nodes {
             let (name, zone) = (member.name.clone(), member.zone.clone());
             match status {
                 Ok(status) => {
                     let lag: u64 = status.peer_lag.values().sum();
+                    let state = match status.fenced {
+                        Some(_) => "failed",
+                        None if !sides.is_empty() && !self.sees_majority(status) => "cut off",
+                        None => "up",
+                    };
                     let mut row = vec![
                         name.clone(),
                         zone,
-                        if status.fenced.is_some() { "failed" } else { "up" }.to_owned(),
+                        state.to_owned(),
                         format!("{}/{}", status.partitions_owned, status.partitions),
                         render::count(status.hints),
                         render::count(status.log_entries),
@@ -121,9 +120,7 @@ impl ClusterStatus {
                     let _ = writeln!(notes, "{name} does not answer: {why}");
                 }
             }
-            let is_notable =
-                |absence: &AbsenceStatus| status.is_err() || absence.fenced || absence.for_ms > ABSENCE_WARNING_MS;
-            if let Some(absence) = self.absence_of(member).filter(is_notable) {
+            if let Some(absence) = self.absence_of(member, status.as_ref().ok()) {
                 let _ = writeln!(notes, "{} {}", member.name, absence_note(&absence));
             }
         }

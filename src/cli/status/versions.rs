@@ -15,11 +15,11 @@ use crate::ring::layout::Member;
 use crate::ring::record::{FIRST_VERSION, LATEST_VERSION};
 
 /// The members' answers about the cluster record. Nodes of the first release have no record.
-pub(super) struct Versions(pub Result<Survey, ChangeError>);
+pub(in crate::cli) struct Versions(pub Result<Survey, ChangeError>);
 
 impl Versions {
     /// Fetches the cluster record (agreed version, layout and running change) from the members that `client` knows.
-    pub(super) async fn ask(client: &Client, args: &ConnectArgs, timeout: Duration) -> Result<Self, CliError> {
+    pub(in crate::cli) async fn ask(client: &Client, args: &ConnectArgs, timeout: Duration) -> Result<Self, CliError> {
         let seeds = client.layout().0.members.into_iter().map(|member| member.quic).collect();
         let mut nodes = Nodes::new(connect::identity(&args.tls_dir)?, seeds, timeout)?;
         let survey = nodes.survey().await;
