@@ -1,10 +1,11 @@
-//! Tests of `tidewater doctor` on a healthy, a partitioned and a stopped cluster.
+//! Tests of `tidewater doctor` on a healthy, a partitioned and a stopped cluster, and with restricted users.
 
 use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::harness::{WAIT_MAX, until, within};
+use crate::commands::told;
+use crate::harness::{WAIT_MAX, http_get, until, within};
 use crate::observability::start_with;
 
 /// Returns the problems that the check `name` reported as failures.
@@ -53,6 +54,46 @@ async fn doctor_finds_a_partition_and_a_dead_node_and_leaves_no_keys() {
             stopped.starts_with("fail  reachability") && stopped.contains("-> Check that the nodes run"),
             "{stopped}"
         );
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_monitoring_user_learns_of_risky_settings_refused_commands_and_packet_loss() {
+    within(Duration::from_secs(150), async {
+        let cluster = start_with(2, "").await;
+        cluster.operate("upgrade finalize --yes").await.expect(0);
+        let mut resp = cluster.resp(1).await;
+        let authority = cluster.local.tls_dir().display().to_string();
+        for (user, rules) in [("monitor", "+@monitor"), ("writer", "+@write ~*")] {
+            let create = format!("ACL SETUSER {user} on >secret {rules}");
+            until("the user is created", WAIT_MAX, async || resp.line(&create).await == "+OK").await;
+            let issue = format!("tls issue --dir {authority} --out {user} --name client --role client --user {user}");
+            cluster.operate(&issue).await.expect(0);
+        }
+        for line in ["LPUSH a b", "lpush a b", "CLIENT TRACKING on", "hunter2"] {
+            assert!(resp.line(line).await.starts_with("-ERR"), "{line}");
+        }
+        let doctor = async || cluster.operate("doctor --tls-dir monitor").await;
+        until("both nodes know the user", WAIT_MAX, async || doctor().await.code == 0).await;
+        told(
+            &doctor().await.expect(0).out,
+            &[
+                "lacks the right: a write, a read, a delete",
+                "ok    layout",
+                "on n1, n2 the user `default` has every right",
+                "`allow_faults` is set on n1, n2",
+                "commands: LPUSH (2), CLIENT TRACKING (1), unknown names (1)",
+            ],
+        );
+        told(&cluster.operate("doctor --tls-dir writer").await.expect(1).err, &["it needs @monitor"]);
+        let (_, page) = http_get(&cluster.node(1).http, "/metrics").await.expect("it answers");
+        assert!(page.contains("tidewater_unsupported_commands_total{command=\"lpush\"} 2\n"), "{page}");
+        assert!(!page.contains("hunter2"));
+
+        cluster.operate("faults loss n1 n2 30%").await.expect(0);
+        until("the loss is measured", WAIT_MAX, async || doctor().await.out.contains("of its latest packets to n"))
+            .await;
     })
     .await;
 }

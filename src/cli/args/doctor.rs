@@ -6,8 +6,9 @@ use super::ConnectArgs;
 
 const HELP: &str = "\
 The checks cover each node's ports as seen from this machine, the links between all nodes, clocks,
-certificates, disks, UDP buffers, versions and replication. Unless --read-only is given, a key that
-starts with `tidewater:doctor:` is written, read and deleted through every node.
+certificates, disks, UDP buffers, versions, replication, layout changes, risky settings and refused
+Redis commands. Unless --read-only is given, a key that starts with `tidewater:doctor:` is written,
+read and deleted through every node. Requests that the certificate's user may not send are skipped.
 
 Examples:
   tidewater doctor
@@ -15,7 +16,7 @@ Examples:
 
 Exit codes:
   0  no check failed; there may be warnings
-  1  a check failed
+  1  a check failed, or the user may not read the nodes' status
   2  invalid arguments or certificates; nothing was checked";
 
 // `tidewater doctor`. A doc comment would replace the help text below.

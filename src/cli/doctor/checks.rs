@@ -6,10 +6,12 @@ use std::time::Duration;
 use super::probe::Probed;
 use super::{Check, Finding};
 use crate::admin::ClusterStatus;
+use crate::admin::layout::{ChangeError, ChangeProgress};
 use crate::cli::faults::format;
-use crate::cli::render::{bytes, counted, duration};
+use crate::cli::render::{bytes, count, counted, duration};
 use crate::cli::status::held_by;
 use crate::net::options::NetOptions;
+use crate::wire::counters::{DEFAULT_USER_OPEN, PACKET_LOSS, UNKNOWN_COMMAND, UNSUPPORTED_COMMANDS};
 use crate::wire::status::{
     CERTIFICATE_DAYS, CERTIFICATE_DAYS_TOLD, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED,
     LANES_SILENT, NodeStatus,
@@ -21,6 +23,10 @@ const DISK_WARNING_FACTOR: u64 = 4;
 const GC_WARNING_MS: u64 = 600_000;
 /// A node gets a warning when it lacks more writes than this. Under load every node lacks the latest few.
 const BEHIND_WARNING: u64 = 10_000;
+/// A link gets a warning when it has lately lost at least this share of its packets, in thousandths.
+const LOSS_WARNING_PERMILLE: u64 = 50;
+/// The most unsupported commands that a finding names.
+const COMMANDS_SHOWN: usize = 10;
 
 /// Runs every check. `own_certificate_days` is the validity of the certificate with which the command connects.
 pub(super) fn all(probed: &Probed, own_certificate_days: i64) -> Vec<Check> {
@@ -30,11 +36,14 @@ pub(super) fn all(probed: &Probed, own_certificate_days: i64) -> Vec<Check> {
         links(cluster),
         clocks(cluster),
         certificates(cluster, own_certificate_days),
-        disks(cluster),
+        disks(probed),
         udp_buffers(cluster),
         versions(cluster),
         replication(cluster),
         requests(probed),
+        layout(probed),
+        security(cluster),
+        commands(cluster),
     ]
 }
 
@@ -78,8 +87,8 @@ fn reachability(probed: &Probed) -> Check {
     Check { name: "reachability", passed, findings }
 }
 
-/// Checks that each node that answered can reach every other such node, and warns of injected faults. Nodes that did
-/// not answer are skipped, because another check reports them as unreachable.
+/// Checks that each node that answered can reach every other such node, and warns of packet loss and injected faults.
+/// Nodes that did not answer are skipped, because another check reports them as unreachable.
 fn links(cluster: &ClusterStatus) -> Check {
     let mut findings = Vec::new();
     for status in statuses(cluster) {
@@ -92,6 +101,14 @@ fn links(cluster: &ClusterStatus) -> Check {
             let advice = "These nodes run, so check the network and the firewalls between them: UDP must pass both \
                           ways. Their logs say why a link failed.";
             findings.push(Finding::failure(format!("{} cannot reach {}", status.name, cut_off.join(", ")), advice));
+        }
+    }
+    for status in statuses(cluster) {
+        let losses = PACKET_LOSS.samples(&status.counters);
+        for (peer, permille) in losses.filter(|(_, permille)| *permille >= LOSS_WARNING_PERMILLE) {
+            let problem = format!("{} lost {} % of its latest packets to {peer}", status.name, permille / 10);
+            let advice = "Check the network between them, and the receiver's UDP buffers and CPU load.";
+            findings.push(Finding::warning(problem, advice));
         }
     }
     for status in statuses(cluster) {
@@ -129,9 +146,9 @@ fn certificates(cluster: &ClusterStatus, own_days: i64) -> Check {
     Check { name: "certificates", passed, findings: all.iter().filter_map(finding).collect() }
 }
 
-fn disks(cluster: &ClusterStatus) -> Check {
+fn disks(probed: &Probed) -> Check {
     const ADD_SPACE: &str = "Add disk space or delete keys.";
-    let mut findings = Vec::new();
+    let (cluster, mut findings) = (&probed.cluster, Vec::new());
     for status in statuses(cluster) {
         let (name, read) = (&status.name, |name| counter(status, name).unwrap_or(0));
         let (free, needed) = (bytes(read(DISK_FREE)), bytes(read(DISK_NEEDED)));
@@ -149,6 +166,14 @@ fn disks(cluster: &ClusterStatus) -> Check {
         } else if read(DISK_FREE) < read(DISK_NEEDED).saturating_mul(DISK_WARNING_FACTOR) {
             let problem = format!("{name} has {free} free and refuses writes below {needed}");
             findings.push(Finding::warning(problem, ADD_SPACE));
+        }
+    }
+    if let Ok(survey) = &probed.survey {
+        // Joining and leaving nodes appear only in the survey.
+        let others = survey.record.active().filter(|member| statuses(cluster).all(|status| status.node != member.id));
+        for member in others.filter(|member| survey.is_disk_full(member)) {
+            let problem = format!("{} takes part in the layout change, but its disk is full", member.name);
+            findings.push(Finding::failure(problem, "Add disk space there; the change then continues by itself."));
         }
     }
     let least = statuses(cluster).filter_map(|status| counter(status, DISK_FREE)).min().unwrap_or(0);
@@ -258,7 +283,83 @@ fn requests(probed: &Probed) -> Check {
             Ok(served) => slowest = slowest.max(served.slowest),
         }
     }
+    let mut served = probed.nodes.iter().filter_map(|node| node.requests.as_ref().ok());
+    if let Some(served) = served.find(|served| !served.denied.is_empty()) {
+        let problem =
+            format!("not tested, because the certificate's user lacks the right: {}", served.denied.join(", "));
+        let advice = "To test them, use a certificate whose user may read and write the keys `tidewater:doctor:*`.";
+        findings.push(Finding::skipped(problem, advice));
+    }
     let what = if probed.is_read_only { "a read" } else { "a write, a read and a delete" };
     let passed = format!("{what} at quorum succeeded through each node that answers (slowest: {})", duration(slowest));
     Check { name: "requests", passed, findings }
+}
+
+/// Reports a layout change that is in progress, and fails if the change waits for a member that is down.
+fn layout(probed: &Probed) -> Check {
+    let finding = match &probed.survey {
+        Ok(survey) => ChangeProgress::of(survey).map(|progress| {
+            let problem = format!("changing to layout {}: {progress}", progress.target);
+            match survey.record.is_stable() || progress.down.is_empty() {
+                true => Finding::warning(problem, "Follow the change with `tidewater layout show`."),
+                false => Finding::failure(problem, format!("Start or evict {}.", progress.down.join(", "))),
+            }
+        }),
+        Err(ChangeError::FirstRelease) => None,
+        Err(_) => Some(Finding::warning(
+            "no node reported whether the layout is changing".into(),
+            "Run `tidewater layout show` for the reason.",
+        )),
+    };
+    Check { name: "layout", passed: "no layout change is in progress".into(), findings: finding.into_iter().collect() }
+}
+
+fn security(cluster: &ClusterStatus) -> Check {
+    let names = |applies: fn(&NodeStatus) -> bool| {
+        let names: Vec<&str> =
+            statuses(cluster).filter(|status| applies(status)).map(|status| &status.name[..]).collect();
+        (!names.is_empty()).then(|| names.join(", "))
+    };
+    let mut findings = Vec::new();
+    if let Some(names) = names(|status| counter(status, DEFAULT_USER_OPEN) == Some(1)) {
+        let problem =
+            format!("on {names} the user `default` has every right and no password, so other users restrict nothing");
+        let advice = "Set `resp.passwords`, or create an administrator and run `ACL SETUSER default off`.";
+        findings.push(Finding::warning(problem, advice));
+    }
+    if let Some(names) = names(|status| status.faults.is_some()) {
+        let problem = format!("`allow_faults` is set on {names}, so a client can cut off, kill or wipe a node");
+        findings.push(Finding::warning(problem, "Outside of tests, remove the setting and restart the nodes."));
+    }
+    let passed = "no node allows fault injection, or reports an open `default` user beside other users".into();
+    Check { name: "security", passed, findings }
+}
+
+/// Warns of the Redis commands that the nodes have refused as unsupported, the most frequent first.
+fn commands(cluster: &ClusterStatus) -> Check {
+    let mut totals: BTreeMap<&str, u64> = BTreeMap::new();
+    for (name, times) in statuses(cluster).flat_map(|status| UNSUPPORTED_COMMANDS.samples(&status.counters)) {
+        *totals.entry(name).or_default() += times;
+    }
+    let mut totals: Vec<(&str, u64)> = totals.into_iter().collect();
+    totals.sort_by_key(|(_, times)| std::cmp::Reverse(*times));
+    let mut shown = Vec::new();
+    for (name, times) in totals.iter().copied().take(COMMANDS_SHOWN) {
+        let name = match name {
+            UNKNOWN_COMMAND => "unknown names".to_owned(),
+            _ => name.to_ascii_uppercase().replace('|', " "),
+        };
+        shown.push(format!("{name} ({})", count(times)));
+    }
+    if totals.len() > COMMANDS_SHOWN {
+        shown.push(format!("and {} more", totals.len() - COMMANDS_SHOWN));
+    }
+    let mut findings = Vec::new();
+    if !shown.is_empty() {
+        let problem = format!("since they started, the nodes have refused these Redis commands: {}", shown.join(", "));
+        let advice = "Find the applications that send them: some libraries, such as phpredis, hide the error. Send a \
+                      command with redis-cli to see an alternative.";
+        findings.push(Finding::warning(problem, advice));
+    }
+    Check { name: "commands", passed: "no node reports having refused an unsupported Redis command".into(), findings }
 }

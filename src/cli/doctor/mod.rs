@@ -19,6 +19,8 @@ use crate::net::entropy;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Severity {
+    /// The certificate's user lacks a right that part of the check needs.
+    Skipped,
     /// The cluster works, but something needs attention.
     Warning,
     /// Part of the cluster does not work.
@@ -34,6 +36,10 @@ struct Finding {
 }
 
 impl Finding {
+    fn skipped(problem: String, advice: impl Into<String>) -> Self {
+        Self { severity: Severity::Skipped, problem, advice: advice.into() }
+    }
+
     fn warning(problem: String, advice: impl Into<String>) -> Self {
         Self { severity: Severity::Warning, problem, advice: advice.into() }
     }
@@ -64,7 +70,7 @@ pub(super) async fn run(args: DoctorArgs) -> Result<ExitCode, CliError> {
         Ok(client) => {
             let probed = probe::cluster(&client, &args).await;
             client.close();
-            checks::all(&probed, own_certificate_days)
+            checks::all(&probed?, own_certificate_days)
         }
         Err(CliError::Client { error }) => vec![checks::no_connection(&error.to_string())],
         Err(error) => return Err(error),
@@ -80,6 +86,7 @@ fn count(checks: &[Check], severity: Severity) -> u64 {
 fn status_word(severity: Option<Severity>) -> &'static str {
     match severity {
         None => "ok",
+        Some(Severity::Skipped) => "skip",
         Some(Severity::Warning) => "warn",
         Some(Severity::Failure) => "fail",
     }

@@ -1,4 +1,4 @@
-//! Contacts every member: for its status, at its TCP ports, and with a test request.
+//! Contacts every member: for its status and its cluster record, at its TCP ports, and with a test request.
 
 use std::time::Duration;
 
@@ -7,9 +7,12 @@ use futures_util::future::join_all;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::admin::ClusterStatus;
+use crate::admin::layout::{ChangeError, Survey};
+use crate::admin::{CliError, ClusterStatus};
 use crate::cli::args::doctor::DoctorArgs;
+use crate::cli::status::Versions;
 use crate::client::Client;
+use crate::data::failure::ErrorKind;
 use crate::data::op::{Condition, Key, Op, Reply, SetExpiry};
 use crate::net::entropy;
 use crate::ring::layout::Member;
@@ -17,6 +20,8 @@ use crate::ring::layout::Member;
 /// Everything that the checks evaluate.
 pub(super) struct Probed {
     pub cluster: ClusterStatus,
+    /// The members' answers about the cluster record. Unlike `cluster`, they include joining and leaving nodes.
+    pub survey: Result<Survey, ChangeError>,
     /// The probes of the members that reported their status.
     pub nodes: Vec<NodeProbe>,
     pub is_read_only: bool,
@@ -30,19 +35,30 @@ pub(super) struct NodeProbe {
     pub requests: Result<Served, String>,
 }
 
-/// The outcome of successful test requests.
-#[derive(Clone, Copy, Default)]
+/// The outcome of test requests of which none failed.
+#[derive(Clone, Default)]
 pub(super) struct Served {
     pub slowest: Duration,
     /// True if a quorum needed fallback nodes.
     pub is_degraded: bool,
+    /// The requests, such as "a write", that the certificate's user may not send.
+    pub denied: Vec<&'static str>,
 }
 
-pub(super) async fn cluster(client: &Client, args: &DoctorArgs) -> Probed {
-    let cluster = ClusterStatus::poll(client, args.connect.timeout).await;
+/// Probes all members. Fails if the certificate's user may not read their status, because no check is possible then.
+pub(super) async fn cluster(client: &Client, args: &DoctorArgs) -> Result<Probed, CliError> {
+    let wait = args.connect.timeout;
+    let (cluster, versions) =
+        tokio::join!(ClusterStatus::poll(client, wait), Versions::ask(client, &args.connect, wait));
+    if cluster.nodes.iter().all(|(_, status)| status.is_err()) {
+        let asked = join_all(cluster.nodes.iter().map(|(member, _)| client.status(member.id))).await;
+        if let Some(error) = asked.into_iter().filter_map(Result::err).find(|error| error.kind() == ErrorKind::Denied) {
+            return Err(error.into());
+        }
+    }
     let answering = cluster.nodes.iter().filter(|(_, status)| status.is_ok());
     let nodes = join_all(answering.map(|(member, _)| node(client, member, args))).await;
-    Probed { cluster, nodes, is_read_only: args.read_only }
+    Ok(Probed { cluster, survey: versions?.0, nodes, is_read_only: args.read_only })
 }
 
 async fn node(client: &Client, member: &Member, args: &DoctorArgs) -> NodeProbe {
@@ -94,8 +110,9 @@ impl Test<'_> {
     async fn write_and_read(&mut self) -> Result<(), String> {
         let value = Bytes::from(self.member.name.clone());
         let set = Op::Set { value: value.clone(), expiry: SetExpiry::Never, condition: Condition::Always, old: false };
-        self.step("a write", set).await?;
+        let written = self.step("a write", set).await?;
         let read = self.step("a read", Op::Get).await?;
+        let (Some(_), Some(read)) = (written, read) else { return Ok(()) };
         // A degraded quorum is allowed to miss the write, and is reported for itself.
         if read == Reply::Value(Some(value)) || self.served.is_degraded {
             return Ok(());
@@ -103,12 +120,17 @@ impl Test<'_> {
         Err("a read did not return the value that was just written".to_owned())
     }
 
-    async fn step(&mut self, what: &str, op: Op) -> Result<Reply, String> {
+    /// Sends one request. Returns `None` if the certificate's user may not send it.
+    async fn step(&mut self, what: &'static str, op: Op) -> Result<Option<Reply>, String> {
         let began = entropy::instant();
         let response = self.client.request_at(self.member.id, self.key.clone(), op).await;
         let response = response.map_err(|error| format!("{what} got no answer: {error}"))?;
+        if response.result.as_ref().is_err_and(|error| error.kind() == ErrorKind::Denied) {
+            self.served.denied.push(what);
+            return Ok(None);
+        }
         self.served.slowest = self.served.slowest.max(began.elapsed());
         self.served.is_degraded |= response.receipt.is_degraded();
-        response.result.map_err(|error| format!("{what} failed with {}: {error}", error.word()))
+        response.result.map(Some).map_err(|error| format!("{what} failed with {}: {error}", error.word()))
     }
 }

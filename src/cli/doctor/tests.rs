@@ -3,7 +3,11 @@
 use super::probe::{NodeProbe, Probed, Served};
 use super::*;
 use crate::admin::ClusterStatus;
-use crate::ring::record::tests::layout;
+use crate::admin::layout::Survey;
+use crate::ring::layout::Layout;
+use crate::ring::record::Command;
+use crate::ring::record::tests::{finalized, layout};
+use crate::wire::counters::{DEFAULT_USER_OPEN, PACKET_LOSS, UNSUPPORTED_COMMANDS};
 use crate::wire::status::{
     CERTIFICATE_DAYS, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED, NodeStatus, PeerStatus,
 };
@@ -41,7 +45,8 @@ fn probed(change: impl Fn(&mut NodeStatus)) -> Probed {
     let nodes = members.iter().map(|member| (member.clone(), Ok(status(&member.name)))).collect();
     let probe = |name: &str| NodeProbe { name: name.into(), closed_ports: Vec::new(), requests: Ok(Served::default()) };
     let cluster = ClusterStatus { layout: 1, nodes, clocks: Default::default() };
-    Probed { cluster, nodes: vec![probe("a"), probe("b")], is_read_only: false }
+    let survey = Ok(Survey::sample(&finalized(1, &["a", "b"]), |_| ()));
+    Probed { cluster, survey, nodes: vec![probe("a"), probe("b")], is_read_only: false }
 }
 
 fn with_counter(name: &str, value: u64) -> Probed {
@@ -78,11 +83,42 @@ fn each_problem_gets_one_finding_with_its_remedy() {
         (with_counter(CLUSTER_VERSION_MAX, 5), "warn  versions      the nodes run different", "rolling upgrade"),
         (unfinalized, "warn  versions      the cluster has version 5", "upgrade finalize"),
         (probed(|a| a.scrub.findings = 2), "warn  replication   a's last scrub found 2", "tidewater scrub"),
+        (with_counter(&PACKET_LOSS.key("b"), 304), "warn  links         a lost 30 % of its latest packets to b", "UDP"),
+        (with_counter(DEFAULT_USER_OPEN, 1), "warn  security      on a the user `default`", "default off"),
+        (probed(|a| a.faults = Some(Default::default())), "warn  security      `allow_faults` is set on a,", "remove"),
+        (with_counter(&UNSUPPORTED_COMMANDS.key("lpush"), 7), "warn  commands      since they started", "phpredis"),
     ] {
         let checks = checks::all(&probed, 400);
         let text = text(&checks);
         assert_eq!(checks.iter().map(|check| check.findings.len()).sum::<usize>(), 1, "{text}");
         let mut lines = text.lines().skip_while(|printed| !printed.starts_with(line));
         assert!(lines.nth(1).is_some_and(|advice| advice.contains(remedy)), "wanted {line} and {remedy} in\n{text}");
+    }
+}
+
+#[test]
+fn requests_that_the_user_may_not_send_are_skipped() {
+    let mut probed = probed(|_| {});
+    for node in &mut probed.nodes {
+        node.requests = Ok(Served { denied: vec!["a read"], ..Served::default() });
+    }
+    let text = text(&checks::all(&probed, 400));
+    assert_eq!(text.matches("  requests  ").count(), 1, "{text}");
+    assert!(text.contains("skip  requests") && text.ends_with("\n0 failures, 0 warnings\n"), "{text}");
+}
+
+#[test]
+fn a_joiner_with_a_full_disk_is_a_failure() {
+    let before = finalized(1, &["a", "b"]);
+    let next = Layout { members: layout(1, &["a", "b", "c"]).members, ..before.layout.successor() };
+    let copy = before.after(&Command::Apply(next), |_| true).expect("all are up");
+    let survey = Survey::sample(&copy, |status| {
+        if status.member.name == "c" {
+            (status.is_done, status.disk_free_bytes) = (false, Some(0));
+        }
+    });
+    let text = text(&checks::all(&Probed { survey: Ok(survey), ..probed(|_| {}) }, 400));
+    for expected in ["fail  disks         c takes part", "warn  layout ", "waiting for c (disk full)"] {
+        assert!(text.contains(expected), "{text}");
     }
 }
