@@ -600,9 +600,7 @@ fn unavailable(needed: u8, reachable: u8, missing: &[String]) -> String {
     if reachable < needed {
         return format!("needs {needed} replicas and only {reachable} can be reached; missing: {missing}");
     }
-    format!(
-        "the {reachable} replicas that can be reached are enough but not in the zones that the request asks for; missing: {missing}"
-    )
+    format!("needs other replicas than the {reachable} that can be reached; missing: {missing}")
 }
 
 /// Formats a timeout. `needed` is 0 if the coordinator had not started counting replies or was not waiting for them.

@@ -605,7 +605,7 @@ async fn acknowledgements_are_spread_over_zones_when_asked() {
         cluster.until_seen_up(1, &["n3"]).await;
         cluster.until_seen_up(3, &["n1"]).await;
         let refused = run(&cluster, "put a x --zones 2").await.expect(1);
-        told(&refused.err, &["the 2 replicas that can be reached are enough but not in the zones", "missing: n2"]);
+        told(&refused.err, &["needs other replicas than the 2 that can be reached; missing: n2"]);
         run(&cluster, "put a x").await.expect(0);
     })
     .await;
