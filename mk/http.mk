@@ -6,9 +6,11 @@ SCHEMATHESIS := $(abspath $(TARGET_DIR))/schemathesis
 HTTP_BUILD := $(if $(HTTP_PROGRAM),,build)
 WITH_CLUSTER := python3 $(abspath tests/http/with_cluster.py) $(abspath $(or $(HTTP_PROGRAM),$(TARGET_DIR)/debug/tidewater))
 
-.PHONY: setup-curl setup-dashboard lint-dashboard test-dashboard test-openapi
+.PHONY: setup-curl setup-dashboard lint-dashboard test-diagnosis test-dashboard test-openapi
 
 lint: lint-dashboard
+
+test: test-diagnosis
 
 # The tests of the HTTP API run curl.
 setup-test: setup-curl
@@ -24,6 +26,9 @@ setup-dashboard:
 lint-dashboard: setup-dashboard
 	$(HTTP_TOOLS)/eslint --config tests/http/eslint.config.js src/api/http/dashboard tests/http/*.js
 	$(HTTP_TOOLS)/tsc --project tests/http
+
+test-diagnosis: setup-dashboard
+	node tests/http/diagnosis.test.js
 
 test-dashboard: setup-dashboard $(HTTP_BUILD) ## partition and heal a cluster from the dashboard in headless Chromium, with screenshots
 	@missing=""; command -v "$${CHROMIUM:-chromium}" >/dev/null || missing=" chromium fonts-dejavu-core"; $(call install,$$missing)

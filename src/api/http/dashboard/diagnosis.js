@@ -52,16 +52,31 @@ const backlog = (writes) => (writes > 0 ? ` (at least ${counted(writes, "write")
 /** @param {Member[]} members */
 const names = (members) => listed(members.map((member) => member.name));
 
-/** @param {Member[]} side @param {Cluster} cluster */
-function abilities(side, cluster) {
-  const quorum = Math.floor(Math.min(cluster.replicas, cluster.members.length) / 2) + 1;
-  return side.length >= quorum
-    ? `${names(side)} can still form a quorum of ${quorum}.`
-    : `${names(side)} cannot form a quorum of ${quorum}, so only requests at a lower level succeed there.`;
+/** Names a share of the keys. Rounding never turns it into all keys or none. @param {number} part @param {number} whole */
+function keys(part, whole) {
+  if (part === whole) return "all keys";
+  const percent = (100 * part) / whole;
+  if (percent > 99) return "over 99 % of the keys";
+  return percent > 0 && percent < 1 ? "under 1 % of the keys" : `${Math.round(percent)} % of the keys`;
 }
 
-/** @param {Cluster} cluster @returns {Finding[]} */
-function outages(cluster) {
+/**
+ * Describes the keys that a group of members can read and write at `quorum`. Fallback nodes can fill up a quorum, but
+ * a read needs at least one owner.
+ * @param {Member[]} side @param {Cluster} cluster @param {number[][]} ring
+ */
+function abilities(side, { members }, ring) {
+  const quorum = Math.floor(ring[0].length / 2) + 1;
+  if (side.length < quorum) return `${names(side)} cannot form a quorum of ${quorum}, so only requests at a lower level succeed there.`;
+  const ownersHere = ring.map((owners) => owners.filter((at) => side.includes(members[at])).length);
+  const served = ownersHere.filter((count) => count > 0);
+  const degraded = served.filter((count) => count < quorum).length;
+  const caveat = degraded > 0 ? `; ${keys(degraded, ring.length)} need a fallback node there, so their reads may miss writes` : "";
+  return `${names(side)} can serve quorum requests for ${keys(served.length, ring.length)}${caveat}.`;
+}
+
+/** @param {Cluster} cluster @param {number[][]} ring @returns {Finding[]} */
+function outages(cluster, ring) {
   const { members } = cluster;
   const groups = sides(members);
   const silent = members.filter((member) => !member.status);
@@ -74,14 +89,14 @@ function outages(cluster) {
       tone: "bad",
       title: `Network partition: ${groups.map((side) => side.map((member) => member.name).join(", ")).join(" | ")}`,
       lines: [
-        `The nodes are running, but these groups cannot reach each other. ${groups.map((side) => abilities(side, cluster)).join(" ")}`,
+        `The nodes are running, but these groups cannot reach each other. ${groups.map((side) => abilities(side, cluster, ring)).join(" ")}`,
         `Each side misses the other's writes, so their copies drift apart${waiting}. They merge when the network heals.`,
       ],
     });
   }
   if (down.length > 0) {
     const why = `${names(down)} may have stopped or be cut off: no node that answers here can reach ${down.length > 1 ? "them" : "it"}.`;
-    const lines = [`${why} ${groups.length === 1 ? abilities(groups[0], cluster) : ""}`, `Missed writes are kept and delivered later${waiting}.`];
+    const lines = [`${why} ${groups.length === 1 ? abilities(groups[0], cluster, ring) : ""}`, `Missed writes are kept and delivered later${waiting}.`];
     findings.push({ tone: "bad", title: `Unreachable: ${names(down)}`, lines });
   }
   for (const member of silent.filter((member) => !down.includes(member))) {
@@ -130,11 +145,12 @@ function repairs({ members }, isRecovering) {
 /**
  * Returns the findings, most serious first; never none.
  * @param {Cluster} cluster
+ * @param {number[][]} ring the owners of each partition, as indices into `cluster.members`
  * @param {boolean} isRecovering true soon after an outage, when even a small lag is left over from it
  * @returns {Finding[]}
  */
-export function diagnose(cluster, isRecovering) {
-  const findings = [...cluster.members.flatMap(nodeProblems), ...outages(cluster)];
+export function diagnose(cluster, ring, isRecovering) {
+  const findings = [...cluster.members.flatMap(nodeProblems), ...outages(cluster, ring)];
   if (findings.length === 0) findings.push(...repairs(cluster, isRecovering));
   if (findings.length > 0) return findings;
   const copies = Math.min(cluster.replicas, cluster.members.length);

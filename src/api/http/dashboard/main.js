@@ -60,7 +60,7 @@ async function fetchCluster() {
 
 /** @param {Cluster} cluster */
 function showCluster(cluster) {
-  const findings = diagnose(cluster, performance.now() < recoversUntil);
+  const findings = diagnose(cluster, ring.owners, performance.now() < recoversUntil);
   if (findings[0].tone === "bad") recoversUntil = performance.now() + RECOVERY_MS;
   if (findings[0].tone === "good") recoversUntil = 0;
   show("about", `cluster ${cluster.cluster} · ${counted(cluster.members.length, "node")} · layout ${cluster.layout} · served by ${cluster.node}`);
