@@ -4,6 +4,19 @@
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
+  - name: TidewaterClusterDown
+    interval: 1m
+    input_series:
+      - {series: 'up{job="tidewater", instance="n1"}', values: 0x13}
+      - {series: 'up{job="tidewater", instance="n2"}', values: 1x2 0x10}
+      - {series: 'up{job="other", instance="db"}', values: 0x13}
+    promql_expr_test:
+      # TidewaterScrapeFailing fires too, as a warning.
+      - {expr: &critical 'sum without (alertstate) (ALERTS{alertstate="firing", severity="critical"})', eval_time: 3m, exp_samples: []}
+      - expr: *critical
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="TidewaterClusterDown", severity="critical", job="tidewater"}', value: 1}]
+
   - name: TidewaterNodeDown
     interval: 1m
     input_series:
@@ -37,6 +50,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'up{job="tidewater", instance="n1"}', values: 1x2 0x10}
+      - {series: 'up{job="tidewater", instance="n2"}', values: 1x13}
     promql_expr_test:
       - {expr: *firing, eval_time: 3m, exp_samples: []}
       - expr: *firing

@@ -5,6 +5,15 @@
 groups:
   - name: tidewater-availability
     rules:
+      # The other critical alerts need the metrics of a running node.
+      - alert: TidewaterClusterDown
+        expr: max by (job) (up{job=~"tidewater.*"}) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus cannot scrape any node of {{ $labels.job }}."
+          runbook: docs/runbook.md#tidewaterclusterdown
+
       - alert: TidewaterNodeDown
         expr: max by (job, peer) (tidewater_peer_up) == 0
         for: 15s
