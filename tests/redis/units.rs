@@ -237,6 +237,9 @@ fn scripts_share_the_memory_of_their_node() {
     assert_eq!(other.ask(&["EVAL", ADD_ONE, "1", "small"]), ":1");
     let writer = format!("redis.call('SET', KEYS[1], 1) {large}");
     assert_eq!(other.ask(&["EVAL", writer.as_str(), "1", "written"]), ":4");
+    // A retry would send the message again, so a script that has published continues like one that has written.
+    let publisher = format!("redis.call('PUBLISH', 'other', '') {large}");
+    assert_eq!(other.ask(&["EVAL", publisher.as_str(), "0"]), ":4");
     drop(listener);
     assert_eq!(holder.reply(), ":130");
     assert_eq!(other.ask(&["EVAL", large.as_str(), "0"]), ":4");

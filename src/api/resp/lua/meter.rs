@@ -2,7 +2,7 @@
 //!
 //! The interpreter enforces the limit of one script but does not report allocations, and a single instruction can
 //! allocate up to that limit. The memory is therefore measured at *checkpoints*, and a script needs a [`Turn`] to run
-//! from one checkpoint to the next. There are so few turns that the memory not yet measured fits in half of the budget.
+//! from one checkpoint to the next. There are so few turns that the memory not yet measured fits in the budget.
 //! A script that waits for a turn or for a command's reply is charged in full.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use mlua::Lua;
 
 use super::errors::stopped;
-use super::turns::{Turn, Turns};
+use super::turns::{Size, Turn, Turns};
 use crate::api::resp::memory::{Account, ClientMemory, Threshold};
 use crate::host::clock::mono_us;
 use crate::host::locks::lock_anyway as lock;
@@ -83,7 +83,8 @@ impl Meter {
         self.charge(&mut usage, lua.used_memory() + outside_bytes)?;
         if usage.turn.as_ref().is_none_or(|(_, since_us)| mono_us() >= since_us + TURN_US) {
             usage.turn = None;
-            usage.turn = Some((Turn::take(&self.turns, self.turn_count), mono_us()));
+            let size = if usage.bytes > GUARANTEED_BYTES { Size::Large } else { Size::Small };
+            usage.turn = Some((Turn::take(&self.turns, size, self.turn_count), mono_us()));
         }
         self.check_stop()
     }

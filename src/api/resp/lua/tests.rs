@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
+use super::turns::{Size, Turn};
 use super::{Failure, Job, Meter, Turns, check, digest, run};
 use crate::api::resp::frame::{Frame, Version};
 use crate::api::resp::memory::{Account, ClientMemory};
@@ -309,4 +310,14 @@ fn no_script_outlives_its_stop_flag() {
         meter.stop();
         assert_eq!(has_ended.recv_timeout(Duration::from_secs(60)), Ok(Err(Failure::Stopped)), "{body}");
     }
+}
+
+#[test]
+fn a_small_script_does_not_wait_for_the_turn_of_a_large_one() {
+    let turns = Arc::<Turns>::default();
+    let _large = Turn::take(&turns, Size::Large, 1);
+    let (done, result) = mpsc::channel();
+    let small = job_on("redis.call('ok') return 7", &budget(), &turns);
+    std::thread::spawn(move || done.send(run(&small, echo).is_ok()));
+    assert_eq!(result.recv_timeout(Duration::from_secs(60)), Ok(true));
 }

@@ -5,9 +5,16 @@ use std::sync::{Arc, Mutex, mpsc};
 
 use crate::host::locks::lock_anyway as lock;
 
-/// A first-come, first-served semaphore for the threads of scripts.
+/// Scripts of each size have turns of their own, because one instruction on a large string can take a long time.
+#[derive(Clone, Copy)]
+pub(super) enum Size {
+    Small,
+    Large,
+}
+
+/// A first-come, first-served semaphore for the threads of scripts, for each [`Size`].
 #[derive(Default)]
-pub(in crate::api::resp) struct Turns(Mutex<State>);
+pub(in crate::api::resp) struct Turns([Mutex<State>; 2]);
 
 #[derive(Default)]
 struct State {
@@ -17,12 +24,12 @@ struct State {
 }
 
 /// The permission to execute Lua code. Dropping it passes it to the thread that has waited longest.
-pub(super) struct Turn(Arc<Turns>);
+pub(super) struct Turn(Arc<Turns>, Size);
 
 impl Turn {
-    /// Blocks until the calling thread has one of the `count` turns.
-    pub fn take(turns: &Arc<Turns>, count: usize) -> Self {
-        let mut state = lock(&turns.0);
+    /// Blocks until the calling thread has one of the `count` turns for scripts of this size.
+    pub fn take(turns: &Arc<Turns>, size: Size, count: usize) -> Self {
+        let mut state = lock(&turns.0[size as usize]);
         if state.taken < count {
             state.taken += 1;
         } else {
@@ -31,14 +38,14 @@ impl Turn {
             drop(state);
             passed.recv().unwrap_or_default();
         }
-        Self(turns.clone())
+        Self(turns.clone(), size)
     }
 }
 
 impl Drop for Turn {
     fn drop(&mut self) {
-        let Self(turns) = self;
-        let mut state = lock(&turns.0);
+        let Self(turns, size) = self;
+        let mut state = lock(&turns.0[*size as usize]);
         if state.waiting.pop_front().is_none() {
             state.taken -= 1;
         }

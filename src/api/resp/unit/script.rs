@@ -221,7 +221,10 @@ impl<B: Backend> Runner<B> {
                 () = &mut time_limit => break Err(Failure::Stopped),
                 Some(call) = calls.recv() => call,
             };
-            if arguments.first().is_some_and(|name| name.eq_ignore_ascii_case(b"publish")) {
+            let is_publish = arguments
+                .first()
+                .is_some_and(|name| name.eq_ignore_ascii_case(b"publish") || name.eq_ignore_ascii_case(b"spublish"));
+            if is_publish {
                 pubsub::pace(server.node(), terms).await;
             }
             let (reply, has_written) = match invocation.prepare(arguments, &server, &self.backend) {
@@ -233,7 +236,8 @@ impl<B: Backend> Runner<B> {
                 return Err(progress.interrupted(cause));
             }
             progress.commands += 1;
-            progress.writes += usize::from(has_written && !matches!(reply, Frame::Error(_)));
+            // A message counts as a write, because a retry of the script would send it again.
+            progress.writes += usize::from((has_written || is_publish) && !matches!(reply, Frame::Error(_)));
             if progress.writes > 0 {
                 meter.record_write();
             }
