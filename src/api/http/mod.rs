@@ -194,7 +194,12 @@ impl Server {
         let mut connection = Connection::new(&stream, peer, activity);
         let Some(tls) = self.tls.clone() else { return self.serve(AnyStream::new(stream), connection).await };
         let mut first = [0];
-        if !matches!(timeout(self.idle_timeout, stream.peek(&mut first)).await, Ok(Ok(1))) {
+        let mut stop = self.stop.clone();
+        let has_sent = tokio::select! {
+            peeked = timeout(self.idle_timeout, stream.peek(&mut first)) => matches!(peeked, Ok(Ok(1))),
+            () = stopped(&mut stop) => false,
+        };
+        if !has_sent {
             return;
         }
         if first != [TLS_HANDSHAKE] {
