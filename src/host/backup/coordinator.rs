@@ -11,8 +11,8 @@ use super::lock::TargetLock;
 use super::prune::prune_locked;
 use super::service::Service;
 use super::target::Folder;
-use super::verify::load_inventory;
-use super::{BackupError, Catalog, Manifest, Target, check_files};
+use super::verify::{check_listing, load_inventory};
+use super::{BackupError, Catalog, Manifest, Target};
 use crate::data::id::{Incarnation, NodeId};
 use crate::host::clock;
 use crate::host::locks::lock;
@@ -287,23 +287,24 @@ pub(super) async fn publish(target: &Target, lock: &mut TargetLock, manifest: &M
     let (name, bytes) = (file_name(&manifest.id), manifest.encode());
     Manifest::decode(&manifest.id, &bytes).map_err(|why| BackupError(format!("the new manifest is invalid: {why}")))?;
     let mut lapses = 0;
-    let result = loop {
-        if let Err(error) = lock.regain().await {
-            break Err(error);
-        }
-        let mut written = lock.while_held(check_files(target, manifest)).await;
-        if written.is_ok() {
-            written = lock.while_held(target.write(Folder::Manifests, &name, bytes.clone())).await;
-        }
+    loop {
+        lock.regain().await?;
+        let attempt = async {
+            let objects = target.list(Folder::Objects).await?;
+            lock.check()?;
+            if let Err(error) = check_listing(manifest, &objects) {
+                // An earlier attempt may have written the manifest. No other failure deletes it, because a pruning may
+                // already have deleted an older backup in its favour.
+                target.clean_up(Folder::Manifests, &name).await;
+                return Err(error);
+            }
+            target.write(Folder::Manifests, &name, bytes.clone()).await
+        };
+        let result = lock.while_held(attempt).await;
         match lock.check() {
-            Ok(()) => break written,
-            Err(error) if lapses == LAPSES_MAX => break Err(error),
+            Ok(()) => return result,
+            Err(error) if lapses == LAPSES_MAX => return Err(error),
             Err(_) => lapses += 1,
         }
-    };
-    if result.is_err() {
-        // A write that failed or was cancelled may still have taken effect.
-        target.clean_up(Folder::Manifests, &name).await;
     }
-    result
 }

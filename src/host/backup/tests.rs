@@ -158,10 +158,26 @@ async fn a_backup_whose_lock_has_lapsed_is_published_only_if_its_objects_are_sti
     let pruned = fixture.store(b"pruned during the outage").await.0;
     lock.lapse();
     fs::remove_file(fixture.path("objects").join(&pruned.sha256)).unwrap();
-    let failed = publish(&fixture.target, &mut lock, &manifest(2, pruned, shared)).await;
+    let broken = manifest(2, pruned, shared);
+    // An attempt whose reply was lost has written the manifest.
+    fs::write(fixture.path("manifests").join(file_name(&broken.id)), broken.encode()).unwrap();
+    let failed = publish(&fixture.target, &mut lock, &broken).await;
     assert!(failed.unwrap_err().0.contains("is missing"));
     lock.release().await;
     assert_eq!((fixture.count("manifests"), fixture.count("locks")), (1, 0));
+}
+
+#[tokio::test]
+async fn a_written_manifest_stays_if_the_lock_cannot_be_regained() {
+    let fixture = Fixture::new().await;
+    let mut lock = TargetLock::acquire(&fixture.target, "one").await.unwrap();
+    let written = fixture.back_up(1, "s", 1).await;
+    lock.lapse();
+    // A file in place of the folder makes every request for a lock fail.
+    fs::remove_dir_all(fixture.path("locks")).unwrap();
+    fs::write(fixture.path("locks"), "").unwrap();
+    assert!(publish(&fixture.target, &mut lock, &written).await.is_err());
+    assert_eq!(fixture.count("manifests"), 1);
 }
 
 #[tokio::test]

@@ -26,7 +26,12 @@ pub(super) fn size_problems(manifest: &Manifest, objects: &[Entry]) -> Vec<Strin
 
 /// Checks that the target has an object of the right size for every file of a backup.
 pub(crate) async fn check_files(target: &Target, manifest: &Manifest) -> Result<(), BackupError> {
-    let mut problems = size_problems(manifest, &target.list(Folder::Objects).await?);
+    check_listing(manifest, &target.list(Folder::Objects).await?)
+}
+
+/// Like [`check_files`], for a caller that has listed the target's `objects`.
+pub(super) fn check_listing(manifest: &Manifest, objects: &[Entry]) -> Result<(), BackupError> {
+    let mut problems = size_problems(manifest, objects);
     if problems.len() > PROBLEMS_LISTED_MAX {
         let more = problems.split_off(PROBLEMS_LISTED_MAX).len();
         problems.push(format!("{more} more objects are missing or damaged"));
