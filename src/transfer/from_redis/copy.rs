@@ -52,7 +52,7 @@ impl From<ClientError> for NotCopied {
 }
 
 /// Returns true if the cluster refuses only this key or its contents, and would accept other keys.
-pub(super) fn is_about_the_key(error: &ClientError) -> bool {
+fn is_about_the_key(error: &ClientError) -> bool {
     matches!(error.kind(), ErrorKind::Denied | ErrorKind::InvalidInput)
         || matches!(error.refusal(), Some(RequestError::CollectionTooLarge { .. } | RequestError::WrongType))
 }

@@ -20,12 +20,12 @@ use serde_json::json;
 use tokio::sync::Semaphore;
 
 use self::checkpoint::{Checkpoint, Page};
-use self::copy::{Copier, NotCopied, STRINGS_KIB_MAX, is_about_the_key};
+use self::copy::{Copier, NotCopied, STRINGS_KIB_MAX};
 pub(crate) use self::source::RedisUrl;
 use self::source::{Keyspace, Reader, Survey};
 use crate::admin::progress::Progress;
 use crate::admin::{CliError, format};
-use crate::client::Client;
+use crate::client::{Client, ErrorKind};
 use crate::data::id::Namespace;
 
 /// The maximum number of rejected keys for which the import prints a line. The `.not-taken` file lists all of them.
@@ -115,10 +115,10 @@ async fn delete_leftovers(client: &Client, page: &Page, survey: &Survey, has_cha
             Some(source) => source.is_gone(key).await?,
             None => true,
         };
-        // The cluster may refuse this key, for example as too long. The interrupted run has then not written it either.
+        // The interrupted run cannot have written a key that is invalid, for example because it is too long.
         if is_gone
             && let Err(error) = client.in_namespace(page.namespace).delete(key).await
-            && !is_about_the_key(&error)
+            && error.kind() != ErrorKind::InvalidInput
         {
             return Err(error.into());
         }
