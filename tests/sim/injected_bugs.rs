@@ -115,7 +115,11 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
 
 /// Returns the violation that a seed finds with the bug injected, provided that the same seed passes without it.
 fn detection(bug: InjectedBug, aim: Aim, seed: u64) -> Option<Violation> {
-    let options = SimOptions { aim, ..SimOptions::default() };
+    let mut options = SimOptions { aim, ..SimOptions::default() };
+    // Garbage collection needs a stable layout, which the simulated operator rarely leaves alone until the faults end.
+    if bug == InjectedBug::OldCopiesIgnoredByGc {
+        options.hurt_us = 2_000_000;
+    }
     let violation = sim::run(seed, &SimOptions { planted: bug, ..options.clone() }).violation?;
     sim::run(seed, &options).violation.is_none().then_some(violation)
 }
