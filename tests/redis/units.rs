@@ -184,7 +184,7 @@ fn the_limits_of_units_follow_the_settings() {
         }
     });
     assert_eq!(other.line("GETSET busy after"), "before");
-    let stopped = "-INCOMPLETE the script completed 2 commands, 1 of them writes; nothing further was applied: ERR the \
+    let stopped = "-INCOMPLETE the script completed 2 commands, 2 of them writes; nothing further was applied: ERR the \
                    script was stopped after 4000 ms (setting resp.script_timeout)";
     assert_eq!(endless.reply(), stopped);
 
