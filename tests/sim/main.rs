@@ -30,6 +30,7 @@ const REGRESSIONS: &[(&str, Aim, &[u64])] = &[
         Aim::Usual,
         &[7015, 8308, 4316, 6916],
     ),
+    ("a checker took the repair of a node's own old expiry row for a reuse of generation 0", Aim::Moves, &[1436]),
     ("a wiped node reported nothing, so its peers kept trusting its old report", Aim::Usual, &[1189]),
     (
         "an acknowledgement for an earlier process was matched to a request of the current one",

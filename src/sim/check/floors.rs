@@ -107,12 +107,15 @@ pub fn reopened(world: &World, at: usize, incarnation: Incarnation, batch: &Batc
         if !is_reopened {
             continue;
         }
+        // A repair can bring back an old expiry row of this node with the entries written since. Those are not removed.
+        let own = rows_of(world, at, &prefix);
+        let held: Vec<_> = own.iter().flat_map(|(path, row)| content_of(path, row, Generation(0))).collect();
         let owners = world.view_of_shard(at, partition);
         let owners = owners.owners(partition).filter_map(|owner| world.number_of(owner));
         for owner in owners.filter(|owner| *owner != at && !is_left_out(world, at, *owner)) {
             for (path, row) in rows_of(world, owner, &prefix) {
                 let mut dots = content_of(&path, &row, Generation(0));
-                dots.retain(|dot| seen.contains(*dot));
+                dots.retain(|dot| seen.contains(*dot) && !held.contains(dot));
                 if !dots.is_empty() {
                     return Err(format!(
                         "node {at} reuses TTL generation 0 of {:?}, but node {owner} still has {path:?} {row:?}",
