@@ -77,7 +77,7 @@ pub(crate) enum Action<'a> {
     Read(&'a [u8]),
     Write(&'a [u8]),
     ReadWrite(&'a [u8]),
-    /// Writes keys whatever their names are, as a flush does.
+    /// Writes any key, as a flush does. The user needs the right to write every key.
     WriteAll,
     /// Looks up a key's placement, or names the key in a command whose requests are not known yet. Either right to the
     /// key is enough.
