@@ -13,7 +13,7 @@ export TIDEWATER_PYTHON := $(VENV)/bin/python
 BENCH := $(TARGET_DIR)/release/tidewater-bench
 
 # Benchmark results record the last commit that changed the programs' sources. It is empty outside a git checkout.
-SOURCES := Cargo.toml Cargo.lock src bench/src bench/scenarios
+SOURCES := Cargo.toml Cargo.lock build.rs src bench/src bench/scenarios
 COMMIT := $(shell git log -1 --abbrev=12 --format=%h -- $(SOURCES) 2>/dev/null)
 export BENCH_COMMIT := $(COMMIT)$(if $(and $(COMMIT),$(shell git --no-optional-locks status --porcelain -- $(SOURCES) 2>/dev/null)),-dirty)
 

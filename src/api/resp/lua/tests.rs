@@ -321,3 +321,21 @@ fn a_small_script_does_not_wait_for_the_turn_of_a_large_one() {
     std::thread::spawn(move || done.send(run(&small, echo).is_ok()));
     assert_eq!(result.recv_timeout(Duration::from_secs(60)), Ok(true));
 }
+
+/// Keys with equal hashes are traversed in an order that depends only on the order of their insertion. Stock Lua hashes
+/// 28 of 200 bytes, so it gives the same order for the other 172 positions.
+#[test]
+fn every_byte_of_a_long_string_is_hashed() {
+    let source = "
+        local orders, count = {}, 0
+        for position = 1, 200 do
+            local keys, order = {}, ''
+            for byte = 65, 90 do
+                keys[('x'):rep(position - 1) .. string.char(byte) .. ('x'):rep(200 - position)] = byte
+            end
+            for _, byte in pairs(keys) do order = order .. string.char(byte) end
+            if not orders[order] then orders[order], count = true, count + 1 end
+        end
+        return count";
+    assert_eq!(reply(source), ":200");
+}
