@@ -275,3 +275,51 @@ async fn one_node_shows_and_reaches_both_sides_of_a_partition() {
     assert_eq!(unreachable.problem(), "503 OUTOFSERVICE");
     assert_eq!(unreachable.json()["outcome"], "not-applied");
 }
+
+#[tokio::test]
+async fn every_type_has_a_ttl_and_entries_are_read_singly() {
+    let (cluster, http) = one_node().await;
+    cluster.operate("upgrade finalize --yes").await.expect(0);
+    let mut resp = cluster.resp(1).await;
+    until("sorted sets are allowed", WAIT_MAX, async || resp.line("ZADD z 1 a").await == ":1").await;
+    for line in [
+        "SET v 1",
+        "INCR n",
+        "SADD s a b",
+        "HSET h a 1 b/& 2",
+        "ZADD z inf b",
+        "PFADD p a",
+        "TW.FLAG f ON",
+        "TW.PUT m a",
+    ] {
+        assert!(!cluster.resp(1).await.line(line).await.starts_with('-'), "{line}");
+        let key = line.split(' ').nth(1).expect("a key");
+        let path = format!("/v1/ttl/{key}");
+        assert_eq!(http.send(&format!("PUT {path}"), r#"{"ttl": "1h"}"#).await.ok()["applied"], true, "{line}");
+        let read = http.get(&path).await.ok();
+        assert!((Some(3_000_000)..=Some(3_600_000)).contains(&read["ttl_ms"].as_u64()), "{line}: {read}");
+        assert_eq!(resp.line(&format!("PEXPIRETIME {key}")).await, format!(":{}", read["expire_at_ms"]));
+        assert_eq!(http.send(&format!("DELETE {path}"), "").await.ok()["applied"], true, "{line}");
+        assert_eq!(resp.line(&format!("TTL {key}")).await, ":-1", "{line}");
+    }
+    let missing = json!([{"op": "ttl_set", "key": "none", "ttl": "1s"}, {"op": "ttl_get", "key": "none"}]);
+    let missing = http.batch(missing).await;
+    assert_eq!([&missing[0]["ok"]["applied"], &missing[1]["ok"]["exists"]], [false, false]);
+    for wrong in ["{}", r#"{"ttl": null}"#, r#"{"ttl": "0s"}"#, r#"{"ttl": 5}"#] {
+        assert_eq!(http.send("PUT /v1/ttl/v", wrong).await.problem(), "400 ERR", "{wrong}");
+    }
+    assert_eq!(http.send("DELETE /v1/kv/h?field=a", "").await.problem(), "400 ERR");
+    for (path, list, expected) in [
+        ("sets/s?member=b", "members", json!(["b"])),
+        ("sets/s?member=", "members", json!([])),
+        ("hashes/h?field=b/%26", "fields", json!([{"field": "b/&", "value": "2"}])),
+        ("hashes/none?field=a", "fields", json!([])),
+        ("sorted-sets/z?member=b", "ranking", json!([{"member": "b", "score": "inf"}])),
+        ("sorted-sets/z?member=c", "ranking", json!([])),
+    ] {
+        assert_eq!(http.get(&format!("/v1/{path}")).await.ok()[list], expected, "{path}");
+        assert_eq!(http.get(&format!("/v1/{path}&limit=1")).await.problem(), "422 ERR", "{path}");
+    }
+    assert_eq!(http.get("/v1/sets/h?member=a").await.problem(), "409 WRONGTYPE");
+    assert!(http.routes("k").await.contains(&"PUT /v1/ttl/k".to_owned()));
+}

@@ -9,13 +9,14 @@ use utoipa::ToSchema;
 
 use super::blob::Blob;
 use super::call::Call;
-use super::output::{self, Field, Output, Shape};
+use super::output::{self, Field, Output, Shape, Shaped};
 use super::problem::Problem;
 use super::query;
+use super::receipt::Receipt;
 use super::sorted::{self, Score, Scored};
 use crate::data::decimal::Decimal;
 use crate::data::extended::is_reserved_context;
-use crate::data::op::{Condition, Op, RequestError, SetExpiry};
+use crate::data::op::{Condition, DeadlineCondition, Op, Reply, RequestError, SetExpiry};
 use crate::host::clock;
 
 pub(super) const OCTET_STREAM: &str = "application/octet-stream";
@@ -36,6 +37,17 @@ pub(super) enum Action {
     Delete {
         key: Blob,
     },
+    TtlGet {
+        key: Blob,
+    },
+    TtlSet {
+        key: Blob,
+        #[schema(pattern = "^[1-9][0-9]{0,8}(ms|s|m|h|d)$")]
+        ttl: String,
+    },
+    TtlRemove {
+        key: Blob,
+    },
     CounterGet {
         key: Blob,
     },
@@ -45,6 +57,7 @@ pub(super) enum Action {
     },
     SetGet {
         key: Blob,
+        member: Option<Blob>,
         cursor: Option<String>,
         #[schema(minimum = 1, maximum = 10000)]
         #[serde(default, deserialize_with = "super::body::optional_whole")]
@@ -60,6 +73,7 @@ pub(super) enum Action {
     },
     HashGet {
         key: Blob,
+        field: Option<Blob>,
         cursor: Option<String>,
         #[schema(minimum = 1, maximum = 10000)]
         #[serde(default, deserialize_with = "super::body::optional_whole")]
@@ -80,6 +94,7 @@ pub(super) enum Action {
     },
     SortedSetGet {
         key: Blob,
+        member: Option<Blob>,
         min: Option<Score>,
         max: Option<Score>,
         reverse: Option<bool>,
@@ -143,7 +158,7 @@ impl Amount {
 pub(super) struct Plan {
     pub key: Bytes,
     pub op: Op,
-    shape: Shape,
+    shape: Box<dyn FnOnce(Reply, Receipt) -> Shaped + Send + Sync>,
 }
 
 impl Action {
@@ -158,9 +173,40 @@ impl Action {
                 (key, Op::Set { value: value.0, expiry, condition: Condition::Always, old: false }, output::written)
             }
             Self::Delete { key } => (key, Op::Delete, output::deleted),
+            Self::TtlGet { key } => (key, Op::Deadline, output::expiry),
+            Self::TtlSet { key, ttl } => {
+                let at_ms = Some(clock::wall_ms() + query::duration_ms("ttl", &ttl)?);
+                (key, Op::SetDeadline { at_ms, condition: DeadlineCondition::Always }, output::expiry_written)
+            }
+            Self::TtlRemove { key } => {
+                (key, Op::SetDeadline { at_ms: None, condition: DeadlineCondition::Always }, output::expiry_written)
+            }
+            Self::SetGet { key, member: Some(name), cursor: None, limit: None } => {
+                let op = Op::SetContains { members: vec![name.0.clone()] };
+                return Ok(Plan::of_entry(key, op, name, output::member));
+            }
+            Self::HashGet { key, field: Some(name), cursor: None, limit: None } => {
+                return Ok(Plan::of_entry(key, Op::HashGet { fields: vec![name.0.clone()] }, name, output::field));
+            }
+            Self::SortedSetGet {
+                key,
+                member: Some(name),
+                min: None,
+                max: None,
+                reverse: None,
+                offset: None,
+                limit: None,
+            } => {
+                return Ok(Plan::of_entry(key, sorted::score(&name), name, output::scored_member));
+            }
+            Self::SetGet { member: Some(_), .. }
+            | Self::HashGet { field: Some(_), .. }
+            | Self::SortedSetGet { member: Some(_), .. } => {
+                return Err(Problem::unprocessable("a read of one member or field takes no page or range parameters"));
+            }
             Self::CounterGet { key } => (key, Op::Get, output::counter),
             Self::Increment { key, by } => (key, Op::Increment { by: by.decimal()?, integer: false }, output::counter),
-            Self::SetGet { key, cursor, limit } => {
+            Self::SetGet { key, member: None, cursor, limit } => {
                 (key, Op::SetPage { from: position(cursor)?, limit: query::page_limit(limit)? }, output::members)
             }
             Self::SetAdd { key, members } => {
@@ -169,7 +215,7 @@ impl Action {
             Self::SetRemove { key, members } => {
                 (key, Op::SetRemove { members: Blob::into_bytes(non_empty(members)?) }, output::changed)
             }
-            Self::HashGet { key, cursor, limit } => {
+            Self::HashGet { key, field: None, cursor, limit } => {
                 (key, Op::HashPage { from: position(cursor)?, limit: query::page_limit(limit)? }, output::fields)
             }
             Self::HashSet { key, fields } => {
@@ -182,7 +228,7 @@ impl Action {
             Self::HashIncrement { key, field, by } => {
                 (key, Op::HashIncrement { field: field.0, by: by.decimal()?, integer: false }, output::counter)
             }
-            Self::SortedSetGet { key, min, max, reverse, offset, limit } => {
+            Self::SortedSetGet { key, member: None, min, max, reverse, offset, limit } => {
                 (key, sorted::range([min, max], reverse == Some(true), offset.unwrap_or(0), limit)?, output::ranking)
             }
             Self::SortedSetAdd { key, members } => (key, sorted::add(non_empty(members)?)?, output::changed),
@@ -198,11 +244,16 @@ impl Action {
             Self::FlagGet { key } => (key, Op::FlagGet, output::flag),
             Self::FlagSet { key, on } => (key, Op::FlagSet { on }, output::flag_written),
         };
-        Ok(Plan { key: key.0, op, shape })
+        Ok(Plan { key: key.0, op, shape: Box::new(shape) })
     }
 }
 
 impl Plan {
+    /// Returns the plan that reads one member or field. The node's reply lacks its `name`, so `shape` receives it.
+    fn of_entry(key: Blob, op: Op, name: Blob, shape: fn(Blob, Reply, Receipt) -> Shaped) -> Self {
+        Self { key: key.0, op, shape: Box::new(move |reply, receipt| shape(name, reply, receipt)) }
+    }
+
     /// Runs the operation. `number` is its position in a batch, or 0. Only a read's result is charged to the memory
     /// budget, which may refuse it: a write's result is small, and must reach the client because the write was applied.
     pub async fn run(self, call: &Call, number: usize) -> Result<Output, Problem> {

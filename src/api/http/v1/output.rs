@@ -10,6 +10,7 @@ use super::sorted::{NewScore, Ranking, Score, Scored};
 use crate::data::decimal::Decimal;
 use crate::data::op::{Reply, RequestError};
 use crate::data::sorted;
+use crate::host::clock;
 
 /// The memory that one entry of a result needs besides its bytes, including its JSON punctuation.
 const ENTRY_BYTES: usize = 96;
@@ -21,6 +22,8 @@ pub(super) enum Output {
     Value(StringValue),
     Written(Written),
     Deleted(Deleted),
+    Expiry(Expiry),
+    ExpiryWritten(ExpiryWritten),
     Counter(Counter),
     Changed(Changed),
     Members(Members),
@@ -55,6 +58,29 @@ pub(super) struct Written {
 #[serde(deny_unknown_fields)]
 pub(super) struct Deleted {
     existed: bool,
+    receipt: Receipt,
+}
+
+/// The expiry of a key. Both times are null if the key is missing or never expires.
+#[derive(Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Expiry {
+    exists: bool,
+    /// The milliseconds until the key expires.
+    #[schema(required = true)]
+    ttl_ms: Option<u64>,
+    /// The time at which the key expires, in milliseconds since 1970.
+    #[schema(required = true)]
+    expire_at_ms: Option<u64>,
+    receipt: Receipt,
+}
+
+/// The result of setting or removing a TTL.
+#[derive(Serialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ExpiryWritten {
+    /// False if the key is missing, or had no TTL to remove.
+    applied: bool,
     receipt: Receipt,
 }
 
@@ -160,6 +186,8 @@ impl Output {
             Self::Value(StringValue { receipt, .. })
             | Self::Written(Written { receipt })
             | Self::Deleted(Deleted { receipt, .. })
+            | Self::Expiry(Expiry { receipt, .. })
+            | Self::ExpiryWritten(ExpiryWritten { receipt, .. })
             | Self::Counter(Counter { receipt, .. })
             | Self::Changed(Changed { receipt, .. })
             | Self::Members(Members { receipt, .. })
@@ -216,6 +244,18 @@ pub(super) fn deleted(reply: Reply, receipt: Receipt) -> Shaped {
     Ok(Output::Deleted(Deleted { existed, receipt }))
 }
 
+pub(super) fn expiry(reply: Reply, receipt: Receipt) -> Shaped {
+    let Reply::Deadline(found) = reply else { return unexpected() };
+    let expire_at_ms = found.flatten();
+    let ttl_ms = expire_at_ms.map(|at_ms| at_ms.saturating_sub(clock::wall_ms()));
+    Ok(Output::Expiry(Expiry { exists: found.is_some(), ttl_ms, expire_at_ms, receipt }))
+}
+
+pub(super) fn expiry_written(reply: Reply, receipt: Receipt) -> Shaped {
+    let Reply::Bool(applied) = reply else { return unexpected() };
+    Ok(Output::ExpiryWritten(ExpiryWritten { applied, receipt }))
+}
+
 pub(super) fn counter(reply: Reply, receipt: Receipt) -> Shaped {
     let exact = match reply {
         Reply::Decimal(exact) => exact,
@@ -251,6 +291,27 @@ pub(super) fn ranking(reply: Reply, receipt: Receipt) -> Shaped {
     let Some(members) = sorted::members_of(&reply) else { return unexpected() };
     let ranking = members.into_iter().map(|(member, score)| Scored { member: Blob(member), score: Score::new(score) });
     Ok(Output::Ranking(Ranking { ranking: ranking.collect(), receipt }))
+}
+
+pub(super) fn member(member: Blob, reply: Reply, receipt: Receipt) -> Shaped {
+    let Reply::Bools(found) = reply else { return unexpected() };
+    Ok(Output::Members(Members {
+        members: Vec::from_iter(found.contains(&true).then_some(member)),
+        next: None,
+        receipt,
+    }))
+}
+
+pub(super) fn field(field: Blob, reply: Reply, receipt: Receipt) -> Shaped {
+    let Reply::Values(mut values) = reply else { return unexpected() };
+    let found = values.pop().flatten().map(|value| Field { field, value: Blob(value) });
+    Ok(Output::Fields(Fields { fields: Vec::from_iter(found), next: None, receipt }))
+}
+
+pub(super) fn scored_member(member: Blob, reply: Reply, receipt: Receipt) -> Shaped {
+    let Some(mut scores) = sorted::scores_of(&reply) else { return unexpected() };
+    let found = scores.pop().flatten().map(|score| Scored { member, score: Score::new(score) });
+    Ok(Output::Ranking(Ranking { ranking: Vec::from_iter(found), receipt }))
 }
 
 pub(super) fn new_score(reply: Reply, receipt: Receipt) -> Shaped {

@@ -8,9 +8,17 @@ use super::blob::Blob;
 use super::call::Call;
 use super::output::Field;
 use super::problem::Problem;
-use super::query::{CURSOR, LIMIT, MAX, MIN, OFFSET, REVERSE, TTL};
+use super::query::{CURSOR, FIELD, LIMIT, MAX, MEMBER, MIN, OFFSET, REVERSE, TTL};
 use super::route::{Resource, Verb};
 use super::sorted::{Score, Scored};
+
+/// Sets the time until a key expires, as `30s` or `7d`.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct TtlChange {
+    #[schema(pattern = "^[1-9][0-9]{0,8}(ms|s|m|h|d)$")]
+    ttl: String,
+}
 
 /// Adds to a counter.
 #[derive(Deserialize, ToSchema)]
@@ -63,19 +71,25 @@ pub(super) struct FlagChange {
 /// Returns the action that a request to a route of `resource` asks for.
 pub(super) fn action(call: &Call, resource: Resource) -> Result<Action, Problem> {
     let (key, query) = (Blob(call.key.clone()), &call.query);
+    let [member, field] = [&MEMBER, &FIELD].map(|parameter| query.bytes(parameter).cloned().map(Blob));
     Ok(match (resource, call.route.verb) {
+        (Resource::Ttl, Verb::Get) => Action::TtlGet { key },
+        (Resource::Ttl, Verb::Delete) => Action::TtlRemove { key },
+        (Resource::Ttl, _) => Action::TtlSet { key, ttl: call.json::<TtlChange>()?.ttl },
         (_, Verb::Delete) => Action::Delete { key },
         (Resource::Value, Verb::Get) => Action::Get { key },
         (Resource::Value, _) => Action::Put { key, value: Blob(call.body.clone()), ttl: query.text(&TTL) },
         (Resource::Counter, Verb::Get) => Action::CounterGet { key },
         (Resource::Counter, _) => Action::Increment { key, by: call.json::<CounterChange>()?.by },
-        (Resource::Set, Verb::Get) => Action::SetGet { key, cursor: query.text(&CURSOR), limit: query.number(&LIMIT) },
+        (Resource::Set, Verb::Get) => {
+            Action::SetGet { key, member, cursor: query.text(&CURSOR), limit: query.number(&LIMIT) }
+        }
         (Resource::Set, _) => match call.json()? {
             SetChange::Add(members) => Action::SetAdd { key, members },
             SetChange::Remove(members) => Action::SetRemove { key, members },
         },
         (Resource::Hash, Verb::Get) => {
-            Action::HashGet { key, cursor: query.text(&CURSOR), limit: query.number(&LIMIT) }
+            Action::HashGet { key, field, cursor: query.text(&CURSOR), limit: query.number(&LIMIT) }
         }
         (Resource::Hash, _) => match call.json()? {
             HashChange::Set(fields) => Action::HashSet { key, fields },
@@ -84,6 +98,7 @@ pub(super) fn action(call: &Call, resource: Resource) -> Result<Action, Problem>
         },
         (Resource::SortedSet, Verb::Get) => Action::SortedSetGet {
             key,
+            member,
             min: query.text(&MIN).map(Score::Text),
             max: query.text(&MAX).map(Score::Text),
             reverse: query.text(&REVERSE).map(|text| text == "yes"),

@@ -68,6 +68,10 @@ pub(super) const LIMIT: Parameter =
     parameter("limit", Values::Range(1, LIMIT_MAX), "The size of the page. Default: 100.");
 pub(super) const CURSOR: Parameter =
     parameter("cursor", Values::Text, "The `next` field of the previous page. Omit it for the first page.");
+pub(super) const MEMBER: Parameter =
+    parameter("member", Values::Text, "Reads only this member. The list is empty if the member is absent.");
+pub(super) const FIELD: Parameter =
+    parameter("field", Values::Text, "Reads only this field. The list is empty if the field is absent.");
 pub(super) const MIN: Parameter = parameter("min", Values::Text, "The lowest score to include.");
 pub(super) const MAX: Parameter = parameter("max", Values::Text, "The highest score to include.");
 pub(super) const REVERSE: Parameter = parameter("reverse", YES_OR_NO, "With `yes`, the highest score comes first.");

@@ -65,6 +65,8 @@ pub(super) enum Handler {
 #[derive(Clone, Copy)]
 pub(super) enum Resource {
     Value,
+    /// The expiry of a key of any type.
+    Ttl,
     Counter,
     Set,
     Hash,

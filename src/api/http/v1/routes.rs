@@ -5,10 +5,11 @@ use super::cluster::Cluster;
 use super::faults::{Fault, FaultResult};
 use super::keys::KeyPage;
 use super::output::{
-    Changed, Counter, Deleted, Fields, Flag, FlagWritten, HashWritten, Members, SiblingWritten, Siblings, Written,
+    Changed, Counter, Deleted, Expiry, ExpiryWritten, Fields, Flag, FlagWritten, HashWritten, Members, SiblingWritten,
+    Siblings, Written,
 };
-use super::parse::{CounterChange, FlagChange, HashChange, SetChange, SiblingsChange, SortedSetChange};
-use super::query::{CURSOR, LIMIT, MATCH, MAX, MIN, OFFSET, REVERSE, RING, SCAN_READ, TTL, TYPE};
+use super::parse::{CounterChange, FlagChange, HashChange, SetChange, SiblingsChange, SortedSetChange, TtlChange};
+use super::query::{CURSOR, FIELD, LIMIT, MATCH, MAX, MEMBER, MIN, OFFSET, REVERSE, RING, SCAN_READ, TTL, TYPE};
 use super::replica::Replica;
 use super::route::{Handler, Input, Resource, Route, Verb, schema};
 use super::sorted::{Ranking, SortedSetWritten};
@@ -25,25 +26,32 @@ pub(super) const ROUTES: &[Route] = {
             .returns(schema::<Written>),
         Route::new(Delete, "/v1/kv/{key}", "delete", "Delete a key of any type", Act(Resource::Value))
             .returns(schema::<Deleted>),
+        Route::new(Get, "/v1/ttl/{key}", "getTtl", "Read the TTL of a key of any type", Act(Resource::Ttl))
+            .returns(schema::<Expiry>),
+        Route::new(Put, "/v1/ttl/{key}", "putTtl", "Set the TTL of a key of any type", Act(Resource::Ttl))
+            .takes(Json(schema::<TtlChange>))
+            .returns(schema::<ExpiryWritten>),
+        Route::new(Delete, "/v1/ttl/{key}", "deleteTtl", "Remove the TTL and keep the key", Act(Resource::Ttl))
+            .returns(schema::<ExpiryWritten>),
         Route::new(Get, "/v1/counters/{key}", "getCounter", "Read a counter", Act(Resource::Counter))
             .returns(schema::<Counter>),
         Route::new(Post, "/v1/counters/{key}", "increment", "Add to a counter", Act(Resource::Counter))
             .takes(Json(schema::<CounterChange>))
             .returns(schema::<Counter>),
         Route::new(Get, "/v1/sets/{key}", "getSet", "Read a page of a set", Act(Resource::Set))
-            .with(&[CURSOR, LIMIT])
+            .with(&[MEMBER, CURSOR, LIMIT])
             .returns(schema::<Members>),
         Route::new(Post, "/v1/sets/{key}", "changeSet", "Add or remove members", Act(Resource::Set))
             .takes(Json(schema::<SetChange>))
             .returns(schema::<Changed>),
         Route::new(Get, "/v1/hashes/{key}", "getHash", "Read a page of a hash", Act(Resource::Hash))
-            .with(&[CURSOR, LIMIT])
+            .with(&[FIELD, CURSOR, LIMIT])
             .returns(schema::<Fields>),
         Route::new(Post, "/v1/hashes/{key}", "changeHash", "Change fields of a hash", Act(Resource::Hash))
             .takes(Json(schema::<HashChange>))
             .returns(schema::<HashWritten>),
         Route::new(Get, "/v1/sorted-sets/{key}", "getSortedSet", "Read members by score", Act(Resource::SortedSet))
-            .with(&[MIN, MAX, REVERSE, OFFSET, LIMIT])
+            .with(&[MEMBER, MIN, MAX, REVERSE, OFFSET, LIMIT])
             .returns(schema::<Ranking>),
         Route::new(Post, "/v1/sorted-sets/{key}", "changeSortedSet", "Change scores", Act(Resource::SortedSet))
             .takes(Json(schema::<SortedSetChange>))

@@ -84,6 +84,10 @@ pub(super) fn range(bounds: [Option<Score>; 2], reverse: bool, offset: u32, limi
     Ok(SortedOp::Range { selection: Selection { range, reverse, offset: offset.into(), limit } }.into_op())
 }
 
+pub(super) fn score(member: &Blob) -> Op {
+    SortedOp::Scores { members: vec![member.0.clone()] }.into_op()
+}
+
 pub(super) fn add(members: Vec<Scored>) -> Result<Op, Problem> {
     let members = members.into_iter().map(|scored| Ok((scored.member.0, scored.score.value()?)));
     let members = members.collect::<Result<_, Problem>>()?;
