@@ -8,7 +8,9 @@ use std::time::Duration;
 use super::args::start::{DevArgs, Resize};
 use super::{CliError, print, render};
 use crate::admin::progress::ShareProgress;
-use crate::devcluster::{ClusterSpec, LocalCluster, LocalEvent, Resizer, demo_marker, restart, restart_command};
+use crate::devcluster::{
+    ClusterSpec, LocalCluster, LocalEvent, NodeFlags, Resizer, demo_marker, restart_command, restart_with,
+};
 #[doc(hidden)]
 pub use crate::devcluster::{StopSignals, own_program};
 
@@ -17,9 +19,15 @@ const WATCH_EVERY: Duration = Duration::from_millis(250);
 const STOP_GRACE: Duration = Duration::from_secs(10);
 
 pub async fn run(args: DevArgs) -> Result<ExitCode, CliError> {
-    let program = own_program()?;
+    run_with(args, Vec::new()).await
+}
+
+/// Like [`run`], with the values of `--set`.
+pub(super) async fn run_with(args: DevArgs, overrides: Vec<String>) -> Result<ExitCode, CliError> {
+    let (program, flags) = (own_program()?, NodeFlags { allow_faults: args.allow_faults, overrides });
     if let Some(number) = args.restart {
-        let pid = restart(&args.data, number, &program, args.allow_faults, args.ready_timeout).await?;
+        let pid =
+            restart_with(&args.data, number, &program, &flags.with_stored(&args.data)?, args.ready_timeout).await?;
         print(&format!("n{number} is back (pid {pid}).\n"))?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -34,8 +42,10 @@ pub async fn run(args: DevArgs) -> Result<ExitCode, CliError> {
     };
     // Install the handlers before starting any node, so that Ctrl-C cannot leave nodes running.
     let mut stop = StopSignals::listen()?;
-    let is_new = !Resizer::exists(&args.data);
     let mut cluster = LocalCluster::open(&args.data, &spec, program)?;
+    cluster.set_flags(flags)?;
+    // An earlier attempt may have created the settings and then failed, for example on an invalid `--set`.
+    let is_new = cluster.nodes().iter().all(|node| !node.store.exists());
     demo_marker::remove(&args.data)?;
     let start = async {
         cluster.start_all(args.ready_timeout).await?;
@@ -59,14 +69,14 @@ pub async fn run(args: DevArgs) -> Result<ExitCode, CliError> {
 }
 
 /// Adds a node to the running cluster or removes one, and returns when the cluster is stable.
-pub(super) async fn resize(args: DevArgs, resize: Resize) -> Result<ExitCode, CliError> {
+pub(super) async fn resize(args: DevArgs, resize: Resize, overrides: Vec<String>) -> Result<ExitCode, CliError> {
     let mut resizer = Resizer::open(&args.data)?;
     let mut progress = ShareProgress::new("layout");
     let show = |permille, description| progress.show(permille, description);
     let (done, resized) = match resize {
         Resize::Add => {
-            let (node, resized) =
-                resizer.add_node(&own_program()?, args.allow_faults, args.ready_timeout, show).await?;
+            let flags = NodeFlags { allow_faults: args.allow_faults, overrides }.with_stored(&args.data)?;
+            let (node, resized) = resizer.add_node(&own_program()?, &flags, args.ready_timeout, show).await?;
             (format!("{} has joined (Redis {}, QUIC {}, HTTP {})", node.name, node.resp, node.quic, node.http), resized)
         }
         Resize::Remove(number) => {
@@ -165,7 +175,7 @@ fn welcome(cluster: &LocalCluster) -> String {
          \x20 tidewater status{clients}\n{faults}\
          \x20 kill -9 {victim}; redis-cli -p {first} incr a; {}\n\n\
          Ctrl-C stops all nodes.\n\n",
-        restart_command(&cluster.data, last.number, cluster.allow_faults)
+        restart_command(&cluster.data, last.number, false)
     );
     text
 }
@@ -174,10 +184,8 @@ fn describe(event: &LocalEvent, cluster: &LocalCluster) -> String {
     match event {
         LocalEvent::Back { name, pid } => format!("{name} is back (pid {pid}).\n"),
         LocalEvent::Ended { number, name, how, log_tail } => {
-            let mut text = format!(
-                "{name} {how}. Start it again: {}\n",
-                restart_command(&cluster.data, *number, cluster.allow_faults)
-            );
+            let mut text =
+                format!("{name} {how}. Start it again: {}\n", restart_command(&cluster.data, *number, false));
             for line in log_tail {
                 let _ = writeln!(text, "    {line}");
             }

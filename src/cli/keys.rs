@@ -19,7 +19,7 @@ use super::render::{self, Names, columns, json_bytes, text};
 use super::{CliError, EXIT_ABSENT, connect, emit, print};
 use crate::client::{Answer, Client};
 use crate::data::decimal::Decimal;
-use crate::data::id::Namespace;
+use crate::data::id::{Namespace, OpId};
 use crate::data::op::{Condition, Op, Reply, SetExpiry};
 
 /// Runs a key subcommand, prints its result and returns the exit code.
@@ -33,11 +33,7 @@ pub async fn run(verb: KeysVerb) -> Result<ExitCode, CliError> {
 /// Like [`run`], with the value of `--db`.
 pub(super) async fn run_in(verb: KeysVerb, namespace: Namespace) -> Result<ExitCode, CliError> {
     check(&verb)?;
-    let client = connect::for_request(verb.request()).await.map_err(|error| match verb.change_id() {
-        Some(op_id) => CliError::NotSent { error: Box::new(error), op_id },
-        None => error,
-    })?;
-    let client = client.in_namespace(namespace);
+    let client = connect_for(verb.request(), verb.change_id()).await?.in_namespace(namespace);
     let done = match &verb {
         KeysVerb::Where(args) => whereabouts(&client, args).await,
         KeysVerb::Explain(args) => super::explain::run(&client, args).await,
@@ -76,6 +72,14 @@ pub(super) async fn run_in(verb: KeysVerb, namespace: Namespace) -> Result<ExitC
     done
 }
 
+/// Connects to the cluster. `change_id` is the `--op-id` of a write, which an earlier invocation may have applied.
+pub(super) async fn connect_for(request: &RequestArgs, change_id: Option<OpId>) -> Result<Client, CliError> {
+    connect::for_request(request).await.map_err(|error| match change_id {
+        Some(op_id) => CliError::NotSent { error: Box::new(error), op_id },
+        None => error,
+    })
+}
+
 /// Validates the argument constraints that clap cannot express.
 fn check(verb: &KeysVerb) -> Result<(), CliError> {
     match verb {
@@ -91,35 +95,40 @@ fn check(verb: &KeysVerb) -> Result<(), CliError> {
 }
 
 /// Sends one request, using the operation ID from `--op-id` if one was given.
-async fn ask(client: &Client, request: &RequestArgs, key: &Bytes, op: Op) -> Result<Answer<Reply>, CliError> {
+pub(super) async fn ask(
+    client: &Client,
+    request: &RequestArgs,
+    key: &Bytes,
+    op: Op,
+) -> Result<Answer<Reply>, CliError> {
     let named = request.op_id.map(|op_id| client.named(op_id));
     Ok(named.as_ref().unwrap_or(client).request(key, op).await?)
 }
 
 /// A reply formatted both as text and as JSON. If `absent` is true, the command exits with code 4.
-struct Shown {
+pub(super) struct Shown {
     text: String,
     value: Value,
     absent: bool,
 }
 
 impl Shown {
-    fn new(text: impl Into<String>, value: Value) -> Self {
+    pub(super) fn new(text: impl Into<String>, value: Value) -> Self {
         Self { text: text.into(), value, absent: false }
     }
 
-    fn absent_when(self, absent: bool) -> Self {
+    pub(super) fn absent_when(self, absent: bool) -> Self {
         Self { absent, ..self }
     }
 
     /// A missing value. In text mode it is reported on standard error, and standard output stays empty.
-    fn absent() -> Self {
+    pub(super) fn absent() -> Self {
         Self { text: String::new(), value: Value::Null, absent: true }
     }
 }
 
 /// Prints a reply in the requested format and returns the exit code. `read` is true if the request was a read.
-fn show<T>(
+pub(super) fn show<T>(
     client: &Client,
     request: &RequestArgs,
     key: &Bytes,
@@ -155,7 +164,7 @@ fn show<T>(
 }
 
 /// The error for a reply whose type does not match the request, which indicates a bug.
-fn unexpected(reply: &Reply) -> CliError {
+pub(super) fn unexpected(reply: &Reply) -> CliError {
     CliError::failed(format!("the node's reply does not match the request: {reply:?}"))
 }
 

@@ -22,6 +22,7 @@ pub mod export;
 pub mod faults;
 pub mod import;
 mod import_redis;
+mod key_list;
 pub mod keys;
 mod layout;
 pub mod log;
@@ -31,6 +32,7 @@ pub mod render;
 pub mod scrub;
 pub mod settings;
 pub mod sim;
+mod sorted_sets;
 pub mod status;
 pub mod tls;
 
@@ -47,7 +49,8 @@ pub use crate::admin::{CliError, EXIT_ABSENT, EXIT_DONE, EXIT_FAILED, EXIT_UNKNO
 pub use aliases::*;
 use args::backup::{BackupVerb, DevRestore};
 use args::layout::ClusterVerb;
-use args::start::Resize;
+use args::sorted_sets::SortedVerb;
+use args::start::{Resize, dev_overrides};
 use args::{Cli, ImportFormat, Output, Verb};
 
 /// How long to wait for blocking threads after a subcommand returns. The wait is bounded because a thread blocked on an
@@ -74,9 +77,12 @@ fn exit_code(is_success: bool) -> ExitCode {
 /// Parses the command line, runs the subcommand, prints any error and returns the exit code.
 pub fn main() -> ExitCode {
     let matches = args::command().get_matches();
+    let database = || args::database::of(&matches).unwrap_or_default();
     let result = match matches.subcommand() {
         Some((name, _)) if ClusterVerb::has_subcommand(name) => wait(layout::run(parsed(&matches))),
         Some((name, _)) if BackupVerb::has_subcommand(name) => wait(backup::run(parsed(&matches))),
+        Some((name, _)) if SortedVerb::has_subcommand(name) => wait(sorted_sets::run(parsed(&matches), database())),
+        Some(("keys", args)) => wait(key_list::run(parsed(args), database())),
         Some(("doctor", args)) => wait(doctor::run(parsed(args))),
         Some(("man-pages", args)) => man_pages::run(parsed(args)),
         _ => run(parsed::<Cli>(&matches).verb, &matches),
@@ -123,10 +129,10 @@ fn run(verb: Verb, matches: &ArgMatches) -> Result<ExitCode, CliError> {
     match verb {
         Verb::Completions(args) => completions::run(args),
         Verb::Dev(args) => match Resize::of(matches) {
-            Some(resize) => wait(dev::resize(args, resize)),
+            Some(resize) => wait(dev::resize(args, resize, dev_overrides(matches))),
             None => match DevRestore::of(matches) {
-                Some(restore) => wait(backup::dev(args, restore)),
-                None => wait(dev::run(args)),
+                Some(restore) => wait(backup::dev(args, restore, dev_overrides(matches))),
+                None => wait(dev::run_with(args, dev_overrides(matches))),
             },
         },
         Verb::Node(args) => node::run(args),

@@ -3,6 +3,7 @@
 //! ```text
 //!  DIR/dev.toml        the parameters at creation; written first, so that an interrupted creation can resume
 //!  DIR/nodes.toml      the present nodes and their ports, if `dev.toml` does not imply them
+//!  DIR/flags.toml      the values of `--set` and `--allow-faults` that the latest supervisor was started with
 //!  DIR/dev.lock        locked by the process that supervises the nodes
 //!  DIR/resize.lock     locked by the process that adds or removes nodes
 //!  DIR/backups/        the backup target of all nodes
@@ -21,6 +22,7 @@
 mod cluster;
 pub(crate) mod demo_marker;
 mod files;
+mod flags;
 mod node;
 mod plan;
 pub mod process;
@@ -31,6 +33,8 @@ mod settings;
 mod signals;
 
 pub use cluster::LocalCluster;
+pub(crate) use flags::NodeFlags;
+pub(crate) use node::restart_with;
 pub use node::{LocalEvent, LocalNode, own_program, restart, restart_command};
 pub use plan::{ClusterSpec, Plan};
 pub use resize::{Resized, Resizer};

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use tokio::process::{Child, Command};
 
-use super::Plan;
 use super::process::{ProcessId, ReadyFile, last_lines};
 use super::roster::{Entry, Roster};
+use super::{NodeFlags, Plan};
 use crate::admin::CliError;
 
 /// The interval at which a process is checked while it starts or stops.
@@ -109,17 +109,14 @@ impl LocalNode {
         Some(LocalEvent::Ended { number: self.number, name: self.name.clone(), how, log_tail })
     }
 
-    pub(super) fn spawn(&self, program: &Path, allow_faults: bool) -> Result<(Child, ProcessId), CliError> {
+    pub(super) fn spawn(&self, program: &Path, flags: &NodeFlags) -> Result<(Child, ProcessId), CliError> {
         let log_error = || CliError::io(format!("cannot write the log {}", self.log.display()));
         if fs::metadata(&self.log).is_ok_and(|log| log.len() > LOG_BYTES_MAX) {
             fs::rename(&self.log, self.log.with_extension("log.1")).map_err(log_error())?;
         }
         let log = fs::OpenOptions::new().create(true).append(true).open(&self.log).map_err(log_error())?;
         let mut command = Command::new(program);
-        command.arg("node").arg("--config").arg(&self.config);
-        if allow_faults {
-            command.arg("--allow-faults");
-        }
+        command.arg("node").arg("--config").arg(&self.config).args(flags.arguments());
         // `TIDEWATER_*` variables override settings, so inherited ones would give every node the same values.
         for (variable, _) in std::env::vars_os() {
             if variable.to_string_lossy().starts_with("TIDEWATER_") {
@@ -159,11 +156,23 @@ pub async fn restart(
     allow_faults: bool,
     longest: Duration,
 ) -> Result<u32, CliError> {
+    restart_with(data, number, program, &NodeFlags { allow_faults, overrides: Vec::new() }, longest).await
+}
+
+/// Like [`restart`], with any flags.
+pub(crate) async fn restart_with(
+    data: &Path,
+    number: u16,
+    program: &Path,
+    flags: &NodeFlags,
+    longest: Duration,
+) -> Result<u32, CliError> {
     let node = LocalNode::new(data, Roster::load(data, &Plan::existing(data)?)?.entry(number)?);
     if let Some(process) = ReadyFile::read(&node.store) {
         return Err(CliError::failed(format!("{} is already running (pid {})", node.name, process.pid)));
     }
-    let (mut child, process) = node.spawn(program, allow_faults)?;
+    flags.check(&node.config)?;
+    let (mut child, process) = node.spawn(program, flags)?;
     let wait = async {
         loop {
             match child.try_wait() {

@@ -9,7 +9,7 @@ use super::files::make_certificates;
 use super::node::POLL;
 use super::process::{ReadyFile, Signal};
 use super::roster::Roster;
-use super::{LocalNode, Plan, restart, settings};
+use super::{LocalNode, NodeFlags, Plan, restart_with, settings};
 use crate::admin::CliError;
 use crate::admin::certificates::admin_identity;
 use crate::admin::layout::{ChangeError, ChangeProgress, Edit, MemberEdit, Nodes, Operator, Survey};
@@ -55,11 +55,6 @@ pub struct Resizer {
 }
 
 impl Resizer {
-    /// Returns true if `data` holds a local cluster.
-    pub(crate) fn exists(data: &Path) -> bool {
-        Plan::existing(data).is_ok()
-    }
-
     /// Opens the cluster in `data`, and issues its admin certificate if that is missing. Needs a Tokio runtime.
     pub fn open(data: &Path) -> Result<Self, CliError> {
         let plan = Plan::existing(data)?;
@@ -116,10 +111,11 @@ impl Resizer {
     pub(crate) async fn add_node(
         &mut self,
         program: &Path,
-        allow_faults: bool,
+        flags: &NodeFlags,
         ready_timeout: Duration,
         show: impl FnMut(u32, String),
     ) -> Result<(LocalNode, Resized), CliError> {
+        self.roster.local_nodes(&self.data).iter().try_for_each(|node| flags.check(&node.config))?;
         let survey = self.survey().await?;
         let node = match self.roster.nodes.iter().find(|entry| entry.is_joining) {
             Some(entry) => LocalNode::new(&self.data, entry),
@@ -130,7 +126,7 @@ impl Resizer {
             }
         };
         if ReadyFile::read(&node.store).is_none() {
-            restart(&self.data, node.number, program, allow_faults, ready_timeout).await?;
+            restart_with(&self.data, node.number, program, flags, ready_timeout).await?;
         }
         let resized = self.change(&[node.number], &[], show).await?;
         Ok((node, resized))

@@ -8,4 +8,4 @@ pub(crate) mod import;
 pub(crate) mod journal;
 pub(crate) mod ndjson;
 mod ndjson_types;
-mod overload;
+pub(crate) mod overload;

@@ -19,14 +19,14 @@ const PAUSE_CAP: Duration = Duration::from_secs(2);
 
 /// The queue that the concurrent reads of one export share.
 #[derive(Default)]
-pub(super) struct OverloadQueue {
+pub(crate) struct OverloadQueue {
     /// The number of consecutive repeats that were refused. The holder of the lock is the read that is being repeated.
     refusals: Mutex<u32>,
 }
 
 impl OverloadQueue {
     /// Calls `read`, and calls it again for as long as the cluster answers `OVERLOADED`, up to [`REFUSALS_MAX`] times.
-    pub(super) async fn run<T, F>(&self, read: impl Fn() -> F) -> Result<T, ClientError>
+    pub(crate) async fn run<T, F>(&self, read: impl Fn() -> F) -> Result<T, ClientError>
     where
         F: Future<Output = Result<T, ClientError>>,
     {

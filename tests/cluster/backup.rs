@@ -97,6 +97,15 @@ fn files_in(folder: &Path) -> Vec<PathBuf> {
     fs::read_dir(folder).into_iter().flatten().map(|file| file.expect("readable").path()).collect()
 }
 
+/// Returns the object of a member's largest file, which has the rows.
+fn largest_object(cluster: &Cluster, backup: &Value, member: &str) -> PathBuf {
+    let manifest = fs::read(target(cluster).join(format!("manifests/{}.json", id(backup)))).expect("a manifest");
+    let manifest: Value = serde_json::from_slice(&manifest).expect("JSON");
+    let files = manifest["backup"]["members"][member]["files"].as_array().expect("a list");
+    let largest = files.iter().max_by_key(|file| file["bytes"].as_u64()).expect("a file");
+    target(cluster).join("objects").join(largest["sha256"].as_str().expect("a hash"))
+}
+
 fn checkpoints(cluster: &Cluster, number: u16) -> Vec<PathBuf> {
     files_in(&cluster.node(number).store.join("store/checkpoints"))
 }
@@ -337,13 +346,8 @@ async fn a_damaged_object_is_found_stops_a_restore_and_is_replaced_by_the_next_b
         let mut cluster = start(1, DIRECTORY).await;
         fill(&cluster).await;
         let first = create(&cluster).await;
-        let manifest = fs::read(target(&cluster).join(format!("manifests/{}.json", id(&first)))).expect("a manifest");
-        let manifest: Value = serde_json::from_slice(&manifest).expect("JSON");
-        // The largest file has the rows, which stay as they are.
-        let files = manifest["backup"]["members"]["n1"]["files"].as_array().expect("a list");
-        let largest = files.iter().max_by_key(|file| file["bytes"].as_u64()).expect("a file");
-        let hash = largest["sha256"].as_str().expect("a hash");
-        let object = target(&cluster).join("objects").join(hash);
+        let object = largest_object(&cluster, &first, "n1");
+        let hash = object.file_name().and_then(|name| name.to_str()).expect("a hash");
         let mut bytes = fs::read(&object).expect("an object");
 
         fs::remove_file(&object).expect("removed");
@@ -368,6 +372,50 @@ async fn a_damaged_object_is_found_stops_a_restore_and_is_replaced_by_the_next_b
         assert!(third["uploaded_bytes"].as_u64() < third["bytes"].as_u64().map(|bytes| bytes / 2), "{third}");
         cluster.stop(1).await;
         cluster.operate(&elsewhere).await.expect(0);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_with_a_damaged_object_is_restored_from_the_other_replicas() {
+    within(LONGEST, async {
+        let mut cluster = start(3, DIRECTORY).await;
+        fill(&cluster).await;
+        assert_eq!(cluster.resp(1).await.line("DEL noise:0").await, ":1");
+        assert_eq!(cluster.resp(1).await.line("ACL SETUSER default >pw -@write").await, "+OK");
+        let backup = create(&cluster).await;
+        destroy(&mut cluster).await;
+        let flip_a_bit = |member| {
+            let object = largest_object(&cluster, &backup, member);
+            let mut bytes = fs::read(&object).expect("an object");
+            bytes[100] ^= 1;
+            fs::write(&object, &bytes).expect("written");
+        };
+        flip_a_bit("n2");
+        assert!(cluster.operate(&restore_line(2, "test")).await.expect(1).err.contains("add --from-replicas"));
+        let from_replicas = |number| format!("{} --from-replicas", restore_line(number, "test"));
+        flip_a_bit("n3");
+        assert!(cluster.operate(&from_replicas(2)).await.expect(1).err.contains("too few intact replicas of 16"));
+        flip_a_bit("n3");
+        cluster.operate(&restore_line(1, "test")).await.expect(0);
+        assert!(cluster.operate(&from_replicas(2)).await.expect(0).out.contains("n2 starts empty"));
+        assert!(!cluster.operate(&from_replicas(3)).await.expect(0).out.contains("starts empty"));
+
+        // Until it has the users, the empty node must not take `default` for unrestricted.
+        cluster.restart(2).await;
+        let early = cluster.resp(2).await.line("TW.WITH WRITE one -- SET k v").await;
+        assert!(early.contains("access rules"), "{early}");
+        cluster.start_all().await;
+        let client = patient_client(&cluster).await;
+        cluster.until_in_sync(&client).await;
+        cluster.kill(1).await;
+        cluster.kill(3).await;
+        let mut resp = cluster.resp(2).await;
+        assert_eq!(resp.line("AUTH pw").await, "+OK");
+        for number in 0..8 {
+            let length = resp.line(&format!("TW.WITH READ one -- STRLEN noise:{number}")).await;
+            assert_eq!(length, if number == 0 { ":0" } else { ":65536" });
+        }
     })
     .await;
 }

@@ -57,12 +57,17 @@ pub struct Dev {
 
 impl Dev {
     pub async fn start(data: &Path, nodes: u16, first: u16) -> Self {
+        Self::start_with(data, nodes, first, &[]).await
+    }
+
+    pub async fn start_with(data: &Path, nodes: u16, first: u16, flags: &[&str]) -> Self {
         let turn = shared_test_lock().await;
         let mut child = Command::new(PROGRAM)
             .args(["dev", "--data"])
             .arg(data)
             .args(["--nodes", &nodes.to_string(), "--resp-port", &first.to_string(), "--quic-port", &first.to_string()])
             .args(["--http-port", &(first + nodes).to_string()])
+            .args(flags)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::inherit())

@@ -20,6 +20,7 @@
 mod access;
 mod backup;
 mod bad_input;
+mod command_line;
 mod commands;
 mod damage;
 mod databases;

@@ -68,6 +68,11 @@ async fn getting_started_works_as_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn command_line_examples_work_as_written() {
+    within(Duration::from_secs(120), follow(include_str!("../../docs/command-line.md"))).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn import_export_examples_work_as_written() {
     within(Duration::from_secs(120), follow(include_str!("../../docs/import-export.md"))).await;
 }

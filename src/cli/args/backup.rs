@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use clap::{Arg, ArgMatches, Args, Command, Subcommand};
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, Subcommand};
 
 use super::{ConnectArgs, duration};
 use crate::host::backup::TargetUrl;
@@ -34,6 +34,9 @@ Stop all nodes of the old cluster. Run this command for every node, with the sam
 the same --restore-id, and then start the nodes. The data directory must be empty. If the file
 has a [layout], the members get its addresses; otherwise they keep their old ones. Repeat the
 command to resume an interrupted restore.";
+
+const FROM_REPLICAS_HELP: &str =
+    "Check the whole backup, and let a node with damaged files copy its data from the other replicas";
 
 /// The subcommands that create and restore backups.
 #[derive(Debug, Subcommand)]
@@ -133,16 +136,19 @@ pub(in crate::cli) struct RestoreArgs {
     /// Read from this directory or s3://BUCKET/PREFIX [default: the setting backup.target]
     #[arg(long, value_name = "TARGET", value_parser = target)]
     pub from: Option<TargetUrl>,
+    #[arg(long, help = FROM_REPLICAS_HELP)]
+    pub from_replicas: bool,
     /// Do not show progress
     #[arg(long)]
     pub quiet: bool,
 }
 
-/// The values of `dev --restore` and `dev --backup`.
+/// The values of `dev --restore` and the flags that go with it.
 #[derive(Clone, Debug)]
 pub(in crate::cli) struct DevRestore {
     pub from: TargetUrl,
     pub backup: Option<String>,
+    pub from_replicas: bool,
 }
 
 impl DevRestore {
@@ -158,13 +164,19 @@ impl DevRestore {
             .value_name("ID")
             .requires("restore")
             .help("The backup for --restore [default: the latest]");
-        dev.arg(restore).arg(backup)
+        let from_replicas =
+            Arg::new("from_replicas").long("from-replicas").action(ArgAction::SetTrue).requires("restore");
+        dev.arg(restore).arg(backup).arg(from_replicas.help(FROM_REPLICAS_HELP))
     }
 
     /// Extracts the flags from a parsed command line.
     pub(in crate::cli) fn of(matches: &ArgMatches) -> Option<Self> {
         let dev = matches.subcommand_matches("dev")?;
-        Some(Self { from: dev.get_one::<TargetUrl>("restore")?.clone(), backup: dev.get_one("backup").cloned() })
+        Some(Self {
+            from: dev.get_one::<TargetUrl>("restore")?.clone(),
+            backup: dev.get_one("backup").cloned(),
+            from_replicas: dev.get_flag("from_replicas"),
+        })
     }
 }
 

@@ -3,6 +3,7 @@
 use clap::{Arg, ArgMatches, Command, Subcommand};
 
 use super::keys::KeysVerb;
+use super::sorted_sets::SortedVerb;
 use crate::data::id::Namespace;
 
 /// Adds `--db` to the key subcommands, `import` and `export`.
@@ -11,7 +12,10 @@ pub(super) fn add_flags(command: Command) -> Command {
         let help = match subcommand.get_name() {
             "import" => "Database for files, and for records that name none: 0 to 15 [default: 0]",
             "export" => "Export only this database: 0 to 15 [default: all]",
-            name if KeysVerb::has_subcommand(name) => "Database of the key, as in Redis's SELECT: 0 to 15 [default: 0]",
+            "keys" => "Database to list: 0 to 15 [default: 0]",
+            name if KeysVerb::has_subcommand(name) || SortedVerb::has_subcommand(name) => {
+                "Database of the key, as in Redis's SELECT: 0 to 15 [default: 0]"
+            }
             _ => return subcommand,
         };
         let number = clap::value_parser!(u16).range(0..i64::from(Namespace::COUNT));

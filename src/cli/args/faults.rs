@@ -16,7 +16,7 @@ Examples:
   tidewater faults delay n1 n2,n3 20ms --jitter 5ms
   tidewater faults loss n1 n2,n3 5%
   tidewater faults pause n1 --for 10s
-  tidewater faults wipe n1 && tidewater dev --restart 1 --allow-faults
+  tidewater faults wipe n1 && tidewater dev --restart 1
   tidewater faults clock n1 +1h
   tidewater faults show
   tidewater faults heal

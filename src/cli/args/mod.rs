@@ -4,10 +4,12 @@ pub(super) mod backup;
 pub(super) mod database;
 pub(super) mod doctor;
 pub mod faults;
+pub(super) mod key_list;
 pub mod keys;
 pub(super) mod layout;
 pub(super) mod man_pages;
 pub mod sim;
+pub(super) mod sorted_sets;
 pub mod start;
 pub mod tls;
 
@@ -354,15 +356,18 @@ pub(super) fn command() -> Command {
         .help_heading(None::<&str>);
     let released = Cli::command();
     let about = released.get_about().cloned().unwrap_or_default();
+    let command = sorted_sets::SortedVerb::augment_subcommands(released).subcommand(key_list::command());
     // Deriving from a type also copies its doc comment into the help text.
-    let command = layout::ClusterVerb::augment_subcommands(backup::BackupVerb::augment_subcommands(released))
+    let command = layout::ClusterVerb::augment_subcommands(backup::BackupVerb::augment_subcommands(command))
         .about(about)
         .long_about(None);
     let command = database::add_flags(command);
     let command = command.subcommand(doctor::command()).subcommand(man_pages::command());
     command
         .mut_subcommand("import", |import| super::import_redis::add_flag(import.arg(format)))
-        .mut_subcommand("dev", |dev| backup::DevRestore::add_flags(start::Resize::add_flags(dev)))
+        .mut_subcommand("dev", |dev| {
+            backup::DevRestore::add_flags(start::Resize::add_flags(dev)).arg(start::dev_set_flag())
+        })
 }
 
 /// `tidewater export`

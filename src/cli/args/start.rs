@@ -16,12 +16,15 @@ Examples:
   tidewater dev --data /tmp/tide --resp-port 7101 --quic-port 9101 --http-port 8101
   tidewater dev --data copy --restore tidewater-data/backups   start a new cluster from the latest backup
   tidewater dev --allow-faults                let `tidewater faults` partition, pause and kill the nodes
+  tidewater dev --set memory=1GiB             override a setting on every node
   tidewater dev --restart 2                   from another terminal: start node 2 again after it was killed
   tidewater dev --add-node                    from another terminal: grow the running cluster by one node
   tidewater dev --remove-node 1               from another terminal: move node 1's data away and stop it
 
 Ctrl-C stops all nodes cleanly. A node that is killed stays down until you restart it,
-with --restart or with `tidewater node --config DIR/nK/node.toml`.")]
+with --restart or with `tidewater node --config DIR/nK/node.toml`.
+
+--restart and --add-node keep the --set and --allow-faults that the cluster was started with.")]
 pub struct DevArgs {
     /// Number of nodes [default: 3, or the number that the data directory has]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=64))]
@@ -52,7 +55,7 @@ pub struct DevArgs {
         value_parser = clap::value_parser!(u16).range(1..)
     )]
     pub restart: Option<u16>,
-    /// Allow `tidewater faults` to inject faults into the nodes started now
+    /// Allow `tidewater faults` to inject faults into the nodes
     #[arg(long)]
     pub allow_faults: bool,
     /// How long to wait until every node is ready
@@ -90,6 +93,22 @@ impl Resize {
         let dev = matches.subcommand_matches("dev")?;
         dev.get_one("remove_node").copied().map(Self::Remove).or(dev.get_flag("add_node").then_some(Self::Add))
     }
+}
+
+/// Returns the definition of `dev --set`.
+pub(super) fn dev_set_flag() -> Arg {
+    Arg::new("overrides")
+        .long("set")
+        .value_name("NAME=VALUE")
+        .action(ArgAction::Append)
+        .conflicts_with("remove_node")
+        .help("Override one setting of the nodes, as name=value or section.name=value")
+}
+
+/// Returns the values of `dev --set`.
+pub(in crate::cli) fn dev_overrides(matches: &ArgMatches) -> Vec<String> {
+    let values = matches.subcommand_matches("dev").and_then(|dev| dev.get_many::<String>("overrides"));
+    values.into_iter().flatten().cloned().collect()
 }
 
 /// `tidewater node`

@@ -7,7 +7,9 @@ use crate::cli::args::backup::{DevRestore, RestoreArgs};
 use crate::cli::args::start::DevArgs;
 use crate::cli::{CliError, print, render};
 use crate::devcluster::{ClusterSpec, Purpose, create_restored};
-use crate::host::backup::{BackupSettings, Catalog, Manifest, Target, refuse_other_clusters, restore_member};
+use crate::host::backup::{
+    BackupSettings, Catalog, Manifest, Target, refuse_other_clusters, restore_member, without_damaged_members,
+};
 use crate::host::identity;
 use crate::host::options::NodeConfig;
 use crate::node::backup::restored_record;
@@ -26,6 +28,7 @@ pub(super) async fn run(args: RestoreArgs) -> Result<ExitCode, CliError> {
     );
     let identity = identity(&config.tls).map_err(|error| CliError::failed(error.to_string()))?;
     refuse_other_clusters(identity, &record).await?;
+    let manifest = if args.from_replicas { intact_part(&target, &manifest, args.quiet).await? } else { manifest };
 
     let bytes = manifest.member_bytes(&config.name);
     let advance = download_progress("restore", bytes, args.quiet);
@@ -47,6 +50,9 @@ pub(super) async fn run(args: RestoreArgs) -> Result<ExitCode, CliError> {
         record.origin,
         manifest.id,
     ))?;
+    if manifest.missing.contains_key(&config.name) {
+        print(&format!("{} starts empty, and copies its data from the other replicas.\n", config.name))?;
+    }
     if config.first_layout().is_some() {
         print("Afterwards, replace [layout] by `join`. A node that loses its disk can rejoin only through `join`.\n")?;
     }
@@ -55,9 +61,14 @@ pub(super) async fn run(args: RestoreArgs) -> Result<ExitCode, CliError> {
 }
 
 /// Restores a backup into a new local cluster, and then runs that cluster like `tidewater dev`.
-pub(in crate::cli) async fn dev(args: DevArgs, restore: DevRestore) -> Result<ExitCode, CliError> {
+pub(in crate::cli) async fn dev(
+    args: DevArgs,
+    restore: DevRestore,
+    overrides: Vec<String>,
+) -> Result<ExitCode, CliError> {
     let target = Target::open(&BackupSettings { target: Some(restore.from), ..BackupSettings::default() }).await?;
     let manifest = Catalog::select(&target, restore.backup.as_deref()).await?;
+    let manifest = if restore.from_replicas { intact_part(&target, &manifest, false).await? } else { manifest };
     let DevArgs { resp_port, quic_port, http_port, .. } = args;
     let spec = ClusterSpec { resp_port, quic_port, http_port, ..ClusterSpec::default() };
     let advance = download_progress("restore", manifest.summary().bytes, false);
@@ -65,7 +76,12 @@ pub(in crate::cli) async fn dev(args: DevArgs, restore: DevRestore) -> Result<Ex
     drop(advance);
     print(&format!("Restored {}.\n", describe(&manifest)))?;
     show::warn_if_partial(&manifest.summary());
-    crate::cli::dev::run(args).await
+    crate::cli::dev::run_with(args, overrides).await
+}
+
+/// Returns the backup without its damaged members, which then start empty.
+async fn intact_part(target: &Target, manifest: &Manifest, quiet: bool) -> Result<Manifest, CliError> {
+    Ok(without_damaged_members(target, manifest, &download_progress("check", manifest.summary().bytes, quiet)).await?)
 }
 
 fn describe(manifest: &Manifest) -> String {

@@ -10,7 +10,7 @@ use super::files::{make_certificates, refuse_foreign_folder, write_toml};
 use super::node::{POLL, State, indent, not_started};
 use super::process::{Signal, last_lines};
 use super::roster::{Entry, Roster};
-use super::{ClusterSpec, LocalEvent, LocalNode, Plan, settings};
+use super::{ClusterSpec, LocalEvent, LocalNode, NodeFlags, Plan, settings};
 use crate::admin::CliError;
 use crate::admin::lock::FolderLock;
 
@@ -20,6 +20,8 @@ pub struct LocalCluster {
     pub data: PathBuf,
     pub plan: Plan,
     pub allow_faults: bool,
+    /// The values of `--set` for every node.
+    overrides: Vec<String>,
     program: PathBuf,
     roster: Roster,
     /// The nodes that the cluster now has (`roster`), and removed nodes whose process has not ended yet.
@@ -63,10 +65,19 @@ impl LocalCluster {
         let nodes = roster.local_nodes(data);
         make_certificates(data, &nodes)?;
         settings::write_missing(&plan, &roster, &nodes)?;
-        let allow_faults = spec.allow_faults;
-        let mut cluster = Self { data: data.to_owned(), plan, allow_faults, program, roster, nodes, _lock: lock };
+        let (allow_faults, overrides) = (spec.allow_faults, Vec::new());
+        let mut cluster =
+            Self { data: data.to_owned(), plan, allow_faults, overrides, program, roster, nodes, _lock: lock };
         cluster.poll();
         Ok(cluster)
+    }
+
+    /// Validates `flags`, uses them for every later start of a node, and stores them for other processes.
+    pub(crate) fn set_flags(&mut self, flags: NodeFlags) -> Result<(), CliError> {
+        self.nodes.iter().try_for_each(|node| flags.check(&node.config))?;
+        flags.store(&self.data)?;
+        (self.allow_faults, self.overrides) = (flags.allow_faults, flags.overrides);
+        Ok(())
     }
 
     pub fn nodes(&self) -> &[LocalNode] {
@@ -174,7 +185,8 @@ impl LocalCluster {
     fn spawn(&mut self, number: u16) -> Result<(), CliError> {
         let node = self.nodes.iter_mut().find(|node| node.number == number);
         let node = node.ok_or_else(|| self.roster.no_such_node(number))?;
-        let (child, process) = node.spawn(&self.program, self.allow_faults)?;
+        let flags = NodeFlags { allow_faults: self.allow_faults, overrides: self.overrides.clone() };
+        let (child, process) = node.spawn(&self.program, &flags)?;
         node.state = State::Child(Box::new(child), process);
         Ok(())
     }

@@ -37,6 +37,22 @@ pub(super) fn size_problem(file: &BackupFile, found_bytes: Option<u64>) -> Optio
     }
 }
 
+/// The reason why objects could not be read.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum ReadError {
+    /// An object is missing or has the wrong contents, so another attempt would fail too.
+    #[error("{0}")]
+    Damaged(String),
+    #[error(transparent)]
+    Other(#[from] BackupError),
+}
+
+impl From<ReadError> for BackupError {
+    fn from(error: ReadError) -> Self {
+        Self(error.to_string())
+    }
+}
+
 /// Reads the object of a file in chunks, and fails after the last one unless the hash is right.
 struct ObjectReader<'a> {
     target: &'a Target,
@@ -46,19 +62,19 @@ struct ObjectReader<'a> {
 }
 
 impl<'a> ObjectReader<'a> {
-    async fn open(target: &'a Target, file: &'a BackupFile) -> Result<Self, BackupError> {
+    async fn open(target: &'a Target, file: &'a BackupFile) -> Result<Self, ReadError> {
         match size_problem(file, target.find(Folder::Objects, &file.sha256).await?.map(|entry| entry.bytes)) {
-            Some(problem) => Err(BackupError(problem)),
+            Some(problem) => Err(ReadError::Damaged(problem)),
             None => Ok(Self { target, file, offset: 0, hash: Context::new(&SHA256) }),
         }
     }
 
-    async fn next(&mut self) -> Result<Option<Bytes>, BackupError> {
+    async fn next(&mut self) -> Result<Option<Bytes>, ReadError> {
         let BackupFile { name, bytes, sha256 } = self.file;
         if self.offset == *bytes {
             return match hex::encode(self.hash.clone().finish()) == *sha256 {
                 true => Ok(None),
-                false => Err(BackupError(format!("objects/{sha256} ({name}) is damaged: its hash is wrong"))),
+                false => Err(ReadError::Damaged(format!("objects/{sha256} ({name}) is damaged: its hash is wrong"))),
             };
         }
         let end = (self.offset + CHUNK_BYTES).min(*bytes);
@@ -78,6 +94,17 @@ pub(super) async fn read(target: &Target, file: &BackupFile) -> Result<Vec<u8>, 
     Ok(bytes)
 }
 
+/// Checks the hashes of the objects of `files` without storing them. `advance` receives the size of each chunk.
+pub(super) async fn check_all(target: &Target, files: &[BackupFile], advance: &impl Fn(u64)) -> Result<(), ReadError> {
+    for file in files {
+        let mut reader = ObjectReader::open(target, file).await?;
+        while let Some(chunk) = reader.next().await? {
+            advance(chunk.len() as u64);
+        }
+    }
+    Ok(())
+}
+
 /// Creates and fsyncs a file in `folder` from its object, unless an earlier download has left an intact copy there.
 /// `advance` receives the size of each chunk.
 pub(super) async fn download(
@@ -85,13 +112,13 @@ pub(super) async fn download(
     file: &BackupFile,
     folder: &Path,
     advance: &impl Fn(u64),
-) -> Result<(), BackupError> {
+) -> Result<(), ReadError> {
     let path = folder.join(&file.name);
     let failed = || BackupError::io("write", &path);
     if let Ok(existing) = tokio::fs::metadata(&path).await {
         if existing.len() == file.bytes && has_hash(&path, &file.sha256).await? {
             advance(file.bytes);
-            return File::open(&path).await.map_err(failed())?.sync_all().await.map_err(failed());
+            return Ok(File::open(&path).await.map_err(failed())?.sync_all().await.map_err(failed())?);
         }
         tokio::fs::remove_file(&path).await.map_err(failed())?;
     }
@@ -103,7 +130,7 @@ pub(super) async fn download(
     }
     // Only `flush` reports the error of the last write.
     out.flush().await.map_err(failed())?;
-    out.sync_all().await.map_err(failed())
+    Ok(out.sync_all().await.map_err(failed())?)
 }
 
 async fn has_hash(path: &Path, sha256: &str) -> Result<bool, BackupError> {

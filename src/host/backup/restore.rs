@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
+use super::objects::ReadError;
 use super::{BackupError, Manifest, Target, blocking, objects, open_read_only};
 use crate::net::admin::AdminClient;
 use crate::net::tls::Identity;
@@ -27,7 +28,7 @@ pub(super) async fn download_member(
     member: &MemberFiles,
     folder: &Path,
     advance: &impl Fn(u64),
-) -> Result<(), BackupError> {
+) -> Result<(), ReadError> {
     let downloads = stream::iter(&member.files).map(|file| objects::download(target, file, folder, advance));
     downloads.buffer_unordered(DOWNLOADS_MAX).try_collect().await
 }
@@ -49,7 +50,13 @@ pub(crate) async fn restore_member(
     let folder = RestoreFolder::begin(data, &names)?;
     let (store_path, record) = (folder.store_path(), record.clone());
     if let Some(member) = member {
-        download_member(target, member, &store_path, advance).await?;
+        download_member(target, member, &store_path, advance).await.map_err(|error| match error {
+            ReadError::Damaged(why) if manifest.layout.replicas > 1 && manifest.members.len() > 1 => BackupError(format!(
+                "{why}\nTo start {name} empty and let it copy its data from the other replicas, add --from-replicas to \
+                 the restore. Writes that fewer than a majority of their owners acknowledged may be lost."
+            )),
+            error => error.into(),
+        })?;
         // Opening for writing would create whatever is missing, so first make sure that the files are a whole store.
         drop(open_read_only(&store_path)?);
     }

@@ -125,7 +125,13 @@ async fn an_intact_object_is_reused_and_a_damaged_one_is_replaced() {
     contents[3] = 8;
     fs::write(fixture.path("objects").join(&file.sha256), &contents).unwrap();
     let [first, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    assert!(download(&fixture.target, &file, first.path(), &|_| ()).await.unwrap_err().0.contains("hash is wrong"));
+    assert!(
+        download(&fixture.target, &file, first.path(), &|_| ())
+            .await
+            .unwrap_err()
+            .to_string()
+            .contains("hash is wrong")
+    );
     contents[3] = 7;
     assert_eq!(fixture.store(&contents).await.1, file.bytes);
     download(&fixture.target, &file, second.path(), &|_| ()).await.unwrap();

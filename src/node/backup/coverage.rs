@@ -55,6 +55,17 @@ impl Coverage {
         Ok(Self { included, is_complete })
     }
 
+    /// Counts the partitions for which `checkpoints` may lack a write that a majority of the owners acknowledged. Half
+    /// of the owners intersect every majority: one of two is enough, and so are two of three.
+    pub(crate) fn partitions_at_risk(view: &View, checkpoints: &BTreeMap<NodeId, Inventory>) -> usize {
+        let is_at_risk = |number: &u16| {
+            let copy_of = |node: NodeId| checkpoints.get(&node)?.partitions.get(usize::from(*number));
+            let copies = view.owners(Partition(*number)).filter_map(copy_of).filter(|copy| !copy.is_bootstrapping);
+            copies.count() * 2 < view.owner_count()
+        };
+        (0..view.layout.partitions).filter(is_at_risk).count()
+    }
+
     /// Checks that `counts` is true for a majority of each partition's owners. The error counts the failing partitions.
     pub(crate) fn check_majorities(view: &View, counts: impl Fn(NodeId, Partition) -> bool) -> Result<(), u32> {
         let is_uncovered = |partition: &Partition| {

@@ -1,0 +1,71 @@
+//! `tidewater keys`: prints the keys of one database, page by page.
+
+use std::process::ExitCode;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use serde_json::json;
+use tokio::sync::Mutex;
+
+use super::args::Output;
+use super::args::key_list::KeyListArgs;
+use super::render::{json_bytes, text};
+use super::{CliError, connect, print};
+use crate::api::resp::glob::Matcher;
+use crate::client::Client;
+use crate::data::id::Namespace;
+use crate::data::op::Kind;
+use crate::data::types::Type;
+use crate::transfer::overload::OverloadQueue;
+
+const PAGE_KEYS: u32 = 1_000;
+/// The most keys whose types are read at once.
+const READS_MAX: usize = 32;
+
+pub(super) async fn run(args: KeyListArgs, namespace: Namespace) -> Result<ExitCode, CliError> {
+    let client = connect::connect(&args.connect, args.reads.consistency()).await?.in_namespace(namespace);
+    let listed = list(&client, &args).await;
+    client.close();
+    listed.map(|()| ExitCode::SUCCESS)
+}
+
+async fn list(client: &Client, args: &KeyListArgs) -> Result<(), CliError> {
+    // The mutex lets a closure that the queue calls repeatedly advance the scan.
+    let (queue, scan) = (OverloadQueue::default(), &Mutex::new(client.scan(PAGE_KEYS)));
+    let mut left = args.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
+    while let Some(page) = queue.run(|| async move { scan.lock().await.next_page().await }).await? {
+        let matching = Matcher::default().filter(args.pattern.as_ref(), page, |(key, _)| &key.bytes);
+        let matching = matching.map_err(|refusal| CliError::failed(refusal.trim_start_matches("ERR ")))?;
+        for chunk in matching.chunks(READS_MAX) {
+            let lines = try_join_all(chunk.iter().map(|(key, kind)| line(client, &queue, args, &key.bytes, *kind)));
+            let lines: Vec<String> = lines.await?.into_iter().flatten().take(left).collect();
+            print(&lines.concat())?;
+            left -= lines.len();
+            if left == 0 {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the line for a scanned key, or `None` if the key does not have the wanted type.
+async fn line(
+    client: &Client,
+    queue: &OverloadQueue,
+    args: &KeyListArgs,
+    key: &Bytes,
+    kind: Kind,
+) -> Result<Option<String>, CliError> {
+    let is_json = args.connect.output == Output::Json;
+    // A scan reports sorted sets and HyperLogLogs as hashes.
+    let found = match kind == Kind::Hash && (is_json || args.type_name.is_some()) {
+        true => queue.run(|| client.types(key)).await?.value.first().copied(),
+        false => Some(Type::from(kind)),
+    };
+    let name = found.map(Type::name).filter(|name| args.type_name.as_deref().is_none_or(|wanted| wanted == *name));
+    Ok(name.map(|name| match is_json {
+        true => format!("{}\n", json!({ "key": json_bytes(key), "type": name })),
+        false => format!("{}\n", text(key).replace('\n', "\\n")),
+    }))
+}
