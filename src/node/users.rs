@@ -3,7 +3,7 @@
 //! ```text
 //! change:        fsync here --Entries--> every member: merge, fsync --Stored--> the outcome for the client
 //! anti-entropy:  --Summary--> a member with another table --Entries ..., Summary--> merge, fsync
-//! Meta 'U'  ->   UsersState
+//! Meta 'U'  ->   UsersState; its first byte is 7 if a user has rules for single commands
 //! ```
 //!
 //! A node that starts with an empty store cannot tell a new cluster from the loss of its disk, so its table counts as
@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::replica::decode;
-use crate::data::acl::table::{Entry, Table, Writer};
+use crate::data::acl::table::{Entry, EntryV7, Table, Writer};
 use crate::data::acl::user::User;
 use crate::data::id::{NodeId, hash64};
 use crate::storage::{Batch, Space, Storage, StoreError};
@@ -50,13 +50,24 @@ pub(crate) struct UsersState {
 impl UsersState {
     /// Reads the stored state, if there is one.
     pub(crate) fn load(store: &dyn Storage) -> Result<Option<Self>, StoreError> {
-        store.get(Space::Meta, KEY)?.map(|bytes| decode(&bytes, "the table of users")).transpose()
+        let Some(bytes) = store.get(Space::Meta, KEY)? else { return Ok(None) };
+        if !codec::is_v7(&bytes) {
+            return decode(&bytes, "the table of users").map(Some);
+        }
+        let (entries, is_complete) = codec::decode_v7(&bytes, codec::MESSAGE_BYTES_MAX).map_err(|error| {
+            StoreError::Corrupt { doing: "decoding the table of users", message: error.to_string() }
+        })?;
+        Ok(Some(Self { table: Table::from_v7(entries), is_complete }))
     }
 
     /// Returns the batch that stores this state. The commit must be fsynced.
     pub(crate) fn batch(&self) -> Batch {
         let mut batch = Batch::new();
-        batch.put(Space::Meta, KEY, codec::encode(self));
+        let bytes = match self.table.to_v7() {
+            Some(entries) => codec::encode_v7(&(entries, self.is_complete)),
+            None => codec::encode(self),
+        };
+        batch.put(Space::Meta, KEY, bytes);
         batch
     }
 }
@@ -70,6 +81,8 @@ pub(crate) struct Members {
     pub up: BTreeSet<NodeId>,
     /// True once the cluster version allows users.
     pub is_finalized: bool,
+    /// True once the cluster version allows rules for single commands.
+    pub allows_command_rules: bool,
     /// True if a member runs the first release, which proves that the cluster has no users.
     pub has_old_release: bool,
 }
@@ -92,6 +105,7 @@ impl Confirmed {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum WriteError {
     NotFinalized,
+    NoCommandRules,
     Incomplete,
     TableFull,
     Busy,
@@ -116,7 +130,7 @@ struct PendingChange {
 
 impl PendingChange {
     fn send(&self, members: &Members, out: &mut UsersOutbox) {
-        let message = UsersMessage::Entries { ticket: Some(self.ticket), entries: self.entries.clone() };
+        let message = UsersMessage::entries(Some(self.ticket), self.entries.clone());
         let unconfirmed = members.others.iter().filter(|member| !self.confirmed.contains(member));
         out.sends.extend(unconfirmed.map(|member| (*member, message.clone())));
     }
@@ -164,7 +178,8 @@ impl UserSync {
     }
 
     fn measure(&mut self) {
-        let bytes = codec::encode(&self.state.table);
+        let table = &self.state.table;
+        let bytes = table.to_v7().map_or_else(|| codec::encode(table), |entries| codec::encode_v7(&entries));
         (self.digest, self.table_bytes) = (hash64(&bytes), bytes.len());
     }
 
@@ -182,6 +197,8 @@ impl UserSync {
             return Err(WriteError::Incomplete);
         } else if !members.is_finalized {
             return Err(WriteError::NotFinalized);
+        } else if !members.allows_command_rules && users.iter().any(|(_, user)| user.has_command_rules()) {
+            return Err(WriteError::NoCommandRules);
         } else if self.is_full() && !only_removes() {
             return Err(WriteError::TableFull);
         } else if self.pending.len() >= PENDING_MAX {
@@ -264,6 +281,10 @@ impl UserSync {
                 out.sends.extend(ticket.map(|ticket| (from, UsersMessage::Stored { ticket })));
             }
             UsersMessage::Entries { .. } => {}
+            UsersMessage::EntriesV7 { ticket, entries } => {
+                let entries = entries.into_iter().map(|(name, entry)| (name, entry.into())).collect();
+                self.handle(now_us, from, UsersMessage::Entries { ticket, entries }, members, out);
+            }
             UsersMessage::Stored { ticket } => {
                 if let Some(change) = self.pending.iter_mut().find(|change| change.ticket == ticket && is_member) {
                     change.confirmed.insert(from);
@@ -281,10 +302,10 @@ impl UserSync {
         let (mut page, mut page_bytes) = (Vec::new(), 0);
         let mut entries = self.state.table.entries().peekable();
         while let Some((name, entry)) = entries.next() {
-            page_bytes += name.len() + codec::encode(entry).len();
+            page_bytes += name.len() + codec::encode(&EntryV7::from(entry.clone())).len();
             page.push((name.clone(), entry.clone()));
             if page_bytes >= PAGE_BYTES || entries.peek().is_none() {
-                out.sends.push((to, UsersMessage::Entries { ticket: None, entries: std::mem::take(&mut page) }));
+                out.sends.push((to, UsersMessage::entries(None, std::mem::take(&mut page))));
                 page_bytes = 0;
             }
         }
@@ -321,6 +342,8 @@ impl UserSync {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data::acl::rules::{self, Rule};
+    use crate::storage::MemoryStore;
 
     fn members(others: u64, is_finalized: bool) -> Members {
         Members { others: (1..=others).map(NodeId).collect(), is_finalized, ..Members::default() }
@@ -344,6 +367,25 @@ mod tests {
         assert!(!completes(&members(4, false), &[1, 1]) && completes(&members(4, false), &[1, 2]));
         assert!(!completes(&members(2, true), &[1]) && completes(&members(2, true), &[1, 2]));
         assert!(completes(&Members { has_old_release: true, ..members(2, false) }, &[]));
+    }
+
+    #[test]
+    fn command_rules_need_version_7_and_keep_their_encodings() {
+        let rules = [b"+get", b"-del"].map(|rule| Rule::parse(rule).unwrap());
+        let user = rules::apply(&User::initial_default(), &rules, Default::default()).unwrap();
+        let mut sync = UserSync::new(UsersState { is_complete: true, ..UsersState::default() }, 8);
+        let mut out = UsersOutbox::default();
+        for (allows_command_rules, expected) in [(false, Err(WriteError::NoCommandRules)), (true, Ok(8))] {
+            let members = Members { allows_command_rules, ..members(1, true) };
+            assert_eq!(sync.write(0, vec![("a".into(), user.clone())], &members, &mut out), expected);
+        }
+        let store = MemoryStore::new();
+        store.commit(&sync.state.batch(), true).unwrap();
+        let entries =
+            "01016101080101080103676574010364656c010101010000000000000000000000000000000000001f01012a01012a01012a00";
+        assert_eq!(hex::encode(store.get(Space::Meta, KEY).unwrap().unwrap()), format!("07{entries}01"));
+        assert_eq!(hex::encode(codec::encode_v6(&out.sends[0].1)), format!("06030108{entries}"));
+        assert_eq!(UsersState::load(&store), Ok(Some(sync.state)));
     }
 
     #[test]

@@ -13,6 +13,7 @@ use crate::data::acl::rules::{self, Rule};
 use crate::data::id::NodeId;
 use crate::node::users::{Members, TICK_US, UserSync, UsersOutbox, UsersState};
 use crate::storage::Storage;
+use crate::wire::codec;
 use crate::wire::users::UsersMessage;
 
 const NAMES: [&str; 3] = ["ada", "bob", "eve"];
@@ -26,6 +27,8 @@ type Known = BTreeSet<usize>;
 struct Change {
     name: &'static str,
     is_deletion: bool,
+    /// True if the user may run `DEL` after the change.
+    allows_del: bool,
     /// The passwords that the change removed. Every password is added only once.
     revoked: BTreeSet<PasswordHash>,
     /// The changes that the node making this change had already applied.
@@ -70,6 +73,8 @@ struct World {
     random: Random,
     now_us: u64,
     has_faults: bool,
+    /// An injected bug: nodes send every entry in the format of version 6, which has no rules for single commands.
+    sends_version_6: bool,
     nodes: Vec<Node>,
     packets: Vec<Packet>,
     changes: Vec<Change>,
@@ -91,7 +96,7 @@ impl World {
         let count = random.between(3, 5);
         let nodes = (0..count).map(|_| node(random.draw())).collect();
         let (packets, changes, coverage) = Default::default();
-        Self { seed, random, now_us: 0, has_faults: true, nodes, packets, changes, coverage }
+        Self { seed, random, now_us: 0, has_faults: true, sends_version_6: false, nodes, packets, changes, coverage }
     }
 
     fn is_cut(&self, at: usize) -> bool {
@@ -105,6 +110,7 @@ impl World {
             others: others().map(|other| NodeId(other as u64)).collect(),
             up: up.map(|other| NodeId(other as u64)).collect(),
             is_finalized: self.now_us >= self.nodes[at].finalized_us,
+            allows_command_rules: self.now_us >= self.nodes[at].finalized_us,
             has_old_release: false,
         }
     }
@@ -134,15 +140,24 @@ impl World {
 
     fn send(&mut self, from: usize, to: usize, message: UsersMessage) {
         let node = &self.nodes[from];
-        let carries: Known = match &message {
-            UsersMessage::Entries { ticket, entries } => {
-                // A resent change carries the entry as it was when the change was made.
-                let origin = ticket.and_then(|ticket| node.tickets.get(&ticket));
-                let known = origin.map_or(&node.known, |change| &self.changes[*change].past).iter().chain(origin);
-                known.copied().filter(|at| entries.iter().any(|(name, _)| name == self.changes[*at].name)).collect()
-            }
-            _ => Known::new(),
+        let (ticket, names): (_, Vec<&String>) = match &message {
+            UsersMessage::Entries { ticket, entries } => (*ticket, entries.iter().map(|(name, _)| name).collect()),
+            UsersMessage::EntriesV7 { ticket, entries } => (*ticket, entries.iter().map(|(name, _)| name).collect()),
+            _ => (None, Vec::new()),
         };
+        // A resent change carries the entry as it was when the change was made.
+        let origin = ticket.and_then(|ticket| node.tickets.get(&ticket));
+        let known = origin.map_or(&node.known, |change| &self.changes[*change].past).iter().chain(origin);
+        let carries: Known =
+            known.copied().filter(|at| names.iter().any(|name| *name == self.changes[*at].name)).collect();
+        let message = match message {
+            UsersMessage::EntriesV7 { ticket, entries } if self.sends_version_6 => UsersMessage::Entries {
+                ticket,
+                entries: entries.into_iter().map(|(name, entry)| (name, entry.into())).collect(),
+            },
+            message => message,
+        };
+        let message: UsersMessage = codec::decode_v6(&codec::encode_v6(&message), usize::MAX).unwrap();
         let copies = if self.has_faults { *self.random.pick(&[0, 0, 1, 1, 1, 2]) } else { 1 };
         for _ in 0..copies {
             let due_us = self.now_us + self.random.below(if self.has_faults { 1_500_000 } else { STEP_US });
@@ -185,12 +200,20 @@ impl World {
             rules::apply(&before, &rules, Salt::default()).unwrap_or_else(|_| before.clone())
         });
         let (revoked, is_deletion) = (&before.passwords - &after.passwords, !after.exists);
+        let allows_del = after.may_run("del");
         let (members, mut out) = (self.members(at), UsersOutbox::default());
         let node = &mut self.nodes[at];
         if let Ok(ticket) = node.sync.write(self.now_us, vec![(name.to_owned(), after)], &members, &mut out) {
             let number = self.changes.len();
             node.tickets.insert(ticket, number);
-            self.changes.push(Change { name, is_deletion, revoked, past: node.known.clone(), is_acknowledged: false });
+            self.changes.push(Change {
+                name,
+                is_deletion,
+                allows_del,
+                revoked,
+                past: node.known.clone(),
+                is_acknowledged: false,
+            });
             self.act_on(at, Known::from([number]), out);
         }
     }
@@ -205,6 +228,8 @@ impl World {
             13 => self.nodes[at].cut_until_us = self.now_us + self.random.below(5_000_000),
             14 => self.restart(at),
             15 => self.wipe(at),
+            16 => self.change(at, name, Some("+@write -del")),
+            17 => self.change(at, name, Some("+del")),
             _ => {}
         }
     }
@@ -235,11 +260,14 @@ impl World {
         assert!(!state.is_complete || node.known.is_superset(&node.owed), "seed {seed}: node {at} serves too early");
         for name in NAMES {
             let user = state.table.user(name);
+            let allows_del = user.may_run("del");
             let known = || node.known.iter().map(|at| (at, &self.changes[*at])).filter(|(_, one)| one.name == name);
             for (number, change) in known() {
                 assert!(user.passwords.is_disjoint(&change.revoked), "seed {seed}: a password of {name} was revived");
                 let is_recreated = || known().any(|(_, later)| !later.is_deletion && later.past.contains(number));
                 assert!(!change.is_deletion || !user.exists || is_recreated(), "seed {seed}: {name} was revived");
+                let is_granted_again = || known().any(|(_, later)| later.allows_del && later.past.contains(number));
+                assert!(change.allows_del || !allows_del || is_granted_again(), "seed {seed}: {name} regained DEL");
             }
         }
     }
@@ -283,4 +311,13 @@ fn users_converge_and_nothing_revoked_returns() {
     let totals = counts.map(|count| runs.iter().map(count).sum::<u64>());
     assert!(totals.iter().all(|total| *total >= 20), "the runs are too tame: {totals:?}");
     assert_eq!(run(0), runs[0], "a seed determines its run");
+}
+
+#[test]
+#[should_panic(expected = "regained DEL")]
+fn the_oracle_catches_a_message_that_drops_command_rules() {
+    let mut world = World { sends_version_6: true, ..World::new(0) };
+    world.settle();
+    world.change(0, "ada", Some("+@write -del"));
+    world.settle();
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::data::acl::table::Entry;
+use crate::data::acl::table::{Entry, EntryV7};
 
 /// A message about users. Like all messages, it is encoded by position: a later release may only append variants.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -15,4 +15,16 @@ pub(crate) enum UsersMessage {
     Entries { ticket: Option<u64>, entries: Vec<(String, Entry)> },
     /// Confirms that the entries with this ticket are fsynced and in force.
     Stored { ticket: u64 },
+    /// Like `Entries`, if a user has rules for single commands. No such user exists before cluster version 7.
+    EntriesV7 { ticket: Option<u64>, entries: Vec<(String, EntryV7)> },
+}
+
+impl UsersMessage {
+    /// Returns the message of the oldest version that carries `entries` whole.
+    pub(crate) fn entries(ticket: Option<u64>, entries: Vec<(String, Entry)>) -> Self {
+        if !entries.iter().any(|(_, entry)| entry.needs_v7()) {
+            return Self::Entries { ticket, entries };
+        }
+        Self::EntriesV7 { ticket, entries: entries.into_iter().map(|(name, entry)| (name, entry.into())).collect() }
+    }
 }

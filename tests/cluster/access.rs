@@ -504,3 +504,52 @@ async fn failures_and_administrative_actions_are_logged_without_secrets() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rules_for_single_commands_apply_on_every_node_and_survive_a_restart() {
+    within(LONGEST, async {
+        let mut cluster = start(2).await;
+        let mut narrow =
+            user(&cluster, "narrow", "~own:* &news +set +get +rename +keys +eval +subscribe +config|get").await;
+        for (line, reply) in
+            [("SET own:a 1", "+OK"), ("RENAME own:a own:b", "+OK"), ("GET own:b", "1"), ("KEYS *", "own:b")]
+        {
+            assert_eq!(flat(&mut narrow, line).await, reply, "{line}");
+        }
+        assert!(flat(&mut narrow, "CONFIG get databases").await.starts_with("databases"));
+        for line in ["GET other", "RENAME own:b other", "MGET own:b", "DEL own:b", "SCAN 0", "INFO", "CONFIG SET a b"] {
+            assert_refused(&mut narrow, line).await;
+        }
+        assert_eq!(narrow.line("EVAL return(redis.call('get',KEYS[1])) 1 own:b").await, "1");
+        assert!(narrow.line("EVAL redis.call('del',KEYS[1]) 1 own:b").await.contains("no permissions"));
+        assert_eq!(flat(&mut narrow, "SUBSCRIBE news").await, "subscribe news :1");
+        let mut wide = user(&cluster, "wide", "~* &* +@all").await;
+        assert_eq!([wide.line("PUBLISH news hello").await, narrow.reply().await], [":1", "*3"]);
+
+        let is_removable = |one: &&&Command| !one.has(commands::NO_AUTH) && !["tw.id", "tw.with"].contains(&one.name);
+        set_user(&cluster, "wide -@fast -@slow").await;
+        for command in commands::all().iter().filter(is_removable) {
+            assert_refused(&mut wide, &shortest_call(command)).await;
+        }
+        set_user(&cluster, "wide +@all -del -zadd -hget").await;
+        cluster.kill(2).await;
+        cluster.restart(2).await;
+        cluster.until_all_see_each_other().await;
+        let mut wide = login(&cluster, 2, "wide pw").await;
+        assert!(flat(&mut wide, "ACL GETUSER wide").await.contains("+@all -del -hget -zadd"));
+        assert_refused(&mut wide, "TW.WITH WRITE one -- DEL own:b").await;
+        assert_eq!(wide.line("MULTI").await, "+OK");
+        assert_refused(&mut wide, "DEL own:b").await;
+
+        for name in ["narrow", "wide"] {
+            issue(&cluster, name, "client").await;
+            let client = connect(&cluster, name).await.expect("connected").within(WAIT_MAX);
+            assert_denied(client.delete("own:b").await, name);
+            assert_denied(client.add_to_sorted_set("own:z", [("a", 1.0)]).await, name);
+            assert_denied(client.request("own:h", Op::HashPageRemove { from: 0, limit: 1 }).await, name);
+            assert_denied(client.explain(client.layout().0.members[0].id, "own:b").await, name);
+            assert_eq!(client.get("own:b").await.expect("allowed").value, Some("1".into()));
+        }
+    })
+    .await;
+}

@@ -6,8 +6,12 @@
 //!                              table: one entry per name, merged between nodes
 //! ```
 //!
-//! Every frontend describes a request as an [`Action`], so one rule set covers all protocols.
+//! Every frontend describes a request as an [`Action`], so one rule set covers all protocols. Rules for single
+//! commands also need the [`Scope`](commands::Scope) of the action.
 
+pub(crate) mod catalog;
+pub(crate) mod commands;
+pub(crate) mod equivalent;
 pub(crate) mod password;
 pub(crate) mod rules;
 pub(crate) mod table;
@@ -37,6 +41,11 @@ pub(crate) fn user_name(name: &[u8]) -> Option<&str> {
 pub(crate) fn printable(text: &[u8], bytes_max: usize) -> String {
     let ellipsis = if text.len() > bytes_max { "..." } else { "" };
     format!("{}{ellipsis}", text[..text.len().min(bytes_max)].escape_ascii())
+}
+
+/// Returns the first 32 bytes of `word` in lower case. Every keyword is shorter, so a truncated word matches none.
+fn keyword(word: &[u8]) -> String {
+    String::from_utf8_lossy(&word[..word.len().min(32)]).to_ascii_lowercase()
 }
 
 /// A group of commands that a user may be allowed to run.
@@ -115,6 +124,8 @@ impl<'a> Action<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Missing<'a> {
     Category(Category),
+    /// A rule has removed this command.
+    Command(&'static str),
     Key(&'a [u8]),
     Channel(&'a [u8]),
 }

@@ -5,9 +5,11 @@ use std::fmt;
 use bytes::Bytes;
 use thiserror::Error;
 
+use super::catalog::{ALWAYS_ALLOWED, Selection};
+use super::commands::CommandRules;
 use super::password::{Fingerprint, Salt, Secret};
 use super::user::{ALL_CATEGORIES, Patterns, User};
-use super::{Category, printable};
+use super::{Category, keyword, printable};
 
 /// Maximum number of rules in one change.
 const RULES_MAX: usize = 256;
@@ -42,6 +44,11 @@ pub(crate) enum Rule {
         category: Option<Category>,
         is_granted: bool,
     },
+    /// Grants or removes single commands.
+    Commands {
+        selection: Selection,
+        is_granted: bool,
+    },
     Reset,
     /// A rule of Redis that concerns `RESTORE` or selectors, which Tidewater does not have.
     NotApplicable(&'static str),
@@ -52,10 +59,12 @@ pub(crate) enum Rule {
 pub(crate) enum RuleError {
     #[error("Syntax error")]
     Syntax,
-    #[error("unknown category: use @read, @write, @pubsub, @monitor, @admin or @all")]
+    #[error("unknown category: ACL CAT lists the categories")]
     UnknownCategory,
-    #[error("rights are granted by category, because they also cover HTTP and QUIC: use +@read, +@write or +@admin")]
-    SingleCommand,
+    #[error("unknown command or subcommand: ACL CAT with a category lists the commands")]
+    UnknownCommand,
+    #[error("AUTH, HELLO, QUIT, RESET, TW.ID and TW.WITH are always allowed")]
+    AlwaysAllowed,
     #[error("selectors are not supported: use %R~ and %W~ patterns, or a second user")]
     Selector,
     #[error("a password has 1 to {PASSWORD_BYTES_MAX} bytes")]
@@ -99,11 +108,16 @@ impl Rule {
                 let name = keyword(name);
                 let category = Category::ALL.into_iter().find(|category| category.name() == name);
                 if category.is_none() && name != "all" {
-                    return Err(RuleError::UnknownCategory);
+                    let selection = Selection::group(&name).ok_or(RuleError::UnknownCategory)?;
+                    return Ok(Self::Commands { selection, is_granted: *sign == b'+' });
                 }
                 Ok(Self::Category { category, is_granted: *sign == b'+' })
             }
-            [b'+' | b'-', ..] => Err(RuleError::SingleCommand),
+            [b'-', name @ ..] if ALWAYS_ALLOWED.contains(&keyword(name).as_str()) => Err(RuleError::AlwaysAllowed),
+            [sign @ (b'+' | b'-'), name @ ..] => {
+                let selection = Selection::command(&keyword(name)).ok_or(RuleError::UnknownCommand)?;
+                Ok(Self::Commands { selection, is_granted: *sign == b'+' })
+            }
             [b'(', ..] => Err(RuleError::Selector),
             word => match keyword(word).as_str() {
                 "on" => Ok(Self::Enable(true)),
@@ -160,6 +174,17 @@ impl Rule {
             Self::Category { category, is_granted } => {
                 let bits = category.map_or(ALL_CATEGORIES, |category| category as u8);
                 user.categories = if *is_granted { user.categories | bits } else { user.categories & !bits };
+                match category {
+                    Some(category) => user.commands.yield_to(*category, *is_granted),
+                    None => user.commands = CommandRules::default(),
+                }
+            }
+            &Self::Commands { selection, is_granted } => {
+                if selection.includes_admin() {
+                    let bit = Category::Admin as u8;
+                    user.categories = if is_granted { user.categories | bit } else { user.categories & !bit };
+                }
+                user.commands.set(selection, is_granted);
             }
             Self::Reset => *user = User { exists: true, salt: user.salt, logouts: user.logouts, ..User::default() },
             Self::NotApplicable(_) => {}
@@ -189,6 +214,13 @@ impl fmt::Display for Rule {
             Self::ResetChannels => out.write_str("resetchannels"),
             Self::Category { category, is_granted } => {
                 write!(out, "{}@{}", if *is_granted { '+' } else { '-' }, category.map_or("all", Category::name))
+            }
+            Self::Commands { selection, is_granted } => {
+                let sign = if *is_granted { '+' } else { '-' };
+                match selection {
+                    Selection::Group(group) => write!(out, "{sign}@{group}"),
+                    Selection::Name(name) => write!(out, "{sign}{name}"),
+                }
             }
             Self::Reset => out.write_str("reset"),
             Self::NotApplicable(word) => out.write_str(word),
@@ -252,18 +284,17 @@ impl User {
         self.channels.iter().cloned().map(Rule::Channels).collect()
     }
 
-    /// Returns the rules that grant this user's categories.
+    /// Returns the rules that grant this user's categories, followed by its rules for single commands.
     pub(crate) fn category_rules(&self) -> Vec<Rule> {
         let has_all = self.categories == ALL_CATEGORIES;
         let granted = Category::ALL.into_iter().filter(|category| !has_all && self.has(*category));
         let granted = granted.map(|category| Rule::Category { category: Some(category), is_granted: true });
-        std::iter::once(Rule::Category { category: None, is_granted: has_all }).chain(granted).collect()
+        let commands = [true, false].into_iter().flat_map(|is_granted| {
+            let selections = self.commands.selections(is_granted, self.has(Category::Admin));
+            selections.into_iter().map(move |selection| Rule::Commands { selection, is_granted })
+        });
+        std::iter::once(Rule::Category { category: None, is_granted: has_all }).chain(granted).chain(commands).collect()
     }
-}
-
-/// Returns the first 32 bytes of `word` in lower case. Every keyword is shorter, so a truncated word matches none.
-fn keyword(word: &[u8]) -> String {
-    String::from_utf8_lossy(&word[..word.len().min(32)]).to_ascii_lowercase()
 }
 
 fn secret(password: &[u8]) -> Result<Secret, RuleError> {

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::DEFAULT_USER;
+use super::commands::CommandRules;
 use super::user::User;
 
 /// The random ID of one process that changes users. Each start picks a new one, so a wiped node cannot reuse a version.
@@ -24,7 +25,33 @@ pub(crate) struct Entry {
     siblings: BTreeMap<Writer, User>,
 }
 
+/// The encoding of an [`Entry`] that has rules for single commands. It needs cluster version 7.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct EntryV7 {
+    context: BTreeMap<Writer, u64>,
+    siblings: BTreeMap<Writer, (CommandRules, User)>,
+}
+
+impl From<Entry> for EntryV7 {
+    fn from(Entry { context, siblings }: Entry) -> Self {
+        let split = |(writer, mut user): (Writer, User)| (writer, (std::mem::take(&mut user.commands), user));
+        Self { context, siblings: siblings.into_iter().map(split).collect() }
+    }
+}
+
+impl From<EntryV7> for Entry {
+    fn from(EntryV7 { context, siblings }: EntryV7) -> Self {
+        let siblings = siblings.into_iter().map(|(writer, (commands, user))| (writer, User { commands, ..user }));
+        Self { context, siblings: siblings.collect() }
+    }
+}
+
 impl Entry {
+    /// Returns true if only an [`EntryV7`] can encode this entry.
+    pub(crate) fn needs_v7(&self) -> bool {
+        self.siblings.values().any(User::has_command_rules)
+    }
+
     /// Returns the effective user, which has only the logins and rights that all concurrent versions grant.
     fn user(&self) -> User {
         self.siblings.values().cloned().reduce(|all, one| all.intersect(&one)).unwrap_or_default()
@@ -58,6 +85,16 @@ impl Entry {
 pub(crate) struct Table(BTreeMap<String, Entry>);
 
 impl Table {
+    /// Returns the table in the format of cluster version 7, or `None` if the format of version 6 can hold it.
+    pub(crate) fn to_v7(&self) -> Option<Vec<(String, EntryV7)>> {
+        let converted = self.0.iter().map(|(name, entry)| (name.clone(), entry.clone().into()));
+        self.0.values().any(Entry::needs_v7).then(|| converted.collect())
+    }
+
+    pub(crate) fn from_v7(entries: Vec<(String, EntryV7)>) -> Self {
+        Self(entries.into_iter().map(|(name, entry)| (name, entry.into())).collect())
+    }
+
     /// Returns the effective user with this name, which may not [exist](User::exists).
     pub(crate) fn user(&self, name: &str) -> User {
         match self.0.get(name) {

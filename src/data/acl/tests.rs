@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 
+use super::catalog;
 use super::password::{Salt, Secret};
 use super::rules::{self, Rule, RuleError};
 use super::table::Table;
@@ -57,6 +58,39 @@ fn an_action_needs_its_category_and_its_pattern() {
     let narrowed = try_apply(&user, "-@read").unwrap();
     assert_eq!(narrowed.permits(Action::ReadWrite(b"app:1")), Err(Missing::Category(Category::Read)));
     assert!(narrowed.is_within(&user) && !user.is_within(&narrowed));
+}
+
+#[test]
+fn later_rules_for_commands_and_categories_override_earlier_ones() {
+    for (line, allowed, refused, described) in [
+        ("+GET +watch +@list", "get ping", "mget set", "-@all +get"),
+        ("+@all -del", "unlink", "del", "+@all -del"),
+        ("-del +@write", "del", "get", "-@all +@write"),
+        ("+@hyperloglog -@write", "pfcount", "pfadd get", "-@all +pfcount"),
+        ("-@scripting +@read +@hash", "get hset", "eval set", "-@all +@read +@hash -@scripting"),
+        ("+config -config|* -config +config|get -@all", "ping", "config|get", "-@all"),
+        ("+@all -slowlog", "info", "slowlog|get slowlog|*", "+@all -slowlog"),
+        (
+            "+@all -@dangerous",
+            "del acl|whoami",
+            "keys flushall acl|setuser",
+            "-@all +@read +@write +@pubsub +@monitor -@dangerous",
+        ),
+    ] {
+        let user = user(line);
+        assert!(allowed.split(' ').all(|name| user.may_run(name)), "{line}");
+        assert!(!refused.split(' ').any(|name| user.may_run(name)), "{line}");
+        assert_eq!(rights(&user), described);
+    }
+    assert_eq!(user("~* +@all -get").permits(Action::Read(b"k")), Err(Missing::Command("get")));
+    assert_eq!(user("~* +@all -@dangerous").permits(Action::ReadWrite(b"k")), Ok(()));
+}
+
+fn command_rules() -> impl Strategy<Value = User> {
+    let names = "@all @read @write @admin @string @dangerous @slow @scripting get del flushdb ping client client|id";
+    let rule =
+        ("[+-]", prop::sample::select(names.split(' ').collect::<Vec<_>>())).prop_map(|(sign, name)| sign + name);
+    prop::collection::vec(rule, 0..6).prop_map(|rules| user(&rules.join(" ")))
 }
 
 #[test]
@@ -123,7 +157,9 @@ fn bad_rules_name_their_cause() {
         ("hunter2".to_owned(), RuleError::Syntax),
         ("%X~a".to_owned(), RuleError::Syntax),
         ("+@everything".to_owned(), RuleError::UnknownCategory),
-        ("+get".to_owned(), RuleError::SingleCommand),
+        ("+gett".to_owned(), RuleError::UnknownCommand),
+        ("-config|sett".to_owned(), RuleError::UnknownCommand),
+        ("-auth".to_owned(), RuleError::AlwaysAllowed),
         ("(~a)".to_owned(), RuleError::Selector),
         (">".to_owned(), RuleError::PasswordLength),
         ("#abc".to_owned(), RuleError::BadHash),
@@ -248,6 +284,17 @@ fn run(steps: &[Step]) -> ([Table; 3], [u64; 3], Vec<Written>) {
 }
 
 proptest! {
+    #[test]
+    fn command_rules_are_described_exactly_and_merge_to_no_more(a in command_rules(), b in command_rules()) {
+        prop_assert_eq!(&user(&rights(&a)), &a);
+        let (both, is_within) = (a.intersect(&b), a.is_within(&b));
+        prop_assert!(both.is_within(&a) && a.deleted().is_within(&a));
+        for name in catalog::all().map(|command| command.name) {
+            prop_assert!(!both.may_run(name) || (a.may_run(name) && b.may_run(name)), "{}", name);
+            prop_assert!(!is_within || !a.may_run(name) || b.may_run(name), "{}", name);
+        }
+    }
+
     #[test]
     fn merging_is_commutative_associative_and_idempotent(steps in steps()) {
         let ([a, b, c], _, _) = run(&steps);

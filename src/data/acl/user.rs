@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::catalog::{self, Base};
+use super::commands::{CommandRules, Scope};
 use super::password::{PasswordHash, Salt};
 use super::{Action, Category, Missing};
 use crate::data::glob;
@@ -80,6 +82,9 @@ pub(crate) struct User {
     /// The number of times that the user has been disabled or deleted. A login ends when this changes, so an idle
     /// connection does not inherit the rights of a later user with the same name.
     pub logouts: u64,
+    /// The format of cluster version 6 lacks this field, so only an [`EntryV7`](super::table::EntryV7) encodes it.
+    #[serde(skip)]
+    pub(super) commands: CommandRules,
 }
 
 impl User {
@@ -113,16 +118,40 @@ impl User {
         self.categories & category as u8 != 0
     }
 
+    /// Returns true if the user has rules for single commands, which need cluster version 7.
+    pub(crate) fn has_command_rules(&self) -> bool {
+        !self.commands.is_empty()
+    }
+
     /// Returns true if the user may perform every action.
     pub(crate) fn is_unrestricted(&self) -> bool {
         self.categories == ALL_CATEGORIES
+            && self.commands.denied.is_empty()
             && [&self.readable, &self.writable, &self.channels].into_iter().all(Patterns::is_everything)
     }
 
+    /// Checks an action that belongs to no command.
+    #[cfg(test)]
+    pub(super) fn permits<'a>(&self, action: Action<'a>) -> Result<(), Missing<'a>> {
+        self.permits_in(Scope::Unnamed, action)
+    }
+
     /// Checks the user's rights for an action. The caller checks that the login is valid.
-    pub(crate) fn permits<'a>(&self, action: Action<'a>) -> Result<(), Missing<'a>> {
+    pub(crate) fn permits_in<'a>(&self, scope: Scope, action: Action<'a>) -> Result<(), Missing<'a>> {
+        let denied = match (scope, action) {
+            (Scope::Command(name), _) => self.commands.denied.contains(name).then_some(name),
+            (Scope::Unnamed, Action::Read(_)) => self.commands.denied_on_a_key(Category::Read),
+            (Scope::Unnamed, Action::Write(_)) => self.commands.denied_on_a_key(Category::Write),
+            (Scope::Unnamed | Scope::Step, _) => None,
+        };
+        if let Some(name) = denied {
+            return Err(Missing::Command(name));
+        }
+        let permits = |action| self.permits_in(scope, action);
         let require = |holds: bool, missing: Missing<'a>| if holds { Ok(()) } else { Err(missing) };
-        let category = |category: Category| require(self.has(category), Missing::Category(category));
+        let category = |category: Category| {
+            require(self.has(category) || self.commands.waives(category, scope), Missing::Category(category))
+        };
         match action {
             Action::Connect => Ok(()),
             Action::Monitor if self.has(Category::Read) || self.has(Category::Admin) => Ok(()),
@@ -131,12 +160,12 @@ impl User {
             Action::Use(wanted) => category(wanted),
             Action::Read(key) => category(Category::Read).and(require(self.readable.matches(key), Missing::Key(key))),
             Action::Write(key) => category(Category::Write).and(require(self.writable.matches(key), Missing::Key(key))),
-            Action::ReadWrite(key) => self.permits(Action::Write(key)).and(self.permits(Action::Read(key))),
+            Action::ReadWrite(key) => permits(Action::Write(key)).and(permits(Action::Read(key))),
             Action::WriteAll => {
                 category(Category::Write).and(require(self.writable.is_everything(), Missing::Key(EVERYTHING)))
             }
             Action::Touch(key) => {
-                let is_allowed = self.permits(Action::Read(key)).is_ok() || self.permits(Action::Write(key)).is_ok();
+                let is_allowed = permits(Action::Read(key)).is_ok() || permits(Action::Write(key)).is_ok();
                 require(is_allowed, Missing::Key(key))
             }
             Action::Channel(name) => {
@@ -166,11 +195,28 @@ impl User {
             writable: self.writable.intersect(&other.writable),
             channels: self.channels.intersect(&other.channels),
             logouts: self.logouts.max(other.logouts),
+            commands: self.commands.intersect(&other.commands),
         }
     }
 
     /// Returns true if this user has no login or right that `other` lacks.
     pub(crate) fn is_within(&self, other: &Self) -> bool {
-        Self { salt: self.salt, logouts: self.logouts, ..self.intersect(other) } == *self
+        let commands = self.commands.clone();
+        self.commands.granted.is_subset(&other.commands.granted)
+            && !other.commands.denied.iter().any(|name| self.may_run(name))
+            && Self { salt: self.salt, logouts: self.logouts, commands, ..self.intersect(other) } == *self
+    }
+
+    /// Returns true if the user may run the command `name` of the [`catalog`], given suitable keys or channels.
+    pub(crate) fn may_run(&self, name: &str) -> bool {
+        let Some(command) = catalog::named(name).filter(|_| self.exists) else { return false };
+        let permits = |action| self.permits_in(Scope::Command(command.name), action).is_ok();
+        match command.base {
+            Base::Login => permits(Action::Connect),
+            Base::Category(Category::Monitor) => permits(Action::Monitor),
+            Base::Category(category) => permits(Action::Use(category)),
+            Base::Flush => permits(Action::Admin) && permits(Action::Use(Category::Write)),
+            Base::Script => permits(Action::Use(Category::Read)) || permits(Action::Use(Category::Write)),
+        }
     }
 }

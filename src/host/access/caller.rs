@@ -5,8 +5,11 @@ use std::sync::{Arc, Mutex};
 
 use super::denials::Reason;
 use super::{Access, Origin, lock};
+use crate::data::acl::commands::Scope;
 use crate::data::acl::user::User;
-use crate::data::acl::{Action, Denial, Missing, printable};
+use crate::data::acl::{Action, Denial, Missing, equivalent, printable};
+use crate::data::op::Op;
+use crate::wire::carriers::op::{Decoded, carried_type, is_carrier};
 
 /// The longest part of a key or channel name that an error message or a log shows.
 const OBJECT_BYTES_MAX: usize = 128;
@@ -47,14 +50,37 @@ struct Inner {
     rights: Mutex<Rights>,
 }
 
-/// An authenticated client. Cheap to clone.
+/// An authenticated client, and the command for which its actions are checked. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Caller(Arc<Inner>);
+pub(crate) struct Caller(Arc<Inner>, Scope);
 
 impl Caller {
     pub(super) fn new(access: &Access, name: String, origin: Origin, proof: Proof, logouts: Option<u64>) -> Self {
         let rights = Rights { version: None, logouts, user: None, is_complete: false, is_unrestricted: false };
-        Self(Arc::new(Inner { access: access.clone(), name, origin, proof, rights: Mutex::new(rights) }))
+        Self(
+            Arc::new(Inner { access: access.clone(), name, origin, proof, rights: Mutex::new(rights) }),
+            Scope::Unnamed,
+        )
+    }
+
+    /// Returns this client with its actions checked in `scope`.
+    pub(crate) fn within(&self, scope: Scope) -> Self {
+        Self(self.0.clone(), scope)
+    }
+
+    /// Returns this client with its actions checked as those of a Redis command.
+    pub(crate) fn running(&self, command: &'static str) -> Self {
+        self.within(Scope::Command(command))
+    }
+
+    /// Returns this client with its actions checked as those of the Redis command that is equivalent to `op`.
+    pub(crate) fn performing(&self, op: &Op) -> Self {
+        let has_rules = self.with_rights(|rights| rights.user.as_deref().is_some_and(User::has_command_rules));
+        // The step of a transaction or script may contain any operation.
+        if !has_rules || (is_carrier(op) && carried_type(op).is_none()) {
+            return self.within(Scope::Unnamed);
+        }
+        self.within(equivalent::command(Decoded::new(op).operation(op)).map_or(Scope::Unnamed, Scope::Command))
     }
 
     /// Returns the user's name, or `certificate:NAME` for a certificate that names no user.
@@ -77,6 +103,10 @@ impl Caller {
                 let (what, category) = (printable(what.as_bytes(), OBJECT_BYTES_MAX), category.name());
                 let text = format!("User {name} has no permissions to run the '{what}' command: it needs @{category}");
                 (Reason::Command, what, Denial::Forbidden(text))
+            }
+            Ok(Err(Missing::Command(command))) => {
+                let text = format!("User {name} has no permissions to run the '{command}' command");
+                (Reason::Command, command.to_owned(), Denial::Forbidden(text))
             }
             Ok(Err(Missing::Key(key))) => {
                 let key = printable(key, OBJECT_BYTES_MAX);
@@ -119,7 +149,7 @@ impl Caller {
                 Err(Denial::NotReady)
             }
             Some(_) if action == Action::Maintain && matches!(self.0.proof, Proof::Certificate { .. }) => Ok(Ok(())),
-            Some(user) => Ok(user.permits(action)),
+            Some(user) => Ok(user.permits_in(self.1, action)),
         })
     }
 

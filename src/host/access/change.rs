@@ -37,6 +37,10 @@ pub(crate) enum ChangeError {
     TooManyNames,
     #[error("nodes of the first release would ignore users; run `tidewater upgrade finalize` first")]
     NotFinalized,
+    #[error(
+        "rules for single commands and their groups need cluster version 7; run `tidewater upgrade finalize` first"
+    )]
+    NoCommandRules,
     #[error("this node is not a member of a cluster; change users on a member")]
     NotMember,
     #[error("the users, including deleted ones, have reached the limit of {TABLE_BYTES_MAX} bytes")]
@@ -69,6 +73,7 @@ impl From<WriteError> for ChangeError {
     fn from(error: WriteError) -> Self {
         match error {
             WriteError::NotFinalized => Self::NotFinalized,
+            WriteError::NoCommandRules => Self::NoCommandRules,
             WriteError::Incomplete => Self::Denied(Denial::NotReady),
             WriteError::TableFull => Self::TableFull,
             WriteError::Busy => Self::Busy,
@@ -80,7 +85,7 @@ impl Access {
     /// Creates or changes a user. Returns once a majority of the members, and every member that is up, enforce the
     /// change. If any rule is invalid, nothing changes.
     pub(crate) async fn set_user(&self, caller: &Caller, name: &[u8], rules: &[Bytes]) -> Result<(), ChangeError> {
-        caller.authorize(Action::Admin, "acl|setuser")?;
+        caller.running("acl|setuser").authorize(Action::Admin, "acl|setuser")?;
         let name = user_name(name).ok_or(ChangeError::BadName)?.to_owned();
         let mut parsed = Vec::new();
         for (at, rule) in rules.iter().enumerate() {
@@ -91,7 +96,7 @@ impl Access {
 
     /// Deletes users, and returns how many of them existed. It waits like [`Access::set_user`].
     pub(crate) async fn delete_users(&self, caller: &Caller, names: &[Bytes]) -> Result<usize, ChangeError> {
-        caller.authorize(Action::Admin, "acl|deluser")?;
+        caller.running("acl|deluser").authorize(Action::Admin, "acl|deluser")?;
         if names.len() > DELETED_MAX {
             return Err(ChangeError::TooManyNames);
         }

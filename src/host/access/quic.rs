@@ -23,10 +23,12 @@ pub(in crate::host) fn admit(access: &Access, link: &Link, message: &ClientMessa
         // A certificate that names no user may read and write every key.
         ClientMessage::Request { .. } if link.user().is_none() => return true,
         ClientMessage::Request { request, .. } => {
-            submit::authorize(&access.link(link), &request.key, &request.op, None)
+            submit::authorize(&access.link(link).performing(&request.op), &request.key, &request.op, None)
         }
-        ClientMessage::Scan { .. } => check(Action::Scan, "scan"),
-        ClientMessage::Where { key, .. } => check(Action::Read(&key.bytes), "where"),
+        ClientMessage::Scan { .. } => access.link(link).running("scan").authorize(Action::Scan, "scan"),
+        ClientMessage::Where { key, .. } => {
+            access.link(link).running("tw.where").authorize(Action::Read(&key.bytes), "where")
+        }
         ClientMessage::Explain { key, .. } if key.bytes.starts_with(PROBE_PREFIX) => check(Action::Monitor, "status"),
         ClientMessage::Explain { key, .. } => check(Action::Read(&key.bytes), "explain"),
         ClientMessage::Status { .. } => check(Action::Monitor, "status"),
@@ -74,6 +76,6 @@ pub(in crate::host) fn admit_admin(access: &Access, link: &Link, ticket: u64, re
 /// Runs a scan, and sends only the keys that the certificate's user may read.
 pub(in crate::host) async fn scan_for_user(handle: Handle, link: Link, ticket: u64, scan: ScanRequest) {
     let page = handle.scan(scan).await;
-    let page = submit::check_page(&handle.access().link(&link), page);
+    let page = submit::check_page(&handle.access().link(&link).running("scan"), page);
     send_to_client(&link, &ServerMessage::ScanPage { ticket, page });
 }

@@ -23,7 +23,7 @@ use crate::host::shared::LaneShared;
 use crate::host::{HostError, clock};
 use crate::net::task;
 use crate::node::users::{Members, TICK_US, UserSync, UsersOutbox, UsersState};
-use crate::ring::record::FIRST_VERSION;
+use crate::ring::record::{FIRST_VERSION, RECORD_VERSION};
 use crate::storage::Storage;
 use crate::wire::frame::Class;
 use crate::wire::peer_frame::PeerFrame;
@@ -250,6 +250,7 @@ fn members(handle: &Handle, shared: &LaneShared) -> Members {
     Members {
         up: others.iter().copied().filter(|member| view.is_up(*member)).collect(),
         is_finalized: record.version > FIRST_VERSION,
+        allows_command_rules: record.version > RECORD_VERSION,
         has_old_release: others.iter().any(|member| shared.peers.has_v5_link(*member)),
         others,
     }

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use super::{Access, Caller, lock};
-use crate::data::acl::Action;
 use crate::data::acl::table::Table;
 use crate::data::acl::user::User;
 use crate::data::id::NodeId;
@@ -49,7 +48,7 @@ impl Access {
             let has_login = !user.passwords.is_empty()
                 || self.needs_no_password(name, user)
                 || self.has_configured_passwords(name, user);
-            user.is_enabled && has_login && user.permits(Action::Admin).is_ok()
+            user.is_enabled && has_login && user.may_run("acl|setuser")
         })
     }
 

@@ -166,3 +166,25 @@ async fn protected_status_needs_a_monitoring_user_and_faults_are_audited() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_route_follows_the_rule_for_its_redis_command() {
+    let cluster = start_with_password(1, "").await;
+    add_users(&cluster, &["narrow ~h +hset +hget +scan", "wide ~* +@all -del -hdel -hgetall -expire"]).await;
+    for user in ["narrow:pw", "wide:pw"] {
+        let http = Http::new(&cluster, 1).login(user);
+        http.send("POST /v1/hashes/h", r#"{"set": [{"field": "f", "value": "v"}]}"#).await.ok();
+        for (line, body) in [
+            ("POST /v1/hashes/h", r#"{"remove": ["f"]}"#),
+            ("PUT /v1/ttl/h", r#"{"ttl": "1ms"}"#),
+            ("DELETE /v1/kv/h", ""),
+            ("GET /v1/hashes/h", ""),
+            ("GET /v1/replica/h", ""),
+        ] {
+            assert_eq!(http.send(line, body).await.problem(), "403 NOPERM", "{user}: {line}");
+        }
+        assert_eq!(http.batch([json!({ "op": "delete", "key": "h" })]).await[0]["error"]["code"], "NOPERM");
+        assert_eq!(http.get("/v1/hashes/h?field=f").await.ok()["fields"][0]["value"], "v");
+        assert_eq!(http.get("/v1/keys?timeout=60s").await.ok()["keys"], json!([{ "key": "h", "type": "hash" }]));
+    }
+}

@@ -20,6 +20,7 @@ use super::{body, guard, login};
 use crate::api::backend::Through;
 use crate::api::http::connection::Connection;
 use crate::api::http::response;
+use crate::data::acl::commands::Scope;
 use crate::data::acl::{Action, Category, Denial};
 use crate::data::consistency::Consistency;
 use crate::data::id::{Namespace, OpId, hash64, mix64};
@@ -60,7 +61,7 @@ impl Call {
     pub async fn admit(api: Arc<Api>, route: &'static Route, request: HttpRequest) -> Result<Self, Problem> {
         let (head, unread) = request.into_parts();
         let connection = Connection::of(&head);
-        let caller = authenticate(&api, route, &head, &connection).await?;
+        let caller = authenticate(&api, route, &head, &connection).await?.map(|caller| caller.within(scope(route)));
         guard::check_addressee(&head.headers, api.node.name())?;
         guard::check_unsupported_headers(&head.headers)?;
         let query = Query::parse(head.uri.query().unwrap_or_default(), &route.parameters())?;
@@ -154,7 +155,10 @@ impl Call {
     pub async fn execute(&self, key: Bytes, op: Op, number: usize) -> Result<(Reply, Receipt), Problem> {
         let node = &self.api.node;
         let key = self.key_named(key)?;
-        submit::authorize(self.caller()?, &key, &op, Some(&self.route.name()))?;
+        // A listing reads the types of its keys as a part of its scan.
+        let caller = self.caller()?;
+        let caller = if self.route.handler.is_data_request() { &caller.performing(&op) } else { caller };
+        submit::authorize(caller, &key, &op, Some(&self.route.name()))?;
         self.check_consistency()?;
         if !op.is_read() {
             self.check_not_abandoned().await?;
@@ -220,6 +224,15 @@ async fn authenticate(
     guard::check_host(&head.headers, advertised.chain(&api.settings.hosts).map(String::as_str))?;
     guard::check_origin(&head.headers)?;
     login::log_in(api, &head.headers, connection).await.map(Some)
+}
+
+/// Returns the scope in which a request to `route` is admitted. The command of a data request depends on its body.
+fn scope(route: &Route) -> Scope {
+    match route.handler {
+        Handler::Action(_) | Handler::Batch => Scope::Step,
+        Handler::Keys => Scope::Command("scan"),
+        Handler::Replica | Handler::Cluster | Handler::Faults => Scope::Unnamed,
+    }
 }
 
 /// Returns the minimum right that a request to `route` needs. It is checked before the body is read, and each operation

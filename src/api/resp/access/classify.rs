@@ -86,6 +86,34 @@ pub(in crate::api::resp) fn commands_of(table: Table, category: Category) -> Vec
 mod tests {
     use super::*;
     use crate::api::resp::commands;
+    use crate::data::acl::catalog::{self, ALWAYS_ALLOWED, Base, GROUPS};
+
+    #[test]
+    fn the_catalog_of_the_rules_agrees_with_the_command_table() {
+        for Command { name, .. } in commands::all() {
+            assert!(
+                catalog::of_call(name, b"").is_some() != ALWAYS_ALLOWED.contains(name),
+                "add {name} to data/acl/catalog.rs"
+            );
+        }
+        for entry in catalog::all() {
+            let (_, command) = commands::find(entry.container().as_bytes()).unwrap();
+            let base = match need(command, &entry.name.split('|').map(Bytes::from).collect::<Vec<_>>()) {
+                Need::Connect => Base::Login,
+                Need::Monitor => Base::Category(Category::Monitor),
+                Need::Read => Base::Category(Category::Read),
+                Need::Write => Base::Category(Category::Write),
+                Need::Flush => Base::Flush,
+                Need::Script => Base::Script,
+                Need::Channels { .. } => Base::Category(Category::PubSub),
+                Need::Admin { .. } => Base::Category(Category::Admin),
+            };
+            assert_eq!(entry.base, base, "{entry:?}");
+            for group in command.categories().into_iter().map(|name| &name[1..]).filter(|name| GROUPS.contains(name)) {
+                assert!(entry.is_in(group), "{entry:?} lacks {group}");
+            }
+        }
+    }
 
     #[test]
     fn an_unclassified_command_or_subcommand_needs_admin() {

@@ -13,7 +13,8 @@ use super::context::{Call, Command, Server};
 use super::error::{self, Refusal};
 use super::flags::{MOVABLE, NO_AUTH};
 use super::plan::Plan;
-use crate::data::acl::{Action, Category, Denial};
+use crate::data::acl::commands::Scope;
+use crate::data::acl::{Action, Category, Denial, catalog};
 use crate::host::access::{Access, Caller};
 use crate::host::locks::lock_anyway as lock;
 use crate::host::submit;
@@ -48,7 +49,7 @@ pub(super) fn reset(session: &mut Session, server: &Server) {
 
 fn set_caller(session: &mut Session, caller: Option<Caller>) {
     session.authenticated = caller.is_some();
-    *lock(&session.client.login.caller) = caller;
+    *lock(&session.client.login.caller) = caller.map(|caller| caller.within(Scope::Step));
 }
 
 /// Stores `work`, which will produce the command's reply, and returns the [`DEFERRED`] error for the handler to return.
@@ -107,10 +108,18 @@ pub(super) fn check_command(
             return Err(error::NO_AUTH.into());
         }
     };
-    if is_restricted {
-        authorize(&caller, need(command, arguments), command, arguments)?;
+    if !is_restricted {
+        return Ok(None);
     }
-    Ok(is_restricted.then_some(caller))
+    let caller = running(&caller, command, arguments);
+    authorize(&caller, need(command, arguments), command, arguments)?;
+    Ok(Some(caller))
+}
+
+/// Returns `caller` with its rules for this command or subcommand in force.
+fn running(caller: &Caller, command: &Command, arguments: &[Bytes]) -> Caller {
+    let entry = catalog::of_call(command.name, arguments.get(1).map_or(&[][..], |first| &first[..]));
+    caller.running(entry.map_or(command.name, |entry| entry.name))
 }
 
 /// Audits an administrative command that its handler has accepted. Rejected ones are left out, because client libraries
@@ -128,7 +137,7 @@ pub(super) fn audit(command: &Command, arguments: &[Bytes], client: &Client) {
 /// Checks a command that a transaction queues. `check_command` checks it again, and audits it, when it runs.
 pub(super) fn check_queued(command: &Command, arguments: &[Bytes], client: &Client) -> Result<(), Denial> {
     match client.caller().filter(|caller| !caller.is_unrestricted() && !command.has(NO_AUTH)) {
-        Some(caller) => authorize(&caller, need(command, arguments), command, arguments),
+        Some(caller) => authorize(&running(&caller, command, arguments), need(command, arguments), command, arguments),
         None => Ok(()),
     }
 }

@@ -6,6 +6,7 @@ use super::prelude::*;
 use crate::api::resp::access;
 use crate::api::resp::client_state::{Finish, Session};
 use crate::api::resp::error::NO_AUTH;
+use crate::data::acl::catalog::{GROUPS, Selection};
 use crate::data::acl::user::User;
 use crate::data::acl::{Category, rules, user_name};
 use crate::host::access::{Access, Caller, ChangeError, DenialEntry};
@@ -141,7 +142,10 @@ fn log_entry(entry: DenialEntry, now_ms: u64) -> Frame {
 
 /// Returns the names of the categories, or the commands of the category `name`.
 fn categories(call: &Call<'_>, name: Option<&Bytes>) -> Result<Vec<&'static str>, Refusal> {
-    let Some(name) = name else { return Ok(Category::ALL.map(Category::name).to_vec()) };
+    let Some(name) = name else { return Ok(Category::ALL.map(Category::name).into_iter().chain(GROUPS).collect()) };
+    if let Some(group) = Selection::group(&word(name).to_lowercase()) {
+        return Ok(group.commands().map(|command| command.name).collect());
+    }
     let category = Category::ALL.into_iter().find(|category| is(name, category.name()));
     let category = category.ok_or_else(|| format!("ERR Unknown category '{}'", word(name)))?;
     Ok(access::commands_of(call.server.commands, category))
@@ -155,4 +159,17 @@ fn generate_password(bits: Option<&Bytes>) -> Result<String, Refusal> {
     let mut digits = hex::encode(clock::random_bytes::<{ PASSWORD_BITS_MAX as usize / 8 }>());
     digits.truncate((bits as usize).div_ceil(4));
     Ok(digits)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::resp::commands::refused::REFUSED;
+
+    #[test]
+    fn a_rule_may_name_an_unsupported_command() {
+        for name in REFUSED.iter().flat_map(|(names, _)| names.iter()) {
+            assert!(Selection::command(&name.to_lowercase()).is_some(), "add {name} to data/acl/catalog.rs");
+        }
+    }
 }

@@ -1,0 +1,95 @@
+//! A user's rules for single commands, which are exceptions from its categories.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::Category;
+use super::catalog::{self, Base, CommandInfo, GROUPS, Selection};
+
+/// The command for which an action is checked.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Scope {
+    /// A request that has no equivalent among the Redis commands, such as `tidewater explain`.
+    Unnamed,
+    /// The command with this name in the [`catalog`].
+    Command(&'static str),
+    /// A part of a request whose command is checked separately, such as the second step of a `RENAME`.
+    Step,
+}
+
+/// Two disjoint sets of names from the [`catalog`]. The fields are part of the stored format of cluster version 7.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct CommandRules {
+    /// The commands that need no category. The user's key and channel patterns still apply.
+    pub(super) granted: BTreeSet<String>,
+    pub(super) denied: BTreeSet<String>,
+}
+
+fn entries(names: &BTreeSet<String>) -> impl Iterator<Item = &'static CommandInfo> {
+    names.iter().filter_map(|name| catalog::named(name))
+}
+
+impl CommandRules {
+    pub(super) fn is_empty(&self) -> bool {
+        self.granted.is_empty() && self.denied.is_empty()
+    }
+
+    pub(super) fn set(&mut self, selection: Selection, is_granted: bool) {
+        let Self { granted, denied } = self;
+        let (into, from) = if is_granted { (granted, denied) } else { (denied, granted) };
+        for command in selection.commands() {
+            from.remove(command.name);
+            into.insert(command.name.to_owned());
+        }
+    }
+
+    /// Drops the rules that a later rule for `category` contradicts. For example, `-del +@write` allows `DEL`.
+    pub(super) fn yield_to(&mut self, category: Category, is_granted: bool) {
+        let contradicted = if is_granted { &mut self.denied } else { &mut self.granted };
+        contradicted.retain(|name| !catalog::named(name).is_some_and(|command| command.belongs_to(category)));
+    }
+
+    /// Returns true if a granted command makes `category` unnecessary in `scope`.
+    pub(super) fn waives(&self, category: Category, scope: Scope) -> bool {
+        match (scope, category) {
+            (Scope::Command(name), _) => self.granted.contains(name),
+            (Scope::Step, Category::Read | Category::Write) => entries(&self.granted).any(CommandInfo::uses_keys),
+            (Scope::Step, Category::PubSub) => entries(&self.granted).any(|command| command.belongs_to(category)),
+            (Scope::Step, Category::Monitor | Category::Admin) | (Scope::Unnamed, _) => false,
+        }
+    }
+
+    /// Returns a denied command of `category` whose work an unnamed request on one key could do. For example,
+    /// `tidewater explain` shows the value that `-get` withholds. The dangerous commands name no key.
+    pub(super) fn denied_on_a_key(&self, category: Category) -> Option<&'static str> {
+        let is_comparable =
+            |command: &&CommandInfo| command.base == Base::Category(category) && !command.is_in("dangerous");
+        entries(&self.denied).find(is_comparable).map(|command| command.name)
+    }
+
+    pub(super) fn intersect(&self, other: &Self) -> Self {
+        Self { granted: &self.granted & &other.granted, denied: &self.denied | &other.denied }
+    }
+
+    /// Returns few selections that together name exactly the granted commands, or the denied ones. `has_admin` is true
+    /// if the user has `@admin`, which no selection may change.
+    pub(super) fn selections(&self, is_granted: bool, has_admin: bool) -> Vec<Selection> {
+        let names = if is_granted { &self.granted } else { &self.denied };
+        let groups =
+            GROUPS.into_iter().map(Selection::Group).filter(|group| !group.includes_admin() || has_admin == is_granted);
+        let single = entries(names).flat_map(|command| [command.container(), command.name]).map(Selection::Name);
+        let (mut covered, mut selections) = (BTreeSet::new(), Vec::new());
+        for selection in groups.chain(single) {
+            let before = covered.len();
+            if before == names.len() {
+                break;
+            }
+            if selection.commands().all(|command| names.contains(command.name)) {
+                covered.extend(selection.commands().map(|command| command.name));
+                selections.extend((covered.len() > before).then_some(selection));
+            }
+        }
+        selections
+    }
+}

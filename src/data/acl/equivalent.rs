@@ -1,0 +1,72 @@
+//! The Redis command whose rules apply to an operation that arrives over HTTP or QUIC.
+
+use crate::data::hyperloglog::SketchOp;
+use crate::data::operation::{FlagOp, HashOp, KeyOp, Operation, SetOp, SiblingsOp, StringOp};
+use crate::data::sorted::{Range, SortedOp};
+
+/// Returns the command that does the same as `operation`, or `None` if no single command does.
+pub(crate) fn command(operation: Operation<'_>) -> Option<&'static str> {
+    Some(match operation {
+        Operation::Key(op) => match op {
+            KeyOp::Type | KeyOp::Types => "type",
+            KeyOp::Exists => "exists",
+            KeyOp::Expiry => "ttl",
+            KeyOp::SetExpiry(Some(_), _) => "expire",
+            KeyOp::SetExpiry(None, _) => "persist",
+            KeyOp::Delete | KeyOp::DeleteRest => "del",
+        },
+        Operation::String(op) => match op {
+            StringOp::Get => "get",
+            StringOp::Set { .. } => "set",
+            StringOp::GetDelete => "getdel",
+            StringOp::GetExpire(_) => "getex",
+            StringOp::Append(_) => "append",
+        },
+        Operation::Counter(increment) => increment.field.map_or("incrby", |_| "hincrby"),
+        Operation::Set(op) => match op {
+            SetOp::Add(_) => "sadd",
+            SetOp::Remove(_) => "srem",
+            SetOp::Contains(_) => "sismember",
+            SetOp::Members | SetOp::Page { remove: false, .. } => "smembers",
+            SetOp::Length => "scard",
+            SetOp::Pick { remove: false, .. } => "srandmember",
+            SetOp::Pick { remove: true, .. } => "spop",
+            SetOp::Page { remove: true, .. } => return None,
+        },
+        Operation::Hash(op) => match op {
+            HashOp::Set { absent_only: false, .. } => "hset",
+            HashOp::Set { absent_only: true, .. } => "hsetnx",
+            HashOp::Get(_) => "hget",
+            HashOp::Remove(_) => "hdel",
+            HashOp::All | HashOp::Page { remove: false, .. } => "hgetall",
+            HashOp::Length => "hlen",
+            HashOp::Page { remove: true, .. } => return None,
+        },
+        Operation::Sorted(op) => sorted_command(op),
+        Operation::HyperLogLog(SketchOp::Merge(_)) => "pfadd",
+        Operation::HyperLogLog(SketchOp::Count | SketchOp::Registers) => "pfcount",
+        Operation::Siblings(SiblingsOp::Get) => "tw.get",
+        Operation::Siblings(SiblingsOp::Put { .. }) => "tw.put",
+        Operation::Flag(FlagOp::Get | FlagOp::Set(_)) => "tw.flag",
+    })
+}
+
+fn sorted_command(op: &SortedOp) -> &'static str {
+    match op {
+        SortedOp::Add { .. } => "zadd",
+        SortedOp::Increment { .. } => "zincrby",
+        SortedOp::Remove { .. } => "zrem",
+        SortedOp::Scores { .. } => "zscore",
+        SortedOp::Range { .. } => "zrange",
+        SortedOp::Count { range } if *range == Range::ALL => "zcard",
+        SortedOp::Count { .. } => "zcount",
+        SortedOp::Rank { .. } => "zrank",
+        SortedOp::Page { .. } => "zscan",
+        SortedOp::Pick { .. } => "zrandmember",
+        SortedOp::RemoveRange { selection, .. } => match selection.range {
+            Range::Rank(..) => "zremrangebyrank",
+            Range::Score(..) => "zremrangebyscore",
+            Range::Name(..) => "zremrangebylex",
+        },
+    }
+}
