@@ -33,6 +33,7 @@ test-diagnosis: setup-dashboard
 test-dashboard: setup-dashboard $(HTTP_BUILD) ## partition and heal a cluster from the dashboard in headless Chromium, with screenshots
 	@missing=""; command -v "$${CHROMIUM:-chromium}" >/dev/null || missing=" chromium fonts-dejavu-core"; $(call install,$$missing)
 	$(WITH_CLUSTER) --allow-faults --zones=3 -- node tests/http/dashboard.test.js {url} $(TARGET_DIR)/screenshots
+	node tests/http/large_cluster.test.js $(TARGET_DIR)/screenshots
 
 test-openapi: $(HTTP_BUILD) ## test the HTTP API against its OpenAPI document with schemathesis
 	@missing=""; python3 -c 'import ensurepip, venv' 2>/dev/null || missing=" python3 python3-venv"; $(call install,$$missing)

@@ -2,20 +2,13 @@
 // The cluster must be new, have three nodes and allow faults. CHROMIUM names the browser if it is not on PATH.
 
 import assert from "node:assert/strict";
-import { existsSync } from "node:fs";
-import { delimiter, join } from "node:path";
-import { after, test } from "node:test";
-import { chromium } from "playwright-core";
+import { join } from "node:path";
+import { test } from "node:test";
+import { browser } from "./browser.js";
 
 const [url, screenshots] = process.argv.slice(2);
 const NODES = ["n1", "n2", "n3"];
 const DESKTOP = { width: 1280, height: 900 };
-
-const browser = await chromium.launch({
-  executablePath: process.env.CHROMIUM ?? process.env.PATH.split(delimiter).map((folder) => join(folder, "chromium")).find(existsSync),
-  args: ["--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
-});
-after(() => browser.close());
 
 const page = await browser.newPage({ viewport: DESKTOP, colorScheme: "light" });
 page.setDefaultTimeout(90_000);

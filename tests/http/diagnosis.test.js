@@ -3,6 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { diagnose } from "../../src/api/http/dashboard/diagnosis.js";
+import { listed } from "../../src/api/http/dashboard/dom.js";
 
 /** Returns the summary of a cluster that is split into `sides`, which list member indices. Other members are dead. */
 function summary(size, ring, ...sides) {
@@ -39,4 +40,10 @@ test("a share is never rounded to all keys or to none", () => {
   const text = summary(6, ring, [0, 1, 5], [2, 3, 4]);
   assert.match(text, /n1, n2 and n6 can serve quorum requests for over 99 % of the keys\./);
   assert.match(text, /n3, n4 and n5 can serve quorum requests for under 1 % of the keys\./);
+});
+
+test("long lists of names are shortened without hiding a gap", () => {
+  assert.equal(listed(["n10", "n11", "n13", "n8", "n9"]), "n8–n11 and n13");
+  assert.equal(listed(["db-08", "db-09", "db-10", "db-11", "eu-12"]), "db-08–db-11 and eu-12");
+  assert.equal(listed([..."abcdef", "n1", "n2", "n3", "n4"]), "a, b, c, d, e and 5 more");
 });

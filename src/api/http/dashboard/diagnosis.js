@@ -1,6 +1,6 @@
 // Turns the members' reports into sentences about the state of the cluster. It does not touch the page.
 
-import { counted, listed, sum } from "./dom.js";
+import { FEW_MEMBERS, condensed, counted, firstFew, grouped, listed, sum } from "./dom.js";
 
 /** @import { Cluster, Member } from "./api.js" */
 /** @typedef {{tone: "good" | "warn" | "bad", title: string, lines: string[]}} Finding */
@@ -9,6 +9,8 @@ export const PHASES = ["copy", "dual", "catch-up", "switch", "drain", "release"]
 
 /** Lag below this many writes per node is normal while clients are writing. */
 const LAG_NORMAL = 1000;
+/** The summary describes at most this many sides of a partition. */
+const SIDES_MAX = 6;
 
 /**
  * Returns how `from` sees `to`. A node can be up without a link when only other nodes reach it.
@@ -52,6 +54,19 @@ const backlog = (writes) => (writes > 0 ? ` (at least ${counted(writes, "write")
 /** @param {Member[]} members */
 const names = (members) => listed(members.map((member) => member.name));
 
+/**
+ * Returns the names of some of the members. In a large cluster, `zone z1` replaces the names of that whole zone.
+ * @param {Member[]} some @param {Member[]} members
+ */
+export function byZone(some, members) {
+  const zones = grouped(members, ({ zone }) => zone);
+  return zones.flatMap((zone) => {
+    const present = zone.filter((member) => some.includes(member));
+    const isWhole = members.length > FEW_MEMBERS && zones.length > 1 && zone.length > 1 && present.length === zone.length;
+    return isWhole ? [`zone ${zone[0].zone}`] : present.map(({ name }) => name);
+  });
+}
+
 /** Names a share of the keys. Rounding never turns it into all keys or none. @param {number} part @param {number} whole */
 function keys(part, whole) {
   if (part === whole) return "all keys";
@@ -67,12 +82,13 @@ function keys(part, whole) {
  */
 function abilities(side, { members }, ring) {
   const quorum = Math.floor(ring[0].length / 2) + 1;
-  if (side.length < quorum) return `${names(side)} cannot form a quorum of ${quorum}, so only requests at a lower level succeed there.`;
+  const subject = listed(byZone(side, members));
+  if (side.length < quorum) return `${subject} cannot form a quorum of ${quorum}, so only requests at a lower level succeed there.`;
   const ownersHere = ring.map((owners) => owners.filter((at) => side.includes(members[at])).length);
   const served = ownersHere.filter((count) => count > 0);
   const degraded = served.filter((count) => count < quorum).length;
   const caveat = degraded > 0 ? `; ${keys(degraded, ring.length)} need a fallback node there, so their reads may miss writes` : "";
-  return `${names(side)} can serve quorum requests for ${keys(served.length, ring.length)}${caveat}.`;
+  return `${subject} can serve quorum requests for ${keys(served.length, ring.length)}${caveat}.`;
 }
 
 /** @param {Cluster} cluster @param {number[][]} ring @returns {Finding[]} */
@@ -87,9 +103,9 @@ function outages(cluster, ring) {
   if (groups.length > 1) {
     findings.push({
       tone: "bad",
-      title: `Network partition: ${groups.map((side) => side.map((member) => member.name).join(", ")).join(" | ")}`,
+      title: `Network partition: ${firstFew(groups.map((side) => condensed(byZone(side, members)).join(", ")), "group").join(" | ")}`,
       lines: [
-        `The nodes are running, but these groups cannot reach each other. ${groups.map((side) => abilities(side, cluster, ring)).join(" ")}`,
+        `The nodes are running, but these groups cannot reach each other. ${groups.slice(0, SIDES_MAX).map((side) => abilities(side, cluster, ring)).join(" ")}`,
         `Each side misses the other's writes, so their copies drift apart${waiting}. They merge when the network heals.`,
       ],
     });
@@ -97,7 +113,7 @@ function outages(cluster, ring) {
   if (down.length > 0) {
     const why = `${names(down)} may have stopped or be cut off: no node that answers here can reach ${down.length > 1 ? "them" : "it"}.`;
     const lines = [`${why} ${groups.length === 1 ? abilities(groups[0], cluster, ring) : ""}`, `Missed writes are kept and delivered later${waiting}.`];
-    findings.push({ tone: "bad", title: `Unreachable: ${names(down)}`, lines });
+    findings.push({ tone: "bad", title: `Unreachable: ${listed(byZone(down, members))}`, lines });
   }
   for (const member of silent.filter((member) => !down.includes(member))) {
     const lines = [`Other nodes still see ${member.name} as up, but its HTTP port gave no status: ${member.error}.`];
@@ -107,7 +123,7 @@ function outages(cluster, ring) {
     side.flatMap((one, at) => side.slice(0, at).filter((other) => linkState(one, other) !== "up").map((other) => names([other, one]))),
   );
   if (broken.length > 0) {
-    const lines = [`There is no working link between ${broken.join("; between ")}.`];
+    const lines = [`There is no working link between ${firstFew(broken, "pair").join("; between ")}.`];
     findings.push({ tone: "warn", title: "Some links are down", lines });
   }
   return findings;

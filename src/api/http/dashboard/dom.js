@@ -4,7 +4,13 @@
 /** @typedef {Record<string, string | number>} Attributes */
 /** @typedef {"good" | "warn" | "bad" | "muted"} Tone */
 
-const NODE_COLOURS = 8;
+const NODE_COLOURS = 10;
+/** With more members than this, the page summarizes instead of showing every node beside every other. */
+export const FEW_MEMBERS = 4;
+/** A list in a sentence has at most this many items. */
+const LISTED_MAX = 6;
+/** This many names with consecutive numbers become a range. */
+const RANGE_MIN = 4;
 
 /** @param {Child[]} children */
 const present = (children) => children.flatMap((child) => (child ? [child] : []));
@@ -42,7 +48,7 @@ export function show(id, ...children) {
   }
 }
 
-/** @param {number} index the member's position in the layout */
+/** @param {number} index the member's position on the page */
 export const nodeClass = (index) => `node-${index % NODE_COLOURS}`;
 
 /** @param {string} name @param {number} index */
@@ -65,8 +71,44 @@ export function table(headings, rows) {
 /** @param {number} count @param {string} noun */
 export const counted = (count, noun) => `${count.toLocaleString("en")} ${noun}${count === 1 ? "" : "s"}`;
 
+/** Orders names by their numbers, so that n2 comes before n10. */
+export const byName = new Intl.Collator("en", { numeric: true }).compare;
+
+/**
+ * Sorts names, and joins consecutive ones to ranges such as `n1–n9`. Beyond `most` items, the last one counts the rest.
+ * @param {string[]} names
+ */
+export function condensed(names, most = LISTED_MAX) {
+  /** @param {string} name */
+  const successor = (name) => name.replace(/\d+$/, (digits) => String(Number(digits) + 1).padStart(digits.length, "0"));
+  /** @type {string[][]} */
+  const runs = [];
+  [...names].sort(byName).forEach((name, at, sorted) => {
+    if (at === 0 || successor(sorted[at - 1]) !== name) runs.push([]);
+    runs[runs.length - 1].push(name);
+  });
+  const items = runs.flatMap((run) => (run.length >= RANGE_MIN ? [run] : run.map((name) => [name])));
+  const texts = items.map((run) => (run.length > 1 ? `${run[0]}–${run.at(-1)}` : run[0]));
+  return texts.length > most ? [...texts.slice(0, most - 1), `${items.slice(most - 1).flat().length} more`] : texts;
+}
+
 /** @param {string[]} names */
-export const listed = (names) => new Intl.ListFormat("en-GB").format(names);
+export const listed = (names) => new Intl.ListFormat("en-GB").format(condensed(names));
+
+/** Returns the first few texts, and then the number of the others. @param {string[]} texts @param {string} noun */
+export const firstFew = (texts, noun, most = LISTED_MAX) =>
+  texts.length > most ? [...texts.slice(0, most - 1), counted(texts.length - most + 1, `more ${noun}`)] : texts;
+
+/** Groups the items that have equal keys. @template T @param {T[]} items @param {(item: T) => string} keyOf */
+export function grouped(items, keyOf) {
+  /** @type {Map<string, T[]>} */
+  const groups = new Map();
+  for (const item of items) {
+    const key = keyOf(item);
+    groups.set(key, [...(groups.get(key) ?? []), item]);
+  }
+  return [...groups.values()];
+}
 
 /** @param {number[]} numbers */
 export const sum = (numbers) => numbers.reduce((total, number) => total + number, 0);

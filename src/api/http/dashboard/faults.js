@@ -1,7 +1,7 @@
 // The buttons that inject and heal faults, for nodes that allow it.
 
 import { call, problemOf } from "./api.js";
-import { byId, html, listed, nodeLabel, show } from "./dom.js";
+import { byId, grouped, html, listed, nodeLabel, show } from "./dom.js";
 
 /** @import { Cluster, Member } from "./api.js" */
 
@@ -51,15 +51,23 @@ export function startFaults(onDone) {
   });
 }
 
-/** Returns a sentence for each kind of fault that is active at a member. @param {Member} member */
-export function activeFaults({ name, status }) {
+/** Returns each kind of fault that is active at a member, with the peers that it affects. @param {Member} member */
+function faultsOf({ name, status }) {
   /** @type {Map<string, Set<string>>} */
   const peersByKind = new Map();
   for (const { name: peer, fault } of status?.faults?.network ?? []) {
     const kind = typeof fault === "string" ? "is cut off from" : "Delay" in fault ? "delays its packets to" : "disturbs its packets to";
     peersByKind.set(kind, (peersByKind.get(kind) ?? new Set()).add(peer));
   }
-  return [...peersByKind].map(([kind, peers]) => `Injected fault: ${name} ${kind} ${listed([...peers])}.`);
+  return [...peersByKind].map(([kind, peers]) => ({ name, kind, peers: [...peers].sort() }));
+}
+
+/** Returns one sentence for each fault, however many members have it. @param {Member[]} members */
+export function activeFaults(members) {
+  return grouped(members.flatMap(faultsOf), ({ kind, peers }) => `${kind} ${peers}`).map((same) => {
+    const subject = `${same.length > 1 ? "each of " : ""}${listed(same.map(({ name }) => name))}`;
+    return `Injected fault: ${subject} ${same[0].kind} ${listed(same[0].peers)}.`;
+  });
 }
 
 /** @param {Cluster} cluster */
@@ -73,5 +81,5 @@ export function showFaults(cluster) {
     const buttons = [button("cut", "Cut off"), button("delay", `Delay ${DELAY_MS} ms`), button("pause", `Pause ${PAUSE_MS / 1000} s`)];
     return html("div", { class: "fault-row" }, nodeLabel(name, at), ...buttons);
   });
-  show("fault-controls", ...rows, html("button", { "class": "primary", "data-action": "heal" }, "Heal the network"));
+  show("fault-rows", ...rows);
 }

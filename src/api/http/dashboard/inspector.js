@@ -1,7 +1,7 @@
 // The key inspector: sends one request at a chosen node and level, and shows each node's own copy of the key.
 
 import { ApiError, call, problemOf } from "./api.js";
-import { badge, byId, counted, html, listed, muted, nodeLabel, show } from "./dom.js";
+import { FEW_MEMBERS, badge, byId, counted, html, listed, muted, nodeLabel, show } from "./dom.js";
 
 /** @import { Cluster, Problem, Receipt } from "./api.js" */
 /**
@@ -165,11 +165,15 @@ async function refresh() {
   const owners = copies.flatMap((copy) => (typeof copy !== "string" && copy.owner ? [copy] : []));
   partition = owners[0]?.partition ?? null;
   show("agreement", agreement(owners, Math.min(replicas, members.length)));
+  const isOmitted = (/** @type {Replica | string} */ copy) =>
+    members.length > FEW_MEMBERS && typeof copy !== "string" && !copy.owner && !copy.tombstone && copy.entries.length + Object.keys(copy.hints).length === 0;
+  const omitted = copies.filter(isOmitted).length;
   const cards = copies.map((copy, at) => {
+    if (isOmitted(copy)) return null;
     const content = typeof copy === "string" ? [html("p", { class: "bad" }, copy)] : replicaContent(copy, owners);
     return html("div", { "class": "replica", "data-node": members[at].name }, nodeLabel(members[at].name, at), ...content);
   });
-  show("replicas", ...cards);
+  show("replicas", ...cards, omitted > 0 && html("p", { class: "muted" }, `Nothing is stored on ${counted(omitted, "other node")}.`));
 }
 
 function showInputs() {

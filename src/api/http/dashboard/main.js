@@ -2,7 +2,7 @@
 
 import { call, problemOf, setCredentials } from "./api.js";
 import { diagnose } from "./diagnosis.js";
-import { byId, counted, html, show } from "./dom.js";
+import { byId, byName, counted, firstFew, html, show } from "./dom.js";
 import { activeFaults, showFaults, startFaults } from "./faults.js";
 import { inspectedPartition, showInspector, startInspector } from "./inspector.js";
 import { showRing } from "./ring.js";
@@ -14,6 +14,7 @@ import { showTraffic } from "./traffic.js";
 
 const POLL_MS = 1000;
 const EVENTS_MAX = 100;
+const TITLES_MAX = 4;
 /** For this long after an outage, any lag counts as catching up. */
 const RECOVERY_MS = 10_000;
 
@@ -34,7 +35,7 @@ function logEvent(sentence, tone = "") {
 
 /** @param {Finding[]} findings @param {string[]} [faults] */
 function showSummary(findings, faults = []) {
-  const title = findings.map((finding) => finding.title).join(" · ");
+  const title = firstFew(findings.map((finding) => finding.title), "finding", TITLES_MAX).join(" · ");
   const lines = [...findings.flatMap((finding) => finding.lines), ...faults];
   byId("summary").className = findings[0].tone;
   show("summary", html("h2", {}, title), ...lines.map((line) => html("p", {}, line)));
@@ -47,15 +48,20 @@ function showSummary(findings, faults = []) {
 const placement = ({ layout, node, members }) =>
   `${layout} ${members.map(({ name }) => name)} ${members.find(({ name }) => name === node)?.status?.counters.cluster_epoch}`;
 
+/** Returns the members in the order in which the page shows them. @param {Cluster} cluster */
+const inOrder = ({ members }) => [...members].sort((one, other) => byName(one.name, other.name));
+
 /** @returns {Promise<Cluster>} */
 async function fetchCluster() {
   /** @type {Cluster} */
   let cluster = await call("v1/cluster", {});
   if (placement(cluster) !== ring.of) {
     cluster = await call("v1/cluster", { ring: "yes" });
-    ring = { of: placement(cluster), owners: cluster.ring ?? [] };
+    const ordered = inOrder(cluster);
+    const places = cluster.members.map((member) => ordered.indexOf(member));
+    ring = { of: placement(cluster), owners: (cluster.ring ?? []).map((owners) => owners.map((at) => places[at])) };
   }
-  return cluster;
+  return { ...cluster, members: inOrder(cluster) };
 }
 
 /** @param {Cluster} cluster */
@@ -64,7 +70,7 @@ function showCluster(cluster) {
   if (findings[0].tone === "bad") recoversUntil = performance.now() + RECOVERY_MS;
   if (findings[0].tone === "good") recoversUntil = 0;
   show("about", `cluster ${cluster.cluster} · ${counted(cluster.members.length, "node")} · layout ${cluster.layout} · served by ${cluster.node}`);
-  showSummary(findings, cluster.members.flatMap(activeFaults));
+  showSummary(findings, activeFaults(cluster.members));
   showRing(cluster, ring.owners, inspectedPartition());
   showLiveness(cluster);
   showFaults(cluster);

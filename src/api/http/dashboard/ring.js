@@ -1,7 +1,7 @@
 // Draws the ring of partitions, and inside it the nodes with their links.
 
 import { linkState } from "./diagnosis.js";
-import { html, muted, nodeClass, nodeLabel, show, svg } from "./dom.js";
+import { FEW_MEMBERS, grouped, html, muted, nodeClass, nodeLabel, show, svg } from "./dom.js";
 
 /** @import { Cluster } from "./api.js" */
 
@@ -10,6 +10,8 @@ const BANDS_WIDTH = 30;
 const MEMBERS_RADIUS = 76;
 /** With more members than this, only the links that are down are drawn. */
 const ALL_LINKS_MAX = 8;
+/** With more members than this, a name does not fit into its circle. */
+const LABELS_INSIDE_MAX = 12;
 const LINK_TONES = { "up": "good", "no link": "warn", "down": "bad", "unknown": "muted" };
 
 /** @param {number} turn the fraction of a full turn, clockwise from the top @param {number} radius */
@@ -35,6 +37,28 @@ function bands(ring) {
   });
 }
 
+/** @param {string} name */
+const shortened = (name) => (name.length > 4 ? `…${name.slice(-3).replace(/^.*[-_.](?=.)/, "")}` : name);
+
+/** Places a label outside its circle, along the radius and never upside down. @param {number} turn @param {number} radius */
+const beside = (turn, radius) => ({
+  class: "beside",
+  transform: `translate(${point(turn, radius + 14)}) rotate(${360 * turn + (turn < 0.5 ? -90 : 90)})`,
+});
+
+/** Lists the members with their shares of the keys. @param {Cluster} cluster @param {number[][]} ring */
+function legend({ members }, ring) {
+  const entries = members.map(({ name, zone }, at) => {
+    const share = Math.round((100 * ring.filter((owners) => owners.includes(at)).length) / ring.length);
+    const text = members.length > FEW_MEMBERS ? ` ${share} %` : ` zone ${zone}, ${share} % of keys`;
+    return { zone, label: html("span", {}, nodeLabel(name, at), muted(text)) };
+  });
+  if (members.length <= FEW_MEMBERS) return [html("div", { class: "legend" }, ...entries.map(({ label }) => label))];
+  return grouped(entries, ({ zone }) => zone).map((same) =>
+    html("div", { class: "legend zone" }, muted(`Shares of the keys in zone ${same[0].zone}`), ...same.map(({ label }) => label)),
+  );
+}
+
 /** @param {Cluster} cluster */
 function network({ members }) {
   const places = members.map((_, at) => point(at / members.length, members.length > 1 ? MEMBERS_RADIUS : 0));
@@ -44,7 +68,7 @@ function network({ members }) {
       const [[x1, y1], [x2, y2]] = [places[at], places[otherAt]];
       const title = svg("title", {}, `${other.name} and ${one.name}: ${state}`);
       const isDrawn = members.length <= ALL_LINKS_MAX || state === "down" || state === "no link";
-      return isDrawn && svg("line", { class: `link ${LINK_TONES[state]}`, x1, y1, x2, y2 }, title);
+      return isDrawn && svg("line", { class: `link ${LINK_TONES[state]} ${members.length > LABELS_INSIDE_MAX ? "thin" : ""}`, x1, y1, x2, y2 }, title);
     }),
   );
   const radius = Math.min(22, 220 / members.length);
@@ -54,7 +78,7 @@ function network({ members }) {
       { class: `member ${nodeClass(at)} ${status ? "" : "silent"}`, transform: `translate(${places[at]})` },
       svg("title", {}, `${name} in zone ${zone}`),
       svg("circle", { r: radius }),
-      radius > 12 && svg("text", {}, name.length > 4 ? `…${name.slice(-3)}` : name),
+      svg("text", members.length > LABELS_INSIDE_MAX ? beside(at / members.length, radius) : {}, shortened(name)),
     ),
   );
   return [...links, ...nodes];
@@ -64,10 +88,6 @@ function network({ members }) {
 export function showRing(cluster, ring, marked) {
   const [[x1, y1], [x2, y2]] = [OUTER + 7, OUTER - BANDS_WIDTH - 7].map((radius) => point(((marked ?? 0) + 0.5) / ring.length, radius));
   const marker = marked !== null && svg("line", { class: "marker", x1, y1, x2, y2 }, svg("title", {}, "The inspected key"));
-  const legend = cluster.members.map(({ name, zone }, at) => {
-    const share = Math.round((100 * ring.filter((owners) => owners.includes(at)).length) / ring.length);
-    return html("span", {}, nodeLabel(name, at), muted(` zone ${zone}, ${share} % of keys`));
-  });
   const attributes = { "viewBox": "-155 -155 310 310", "role": "img", "aria-label": "The ring and the links between nodes" };
-  show("ring", svg("svg", attributes, ...bands(ring), marker, ...network(cluster)), html("div", { class: "legend" }, ...legend));
+  show("ring", svg("svg", attributes, ...bands(ring), marker, ...network(cluster)), ...legend(cluster, ring));
 }

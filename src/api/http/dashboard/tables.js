@@ -1,14 +1,31 @@
 // The table of each node's opinion of the others, and the table of replication and repair.
 
-import { PHASES, opinion } from "./diagnosis.js";
-import { badge, counted, html, muted, nodeLabel, show, table } from "./dom.js";
+import { PHASES, byZone, opinion } from "./diagnosis.js";
+import { FEW_MEMBERS, badge, condensed, counted, grouped, html, muted, nodeLabel, show, table } from "./dom.js";
 
-/** @import { Cluster, Status } from "./api.js" */
+/** @import { Cluster, Member, Status } from "./api.js" */
 
+/** A cell names at most this many peers. */
+const BACKLOGS_MAX = 2;
 const OPINION_TONES = /** @type {const} */ ({ "up": "good", "no link": "warn", "down": "bad", "unknown": "muted" });
+
+/** Returns a table with one row for all nodes that have the same opinions. @param {Member[]} members */
+function sharedOpinions(members) {
+  const all = (/** @type {Member[]} */ some) => (some.length === members.length ? "all nodes" : condensed(byZone(some, members), Infinity).join(", "));
+  const seen = (/** @type {Member} */ from, /** @type {Member} */ to) => (from === to && from.status ? "up" : opinion(from, to));
+  const rows = grouped(members, (from) => String(members.map((to) => seen(from, to)))).map((group) => {
+    const states = Object.entries(OPINION_TONES).map(([state, tone]) => {
+      const peers = members.filter((to) => seen(group[0], to) === state);
+      return peers.length > 0 && html("p", {}, badge(tone, state), ` ${all(peers)}`);
+    });
+    return [all(group), group[0].status ? html("div", {}, ...states) : muted("no report")];
+  });
+  return table(["These nodes", "see"], rows);
+}
 
 /** @param {Cluster} cluster */
 export function showLiveness({ members }) {
+  if (members.length > FEW_MEMBERS) return show("liveness", html("div", { class: "shared" }, sharedOpinions(members)));
   const rows = members.map((from, at) => [
     html("span", {}, nodeLabel(from.name, at), members.length <= 3 && muted(" sees")),
     ...members.map((to) => {
@@ -25,6 +42,10 @@ const progress = (done, all, text) => html("span", {}, html("progress", { value:
 /** @param {Record<string, number>} counts by node name */
 function perNode(counts) {
   const parts = Object.entries(counts).flatMap(([name, count]) => (count > 0 ? [`${count.toLocaleString("en")} for ${name}`] : []));
+  if (parts.length > BACKLOGS_MAX) {
+    const most = Math.max(...Object.values(counts)).toLocaleString("en");
+    return html("span", { title: parts.join(", ") }, badge("warn", `up to ${most} each for ${parts.length} nodes`));
+  }
   return parts.length > 0 ? badge("warn", parts.join(", ")) : muted("none");
 }
 
