@@ -35,6 +35,7 @@ pub mod sim;
 mod sorted_sets;
 pub mod status;
 pub mod tls;
+mod users;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -83,6 +84,7 @@ pub fn main() -> ExitCode {
         Some((name, _)) if BackupVerb::has_subcommand(name) => wait(backup::run(parsed(&matches))),
         Some((name, _)) if SortedVerb::has_subcommand(name) => wait(sorted_sets::run(parsed(&matches), database())),
         Some(("keys", args)) => wait(key_list::run(parsed(args), database())),
+        Some(("user", args)) => wait(users::run(parsed(args))),
         Some(("doctor", args)) => wait(doctor::run(parsed(args))),
         Some(("man-pages", args)) => man_pages::run(parsed(args)),
         _ => run(parsed::<Cli>(&matches).verb, &matches),

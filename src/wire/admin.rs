@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::backup::{BackupReply, BackupRequest};
+use super::users::{UsersReply, UsersRequest};
 use crate::data::id::Partition;
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::{Command, CommandError, Record};
@@ -36,6 +37,8 @@ pub(crate) enum AdminRequest {
     /// Carries out a command, and replies when its outcome is known. This needs an admin certificate.
     Run(Command),
     Backup(BackupRequest),
+    /// Lists or changes users. This needs an admin certificate, and a node that supports cluster version 7.
+    Users(UsersRequest),
 }
 
 /// The answer to an [`AdminRequest`].
@@ -52,6 +55,7 @@ pub(crate) enum AdminReply {
     /// The request needs an admin certificate.
     NotAdmin,
     Backup(BackupReply),
+    Users(UsersReply),
 }
 
 /// One node's copy of the cluster record (agreed layout and protocol version), and its progress in a layout change.

@@ -553,3 +553,34 @@ async fn rules_for_single_commands_apply_on_every_node_and_survive_a_restart() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_command_line_manages_users_with_an_admin_certificate() {
+    within(LONGEST, async {
+        let mut cluster = start(3).await;
+        for wrong in ["a:b on", "ada hunter2", "ada on --output json", "--password-stdin ada on"] {
+            assert!(!cluster.operate(&format!("user set {wrong}")).await.expect(2).err.contains("hunter2"));
+        }
+        cluster.operate("user show ada").await.expect(4);
+        cluster.operate("user delete default").await.expect(1);
+        // These users fill more than one page.
+        let patterns: Vec<String> = (0..30).map(|number| format!("%R~{number:0250}")).collect();
+        for name in ["a", "ada", "bob"] {
+            cluster
+                .operate(&format!("user set {name} -hget on >pw +@all -acl|setuser {}", patterns.join(" ")))
+                .await
+                .expect(0);
+        }
+        assert_eq!(cluster.operate("user list --output json").await.expect(0).json()["users"][3]["name"], "default");
+        issue(&cluster, "ada", "admin").await;
+        cluster.operate("user show bob --tls-dir ada").await.expect(0);
+        assert!(cluster.operate("user set --tls-dir ada ada +@all").await.expect(1).err.contains("NOPERM"));
+
+        cluster.kill(3).await;
+        assert!(cluster.operate("user delete bob").await.expect(0).err.contains("n3 may lack the change"));
+        assert!(try_login(&cluster, 2, "bob pw").await.starts_with("-WRONGPASS"));
+        cluster.kill(2).await;
+        assert!(cluster.operate("user set ada off").await.expect(3).err.contains("only 1 of 3 members"));
+    })
+    .await;
+}

@@ -12,6 +12,7 @@ pub mod sim;
 pub(super) mod sorted_sets;
 pub mod start;
 pub mod tls;
+pub(super) mod users;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -362,7 +363,7 @@ pub(super) fn command() -> Command {
         .about(about)
         .long_about(None);
     let command = database::add_flags(command);
-    let command = command.subcommand(doctor::command()).subcommand(man_pages::command());
+    let command = command.subcommand(users::command()).subcommand(doctor::command()).subcommand(man_pages::command());
     command
         .mut_subcommand("import", |import| super::import_redis::add_flag(import.arg(format)))
         .mut_subcommand("dev", |dev| {

@@ -114,6 +114,11 @@ impl User {
         Self { logouts: self.logouts.saturating_add(1), ..Self::default() }
     }
 
+    /// Returns the fingerprints of the user's passwords in hexadecimal.
+    pub(crate) fn fingerprints(&self) -> impl Iterator<Item = String> {
+        self.passwords.iter().map(|hash| hex::encode(hash.fingerprint()))
+    }
+
     pub(super) fn has(&self, category: Category) -> bool {
         self.categories & category as u8 != 0
     }

@@ -9,10 +9,12 @@
 //! A [`Caller`] holds no rights of its own. It reads them again whenever the users have changed, so a change applies to
 //! the next command of every open connection.
 
+mod admin;
 mod audit;
 mod caller;
 mod change;
 mod denials;
+mod describe;
 mod login;
 pub(super) mod quic;
 mod task;
@@ -27,7 +29,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 
 use crate::data::acl::DEFAULT_USER;
 use crate::data::acl::password::Secret;
@@ -94,6 +96,8 @@ struct Shared {
     /// The members that have not confirmed a change made on this node, and have not reported equal users since. It
     /// starts with all other members, because confirmations are not stored.
     pending: Mutex<warnings::MemberNames>,
+    /// One permit for each request of `tidewater user` that may be in flight.
+    admin_requests: Arc<Semaphore>,
     throttle: throttle::Throttle,
     hasher: login::Hasher,
     denials: denials::DenialLog,
@@ -116,6 +120,7 @@ impl Access {
             restores_default,
             inputs,
             pending: Mutex::default(),
+            admin_requests: Arc::new(Semaphore::new(admin::REQUESTS_MAX)),
             throttle: throttle::Throttle::default(),
             hasher: login::Hasher::default(),
             denials: denials::DenialLog::default(),

@@ -61,6 +61,8 @@ fn refusal(message: &ClientMessage, denial: Denial) -> ServerMessage {
 pub(in crate::host) fn admit_admin(access: &Access, link: &Link, ticket: u64, request: &AdminRequest) -> bool {
     let (action, what) = match request {
         _ if link.user().is_none() => return true,
+        // These are checked like the subcommands of `ACL`, when they are served.
+        AdminRequest::Users(_) => return true,
         AdminRequest::Status | AdminRequest::Sizes | AdminRequest::Staged { .. } => (Action::Monitor, "layout show"),
         _ => (Action::Admin, "admin request"),
     };

@@ -31,8 +31,8 @@ pub(super) fn warn_of_unconfirmed(caller: &Caller, users: &[String], members: &M
 pub(super) fn warn_of_lockout(caller: &Caller) {
     warn(
         caller,
-        "the last administrator is gone: no user can log in and run ACL SETUSER; to create one, restart a node with \
-         --set acl.restore_default=true",
+        "the last administrator is gone: no user can log in and run ACL SETUSER; to create one, use `tidewater user \
+         set` with an admin certificate, or restart a node with --set acl.restore_default=true",
     );
 }
 

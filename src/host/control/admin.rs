@@ -73,6 +73,10 @@ impl AdminTask {
                 self.staged.iter().find(|(staged, _)| *staged == hash).map(|(_, layout)| layout.clone()),
             ),
             AdminRequest::Run(command) => return self.pass_on(caller, command),
+            AdminRequest::Users(request) => {
+                let link = caller.link.clone();
+                return self.handle.access().serve(&link, request, |reply| caller.reply(reply));
+            }
             AdminRequest::Backup(request) => {
                 let link = caller.link.clone();
                 return self.handle.control().backups().ask(&self.handle, &link, request, |reply| caller.reply(reply));

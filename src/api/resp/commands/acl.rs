@@ -80,22 +80,11 @@ fn reply(result: Result<Frame, ChangeError>) -> Finish {
     Box::new(move |_: &mut Session| result.map_err(|error| format!("{} {error}", error.word()).into()))
 }
 
-fn flags(access: &Access, name: &str, user: &User) -> Vec<&'static str> {
-    let mut flags = vec![if user.is_enabled { "on" } else { "off" }];
-    flags.extend(access.needs_no_password(name, user).then_some("nopass"));
-    flags.extend(access.has_configured_passwords(name, user).then_some("resp.passwords"));
-    flags
-}
-
-fn fingerprints(user: &User) -> impl Iterator<Item = String> {
-    user.passwords.iter().map(|hash| hex::encode(hash.fingerprint()))
-}
-
 /// Builds the reply to `ACL GETUSER`.
 fn described(access: &Access, name: &str, user: &User) -> Frame {
     Frame::map(vec![
-        ("flags", Frame::Set(flags(access, name, user).into_iter().map(Frame::text).collect())),
-        ("passwords", Frame::Array(fingerprints(user).map(Frame::text).collect())),
+        ("flags", Frame::Set(access.flags(name, user).into_iter().map(Frame::text).collect())),
+        ("passwords", Frame::Array(user.fingerprints().map(Frame::text).collect())),
         ("commands", Frame::text(rules::describe(&user.category_rules()))),
         ("keys", Frame::text(rules::describe(&user.key_rules()))),
         ("channels", Frame::text(rules::describe(&user.channel_rules()))),
@@ -105,9 +94,7 @@ fn described(access: &Access, name: &str, user: &User) -> Frame {
 
 /// Formats one line of `ACL LIST`.
 fn line(access: &Access, name: &str, user: &User) -> String {
-    let passwords: String = fingerprints(user).map(|fingerprint| " #".to_owned() + &fingerprint).collect();
-    let rights = [user.key_rules(), user.channel_rules(), user.category_rules()].concat();
-    format!("user {name} {}{passwords} {}", flags(access, name, user).join(" "), rules::describe(&rights))
+    format!("user {name} {}", access.describe(name, user))
 }
 
 fn log(caller: &Caller, option: Option<&Bytes>, now_ms: u64) -> Result<Frame, Refusal> {
