@@ -73,7 +73,7 @@ impl Component {
 
     /// Returns the component with this on-disk number, if there is one.
     pub fn from_byte(byte: u8) -> Option<Self> {
-        Self::ALL.into_iter().find(|component| *component as u8 == byte)
+        Self::ALL.get(usize::from(byte).wrapping_sub(1)).copied()
     }
 }
 

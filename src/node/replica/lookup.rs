@@ -37,7 +37,7 @@ impl Replica {
             return Ok(Mask::of(Component::Register));
         }
         self.kinds.extend(turn, &prefix)?;
-        self.find_mask(turn, &prefix)
+        self.find_mask(turn, &prefix, Held::Nothing)
     }
 
     /// Returns false if a key certainly has no row of one of `components`.
@@ -69,14 +69,14 @@ impl Replica {
         self.objects.get(prefix).map(|known| known.mask).or_else(|| self.kinds.mask(prefix))
     }
 
-    /// Finds a key's row kinds in the store, and caches them.
-    pub(super) fn find_mask(&mut self, turn: &Turn, prefix: &[u8]) -> Result<Mask, StoreError> {
+    /// Finds a key's row kinds in the store, and caches them with `held`.
+    pub(super) fn find_mask(&mut self, turn: &Turn, prefix: &[u8], held: Held) -> Result<Mask, StoreError> {
         let mut mask = Mask::default();
         let mut next = Component::Register as u8;
         let end = after_components(prefix);
         // Most objects are small, and advancing an iterator is cheaper than creating one. So step through the first
         // rows, and seek to the next component only in a large object.
-        let (mut ended, mut total) = (false, 0);
+        let mut ended = false;
         while !ended {
             let (mut steps, mut unknown) = (0, false);
             ended = true;
@@ -95,9 +95,7 @@ impl Replica {
             if unknown {
                 return Err(corrupt("a row key"));
             }
-            total += steps;
         }
-        let held = if total < SMALL_ROWS { Held::Nothing } else { Held::TooMuch };
         self.objects.remember(prefix, mask, held);
         Ok(mask)
     }

@@ -48,6 +48,7 @@ pub mod recent_ops;
 mod replaced;
 pub(crate) mod score_index;
 mod score_read;
+mod small_object;
 pub(crate) mod snapshot;
 mod state;
 pub mod sync;

@@ -28,11 +28,14 @@ use crate::data::path::Component;
 /// every machine.
 const OBJECT_BYTES: usize = 128;
 
-/// The maximum number of rows of a key that is cached whole. A read of an uncached key first scans up to this many
-/// rows, whichever part of the key it needs.
+/// The number of rows that cost about as much to step through as one new scan, and the most single rows that are cached
+/// for a large key.
 pub const SMALL_ROWS: usize = 8;
-/// The maximum size of an object that is cached whole, in bytes.
+/// The maximum size of an object that is cached whole, in bytes. The number of its rows does not matter.
 pub const SMALL_BYTES: usize = 4 << 10;
+/// One in this many cache misses checks whether a key that was too large has shrunk. The number is prime, so that a
+/// client that cycles through its keys has each of them checked.
+pub(super) const RESCAN_MISSES: u64 = 127;
 
 /// A bit set of row components (register, counter, set members and so on).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -75,8 +78,7 @@ pub enum Held {
     Nothing,
     /// All rows of the key are cached.
     All(Packed),
-    /// The key's rows were too many or too large to cache. This state lasts until the cache entry is evicted, even if
-    /// the key shrinks.
+    /// The key's rows were too large to cache when they were last scanned.
     TooMuch,
 }
 
@@ -98,7 +100,7 @@ impl Held {
             return Held::All(rows);
         }
         let rows = rows.with(component, member, row);
-        if rows.bytes() <= SMALL_BYTES && rows.rows() <= SMALL_ROWS { Held::All(rows) } else { Held::Nothing }
+        if rows.bytes() <= SMALL_BYTES { Held::All(rows) } else { Held::Nothing }
     }
 }
 
@@ -165,6 +167,11 @@ impl Objects {
     fn era(&self, prefix: &[u8]) -> u32 {
         let partition = prefix.first_chunk().map(|bytes| usize::from(u16::from_be_bytes(*bytes)));
         partition.and_then(|partition| self.eras.get(partition)).map_or(0, |era| *era)
+    }
+
+    /// Returns true if the next cache miss should scan its key even if that key was too large to cache.
+    pub(super) fn is_rescan_due(&self) -> bool {
+        (self.misses + 1).is_multiple_of(RESCAN_MISSES)
     }
 
     /// Returns the size limit in bytes.
@@ -328,10 +335,10 @@ mod tests {
         assert_eq!(held(&objects, b"a"), Some(read.with(Component::Member, b"n", Some(b"row"))));
         objects.changed(b"a", Component::Member, b"n", None, false);
         assert_eq!(held(&objects, b"a"), Some(read));
-        for number in 0..=SMALL_ROWS as u8 {
-            objects.changed(b"a", Component::Member, &[number], Some(b"row"), false);
+        for number in 0..=u8::MAX {
+            objects.changed(b"a", Component::Member, &[number], Some(b"a longer row"), false);
         }
-        assert_eq!(held(&objects, b"a"), None, "too many");
+        assert_eq!(held(&objects, b"a"), None, "too many bytes");
 
         for unknown in [Held::Nothing, Held::TooMuch] {
             objects.remember(b"b", Mask::of(Component::Register), unknown);

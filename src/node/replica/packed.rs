@@ -9,6 +9,7 @@
 //! The row encoding is canonical, so equal rows have equal bytes. Two replicas can compare an object by a hash of this
 //! form, and a cached object is hashed without being decoded.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_128;
@@ -68,11 +69,23 @@ impl Packed {
 
     /// Returns a copy in which the row at this path is set to `row`, or removed if that is `None`.
     pub fn with(&self, component: Component, member: &[u8], row: Option<&[u8]>) -> Self {
-        let new = row.map(|row| Piece { component, member, row });
         let at = (component, member);
-        let before = self.pieces().take_while(|piece| piece.order() < at);
-        let after = self.pieces().skip_while(|piece| piece.order() <= at);
-        Self::new(before.chain(new).chain(after))
+        let (mut start, mut end) = (0, 0);
+        for piece in self.pieces() {
+            let next = end + bytes(piece.member, piece.row);
+            match piece.order().cmp(&at) {
+                Ordering::Less => (start, end) = (next, next),
+                Ordering::Equal => end = next,
+                Ordering::Greater => break,
+            }
+        }
+        let mut packed = Vec::with_capacity(self.0.len() - (end - start) + row.map_or(0, |row| bytes(member, row)));
+        packed.extend_from_slice(&self.0[..start]);
+        if let Some(row) = row {
+            push(&mut packed, Piece { component, member, row });
+        }
+        packed.extend_from_slice(&self.0[end..]);
+        Self(packed.into())
     }
 
     /// Replaces a row in place. Returns false and changes nothing unless a row of the same length exists at this path.
@@ -98,6 +111,26 @@ impl Packed {
     /// Returns the same hash as [`digest`] does for the decoded rows.
     pub fn digest(&self) -> u128 {
         xxh3_128(&self.0)
+    }
+}
+
+/// Collects rows in any order for a [`Packed`] buffer.
+#[derive(Default)]
+pub(super) struct Builder(Vec<u8>);
+
+impl Builder {
+    pub fn push(&mut self, piece: Piece) {
+        self.0.reserve(bytes(piece.member, piece.row));
+        push(&mut self.0, piece);
+    }
+
+    pub fn finish(self) -> Packed {
+        if Pieces(&self.0).is_sorted_by(|one, two| one.order() < two.order()) {
+            return Packed(self.0.into());
+        }
+        let mut pieces: Vec<Piece> = Pieces(&self.0).collect();
+        pieces.sort_unstable_by(|one, two| one.order().cmp(&two.order()));
+        Packed::new(pieces.iter().copied())
     }
 }
 

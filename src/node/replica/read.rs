@@ -13,13 +13,14 @@ use bytes::Bytes;
 
 use super::keys::{after_components, component_start, upper_bound};
 use super::lookup::with_changes;
-use super::object_cache::{Held, Mask, SMALL_BYTES, SMALL_ROWS};
+use super::object_cache::{Held, Mask, SMALL_BYTES};
 use super::packed::{Packed, Piece};
+use super::small_object::{covers, unpack};
 use super::{Replica, Turn, corrupt, decode, decode_row, try_scan};
 use crate::data::clock::AsOf;
 use crate::data::object::Object;
 use crate::data::op::Key;
-use crate::data::path::{Component, Path, field_prefix, key_prefix, parse_row_key, place_start, row_key};
+use crate::data::path::{Component, Path, field_prefix, key_prefix, place_start, row_key};
 use crate::data::row::Row;
 use crate::storage::{Space, StoreError};
 use crate::wire::carriers::scope::Window;
@@ -27,7 +28,7 @@ use crate::wire::message::{GLANCE, PAGE_BYTES, Scope, row_bytes};
 
 impl Replica {
     /// Returns true if a key's hash fields and set members exceed `count` rows or about `bytes_max` bytes. The scan
-    /// stops at those limits and is skipped for a fully cached key.
+    /// stops at those limits and is skipped for a cached key that has few rows.
     pub fn has_more_entries(
         &mut self,
         turn: &Turn,
@@ -36,7 +37,11 @@ impl Replica {
         bytes_max: usize,
     ) -> Result<bool, StoreError> {
         let prefix = key_prefix(self.partition_of(key), key);
-        if self.objects.get(&prefix).is_some_and(|known| matches!(known.held, Held::All(_))) {
+        if let Some(Held::All(rows)) = self.objects.get(&prefix).map(|known| &known.held)
+            && count
+                .checked_sub(rows.rows())
+                .is_some_and(|left| turn.written_keys(Space::Rows, &prefix).nth(left).is_none())
+        {
             return Ok(false);
         }
         let (mut rows, mut bytes) = (0, 0);
@@ -77,7 +82,8 @@ impl Replica {
                     }
                     mask = self.known_mask(turn, &prefix);
                 }
-                Held::Nothing if !touched && !known.mask.is_plain() && !is_one_row(scope, known.mask) => {}
+                Held::TooMuch if !self.objects.is_rescan_due() => mask = self.known_mask(turn, &prefix),
+                _ if !touched && !known.mask.is_plain() && !is_one_row(scope, known.mask) => {}
                 _ => mask = self.known_mask(turn, &prefix),
             }
         }
@@ -97,7 +103,7 @@ impl Replica {
             Some(mask) => mask,
             None => match self.read_small(turn, &prefix, scope, touched)? {
                 Some(rows) => return Ok(rows),
-                None => self.find_mask(turn, &prefix)?,
+                None => self.find_mask(turn, &prefix, Held::TooMuch)?,
             },
         };
         let mut rows = Vec::new();
@@ -241,59 +247,14 @@ impl Replica {
         }
         let prefix = key_prefix(self.partition_of(key), key);
         let Held::All(packed) = &self.objects.get(&prefix)?.held else { return None };
-        if turn.touches(Space::Rows, &prefix) {
+        if turn.touches(Space::Rows, &prefix) || *scope == Scope::Glance && packed.rows() > GLANCE {
             return None;
         }
-        let covers = |piece: &Piece| scope.covers(&path_of(piece));
+        let covers = |piece: &Piece| covers(scope, piece);
         if packed.pieces().all(|piece| covers(&piece)) {
             return Some(packed.digest());
         }
         Some(Packed::new(packed.pieces().filter(covers)).digest())
-    }
-
-    /// Reads an uncached key with a single scan and caches the result. Returns the rows in `scope`, or `None` if the
-    /// key has more than [`SMALL_ROWS`] rows. `touched` is true if the current batch has uncommitted changes to the
-    /// key; only its row kinds are then cached.
-    fn read_small(
-        &mut self,
-        turn: &Turn,
-        prefix: &[u8],
-        scope: &Scope,
-        touched: bool,
-    ) -> Result<Option<Vec<(Path, Row)>>, StoreError> {
-        let from = component_start(prefix, Component::Register as u8);
-        let (mut mask, mut count, mut bytes) = (Mask::default(), 0, 0);
-        let (mut rows, mut all) = (Vec::new(), Vec::new());
-        try_scan(turn, Space::Rows, &from, &after_components(prefix), |at, value| {
-            count += 1;
-            bytes += at.len() + value.len();
-            let (.., path) = parse_row_key(at).ok_or_else(|| corrupt("a row key"))?;
-            mask.add(path.component);
-            // Rows outside the scope are kept for the cache while the whole object still fits.
-            if bytes <= SMALL_BYTES {
-                all.push((path.clone(), value.to_vec()));
-            }
-            if scope.covers(&path) {
-                rows.push((path, decode(value, "a row")?));
-            }
-            Ok(count <= SMALL_ROWS)
-        })?;
-        if count > SMALL_ROWS {
-            return Ok(None);
-        }
-        rows.sort_by(|(one, _), (two, _)| one.cmp(two));
-        let held = match bytes {
-            _ if touched => Held::Nothing,
-            0..=SMALL_BYTES => {
-                all.sort_by(|(one, _), (two, _)| one.cmp(two));
-                let piece = |(path, row)| piece(path, row);
-                Held::All(Packed::new(all.iter().map(|(path, row)| (path, &row[..])).map(piece)))
-            }
-            _ => Held::TooMuch,
-        };
-        self.objects.remember(prefix, mask, held);
-        scope.cut(&mut rows);
-        Ok(Some(rows))
     }
 
     fn point(&mut self, turn: &Turn, prefix: &[u8], path: Path, rows: &mut Vec<(Path, Row)>) -> Result<(), StoreError> {
@@ -328,19 +289,6 @@ pub fn text(packed: &Packed, as_of: AsOf) -> Result<Option<Bytes>, StoreError> {
         Row::Register(register) => Ok(register.into_text(as_of)),
         _ => Err(corrupt("a register")),
     }
-}
-
-fn piece<'a>(path: &'a Path, row: &'a [u8]) -> Piece<'a> {
-    Piece { component: path.component, member: &path.member, row }
-}
-
-fn path_of(piece: &Piece) -> Path {
-    Path::new(piece.component, Bytes::copy_from_slice(piece.member))
-}
-
-fn unpack(packed: &Packed, scope: &Scope) -> Result<Vec<(Path, Row)>, StoreError> {
-    let paths = packed.pieces().map(|piece| (path_of(&piece), piece.row));
-    paths.filter(|(path, _)| scope.covers(path)).map(|(path, row)| Ok((path, decode(row, "a row")?))).collect()
 }
 
 fn range(
