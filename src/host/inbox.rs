@@ -15,6 +15,7 @@ use crate::node::shard::ShardStatus;
 use crate::ring::view::View;
 use crate::wire::control::HandoverMessage;
 use crate::wire::message::PeerMessage;
+use crate::wire::peer_frame::ReadContext;
 use crate::wire::status::KeyStatus;
 use crate::wire::trace::TracedTicket;
 
@@ -69,6 +70,7 @@ pub(super) struct Attachment {
     pub handover: Option<Box<HandoverMessage>>,
     /// The messages that belong to sampled traces.
     pub traced: Option<Arc<[TracedTicket]>>,
+    pub contexts: Vec<ReadContext>,
 }
 
 /// An input in the channel.

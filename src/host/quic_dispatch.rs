@@ -85,7 +85,7 @@ impl QuicDispatcher {
     /// record. If they are from a traced frame, each lane gets the frame's whole list of `traced` tickets.
     fn deliver_all(&self, handle: &Handle, from: NodeId, epoch: u64, by_lane: &mut [Parcel], traced: Traced) {
         for (lane, parcel) in handle.lanes().iter().zip(by_lane) {
-            let attachment = Attachment { epoch, handover: None, traced: traced.clone() };
+            let attachment = Attachment { epoch, traced: traced.clone(), ..Attachment::default() };
             self.deliver(handle, lane, from, std::mem::take(parcel), attachment);
         }
     }
@@ -190,10 +190,18 @@ impl Inbound for QuicDispatcher {
                     Parcel::sort(admitted(messages), frame.len(), &mut by_lane);
                     self.deliver_all(&handle, from, epoch, &mut by_lane, Some(traced.into()));
                 }
+                Ok(PeerFrame::WithContexts { epoch, messages, contexts }) => {
+                    self.deliver_all(&handle, from, parcels_epoch, &mut by_lane, None);
+                    Parcel::sort(admitted(messages), frame.len(), &mut by_lane);
+                    for (lane, parcel) in lanes.iter().zip(&mut by_lane).filter(|(_, it)| !it.messages.is_empty()) {
+                        let attachment = Attachment { epoch, contexts: contexts.clone(), ..Attachment::default() };
+                        self.deliver(&handle, lane, from, std::mem::take(parcel), attachment);
+                    }
+                }
                 Ok(PeerFrame::Handover { epoch, message }) => {
                     let lane = &lanes[message.partition.0 as usize % lanes.len()];
                     let parcel = Parcel { messages: Vec::new(), bytes: frame.len() + MESSAGE_BYTES };
-                    let attachment = Attachment { epoch, handover: Some(message), traced: None };
+                    let attachment = Attachment { epoch, handover: Some(message), ..Attachment::default() };
                     self.deliver(&handle, lane, from, parcel, attachment);
                 }
                 Ok(PeerFrame::Control(message)) => handle.control().receive(from, message),

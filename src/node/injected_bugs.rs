@@ -157,6 +157,8 @@ injected_bugs! {
     ParkedReplyEarly = 92, "parked_reply_early": "a parked reply follows an fsync that began after its commit";
     FloorIgnored = 93, "floor_ignored": "every kind of background work progresses under any load";
     StepUnbounded = 94, "step_unbounded": "a request waits for at most one short slice of background work";
+    SameWhileUnsure = 130, "same_while_unsure": "a replica with rows outside its causal context compares rows on reads";
+    StaleContextDigest = 131, "stale_context_digest": "a read is confirmed by the owner's current causal context";
 }
 
 // The former name, kept so that existing programs still compile.

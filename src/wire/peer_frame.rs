@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::codec::{self, DecodeError};
 use super::control::{ControlMessage, HandoverBody, HandoverMessage};
-use super::message::PeerMessage;
+use super::message::{PeerMessage, Ticket};
 use super::relay::RelayMessage;
 use super::snapshot::SnapshotBody;
 use super::trace::TracedTicket;
@@ -38,6 +38,19 @@ pub(crate) enum PeerFrame {
         messages: Vec<PeerMessage>,
         traced: Vec<TracedTicket>,
     },
+    /// Like `Data`, when an owner may confirm some of the reads by its causal context. Needs cluster version 7.
+    WithContexts {
+        epoch: u64,
+        messages: Vec<PeerMessage>,
+        contexts: Vec<ReadContext>,
+    },
+}
+
+/// The digest of the causal context under which a coordinator read its own rows for the read with this ticket.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadContext {
+    pub ticket: Ticket,
+    pub digest: u128,
 }
 
 impl PeerFrame {
@@ -67,7 +80,7 @@ impl PeerFrame {
     /// Returns true if the frame carries a page of rows, log entries or operation IDs.
     pub(crate) fn is_bulk(&self) -> bool {
         match self {
-            Self::Data { messages, .. } | Self::Traced { messages, .. } => {
+            Self::Data { messages, .. } | Self::Traced { messages, .. } | Self::WithContexts { messages, .. } => {
                 messages.iter().any(|message| message.body.is_page())
             }
             Self::Handover { message, .. } => match &message.body {

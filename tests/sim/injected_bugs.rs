@@ -108,6 +108,8 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::HeldWritesDropped, Aim::FullSyncs, 3),
     (InjectedBug::SnapshotOmitsMeta, Aim::SortedSets, 7),
     (InjectedBug::CachesKeptAfterIngest, Aim::Usual, 77),
+    (InjectedBug::SameWhileUnsure, Aim::FullSyncs, 0),
+    (InjectedBug::StaleContextDigest, Aim::FullSyncs, 0),
     (InjectedBug::ParkedReplyEarly, Aim::FullSyncs, 0),
     (InjectedBug::FloorIgnored, Aim::FullSyncs, 0),
     (InjectedBug::StepUnbounded, Aim::FullSyncs, 0),

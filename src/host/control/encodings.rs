@@ -21,7 +21,7 @@ use crate::wire::control::{
     Ballot, ControlBody, ControlMessage, HandoverBody, HandoverMessage, HandoverState, OperationDigests, Vote,
 };
 use crate::wire::message::{Body, PeerMessage};
-use crate::wire::peer_frame::PeerFrame;
+use crate::wire::peer_frame::{PeerFrame, ReadContext};
 use crate::wire::relay::{Publication, RelayMessage};
 use crate::wire::snapshot::{Chunk, Cursor, SnapshotBody};
 use crate::wire::trace::{TraceContext, TracedTicket};
@@ -222,5 +222,8 @@ fn version_7_keeps_its_encodings() {
         let _ = writeln!(actual, "{name} {:x}", frame.encode_for(7));
     }
     let _ = writeln!(actual, "snapshot-head {:x}", Head::sample(seen).encode());
+    let contexts = vec![ReadContext { ticket: 7, digest: 8 }];
+    let frame = PeerFrame::WithContexts { epoch: 9, messages: Vec::new(), contexts };
+    let _ = writeln!(actual, "with-contexts {:x}", frame.encode_for(7));
     assert!(actual == GOLDEN_7, "an encoding of version 7 has changed; this build writes:\n{actual}");
 }

@@ -511,7 +511,8 @@ impl Lane {
                 self.shard.handle(now, Input::Scan { ticket, scan }, turn, out)
             }
             LaneInput::Messages { from, messages, bytes } => {
-                let Attachment { epoch, handover, traced } = self.inputs.take_attachment();
+                let Attachment { epoch, handover, traced, contexts } = self.inputs.take_attachment();
+                self.shard.receive_contexts(from, contexts);
                 let arrived_us = self.inputs.last_arrived_us();
                 if let Some(message) = handover {
                     self.background.charge_bytes(Work::Transfer, bytes);

@@ -137,13 +137,20 @@ impl Lane {
     fn send_frame(&mut self, frame: Frame, retries: &mut VecDeque<Frame>) {
         let Frame { to, route, messages, .. } = frame;
         let (epoch, traced) = (self.shard.epoch(), self.observer.as_mut().and_then(|it| it.send(to, &messages)));
+        let contexts: Vec<_> = messages.iter().filter_map(|message| self.shard.read_context(&message.body)).collect();
         // A node of the first release would drop a frame that carries trace contexts.
         let data = match traced.filter(|_| self.shared.peers.control_link(to).is_some()) {
             Some(traced) => PeerFrame::Traced { epoch, messages, traced },
-            None => PeerFrame::Data { epoch, messages },
+            None if contexts.is_empty() => PeerFrame::Data { epoch, messages },
+            None => PeerFrame::WithContexts { epoch, messages, contexts },
         };
         let Err(error) = self.send_on(to, route, &data) else { return };
-        let (PeerFrame::Data { mut messages, .. } | PeerFrame::Traced { mut messages, .. }) = data else { return };
+        let (PeerFrame::Data { mut messages, .. }
+        | PeerFrame::Traced { mut messages, .. }
+        | PeerFrame::WithContexts { mut messages, .. }) = data
+        else {
+            return;
+        };
         if let peers::SendError::Unframeable(FrameError::TooLarge { max, .. }) = error {
             let alone = |message| Frame { to, route, messages: vec![message], bytes: 0 };
             if messages.len() > 1 {

@@ -20,6 +20,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::read;
 use crate::node::types::facts::Reach;
 use crate::node::types::needs::Handling;
+use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Reading, Refusal, Rows, Scope, Ticket};
 
@@ -152,6 +153,7 @@ impl Coordinator {
             // A read that needs no other replica has already tried the cache above.
             let plain = if is_get && !alone { cx.replica.plain_text(cx.turn, key).cloned() } else { None };
             cx.replica.objects.hits += u64::from(plain.is_some());
+            let misses = cx.replica.objects.misses;
             let rows = if plain.is_some() { Vec::new() } else { cx.replica.read(cx.turn, key, &reads.scope)? };
             let digest = match &plain {
                 Some(rows) => Some(rows.digest()),
@@ -161,7 +163,12 @@ impl Coordinator {
             let version = cx.replica.rows_version(cx.turn, partition)?;
             let resets = cx.replica.state(cx.turn, partition)?.forgotten;
             let held = ReplicaRows::new(rows, Default::default());
-            reads.local = Some(LocalRead { held, plain, digest, version, resets });
+            // A key that is cached here is probably cached on the other owners too, where its rows are as cheap to
+            // compare. A write's pre-read needs more than live rows: it also acts on tombstones and operation IDs.
+            let is_uncached_read = !alone && needs.is_read() && cx.replica.objects.misses != misses;
+            let by_context = is_uncached_read && cx.view.version() >= SNAPSHOTS_VERSION;
+            let context = if by_context { cx.replica.context_digest(partition) } else { None };
+            reads.local = Some(LocalRead { held, plain, digest, context, version, resets });
         } else {
             reads.hinted = cx.hints.of_key(cx.turn, partition, &running.request.key)?;
             reads.has_own_hints = !reads.hinted.is_empty();
@@ -293,6 +300,12 @@ impl Coordinator {
         let op_id = running.request.op_id.filter(|_| !running.needs.is_read());
         let body = Body::Read { ticket, key: running.request.key.clone(), scope: scope.clone(), digest, op_id };
         self.send(cx, to, running.partition, body);
+    }
+
+    /// Returns the digest of the causal context by which other owners may confirm the read with this ticket.
+    pub(crate) fn read_context(&self, ticket: Ticket) -> Option<u128> {
+        let Stage::Reading(reads) = &self.running.get(&ticket)?.stage else { return None };
+        reads.local.as_ref()?.context
     }
 
     /// Chooses further owners to read from, responsive and nearby ones first, and records them as asked.

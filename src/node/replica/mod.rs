@@ -30,6 +30,7 @@ mod aliases;
 mod allocate;
 mod apply;
 mod checkpoint;
+mod context_digest;
 mod counter_dedup;
 pub mod digest;
 pub mod gc;
@@ -100,6 +101,7 @@ pub struct Replica {
     partitions: Vec<Option<Box<PartitionState>>>,
     pub clock: HybridClock,
     pub(super) objects: Objects,
+    context_digests: context_digest::ContextDigests,
     kinds: KindIndex,
     scores: ScoreIndex,
     pub recent: RecentOps,
@@ -138,6 +140,7 @@ impl Replica {
             recent: RecentOps::new(objects.hasher()),
             kinds: KindIndex::new(objects.capacity() / KIND_INDEX_DIVISOR),
             objects,
+            context_digests: Default::default(),
             scores: ScoreIndex::default(),
             due: BTreeSet::new(),
             resets: BTreeMap::new(),

@@ -84,6 +84,8 @@ impl Shard {
                 reply(out, from, partition, Body::ReplicateAck { ticket, result });
             }
             Body::ReplicateAck { ticket, result } => self.handle_replicate_ack(now, from, ticket, result, turn, out)?,
+            Body::Read { ticket, digest: Some(_), op_id: None, .. }
+                if self.confirm_read(from, partition, ticket, out) => {}
             Body::Read { ticket, key, scope, digest, op_id } => {
                 let result = Ok(self.serve_read(partition, key, scope, digest, op_id, turn)?);
                 reply(out, from, partition, Body::ReadReply { ticket, result });

@@ -8,6 +8,7 @@
 //! | Submodule | Job |
 //! |---|---|
 //! | `dispatch` | handles messages from peers |
+//! | `read_contexts` | confirms reads by the digest of the causal context |
 //! | `view` | reacts to peers going down, returning or losing their disk |
 //! | `status` | reports statistics, alarms and per-key diagnostics |
 //! | `anti_entropy` | sends reports, pulls logs, runs full syncs and read repair, trims the log |
@@ -24,6 +25,7 @@ mod dispatch;
 mod gc;
 mod handoff;
 mod handover;
+mod read_contexts;
 mod scans;
 mod scrub;
 mod snapshots;
@@ -95,6 +97,7 @@ pub struct Shard {
     collecting: Option<(Partition, GcBounds, Position)>,
     collect_at_us: u64,
     read_repairs: RepairQueue,
+    received_contexts: read_contexts::ReceivedContexts,
     /// Partitions with rows left by an unfinished full sync, whose dots are being added to the causal context. The
     /// value is the last row key processed.
     adopting: BTreeMap<Partition, Option<bytes::Bytes>>,
@@ -188,6 +191,7 @@ impl Shard {
             collecting: None,
             collect_at_us: u64::MAX,
             read_repairs: RepairQueue::default(),
+            received_contexts: None,
             adopting: BTreeMap::new(),
             adopt_at_us: u64::MAX,
             scrub: Scrub::default(),

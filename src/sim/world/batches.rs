@@ -75,9 +75,13 @@ impl World {
         let inputs = inbox.drain(..inbox.len().min(INPUTS_MAX)).collect();
         let inputs = self.refuse_without_room(at, inputs);
         let (admitted, facts) = (self.note_admitted(at, &inputs), self.gather_facts(at, &inputs));
+        let contexts: Vec<_> = inputs.iter().map(|input| self.receive_context(at, input)).collect();
         let mut left = inputs.into_iter();
         let prepared = self.prepare(at, lane, facts, |held, now, turn, out| {
-            for input in left.by_ref() {
+            for (input, context) in left.by_ref().zip(contexts) {
+                if let Some((from, context)) = context {
+                    held.shard.receive_contexts(from, vec![context]);
+                }
                 if let Input::View(view) = &input {
                     held.backlog.forget_replaced_stores(&held.view, view);
                     held.view = view.clone();

@@ -15,6 +15,7 @@ mod network;
 mod nodes;
 mod operator;
 mod promises;
+mod read_contexts;
 mod scans;
 pub(crate) mod units;
 
@@ -126,6 +127,7 @@ pub struct World {
     planted: InjectedBug,
     tickets: Tickets,
     snapshots: Snapshots,
+    sent_contexts: read_contexts::SentContexts,
     /// The ID and start time of each node's latest GC round for each partition.
     gc_rounds: BTreeMap<(usize, Partition), (Ticket, u64)>,
     /// When the replicas of each partition were last compared.
@@ -228,6 +230,7 @@ impl World {
             planted,
             tickets: Tickets::default(),
             snapshots: Snapshots::default(),
+            sent_contexts: Default::default(),
             gc_rounds: BTreeMap::new(),
             compared_us: BTreeMap::new(),
             queue: Queue::new(),

@@ -14,6 +14,7 @@ impl World {
             return;
         }
         self.check_sent(from, &message);
+        self.send_context(from, &message);
         if self.cut[from][to] > self.now_us {
             self.count("sim_messages_cut", 1);
             return;
