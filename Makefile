@@ -19,7 +19,7 @@ export BENCH_COMMIT := $(COMMIT)$(if $(and $(COMMIT),$(shell git --no-optional-l
 
 .PHONY: help setup setup-build setup-test setup-compilers build optimized install release demo lint clean
 .PHONY: test test-pure test-others test-install test-upgrade
-.PHONY: bench bench-compare bench-micro bench-floor bench-outage bench-deletes bench-growth bench-overload
+.PHONY: bench bench-compare bench-micro bench-floor bench-outage bench-deletes bench-growth bench-overload bench-soak
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -133,6 +133,9 @@ bench-growth: optimized ## CPU, memory and start-up time with ten million keys a
 
 bench-overload: optimized ## goodput and recovery when clients offer more than the cluster's capacity
 	$(BENCH) overload $(ARGS)
+
+bench-soak: optimized ## CPU, memory and disk while keys are emptied and refilled and nodes restart (20 minutes)
+	$(BENCH) soak $(ARGS)
 
 clean: ## remove build output
 	cargo clean

@@ -27,7 +27,7 @@ Examples:
   tidewater-bench scenarios                              list the built-in scenarios
 
 Developer tools (see docs/benchmarking.md):
-  compare-commands, compare-redis, deletes, floor, growth, micro, outage, overload
+  compare-commands, compare-redis, deletes, floor, growth, micro, outage, overload, soak
 
 Help files:
   man-pages DIR, completions SHELL

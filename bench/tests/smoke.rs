@@ -141,6 +141,10 @@ fn invalid_arguments_are_rejected_before_the_run() {
         (&["run", "no-such-scenario"], "neither a scenario (canonical"),
         (&["run", "--fault", "at 1s explode n1"], "column 7: 'explode' is not a fault"),
         (&["run", "wipe", "--duration", "3s"], "make it longer"),
+        (&["soak", "--patterns", "cache,stack"], "the patterns are limiter, cache-string"),
+        (&["soak", "--duration", "0s"], "raise --rate or --duration"),
+        (&["soak", "--duration", "2d"], "the maximum is one day"),
+        (&["soak", "--restart-every", "1ms"], "at least one pattern's turn"),
     ] {
         let ended = bench(words);
         let stderr_text = String::from_utf8_lossy(&ended.stderr).into_owned();
@@ -160,6 +164,26 @@ fn growth_tool_reads_its_data_and_restarts_nodes() {
 }
 
 #[test]
+fn soak_keeps_the_live_data_of_every_pattern_constant_across_a_restart() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let words = "soak --port 22920 --duration 4s --rate 400 --restart-every 3s --out".split(' ');
+    let ended = Command::new(PROGRAM).args(words).arg(folder.path()).output().expect("it was built for this test");
+    let output = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
+    assert!(output.contains("Restarted n1") && output.contains("stayed constant: 656 keys"), "{output}");
+    assert!(!output.contains("with ERR") && !output.contains("with WRONGTYPE"), "{output}");
+    // A run of seconds has no steady state, so either verdict is possible.
+    assert_eq!(ended.status.success(), output.contains("Passed"), "{output}");
+    let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).expect(name);
+    let results: serde_json::Value = serde_json::from_str(&read("results.json")).expect("JSON");
+    let samples = results["samples"].as_array().expect("samples");
+    let sum = |field: &str| samples.iter().filter_map(|sample| sample[field].as_f64()).sum::<f64>();
+    assert!(samples.len() == 20 && (1_600.0..1_606.0).contains(&sum("commands")), "{results}");
+    assert!(["cpu_us_per_command", "memory_bytes", "disk_bytes"].iter().all(|field| sum(field) > 0.0), "{results}");
+    let page = read("report.html");
+    assert!(page.contains("Resident memory") && page.contains("leaderboard, µs") && !page.contains("NaN"));
+}
+
+#[test]
 fn each_developer_tool_has_its_own_help() {
     for (tool, option) in [
         ("compare-commands", "--rounds"),
@@ -169,6 +193,7 @@ fn each_developer_tool_has_its_own_help() {
         ("growth", "--members"),
         ("micro", "--json"),
         ("outage", "--away"),
+        ("soak", "--restart-every"),
     ] {
         let ended = bench(&[tool, "--help"]);
         let help = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));

@@ -9,12 +9,12 @@
 mod changes;
 mod compare;
 mod facts;
-mod figures;
-mod format;
+pub(crate) mod figures;
+pub(crate) mod format;
 pub mod live;
 mod matching;
-mod page;
-mod plot;
+pub(crate) mod page;
+pub(crate) mod plot;
 mod sheets;
 mod summary;
 #[cfg(test)]

@@ -11,7 +11,7 @@ use super::summary::asked;
 use super::verdict::{State, Verdict};
 use crate::results::{Health, Latency, Operation, Results};
 
-const STYLE: &str = include_str!("style.css");
+pub const STYLE: &str = include_str!("style.css");
 const NOT_HEALED: &str = "No fault ended in this run, or the nodes' status was not available.";
 /// A table with more bytes of markup or more columns than these limits goes below its plot instead of beside it.
 const BESIDE_MOST: usize = 3_000;
@@ -36,7 +36,7 @@ pub fn page(results: &[Results], labels: &[String]) -> String {
                     section {
                         h2 { "Verdict" }
                         @for (run, label) in results.iter().zip(labels) {
-                            (verdict(run, (results.len() > 1).then_some(label)))
+                            (verdict_box(&Verdict::of(run), (results.len() > 1).then_some(label)))
                         }
                     }
                     section { h2 { "Summary" } (numbers(results, labels)) }
@@ -95,8 +95,7 @@ fn head(results: &[Results], labels: &[String], title: &str) -> Markup {
     }
 }
 
-fn verdict(run: &Results, label: Option<&String>) -> Markup {
-    let verdict = Verdict::of(run);
+pub fn verdict_box(verdict: &Verdict, label: Option<&String>) -> Markup {
     let class = match verdict.state {
         State::Kept => "verdict kept",
         State::Broken => "verdict broken",

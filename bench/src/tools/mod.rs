@@ -13,6 +13,7 @@ mod micro;
 mod outage;
 mod overload;
 mod redis_cluster;
+mod soak;
 
 use crate::cluster::Outcome;
 
@@ -31,6 +32,7 @@ const TOOLS: &[(&str, Main)] = &[
     ("micro", micro::main),
     ("outage", outage::main),
     ("overload", overload::main),
+    ("soak", soak::main),
 ];
 
 /// Runs the tool named by the first argument of the command line `words`. Returns `None` if it names no tool.

@@ -15,10 +15,10 @@ pub use time::over_time;
 use super::plot::{Look, Plot};
 
 /// Width of a plot that shares its row with another on a wide screen.
-const HALF_WIDTH: f64 = 500.0;
+pub const HALF_WIDTH: f64 = 500.0;
 /// Width of a full-row plot on a wide screen. `NARROW_WIDTH` is for narrow screens and print.
-const WIDE_WIDTH: f64 = 1120.0;
-const NARROW_WIDTH: f64 = 700.0;
+pub const WIDE_WIDTH: f64 = 1120.0;
+pub const NARROW_WIDTH: f64 = 700.0;
 
 /// The SVG namespace, which makes a plot valid when it is copied out of the page.
 const SVG: &str = "http://www.w3.org/2000/svg";

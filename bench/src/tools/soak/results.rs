@@ -1,0 +1,188 @@
+//! The measurements of a soak run, and the verdict that follows from them.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use serde::Serialize;
+
+use crate::median;
+use crate::report::{State, Verdict, format};
+use crate::results::Made;
+
+/// The factor by which the late window may exceed the early one.
+pub(super) const GROWTH_MAX: f64 = 1.25;
+/// A run with more failed steps per command than this did not apply the intended load.
+const ERROR_SHARE_MAX: f64 = 0.001;
+const EXAMPLES_MAX: usize = 10;
+
+#[derive(Default, Serialize)]
+pub(super) struct Results {
+    pub(super) made: Made,
+    pub(super) rate: u32,
+    pub(super) interval_s: f64,
+    pub(super) patterns: Vec<&'static str>,
+    pub(super) samples: Vec<Sample>,
+    pub(super) restarts: u32,
+    /// The number of failed steps by pattern and error code.
+    pub(super) errors: BTreeMap<String, u64>,
+    pub(super) live_data: Option<LiveData>,
+    /// The reason why the load or the final check did not finish.
+    pub(super) cut_short: Option<String>,
+}
+
+/// One interval, in which every pattern has one turn. CPU, memory and disk are sums over the nodes.
+#[derive(Clone, Default, Serialize)]
+pub(super) struct Sample {
+    /// The scheduled end of the interval.
+    pub(super) at_s: f64,
+    pub(super) lag_s: f64,
+    pub(super) commands: u64,
+    pub(super) errors: u64,
+    pub(super) cpu_us_per_command: f64,
+    pub(super) memory_bytes: u64,
+    pub(super) disk_bytes: u64,
+    /// The part of `disk_bytes` that is in table and blob files.
+    pub(super) table_bytes: u64,
+    pub(super) restarted: Vec<String>,
+    /// In the order of [`Results::patterns`].
+    pub(super) patterns: Vec<PatternCost>,
+}
+
+#[derive(Clone, Serialize)]
+pub(super) struct PatternCost {
+    pub(super) cpu_us_per_command: f64,
+    pub(super) step_p50_us: f64,
+}
+
+#[derive(Serialize)]
+pub(super) struct LiveData {
+    pub(super) keys: u64,
+    pub(super) differences: Vec<String>,
+}
+
+/// A quantity that the verdict limits.
+pub(super) struct Resource {
+    pub(super) name: &'static str,
+    pub(super) of: fn(&Sample) -> f64,
+    pub(super) text: fn(f64) -> String,
+}
+
+pub(super) const RESOURCES: [Resource; 3] = [
+    Resource { name: "CPU per command", of: |sample| sample.cpu_us_per_command, text: format::time },
+    Resource { name: "Memory", of: |sample| sample.memory_bytes as f64, text: |bytes| format::bytes(bytes as u64) },
+    Resource { name: "Disk", of: |sample| sample.disk_bytes as f64, text: |bytes| format::bytes(bytes as u64) },
+];
+
+impl Results {
+    /// The indices of the samples in the early and the late window: minutes 3 to 8 and 15 to 20 of 20.
+    pub(super) fn windows(&self) -> [Range<usize>; 2] {
+        let count = self.samples.len();
+        let (start, length) = (count * 3 / 20, count / 4);
+        [start..start + length, count - length..count]
+    }
+
+    /// The mean of a resource in each window.
+    pub(super) fn means(&self, resource: &Resource) -> [f64; 2] {
+        let mean = |samples: &[Sample]| samples.iter().map(resource.of).sum::<f64>() / samples.len() as f64;
+        self.windows().map(|window| mean(&self.samples[window]))
+    }
+
+    /// The median of a pattern's cost in each window. A mean would charge a restart to the pattern that follows it.
+    pub(super) fn medians(&self, pattern: usize, cost: fn(&PatternCost) -> f64) -> [f64; 2] {
+        self.windows().map(|window| {
+            let costs = self.samples[window].iter().map(|sample| cost(&sample.patterns[pattern]));
+            median(costs.filter(|cost| cost.is_finite()).collect())
+        })
+    }
+
+    pub(super) fn verdict(&self) -> Verdict {
+        let grew = |[early, late]: [f64; 2]| late > early * GROWTH_MAX;
+        let grown: Vec<_> = RESOURCES.iter().filter(|one| grew(self.means(one))).map(|one| one.name).collect();
+        let commands: u64 = self.samples.iter().map(|sample| sample.commands).sum();
+        let errors: u64 = self.errors.values().sum();
+        let differences = self.live_data.as_ref().map_or(&[][..], |live| &live.differences);
+        let (state, headline) = if !differences.is_empty() {
+            (State::Broken, "Failed: the live data differs from what the patterns wrote.".to_owned())
+        } else if let Some(reason) = &self.cut_short {
+            (State::Open, format!("Inconclusive: {reason}."))
+        } else if !grown.is_empty() {
+            (State::Broken, format!("Failed: above {GROWTH_MAX} times the early window: {}.", grown.join(", ")))
+        } else if errors as f64 > commands as f64 * ERROR_SHARE_MAX {
+            (State::Open, "Inconclusive: too many steps failed.".to_owned())
+        } else {
+            let headline =
+                format!("Passed: CPU per command, memory and disk are within {GROWTH_MAX} times the early window.");
+            (State::Kept, headline)
+        };
+        let mut details = vec![format!(
+            "The run had {} commands at {}, {} and {}.",
+            format::count(commands),
+            format::rate(self.rate.into()),
+            format::plural(self.restarts.into(), "restart", "restarts"),
+            format::plural(errors, "failed step", "failed steps"),
+        )];
+        details.extend(self.errors.iter().map(|(kind, count)| format!("Failed steps of {kind}: {count}.")));
+        if let Some(live) = self.live_data.as_ref().filter(|_| differences.is_empty()) {
+            details.push(format!("The live data stayed constant: {} keys, each of the expected size.", live.keys));
+        }
+        let patterns = self.patterns.iter().enumerate();
+        let worn = patterns.filter(|(at, _)| grew(self.medians(*at, |cost| cost.cpu_us_per_command)));
+        let worn: Vec<_> = worn.map(|(_, name)| *name).collect();
+        if !worn.is_empty() {
+            details.push(format!("CPU per command grew more than {GROWTH_MAX} times for {}.", worn.join(", ")));
+        }
+        let examples = differences.iter().take(EXAMPLES_MAX).cloned().collect();
+        Verdict { state, headline, details, examples, examples_left: differences.len().saturating_sub(EXAMPLES_MAX) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns 20 steady minutes in which `change` has altered the samples of `minutes`.
+    fn run(minutes: Range<usize>, change: fn(&mut Sample)) -> Results {
+        let sample = Sample {
+            commands: 1_000,
+            cpu_us_per_command: 100.0,
+            memory_bytes: 100,
+            disk_bytes: 100,
+            patterns: vec![PatternCost { cpu_us_per_command: 100.0, step_p50_us: 500.0 }; 2],
+            ..Sample::default()
+        };
+        let mut samples = vec![sample; 20];
+        samples[minutes].iter_mut().for_each(change);
+        Results { samples, patterns: vec!["limiter", "leaderboard"], ..Results::default() }
+    }
+
+    #[test]
+    fn each_resource_is_limited_between_the_windows() {
+        assert_eq!(run(0..0, |_| ()).windows(), [3..8, 15..20]);
+        assert_eq!(run(15..20, |sample| sample.disk_bytes = 125).verdict().state, State::Kept);
+        assert_eq!(run(0..3, |sample| sample.disk_bytes = 1).verdict().state, State::Kept);
+        for (results, name) in [
+            (run(15..20, |sample| sample.cpu_us_per_command = 126.0), "CPU"),
+            (run(15..20, |sample| sample.memory_bytes = 126), "Memory"),
+            (run(15..20, |sample| sample.disk_bytes = 126), "Disk"),
+        ] {
+            let verdict = results.verdict();
+            assert!(verdict.state == State::Broken && verdict.headline.contains(name), "{verdict:?}");
+        }
+    }
+
+    #[test]
+    fn a_pattern_that_wears_is_named() {
+        let details = run(15..20, |sample| sample.patterns[1].cpu_us_per_command = 200.0).verdict().details.concat();
+        assert!(details.contains("leaderboard") && !details.contains("limiter"), "{details}");
+    }
+
+    #[test]
+    fn steady_costs_do_not_pass_with_changed_data_many_errors_or_an_early_end() {
+        let steady = || run(0..0, |_| ());
+        let live_data = Some(LiveData { keys: 8, differences: vec!["DBSIZE returned 7 instead of 8".into()] });
+        assert_eq!(Results { live_data, ..steady() }.verdict().state, State::Broken);
+        assert_eq!(Results { errors: [("limiter".into(), 21)].into(), ..steady() }.verdict().state, State::Open);
+        let empty = Results { cut_short: Some("interrupted".into()), samples: Vec::new(), ..steady() };
+        assert_eq!(empty.verdict().state, State::Open);
+    }
+}
