@@ -19,7 +19,8 @@ export BENCH_COMMIT := $(COMMIT)$(if $(and $(COMMIT),$(shell git --no-optional-l
 
 .PHONY: help setup setup-build setup-test setup-compilers build optimized install release demo lint clean
 .PHONY: test test-pure test-others test-install test-upgrade
-.PHONY: bench bench-compare bench-micro bench-floor bench-outage bench-deletes bench-growth bench-overload bench-soak
+.PHONY: bench bench-compare bench-micro bench-floor bench-outage bench-deletes bench-growth bench-overload
+.PHONY: bench-commands bench-soak
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -111,9 +112,10 @@ test-upgrade: setup-build ## upgrade a loaded cluster from each release, which i
 bench: optimized ## three nodes under load with a partition and a kill, every reply checked (3 minutes)
 	$(BENCH) $(ARGS)
 
-bench-compare: optimized ## the same loads on Tidewater and Redis Cluster (about 25 minutes; needs redis-server)
-	@command -v redis-server >/dev/null || { echo "redis-server is missing: apt-get install redis-server"; exit 1; }
+bench-commands: optimized ## CPU per command against Redis Cluster and Kvrocks (5 minutes; needs redis-server and kvrocks)
 	$(BENCH) compare-commands $(ARGS)
+
+bench-compare: bench-commands ## bench-commands, then throughput and latency against Redis Cluster
 	$(BENCH) compare-redis $(ARGS)
 
 bench-micro: optimized ## microbenchmarks of single calls

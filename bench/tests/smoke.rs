@@ -184,6 +184,33 @@ fn soak_keeps_the_live_data_of_every_pattern_constant_across_a_restart() {
 }
 
 #[test]
+fn command_comparison_names_every_missing_program() {
+    let empty = tempfile::tempdir().expect("a folder");
+    let ended = Command::new(PROGRAM).arg("compare-commands").env("PATH", empty.path()).output().expect("it was built");
+    let output = String::from_utf8_lossy(&ended.stderr);
+    assert_eq!(ended.status.code(), Some(1), "{output}");
+    for program in ["redis-server", "redis-cli", "redis-benchmark", "kvrocks"] {
+        assert!(output.contains(&format!("cannot run {program}")), "{output}");
+    }
+}
+
+#[test]
+#[ignore = "needs redis-server and kvrocks on PATH"]
+fn command_comparison_measures_all_three_systems() {
+    let ended = bench(&["compare-commands", "--json", "--rounds", "1", "--keys", "300", "--requests", "3000"]);
+    assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
+    let rows: Vec<serde_json::Value> = serde_json::from_slice(&ended.stdout).expect("JSON");
+    assert_eq!(rows.len(), 7);
+    for row in rows {
+        for field in ["tidewater_us", "redis_us", "kvrocks_us", "ratio", "ratio_to_kvrocks"] {
+            assert!(row[field].as_f64().is_some_and(|figure| figure > 0.0), "{row}");
+        }
+        let is_read = row["case"].as_str().expect("a name").starts_with("GET");
+        assert_eq!(row["ratio_with_wait"].is_null(), is_read, "{row}");
+    }
+}
+
+#[test]
 fn each_developer_tool_has_its_own_help() {
     for (tool, option) in [
         ("compare-commands", "--rounds"),

@@ -13,7 +13,7 @@ const PRIMARIES: usize = 3;
 const COPIES: usize = 3;
 /// First Redis port. The cluster bus uses ports 10,000 higher, which must stay below the ephemeral range (32,768).
 const REDIS_PORT: u16 = 21_000;
-/// Time allowed for the servers to start.
+/// Time allowed for the servers to start or to catch up.
 const WITHIN: Duration = Duration::from_secs(30);
 
 /// A local Redis Cluster, killed on drop.
@@ -76,6 +76,10 @@ impl Redis {
         ports().take(PRIMARIES).map(|port| format!("127.0.0.1:{port}")).collect()
     }
 
+    pub(super) async fn until_replicated(&self) -> Outcome<()> {
+        until_replicated(ports().skip(PRIMARIES)).await
+    }
+
     pub(super) fn pids(&self) -> Vec<u32> {
         self.servers.iter().map(Child::id).collect()
     }
@@ -94,7 +98,24 @@ fn ports() -> impl Iterator<Item = u16> {
     (0..PRIMARIES * COPIES).map(|at| REDIS_PORT + at as u16)
 }
 
-fn ask(port: u16, words: &[&str]) -> Outcome<String> {
+/// Waits until the Redis or Kvrocks replicas on these ports have applied everything that their primaries hold.
+pub(super) async fn until_replicated(replicas: impl Iterator<Item = u16>) -> Outcome<()> {
+    for replica in replicas {
+        let primary = u16::try_from(replication_field(replica, "master_port")?)?;
+        let written = replication_field(primary, "master_repl_offset")?;
+        let what = format!("the replica on port {replica} has caught up");
+        until(&what, || Ok(replication_field(replica, "slave_repl_offset")? >= written)).await?;
+    }
+    Ok(())
+}
+
+fn replication_field(port: u16, name: &str) -> Outcome<u64> {
+    let info = ask(port, &["info", "replication"])?;
+    let number = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.trim().parse().ok());
+    number.ok_or_else(|| format!("the server on port {port} reports no {name}").into())
+}
+
+pub(super) fn ask(port: u16, words: &[&str]) -> Outcome<String> {
     let answer = Command::new("redis-cli")
         .args(["-p", &port.to_string()])
         .args(words)
@@ -103,7 +124,7 @@ fn ask(port: u16, words: &[&str]) -> Outcome<String> {
     Ok(String::from_utf8_lossy(&answer.stdout).into_owned())
 }
 
-async fn until(what: &str, mut done: impl FnMut() -> Outcome<bool>) -> Outcome<()> {
+pub(super) async fn until(what: &str, mut done: impl FnMut() -> Outcome<bool>) -> Outcome<()> {
     let began = Instant::now();
     while !done()? {
         if began.elapsed() > WITHIN {
