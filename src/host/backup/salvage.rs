@@ -44,7 +44,8 @@ pub(crate) async fn without_damaged_members(
             let causes: Vec<String> =
                 intact.missing.iter().map(|(name, why)| format!("{name}: {}", why.escape_debug())).collect();
             Err(BackupError(format!(
-                "backup {} has too few intact replicas of {partitions} partitions; restore another one with --backup\n  {}",
+                "backup {} has too few intact replicas of {partitions} partitions, not counting those that were still \
+                 catching up; restore another one with --backup\n  {}",
                 manifest.id,
                 causes.join("\n  ")
             )))
