@@ -85,7 +85,13 @@ impl Selection {
         if self.reverse {
             positions.reverse();
         }
-        let length = i128::from(skipped) + positions.len() as i128;
+        let ranks = self.ranks(skipped + positions.len() as u64);
+        (skipped..).zip(positions).filter(|(rank, _)| ranks.contains(rank)).map(|(_, position)| position).collect()
+    }
+
+    /// Returns the ranks that are selected, in the selection's order, if its range admits `length` members.
+    pub(crate) fn ranks(&self, length: u64) -> std::ops::Range<u64> {
+        let length = i128::from(length);
         let rank = |rank: i64| if rank < 0 { length + i128::from(rank) } else { i128::from(rank) };
         let (start, end) = match self.range {
             Range::Rank(start, stop) => (rank(start).max(0), rank(stop) + 1),
@@ -93,8 +99,8 @@ impl Selection {
         };
         let start = start + i128::from(self.offset);
         let end = self.limit.map_or(end, |limit| end.min(start + i128::from(limit)));
-        let ranked = (i128::from(skipped)..).zip(positions);
-        ranked.filter(|(rank, _)| (start..end).contains(rank)).map(|(_, position)| position).collect()
+        let start = start.min(length);
+        start as u64..end.clamp(start, length) as u64
     }
 }
 

@@ -159,6 +159,11 @@ impl GcRounds {
             && self.rest_until_us.get(&partition).is_none_or(|until_us| *until_us <= now_us)
     }
 
+    /// Returns the ID of the partition's GC round, if one is in progress.
+    pub(crate) fn number(&self, partition: Partition) -> Option<Ticket> {
+        self.rounds.get(&partition).map(|round| round.number)
+    }
+
     /// Starts a GC round with ID `number` that asks all `members` except those in `without`, which are excluded for
     /// being down too long. `began` is this node's current hybrid logical clock.
     pub fn begin(

@@ -139,6 +139,8 @@ injected_bugs! {
     RestoreResumesIncarnation = 77, "restore_resumes_incarnation": "a restored node uses a new incarnation";
     RestoreOmitsContexts = 78, "restore_omits_contexts": "causal contexts are restored together with the rows";
     RestoreKeepsOrigin = 79, "restore_keeps_origin": "a restored cluster refuses the nodes of the old one";
+    ReusedExpiryKept = 120, "reused_expiry_kept": "a write that reuses a TTL generation replaces its expiry";
+    SharedValuesSwept = 121, "shared_values_swept": "an expired value stays while an absent member may have extended it";
     IntervalBridgesGap = 82, "interval_bridges_gap": "an interval of a causal context never spans a missing dot";
     SnapshotContextLate = 83, "snapshot_context_late":
         "a snapshot's causal context is read from the same state as its rows";

@@ -80,3 +80,6 @@ pub mod timekeeping {
 pub mod turn {
     pub use super::io::*;
 }
+
+#[cfg(test)]
+mod tests;

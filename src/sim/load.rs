@@ -12,6 +12,7 @@
 //! | `l` | a rate limiter |
 //! | `q`, `n` | a counter and a rate limiter that only transactions and scripts write (`world::units`) |
 //! | `z`, `w`, `p`, `g`, `y` | sorted sets and HyperLogLogs (`typed_load`) |
+//! | `v` | a hash that is emptied, refilled and given a TTL |
 //! | `x` | any operation, with expiry; only convergence is checked |
 
 use std::collections::BTreeMap;
@@ -156,6 +157,15 @@ pub fn draw(
                 _ => set(SetExpiry::Never),
             }
         }
+        b'v' => match random.below(7) {
+            0 | 1 => Op::Delete,
+            2 | 3 => {
+                let at_ms = Some(wall_ms + *random.pick(&[500, 3_000, 3_000, 86_400_000]));
+                Op::SetDeadline { at_ms, condition: DeadlineCondition::Always }
+            }
+            4 => Op::HashIncrement { field: "count".into(), by: by(random), integer: true },
+            _ => Op::HashSet { fields: vec![(member(random), value())], absent_only: false },
+        },
         b'k' => match random.below(8) {
             0 => Op::SetMembers,
             1 | 2 => Op::Delete,

@@ -110,6 +110,8 @@ named_enum! {
         /// Nodes return from long outages, some with an empty disk. All keys are in one partition, so it gets every
         /// write.
         Outages = "outages",
+        /// Keys are emptied, refilled and given TTLs, while one node at a time is away until many of them have expired.
+        Refills = "refills",
     }
 }
 
@@ -216,6 +218,7 @@ impl Plan {
             Aim::SortedSets => usual.of_sorted_sets(&mut draw),
             Aim::SortedSetMoves => usual.of_moves(&mut draw).with_sorted_sets(&mut draw),
             Aim::Outages => usual.of_outages(&mut draw),
+            Aim::Refills => usual.of_refills(&mut draw),
             Aim::Units => usual.of_units(&mut draw),
             Aim::UnitMoves => Self { kinds: UNIT_KINDS, ..usual.of_moves(&mut draw) },
         }
@@ -611,6 +614,15 @@ impl Plan {
         });
         let kinds = *draw.pick(&[KINDS, KINDS, typed_load::KINDS]);
         Self { faults, kinds, partitions: 1, replicas: 3, rest_us: 20_000, horizon_us: 0, ..aimed }
+    }
+
+    fn of_refills(self, draw: &mut Random) -> Self {
+        let mut aimed = Self { hurt_us: 16_000_000, ..self }.aimed(draw, 2_000, &[Kind::Kill, Kind::Isolate]);
+        aimed.faults.truncate(1);
+        aimed.faults.iter_mut().for_each(|fault| fault.at_us += 2_000_000);
+        let spaced = aimed.with_few_long_faults(draw, 1_000_000, (7_000_000, 12_000_000));
+        let keys = *draw.pick(&[1, 30]);
+        Self { kinds: b"ev", keys, replicas: 3, rest_us: 60_000, horizon_us: 0, skew_ms: 0, one_time: true, ..spaced }
     }
 
     fn of_stalls(self, draw: &mut Random) -> Self {

@@ -98,6 +98,8 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::RestoreResumesIncarnation, Aim::Backups, 0),
     (InjectedBug::RestoreOmitsContexts, Aim::Backups, 0),
     (InjectedBug::RestoreKeepsOrigin, Aim::Backups, 0),
+    (InjectedBug::ReusedExpiryKept, Aim::Refills, 0),
+    (InjectedBug::SharedValuesSwept, Aim::Refills, 0),
     (InjectedBug::IntervalBridgesGap, Aim::FullSyncs, 0),
     (InjectedBug::SnapshotContextLate, Aim::FullSyncs, 259),
     (InjectedBug::UnsureSenderServes, Aim::FullSyncs, 75),

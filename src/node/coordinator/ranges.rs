@@ -65,9 +65,7 @@ impl Coordinator {
         let held = local.map(|local| local.held).into_iter().chain(replies.into_iter().map(|(_, held)| held));
         let trusted = if cx.options.planted == InjectedBug::ScoreListsTrusted { 1 } else { usize::MAX };
         let replies = held.take(trusted).map(|held| Object { rows: held.rows }).collect();
-        // A write always reads by name, because that read also finds an earlier attempt of the write.
-        let may_trust = running.needs.is_read();
-        match running.paging.walk.as_mut().and_then(|walk| walk.compare(replies, &hinted, may_trust)) {
+        match running.paging.walk.as_mut().and_then(|walk| walk.compare(replies, &hinted)) {
             Some(rows) => self.answer(cx, running, rows, owner),
             None => self.read_on(cx, running),
         }
@@ -85,7 +83,8 @@ impl Coordinator {
         let as_of = cx.as_of(running.partition)?;
         let next = running.paging.next_cursor.take();
         match walk.absorb(&rows, &with_expiry(&rows, as_of), next, as_of.wall_ms) {
-            Ok(Progress::Done { rows, skipped }) => {
+            Ok(Progress::Done { rows, skipped, narrowed }) => {
+                running.paging.narrowed = narrowed;
                 if let Some(acks) = running.paging.degraded_acks.take() {
                     running.receipt.acks = acks;
                 }
@@ -110,8 +109,11 @@ impl Coordinator {
             running.paging.degraded_acks = Some(running.receipt.acks.clone());
         }
         running.paging.phases += 1;
-        // A write that reads only the local replica holds no key lock, so it must not be interrupted.
-        if running.paging.phases <= UNINTERRUPTED_PHASES || !running.needs.is_read() {
+        // A write that reads only the local replica holds no key lock, so it must not be interrupted once it selects
+        // members. A write that holds the lock waits for other replicas in every phase anyway.
+        let is_counting = running.paging.walk.as_ref().is_some_and(|walk| walk.is_counting());
+        let may_yield = running.needs.is_read() || is_counting && !running.holds_key_lock;
+        if running.paging.phases <= UNINTERRUPTED_PHASES || !may_yield {
             let reach = running.paging.reach;
             return self.restart(cx, running, Restart::ReadMore(reach));
         }

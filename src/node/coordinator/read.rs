@@ -22,10 +22,11 @@ use crate::node::read_repair::MissingRows;
 use crate::node::replica::object_cache::Mask;
 use crate::node::replica::read;
 use crate::node::types::facts::{Found, Reach};
-use crate::node::types::key::hides_some;
+use crate::node::types::generation::rows_worth_reading;
+use crate::node::types::key::{hides_some, may_be_reset};
 use crate::node::types::needs::Handling;
 use crate::storage::StoreError;
-use crate::wire::message::{GLANCE, Scope};
+use crate::wire::message::{GLANCE, PAGE_BYTES, Scope};
 
 /// The most rows of fields and members that a type check examines. Without a limit, every command on a large expired
 /// collection would scan all of it and block the shard.
@@ -145,6 +146,14 @@ impl Coordinator {
         {
             return self.restart(cx, running, Restart::ReadMore(reach));
         }
+        if owner
+            && is_short
+            && matches!(running.needs.handling, Handling::SetsExpiry { .. })
+            && let Some(rows) = rows_worth_reading(&object, as_of.wall_ms)
+            && !cx.replica.has_more_entries(cx.turn, &running.request.key, rows, PAGE_BYTES)?
+        {
+            return self.restart(cx, running, Restart::ReadMore(Reach::Whole));
+        }
         if held.len() > 1 && scope != Scope::Glance {
             self.schedule_read_repair(cx, &mut running, owner, &held, &object);
         }
@@ -240,8 +249,13 @@ impl Coordinator {
         if let Err(error) = running.needs.check_type(mine, &others, wall_ms) {
             return self.refuse_type(cx, running, error);
         }
-        let reply =
-            running.operation().answer(&Found { key: &running.request.key, object: &object, next, skipped, wall_ms });
+        let reply = running.paging.narrow(running.operation()).answer(&Found {
+            key: &running.request.key,
+            object: &object,
+            next,
+            skipped,
+            wall_ms,
+        });
         self.finish(cx, running, Ok(reply))
     }
 
@@ -306,7 +320,10 @@ impl Coordinator {
         let evaluated = with_expiry(&object, as_of);
         // One live entry of the operation's own type is enough for an anchor.
         let has_anchor = running.probe.for_anchor && running.needs.rows.has_live(&evaluated, as_of.wall_ms);
-        let may_miss = at_a_glance && !has_anchor && hides_some(&evaluated, as_of.wall_ms);
+        // The merge may have removed the rows that filled one owner's reply.
+        let is_emptied = running.paging.truncated && !evaluated.is_visible(as_of.wall_ms);
+        let is_incomplete = is_emptied || !has_anchor && hides_some(&evaluated, as_of.wall_ms);
+        let may_miss = at_a_glance && (is_incomplete || may_be_reset(&evaluated, as_of.wall_ms));
         drop(evaluated);
         let state = match may_miss {
             true => ProbeState::Reading(Scope::Everything),

@@ -21,7 +21,7 @@ use crate::data::operation::Operation;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::types::facts::Reach;
 use crate::node::types::needs::{Handling, Needs};
-use crate::node::types::sorted::range_walk::RangeWalk;
+use crate::node::types::sorted::range_walk::{Narrowed, RangeWalk};
 use crate::wire::carriers::op::Decoded;
 use crate::wire::message::{LogRow, RepairRow, Scope};
 
@@ -95,11 +95,20 @@ pub struct Paging {
     pub truncated: bool,
     /// The progress through a sorted set, for an operation on a range of its members.
     pub walk: Option<Box<RangeWalk>>,
+    /// Set if the last completed walk has selected the members of the range.
+    pub narrowed: Option<Narrowed>,
     /// The number of read phases completed so far for a range of a sorted set.
     pub phases: u32,
     /// The replies of the most recent read phase that had a degraded quorum, when a sorted set takes several phases.
     /// The receipt shows these instead of the final phase's, so that the client learns of the degradation.
     pub degraded_acks: Option<Vec<Ack>>,
+}
+
+impl Paging {
+    /// Returns the operation to evaluate on the rows that were read for `operation`.
+    pub fn narrow<'a>(&'a self, operation: Operation<'a>) -> Operation<'a> {
+        self.narrowed.as_ref().map_or(operation, Narrowed::operation)
+    }
 }
 
 /// An extra read of other replicas, for a request that cannot rely on the local rows.

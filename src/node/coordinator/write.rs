@@ -22,6 +22,7 @@ use crate::node::replica::misplaced::EntryHeld;
 use crate::node::types::check_sizes;
 use crate::node::types::facts::Facts;
 use crate::node::types::generation::basis;
+use crate::node::types::generation_pool::GenerationPool;
 use crate::node::types::mutations::Mutations;
 use crate::node::types::needs::{Handling, Placement};
 use crate::storage::StoreError;
@@ -106,6 +107,10 @@ impl Coordinator {
         let hears = |owner| cx.view.is_up(owner) && !self.peers.is_silent(owner, cx.now.mono_us);
         let knows_all = || is_level && cx.view.owners(running.partition).all(hears);
         let lags = needs.replaces() && !knows_all();
+        let pool = (owner && with_expiry.will_end(wall_ms)).then(|| {
+            let probed = if let ProbeState::Done(probed) = &running.probe.state { Some(probed) } else { None };
+            GenerationPool::new(cx.replica.incarnation, self.view_changes, knows_all(), probed)
+        });
         let facts = Facts {
             key: &request.key,
             object: &with_expiry,
@@ -125,9 +130,10 @@ impl Coordinator {
             counts_on,
             planted: cx.options.planted,
         };
-        let (operation, mut planned) = (running.decoded.operation(&request.op), Ok(Reply::Bool(false)));
+        let operation = running.paging.narrow(running.decoded.operation(&request.op));
+        let mut planned = Ok(Reply::Bool(false));
         let make = |mint: &mut DotAllocator| {
-            let mut out = Mutations::new(mint);
+            let mut out = Mutations { pool, ..Mutations::new(mint) };
             planned = operation.plan(&mut out, &facts);
             if planned.is_ok() { out.list } else { Vec::new() }
         };
@@ -241,7 +247,7 @@ impl Coordinator {
             let mut object = Object::new(rows);
             object.end_by(as_of);
             let entry = object.last_visible(wall_ms);
-            if entry.is_some() {
+            if entry.is_some() || !merge::is_short(&object.rows) {
                 return Ok(entry);
             }
         }

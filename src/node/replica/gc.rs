@@ -172,7 +172,7 @@ impl Replica {
         }
     }
 
-    fn note_due(
+    pub(super) fn note_due(
         &mut self,
         turn: &mut Turn,
         partition: Partition,
@@ -193,7 +193,12 @@ impl Replica {
         Ok(())
     }
 
-    fn delete_note(&mut self, turn: &mut Turn, partition: Partition, note: Vec<u8>) -> Result<(), StoreError> {
+    pub(super) fn delete_note(
+        &mut self,
+        turn: &mut Turn,
+        partition: Partition,
+        note: Vec<u8>,
+    ) -> Result<(), StoreError> {
         let due_ms = note_parts(&note).map_or(0, |(due_ms, _)| due_ms);
         let state = self.state(turn, partition)?;
         if due_ms == 0 {
@@ -352,20 +357,19 @@ impl Replica {
         names: bool,
         collected: &mut Collected,
     ) -> Result<NoteAction, StoreError> {
-        let Some((_, at)) = note_parts(note) else { return Ok(NoteAction::Delete) };
+        let Some((due_ms, at)) = note_parts(note) else { return Ok(NoteAction::Delete) };
         let (Some((_, _, key, path)), Some(row)) = (parse_row_key(at), get_row(turn, at)?) else {
             return Ok(NoteAction::Delete);
         };
         let is_stable = |row: &Row| row.dots().iter().all(|dot| cut.target.contains(*dot));
         let below = |stamp: Option<crate::data::clock::Stamp>| stamp.is_none_or(|stamp| stamp.hlc < cut.floor);
         if !is_stable(&row) || !below(row.stamp()) {
-            return Ok(match &row {
-                // A newer value without an expiry has replaced the row and needs no note.
-                Row::Register(register) if register.payload.is_some() && register.deadline_ms.is_none() => {
-                    NoteAction::Delete
-                }
-                _ => NoteAction::Keep,
-            });
+            if due_ms == 0 && self.due_ms(&path, &row).is_some_and(|due_ms| due_ms <= self.clock.last().wall_ms()) {
+                return Ok(NoteAction::Keep);
+            }
+            // A row that keeps changing is never stable, so its old notes must not wait for that.
+            self.index_for_gc(turn, partition, at, &path, &row)?;
+            return Ok(NoteAction::Delete);
         }
         let floor_ms = cut.floor.wall_ms();
         let prefix = key_prefix(partition, &key);
@@ -470,7 +474,7 @@ impl Replica {
     /// Only the string's register row stores their expiry. A node that has already collected the register can overwrite
     /// the value without resetting the counter, and the increments would then stay forever. So one owner removes them
     /// with a replicated mutation before any owner drops the register.
-    fn has_live_counter(&mut self, turn: &Turn, key: &Key, life: Generation) -> Result<bool, StoreError> {
+    pub(super) fn has_live_counter(&mut self, turn: &Turn, key: &Key, life: Generation) -> Result<bool, StoreError> {
         let rows = self.read(turn, key, &Scope::Text)?;
         let mut parts = rows.iter().filter_map(|(path, row)| generation_part(path, row, life));
         Ok(parts.any(|part| part.counts && part.has_entries))
@@ -675,14 +679,20 @@ impl Replica {
             turn.delete(Space::Meta, key);
         }
         if collected.done {
-            let state = self.state(turn, partition)?;
-            (state.due_first_ms, state.op_first_ms) = earliest_times(turn, partition)?;
+            self.find_due_times(turn, partition)?;
         }
         Ok(collected)
     }
+
+    /// Updates the times at which the partition's next note and next operation ID fall due.
+    pub(super) fn find_due_times(&mut self, turn: &Turn, partition: Partition) -> Result<(), StoreError> {
+        let state = self.state(turn, partition)?;
+        (state.due_first_ms, state.op_first_ms) = earliest_times(turn, partition)?;
+        Ok(())
+    }
 }
 
-fn parse_mark(note: &[u8]) -> Option<u64> {
+pub(super) fn parse_mark(note: &[u8]) -> Option<u64> {
     note.try_into().ok().map(u64::from_be_bytes)
 }
 
@@ -751,7 +761,7 @@ fn round_due_time(due_ms: u64, clock_ms: u64) -> u64 {
     due_ms.saturating_add(step) / step * step
 }
 
-fn note_key(partition: Partition, due_ms: u64, at: &[u8]) -> Vec<u8> {
+pub(super) fn note_key(partition: Partition, due_ms: u64, at: &[u8]) -> Vec<u8> {
     let mut key = tagged(b'g', partition);
     key.extend_from_slice(&due_ms.to_be_bytes());
     key.extend_from_slice(at);
@@ -759,7 +769,7 @@ fn note_key(partition: Partition, due_ms: u64, at: &[u8]) -> Vec<u8> {
 }
 
 /// Splits the storage key of a GC index entry into its due time and the row key that it points to.
-fn note_parts(note: &[u8]) -> Option<(u64, &[u8])> {
+pub(super) fn note_parts(note: &[u8]) -> Option<(u64, &[u8])> {
     let due_ms = u64::from_be_bytes(note.get(3..11)?.try_into().ok()?);
     Some((due_ms, &note[11..]))
 }

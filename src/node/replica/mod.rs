@@ -33,6 +33,7 @@ mod checkpoint;
 mod context_digest;
 mod counter_dedup;
 pub mod digest;
+pub(crate) mod expired;
 pub mod gc;
 mod handover;
 mod keys;
@@ -44,6 +45,7 @@ pub mod misplaced;
 pub mod object_cache;
 mod operations;
 pub mod packed;
+pub(crate) mod probe;
 pub mod read;
 pub mod recent_ops;
 mod replaced;
@@ -82,6 +84,7 @@ use log_size::LogSize;
 use object_cache::Objects;
 pub use operations::RECENT_US;
 pub(crate) use operations::stores_operation;
+use probe::Bookmarks;
 use recent_ops::RecentOps;
 use score_index::ScoreIndex;
 pub use state::{PartitionState, inspect};
@@ -104,6 +107,7 @@ pub struct Replica {
     context_digests: context_digest::ContextDigests,
     kinds: KindIndex,
     scores: ScoreIndex,
+    bookmarks: Bookmarks,
     pub recent: RecentOps,
     /// Partitions whose checkpoint must be written in the current batch.
     due: BTreeSet<Partition>,
@@ -142,6 +146,7 @@ impl Replica {
             objects,
             context_digests: Default::default(),
             scores: ScoreIndex::default(),
+            bookmarks: Bookmarks::default(),
             due: BTreeSet::new(),
             resets: BTreeMap::new(),
             log_entries: 0,
@@ -178,6 +183,9 @@ impl Replica {
         for (key, value) in turn.written(Space::Rows) {
             let partition = key.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes));
             let Some((prefix, component, member)) = split_row_key(key) else { continue };
+            if component == Component::FieldCounter && value.is_some() {
+                self.bookmarks.written(prefix, key);
+            }
             let mut is_all = false;
             if let Some(Some(state)) = self.partitions.get_mut(usize::from(partition)) {
                 state.rows_version += 1;
@@ -194,6 +202,7 @@ impl Replica {
                 state.rows_version += 1;
             }
             self.kinds.forget(*partition);
+            self.bookmarks = Bookmarks::default();
         }
         self.objects.forget(&discarded);
         self.write_checkpoints(turn);

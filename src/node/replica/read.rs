@@ -120,7 +120,12 @@ impl Replica {
                 }
             }
             Scope::Glance => {
-                for component in Component::ALL.into_iter().filter(|component| mask.has_any(&[*component])) {
+                // The counters come after the retried increments, which may refer to them.
+                for component in Component::ALL.into_iter().rev().filter(|component| mask.has_any(&[*component])) {
+                    if component == Component::FieldCounter {
+                        rows.extend(self.probe_counters(turn, partition, &prefix, &rows)?);
+                        continue;
+                    }
                     let from = component_start(&prefix, component as u8);
                     let to = component_start(&prefix, component as u8 + 1);
                     // All expiry rows are needed: a generation whose row was left out would appear never to expire.

@@ -172,8 +172,6 @@ fn first_name(window: &Window, position: &Position) -> Option<Position> {
 
 #[cfg(test)]
 mod tests {
-    use std::cell::Cell;
-
     use super::super::object_cache::Objects;
     use super::*;
     use crate::data::clock::{Hlc, Stamp};
@@ -181,40 +179,9 @@ mod tests {
     use crate::data::object::Object;
     use crate::data::path::{Component, row_key};
     use crate::data::row::Put;
-    use crate::storage::{Batch, MemoryStore, Storage, Visitor};
+    use crate::node::tests::Counting;
+    use crate::storage::Storage;
     use crate::wire::codec;
-
-    /// A store that counts the entries that are read from it.
-    struct Counting {
-        store: MemoryStore,
-        read: Cell<usize>,
-    }
-
-    impl Storage for Counting {
-        fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-            self.read.set(self.read.get() + 1);
-            self.store.get(space, key)
-        }
-
-        fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
-            self.store.scan(space, from, to, &mut |key, value| {
-                self.read.set(self.read.get() + 1);
-                visit(key, value)
-            })
-        }
-
-        fn commit(&self, batch: &Batch, sync: bool) -> Result<(), StoreError> {
-            self.store.commit(batch, sync)
-        }
-
-        fn sync(&self) -> Result<(), StoreError> {
-            self.store.sync()
-        }
-
-        fn size_bytes(&self) -> u64 {
-            self.store.size_bytes()
-        }
-    }
 
     fn write(replica: &mut Replica, turn: &mut Turn, key: &Key, number: u32, score: f64, life: u64) {
         let partition = replica.partition_of(key);
@@ -231,7 +198,7 @@ mod tests {
 
     #[test]
     fn a_window_costs_its_members_and_includes_the_current_batch() {
-        let (store, key) = (Counting { store: MemoryStore::new(), read: Cell::new(0) }, Key::new("board"));
+        let (store, key) = (Counting::default(), Key::new("board"));
         let mut replica = Replica::new(Incarnation(1), 4, Objects::new(1 << 20, 7));
         let mut turn = Turn::new(&store as &dyn Storage);
         // The upper half belongs to a generation that has expired. Each score has a thousand members.

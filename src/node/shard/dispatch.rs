@@ -165,6 +165,10 @@ impl Shard {
                 let answer = self.answer_gc_question(now, partition, question, turn, out)?;
                 background(out, from, partition, Body::Answered { number, answer });
             }
+            Body::Answered { number, answer } if !self.is_gc_round(partition, number) => {
+                self.outage.take(now.mono_us, from, partition, number, answer);
+                self.advance_outage_round(now, partition, turn, out)?;
+            }
             Body::Answered { number, answer } => {
                 self.gc_rounds.take(now.mono_us, from, partition, number, answer);
                 self.send_gc_questions(now, Some(partition), turn, out)?;

@@ -11,12 +11,12 @@ use crate::node::io::Outbox;
 use crate::node::replica::Turn;
 use crate::node::replica::gc::Position;
 use crate::storage::StoreError;
-use crate::wire::message::{Answer, Body, Fence, Question};
+use crate::wire::message::{Answer, Body, Fence, Question, Ticket};
 
 use super::{FENCED_OUT, Shard, background};
 
 /// Maximum number of partitions that start a GC round during one anti-entropy round.
-const GC_ROUND_STARTS_MAX: usize = 64;
+pub(super) const GC_ROUND_STARTS_MAX: usize = 64;
 
 impl Shard {
     /// Starts a GC round for each partition that has garbage due, and advances the rounds in progress.
@@ -54,6 +54,7 @@ impl Shard {
             self.next_ticket += 1;
             self.gc_rounds.begin(partition, number, began, now.mono_us, all.iter().copied(), without.clone());
         }
+        self.start_outage_rounds(now, turn, out)?;
         self.send_gc_questions(now, None, turn, out)
     }
 
@@ -73,14 +74,7 @@ impl Shard {
             let owners = |partition| view.owners(partition).collect();
             let (wall, is_up) = (Hlc::from_wall_ms(now.wall_ms), |node| node == me || view.is_up(node));
             let questions = self.gc_rounds.poll(only, now.mono_us, wall, &members, owners, is_up);
-            let mut own = Vec::new();
-            for (partition, node, number, question) in questions {
-                if node == me {
-                    own.push((partition, number, self.answer_gc_question(now, partition, question, turn, out)?));
-                } else {
-                    background(out, node, partition, Body::Ask { number, question });
-                }
-            }
+            let own = self.ask_gc_questions(now, questions, turn, out)?;
             if own.is_empty() {
                 break;
             }
@@ -90,6 +84,30 @@ impl Shard {
         }
         self.begin_collecting(now);
         Ok(())
+    }
+
+    /// Sends the questions of GC rounds to their recipients, and returns the answers to those addressed to this node.
+    pub(super) fn ask_gc_questions(
+        &mut self,
+        now: Now,
+        questions: Vec<(Partition, NodeId, Ticket, Question)>,
+        turn: &mut Turn,
+        out: &mut Outbox,
+    ) -> Result<Vec<(Partition, Ticket, Answer)>, StoreError> {
+        let mut own = Vec::new();
+        for (partition, node, number, question) in questions {
+            if node == self.options.me {
+                own.push((partition, number, self.answer_gc_question(now, partition, question, turn, out)?));
+            } else {
+                background(out, node, partition, Body::Ask { number, question });
+            }
+        }
+        Ok(own)
+    }
+
+    /// Returns true if `number` is the ID of the partition's current GC round among all members.
+    pub(crate) fn is_gc_round(&self, partition: Partition, number: Ticket) -> bool {
+        self.gc_rounds.number(partition) == Some(number)
     }
 
     /// Answers one question of a GC round, whether the round belongs to a peer or to this node.

@@ -25,6 +25,7 @@ mod dispatch;
 mod gc;
 mod handoff;
 mod handover;
+mod outage;
 mod read_contexts;
 mod scans;
 mod scrub;
@@ -89,6 +90,7 @@ pub struct Shard {
     hint_lease: HintLease,
     anti_entropy: AntiEntropy,
     gc_rounds: GcRounds,
+    outage: outage::Outage,
     fences: Fences,
     /// True once a peer has reported that this node is fenced (excluded for being down too long). The shard then
     /// refuses all requests.
@@ -186,6 +188,7 @@ impl Shard {
             hint_lease: HintLease::default(),
             anti_entropy,
             gc_rounds,
+            outage: outage::Outage::new(&options),
             fences,
             fenced_out: false,
             collecting: None,

@@ -17,6 +17,7 @@ enum Task {
     Round,
     Scrub,
     Collect,
+    Sweep,
     Trim,
     Pulls,
     LeftoverRows,
@@ -27,10 +28,11 @@ enum Task {
 }
 
 impl Task {
-    const ALL: [Task; 10] = [
+    const ALL: [Task; 11] = [
         Task::Round,
         Task::Scrub,
         Task::Collect,
+        Task::Sweep,
         Task::Trim,
         Task::Pulls,
         Task::LeftoverRows,
@@ -45,7 +47,7 @@ impl Task {
             Task::Round | Task::Pulls | Task::LeftoverRows | Task::ReadRepair => Work::CatchUp,
             Task::Hints => Work::Hints,
             Task::Handover | Task::Snapshots => Work::Transfer,
-            Task::Collect | Task::Trim => Work::Cleanup,
+            Task::Collect | Task::Sweep | Task::Trim => Work::Cleanup,
             Task::Scrub => Work::Scrub,
         }
     }
@@ -97,6 +99,7 @@ impl Shard {
             Task::Round => Some(self.round_at_us),
             Task::Scrub => Some(self.scrub_at_us.min(self.scrub.poll_timeout())),
             Task::Collect => Some(self.collect_at_us),
+            Task::Sweep => self.outage.step_at_us,
             Task::Trim => Some(self.trim_at_us),
             Task::Pulls => self.anti_entropy.pulls_due_us().into_iter().chain(self.anti_entropy.pages_due_us()).min(),
             Task::LeftoverRows => Some(self.adopt_at_us),
@@ -116,6 +119,7 @@ impl Shard {
             Task::Round => self.run_due_rounds(now, turn, out),
             Task::Scrub => self.scrub(now, turn, out),
             Task::Collect => self.collect(now, turn),
+            Task::Sweep => self.step_sweep(now, turn),
             Task::Trim => self.trim_logs(now, turn),
             Task::Pulls => {
                 self.request_sync_pages(now, out);

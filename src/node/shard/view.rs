@@ -12,6 +12,7 @@ use crate::storage::StoreError;
 
 use super::Shard;
 use super::anti_entropy::ROUND_PARTS;
+use super::outage::Outage;
 
 impl Shard {
     /// Installs a new cluster view and reacts to each peer that went down, returned or replaced its disk.
@@ -24,6 +25,8 @@ impl Shard {
     ) -> Result<(), StoreError> {
         let before = std::mem::replace(&mut self.view, view);
         self.replica.cluster_version = self.view.version();
+        self.coordinator.view_changes += 1;
+        self.outage = Outage::new(&self.options);
         self.fences.observe(&self.view, self.options.me, now.mono_us);
         if before.epoch() != self.view.epoch() {
             self.change_epoch(now, &before, turn, out)?;

@@ -11,6 +11,7 @@ use crate::data::op::DeadlineCondition;
 use crate::data::path::{Component, Path};
 use crate::data::row::{Generation, Put, Row};
 use crate::node::injected_bugs::InjectedBug;
+use crate::wire::message::GLANCE;
 
 use super::{Facts, Mutations};
 
@@ -23,47 +24,60 @@ pub enum TargetGeneration {
     New,
 }
 
-/// The number of empty, unexpired TTL generations (groups of entries that expire together) that a key may accumulate
-/// before a write reuses one. Reuse is not free: it leaves a row that every read of the key examines.
-const EMPTY_GENERATIONS_MAX: usize = 3;
+/// Once a key has this many unexpired expiry rows, an increment stops deriving a new generation from its operation ID,
+/// because such a generation cannot be reused.
+const NAMED_GENERATIONS_MAX: usize = 3;
 
-/// Chooses the TTL generation (a group of entries that expire together) for a string value without a TTL. That is
-/// generation 0 if it has no expiry row; otherwise a new generation is started or an empty one is reused. The old
-/// value's generation, `replaced`, is never reused.
+/// A TTL change on a large key extends up to this many generations without checking that they still have entries.
+const UNCHECKED_GENERATIONS_MAX: usize = 8;
+
+/// Chooses the TTL generation (a group of entries that expire together) for a string value that expires at `at_ms`, or
+/// never. Returns the generation and the expiry that the value itself must carry.
 ///
-/// Reuse keeps a key that alternates between `SET` and `EXPIRE` from accumulating expiry rows. It clears the reused
-/// generation's TTL, but only the TTL that the coordinator has seen. If an owner reports a newer TTL, the coordinator
-/// moves the value to another generation.
-pub(super) fn endless_life(out: &mut Mutations, facts: &Facts, replaced: Option<Generation>) -> Generation {
-    let Facts { object, others, joins, lags, wall_ms, .. } = *facts;
-    if joins.is_some() || lags {
-        return out.new_life();
+/// A value without a TTL goes to generation 0 if that has no expiry row. Any other value reuses an empty generation or
+/// starts a new one. If an owner reports a newer TTL for a reused generation, the coordinator moves the value.
+pub(super) fn generation_for_value(
+    out: &mut Mutations,
+    facts: &Facts,
+    at_ms: Option<u64>,
+) -> (Generation, Option<u64>) {
+    let Facts { object, others, joins, lags, .. } = *facts;
+    if at_ms.is_none() && joins.is_none() && !lags && !object.rows.contains_key(&Path::deadline(Generation(0))) {
+        return (Generation(0), None);
     }
-    if !object.rows.contains_key(&Path::deadline(Generation(0))) {
-        return Generation(0);
+    // A collection may have entries that this node does not know.
+    match others.rows.is_empty().then(|| reuse_generation(out, facts, at_ms)).flatten() {
+        Some(life) => (life, None),
+        None => (out.new_life(), at_ms),
     }
-    // An expired generation must not restart before it is garbage-collected. One without a TTL is collected soon
-    // anyway. A collection may have entries that this node does not know.
-    let is_free = |(life, at_ms): &(Generation, Option<u64>)| {
-        others.rows.is_empty() && at_ms.is_some_and(|at_ms| at_ms > wall_ms && Some(*life) != replaced)
-    };
-    match object.deadlines().filter(is_free).nth(EMPTY_GENERATIONS_MAX) {
-        None => out.new_life(),
-        Some((life, _)) => {
-            let path = Path::deadline(life);
-            let seen = object.rows.get(&path).and_then(Row::stamp).map_or(0, |stamp| stamp.hlc.0);
-            let stamp = Stamp { hlc: Hlc(seen + 1), ..out.mint.stamp };
-            // Write the row even for replicas that have already dropped the old expiry.
-            out.put(path, object, Put::Deadline { stamp, at_ms: None });
-            life
-        }
+}
+
+/// Gives one of the key's empty generations the expiry `at_ms` and returns it, if the write may reuse one.
+fn reuse_generation(out: &mut Mutations, facts: &Facts, at_ms: Option<u64>) -> Option<Generation> {
+    let life = out.pool?.spare(facts.object, facts.wall_ms)?;
+    if facts.planted != InjectedBug::ReusedExpiryKept {
+        let stamp = out.mint.stamp;
+        out.put(Path::deadline(life), facts.object, Put::Deadline { stamp, at_ms });
     }
+    Some(life)
+}
+
+fn unexpired(object: &Object, wall_ms: u64) -> usize {
+    object.deadlines().filter(|(_, at_ms)| at_ms.is_none_or(|at_ms| at_ms > wall_ms)).count()
+}
+
+/// For a TTL change that has read only the first rows of a key (`object`), returns up to how many rows are worth
+/// reading to learn which generations are empty. Without that read, the change must extend every generation, and their
+/// expiry rows never become garbage. Returns `None` if the key has only a few generations.
+pub(crate) fn rows_worth_reading(object: &Object, wall_ms: u64) -> Option<usize> {
+    let count = unexpired(object, wall_ms);
+    (count > UNCHECKED_GENERATIONS_MAX).then_some(count * GLANCE)
 }
 
 /// Chooses the TTL generation (the part of a key's history that shares one expiry) for an addition such as `SADD`.
 ///
 /// Unless `facts.joins` dictates the choice, the addition joins the key's live entries, to expire with them. If there
-/// are none, it avoids generations with a pending expiry, because that expiry may belong to a deleted value. A new
+/// are none, it must not inherit a deleted value's expiry, so it clears that of an empty generation or starts one. A new
 /// generation gets an expiry row, so that a later `EXPIRE` finds it. Where possible, the new generation is derived from
 /// the operation ID `named`, so that all attempts choose the same one.
 pub(super) fn generation_for_addition(out: &mut Mutations, facts: &Facts, named: Option<OpId>) -> Generation {
@@ -80,9 +94,10 @@ pub(super) fn generation_for_addition(out: &mut Mutations, facts: &Facts, named:
         None => {}
     }
     let endless = || object.endless_life().filter(|_| !object.will_end(facts.wall_ms));
-    match beside(facts).map(|entry| entry.life).or_else(endless) {
+    match beside(facts).map(|entry| entry.life).or_else(endless).or_else(|| reuse_generation(out, facts, None)) {
         Some(life) => life,
         None => {
+            let named = named.filter(|_| unexpired(object, facts.wall_ms) < NAMED_GENERATIONS_MAX);
             // A generation that has expired since the first attempt must not restart.
             let named = named.map(|op_id| Generation(hash64(&op_id.0) | 1));
             match named.filter(|life| !object.rows.contains_key(&Path::deadline(*life))) {

@@ -9,7 +9,9 @@ use crate::data::object::Object;
 use crate::data::op::{Kind, Reply, RequestError};
 use crate::data::operation::KeyOp;
 use crate::data::path::Component;
+use crate::data::row::Row;
 use crate::data::types::Type;
+use crate::node::replica::probe::linked_counters;
 use crate::wire::message::{GLANCE, Scope};
 
 impl DataType for KeyOp {
@@ -34,11 +36,11 @@ impl DataType for KeyOp {
 
     fn further(&self, reach: Reach, object: &Object, more: bool, wall_ms: u64) -> Option<Reach> {
         // A live row of one data type reveals nothing about the other types.
-        let sees_nothing =
-            || if *self == Self::Types { hides_some(object, wall_ms) } else { !object.is_visible(wall_ms) };
+        let sees_nothing = || !object.is_visible(wall_ms) || *self == Self::Types && hides_some(object, wall_ms);
         // The probed rows may all have expired while later rows are live, provided that any generation is live.
         let goes_on = || object.will_end(wall_ms) || object.endless_life().is_some();
-        (more && self.scope(reach) == Scope::Glance && sees_nothing() && goes_on()).then_some(Reach::Whole)
+        let is_inconclusive = || more && sees_nothing() && goes_on() || may_be_reset(object, wall_ms);
+        (self.scope(reach) == Scope::Glance && is_inconclusive()).then_some(Reach::Whole)
     }
 
     fn relies_on_absence(&self, object: &Object, wall_ms: u64) -> bool {
@@ -81,6 +83,17 @@ pub fn hides_some(object: &Object, wall_ms: u64) -> bool {
         let rows = || object.of(component);
         rows().count() >= GLANCE && !rows().any(|(path, row)| object.path_is_visible(path, row, wall_ms))
     })
+}
+
+/// Returns true if the merged probe `object` has live rows, but each could be undone by a counter reset that one owner
+/// left out of its reply (`replica::probe`). Only retried and retracted increments can be such rows.
+pub(crate) fn may_be_reset(object: &Object, wall_ms: u64) -> bool {
+    let mut live = object.rows.iter().filter(|(path, row)| object.path_is_visible(path, row, wall_ms)).peekable();
+    live.peek().is_some()
+        && live.all(|(path, row)| match row {
+            Row::Counter { tally: Some(tally), .. } => path.field().is_some() && tally.added < tally.dot.counter,
+            _ => linked_counters(path, row).iter().any(|linked| !object.rows.contains_key(linked)),
+        })
 }
 
 /// Returns every data type of which the key has live rows, in the order of [`Type`].

@@ -11,6 +11,7 @@ mod counter;
 pub(crate) mod facts;
 mod flag;
 pub(crate) mod generation;
+pub(crate) mod generation_pool;
 mod hash;
 mod hyperloglog;
 pub(crate) mod key;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::generation_pool::GenerationPool;
 use crate::data::id::{Dot, mix64};
 use crate::data::mutation::{Effect, Mutation};
 use crate::data::object::Object;
@@ -15,11 +16,13 @@ const REMOVALS_MAX: usize = 4096;
 pub(crate) struct Mutations<'a> {
     pub mint: &'a mut DotAllocator,
     pub list: Vec<Mutation>,
+    /// The TTL generations that the write may reuse. Without a pool, the write reuses none.
+    pub pool: Option<GenerationPool<'a>>,
 }
 
 impl<'a> Mutations<'a> {
     pub fn new(mint: &'a mut DotAllocator) -> Self {
-        Self { mint, list: Vec::new() }
+        Self { mint, list: Vec::new(), pool: None }
     }
 
     pub fn push(&mut self, effects: Vec<Effect>) -> Dot {
@@ -112,6 +115,7 @@ impl<'a> Mutations<'a> {
     /// Returns a number, unique to this write, for a new TTL generation (the part of a key's history that shares one
     /// expiry).
     pub fn new_life(&self) -> Generation {
-        Generation(mix64(self.mint.stamp.hlc.0 ^ self.mint.incarnation.0.rotate_left(32)) | 1)
+        let life = Generation(mix64(self.mint.stamp.hlc.0 ^ self.mint.incarnation.0.rotate_left(32)) | 1);
+        self.pool.map_or(life, |pool| pool.adopt(life))
     }
 }

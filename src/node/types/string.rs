@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::generation::{deadline, endless_life, set_deadline};
+use super::generation::{deadline, generation_for_value, set_deadline};
 use super::needs::{Handling, OwnRows, Placement, PreRead};
 use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_sizes};
 use crate::data::mutation::Effect;
@@ -29,7 +29,7 @@ impl DataType for StringOp<'_> {
                 let removes_reported = condition != Condition::Absent && !old;
                 let pre_read =
                     if tests_existence || expiry == SetExpiry::Keep { PreRead::Conditional } else { PreRead::None };
-                let placement = if expiry == SetExpiry::Never { Placement::Relocatable } else { Placement::Fixed };
+                let placement = if expiry == SetExpiry::Keep { Placement::Fixed } else { Placement::Relocatable };
                 let handling = Handling::Replaces { checks_type: old, tests_existence, removes_reported };
                 Needs { placement, handling, ..Needs::write(ROWS, pre_read) }
             }
@@ -100,8 +100,8 @@ impl DataType for StringOp<'_> {
     }
 
     fn plan_again(&self, out: &mut Mutations, facts: &Facts, _: &BTreeSet<Path>) -> Result<Reply, RequestError> {
-        let Self::Set { value, .. } = *self else { return self.plan(out, facts) };
-        set(out, facts, value.clone(), SetExpiry::Never);
+        let Self::Set { value, expiry, .. } = *self else { return self.plan(out, facts) };
+        set(out, facts, value.clone(), expiry);
         Ok(Reply::Bool(true))
     }
 }
@@ -116,13 +116,10 @@ fn set(out: &mut Mutations, facts: &Facts, value: Bytes, expiry: SetExpiry) {
     };
     let (life, deadline_ms) = match (expiry, kept) {
         (SetExpiry::Keep, Some(kept)) => kept,
-        (SetExpiry::At(at_ms), _) => (out.new_life(), Some(at_ms)),
+        (SetExpiry::At(at_ms), _) => generation_for_value(out, facts, Some(at_ms)),
         // The replaced value may have been of another type.
-        (SetExpiry::Keep, None) => match deadline(facts.others, wall_ms) {
-            Some(at_ms) => (out.new_life(), Some(at_ms)),
-            None => (endless_life(out, facts, None), None),
-        },
-        _ => (endless_life(out, facts, kept.map(|(life, _)| life)), None),
+        (SetExpiry::Keep, None) => generation_for_value(out, facts, deadline(facts.others, wall_ms)),
+        (SetExpiry::Never, _) => generation_for_value(out, facts, None),
     };
     let stamp = out.mint.stamp;
     let put = Put::Register { stamp, life, deadline_ms, payload: Some(value) };

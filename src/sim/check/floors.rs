@@ -7,6 +7,7 @@
 //! 3. Every owner has applied the whole frontier.
 //! 4. A node reuses a key's TTL generation 0 (its initial expiry period) only when no owner still holds an entry whose
 //!    removal that node has applied.
+//! 5. A node that removes expired entries during an outage removes none that the absent owner holds.
 //!
 //! The oracle checks in every batch that no write falls below a promise. Not checked: members that lost data during the
 //! GC round (which disables rule 2 entirely), members that were ever fenced, and whether more could have been
@@ -16,6 +17,7 @@ use std::collections::BTreeSet;
 
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{Incarnation, NodeId, Partition};
+use crate::data::object::Object;
 use crate::data::path::{Path, key_prefix, parse_row_key, row_key};
 use crate::data::row::{Generation, Row};
 use crate::node::fence;
@@ -24,6 +26,7 @@ use crate::node::replica::gc::content_of;
 use crate::node::replica::{inspect, inspect_log};
 use crate::sim::disk::Broken;
 use crate::sim::oracle::Knowledge;
+use crate::sim::plan::{Fault, Kind};
 use crate::sim::world::World;
 use crate::storage::{Batch, Op, Space, Storage, StoreError};
 use crate::wire::codec;
@@ -123,6 +126,29 @@ pub fn reopened(world: &World, at: usize, incarnation: Incarnation, batch: &Batc
                     ));
                 }
             }
+        }
+    }
+    Ok(())
+}
+
+/// Checks rule 5 of this module for the removals that node `at` made in `batch`. The rule relies on the failure detector,
+/// so it is checked only in runs whose single fault cuts a node off from all others.
+pub(crate) fn swept(world: &World, at: usize, incarnation: Incarnation, batch: &Batch) -> Result<(), String> {
+    let [Fault { kind: Kind::Kill | Kind::Isolate, node: absent, .. }] = world.plan.faults[..] else { return Ok(()) };
+    for op in batch {
+        let Op::Put { space: Space::Log, key, value } = op else { continue };
+        let Some((partition, dot, entry)) = inspect_log(key, value) else { continue };
+        let is_own_removal = dot.incarnation == incarnation && entry.op_id.is_none() && !entry.removes.is_empty();
+        if !is_own_removal || at == absent || world.plan.horizon_us > 0 {
+            continue;
+        }
+        // An ordinary GC round removes only entries that expired before the absent node's last promise.
+        let promised_ms = world.ghost.promised(absent, partition).wall_ms();
+        let theirs = Object::new(rows_of(world, absent, &key_prefix(partition, &entry.key)));
+        if !world.view_of_shard(at, partition).is_up(world.nodes[absent].id)
+            && let Some(held) = theirs.visible_entries(promised_ms).find(|held| entry.removes.contains(&held.dot))
+        {
+            return Err(format!("node {at} removes {held:?} of {:?}, which node {absent} may extend", entry.key));
         }
     }
     Ok(())

@@ -30,7 +30,9 @@ impl World {
         if let Err(message) = floors::read(self, at, |disk| Ok(facts.judge(disk, out))) {
             self.violate("answers", message);
         }
-        if let Err(message) = floors::reopened(self, at, incarnation, batch) {
+        if let Err(message) =
+            floors::reopened(self, at, incarnation, batch).and(floors::swept(self, at, incarnation, batch))
+        {
             self.violate("floors", message);
         }
         if let Err(message) = layouts::hints_deleted(self, at, batch) {
@@ -139,7 +141,9 @@ impl World {
     /// Checks a message that a node is sending, and records the start of each GC round.
     pub(super) fn check_sent(&mut self, from: usize, message: &PeerMessage) {
         let PeerMessage { partition, body } = message;
-        if let Body::Ask { number, .. } = body {
+        if let Body::Ask { number, .. } = body
+            && self.nodes[from].shard(*partition).is_some_and(|shard| shard.is_gc_round(*partition, *number))
+        {
             let gc_rounds = self.gc_rounds.entry((from, *partition)).or_insert((*number, self.now_us));
             if gc_rounds.0 != *number {
                 *gc_rounds = (*number, self.now_us);

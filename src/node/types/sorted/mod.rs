@@ -92,7 +92,9 @@ impl DataType for SortedOp {
         match self {
             Self::Range { selection } => Reply::Pairs(sorted::pairs(selection.apply(positions(), skipped))),
             Self::Count { range } => {
-                Reply::Integer(skipped as i64 + Selection::new(range.clone()).apply(positions(), skipped).len() as i64)
+                let listed = positions().iter().filter(|position| range.admits(position)).count();
+                let ranks = Selection::new(range.clone()).ranks(skipped + listed as u64);
+                Reply::Integer((ranks.end - ranks.start) as i64)
             }
             Self::Rank { member, reverse } => {
                 let own = sorted::position(object, &sorted::field(member), wall_ms);

@@ -7,16 +7,21 @@
 //! ```text
 //!  Whole ──too large──> Count ──owners disagree, or the members to skip are counted──> List <──> Verify
 //! ```
+//!
+//! The walk starts at the end of the set from which the ranks are counted. For example, `ZREMRANGEBYRANK k 0 -101` counts
+//! the 100 highest members and lists the rest. Ranks from both ends, such as `5 -6`, need a count of the whole set first.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
 use super::ROWS;
+use crate::data::extended::Access;
 use crate::data::id::mix64;
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::RequestError;
+use crate::data::operation::Operation;
 use crate::data::path::{Component, PLACES, Path};
 use crate::data::row::Generation;
 use crate::data::sorted::{self, Position, Range, Selection, SortedOp};
@@ -62,12 +67,33 @@ pub(crate) enum Progress {
     /// The walk needs another read phase, with [`RangeWalk::scope`].
     Continues,
     /// `rows` suffice for the operation. They omit the first `skipped` members of its range, which were only counted.
-    Done { rows: Object, skipped: u64 },
+    /// If `narrowed` is set, `rows` hold exactly the selected members.
+    Done { rows: Object, skipped: u64, narrowed: Option<Narrowed> },
+}
+
+/// The operation that remains of a range operation once a walk has selected its members: it takes all that it is given.
+#[derive(PartialEq, Debug)]
+pub(crate) struct Narrowed(Box<SortedOp>);
+
+impl Narrowed {
+    fn of(op: &SortedOp) -> Option<Self> {
+        let mut op = op.clone();
+        let (SortedOp::Range { selection } | SortedOp::RemoveRange { selection, .. }) = &mut op else { return None };
+        *selection = Selection { reverse: selection.reverse, ..Selection::new(Range::ALL) };
+        Some(Self(Box::new(op)))
+    }
+
+    pub fn operation(&self) -> Operation<'_> {
+        Operation::Sorted(&self.0)
+    }
 }
 
 /// The progress of one request through a sorted set.
 #[derive(Debug)]
 pub(crate) struct RangeWalk {
+    op: SortedOp,
+    /// The selection, while the walk counts the whole set to resolve its ranks.
+    unresolved: Option<Selection>,
     step: Step,
     /// The first step in a set that is too large to read whole.
     first_step: Step,
@@ -90,19 +116,15 @@ impl RangeWalk {
     /// than `whole_max` members.
     pub(super) fn new(op: &SortedOp, whole_max: u32) -> Option<Self> {
         let (mut first_step, mut range, mut reverse) = (Step::Count, Range::ALL, false);
+        let mut unresolved = None;
         let (skip, take) = match *op {
-            SortedOp::Range { ref selection } => {
-                let (is_reversed, skip, take) = extent(selection);
+            SortedOp::Range { ref selection } | SortedOp::RemoveRange { ref selection, .. } => {
+                let extent = extent(selection);
+                unresolved = extent.is_none().then(|| selection.clone());
+                let (is_reversed, skip, take) = extent.unwrap_or((false, u64::MAX, 0));
                 (range, reverse) = (selection.range.clone(), is_reversed);
                 (skip, take)
             }
-            // A write is planned from rows alone, so it keeps the members that a read would only count.
-            SortedOp::RemoveRange { ref selection, .. } => {
-                let (is_reversed, skip, take) = extent(selection);
-                (range, reverse) = (selection.range.clone(), is_reversed);
-                (0, skip.saturating_add(take))
-            }
-            SortedOp::Count { range: Range::Rank(start, stop) } if (start, stop) != (0, -1) => (0, u64::MAX),
             SortedOp::Count { range: ref counted } => {
                 range = counted.clone();
                 (u64::MAX, 0)
@@ -120,6 +142,8 @@ impl RangeWalk {
         };
         let (after, before, expired) = (None, None, Vec::new());
         Some(Self {
+            op: op.clone(),
+            unresolved,
             step: Step::Whole(whole_max),
             first_step,
             window: Window { range, reverse, after, before, expired, limit: 0, counts_only: false },
@@ -152,6 +176,11 @@ impl RangeWalk {
         matches!(self.step, Step::Count | Step::List)
     }
 
+    /// Returns true if the next read only counts members, so the walk has not selected any yet.
+    pub fn is_counting(&self) -> bool {
+        self.step == Step::Count
+    }
+
     /// Returns the rows to read next.
     pub fn scope(&self) -> Scope {
         let page = |from, upto, limit| Scope::Page { of: Collection::Fields, from, upto, limit };
@@ -172,9 +201,10 @@ impl RangeWalk {
     }
 
     /// Compares the owners' replies to a read in score order. Returns their rows for [`RangeWalk::absorb`] if
-    /// `may_trust` is set, the replies agree, and no `hinted` write or retried increment needs merging. Otherwise
-    /// prepares another read.
-    pub fn compare(&mut self, mut replies: Vec<Object>, hinted: &[Delta], may_trust: bool) -> Option<Object> {
+    /// the replies agree, and no `hinted` write or retried increment needs merging. Otherwise prepares another read.
+    pub fn compare(&mut self, mut replies: Vec<Object>, hinted: &[Delta]) -> Option<Object> {
+        // A write always reads its members by name, because that read also finds an earlier attempt of the write.
+        let may_trust = self.op.access() == Access::Read || self.is_counting();
         let agree = hinted.is_empty() && !replies.is_empty() && replies.windows(2).all(|two| two[0] == two[1]);
         // Only a merged read detects a retried increment that counts twice.
         if agree && may_trust && replies[0].counted_beside().is_empty() {
@@ -210,9 +240,11 @@ impl RangeWalk {
         let expired: Vec<Generation> = lives.filter(|life| !evaluated.is_alive(*life, None, wall_ms)).collect();
         let is_outdated = std::mem::replace(&mut self.window.expired, expired) != self.window.expired;
         self.rows.rows.extend(rows.of(Component::Deadline).map(|(path, row)| (path.clone(), row.clone())));
-        let summary = Summary::of(rows);
+        let (summary, was_counting) = (Summary::of(rows), self.is_counting());
         let is_done = match self.step.clone() {
-            Step::Whole(_) if next.is_none() => return Ok(Progress::Done { rows: rows.clone(), skipped: 0 }),
+            Step::Whole(_) if next.is_none() => {
+                return Ok(Progress::Done { rows: rows.clone(), skipped: 0, narrowed: None });
+            }
             Step::Whole(_) => {
                 self.start_large();
                 false
@@ -226,7 +258,7 @@ impl RangeWalk {
             Step::Sample { start, has_wrapped, .. } => {
                 let members = sorted::positions(evaluated, wall_ms);
                 if members.is_empty() && self.kept.is_empty() && ROWS.has_foreign(evaluated, wall_ms) {
-                    return Ok(Progress::Done { rows: rows.clone(), skipped: 0 });
+                    return Ok(Progress::Done { rows: rows.clone(), skipped: 0, narrowed: None });
                 }
                 members.iter().for_each(|position| self.keep(rows, sorted::field(&position.member)));
                 self.pages += 1;
@@ -250,10 +282,26 @@ impl RangeWalk {
         if self.kept.len() as u64 > MEMBERS_MAX || self.kept_bytes > BYTES_MAX {
             return Err(RequestError::CollectionTooLarge { entries: MEMBERS_MAX, bytes: BYTES_MAX as u64 });
         }
-        Ok(match is_done {
-            true => Progress::Done { rows: std::mem::take(&mut self.rows), skipped: self.skipped },
-            false => Progress::Continues,
-        })
+        Ok(if is_done { self.finish(was_counting) } else { Progress::Continues })
+    }
+
+    /// Ends a pass through the set. `was_counting` is true if its last read only counted members.
+    fn finish(&mut self, was_counting: bool) -> Progress {
+        if let Some(selection) = self.unresolved.take() {
+            let ranks = selection.ranks(self.skipped);
+            let following = self.skipped - ranks.end;
+            // The second pass starts at the nearer end.
+            self.window.reverse = selection.reverse != (following < ranks.start);
+            (self.skip, self.take) = (ranks.start.min(following), ranks.end - ranks.start);
+            self.start_large();
+            return Progress::Continues;
+        }
+        // Even a write that selects nothing needs a read by name, to find its earlier attempt.
+        if was_counting && self.op.access() != Access::Read {
+            self.step = Step::Verify { fields: Vec::new(), end: None };
+            return Progress::Continues;
+        }
+        Progress::Done { rows: std::mem::take(&mut self.rows), skipped: self.skipped, narrowed: Narrowed::of(&self.op) }
     }
 
     /// Skips or keeps the members of the window up to `end`. Returns true if the walk is complete.
@@ -295,24 +343,19 @@ fn missing_summary() -> RequestError {
     RequestError::Protocol("an owner answered a read of a sorted set without a summary".into())
 }
 
-/// Returns the members that [`Selection::apply`] needs, as `(reverse, skip, take)`: whether to read in descending
-/// order, how many leading members are only counted, and how many are read after those.
-fn extent(selection: &Selection) -> (bool, u64, u64) {
-    let Selection { reverse, offset, .. } = *selection;
-    let limit = selection.limit.unwrap_or(u64::MAX);
+/// Returns the selected members as `(reverse, skip, take)`: whether to read in descending order, how many leading
+/// members are only counted, and how many are read after those. Returns `None` if that depends on the size of the set.
+fn extent(selection: &Selection) -> Option<(bool, u64, u64)> {
+    let Selection { reverse, offset, limit, .. } = *selection;
     match selection.range {
-        Range::Rank(start @ 0.., stop) => {
-            let skip = offset.saturating_add(start.unsigned_abs());
-            let take = match stop {
-                0.. => limit.min((stop.unsigned_abs() + 1).saturating_sub(skip)),
-                // The members after the range show whether the range ends before the limit.
-                _ => limit.saturating_add(stop.unsigned_abs() - 1),
-            };
-            (reverse, skip, take)
+        Range::Rank(0.., -1..) | Range::Score(..) | Range::Name(..) => {
+            let ranks = selection.ranks(u64::MAX);
+            Some((reverse, ranks.start, ranks.end - ranks.start))
         }
-        Range::Rank(start, ..0) => (!reverse, 0, start.unsigned_abs()),
-        // In a set with more members than this, the range starts after its end.
-        Range::Rank(start, stop) => (reverse, 0, start.unsigned_abs().saturating_add(stop.unsigned_abs() + 1)),
-        _ => (reverse, offset, limit),
+        Range::Rank(start, stop) if start <= 0 && stop < 0 && offset == 0 && limit.is_none() => {
+            let skip = stop.unsigned_abs() - 1;
+            Some((!reverse, skip, if start == 0 { u64::MAX } else { start.unsigned_abs().saturating_sub(skip) }))
+        }
+        Range::Rank(..) => None,
     }
 }

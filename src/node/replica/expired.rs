@@ -1,0 +1,174 @@
+//! Frees the space of expired values while a member is down and garbage collection waits for it.
+//!
+//! `shard::outage` decides when a sweep is safe. The sweep visits the notes of the GC index that have fallen due, and
+//! moves each to the notes that count as garbage. One owner also removes the expired entries with ordinary mutations,
+//! which reach the absent member when it returns. Tombstones, expiry rows and counter rows stay until then.
+
+use super::gc::{content_of, note_key, note_parts, parse_mark};
+use super::keys::{after_components, component_start};
+use super::{Replica, Turn, decode_row, get_row, try_scan};
+use crate::data::clock::{Hlc, Now, Stamp};
+use crate::data::context::Context;
+use crate::data::id::{Dot, Partition};
+use crate::data::mutation::{Effect, Mutation};
+use crate::data::op::Key;
+use crate::data::path::{Component, Path, key_prefix, parse_row_key, row_key};
+use crate::data::row::{Generation, Put, Row};
+use crate::node::gc_watermark::GcBounds;
+use crate::storage::{Space, StoreError};
+
+/// One step of a sweep visits at most this many notes.
+const NOTES_MAX: usize = 16;
+/// One step of a sweep reads at most this many rows, and about this many bytes, of one key.
+const ROWS_MAX: usize = 256;
+const BYTES_MAX: usize = 256 << 10;
+
+/// The progress of one sweep through a partition.
+pub(crate) struct Sweep {
+    pub partition: Partition,
+    /// The watermark and the frontier on which the reachable owners have agreed.
+    bounds: GcBounds,
+    /// The dots that an absent member may know, whose entries must stay. `None` if another owner removes the entries.
+    shared: Option<Context>,
+    /// The storage key from which the sweep looks for the next note.
+    next_note: Vec<u8>,
+    /// The row at which the sweep continues, if it stopped inside the key of `next_note`.
+    next_row: Option<Vec<u8>>,
+    /// The number of rows from which the sweep has removed a value.
+    pub removed: u64,
+}
+
+impl Sweep {
+    pub fn new(partition: Partition, bounds: GcBounds, shared: Option<Context>) -> Self {
+        Self { partition, bounds, shared, next_note: note_key(partition, 1, &[]), next_row: None, removed: 0 }
+    }
+
+    fn may_remove(&self, dot: Dot) -> bool {
+        self.bounds.target.contains(dot) && self.shared.as_ref().is_some_and(|shared| !shared.contains(dot))
+    }
+
+    /// Returns the generation whose expiry `row` holds, if that expiry is below the watermark.
+    fn expired(&self, turn: &Turn, key: &Key, path: &Path, row: &Row) -> Result<Option<Generation>, StoreError> {
+        let (life, at_ms, stamp) = match (row, path.life()) {
+            (Row::Deadline(deadline), Some(life)) => (life, deadline.at_ms, deadline.stamp),
+            (Row::Register(register), _) if register.life != Generation(0) => {
+                // An expiry row overrides the register's expiry, and has its own note.
+                let at = row_key(&key_prefix(self.partition, key), &Path::deadline(register.life));
+                let is_overridden = get_row(turn, &at)?.is_some();
+                (register.life, register.deadline_ms.filter(|_| !is_overridden), register.stamp)
+            }
+            _ => return Ok(None),
+        };
+        let floor = self.bounds.floor;
+        Ok(at_ms.filter(|at_ms| *at_ms < floor.wall_ms() && stamp.hlc < floor).map(|_| life))
+    }
+}
+
+impl Replica {
+    /// Runs one bounded step of a sweep. Returns true if the sweep is complete.
+    pub(crate) fn sweep(&mut self, turn: &mut Turn, now: Now, sweep: &mut Sweep) -> Result<bool, StoreError> {
+        let partition = sweep.partition;
+        // The clock may have been set back since the owners agreed on the watermark.
+        sweep.bounds.floor = sweep.bounds.floor.min(self.clock.last());
+        let (end, mut notes) = (note_key(partition, sweep.bounds.floor.wall_ms(), &[]), Vec::new());
+        turn.scan(Space::Meta, &sweep.next_note, &end, &mut |note, mark| {
+            notes.push((note.to_vec(), parse_mark(mark)));
+            notes.len() < NOTES_MAX
+        })?;
+        let is_last = notes.len() < NOTES_MAX;
+        for (note, mark) in notes {
+            let resumed = sweep.next_row.take().filter(|_| sweep.next_note == note);
+            sweep.next_note.clone_from(&note);
+            let at = note_parts(&note).map_or(&[][..], |(_, at)| at);
+            if let (Some((.., key, path)), Some(row)) = (parse_row_key(at), get_row(turn, at)?) {
+                if sweep.shared.is_some()
+                    && let Some(life) = sweep.expired(turn, &key, &path, &row)?
+                {
+                    self.remove_string(turn, now, &key, life, sweep)?;
+                    sweep.next_row = self.remove_entries(turn, now, &key, life, resumed, sweep)?;
+                    if sweep.next_row.is_some() {
+                        return Ok(false);
+                    }
+                }
+                match path.component.counts() {
+                    true => self.note_due(turn, partition, 0, at, mark)?,
+                    false => self.index_for_gc(turn, partition, at, &path, &row)?,
+                }
+            }
+            self.delete_note(turn, partition, note)?;
+        }
+        if is_last {
+            self.find_due_times(turn, partition)?;
+        }
+        Ok(is_last)
+    }
+
+    /// Replaces a string of the expired generation `life` by a tombstone. The tombstone's timestamp directly follows
+    /// the value's, so that a later write on the absent member still wins.
+    fn remove_string(
+        &mut self,
+        turn: &mut Turn,
+        now: Now,
+        key: &Key,
+        life: Generation,
+        sweep: &mut Sweep,
+    ) -> Result<(), StoreError> {
+        let path = Path::new(Component::Register, "");
+        let Some(Row::Register(value)) = get_row(turn, &row_key(&key_prefix(sweep.partition, key), &path))? else {
+            return Ok(());
+        };
+        // A register may hold the only record of its increments' expiry.
+        if value.life != life
+            || value.payload.is_none()
+            || !sweep.may_remove(value.dot)
+            || self.has_live_counter(turn, key, life)?
+        {
+            return Ok(());
+        }
+        sweep.removed += 1;
+        let hlc = Hlc(value.stamp.hlc.0 + 1);
+        self.build_and_apply(turn, now, key, None, false, hlc, |mint| {
+            let stamp = Stamp { hlc, ..mint.stamp };
+            let put = Some(Put::Register { stamp, life: Generation(0), deadline_ms: None, payload: None });
+            vec![Mutation { dot: mint.dot(), effects: vec![Effect { path, removes: vec![value.dot], put }] }]
+        })?;
+        Ok(())
+    }
+
+    /// Removes the next flags, siblings, fields and members of the expired generation `life`, from the row key `from`
+    /// on. Returns the row key at which to continue, or `None` at the end of the key.
+    fn remove_entries(
+        &mut self,
+        turn: &mut Turn,
+        now: Now,
+        key: &Key,
+        life: Generation,
+        from: Option<Vec<u8>>,
+        sweep: &mut Sweep,
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        let prefix = key_prefix(sweep.partition, key);
+        let from = from.unwrap_or_else(|| component_start(&prefix, Component::Flag as u8));
+        let (mut effects, mut next, mut rows, mut bytes) = (Vec::new(), None, 0, 0);
+        try_scan(turn, Space::Rows, &from, &after_components(&prefix), |at, value| {
+            let (path, row) = decode_row(at, value)?;
+            if path.component.counts() {
+                next = Some(component_start(&prefix, Component::Member as u8));
+            } else if rows >= ROWS_MAX || bytes >= BYTES_MAX {
+                next = Some(at.to_vec());
+            } else {
+                (rows, bytes) = (rows + 1, bytes + at.len() + value.len());
+                let mut removes = content_of(&path, &row, life);
+                removes.retain(|dot| sweep.may_remove(*dot));
+                effects.extend((!removes.is_empty()).then_some(Effect { path, removes, put: None }));
+            }
+            Ok(next.is_none())
+        })?;
+        if !effects.is_empty() {
+            sweep.removed += effects.len() as u64;
+            self.build_and_apply(turn, now, key, None, false, Hlc(0), |mint| {
+                vec![Mutation { dot: mint.dot(), effects }]
+            })?;
+        }
+        Ok(next)
+    }
+}

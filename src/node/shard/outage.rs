@@ -1,0 +1,148 @@
+//! Decides when expired values may be removed although a member is down (`replica::expired` removes them).
+//!
+//! The absent member may be serving clients on the other side of a partition, and may extend the TTL of any value that
+//! it holds. It cannot extend a value that it has never received. So when a member goes down, a partition's first
+//! reachable owner collects the causal contexts of the reachable owners. Values outside their union were written during
+//! the outage. A GC round among the reachable owners then shows which of those have expired for good.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::gc::GC_ROUND_STARTS_MAX;
+use super::{Shard, background};
+use crate::data::clock::{Hlc, Now};
+use crate::data::context::Context;
+use crate::data::id::{NodeId, Partition};
+use crate::node::gc_watermark::GcRounds;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::{Outbox, ShardOptions};
+use crate::node::replica::Turn;
+use crate::node::replica::expired::Sweep;
+use crate::ring::view::View;
+use crate::storage::StoreError;
+use crate::wire::message::{Answer, Body, Question, Ticket};
+
+/// The dots of one partition that an absent member may know.
+struct SharedDots {
+    number: Ticket,
+    /// The reachable owners whose causal context is not in `dots` yet.
+    waiting: BTreeSet<NodeId>,
+    dots: Context,
+}
+
+/// One shard's state for the current outage. Every change of the cluster view starts it anew.
+pub(super) struct Outage {
+    shared: BTreeMap<Partition, SharedDots>,
+    rounds: GcRounds,
+    sweep: Option<Sweep>,
+    /// The monotonic time at which the next step of a sweep is due.
+    pub step_at_us: Option<u64>,
+}
+
+impl Outage {
+    pub fn new(options: &ShardOptions) -> Self {
+        let rounds = GcRounds::new(options.me, options.settle_us, options.collect_rest_us);
+        Self { shared: BTreeMap::new(), rounds, sweep: None, step_at_us: None }
+    }
+
+    /// Records a member's answer. Answers to the questions of ordinary GC rounds are ignored.
+    pub fn take(&mut self, now_us: u64, from: NodeId, partition: Partition, number: Ticket, answer: Answer) {
+        match (self.shared.get_mut(&partition).filter(|shared| shared.number == number), answer) {
+            (Some(shared), Answer::Seen(seen)) => {
+                shared.waiting.remove(&from);
+                shared.dots.join(&seen);
+            }
+            (_, answer) => self.rounds.take(now_us, from, partition, number, answer),
+        }
+    }
+}
+
+fn reachable_owners(view: &View, partition: Partition) -> Vec<NodeId> {
+    view.owners(partition).filter(|owner| view.is_up(*owner)).collect()
+}
+
+impl Shard {
+    /// While a member is down, starts and advances a round for each partition with notes that have fallen due.
+    pub(super) fn start_outage_rounds(
+        &mut self,
+        now: Now,
+        turn: &mut Turn,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        let (view, me) = (self.view.clone(), self.options.me);
+        let is_absent = |node: NodeId| !view.is_up(node) && !self.fences.is_fenced(&view, node);
+        if !view.peers_of(me).any(|member| is_absent(member.id)) {
+            return Ok(());
+        }
+        let loaded = self.replica.partitions_loaded().map(|(partition, _)| partition);
+        let owned: Vec<Partition> = loaded.filter(|partition| view.is_owner(*partition, me)).collect();
+        let mut started = 0;
+        for partition in owned {
+            let owners = reachable_owners(&view, partition);
+            let state = self.replica.state(turn, partition)?;
+            // A node that hears too few owners may be the one that is cut off, in one direction only.
+            if owners.first() == Some(&me) && owners.len() > view.owner_count() / 2 {
+                let shared = self.outage.shared.entry(partition).or_insert_with(|| {
+                    self.next_ticket += 1;
+                    let waiting = owners[1..].iter().copied().collect();
+                    SharedDots { number: self.next_ticket - 1, waiting, dots: state.seen.clone() }
+                });
+                for owner in &shared.waiting {
+                    background(out, *owner, partition, Body::Ask { number: shared.number, question: Question::Seen });
+                }
+            }
+            if state.due_first_ms < now.wall_ms
+                && started < GC_ROUND_STARTS_MAX
+                && self.outage.rounds.may_begin(partition, now.mono_us)
+            {
+                let (number, began) = (self.next_ticket, self.replica.clock.last());
+                self.next_ticket += 1;
+                started += 1;
+                self.outage.rounds.begin(partition, number, began, now.mono_us, owners.into_iter(), Vec::new());
+            }
+            self.advance_outage_round(now, partition, turn, out)?;
+        }
+        Ok(())
+    }
+
+    /// Sends the due questions of a partition's round among the reachable owners, if it has one.
+    pub(super) fn advance_outage_round(
+        &mut self,
+        now: Now,
+        partition: Partition,
+        turn: &mut Turn,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        if self.outage.rounds.number(partition).is_none() {
+            return Ok(());
+        }
+        let (owners, wall) = (reachable_owners(&self.view, partition), Hlc::from_wall_ms(now.wall_ms));
+        loop {
+            let questions =
+                self.outage.rounds.poll(Some(partition), now.mono_us, wall, &owners, |_| owners.clone(), |_| true);
+            let Some((_, number, answer)) = self.ask_gc_questions(now, questions, turn, out)?.pop() else { break };
+            self.outage.rounds.take(now.mono_us, self.options.me, partition, number, answer);
+        }
+        self.outage.step_at_us.get_or_insert(now.mono_us);
+        Ok(())
+    }
+
+    /// Runs one step of the current sweep, or of the next partition whose round is complete.
+    pub(super) fn step_sweep(&mut self, now: Now, turn: &mut Turn) -> Result<(), StoreError> {
+        let (outage, replica) = (&mut self.outage, &mut self.replica);
+        let sweep = outage.sweep.take().or_else(|| {
+            let (partition, bounds) = outage.rounds.next_cut(now.mono_us, |at| Some(&replica.loaded(at)?.seen))?;
+            let shared = outage.shared.get(&partition).filter(|shared| shared.waiting.is_empty());
+            let forgets = self.options.planted == InjectedBug::SharedValuesSwept;
+            let shared = shared.map(|shared| if forgets { Context::default() } else { shared.dots.clone() });
+            Some(Sweep::new(partition, bounds, shared))
+        });
+        outage.step_at_us = sweep.is_some().then_some(now.mono_us);
+        // The rows of a partition that is being copied are incomplete, so an expiry row may be missing.
+        let is_copied = |at| self.anti_entropy.promised(at).is_some() || self.snapshots.is_receiving(at);
+        let Some(mut sweep) = sweep.filter(|sweep| !is_copied(sweep.partition)) else { return Ok(()) };
+        let is_done = replica.sweep(turn, now, &mut sweep)?;
+        self.stats.add("expired_rows_dropped_total", std::mem::take(&mut sweep.removed));
+        outage.sweep = (!is_done).then_some(sweep);
+        Ok(())
+    }
+}
