@@ -9,7 +9,8 @@
 //! hash order, so it *covers* only the buckets below a bound.
 //!
 //! Invariant: a covered bucket's mask (its set of row kinds) includes every kind that has rows. Every new row updates
-//! the mask through [`KindIndex::note`]. Deletions do not, so a partition's index is rebuilt whenever it has doubled.
+//! the mask through [`KindIndex::note`]. Deletions do not, so a partition's index is rebuilt once it has doubled,
+//! unless too few rows were deleted for that to shrink it.
 
 use super::Turn;
 use super::keys::upper_bound;
@@ -48,6 +49,8 @@ struct Buckets {
     covered: u32,
     /// The number of entries that writes have added.
     added: usize,
+    /// The number of rows other than registers that were deleted.
+    deleted: usize,
     /// The number of upcoming [`KindIndex::extend`] calls to skip, to offset a large row read by the last extension.
     pause: usize,
 }
@@ -114,9 +117,25 @@ impl KindIndex {
         self.entries += 1;
         let count = buckets.entries.len();
         let has_doubled = buckets.added > count - buckets.added + GROWTH_MIN;
-        if has_doubled || count > PARTITION_ENTRIES_MAX || self.entries > self.entries_max {
+        if has_doubled && buckets.deleted > count / 4
+            || count > PARTITION_ENTRIES_MAX
+            || self.entries > self.entries_max
+        {
             self.forget(partition);
         }
+    }
+
+    /// Records the deletion of a row, after which the index may list a bucket in vain.
+    pub fn note_deletion(&mut self, prefix: &[u8], component: Component) {
+        if let Some(buckets) = self.partitions.get_mut(usize::from(locate(prefix).0.0)) {
+            buckets.deleted += usize::from(component != Component::Register);
+        }
+    }
+
+    /// Returns true if building the index has passed the key with this row-key prefix.
+    pub fn covers(&self, prefix: &[u8]) -> bool {
+        let (partition, bucket) = locate(prefix);
+        self.partitions.get(usize::from(partition.0)).is_some_and(|buckets| bucket < buckets.covered)
     }
 
     /// Drops the index of a partition.
@@ -214,6 +233,14 @@ mod tests {
     }
 
     #[test]
+    fn a_partition_that_only_grows_is_scanned_once() {
+        let mut index = KindIndex::new(1 << 20);
+        index.extend(&Turn::new(&MemoryStore::new() as &dyn Storage), &prefix(0)).unwrap();
+        (0..10_000).for_each(|number| index.note(&prefix(number), Component::Counter));
+        assert!((0..10_000).all(|number| index.mask(&prefix(number)).is_some_and(|mask| !mask.is_plain())));
+    }
+
+    #[test]
     fn keys_that_come_and_go_do_not_fill_the_index() {
         let store = MemoryStore::new();
         let turn = Turn::new(&store as &dyn Storage);
@@ -224,6 +251,7 @@ mod tests {
                 assert!(index.mask(&prefix(number)).is_some());
                 index.note(&prefix(number), Component::Member);
                 assert!(index.mask(&prefix(number)).is_none_or(|mask| !mask.is_plain()));
+                index.note_deletion(&prefix(number), Component::Member);
                 assert!(index.entries <= entries_max);
             }
         }

@@ -20,34 +20,43 @@ impl Replica {
     /// so no expiry row either. False proves nothing.
     pub fn is_plain_text(&mut self, turn: &Turn, key: &Key) -> Result<bool, StoreError> {
         let partition = self.partition_of(key);
+        let mixed = &self.state(turn, partition)?.mixed;
+        if mixed.is_empty() {
+            return Ok(true);
+        }
         let prefix = key_prefix(partition, key);
-        Ok(!self.state(turn, partition)?.mixed.has(&prefix)
-            || self.remembered_mask(&prefix).is_some_and(Mask::is_plain))
+        Ok(!mixed.has(&prefix) || self.remembered_mask(&prefix).is_some_and(Mask::is_plain))
     }
 
     /// Returns the set of row kinds (register, counter, set members and so on) that a key may have. It can include
     /// kinds without rows, but never omits one that has rows.
     pub fn mask(&mut self, turn: &Turn, key: &Key) -> Result<Mask, StoreError> {
         let partition = self.partition_of(key);
-        let prefix = key_prefix(partition, key);
-        if let Some(mask) = self.known_mask(turn, &prefix) {
+        self.mask_at(turn, partition, &key_prefix(partition, key))
+    }
+
+    /// Like [`Replica::mask`], for a caller that has the key's row-key prefix.
+    pub(super) fn mask_at(&mut self, turn: &Turn, partition: Partition, prefix: &[u8]) -> Result<Mask, StoreError> {
+        if let Some(mask) = self.known_mask(turn, prefix) {
             return Ok(mask);
         }
-        if !self.state(turn, partition)?.mixed.has(&prefix) {
+        if !self.state(turn, partition)?.mixed.has(prefix) {
             return Ok(Mask::of(Component::Register));
         }
-        self.kinds.extend(turn, &prefix)?;
-        self.find_mask(turn, &prefix, Held::Nothing)
+        self.kinds.extend(turn, prefix)?;
+        self.find_mask(turn, prefix, Held::Nothing)
     }
 
     /// Returns false if a key certainly has no row of one of `components`.
     pub(crate) fn may_have(&mut self, turn: &Turn, key: &Key, components: &[Component]) -> Result<bool, StoreError> {
-        let mask = self.mask(turn, key)?;
+        let partition = self.partition_of(key);
+        let prefix = key_prefix(partition, key);
+        let mask = self.mask_at(turn, partition, &prefix)?;
         if components.iter().any(|component| *component != Component::Register && mask.has_any(&[*component])) {
             return Ok(true);
         }
         // The kind index does not record registers.
-        let register = || row_key(&key_prefix(self.partition_of(key), key), &Path::new(Component::Register, ""));
+        let register = || row_key(&prefix, &Path::new(Component::Register, ""));
         match mask.has_any(components).then(register) {
             Some(at) => Ok(self.fetch_row(turn, &at)?.is_some()),
             None => Ok(false),
@@ -111,13 +120,18 @@ impl Replica {
     /// Like [`Replica::row`], but also caches a row that came from the store. An owner that serves no reads of a key
     /// thus looks its rows up once, and not for every write.
     pub(super) fn fetch_row(&mut self, turn: &Turn, at: &[u8]) -> Result<Option<Row>, StoreError> {
-        if let Some(row) = self.remembered_row(turn, at) {
-            return decode_row(row);
-        }
-        let row = turn.get(Space::Rows, at)?;
+        let is_uncached_counter = |(prefix, kind, _)| kind == Component::Counter && self.objects.get(prefix).is_none();
+        let row = match self.remembered_row(turn, at) {
+            // A new counter is usually incremented again, so its row gets a place in the cache.
+            Some(None) if split_row_key(at).is_some_and(is_uncached_counter) => None,
+            Some(row) => return decode_row(row),
+            None => turn.get(Space::Rows, at)?,
+        };
         if let Some((prefix, component, member)) = split_row_key(at).filter(|_| !turn.touches(Space::Rows, at)) {
             match self.remembered_mask(prefix) {
                 Some(mask) => self.objects.remember_row(prefix, mask, component, member, row.as_deref()),
+                // The kind index never learns the row kinds of a large key.
+                None if self.kinds.covers(prefix) => _ = self.find_mask(turn, prefix, Held::Nothing)?,
                 None if self.may_be_mixed(prefix) => self.kinds.extend(turn, prefix)?,
                 None => {}
             }
@@ -136,8 +150,11 @@ impl Replica {
     fn remembered_row(&self, turn: &Turn, at: &[u8]) -> Option<Option<&[u8]>> {
         let (prefix, component, member) = split_row_key(at).filter(|_| !turn.touches(Space::Rows, at))?;
         match self.objects.get(prefix) {
-            Some(known) => known.row(component, member),
+            Some(known) => {
+                known.row(component, member).or_else(|| self.objects.separate_row(prefix, component, member))
+            }
             None if component == Component::Register => None,
+            None if !self.may_be_mixed(prefix) => Some(None),
             None => (!self.kinds.mask(prefix)?.has_any(&[component])).then_some(None),
         }
     }

@@ -186,6 +186,9 @@ impl Replica {
             if component == Component::FieldCounter && value.is_some() {
                 self.bookmarks.written(prefix, key);
             }
+            if value.is_none() {
+                self.kinds.note_deletion(prefix, component);
+            }
             let mut is_all = false;
             if let Some(Some(state)) = self.partitions.get_mut(usize::from(partition)) {
                 state.rows_version += 1;

@@ -1,5 +1,6 @@
 //! The object cache: for recently used keys, which components may have rows, and either all rows of a small
-//! object or the single rows that were looked up.
+//! object or the single rows that were looked up. The first few single rows live in their key's entry. Each further member
+//! or field gets an entry of its own, so that the frequently used part of a large collection stays cached.
 //!
 //! The cache is bounded in bytes and evicts with `quick_cache`'s Clock-PRO variant, which resembles S3-FIFO (Yang et
 //! al., SOSP 2023).
@@ -28,8 +29,8 @@ use crate::data::path::Component;
 /// every machine.
 const OBJECT_BYTES: usize = 128;
 
-/// The number of rows that cost about as much to step through as one new scan, and the most single rows that are cached
-/// for a large key.
+/// The number of rows that cost about as much to step through as one new scan, and the most single rows that share
+/// their key's cache entry.
 pub const SMALL_ROWS: usize = 8;
 /// The maximum size of an object that is cached whole, in bytes. The number of its rows does not matter.
 pub const SMALL_BYTES: usize = 4 << 10;
@@ -89,15 +90,12 @@ impl Held {
 
     /// Returns the state after one row has been set to `row`, or deleted if that is `None`.
     fn changed(self, component: Component, member: &[u8], row: Option<&[u8]>) -> Self {
-        let mut rows = match self {
+        let rows = match self {
             Held::All(rows) => rows,
             unknown => return unknown,
         };
         if row.is_some_and(|row| row.len() > SMALL_BYTES) {
             return Held::Nothing;
-        }
-        if row.is_some_and(|row| rows.overwrite(component, member, row)) {
-            return Held::All(rows);
         }
         let rows = rows.with(component, member, row);
         if rows.bytes() <= SMALL_BYTES { Held::All(rows) } else { Held::Nothing }
@@ -133,6 +131,15 @@ impl Known {
 /// The prefix shared by all row keys of one object. A short one is stored inline, which saves each lookup a CPU cache
 /// miss.
 type Prefix = SmallVec<[u8; 48]>;
+
+/// Returns the cache key of a row that has its own entry. A prefix states its length, so no prefix equals this key.
+fn separate_name(prefix: &[u8], component: Component, member: &[u8]) -> Prefix {
+    let mut name = Prefix::with_capacity(prefix.len() + 1 + member.len());
+    name.extend_from_slice(prefix);
+    name.push(component as u8);
+    name.extend_from_slice(member);
+    name
+}
 
 /// One shard's cache of which row kinds each key has, and of its rows. It is keyed by row-key prefix.
 pub struct Objects {
@@ -197,10 +204,41 @@ impl Objects {
         let era = self.era(prefix);
         let (known, none) = (self.cache.peek(prefix).filter(|known| known.era == era), Packed::default());
         let has_room = |rows: &&Packed| rows.rows() < SMALL_ROWS && rows.bytes() <= room;
+        if component >= Component::Field && known.is_some_and(|known| !has_room(&&known.single)) {
+            let name = separate_name(prefix, component, member);
+            let separate = Known::new(&name, era, mask, Held::Nothing, none.with(component, b"", Some(row)));
+            return self.cache.insert(name, separate);
+        }
         let others = known.map(|known| &known.single).filter(has_room).unwrap_or(&none);
         let held = known.map_or(Held::Nothing, |known| known.held.clone());
         let known = Known::new(prefix, era, mask, held, others.with(component, member, Some(row)));
         self.cache.insert(prefix.into(), known);
+    }
+
+    /// Like [`Known::row`], for a member or field that has a cache entry of its own.
+    pub(super) fn separate_row(&self, prefix: &[u8], component: Component, member: &[u8]) -> Option<Option<&[u8]>> {
+        let row = self.get(&separate_name(prefix, component, member))?.single.get(component, b"")?;
+        Some(Some(row).filter(|row| !row.is_empty()))
+    }
+
+    /// Updates the cache entry of a member or field, if there is one. This must happen even if its key's entry has been
+    /// evicted, because the key may be cached again.
+    fn change_separate_row(&mut self, prefix: &[u8], component: Component, member: &[u8], row: &[u8]) {
+        let name = separate_name(prefix, component, member);
+        let Some(mut known) = self.cache.peek_mut(&name[..]) else { return };
+        if !row.is_empty() && known.single.overwrite(component, b"", row) {
+            return;
+        }
+        let (era, mask) = (known.era, known.mask);
+        drop(known);
+        // The removed members of a queue would otherwise fill the cache.
+        if row.is_empty() || packed::bytes(member, row) > SMALL_BYTES {
+            self.cache.remove(&name[..]);
+        } else {
+            let changed =
+                Known::new(&name, era, mask, Held::Nothing, Packed::default().with(component, b"", Some(row)));
+            self.cache.insert(name, changed);
+        }
     }
 
     /// Adds `component` to a key's cached set of row kinds when a row is written. An uncached key stays uncached,
@@ -216,13 +254,21 @@ impl Objects {
     }
 
     /// Updates the cache after a row has been set to `row`, or deleted if that is `None`. `is_all` is true if the
-    /// object has no other row. Never evicts other keys: the row is cached only if it fits the free capacity.
+    /// object has no other row. A key's entry is created or grows only within the free capacity.
     pub fn changed(&mut self, prefix: &[u8], component: Component, member: &[u8], row: Option<&[u8]>, is_all: bool) {
+        if component >= Component::Field {
+            self.change_separate_row(prefix, component, member, row.unwrap_or_default());
+        }
         let room = self.cache.capacity().saturating_sub(self.cache.weight()) as usize;
         let era = self.era(prefix);
         if let Some(mut known) = self.cache.peek_mut(prefix).filter(|known| known.era == era) {
             if row.is_some() {
                 known.mask.add(component);
+            }
+            if let (Held::All(rows), Some(row)) = (&mut known.held, row)
+                && rows.overwrite(component, member, row)
+            {
+                return;
             }
             let held = std::mem::take(&mut known.held).changed(component, member, row);
             let (mut single, row) = (std::mem::take(&mut known.single), row.unwrap_or_default());
@@ -373,6 +419,28 @@ mod tests {
             (known.row(Component::Register, b""), known.row(Component::Member, b"m")),
             (None, Some(Some(&b"new"[..])))
         );
+    }
+
+    #[test]
+    fn the_rows_of_a_large_key_are_cached_one_by_one_and_follow_writes() {
+        let (prefix, kind) = (b"\0\x01a", Component::Member);
+        for capacity in [2 << 10, 1 << 20] {
+            let mut objects = Objects::new(capacity, 7);
+            for row in [Some(&b"new"[..]), Some(b"longer"), None, Some(&[1; 3_000]), Some(&[1; SMALL_BYTES])] {
+                objects.forget(&[Partition(1)]);
+                assert!((0..100).all(|member| objects.separate_row(prefix, kind, &[member]).is_none()));
+                (0..100).for_each(|member| objects.remember_row(prefix, Mask::of(kind), kind, &[member], Some(b"old")));
+                objects.cache.remove(&prefix[..]);
+                (0..100).for_each(|member| objects.changed(prefix, kind, &[member], row, false));
+                let cached: Vec<_> =
+                    (0..100).filter_map(|member| objects.separate_row(prefix, kind, &[member])).collect();
+                assert!(cached.iter().all(|cached| *cached == row) && objects.cache.weight() <= capacity);
+                if capacity == 1 << 20 {
+                    let stays = row.is_some_and(|row| row.len() < SMALL_BYTES);
+                    assert_eq!(cached.len(), if stays { 100 - SMALL_ROWS } else { 0 });
+                }
+            }
+        }
     }
 
     #[test]

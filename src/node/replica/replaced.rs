@@ -39,11 +39,16 @@ impl Replica {
     /// Returns true if the key may hold counter entries or entries of another type that the delta's value must replace.
     /// Usually false, and then answered from memory.
     fn may_replace_entries(&mut self, turn: &Turn, delta: &Delta) -> Result<bool, StoreError> {
-        let counted = self.state(turn, self.partition_of(&delta.key))?.counted;
-        if !counted && !delta.puts_a_value() || self.is_plain_text(turn, &delta.key)? {
+        let partition = self.partition_of(&delta.key);
+        let state = self.state(turn, partition)?;
+        if state.mixed.is_empty() || !state.counted && !delta.puts_a_value() {
             return Ok(false);
         }
-        let mask = self.mask(turn, &delta.key)?;
+        let prefix = key_prefix(partition, &delta.key);
+        if !state.mixed.has(&prefix) {
+            return Ok(false);
+        }
+        let mask = self.mask_at(turn, partition, &prefix)?;
         if !delta.puts_a_value() {
             // The value of a hash field replaces only increments of that field.
             return Ok(mask.has_any(&[Component::FieldCounter, Component::FieldRetry]));

@@ -22,6 +22,11 @@ impl TypeFilter {
         self.0[word] & bit != 0
     }
 
+    /// Returns true if every key of the partition is at most a plain string, which saves hashing a key.
+    pub(super) fn is_empty(&self) -> bool {
+        self.0 == [0; WORDS]
+    }
+
     /// Sets the bit for the key with this row-key prefix. Returns false if it was already set.
     pub fn add(&mut self, prefix: &[u8]) -> bool {
         let (word, bit) = place(prefix);
