@@ -22,6 +22,10 @@ use crate::wire::trace::TracedTicket;
 /// The most inputs that may wait for a lane. Control notifications are exempt.
 const QUEUE_MAX: usize = 64 << 10;
 
+/// [`Inbox::fill`] polls the sockets at most this often, and stops once this many inputs wait.
+const FILL_POLLS_MAX: usize = 4;
+const FILL_INPUTS: usize = 64;
+
 /// An input for a lane. The `bytes` fields estimate its memory use; they are 0 for small requests, which are limited
 /// only by count.
 pub enum LaneInput {
@@ -175,6 +179,19 @@ pub struct Inbox {
 impl Inbox {
     pub fn is_empty(&self) -> bool {
         self.inputs.is_empty()
+    }
+
+    /// Lets the other tasks run for as long as they keep adding inputs, up to a limit. A batch costs a write to the log
+    /// and a packet to each peer, which a further poll of the sockets does not. A lone input waits for one poll only.
+    pub(super) async fn fill(&self) {
+        let mut before = 0;
+        for _ in 0..FILL_POLLS_MAX {
+            tokio::task::yield_now().await;
+            let waiting = self.waiting.inputs.load(Ordering::Relaxed);
+            if waiting == std::mem::replace(&mut before, waiting) || waiting >= FILL_INPUTS {
+                break;
+            }
+        }
     }
 
     pub async fn recv(&mut self) -> Option<LaneInput> {

@@ -22,7 +22,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::mpsc::error::TryRecvError;
-use tokio::task::{self, JoinHandle};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, Sleep};
 
 use crate::data::clock::Now;
@@ -220,7 +220,7 @@ impl Lane {
         while let Some(wake) = self.next().await {
             // Let other ready tasks enqueue their inputs first, so that one commit serves all of them, and so that they
             // go ahead of a slice.
-            task::yield_now().await;
+            self.inputs.fill().await;
             let first = match wake {
                 Wake::Input(input) => Some(Some(input)),
                 Wake::Timer => Some(None),
@@ -352,7 +352,13 @@ impl Lane {
         let _call = shared.lane_calls[self.number].enter();
         let store: &dyn Storage = &*shared.store;
         let mut turn = Turn::new(store);
-        let mut out = Outbox::default();
+        // Messages and responses are large, so growing these lists would copy much. The last batch predicts their size.
+        let expected = self.taken.min(BATCH_INPUTS_MAX / 8);
+        let mut out = Outbox {
+            sends: Vec::with_capacity(expected),
+            replies: Vec::with_capacity(expected / 2),
+            ..Outbox::default()
+        };
         let mut stop = false;
         let mut result = Ok(());
         let now = clock::now();
