@@ -34,6 +34,7 @@ mod import_redis;
 mod late_requests;
 mod layout;
 mod ledger;
+mod lookups;
 mod manual;
 mod observability;
 mod operations;

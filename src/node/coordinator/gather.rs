@@ -238,8 +238,8 @@ impl Coordinator {
         let silence_us = running.fallback_after_us(cx);
         let all_nodes_us = now_us + silence_us.max(running.remaining_us(cx) / 2);
         reads.overdue_at = OverdueTimes { silence_us, silent_nodes_us: now_us + silence_us, all_nodes_us };
-        let mut targets = self.choose_owners(cx, &running, &mut reads);
-        if !running.request.consistency.owners_only {
+        let (mut targets, owners_suffice) = self.choose_owners(cx, &running, &mut reads);
+        if !owners_suffice && !running.request.consistency.owners_only {
             targets.extend(self.choose_fallbacks(cx, &running, &mut reads));
         }
         if reads.expected().next().is_none() {
@@ -248,8 +248,8 @@ impl Coordinator {
         if targets.is_empty() && (reads.best_effort || reads.is_enough()) {
             return self.decide(cx, running, reads);
         }
-        let possible = reads.with_replies_from(cx, reads.awaited());
-        if !reads.best_effort && !reads.could_be_met_by(&possible) {
+        let possible = (!owners_suffice && !reads.best_effort).then(|| reads.with_replies_from(cx, reads.awaited()));
+        if let Some(possible) = possible.filter(|possible| !reads.could_be_met_by(possible)) {
             let mut error = self.unavailable(cx, running.partition, reads.quorum.needed(), &possible);
             if let RequestError::Unavailable { missing, .. } = &mut error {
                 let is_novice = |name: &str| reads.bootstrapping.nodes().any(|node| cx.view.name_of(node) == name);
@@ -308,8 +308,14 @@ impl Coordinator {
         reads.local.as_ref()?.context
     }
 
-    /// Chooses further owners to read from, responsive and nearby ones first, and records them as asked.
-    fn choose_owners(&self, cx: &CoordinatorContext, running: &InFlightRequest, reads: &mut ReadPhase) -> Vec<NodeId> {
+    /// Chooses further owners to read from, responsive and nearby ones first, and records them as asked. Also returns
+    /// true if the replies that are then expected satisfy the quorum.
+    fn choose_owners(
+        &self,
+        cx: &CoordinatorContext,
+        running: &InFlightRequest,
+        reads: &mut ReadPhase,
+    ) -> (SmallVec<[NodeId; 4]>, bool) {
         let now_us = cx.now.mono_us;
         let mut candidates = unasked_owners(cx, running.partition, reads);
         // An owner that is catching up prefers the owners that have, or may have, the writes that it lacks.
@@ -320,7 +326,7 @@ impl Coordinator {
         });
         let mut expected_acks = reads.acks.clone();
         expected_acks.extend(reads.expected().map(|node| (node, reads.ack_of(cx, node))));
-        let mut chosen = Vec::new();
+        let mut chosen = SmallVec::<[NodeId; 4]>::new();
         for node in candidates {
             if reads.quorum.met(&expected_acks) && !reads.hedged && !reads.find_prior_attempt {
                 break;
@@ -346,7 +352,8 @@ impl Coordinator {
         {
             reads.overdue.remove(*first);
         }
-        chosen
+        // After a failure or a delay, a node that is asked again may not count as expected.
+        (chosen, reads.failed.is_empty() && reads.overdue.is_empty() && reads.quorum.met(&expected_acks))
     }
 
     /// Chooses a fallback node for each owner that is not expected to reply, if the quorum needs them, and records them

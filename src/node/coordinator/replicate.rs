@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
 use super::errors::{refused, refused_among, timeout};
 use super::fallback::fallbacks_for_down_owners;
 use super::node_set::{NodeMap, NodeSet};
@@ -89,7 +91,7 @@ impl Coordinator {
             }
         }
         let others = cx.view.write_owners(partition).filter(|node| *node != me);
-        let (others, away): (Vec<NodeId>, Vec<NodeId>) = others.partition(|node| cx.view.is_up(*node));
+        let (others, away): (SmallVec<[NodeId; 4]>, SmallVec<_>) = others.partition(|node| cx.view.is_up(*node));
         for node in others {
             self.send_payload(cx, ticket, partition, &running.request.key, &replicating, node);
             replicating.pending.insert(node, None);
