@@ -37,5 +37,6 @@ pub mod op;
 pub(crate) mod operation;
 pub mod path;
 pub mod row;
+pub(crate) mod shared_bytes;
 pub mod sorted;
 pub mod types;

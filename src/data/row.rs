@@ -181,6 +181,7 @@ pub enum Put {
         /// The expiry in Unix milliseconds, if the value brings its own instead of sharing the key's current one.
         deadline_ms: Option<u64>,
         /// The value, or `None` for a tombstone.
+        #[serde(default, deserialize_with = "super::shared_bytes::optional_payload")]
         payload: Option<Bytes>,
     },
     /// Writes a hash field.
@@ -190,6 +191,7 @@ pub enum Put {
         /// The field value's TTL generation: the part of the key's history with which it expires.
         life: Generation,
         /// The value.
+        #[serde(deserialize_with = "super::shared_bytes::payload")]
         payload: Bytes,
     },
     /// Adds a set member or enables a flag.
@@ -202,6 +204,7 @@ pub enum Put {
         /// The sibling's TTL generation: the part of the key's history with which it expires.
         life: Generation,
         /// The value.
+        #[serde(deserialize_with = "super::shared_bytes::payload")]
         payload: Bytes,
     },
     /// Replaces the writer's running total: the sum of its own increments to the counter.

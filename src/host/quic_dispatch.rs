@@ -172,17 +172,17 @@ impl Inbound for QuicDispatcher {
         let mut parcels_epoch = 0;
         let admitted = |all| if handle.is_starting() { handle.refuse_while_starting(from, all) } else { all };
         for frame in frames {
-            let decoded = PeerFrame::decode(&frame, self.frame_bytes_max);
+            let decoded = PeerFrame::decode_shared(&frame, self.frame_bytes_max);
             if decoded.as_ref().is_ok_and(PeerFrame::is_bulk) {
                 handle.control().count_page(frame.len());
             }
             match decoded {
-                Ok(PeerFrame::Data { epoch, messages }) => {
+                Ok(data @ (PeerFrame::Data { epoch, .. } | PeerFrame::WithAcks { epoch, .. })) => {
                     if epoch != parcels_epoch {
                         self.deliver_all(&handle, from, parcels_epoch, &mut by_lane, None);
                         parcels_epoch = epoch;
                     }
-                    Parcel::sort(admitted(messages), frame.len(), &mut by_lane);
+                    Parcel::sort(admitted(data.into_messages()), frame.len(), &mut by_lane);
                 }
                 Ok(PeerFrame::Traced { epoch, messages, traced }) => {
                     // The messages of earlier frames must reach the lanes first.

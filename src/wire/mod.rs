@@ -21,6 +21,7 @@ pub mod message;
 #[doc(hidden)]
 pub mod packed_log;
 pub(crate) mod peer_frame;
+mod plain_acks;
 pub(crate) mod relay;
 pub(crate) mod snapshot;
 pub mod status;

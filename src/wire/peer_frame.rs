@@ -11,10 +11,12 @@ use serde::{Deserialize, Serialize};
 use super::codec::{self, DecodeError};
 use super::control::{ControlMessage, HandoverBody, HandoverMessage};
 use super::message::{PeerMessage, Ticket};
+use super::plain_acks::PlainAcks;
 use super::relay::RelayMessage;
 use super::snapshot::SnapshotBody;
 use super::trace::TracedTicket;
 use super::users::UsersMessage;
+use crate::data::shared_bytes;
 use crate::ring::record::SNAPSHOTS_VERSION;
 
 /// One frame from a peer. Like all messages, it is encoded by position: a later release may only append variants.
@@ -44,6 +46,12 @@ pub(crate) enum PeerFrame {
         messages: Vec<PeerMessage>,
         contexts: Vec<ReadContext>,
     },
+    /// Like `Data`, with `acks` following the messages. Needs cluster version 7.
+    WithAcks {
+        epoch: u64,
+        messages: Vec<PeerMessage>,
+        acks: PlainAcks,
+    },
 }
 
 /// The digest of the causal context under which a coordinator read its own rows for the read with this ticket.
@@ -54,6 +62,29 @@ pub(crate) struct ReadContext {
 }
 
 impl PeerFrame {
+    /// Returns the shortest frame for a shard's messages that a cluster at this version can read.
+    pub(crate) fn data(epoch: u64, mut messages: Vec<PeerMessage>, cluster_version: u16) -> Self {
+        let mut acks = PlainAcks::default();
+        if cluster_version >= SNAPSHOTS_VERSION {
+            messages.retain(|message| !acks.add(message));
+        }
+        if acks.is_empty() { Self::Data { epoch, messages } } else { Self::WithAcks { epoch, messages, acks } }
+    }
+
+    /// Returns the messages between shards that the frame carries.
+    pub(crate) fn into_messages(self) -> Vec<PeerMessage> {
+        match self {
+            Self::Data { messages, .. } | Self::Traced { messages, .. } | Self::WithContexts { messages, .. } => {
+                messages
+            }
+            Self::WithAcks { mut messages, acks, .. } => {
+                acks.append_to(&mut messages);
+                messages
+            }
+            Self::Handover { .. } | Self::Control(_) | Self::Relay(_) | Self::Users(_) => Vec::new(),
+        }
+    }
+
     pub(crate) fn encode(&self) -> Bytes {
         match self {
             Self::Data { epoch: 0, messages } => codec::encode(messages),
@@ -77,12 +108,18 @@ impl PeerFrame {
         }
     }
 
+    /// Like [`PeerFrame::decode`], but the values of replicated writes share the memory of `bytes`.
+    pub(crate) fn decode_shared(bytes: &Bytes, limit: usize) -> Result<Self, DecodeError> {
+        shared_bytes::within(bytes, || Self::decode(bytes, limit))
+    }
+
     /// Returns true if the frame carries a page of rows, log entries or operation IDs.
     pub(crate) fn is_bulk(&self) -> bool {
         match self {
-            Self::Data { messages, .. } | Self::Traced { messages, .. } | Self::WithContexts { messages, .. } => {
-                messages.iter().any(|message| message.body.is_page())
-            }
+            Self::Data { messages, .. }
+            | Self::Traced { messages, .. }
+            | Self::WithContexts { messages, .. }
+            | Self::WithAcks { messages, .. } => messages.iter().any(|message| message.body.is_page()),
             Self::Handover { message, .. } => match &message.body {
                 HandoverBody::State(state) => !state.operations.is_empty(),
                 HandoverBody::Snapshot(body) => matches!(body, SnapshotBody::Chunk(_)),
@@ -90,5 +127,66 @@ impl PeerFrame {
             },
             Self::Control(_) | Self::Relay(_) | Self::Users(_) => false,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::data::clock::{Hlc, Stamp};
+    use crate::data::id::{Dot, Incarnation, Partition};
+    use crate::data::mutation::{Delta, Effect, Mutation};
+    use crate::data::op::Key;
+    use crate::data::path::{Component, Path};
+    use crate::data::row::{Generation, Put};
+    use crate::wire::message::{Body, Counted, Kept, Refusal, Role};
+
+    const STAMP: Stamp = Stamp { hlc: Hlc(5), incarnation: Incarnation(1) };
+
+    #[test]
+    fn only_plain_acknowledgements_are_shortened_and_all_arrive_unchanged() {
+        let plain = || Kept { fsynced: false, newer: None, strays: None, counted: None };
+        let report =
+            |by, more| Ok(Kept { counted: Some(Counted { more, ..Counted::nothing(Incarnation(by)) }), ..plain() });
+        let results = [
+            Ok(plain()),
+            report(1, false),
+            report(2, false),
+            report(1, true),
+            Ok(Kept { fsynced: true, ..plain() }),
+            Ok(Kept { newer: Some(STAMP), ..plain() }),
+            Ok(Kept { strays: Some(Box::default()), ..plain() }),
+            Err(Refusal::Syncing),
+        ];
+        let ack =
+            |(result, ticket)| PeerMessage { partition: Partition(3), body: Body::ReplicateAck { ticket, result } };
+        let mut messages: Vec<PeerMessage> = results.into_iter().zip(0..).map(ack).collect();
+        assert_eq!(PeerFrame::data(9, messages.clone(), 6), PeerFrame::Data { epoch: 9, messages: messages.clone() });
+        let frame = PeerFrame::data(9, messages.clone(), 7);
+        assert!(matches!(&frame, PeerFrame::WithAcks { messages: others, .. } if *others == messages[2..]));
+        messages.rotate_left(2);
+        assert_eq!(PeerFrame::decode(&frame.encode_for(7), usize::MAX).unwrap().into_messages(), messages);
+    }
+
+    #[test]
+    fn the_value_of_a_write_is_a_slice_of_its_frame() {
+        let (stamp, life) = (STAMP, Generation(0));
+        let register = |payload| Put::Register { stamp, life, deadline_ms: None, payload };
+        let puts = [Put::Field { stamp, life, payload: "v".into() }, register(Some("".into())), register(None)];
+        let effects =
+            puts.map(|put| Effect { path: Path::new(Component::Field, "f"), removes: Vec::new(), put: Some(put) });
+        let mutations =
+            vec![Mutation { dot: Dot { incarnation: Incarnation(1), counter: 1 }, effects: effects.into() }];
+        let delta = Delta { key: Key::new("k"), op_id: None, remember: false, made: Hlc(5), basis: None, mutations };
+        let body = Body::Replicate { ticket: 1, delta: Arc::new(delta), role: Role::Owner, sync: false };
+        let frame = PeerFrame::Data { epoch: 9, messages: vec![PeerMessage { partition: Partition(3), body }] };
+        let bytes = frame.encode_for(7);
+        assert!((0..bytes.len()).all(|end| PeerFrame::decode_shared(&bytes.slice(..end), usize::MAX).is_err()));
+        let decoded = PeerFrame::decode_shared(&bytes, usize::MAX).unwrap();
+        assert!(decoded == frame && !bytes.is_unique());
+        drop(decoded);
+        assert!(bytes.is_unique());
     }
 }

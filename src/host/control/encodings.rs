@@ -20,7 +20,7 @@ use crate::wire::codec;
 use crate::wire::control::{
     Ballot, ControlBody, ControlMessage, HandoverBody, HandoverMessage, HandoverState, OperationDigests, Vote,
 };
-use crate::wire::message::{Body, PeerMessage};
+use crate::wire::message::{Body, Counted, Kept, PeerMessage};
 use crate::wire::peer_frame::{PeerFrame, ReadContext};
 use crate::wire::relay::{Publication, RelayMessage};
 use crate::wire::snapshot::{Chunk, Cursor, SnapshotBody};
@@ -225,5 +225,8 @@ fn version_7_keeps_its_encodings() {
     let contexts = vec![ReadContext { ticket: 7, digest: 8 }];
     let frame = PeerFrame::WithContexts { epoch: 9, messages: Vec::new(), contexts };
     let _ = writeln!(actual, "with-contexts {:x}", frame.encode_for(7));
+    let kept = Kept { fsynced: false, newer: None, strays: None, counted: Some(Counted::nothing(Incarnation(3))) };
+    let ack = PeerMessage { partition: Partition(2), body: Body::ReplicateAck { ticket: 7, result: Ok(kept) } };
+    let _ = writeln!(actual, "with-acks {:x}", PeerFrame::data(9, vec![ack], 7).encode_for(7));
     assert!(actual == GOLDEN_7, "an encoding of version 7 has changed; this build writes:\n{actual}");
 }

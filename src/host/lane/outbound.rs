@@ -141,16 +141,11 @@ impl Lane {
         // A node of the first release would drop a frame that carries trace contexts.
         let data = match traced.filter(|_| self.shared.peers.control_link(to).is_some()) {
             Some(traced) => PeerFrame::Traced { epoch, messages, traced },
-            None if contexts.is_empty() => PeerFrame::Data { epoch, messages },
+            None if contexts.is_empty() => PeerFrame::data(epoch, messages, self.view.version()),
             None => PeerFrame::WithContexts { epoch, messages, contexts },
         };
         let Err(error) = self.send_on(to, route, &data) else { return };
-        let (PeerFrame::Data { mut messages, .. }
-        | PeerFrame::Traced { mut messages, .. }
-        | PeerFrame::WithContexts { mut messages, .. }) = data
-        else {
-            return;
-        };
+        let mut messages = data.into_messages();
         if let peers::SendError::Unframeable(FrameError::TooLarge { max, .. }) = error {
             let alone = |message| Frame { to, route, messages: vec![message], bytes: 0 };
             if messages.len() > 1 {
