@@ -45,8 +45,10 @@ impl World {
         };
         let context = self.sent_contexts.get(&(*from, *ticket))?.context;
         if let Some(mine) = self.rows_under(at, *partition, key, context.digest)
-            && let Some(theirs) = self.sent_contexts[&(*from, *ticket)].rows.as_ref().filter(|theirs| **theirs != mine)
+            && let Some(theirs) = self.sent_contexts[&(*from, *ticket)].rows.as_ref()
+            && let Some(row) = (0..mine.len().max(theirs.len())).find(|row| mine.get(*row) != theirs.get(*row))
         {
+            let (mine, theirs) = (mine.get(row), theirs.get(row).cloned());
             self.violate("contexts", format!("node {at} would confirm {theirs:?} for {key:?}, but holds {mine:?}"));
         }
         Some((*from, context))
