@@ -19,6 +19,7 @@ use bytes::Bytes;
 use thiserror::Error;
 
 use super::bulk::{MemoryStaging, Staging, Tables};
+use super::caching::Extent;
 
 /// The maximum total size of the keys and values in one batch: 1 GiB. RocksDB's own limit is 4 GiB, and the key and
 /// value limits that clients see are far lower.
@@ -208,6 +209,22 @@ pub trait Storage {
     /// engine may hold a lock. After an error, the entries already visited are valid but incomplete.
     fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError>;
 
+    /// Works like [`Storage::scan`], but adds nothing to the engine's cache.
+    #[doc(hidden)]
+    fn scan_once(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
+        self.scan(space, from, to, visit)
+    }
+
+    /// Returns false if reading `extent` would probably need the disk. This call never waits for the disk.
+    #[doc(hidden)]
+    fn is_cached(&self, _extent: &Extent) -> bool {
+        true
+    }
+
+    /// Loads `extent` into the engine's cache, without making other threads wait.
+    #[doc(hidden)]
+    fn prefetch(&self, _extent: &Extent) {}
+
     /// Applies a batch atomically. With `sync`, it and all earlier batches are durable on return. Without, it survives
     /// a process crash but may be lost in a power cut until the next [`Storage::sync`].
     fn commit(&self, batch: &Batch, sync: bool) -> Result<(), StoreError>;
@@ -314,6 +331,15 @@ macro_rules! forward_storage {
             }
             fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
                 (**self).scan(space, from, to, visit)
+            }
+            fn scan_once(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
+                (**self).scan_once(space, from, to, visit)
+            }
+            fn is_cached(&self, extent: &Extent) -> bool {
+                (**self).is_cached(extent)
+            }
+            fn prefetch(&self, extent: &Extent) {
+                (**self).prefetch(extent)
             }
             fn commit(&self, batch: &Batch, sync: bool) -> Result<(), StoreError> {
                 (**self).commit(batch, sync)

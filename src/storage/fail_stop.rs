@@ -11,6 +11,7 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 
 use super::bulk::{Staging, Tables};
+use super::caching::Extent;
 use super::contract::{Batch, SharedStorage, Space, Storage, StoreError, Visitor};
 use super::damage::{DamageMarker, survives_restart};
 
@@ -92,6 +93,21 @@ impl<S: Storage> Storage for FailStop<S> {
 
     fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
         self.guard(|storage| storage.scan(space, from, to, visit))
+    }
+
+    fn scan_once(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
+        self.guard(|storage| storage.scan_once(space, from, to, visit))
+    }
+
+    /// Returns true on a stopped store, whose reads fail without using the disk.
+    fn is_cached(&self, extent: &Extent) -> bool {
+        self.cause.get().is_some() || self.storage.is_cached(extent)
+    }
+
+    fn prefetch(&self, extent: &Extent) {
+        if self.cause.get().is_none() {
+            self.storage.prefetch(extent);
+        }
     }
 
     fn commit(&self, batch: &Batch, sync: bool) -> Result<(), StoreError> {

@@ -10,6 +10,7 @@
 //!
 //! - `contract`: the [`Storage`] trait, its types and the guarantees that every engine gives.
 //! - `bulk`: loads sorted keys and values as whole tables.
+//! - `caching`: prefetches, and scans that leave the engine's cache alone.
 //! - `overlay`: lets a batch read its own writes before they are committed.
 //! - `fail_stop`: stops the store at its first error.
 //! - `damage`: keeps a corrupt store stopped across restarts.
@@ -24,6 +25,7 @@
 //! disjoint key ranges, which it does not check. It does not replicate, merge or encrypt.
 
 mod bulk;
+mod caching;
 mod contract;
 mod damage;
 mod engine_stats;
@@ -42,6 +44,9 @@ pub mod wipe;
 pub(crate) use bulk::Pairs;
 #[doc(hidden)]
 pub use bulk::{Staging, Tables};
+#[doc(hidden)]
+pub use caching::Extent;
+pub(crate) use caching::SinglePass;
 pub(crate) use contract::Visitor;
 pub use contract::{Batch, MAX_BATCH_BYTES, Op, SharedStorage, Space, Storage, StoreError, prefix_end};
 pub(crate) use damage::{DamageMarker, survives_restart};

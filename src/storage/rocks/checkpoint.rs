@@ -6,6 +6,7 @@ use bytes::Bytes;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{DB, Options, ReadOptions};
 
+use super::files::{BLOB_BYTES, space_property};
 use super::snapshot::scan_in_total_order;
 use super::{failed, family};
 use crate::storage::contract::{Batch, Space, Storage, StoreError};
@@ -13,7 +14,7 @@ use crate::storage::contract::{Batch, Space, Storage, StoreError};
 /// The most table files that a checkpoint reader keeps open, since the node's own store needs file descriptors too.
 const OPEN_FILES_MAX: i32 = 64;
 
-/// Flushes the write buffers, links the table files into the new directory `to`, and copies the rest of the log.
+/// Flushes the write buffers, links the table and blob files into the new directory `to`, and copies the rest of the log.
 pub(super) fn create(db: &DB, to: &Path) -> Result<(), StoreError> {
     Checkpoint::new(db)
         .and_then(|checkpoint| checkpoint.create_checkpoint(to))
@@ -65,7 +66,7 @@ impl Storage for ReadOnlyStore {
 
     fn size_bytes(&self) -> u64 {
         let files = self.0.live_files().unwrap_or_default();
-        files.iter().map(|file| file.size as u64).sum()
+        files.iter().map(|file| file.size as u64).sum::<u64>() + space_property(&self.0, Space::Rows, BLOB_BYTES)
     }
 }
 

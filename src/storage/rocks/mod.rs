@@ -10,15 +10,16 @@
 //! acknowledged.
 
 pub(super) mod checkpoint;
+mod files;
+mod pacing;
+mod reclaim;
 mod snapshot;
 mod staging;
 mod tuning;
 mod writing;
 
-use std::ffi::CString;
 use std::fs;
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
@@ -35,11 +36,15 @@ use rocksdb::{
 
 use super::CompactionPacer;
 use super::bulk::{Staging, Tables};
-use super::contract::{Batch, SharedStorage, Space, Storage, StoreError, prefix_end};
+use super::caching::Extent;
+use super::contract::{Batch, SharedStorage, Space, Storage, StoreError, Visitor, prefix_end};
 use super::engine_stats::EngineStats;
 use super::sparse_cache::{self, SparseCache};
 use super::torn_log::cut_torn_logs;
-use tuning::{PacerFactory, block_cache, buffer_share, db_options, level0_tables_max, space_options};
+use files::{BLOB_BYTES, BLOB_GARBAGE_BYTES, space_property};
+use pacing::Pacing;
+use reclaim::Reclaimer;
+use tuning::{block_cache, buffer_share, db_options, level0_tables_max, space_options};
 
 /// The length of the row-key prefix that identifies an object: `partition u16 | key hash u64`.
 const ROW_PREFIX_BYTES: usize = 2 + 8;
@@ -60,6 +65,9 @@ const MEMORY_BYTES_MIN: usize = 32 << 20;
 
 /// The cache of sparse key ranges gets one part in this many of the memory budget.
 const SPARSE_CACHE_DIVISOR: usize = 16;
+
+/// A check of the cache gives up at a run of this many deleted entries. The sparse-range cache serves such ranges.
+const PROBE_SKIPS_MAX: u64 = 64;
 
 /// Resource limits for a [`RocksStore`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -99,8 +107,8 @@ pub struct RocksStore {
     /// The number of commits that RocksDB has made wait, and their total wait in microseconds.
     stalls: AtomicU64,
     stalled_us: AtomicU64,
-    /// True while there is a compaction backlog, which turns off compaction pacing.
-    backlog: Arc<AtomicBool>,
+    pacing: Arc<Pacing>,
+    reclaimer: Reclaimer,
 }
 
 impl RocksStore {
@@ -136,12 +144,12 @@ impl RocksStore {
         // not stall at the budget, because a failing disk would stall them forever; the buffer count per space is then
         // the limit.
         let buffers = WriteBufferManager::new_write_buffer_manager_with_cache(memory_bytes / 4, false, cache.clone());
-        let backlog = Arc::new(AtomicBool::new(false));
+        let pacing = Pacing::new(pacer);
         let buffer_share = buffer_share();
         let space_options = Space::ALL.map(|space| space_options(space, memory_bytes, buffer_share, &cache, &buffers));
         let spaces = Space::ALL.map(|space| {
             let mut options = space_options[space.index()].clone();
-            options.set_compaction_filter_factory(PacerFactory { backlog: backlog.clone(), pacer: pacer.clone() });
+            pacing.install(space, &mut options);
             ColumnFamilyDescriptor::new(space.name(), options)
         });
         let mut db_options = db_options(memory_bytes, &buffers);
@@ -152,8 +160,10 @@ impl RocksStore {
         staging::clear(path).map_err(|error| unreadable(path, &error))?;
         #[cfg(target_os = "linux")]
         tuning::lower_compaction_priority();
+        let db = Arc::new(db);
         Ok(Self {
-            db: Arc::new(db),
+            reclaimer: Reclaimer::start(db.clone()).map_err(|error| unreadable(path, &error))?,
+            db,
             space_options: Arc::new(space_options),
             table_list: Mutex::new(()),
             sparse: SparseCache::new(sparse_bytes),
@@ -165,7 +175,7 @@ impl RocksStore {
             progress: AtomicU64::new(0),
             stalls: AtomicU64::new(0),
             stalled_us: AtomicU64::new(0),
-            backlog,
+            pacing,
         })
     }
 
@@ -173,15 +183,22 @@ impl RocksStore {
         family(&self.db, space)
     }
 
-    /// Scans a non-empty key range with a RocksDB iterator.
-    fn iterate(
+    /// Scans a key range with a RocksDB iterator.
+    fn iterate(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
+        self.iterate_with(ReadOptions::default(), space, from, to, visit).map_err(unscannable)
+    }
+
+    fn iterate_with(
         &self,
+        mut options: ReadOptions,
         space: Space,
         from: &[u8],
         to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreError> {
-        let mut options = ReadOptions::default();
+        visit: Visitor,
+    ) -> Result<(), rocksdb::Error> {
+        if from >= to {
+            return Ok(());
+        }
         options.set_iterate_upper_bound(to);
         if space == Space::Rows {
             // Within one object, prefix filters detect most absent keys without reading a block. A scan across objects
@@ -199,7 +216,21 @@ impl RocksStore {
             rows.next();
         }
         // An iterator also ends at an unreadable row; only its status shows the difference.
-        rows.status().map_err(|error| failed("scanning the store", error))
+        rows.status()
+    }
+
+    /// Reads the entries of `extent` and discards them. This bypasses the sparse-range cache, whose lock would make the
+    /// partition's lane wait for the disk.
+    fn touch(&self, extent: &Extent, options: ReadOptions) -> Result<(), rocksdb::Error> {
+        let Some(to) = &extent.to else {
+            return self.db.get_pinned_cf_opt(self.family(extent.space), &extent.from, &options).map(drop);
+        };
+        let (mut entries, mut bytes) = (0, 0);
+        self.iterate_with(options, extent.space, &extent.from, to, &mut |key, value| {
+            let has_room = bytes < extent.bytes_max;
+            (entries, bytes) = (entries + 1, bytes + key.len() + value.len());
+            entries < extent.entries_max && has_room
+        })
     }
 
     /// Returns the total size of the store's files whose names match `which`.
@@ -262,13 +293,34 @@ impl Storage for RocksStore {
         }
     }
 
+    fn scan_once(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
+        let mut options = ReadOptions::default();
+        options.fill_cache(false);
+        self.iterate_with(options, space, from, to, visit).map_err(unscannable)
+    }
+
+    fn is_cached(&self, extent: &Extent) -> bool {
+        let mut options = ReadOptions::default();
+        options.set_read_tier(ReadTier::BlockCache);
+        options.set_max_skippable_internal_keys(PROBE_SKIPS_MAX);
+        // Only the text distinguishes the limit on skipped entries from a cache miss.
+        self.touch(extent, options).err().is_none_or(|error| error.as_ref().contains("Too many internal keys"))
+    }
+
+    fn prefetch(&self, extent: &Extent) {
+        // The read that follows reports the error.
+        drop(self.touch(extent, ReadOptions::default()));
+    }
+
     fn commit(&self, batch: &Batch, sync: bool) -> Result<(), StoreError> {
         batch.check()?;
         if batch.is_empty() {
             return if sync { self.sync_log() } else { Ok(()) };
         }
         let waiting = self.throttled_writer.lock().expect("no code under this lock panics");
-        self.write_when_accepted(&waiting, batch.bytes(), sync, &|writing| self.write(batch, writing))
+        self.write_when_accepted(&waiting, batch.bytes(), sync, &|writing| self.write(batch, writing))?;
+        self.reclaimer.record(batch);
+        Ok(())
     }
 
     fn commit_at_once(&self, batch: &Batch) -> Result<bool, StoreError> {
@@ -276,7 +328,11 @@ impl Storage for RocksStore {
         if batch.is_empty() {
             return Ok(true);
         }
-        self.write_at_once(batch)
+        let is_written = self.write_at_once(batch)?;
+        if is_written {
+            self.reclaimer.record(batch);
+        }
+        Ok(is_written)
     }
 
     fn sync(&self) -> Result<(), StoreError> {
@@ -285,12 +341,7 @@ impl Storage for RocksStore {
 
     fn flush(&self) -> Result<(), StoreError> {
         self.sync_log()?;
-        let families = Space::ALL.map(|space| self.family(space));
-        let mut flushing = FlushOptions::default();
-        flushing.set_wait(true);
-        self.db
-            .flush_cfs_opt(&families.each_ref().map(|family| *family), &flushing)
-            .map_err(|error| failed("flushing the store", error))
+        flush_all(&self.db).map_err(|error| failed("flushing the store", error))
     }
 
     fn checkpoint(&self, to: &Path) -> Result<(), StoreError> {
@@ -315,7 +366,7 @@ impl Storage for RocksStore {
     }
 
     fn check(&self) -> Result<(), StoreError> {
-        self.backlog.store(has_backlog(&self.db)?, Ordering::Relaxed);
+        self.pacing.backlog.store(has_backlog(&self.db)?, Ordering::Relaxed);
         match self.property(BACKGROUND_ERRORS)? {
             0 => Ok(()),
             errors => Err(self.background_error(errors)),
@@ -327,9 +378,7 @@ impl Storage for RocksStore {
     }
 
     fn engine_stats(&self) -> Option<EngineStats> {
-        let of_spaces = |name: &PropName| {
-            Space::ALL.map(|space| self.db.property_int_value_cf(self.family(space), name).ok().flatten().unwrap_or(0))
-        };
+        let of_spaces = |name: &PropName| Space::ALL.map(|space| space_property(&self.db, space, name));
         Some(EngineStats {
             stalls: self.stalls.load(Ordering::Relaxed),
             stalled_us: self.stalled_us.load(Ordering::Relaxed),
@@ -349,7 +398,14 @@ impl Storage for RocksStore {
     fn range_bytes(&self, space: Space, ranges: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<u64>, StoreError> {
         let bounds: Vec<Range> = ranges.iter().map(|(from, to)| Range::new(from, to)).collect();
         let mut sizes = self.db.get_approximate_sizes_cf(self.family(space), &bounds);
-        // RocksDB's estimate covers only tables. The write buffers are small enough to be measured entry by entry.
+        // RocksDB's estimate covers only tables, so each range gets the same share of the blob files as of the tables.
+        let [blob_bytes, garbage_bytes] =
+            [BLOB_BYTES, BLOB_GARBAGE_BYTES].map(|name| space_property(&self.db, space, name));
+        let all =
+            self.db.get_approximate_sizes_cf(self.family(space), &[Range::new(&[], &[u8::MAX; ROW_PREFIX_BYTES])]);
+        let ratio = blob_bytes.saturating_sub(garbage_bytes) as f64 / all.iter().sum::<u64>().max(1) as f64;
+        sizes.iter_mut().for_each(|bytes| *bytes += (*bytes as f64 * ratio) as u64);
+        // The write buffers are small enough to be measured entry by entry.
         let mut options = ReadOptions::default();
         options.set_read_tier(ReadTier::Memtable);
         options.set_total_order_seek(true);
@@ -366,15 +422,7 @@ impl Storage for RocksStore {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        let path = CString::new(self.path.as_os_str().as_bytes()).ok()?;
-        let mut found = std::mem::MaybeUninit::<libc::statvfs>::uninit();
-        // SAFETY: `path` is NUL-terminated and `found` has space for one statvfs. Both outlive the call.
-        if unsafe { libc::statvfs(path.as_ptr(), found.as_mut_ptr()) } != 0 {
-            return None;
-        }
-        // SAFETY: statvfs returned 0, so it has initialized `found`.
-        let found = unsafe { found.assume_init() };
-        Some(found.f_bavail.saturating_mul(found.f_frsize))
+        files::free_bytes(&self.path)
     }
 
     fn spare_bytes(&self) -> u64 {
@@ -428,6 +476,13 @@ fn family(db: &DB, space: Space) -> &ColumnFamily {
     db.cf_handle(space.name()).expect("opening fails unless every space has a column family")
 }
 
+/// Writes all write buffers to tables, after which RocksDB deletes the write-ahead log.
+fn flush_all(db: &DB) -> Result<(), rocksdb::Error> {
+    let mut flushing = FlushOptions::default();
+    flushing.set_wait(true);
+    db.flush_cfs_opt(&Space::ALL.map(|space| family(db, space)), &flushing)
+}
+
 /// Returns true if any space has a compaction backlog.
 fn has_backlog(db: &DB) -> Result<bool, StoreError> {
     let unsorted = num_files_at_level(0);
@@ -471,7 +526,7 @@ fn is_within_row_prefix(from: &[u8], to: &[u8]) -> bool {
     to.starts_with(prefix) || prefix_end(prefix).is_some_and(|end| to <= end.as_slice())
 }
 
-/// Returns true if the directory has no tables and no non-empty log, so that creating a new database loses nothing.
+/// Returns true if the directory has no table, blob file or non-empty log, so that creating a new database loses nothing.
 /// RocksDB itself would treat any directory without a `CURRENT` file as new.
 fn holds_no_data(path: &Path) -> io::Result<bool> {
     let files = match fs::read_dir(path) {
@@ -483,7 +538,7 @@ fn holds_no_data(path: &Path) -> io::Result<bool> {
         let file = file?;
         let name = PathBuf::from(file.file_name());
         let is = |extension: &str| name.extension().is_some_and(|found| found == extension);
-        if is("sst") || (is("log") && file.metadata()?.len() > 0) {
+        if is("sst") || is("blob") || (is("log") && file.metadata()?.len() > 0) {
             return Ok(false);
         }
     }
@@ -497,6 +552,10 @@ fn unreadable(path: &Path, error: &io::Error) -> StoreError {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => StoreError::Full { doing, message },
         _ => StoreError::Io { doing, message },
     }
+}
+
+fn unscannable(error: rocksdb::Error) -> StoreError {
+    failed("scanning the store", error)
 }
 
 fn failed(doing: &'static str, error: rocksdb::Error) -> StoreError {
@@ -547,23 +606,24 @@ mod tests {
         let rows = store.family(Space::Rows);
         let has_backlog = || {
             store.check().unwrap();
-            store.backlog.load(Ordering::Relaxed)
+            store.pacing.backlog.load(Ordering::Relaxed)
         };
         store.db.set_options_cf(rows, &[("level0_file_num_compaction_trigger", "1000")]).unwrap();
-        let key = |number: u64| (number * 7 % 400).to_be_bytes();
+        let key = |number: u64| u128::from(number * 7 % 4_000).to_be_bytes();
         for table in 0..level0_tables_max(Space::Rows) {
             assert!(!has_backlog());
             let mut batch = Batch::new();
-            (0..50).for_each(|row| batch.put(Space::Rows, key(table * 50 + row).to_vec(), vec![7; 1_000]));
+            (0..500).for_each(|row| batch.put(Space::Rows, key(table * 500 + row).to_vec(), vec![7; 100]));
             store.commit(&batch, false).unwrap();
             store.flush().unwrap();
         }
         assert!(has_backlog(), "the last table creates a backlog");
         store.db.compact_range_cf(rows, None::<&[u8]>, None::<&[u8]>);
-        let calls = calls.lock().unwrap();
-        assert!(calls.len() >= 10 && calls.iter().all(|has_backlog| *has_backlog), "{calls:?}");
+        // The compactions of other tests call this pacer too.
+        let calls = calls.lock().unwrap().clone();
+        assert!(calls.iter().filter(|has_backlog| **has_backlog).count() >= 10, "{calls:?}");
         assert!(!has_backlog());
-        assert!((0..400).all(|number| store.get(Space::Rows, &key(number)).unwrap().is_some()));
+        assert!((0..4_000).all(|number| store.get(Space::Rows, &key(number)).unwrap().is_some()));
     }
 
     #[test]

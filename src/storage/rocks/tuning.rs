@@ -1,28 +1,24 @@
-//! The options with which RocksDB is opened, and the pacing of its compactions.
+//! The options with which RocksDB is opened.
 
-use std::ffi::CStr;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use rocksdb::compaction_filter::CompactionFilter;
-use rocksdb::compaction_filter_factory::{CompactionFilterContext, CompactionFilterFactory};
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, CompactionDecision, DBCompressionType, DBRecoveryMode, LogLevel,
-    LruCacheOptions, Options, SliceTransform, WriteBufferManager,
+    BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LogLevel, LruCacheOptions,
+    Options, SliceTransform, WriteBufferManager,
 };
 
 use super::{COMPACTION_BYTES_MAX, ROW_PREFIX_BYTES};
-use crate::storage::CompactionPacer;
 use crate::storage::contract::Space;
 
 /// A RocksDB option that speeds up appends to the replication log. The memtable remembers its last insert position for
 /// each 10-byte key prefix, `partition u16 | incarnation u64`.
 const LOG_HINTS: &str = "memtable_insert_with_hint_prefix_extractor=fixed:10";
 
-/// A compaction calls its pacer after this many bytes. Unpaced, it would take a whole core in 100 ms bursts, on all
-/// owners of the same rows at once.
-const PACING_BYTES: usize = 32 << 10;
+/// A row of at least this size is stored in a blob file, so that compactions move only a reference to it.
+const BLOB_BYTES_MIN: u64 = 4 << 10;
+/// A blob file ends at this size. Collecting a file's garbage needs that much free space.
+const BLOB_FILE_BYTES: u64 = 32 << 20;
+
 /// The number of level-0 tables that counts as a compaction backlog. RocksDB starts compacting at 4 and throttles
 /// writes at 20.
 const LEVEL0_TABLES_MAX: u64 = 8;
@@ -45,57 +41,12 @@ pub(super) fn lower_compaction_priority() {
     const NICE: libc::c_int = 10;
     let Ok(threads) = std::fs::read_dir("/proc/self/task") else { return };
     for thread in threads.flatten() {
-        let compacts =
-            std::fs::read_to_string(thread.path().join("comm")).is_ok_and(|name| name.trim_end() == "rocksdb:low");
+        let compacts = super::pacing::is_compaction_thread(&thread.path());
         let id = thread.file_name().to_str().and_then(|id| id.parse::<libc::id_t>().ok());
         if let Some(id) = id.filter(|_| compacts) {
             // SAFETY: setpriority takes only integers and accesses no memory.
             unsafe { libc::setpriority(libc::PRIO_PROCESS, id, NICE) };
         }
-    }
-}
-
-/// Paces compactions with a compaction filter that keeps every row and calls the pacer at intervals. RocksDB's own rate
-/// limiter has one fixed rate and would also slow the flushes that writers wait for.
-pub(super) struct PacerFactory {
-    pub(super) backlog: Arc<AtomicBool>,
-    pub(super) pacer: CompactionPacer,
-}
-
-/// The pacing filter of one compaction.
-pub(super) struct Pacer {
-    backlog: Arc<AtomicBool>,
-    pacer: CompactionPacer,
-    /// Bytes processed since the last call of `pacer`.
-    moved_bytes: usize,
-}
-
-const PACER_NAME: &CStr = c"tidewater.walk";
-
-impl CompactionFilterFactory for PacerFactory {
-    type Filter = Pacer;
-
-    fn create(&mut self, _: CompactionFilterContext) -> Pacer {
-        Pacer { backlog: self.backlog.clone(), pacer: self.pacer.clone(), moved_bytes: 0 }
-    }
-
-    fn name(&self) -> &CStr {
-        PACER_NAME
-    }
-}
-
-impl CompactionFilter for Pacer {
-    fn filter(&mut self, _: u32, key: &[u8], value: &[u8]) -> CompactionDecision {
-        self.moved_bytes += key.len() + value.len();
-        if self.moved_bytes >= PACING_BYTES {
-            self.moved_bytes = 0;
-            (self.pacer)(self.backlog.load(Ordering::Relaxed));
-        }
-        CompactionDecision::Keep
-    }
-
-    fn name(&self) -> &CStr {
-        PACER_NAME
     }
 }
 
@@ -131,6 +82,8 @@ pub(super) fn db_options(memory_bytes: usize, buffers: &WriteBufferManager) -> O
     // A lane that drops the last iterator on an obsolete file does not wait for the file's deletion.
     options.set_avoid_unnecessary_blocking_io(true);
 
+    // The manifest grows with every flush. RocksDB rewrites it at this size, or at six times its live part if that is more.
+    options.set_max_manifest_file_size(256 << 10);
     options.set_log_level(LogLevel::Warn);
     options.set_max_log_file_size(4 << 20);
     options.set_keep_log_file_num(4);
@@ -212,6 +165,12 @@ pub(super) fn space_options(
             options.set_prefix_extractor(SliceTransform::create_fixed_prefix(ROW_PREFIX_BYTES));
             options.set_memtable_prefix_bloom_ratio(0.1);
             options.set_memtable_whole_key_filtering(true);
+            // `reclaim` collects the garbage in blob files. The other spaces hold no large values for long.
+            options.set_enable_blob_files(true);
+            options.set_min_blob_size(BLOB_BYTES_MIN);
+            options.set_blob_file_size(BLOB_FILE_BYTES);
+            options.set_blob_compression_type(DBCompressionType::Lz4);
+            options.set_blob_cache(cache);
         }
         // Small and read by key.
         Space::Meta => tables.set_bloom_filter(10.0, false),

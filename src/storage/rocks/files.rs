@@ -1,0 +1,44 @@
+//! Measures a store's files and its disk.
+
+use std::ffi::CString;
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+
+use rocksdb::{CStrLike, DB};
+
+use super::family;
+use crate::storage::contract::Space;
+
+pub(super) const BLOB_FILES: &str = "rocksdb.num-blob-files";
+pub(super) const BLOB_BYTES: &str = "rocksdb.live-blob-file-size";
+pub(super) const BLOB_GARBAGE_BYTES: &str = "rocksdb.live-blob-file-garbage-size";
+
+/// Reads an integer property of one space, or returns 0 if RocksDB cannot supply it.
+pub(super) fn space_property(db: &DB, space: Space, name: impl CStrLike) -> u64 {
+    db.property_int_value_cf(family(db, space), name).ok().flatten().unwrap_or(0)
+}
+
+/// Returns the sizes of the numbered files in `folder` that have this extension, oldest first.
+pub(super) fn sizes(folder: &Path, extension: &str) -> Vec<u64> {
+    let measure = |file: fs::DirEntry| {
+        let number = file.file_name().to_str()?.strip_suffix(extension)?.strip_suffix('.')?.parse().ok()?;
+        Some((number, file.metadata().ok()?.len()))
+    };
+    let mut files: Vec<(u64, u64)> = fs::read_dir(folder).into_iter().flatten().flatten().filter_map(measure).collect();
+    files.sort_unstable();
+    files.into_iter().map(|(_, bytes)| bytes).collect()
+}
+
+/// Returns the free space of the file system that holds `path`.
+pub(super) fn free_bytes(path: &Path) -> Option<u64> {
+    let path = CString::new(path.as_os_str().as_bytes()).ok()?;
+    let mut found = std::mem::MaybeUninit::<libc::statvfs>::uninit();
+    // SAFETY: `path` is NUL-terminated and `found` has space for one statvfs. Both outlive the call.
+    if unsafe { libc::statvfs(path.as_ptr(), found.as_mut_ptr()) } != 0 {
+        return None;
+    }
+    // SAFETY: statvfs returned 0, so it has initialized `found`.
+    let found = unsafe { found.assume_init() };
+    Some(found.f_bavail.saturating_mul(found.f_frsize))
+}
