@@ -84,7 +84,7 @@ use crate::net::task;
 use crate::net::tls::{Identity, PeerIdentity, TlsError};
 use crate::node::backup::STORE_ID_KEY;
 use crate::node::clock_sync::Clocks;
-use crate::node::control::ControlState;
+use crate::node::control::{ControlState, FounderMark};
 use crate::node::io::ShardOptions;
 use crate::node::membership::Membership;
 use crate::node::replica::Turn;
@@ -100,7 +100,7 @@ use crate::wire::status::CERTIFICATE_DAYS_TOLD;
 use access::{RunningUsersTask, UsersTask};
 use backup::Backups;
 use blocking::StoreCalls;
-use control::{ControlPort, ControlTasks};
+use control::{ControlPort, ControlTasks, StoreAge};
 use disk_monitor::DiskMonitor;
 use faults::Faults;
 use gossip::{GossipInput, Timekeeper};
@@ -203,6 +203,7 @@ impl Host {
         // After an unclean stop the node cannot tell a process crash from a power cut, and after a long stop it cannot
         // rule out a restored snapshot. In both cases its latest writes may be missing.
         let tail_lost = resumed.is_none() && !start.first;
+        let is_founder = FounderMark::renew(&*store, start.starts)?;
         let state = control::initial_state(config, &settings.join, &identity, &folder, &*store, stop).await?;
         let (access, users) = UsersTask::load(config, settings, &*store)?;
         let admin_identity = identity.clone();
@@ -273,15 +274,21 @@ impl Host {
             .map_err(HostError::Thread)?;
         dispatcher.ready(&handle);
         let folder = Arc::new(folder);
-        let control = ControlTasks::start(config, state, control_inputs, &handle, &shared, folder.clone(), start.first);
+        let age = StoreAge { is_first_start: start.first, is_founder };
+        let control = ControlTasks::start(config, state, control_inputs, &handle, &shared, folder.clone(), age);
         let users = users.start(handle.clone(), shared.clone()).await;
         // The start count orders membership generations; the random bits only break ties.
         let generation = (start.starts << 32) | (clock::random_u64() >> 32);
         // The gossip task takes the members from the record, and starts accepting connections.
         let membership = Membership::new(me, generation, store_id, &[], config.swim.clone(), clock::random_u64());
         task::spawn(gossip::run(membership, timekeeper, gossip_inputs, handle.clone(), peers.clone(), shared.clone()));
-        if tokio::time::timeout(CLOCK_SYNC_WAIT, settled.wait_for(|settled| *settled)).await.is_err() {
+        let deadline = tokio::time::Instant::now() + CLOCK_SYNC_WAIT;
+        if tokio::time::timeout_at(deadline, settled.wait_for(|settled| *settled)).await.is_err() {
             tracing::info!("too few members reachable to agree on the time; using this machine's clock");
+        }
+        // If all members of a new cluster are running, its first request already finds the latest version.
+        while is_founder && handle.view().epoch() == 0 && tokio::time::Instant::now() < deadline {
+            tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let lanes = lanes.into_iter().map(Lane::start).collect();
         handle.start_accepting();
@@ -379,12 +386,13 @@ fn open_folder(config: &NodeConfig) -> Result<(DataFolder, Start), HostError> {
     match open(placement.as_deref()) {
         Err(FolderError::OtherLayout { path, differences }) => {
             let store = open_store(&DataFolder::store_in(&path), memory_shares(config).store_bytes)?;
-            let (state, is_empty) = (ControlState::load(&*store)?, control::is_store_empty(&*store)?);
+            let state = ControlState::load(&*store)?;
+            let is_unused = control::may_take_another_layout(&*store, state.as_ref())?;
             drop(store);
             if state.as_ref().is_some_and(control::overrides_configured_layout) {
                 return Ok(open(None)?);
             }
-            if !is_empty || state.is_some_and(|state| state.record.epoch > 0) {
+            if !is_unused {
                 return Err(FolderError::OtherLayout { path, differences }.into());
             }
             tracing::info!(%differences, "the layout has changed and the store is empty; adopting the new layout");

@@ -19,6 +19,7 @@
 
 pub mod layout;
 pub(crate) mod record;
+pub(crate) mod recovery;
 pub mod slot;
 #[doc(hidden)]
 pub mod table;

@@ -11,11 +11,11 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::layout::{Layout, Member};
+use super::recovery::Recovery;
 use super::view::View;
 use crate::data::id::{NodeId, Partition};
 
-/// The cluster (protocol) version until an operator finalizes an upgrade. Nodes of the first release support only this
-/// version.
+/// The cluster (protocol) version until the cluster is finalized. Nodes of the first release support only this version.
 pub(crate) const FIRST_VERSION: u16 = 5;
 /// The cluster version that adds the agreed cluster record, and with it layout changes, users, backups, transactions
 /// and sorted sets.
@@ -104,6 +104,8 @@ pub(crate) enum Command {
     Abort { version: u64 },
     /// Declares a member dead. The cluster then removes it from the layout.
     Evict { node: NodeId, accept_data_loss: bool },
+    /// Evicts members by the votes of all others, which need not be a majority. Every survivor must support protocol 7.
+    Recover(Recovery),
 }
 
 /// The reason why a [`Command`] was not carried out.
@@ -141,7 +143,9 @@ pub(crate) enum CommandError {
     NotAVoter,
     #[error("this node is still working on another command; try again")]
     Busy,
-    #[error("a majority of the members did not answer; nothing was changed")]
+    #[error(
+        "a majority of the members did not answer; nothing was changed. If they are lost, see `tidewater layout recover`"
+    )]
     NoMajority,
     #[error(
         "the members stopped answering during the vote, so the command may still take effect; check `tidewater layout show`"
@@ -210,6 +214,7 @@ impl Record {
             Command::Apply(layout) => self.target() == layout,
             Command::Abort { version } => self.target().version < *version,
             Command::Evict { node, .. } => !self.is_active(*node),
+            Command::Recover(recovery) => recovery.lost.iter().all(|node| !self.is_active(*node)),
         }
     }
 
@@ -222,6 +227,7 @@ impl Record {
             Command::Apply(layout) => self.after_apply(layout, is_up),
             Command::Abort { version } => self.after_abort(*version, is_up),
             Command::Evict { node, accept_data_loss } => self.after_evict(*node, *accept_data_loss, is_up),
+            Command::Recover(recovery) => self.after_recovery(recovery, is_up),
         }
     }
 
@@ -300,7 +306,12 @@ impl Record {
         Ok(next)
     }
 
-    fn after_evict(&self, node: NodeId, accept: bool, is_up: impl Fn(NodeId) -> bool) -> Result<Self, CommandError> {
+    pub(super) fn after_evict(
+        &self,
+        node: NodeId,
+        accept: bool,
+        is_up: impl Fn(NodeId) -> bool,
+    ) -> Result<Self, CommandError> {
         let name = self.members().find(|member| member.id == node).ok_or(CommandError::NotAMember)?.name.clone();
         if is_up(node) {
             return Err(CommandError::StillUp(name));

@@ -2,13 +2,15 @@
 //!
 //! Like all messages, they are encoded by position: a later release may only append variants.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::snapshot::SnapshotBody;
 use crate::data::clock::Hlc;
 use crate::data::context::Context;
 use crate::data::id::{Dot, NodeId, OpId, Partition};
-use crate::ring::record::Record;
+use crate::ring::record::{RECORD_VERSION, Record, SNAPSHOTS_VERSION};
 
 /// A Paxos ballot. Ballots of different proposers never compare equal.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -55,6 +57,48 @@ pub(crate) enum ControlBody {
     Accept { ballot: Ballot, record: Box<Record> },
     /// The voter's state after a [`ControlBody::Prepare`] or [`ControlBody::Accept`].
     Voted(Box<Vote>),
+    /// The sender has a new store and knows of no older one in its cluster. This and the following variants need a link
+    /// of version 7.
+    Founder { may_vote: bool },
+    /// The answer to [`ControlBody::Founder`] from a node of a cluster that only an operator may finalize.
+    NotFounder,
+    /// A [`ControlBody::Survey`] that a third member passes on, because the asker may have no link to the target.
+    RelayedSurvey(SurveyRoute),
+    /// The answer to a [`ControlBody::RelayedSurvey`], which returns the same way.
+    RelayedAnswer { route: SurveyRoute, version: u16, vote: Box<Vote> },
+    /// A Paxos round among all members except the `lost` ones: the first round without `record`, the second with it.
+    Recover { ballot: Ballot, lost: BTreeSet<NodeId>, record: Option<Box<Record>> },
+    /// The survivor's state after a [`ControlBody::Recover`].
+    RecoveryVoted(Box<Vote>),
+}
+
+impl ControlBody {
+    /// Returns the lowest protocol version of a link whose other end can decode this message.
+    pub(crate) fn protocol(&self) -> u16 {
+        match self {
+            Self::Report { .. }
+            | Self::Record(_)
+            | Self::Survey { .. }
+            | Self::Surveyed { .. }
+            | Self::Prepare { .. }
+            | Self::Accept { .. }
+            | Self::Voted(_) => RECORD_VERSION,
+            Self::Founder { .. }
+            | Self::NotFounder
+            | Self::RelayedSurvey(_)
+            | Self::RelayedAnswer { .. }
+            | Self::Recover { .. }
+            | Self::RecoveryVoted(_) => SNAPSHOTS_VERSION,
+        }
+    }
+}
+
+/// The two ends of a relayed survey, and the nonce that identifies its question.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct SurveyRoute {
+    pub asker: NodeId,
+    pub target: NodeId,
+    pub nonce: u64,
 }
 
 /// A message between two shards about one partition that is changing owners.

@@ -74,6 +74,8 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::VotesNotSynced, Aim::Moves, 0),
     (InjectedBug::WipedNodesVote, Aim::Moves, 12),
     (InjectedBug::FinalizeUnchecked, Aim::Moves, 4),
+    (InjectedBug::UpgradeFinalizesItself, Aim::Moves, 0),
+    (InjectedBug::RecoveryTakesNextEpoch, Aim::Moves, 0),
     (InjectedBug::BarrierSkipsMember, Aim::Moves, 0),
     (InjectedBug::BarrierIgnoresRequests, Aim::Moves, 0),
     (InjectedBug::StaleEpochsHeard, Aim::Moves, 13),

@@ -52,6 +52,23 @@ pub(crate) enum ChangeError {
         regain_votes(.down)
     )]
     CannotVote { names: Vec<String>, down: Vec<String> },
+    #[error("every member answers, so there is nothing to recover; `tidewater layout show` has the cluster's state")]
+    NothingToRecover,
+    #[error(
+        "the cluster runs at version 5, which has a fixed layout and no record to recover; start an empty node under the \
+         name of each lost member, and give its addresses in every node's [layout]"
+    )]
+    RecoveryNeedsRecord,
+    #[error("the survivors or their record differ from the preview {0}; run `tidewater layout recover` again")]
+    StaleRecovery(PlanHash),
+    #[error("{0} is not lost, because a survivor reaches it; add its address to --connect, or stop it")]
+    NotLost(String),
+    #[error(
+        "not every survivor agreed; nothing was changed. A survivor cannot agree if its store has failed, if it is cut \
+         off, or if it still reaches a lost member. Run `tidewater doctor`, stop the nodes that cannot continue, and \
+         preview the recovery again"
+    )]
+    SurvivorsDisagree,
     #[error("{name} did not reply ({cause}), so the command may still take effect; check `tidewater layout show`")]
     NoReply { name: String, cause: String },
     #[error("the change was aborted; the cluster is stable at layout {0}")]
@@ -64,7 +81,10 @@ pub(crate) enum ChangeError {
 fn regain_votes(down: &[String]) -> String {
     match down {
         [] => "Run `tidewater doctor` to find a failed store or a broken link.".to_owned(),
-        _ => format!("Start {}, with an empty data directory if the old one is lost.", down.join(", ")),
+        _ => format!(
+            "Start {}, with an empty data directory if the old one is lost, or see `tidewater layout recover`.",
+            down.join(", ")
+        ),
     }
 }
 

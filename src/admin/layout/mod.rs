@@ -5,6 +5,7 @@
 //!  edit       the operator's request -> the next layout                          (pure)
 //!  plan       two layouts and the partition sizes -> moves, disk use, warnings   (pure)
 //!  progress   a survey -> the finished share of a change, and its time left      (pure)
+//!  recovery   a survey -> the lost members, and the record without them          (pure)
 //!  nodes      sends requests to many nodes at once, and finds the members from a few seeds
 //!  operator   the commands: plans, applies, aborts, evicts, finalizes and waits
 //! ```
@@ -18,6 +19,7 @@ mod nodes;
 mod operator;
 mod plan;
 mod progress;
+mod recovery;
 mod survey;
 
 pub(crate) use edit::{Edit, MemberEdit};
@@ -26,4 +28,5 @@ pub(crate) use nodes::{AskError, Nodes};
 pub(crate) use operator::Operator;
 pub(crate) use plan::{NodePlan, Plan, PlanHash};
 pub(crate) use progress::ChangeProgress;
+pub(crate) use recovery::RecoveryPlan;
 pub(crate) use survey::Survey;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::edit::member_named;
-use super::{AskError, ChangeError, ChangeProgress, MemberEdit, Nodes, Plan, PlanHash, Survey};
+use super::{AskError, ChangeError, ChangeProgress, MemberEdit, Nodes, Plan, PlanHash, RecoveryPlan, Survey};
 use crate::net::entropy;
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::{Command, CommandError, Record};
@@ -164,6 +164,17 @@ impl Operator {
         Ok(command)
     }
 
+    /// Asks the survivors to agree on the recovered record.
+    pub(crate) async fn recover(&self, survey: &Survey, plan: &RecoveryPlan) -> Result<(), ChangeError> {
+        self.run(survey, Command::Recover(plan.recovery.clone())).await.map_err(|error| match error {
+            ChangeError::Refused(CommandError::StillUp(name)) => ChangeError::NotLost(name),
+            ChangeError::Refused(CommandError::Stale { .. }) => ChangeError::StaleRecovery(plan.hash),
+            ChangeError::Refused(CommandError::NoMajority | CommandError::NotAVoter)
+            | ChangeError::CannotVote { .. } => ChangeError::SurvivorsDisagree,
+            error => error,
+        })
+    }
+
     /// Raises the cluster version, unless it is the latest already.
     pub(crate) async fn finalize(&self, survey: &Survey) -> Result<(), ChangeError> {
         if survey.record.reflects(&Command::Finalize) {
@@ -179,7 +190,9 @@ impl Operator {
         let record = &survey.record;
         let voters = record.voters().filter_map(|node| survey.reached(record.layout.member(node)?));
         let mut voters: Vec<(&str, &ControlStatus)> = voters.filter(|(_, status)| !status.is_retired).collect();
-        voters.sort_by_key(|(_, status)| std::cmp::Reverse(status.record.epoch));
+        // Members that have moved may be unable to reach each other.
+        let has_moved = |address: &str| record.members().all(|member| member.quic != address);
+        voters.sort_by_key(|(address, status)| (std::cmp::Reverse(status.record.epoch), has_moved(address)));
         let until = entropy::instant() + RETRY_TIME;
         let mut error = CommandError::NoMajority;
         for (address, status) in voters.iter().cycle() {

@@ -58,7 +58,7 @@ impl Survey {
     ///
     /// A status has no field for that. However, a member that has no work left in the current phase reports that it is
     /// done only if it can vote. A member that still has work is never listed.
-    fn without_vote(&self) -> Vec<String> {
+    pub(super) fn without_vote(&self) -> Vec<String> {
         let record = &self.record;
         let is_idle = |status: &ControlStatus| status.partitions_left == 0 && record.phase() != Some(Phase::Release);
         let lacks_vote = |status: &ControlStatus| {

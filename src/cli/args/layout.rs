@@ -16,6 +16,7 @@ Examples:
   tidewater layout set --replicas 5
   tidewater layout apply HASH --wait           carry out a plan and show its progress
   tidewater layout evict n3                    give up on a dead node
+  tidewater layout recover                     preview how to continue after losing the majority
 
 add, remove and set only print a plan. All subcommands except show need an admin certificate:
 admin.crt and admin.key in --tls-dir. docs/membership.md has the procedures.
@@ -29,8 +30,8 @@ Exit codes:
 
 const UPGRADE_HELP: &str = "\
 A cluster keeps the message and storage formats of its version until the upgrade is finalized, so any
-node can go back to the previous release until then. A new cluster also starts at version 5. Version 6
-allows layout changes. `tidewater status` shows the cluster's version and each node's.
+node can go back to the previous release until then. A new cluster needs no finalizing if all its nodes
+run this release. `tidewater status` shows the cluster's version and each node's.
 
 Examples:
   tidewater upgrade finalize";
@@ -128,6 +129,15 @@ pub(in crate::cli) enum LayoutVerb {
         #[command(flatten)]
         step: StepArgs,
     },
+    /// Continue with the members that answer and fence the others, when too few can vote; see docs/recovery.md
+    #[command(group = ArgGroup::new("carry_out").args(["yes", "wait"]).multiple(true).requires("hash"))]
+    Recover {
+        /// The hash that the preview printed [default: print the preview and change nothing]
+        #[arg(value_name = "HASH")]
+        hash: Option<PlanHash>,
+        #[command(flatten)]
+        step: StepArgs,
+    },
 }
 
 #[derive(Debug, Subcommand)]
@@ -204,10 +214,12 @@ pub(in crate::cli) struct AdminConnectArgs {
 
 impl ClusterVerb {
     pub(in crate::cli) fn connect(&self) -> ConnectArgs {
-        use LayoutVerb::{Abort, Add, Apply, Evict, Remove, Set, Show};
+        use LayoutVerb::{Abort, Add, Apply, Evict, Recover, Remove, Set, Show};
         let AdminConnectArgs { connect, tls_dir, timeout, output } = match self {
             Self::Layout(Add { plan, .. } | Remove { plan, .. } | Set { plan, .. }) => &plan.connect,
-            Self::Layout(Apply { step, .. } | Abort { step } | Evict { step, .. }) => &step.connect,
+            Self::Layout(Apply { step, .. } | Abort { step } | Evict { step, .. } | Recover { step, .. }) => {
+                &step.connect
+            }
             Self::Layout(Show { connect, .. }) | Self::Upgrade(UpgradeVerb::Finalize { connect, .. }) => connect,
         };
         ConnectArgs {
@@ -241,6 +253,7 @@ mod tests {
             ("layout add db4", "host:port"),
             ("layout add db4:1 --weight 0", "1..=1000"),
             ("layout apply 12", "16 hexadecimal digits"),
+            ("layout recover --yes", "<HASH>"),
             ("layout show --wait-timeout 1s", "--wait"),
             ("dev --add-node --nodes 4", "cannot be used"),
             ("dev --add-node --remove-node 1", "cannot be used"),

@@ -2,6 +2,7 @@
 
 mod confirm;
 mod plan;
+mod recovery;
 pub(super) mod show;
 
 use std::process::ExitCode;
@@ -13,7 +14,9 @@ use super::args::layout::{ClusterVerb, LayoutVerb, PlanArgs, StepArgs, UpgradeVe
 use super::args::{ConnectArgs, DEFAULT_SEEDS, Output};
 use super::{CliError, connect, emit, print};
 use crate::admin::certificates::{admin_identity, identity};
-use crate::admin::layout::{ChangeError, ChangeProgress, Edit, MemberEdit, Nodes, Operator, PlanHash, Survey};
+use crate::admin::layout::{
+    ChangeError, ChangeProgress, Edit, MemberEdit, Nodes, Operator, PlanHash, RecoveryPlan, Survey,
+};
 use crate::admin::progress::ShareProgress;
 use crate::ring::layout::Layout;
 use crate::ring::record::{Command, LATEST_VERSION};
@@ -79,6 +82,7 @@ impl Session {
             LayoutVerb::Apply { hash, step } => self.apply(&survey, hash, &step).await,
             LayoutVerb::Show { wait, .. } if wait.wait => self.follow(None, &wait).await,
             LayoutVerb::Show { .. } => self.print(|| show::text(&survey), || show::json(&survey)),
+            LayoutVerb::Recover { hash, step } => self.recover(&survey, hash, &step).await,
             LayoutVerb::Abort { step } => {
                 let command = Operator::abort_command(&survey)?;
                 confirm("Aborting discards the data that the new owners have copied so far.", step.yes)?;
@@ -128,6 +132,22 @@ impl Session {
         self.operator.apply(survey, &plan).await?;
         self.note(&format!("Plan {hash} is applied."))?;
         self.follow(Some(&plan.after), &step.wait).await
+    }
+
+    /// Prints the preview of a recovery or, if `previewed` is the hash of that preview, carries the recovery out.
+    async fn recover(&mut self, survey: &Survey, previewed: Option<PlanHash>, step: &StepArgs) -> Result<(), Failure> {
+        let plan = RecoveryPlan::of(survey)?;
+        let Some(hash) = previewed else {
+            let apply = format!("tidewater layout recover {}{}", plan.hash, self.connection_flags());
+            return self.print(|| recovery::text(&plan, &apply), || recovery::json(&plan));
+        };
+        if hash != plan.hash {
+            return Err(ChangeError::StaleRecovery(hash).into());
+        }
+        confirm(&recovery::consequences(&plan), step.yes)?;
+        self.operator.recover(survey, &plan).await?;
+        self.note("The cluster record is recovered. The cluster removes the lost members from the layout.")?;
+        self.follow(None, &step.wait).await
     }
 
     async fn finalize(&self, survey: &Survey, yes: bool) -> Result<(), Failure> {

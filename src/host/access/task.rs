@@ -251,7 +251,7 @@ fn members(handle: &Handle, shared: &LaneShared) -> Members {
         up: others.iter().copied().filter(|member| view.is_up(*member)).collect(),
         is_finalized: record.version > FIRST_VERSION,
         allows_command_rules: record.version > RECORD_VERSION,
-        has_old_release: others.iter().any(|member| shared.peers.has_v5_link(*member)),
+        has_old_release: others.iter().any(|member| shared.peers.link_version(*member) == Some(FIRST_VERSION)),
         others,
     }
 }

@@ -11,6 +11,7 @@
 
 mod admin;
 mod port;
+mod seeds;
 mod startup;
 mod task;
 
@@ -27,7 +28,7 @@ use crate::node::control::ControlState;
 use crate::storage::DataFolder;
 
 pub(super) use port::{ControlInputs, ControlPort};
-pub(super) use startup::{initial_state, is_store_empty, overrides_configured_layout};
+pub(super) use startup::{StoreAge, initial_state, may_take_another_layout, overrides_configured_layout};
 
 /// The reason given to clients and in the log once this node is retired: evicted or removed while it held data.
 pub(crate) const RETIRED: &str = "the cluster has evicted or removed this node while it held data, and that data could \
@@ -42,8 +43,7 @@ pub(super) struct ControlTasks {
 }
 
 impl ControlTasks {
-    /// Starts both tasks. `state` must be the state from which the port of `handle` was created. `is_first_start` is
-    /// true if this process has created the data directory.
+    /// Starts both tasks. `state` must be the state from which the port of `handle` was created.
     pub(super) fn start(
         config: &NodeConfig,
         state: ControlState,
@@ -51,13 +51,13 @@ impl ControlTasks {
         handle: &Handle,
         shared: &Arc<LaneShared>,
         folder: Arc<DataFolder>,
-        is_first_start: bool,
+        age: StoreAge,
     ) -> Self {
         let ControlInputs { messages, requests } = inputs;
         // The control plane works on one command at a time, so a longer queue would only delay the refusal.
         let (command_sender, commands) = mpsc::channel(1);
         let [(stop_control, control_stopped), (stop_admin, admin_stopped)] = [(); 2].map(|()| oneshot::channel());
-        let control = task::ControlTask::new(config, state, handle.clone(), shared.clone(), folder, is_first_start);
+        let control = task::ControlTask::new(config, state, handle.clone(), shared.clone(), folder, age);
         let admin = admin::AdminTask::new(config, handle.clone(), shared.clone(), command_sender);
         let tasks =
             [spawn(control.run(messages, commands, control_stopped)), spawn(admin.run(requests, admin_stopped))];

@@ -4,26 +4,24 @@
 //! |---|---|---|
 //! | a record | either | the stored record |
 //! | no record | `[layout]` | the record of epoch 0 for that layout |
-//! | no record | `join` | the record of a node at one of those addresses |
+//! | no record | `join` | the newest record of the members found through those addresses |
 
-use std::time::Duration;
-
-use tokio::task::JoinSet;
-
+use super::seeds::fetch_record;
 use crate::data::id::hash64;
 use crate::host::HostError;
 use crate::host::options::NodeConfig;
-use crate::net::admin::{AdminClient, AdminError};
 use crate::net::tls::Identity;
-use crate::node::control::ControlState;
+use crate::node::control::{ControlState, FounderMark};
 use crate::ring::record::{FIRST_VERSION, Record};
 use crate::storage::{DataFolder, Space, Storage, StoreError};
-use crate::wire::admin::{AdminReply, AdminRequest};
 
-/// The time limit for reaching a node, and again for its reply.
-const CALL_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause after a round in which no node has returned the record.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How new a node's store is.
+pub(in crate::host) struct StoreAge {
+    /// True if this process has created the data directory.
+    pub is_first_start: bool,
+    /// True if the store has a valid [`FounderMark`].
+    pub is_founder: bool,
+}
 
 /// Returns the control state with which the node starts. If it must be fetched from `seeds`, this waits until one of
 /// them answers or `stop` completes.
@@ -37,9 +35,11 @@ pub(in crate::host) async fn initial_state(
 ) -> Result<ControlState, HostError> {
     match (ControlState::load(store)?, config.first_layout()) {
         (Some(state), Some(layout)) if state.record.origin != layout.hash() && !overrides_configured_layout(&state) => {
-            if state.record.epoch == 0 {
+            if state.record.epoch == 0 || may_take_another_layout(store, Some(&state))? {
                 // The store holds no data, or the data directory would have refused the new layout.
-                return Ok(ControlState::new(Record::first(layout.clone())));
+                let state = ControlState::new(Record::first(layout.clone()));
+                store_state(store, &state, None)?;
+                return Ok(state);
             }
             Err(HostError::Config(format!(
                 "[layout] differs from the layout in the cluster record in {}; set it back to its previous values or \
@@ -66,6 +66,15 @@ pub(in crate::host) async fn initial_state(
 /// Returns true if the layout has changed or is changing, so that the `[layout]` setting is no longer checked.
 pub(in crate::host) fn overrides_configured_layout(state: &ControlState) -> bool {
     state.record.layout.version > 1 || state.record.change.is_some()
+}
+
+/// Returns true if an operator may still correct `[layout]`: the store is empty, and its cluster has at most been founded.
+pub(in crate::host) fn may_take_another_layout(
+    store: &dyn Storage,
+    state: Option<&ControlState>,
+) -> Result<bool, StoreError> {
+    let epoch = state.map_or(0, |state| state.record.epoch);
+    Ok((epoch == 0 || epoch == 1 && FounderMark::exists(store)?) && is_store_empty(store)?)
 }
 
 /// Stores a fetched record, after checking that any data in the store belongs to its cluster.
@@ -107,7 +116,7 @@ pub(super) fn store_state(
 }
 
 /// Returns true if the store holds no rows, log entries or hints.
-pub(in crate::host) fn is_store_empty(store: &dyn Storage) -> Result<bool, StoreError> {
+pub(super) fn is_store_empty(store: &dyn Storage) -> Result<bool, StoreError> {
     let mut is_empty = true;
     for space in [Space::Rows, Space::Log, Space::Hints] {
         store.scan(space, &[], &[0xff; 16], &mut |_, _| {
@@ -116,66 +125,4 @@ pub(in crate::host) fn is_store_empty(store: &dyn Storage) -> Result<bool, Store
         })?;
     }
     Ok(is_empty)
-}
-
-/// Asks the seeds for the record until one answers. Fails if a running member already has this node's name.
-async fn fetch_record(config: &NodeConfig, seeds: &[String], identity: &Identity) -> Result<Record, HostError> {
-    if seeds.is_empty() {
-        return Err(HostError::Config("the node has neither a layout nor an address to join".into()));
-    }
-    let client = AdminClient::new(identity.clone(), CALL_TIMEOUT)?;
-    let mut logged = String::new();
-    let record = loop {
-        match ask_seeds(&client, seeds).await {
-            Ok(record) => break record,
-            Err(why) if why == logged => {}
-            Err(why) => {
-                tracing::warn!("cannot fetch the cluster record from a node in `join`, retrying: {why}");
-                logged = why;
-            }
-        }
-        tokio::time::sleep(RETRY_PAUSE).await;
-    };
-    // This process does not listen yet, so an answer under its name comes from another one.
-    if let Some(member) = record.active().find(|member| member.name == config.name) {
-        let answering = match client.call(&member.quic, AdminRequest::Status, CALL_TIMEOUT).await {
-            Ok(AdminReply::Status(status)) => Some(status.member.name),
-            Err(AdminError::OldRelease { name, .. }) => Some(name),
-            _ => None,
-        };
-        if answering.as_ref() == Some(&config.name) {
-            return Err(HostError::Config(format!(
-                "a member called {} is already running at {}; give this node another name and certificate, or stop that \
-                 member if this node replaces it",
-                member.name, member.quic
-            )));
-        }
-    }
-    client.close().await;
-    Ok(record)
-}
-
-/// Asks all seeds at once, and returns the first record or the reason for each failure.
-async fn ask_seeds(client: &AdminClient, seeds: &[String]) -> Result<Record, String> {
-    let mut calls = JoinSet::new();
-    for seed in seeds {
-        let (client, seed) = (client.clone(), seed.clone());
-        calls.spawn(async move {
-            match client.call(&seed, AdminRequest::Status, CALL_TIMEOUT).await {
-                Ok(AdminReply::Status(status)) if status.is_retired => Err(format!("the node at {seed} is retired")),
-                Ok(AdminReply::Status(status)) => Ok(status.record),
-                Ok(_) => Err(format!("the node at {seed} is busy")),
-                Err(error) => Err(error.to_string()),
-            }
-        });
-    }
-    let mut failures = Vec::new();
-    while let Some(Ok(result)) = calls.join_next().await {
-        match result {
-            Ok(record) => return Ok(record),
-            Err(why) => failures.push(why),
-        }
-    }
-    failures.sort();
-    Err(failures.join("; "))
 }

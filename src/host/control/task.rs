@@ -8,17 +8,17 @@ use tokio::time::MissedTickBehavior;
 
 use super::RETIRED;
 use super::port::{AdminCaller, Snapshot};
-use super::startup::{is_store_empty, store_state};
+use super::startup::{StoreAge, is_store_empty, store_state};
 use crate::data::id::NodeId;
 use crate::host::clock;
 use crate::host::handle::Handle;
 use crate::host::options::NodeConfig;
 use crate::host::shared::LaneShared;
 use crate::node::clock_sync;
-use crate::node::control::{Control, ControlOutbox, ControlState, TICK_US};
+use crate::node::control::{Control, ControlOutbox, ControlState, FounderMark, TICK_US};
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::layout::Layout;
-use crate::ring::record::{Command, CommandError, Record};
+use crate::ring::record::{Command, CommandError, LATEST_VERSION, Record};
 use crate::storage::{DataFolder, StoreError};
 use crate::wire::admin::AdminReply;
 use crate::wire::control::ControlMessage;
@@ -45,10 +45,10 @@ impl ControlTask {
         handle: Handle,
         shared: Arc<LaneShared>,
         folder: Arc<DataFolder>,
-        is_first_start: bool,
+        StoreAge { is_first_start, is_founder }: StoreAge,
     ) -> Self {
         let configured = config.first_layout().cloned();
-        let control = new_control(handle.me(), state, configured.clone());
+        let control = new_control(handle.me(), state, configured.clone()).with_founder_mark(is_founder);
         let task = Self { control, handle, shared, folder, configured, is_first_start, caller: None };
         task.apply_record();
         task
@@ -83,6 +83,10 @@ impl ControlTask {
     }
 
     fn tick(&mut self, out: &mut ControlOutbox) {
+        let is_old = |node| self.shared.peers.link_version(node).is_some_and(|version| version < LATEST_VERSION);
+        if self.control.is_founding() && self.control.record().voters().any(is_old) {
+            self.control.stop_founding(out);
+        }
         let (port, epoch) = (self.handle.control(), self.control.record().epoch);
         let up = self.handle.view().up_members().map(|member| member.id).collect();
         let finished = port.progress(epoch).is_done.then_some(epoch);
@@ -116,9 +120,14 @@ impl ControlTask {
         if out.must_store {
             self.store().await?;
         }
+        if out.must_delete_founder_mark {
+            self.shared.run_blocking("deleting the founder mark", FounderMark::delete).await?;
+        }
         self.handle.control().set_done(self.control.is_done());
         for (to, message) in out.sends {
-            if let Some(link) = self.shared.peers.control_link(to) {
+            if let Some(link) = self.shared.peers.control_link(to)
+                && link.protocol().version() >= message.body.protocol()
+            {
                 // The control plane repeats lost messages.
                 let _ = link.send(Class::Foreground, &PeerFrame::Control(message).encode());
             }
@@ -137,7 +146,7 @@ impl ControlTask {
         let mut state = self.control.state().clone();
         // An emptied node with an outdated `[layout]` has taken itself for a member. Without data it need not retire.
         if state.is_retired
-            && before.epoch == 0
+            && before.epoch <= 1
             && self.is_first_start
             && self.shared.run_blocking("reading the store", is_store_empty).await?
         {
@@ -199,6 +208,10 @@ fn describe_command(command: &Command, record: &Record) -> String {
         Command::Finalize => "finalize the upgrade".to_owned(),
         Command::Apply(layout) => format!("apply {}", describe_layout(layout)),
         Command::Abort { version } => format!("abort the change to layout {version}"),
+        Command::Recover(recovery) => {
+            let lost = record.members().filter(|member| recovery.lost.contains(&member.id));
+            lost.fold("recover without".to_owned(), |text, member| format!("{text} {}", member.name))
+        }
         Command::Evict { node, accept_data_loss } => {
             let name = record.members().find(|member| member.id == *node).map_or("an unknown node", |one| &one.name);
             format!("evict {name}{}", if *accept_data_loss { ", accepting data loss" } else { "" })

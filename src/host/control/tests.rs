@@ -156,6 +156,8 @@ async fn backup_commands_need_an_admin_and_backup_steps_need_a_member() {
 async fn only_an_admin_stages_and_runs_and_any_client_reads() {
     let site = Site::new();
     let config = site.config("n1", "n1", layout(&["n1"]));
+    // An earlier release has used the data directory.
+    drop(crate::storage::DataFolder::open(&config.data, "n1", "shop", "").unwrap());
     let n1 = Host::start(&config).await.unwrap();
     set(&n1).await.unwrap();
     let client = AdminClient::new(identity(&site.authority, "app", Role::Client), WAIT_MAX).unwrap();
@@ -253,4 +255,36 @@ async fn a_node_with_a_failed_store_enforces_a_deletion_but_does_not_confirm_it(
     let deleted = access.delete_users(&root, &["ada".into()]).await;
     assert_eq!(deleted, Err(ChangeError::Unconfirmed { stored: 1, members: 2 }));
     assert!(!n2.handle().access().users().contains_key("ada"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_node_has_the_latest_version_and_takes_a_corrected_layout_while_it_is_empty() {
+    let site = Site::new();
+    for partitions in [8, 4] {
+        let config = site.config("n1", "n1", Layout { partitions, ..layout(&["n1"]) });
+        let n1 = Host::start(&config).await.unwrap();
+        assert_eq!(site.until(&config, |status| status.record.version == 7).await.record.layout.partitions, partitions);
+        n1.stop().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_node_takes_the_record_from_a_member_and_not_from_a_removed_seed() {
+    let (site, both) = (Site::new(), Layout { replicas: 1, ..layout(&["n1", "n2"]) });
+    let [first, second] = ["n1", "n2"].map(|name| site.config(name, name, both.clone()));
+    let (n1, n2) = tokio::try_join!(Host::start(&first), Host::start(&second)).unwrap();
+    let alone = Layout { members: both.members[..1].to_vec(), ..both.successor() };
+    site.run(&first, Command::Apply(alone.clone())).await;
+    site.until(&second, |status| !status.record.is_active(second.id())).await;
+    // The removed node misses the next layout.
+    n2.shared.store.fence("the disk is gone");
+    n2.shared.peers.set_members([]);
+    site.run(&first, Command::Apply(alone.successor())).await;
+
+    let config = site.joiner("n3", "n3");
+    let (seeds, own) = ([address(&second).to_owned()], identity(&site.authority, "n3", Role::Node));
+    let fetch = || super::seeds::fetch_record(&config, &seeds, &own);
+    assert_eq!(fetch().await.unwrap().layout.version, 3);
+    n1.stop().await.unwrap();
+    assert!(tokio::time::timeout(Duration::from_secs(3), fetch()).await.is_err(), "no member confirms layout 2");
 }

@@ -197,9 +197,9 @@ impl Peers {
         link.filter(|link| link.protocol().is_peer() && link.protocol().is_v6())
     }
 
-    /// Returns true if the link to a member uses protocol version 5, which means that it runs the first release.
-    pub(super) fn has_v5_link(&self, to: NodeId) -> bool {
-        self.0.peer(to).and_then(|peer| peer.current()).is_some_and(|link| !link.protocol().is_v6())
+    /// Returns the protocol version of the link to a member, which is the newest one that both nodes support.
+    pub(super) fn link_version(&self, to: NodeId) -> Option<u16> {
+        Some(self.0.peer(to)?.current()?.protocol().version())
     }
 
     /// Closes the links to members whose protocol version is below `version`, and refuses such links from now on.

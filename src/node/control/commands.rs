@@ -78,6 +78,15 @@ impl Control {
         if waited_us >= COMMAND_TIMEOUT_US {
             return Err(CommandError::NoMajority);
         }
-        self.state.record.after(&pending.command, |node| node == self.me || self.up.contains(&node)).map(Some)
+        let mut current = self.state.record.clone();
+        // A recovery may derive a new layout from this one, and its addresses count from then on.
+        if matches!(pending.command, Command::Recover(_)) {
+            current = current.with_current_addresses(self.configured.as_ref());
+        }
+        let mut next = current.after(&pending.command, |node| node == self.me || self.up.contains(&node))?;
+        if self.bug == InjectedBug::RecoveryTakesNextEpoch {
+            next.epoch = current.epoch + 1;
+        }
+        Ok(Some(next))
     }
 }

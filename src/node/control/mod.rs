@@ -12,11 +12,15 @@
 //! nodes brings the older one up to date. See `docs/design/membership.md`.
 
 mod commands;
+mod founding;
 mod paxos;
 mod proposer;
 mod state;
+mod survey;
+#[cfg(test)]
+mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::data::id::{NodeId, mix64};
 use crate::node::injected_bugs::InjectedBug;
@@ -24,8 +28,10 @@ use crate::ring::layout::Layout;
 use crate::ring::record::{CommandError, LATEST_VERSION, Phase, Record};
 use crate::wire::control::{ControlBody, ControlMessage, Vote};
 use commands::PendingCommand;
-use paxos::Proposal;
+pub(crate) use founding::FounderMark;
+use paxos::{Proposal, Quorum};
 pub(crate) use state::ControlState;
+use survey::Survey;
 
 /// The caller must call [`Control::tick`] at about this interval.
 pub(crate) const TICK_US: u64 = 50_000;
@@ -39,16 +45,11 @@ pub(crate) struct ControlOutbox {
     /// True if [`Control::state`] has changed and must be fsynced. The cluster record in it (the agreed layout and
     /// version) must then be passed to the shards.
     pub must_store: bool,
+    /// True if the cluster has turned out not to be new, so that the [`FounderMark`] must be deleted.
+    pub must_delete_founder_mark: bool,
     pub sends: Vec<(NodeId, ControlMessage)>,
     /// The outcome of the operator command that was submitted last, or `None` if this call did not end a command.
     pub outcome: Option<Result<(), CommandError>>,
-}
-
-/// A poll of all members that are not evicted, for their Paxos votes and the newest cluster version they support.
-struct Survey {
-    nonce: u64,
-    /// For each member that has answered, the newest cluster version that it supports.
-    versions: BTreeMap<NodeId, u16>,
 }
 
 /// One node's part of the control plane, which agrees with the other nodes on the layout and advances layout changes.
@@ -72,6 +73,8 @@ pub(crate) struct Control {
     /// The highest round of any Paxos ballot that this node has seen in the vote on the next cluster record.
     highest_round: u64,
     command: Option<PendingCommand>,
+    /// While this node is a founder of a new cluster, the other founders that have lately reported that they can vote.
+    founders: Option<BTreeSet<NodeId>>,
     /// The `[layout]` section of this node's configuration, if it has one. It may have newer addresses than the record.
     configured: Option<Layout>,
     bug: InjectedBug,
@@ -95,6 +98,7 @@ impl Control {
             propose_at_us: 0,
             highest_round: 0,
             command: None,
+            founders: None,
             configured: None,
             bug,
         }
@@ -133,10 +137,12 @@ impl Control {
         if !self.state.may_vote && record.epoch > 0 && record.is_active(self.me) {
             self.start_survey(out);
         }
+        self.announce_founder(now_us >= self.report_at_us, out);
         if has_changed || now_us >= self.report_at_us {
             self.report_at_us = now_us + REPEAT_US;
             self.report(out);
             self.repeat_survey(out);
+            self.repeat_survey_indirectly(out);
         }
         self.drive(now_us, out);
     }
@@ -155,6 +161,8 @@ impl Control {
         match message.body {
             _ if self.state.is_retired => return,
             ControlBody::Record(record) if record.epoch > epoch && self.is_of_this_cluster(&record) => {
+                // A sole voter decides its records itself. It learns one from a peer only if it has lost its store.
+                self.state.may_vote &= !self.state.record.voters().eq([self.me]);
                 self.install(now_us, *record, out);
             }
             ControlBody::Record(_) => {}
@@ -172,11 +180,21 @@ impl Control {
                 }
             }
             ControlBody::Surveyed { nonce, version, vote } => self.take_survey_answer(from, nonce, version, *vote, out),
-            ControlBody::Prepare { ballot } => self.vote(now_us, from, |vote| paxos::promise(vote, ballot), out),
-            ControlBody::Accept { ballot, record } => {
-                self.vote(now_us, from, |vote| paxos::accept(vote, ballot, *record), out);
+            ControlBody::RelayedSurvey(route) => self.take_relayed_survey(from, route, out),
+            ControlBody::RelayedAnswer { route, version, vote } if route.asker == self.me => {
+                self.take_survey_answer(route.target, route.nonce, version, *vote, out);
             }
-            ControlBody::Voted(vote) => self.count_vote(now_us, from, *vote, out),
+            body @ ControlBody::RelayedAnswer { route, .. } => self.send(route.asker, body, out),
+            ControlBody::Founder { may_vote } => self.take_founder(from, may_vote, out),
+            ControlBody::NotFounder => self.stop_founding(out),
+            ControlBody::Prepare { ballot } => self.vote(now_us, &Quorum::Majority, ballot, None, out),
+            ControlBody::Accept { ballot, record } => self.vote(now_us, &Quorum::Majority, ballot, Some(*record), out),
+            ControlBody::Recover { ballot, lost, record } => {
+                self.vote(now_us, &Quorum::AllExcept(lost), ballot, record.map(|record| *record), out);
+            }
+            ControlBody::Voted(vote) if !self.is_recovering() => self.count_vote(now_us, from, *vote, out),
+            ControlBody::RecoveryVoted(vote) if self.is_recovering() => self.count_vote(now_us, from, *vote, out),
+            ControlBody::Voted(_) | ControlBody::RecoveryVoted(_) => {}
         }
         self.drive(now_us, out);
     }
@@ -199,6 +217,7 @@ impl Control {
         out.must_store = true;
         self.done.clear();
         (self.survey, self.proposal, self.highest_round) = (None, None, 0);
+        self.founders = None;
         (self.report_at_us, self.propose_at_us) = (now_us, now_us);
     }
 
@@ -219,37 +238,6 @@ impl Control {
     /// up.
     fn driver(&self) -> Option<NodeId> {
         self.state.record.voters().find(|node| self.up.contains(node))
-    }
-
-    /// Starts a survey, unless one is running: asks all members that are not evicted for their Paxos votes and the
-    /// newest cluster version they support.
-    fn start_survey(&mut self, out: &mut ControlOutbox) {
-        if self.survey.is_none() {
-            let nonce = self.draw();
-            self.survey = Some(Survey { nonce, versions: BTreeMap::new() });
-            self.take_survey_answer(self.me, nonce, LATEST_VERSION, Vote::default(), out);
-            self.repeat_survey(out);
-        }
-    }
-
-    fn repeat_survey(&self, out: &mut ControlOutbox) {
-        let Some(survey) = &self.survey else { return };
-        for member in self.state.record.active().filter(|member| !survey.versions.contains_key(&member.id)) {
-            self.send(member.id, ControlBody::Survey { nonce: survey.nonce }, out);
-        }
-    }
-
-    /// Records a member's answer to this node's request for Paxos votes and supported versions. A node with an empty
-    /// store may have voted before it was wiped, so it votes only after it has copied the votes of all members that are
-    /// not evicted.
-    fn take_survey_answer(&mut self, from: NodeId, nonce: u64, version: u16, vote: Vote, out: &mut ControlOutbox) {
-        let Some(survey) = self.survey.as_mut().filter(|survey| survey.nonce == nonce) else { return };
-        survey.versions.insert(from, version);
-        if !self.state.may_vote {
-            paxos::merge(&mut self.state.vote, vote);
-            self.state.may_vote = self.state.record.active().all(|member| survey.versions.contains_key(&member.id));
-            out.must_store |= self.state.may_vote;
-        }
     }
 
     fn send_record(&self, to: NodeId, out: &mut ControlOutbox) {

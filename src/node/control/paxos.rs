@@ -34,9 +34,30 @@ fn accepted_ballot(vote: &Vote) -> Option<Ballot> {
     vote.accepted.as_ref().map(|(ballot, _)| *ballot)
 }
 
+/// The members whose votes choose a record.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Quorum {
+    /// A majority of the voters.
+    Majority,
+    /// For a recovery: every member except these lost ones, even a member that has not restored its vote. Two recoveries
+    /// that share a survivor therefore choose the same record.
+    AllExcept(BTreeSet<NodeId>),
+}
+
+impl Quorum {
+    /// Returns the members that vote on the successor of `record`.
+    pub(super) fn voters(&self, record: &Record) -> Vec<NodeId> {
+        match self {
+            Self::Majority => record.voters().collect(),
+            Self::AllExcept(lost) => record.active().map(|one| one.id).filter(|node| !lost.contains(node)).collect(),
+        }
+    }
+}
+
 /// A proposer's state for one Paxos ballot on the next cluster record.
 pub(super) struct Proposal {
     pub ballot: Ballot,
+    pub quorum: Quorum,
     /// The cluster record to propose. Paxos's prepare round replaces it if a voter has already accepted another.
     pub record: Record,
     /// False during Paxos's first round (prepare) and true during the second (accept).
@@ -52,15 +73,15 @@ pub(super) struct Proposal {
 #[derive(PartialEq, Eq, Debug)]
 pub(super) enum Next {
     Wait,
-    /// A majority has promised: start Paxos's accept round.
+    /// A quorum has promised: start Paxos's accept round.
     Accept,
-    /// A majority has accepted: the record is chosen.
+    /// A quorum has accepted: the record is chosen.
     Decide,
 }
 
 impl Proposal {
-    pub(super) fn new(ballot: Ballot, record: Record) -> Self {
-        Self { ballot, record, is_accepting: false, inherited: None, agreed: BTreeSet::new() }
+    pub(super) fn new(ballot: Ballot, quorum: Quorum, record: Record) -> Self {
+        Self { ballot, quorum, record, is_accepting: false, inherited: None, agreed: BTreeSet::new() }
     }
 
     /// Counts the Paxos state `vote` of voter `from` toward this ballot, and returns the proposer's next action.
@@ -74,7 +95,8 @@ impl Proposal {
             (self.inherited, self.record) = (Some(ballot), record);
         }
         self.agreed.insert(from);
-        if self.agreed.len() <= voters / 2 {
+        let needed = if self.quorum == Quorum::Majority { voters / 2 + 1 } else { voters };
+        if self.agreed.len() < needed {
             return Next::Wait;
         }
         self.agreed.clear();
@@ -93,7 +115,7 @@ mod tests {
         let ballot = |round| Ballot { round, proposer: NodeId(round) };
         let mut votes = [Vote::default(), Vote::default()];
         accept(&mut votes[0], ballot(1), record("first"));
-        let mut rival = Proposal::new(ballot(2), record("second"));
+        let mut rival = Proposal::new(ballot(2), Quorum::Majority, record("second"));
         votes.iter_mut().for_each(|vote| promise(vote, ballot(2)));
         assert_eq!(rival.count(NodeId(1), votes[1].clone(), 3), Next::Wait);
         assert_eq!(rival.count(NodeId(1), votes[1].clone(), 3), Next::Wait, "a voter counts once");

@@ -1,10 +1,10 @@
 //! Chooses the record to propose, runs its ballots, and votes on the ballots of other nodes.
 
-use super::paxos::{self, Next, Proposal};
+use super::paxos::{self, Next, Proposal, Quorum};
 use super::{Control, ControlOutbox};
 use crate::data::id::NodeId;
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::record::Record;
+use crate::ring::record::{Command, Record};
 use crate::wire::control::{Ballot, ControlBody, Vote};
 
 /// A proposer waits a random time, between this and twice this, before it starts its next Paxos ballot. The randomness
@@ -16,25 +16,39 @@ impl Control {
     /// should be proposed.
     pub(super) fn drive(&mut self, now_us: u64, out: &mut ControlOutbox) {
         let commanded = self.review_command(now_us, out);
-        if now_us < self.propose_at_us || !self.can_vote() {
+        let quorum = match self.command.as_ref().map(|pending| &pending.command) {
+            Some(Command::Recover(recovery)) if commanded.is_some() => Quorum::AllExcept(recovery.lost.clone()),
+            _ => Quorum::Majority,
+        };
+        if now_us < self.propose_at_us || !self.can_vote(&quorum) {
             return;
         }
         // A proposal that one voter has accepted may have been chosen. Completing it now prevents it from taking effect
         // at some later vote, long after its operator has given up.
         let unfinished = || self.state.vote.accepted.as_ref().map(|(_, record)| record.clone());
-        let Some(record) = commanded.or_else(|| self.next_phase()).or_else(unfinished) else {
+        let automatic = || self.next_phase().or_else(|| self.founding_record());
+        let Some(record) = commanded.or_else(automatic).or_else(unfinished) else {
             self.proposal = None;
             return;
         };
         let promised = self.state.vote.promised.map_or(0, |ballot| ballot.round);
         let ballot = Ballot { round: self.highest_round.max(promised) + 1, proposer: self.me };
-        self.proposal = Some(Proposal::new(ballot, record));
-        self.ask_voters(ControlBody::Prepare { ballot }, out);
-        self.vote(now_us, self.me, |vote| paxos::promise(vote, ballot), out);
+        self.proposal = Some(Proposal::new(ballot, quorum.clone(), record));
+        self.start_round(now_us, &quorum, ballot, None, out);
     }
 
-    fn can_vote(&self) -> bool {
-        self.state.may_vote && !self.state.is_retired && self.state.record.voters().any(|node| node == self.me)
+    fn can_vote(&self, quorum: &Quorum) -> bool {
+        !self.state.is_retired
+            && match quorum {
+                Quorum::Majority => self.state.may_vote && self.state.record.voters().any(|node| node == self.me),
+                // A member that any survivor can reach is not lost.
+                Quorum::AllExcept(lost) => lost.is_disjoint(&self.up),
+            }
+    }
+
+    /// Returns true if this node's current ballot is for a recovery.
+    pub(super) fn is_recovering(&self) -> bool {
+        self.proposal.as_ref().is_some_and(|proposal| proposal.quorum != Quorum::Majority)
     }
 
     /// Returns the cluster record for the next phase of a layout change, if this node is the one that advances the
@@ -49,38 +63,63 @@ impl Control {
         record.clone().with_current_addresses(self.configured.as_ref()).advanced()
     }
 
-    fn ask_voters(&self, body: ControlBody, out: &mut ControlOutbox) {
-        for voter in self.state.record.voters().filter(|voter| *voter != self.me) {
+    /// Asks the voters, and first this node, to accept `record` or, without one, to promise `ballot`.
+    fn start_round(
+        &mut self,
+        now_us: u64,
+        quorum: &Quorum,
+        ballot: Ballot,
+        record: Option<Record>,
+        out: &mut ControlOutbox,
+    ) {
+        if !self.can_vote(quorum) {
+            return;
+        }
+        let body = match (quorum, record.clone().map(Box::new)) {
+            (Quorum::Majority, None) => ControlBody::Prepare { ballot },
+            (Quorum::Majority, Some(record)) => ControlBody::Accept { ballot, record },
+            (Quorum::AllExcept(lost), record) => ControlBody::Recover { ballot, lost: lost.clone(), record },
+        };
+        for voter in quorum.voters(&self.state.record).into_iter().filter(|voter| *voter != self.me) {
             self.send(voter, body.clone(), out);
         }
+        self.vote(now_us, quorum, ballot, record, out);
     }
 
-    /// Applies `cast`, a Paxos prepare or accept request from `proposer`, to this node's vote, and answers with the
-    /// resulting vote. Does nothing if this node may not vote.
+    /// Accepts `record` or, without one, promises `ballot`, and answers the proposer with the resulting vote. Does
+    /// nothing if this node may not vote.
     pub(super) fn vote(
         &mut self,
         now_us: u64,
-        proposer: NodeId,
-        cast: impl FnOnce(&mut Vote),
+        quorum: &Quorum,
+        ballot: Ballot,
+        record: Option<Record>,
         out: &mut ControlOutbox,
     ) {
-        if !self.can_vote() {
+        if !self.can_vote(quorum) {
             return;
         }
-        cast(&mut self.state.vote);
+        match record {
+            Some(record) => paxos::accept(&mut self.state.vote, ballot, record),
+            None => paxos::promise(&mut self.state.vote, ballot),
+        }
         out.must_store = true;
         // Leave the proposer time to finish.
         self.propose_at_us = now_us + BALLOT_US + self.draw() % BALLOT_US;
         let vote = self.state.vote.clone();
-        if proposer == self.me {
-            self.count_vote(now_us, proposer, vote, out);
-        } else {
-            self.send(proposer, ControlBody::Voted(Box::new(vote)), out);
+        match quorum {
+            _ if ballot.proposer == self.me => self.count_vote(now_us, self.me, vote, out),
+            Quorum::Majority => self.send(ballot.proposer, ControlBody::Voted(Box::new(vote)), out),
+            Quorum::AllExcept(_) => {
+                // Late votes must not complete a proposal that the recovery replaces.
+                self.proposal.take_if(|own| own.ballot < ballot);
+                self.send(ballot.proposer, ControlBody::RecoveryVoted(Box::new(vote)), out);
+            }
         }
     }
 
     /// Counts a voter's answer to this node's ballot.
-    pub(super) fn count_vote(&mut self, now_us: u64, from: NodeId, vote: Vote, out: &mut ControlOutbox) {
+    pub(super) fn count_vote(&mut self, now_us: u64, from: NodeId, mut vote: Vote, out: &mut ControlOutbox) {
         self.highest_round = self.highest_round.max(vote.promised.map_or(0, |ballot| ballot.round));
         // The proposer must be the first to accept its proposal, which it cannot after promising a higher ballot.
         let promised = self.state.vote.promised;
@@ -88,15 +127,23 @@ impl Control {
         else {
             return;
         };
-        match proposal.count(from, vote, self.state.record.voters().count()) {
+        let (current, voters) = (&self.state.record, proposal.quorum.voters(&self.state.record));
+        if !voters.contains(&from) {
+            return;
+        }
+        // The lost members may have chosen another record for the next epoch, so survivors must not complete an ordinary
+        // proposal. The recovered record replaces whichever was chosen.
+        if proposal.quorum != Quorum::Majority && !proposal.is_accepting {
+            vote.accepted.take_if(|(_, accepted)| !current.is_recovered_by(accepted));
+        }
+        match proposal.count(from, vote, voters.len()) {
             Next::Wait => {}
             Next::Accept => {
-                let (ballot, record) = (proposal.ballot, proposal.record.clone());
+                let (ballot, quorum, record) = (proposal.ballot, proposal.quorum.clone(), proposal.record.clone());
                 if let Some(command) = &mut self.command {
                     command.may_be_chosen |= record.reflects(&command.command);
                 }
-                self.ask_voters(ControlBody::Accept { ballot, record: Box::new(record.clone()) }, out);
-                self.vote(now_us, self.me, |vote| paxos::accept(vote, ballot, record), out);
+                self.start_round(now_us, &quorum, ballot, Some(record), out);
             }
             Next::Decide => {
                 let record = proposal.record.clone();

@@ -1,7 +1,8 @@
 //! Checks layout changes. All other checkers apply during a change too. An epoch is a revision of the cluster record,
 //! which holds the layout. An old copy is a node's data for a partition that the node no longer owns.
 //!
-//! 1. Each epoch has one record, and an upgrade is finalized only if no member runs the first release.
+//! 1. Each epoch has one record, and an upgrade is finalized only if no member runs the first release. Only an
+//!    operator finalizes a cluster in which a store of an earlier release remains.
 //! 2. A Paxos vote is on disk before it is sent, and a node that lost its disk never falls behind a vote it has sent.
 //! 3. A phase of a change ends only when every active member has reached it and has no earlier request in flight.
 //! 4. When reads move to the new owners, those have every write that an owner acknowledged before the catch-up phase
@@ -47,6 +48,10 @@ pub(crate) fn record(world: &World, record: &Record) -> Result<(), String> {
         return Err(format!("the upgrade was finalized while {:?} run the first release", moves.old_release));
     }
     let before = moves.latest();
+    let has_old_store = world.members().into_iter().any(|node| moves.unmarked.contains(&world.nodes[node].store));
+    if record.version > before.record.version && before.record.epoch == 0 && has_old_store && !moves.may_finalize {
+        return Err("an upgraded cluster has finalized itself".to_owned());
+    }
     if record.settled != before.record.epoch || record.settled == 0 {
         return Ok(());
     }
@@ -130,7 +135,10 @@ pub(crate) fn votes(
     sends: &[(NodeId, ControlMessage)],
 ) -> Result<(), String> {
     let Some(moves) = &world.moves else { return Ok(()) };
-    let is_vote = |body: &ControlBody| matches!(body, ControlBody::Voted(_) | ControlBody::Prepare { .. });
+    let is_vote = |body: &ControlBody| {
+        use ControlBody::{Prepare, Recover, RecoveryVoted, Voted};
+        matches!(body, Voted(_) | Prepare { .. } | Recover { .. } | RecoveryVoted(_))
+    };
     if sends.iter().any(|(_, message)| is_vote(&message.body)) {
         let durable = ControlState::load(&world.nodes[at].disk.durable_copy()).expect("the copy has no faults");
         if durable.as_ref() != Some(state) {

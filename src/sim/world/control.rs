@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::World;
 use super::events::Event;
-use crate::data::id::{Dot, NodeId, Partition, hash64};
+use crate::data::id::{Dot, NodeId, Partition, StoreId, hash64};
 use crate::node::control::{Control, ControlOutbox, ControlState, TICK_US};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Input;
@@ -38,6 +38,12 @@ pub(crate) struct Moves {
     pub deaf_until_us: BTreeMap<usize, (u64, u64)>,
     /// The hints that each node has sent to an owner, by their last dot.
     pub hints_sent: BTreeSet<(usize, Partition, Dot)>,
+    /// The stores that have no founder mark. An upgraded cluster starts with such stores, and a new one without.
+    pub unmarked: BTreeSet<StoreId>,
+    /// True if the cluster is new, or the operator has asked to finalize it.
+    pub may_finalize: bool,
+    /// Set in the runs in which several members are lost at once.
+    pub disasters: Option<Random>,
     pub random: Random,
 }
 
@@ -72,6 +78,11 @@ impl World {
     /// Loads the cluster record of a node that is starting, and starts its control plane (which agrees on layout
     /// changes).
     pub(super) fn start_control(&mut self, at: usize) {
+        if let Some(moves) = &mut self.moves
+            && (self.now_us == 0 && !moves.may_finalize || moves.old_release.contains(&at))
+        {
+            moves.unmarked.insert(self.nodes[at].store);
+        }
         let Some(moves) = self.moves.as_mut().filter(|moves| !moves.old_release.contains(&at)) else { return };
         let node = &mut self.nodes[at];
         let known = if moves.configured.contains(&at) { &moves.epochs[&0] } else { moves.latest() };
@@ -86,7 +97,9 @@ impl World {
             *reached = state.record.epoch.max(*reached);
         }
         node.placement = moves.epochs[&state.record.epoch].view.clone();
-        node.control = Some(Control::new(node.id, state, moves.random.draw(), self.planted));
+        let has_mark = state.record.version == FIRST_VERSION && !moves.unmarked.contains(&node.store);
+        node.control =
+            Some(Control::new(node.id, state, moves.random.draw(), self.planted).with_founder_mark(has_mark));
         let process = node.process + 1;
         self.after(0, Event::ControlTick { node: at, process });
     }
@@ -98,8 +111,14 @@ impl World {
         let finished =
             node.lanes.iter().all(|lane| lane.progress.is_done && lane.progress.epoch == epoch).then_some(epoch);
         let process = node.process;
+        let meets_old_release = self.moves.iter().flat_map(|moves| &moves.old_release).any(|old| node.up[*old]);
         self.after(TICK_US, Event::ControlTick { node: at, process });
-        self.with_control(at, |control, now_us, out| control.tick(now_us, up, finished, out));
+        self.with_control(at, |control, now_us, out| {
+            if meets_old_release {
+                control.stop_founding(out);
+            }
+            control.tick(now_us, up, finished, out);
+        });
     }
 
     /// Calls a node's control plane, stores its state, and only then sends its messages.
@@ -112,6 +131,9 @@ impl World {
         let mut out = ControlOutbox::default();
         call(control, now_us, &mut out);
         let state = control.state().clone();
+        if let Some(moves) = self.moves.as_mut().filter(|_| out.must_delete_founder_mark) {
+            moves.unmarked.insert(node.store);
+        }
         if out.must_store {
             let is_vote = state.record.epoch == node.placement.epoch();
             let (batch, sync) = (state.batch(&node.disk), !is_vote || self.planted != InjectedBug::VotesNotSynced);
@@ -119,7 +141,11 @@ impl World {
                 return self.fail(at, &error);
             }
             self.ghost.committed(at, node.incarnation, &batch, sync).expect("the batch has no dots");
+            let is_decision = state.record.epoch > self.placement().epoch();
             self.install(at, &state.record);
+            if is_decision && !state.is_retired && self.strike_after_decision(at) {
+                return;
+            }
         }
         if let Some(outcome) = out.outcome {
             self.trace.line(|| format!("{:>10} {at} ends a command: {outcome:?}", self.now_us));
@@ -152,9 +178,11 @@ impl World {
         let reached = moves.reached.entry(at).or_default();
         *reached = record.epoch.max(*reached);
         let is_new = !moves.epochs.contains_key(&record.epoch);
+        let is_recovery = record.epoch > moves.latest().record.epoch + 1;
         let decided = || Decided { record: record.clone(), view: View::of_record(record), at_us: self.now_us };
         let view = moves.epochs.entry(record.epoch).or_insert_with(decided).view.clone();
         if is_new {
+            self.count("sim_recoveries", is_recovery.into());
             self.trace.line(|| format!("{:>10} {at} DECIDES {}", self.now_us, describe(record)));
             self.count(&format!("sim_phase_{}", record.phase().map_or("stable", |phase| phase.name())), 1);
             for evicted in (0..self.nodes.len()).filter(|node| record.evicted.contains(&self.nodes[*node].id)) {
@@ -264,11 +292,17 @@ impl Moves {
     pub(super) fn new(first: Record, mut random: Random) -> Self {
         let configured: BTreeSet<usize> = (0..first.layout.members.len()).collect();
         let (view, is_old) = (View::of_record(&first), first.version == FIRST_VERSION);
+        let old_release: BTreeSet<usize> =
+            configured.iter().copied().filter(|_| is_old && random.chance(200_000)).collect();
+        let mut history = random.fork("history");
         Self {
+            unmarked: BTreeSet::new(),
+            may_finalize: is_old && old_release.is_empty() && history.chance(300_000),
+            disasters: history.chance(250_000).then_some(history),
             epochs: BTreeMap::from([(0, Decided { record: first, view, at_us: 0 })]),
             votes: BTreeMap::new(),
             reached: BTreeMap::new(),
-            old_release: configured.iter().copied().filter(|_| is_old && random.chance(200_000)).collect(),
+            old_release,
             configured,
             hints_sent: BTreeSet::new(),
             deaf_until_us: BTreeMap::new(),

@@ -8,6 +8,7 @@ mod backup;
 mod batches;
 mod clients;
 mod control;
+mod disasters;
 mod events;
 mod faults;
 mod lanes;

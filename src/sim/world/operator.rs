@@ -46,6 +46,9 @@ impl World {
             }
             return self.kill(old, false, 10_000);
         }
+        if self.operate_on_disaster() {
+            return;
+        }
         if record.is_stable() && record.layout.version > 1 && random.chance(40_000) {
             let victim = *random.pick(&self.members());
             return self.lose_record(victim);
@@ -56,6 +59,9 @@ impl World {
             let Some(command) = self.choose_command(&record, &mut random) else { continue };
             // The command line talks to a node that has the latest record that it can find.
             if self.nodes[at].placement.epoch() >= record.settled {
+                if let Some(moves) = &mut self.moves {
+                    moves.may_finalize |= command == Command::Finalize;
+                }
                 self.trace.line(|| format!("{:>10} OPERATOR at {at}: {command:?}", self.now_us));
                 self.with_control(at, |control, now_us, out| drop(control.submit(now_us, command, out)));
             }
@@ -111,7 +117,7 @@ impl World {
         let Some(moves) = self.moves.as_ref().filter(|moves| moves.configured.contains(&0)) else { return };
         let (node, is_lone) = (&self.nodes[0], moves.epochs[&0].record.layout.members.len() == 1);
         let stored = ControlState::load(&node.disk).expect("injected errors are disabled");
-        if is_lone && !moves.latest().view.is_active(node.id) && stored.is_none_or(|state| state.record.epoch == 0) {
+        if is_lone && !moves.latest().view.is_active(node.id) && stored.is_none_or(|state| state.record.epoch <= 1) {
             self.replace_retired(0);
         }
     }

@@ -1,0 +1,100 @@
+//! Raises a new cluster to the latest version without an operator.
+//!
+//! A *founder* is a node whose store this release created, which no earlier release has opened, and which has met only
+//! other founders. A cluster that consists of founders has no release to roll back to, so it finalizes itself.
+//!
+//! An empty store alone proves nothing. An operator may upgrade by replacing n1, n2 and n3 in turn with empty nodes.
+//! Then n1 meets an old release, and n3 meets n1, so neither remains a founder.
+//!
+//! ```text
+//! Meta  'F'  ->  the data directory's start count at the founder's latest start
+//! ```
+//! Earlier releases ignore this key but count their starts, which invalidates it.
+
+use std::collections::BTreeSet;
+
+use super::{Control, ControlOutbox};
+use crate::data::id::NodeId;
+use crate::node::injected_bugs::InjectedBug;
+use crate::ring::record::{Command, Record};
+use crate::storage::{Batch, Space, Storage, StoreError};
+use crate::wire::control::ControlBody;
+
+const KEY: &[u8] = b"F";
+
+/// The stored proof that only this release has used a store, and that its node has met no node of an older cluster.
+pub(crate) struct FounderMark;
+
+impl FounderMark {
+    /// Returns true if the node is a founder at its data directory's start number `starts`, and updates the mark.
+    pub(crate) fn renew(store: &dyn Storage, starts: u64) -> Result<bool, StoreError> {
+        let mark = store.get(Space::Meta, KEY)?;
+        let is_founder = starts == 1 || mark.as_deref() == Some(&starts.wrapping_sub(1).to_be_bytes()[..]);
+        if is_founder {
+            let mut batch = Batch::new();
+            batch.put(Space::Meta, KEY, starts.to_be_bytes().to_vec());
+            store.commit(&batch, true)?;
+        } else if mark.is_some() {
+            Self::delete(store)?;
+        }
+        Ok(is_founder)
+    }
+
+    pub(crate) fn exists(store: &dyn Storage) -> Result<bool, StoreError> {
+        Ok(store.get(Space::Meta, KEY)?.is_some())
+    }
+
+    pub(crate) fn delete(store: &dyn Storage) -> Result<(), StoreError> {
+        let mut batch = Batch::new();
+        batch.delete(Space::Meta, KEY);
+        store.commit(&batch, true)
+    }
+}
+
+impl Control {
+    /// Sets whether this node has a valid [`FounderMark`].
+    pub(crate) fn with_founder_mark(self, has_mark: bool) -> Self {
+        let has_mark = has_mark || self.bug == InjectedBug::UpgradeFinalizesItself;
+        let is_founder = has_mark && self.state.record.epoch == 0 && self.state.record.is_active(self.me);
+        Self { founders: is_founder.then(BTreeSet::new), ..self }
+    }
+
+    /// Returns true if this node still expects its cluster to finalize itself.
+    pub(crate) fn is_founding(&self) -> bool {
+        self.founders.is_some()
+    }
+
+    /// Records that a member runs an earlier release or is not a founder, so that only an operator may finalize.
+    pub(crate) fn stop_founding(&mut self, out: &mut ControlOutbox) {
+        out.must_delete_founder_mark |= self.founders.take().is_some();
+    }
+
+    /// Announces a founder to the first voter, which proposes the new version, and in a new round to all members.
+    pub(super) fn announce_founder(&mut self, is_new_round: bool, out: &mut ControlOutbox) {
+        let Some(founders) = &mut self.founders else { return };
+        // A member that has stopped announcing itself may have been replaced by an earlier release.
+        if is_new_round {
+            founders.clear();
+        }
+        self.repeat_survey(out);
+        self.start_survey(out);
+        let peers = self.state.record.voters().take(if is_new_round { usize::MAX } else { 1 });
+        for peer in peers.filter(|peer| *peer != self.me) {
+            self.send(peer, ControlBody::Founder { may_vote: self.state.may_vote }, out);
+        }
+    }
+
+    pub(super) fn take_founder(&mut self, from: NodeId, may_vote: bool, out: &mut ControlOutbox) {
+        match &mut self.founders {
+            Some(founders) => founders.extend(may_vote.then_some(from)),
+            None => self.send(from, ControlBody::NotFounder, out),
+        }
+    }
+
+    /// Returns the record with the latest version, if this node is the first voter and all members are founders.
+    pub(super) fn founding_record(&self) -> Option<Record> {
+        let (founders, mut voters) = (self.founders.as_ref()?, self.state.record.voters());
+        let is_new = voters.next() == Some(self.me) && voters.all(|node| founders.contains(&node));
+        is_new.then(|| self.state.record.after(&Command::Finalize, |_| true).ok())?
+    }
+}

@@ -1,0 +1,77 @@
+//! Polls the members for their votes and versions, which restores the vote of a node with an empty store.
+
+use std::collections::BTreeMap;
+
+use super::{Control, ControlOutbox, paxos};
+use crate::data::id::NodeId;
+use crate::ring::record::LATEST_VERSION;
+use crate::wire::control::{ControlBody, SurveyRoute, Vote};
+
+/// A poll of all members that are not evicted, for their Paxos votes and the newest cluster version they support.
+pub(super) struct Survey {
+    nonce: u64,
+    /// For each member that has answered, the newest cluster version that it supports.
+    pub versions: BTreeMap<NodeId, u16>,
+}
+
+impl Control {
+    /// Starts a survey, unless one is running: asks all members that are not evicted for their Paxos votes and the
+    /// newest cluster version they support.
+    pub(super) fn start_survey(&mut self, out: &mut ControlOutbox) {
+        if self.survey.is_none() {
+            let nonce = self.draw();
+            self.survey = Some(Survey { nonce, versions: BTreeMap::new() });
+            self.take_survey_answer(self.me, nonce, LATEST_VERSION, Vote::default(), out);
+            self.repeat_survey(out);
+        }
+    }
+
+    pub(super) fn repeat_survey(&self, out: &mut ControlOutbox) {
+        let Some(survey) = &self.survey else { return };
+        for member in self.state.record.active().filter(|member| !survey.versions.contains_key(&member.id)) {
+            self.send(member.id, ControlBody::Survey { nonce: survey.nonce }, out);
+        }
+    }
+
+    /// Records a member's answer to this node's request for Paxos votes and supported versions. A node with an empty
+    /// store may have voted before it was wiped, so it votes only after it has copied the votes of all members that are
+    /// not evicted.
+    pub(super) fn take_survey_answer(
+        &mut self,
+        from: NodeId,
+        nonce: u64,
+        version: u16,
+        vote: Vote,
+        out: &mut ControlOutbox,
+    ) {
+        let Some(survey) = self.survey.as_mut().filter(|survey| survey.nonce == nonce) else { return };
+        survey.versions.insert(from, version);
+        if !self.state.may_vote {
+            paxos::merge(&mut self.state.vote, vote);
+            self.state.may_vote = self.state.record.active().all(|member| survey.versions.contains_key(&member.id));
+            out.must_store |= self.state.may_vote;
+        }
+    }
+
+    /// Repeats the unanswered questions through a member that has answered. Two replaced machines know only each other's
+    /// old addresses, and changing those takes their votes.
+    pub(super) fn repeat_survey_indirectly(&self, out: &mut ControlOutbox) {
+        let Some(survey) = self.survey.as_ref().filter(|_| !self.state.may_vote) else { return };
+        let relays: Vec<NodeId> = survey.versions.keys().copied().filter(|node| *node != self.me).collect();
+        let Some(at) = self.reports_sent.checked_rem(relays.len()) else { return };
+        for member in self.state.record.active().filter(|member| !survey.versions.contains_key(&member.id)) {
+            let route = SurveyRoute { asker: self.me, target: member.id, nonce: survey.nonce };
+            self.send(relays[at], ControlBody::RelayedSurvey(route), out);
+        }
+    }
+
+    /// Answers a relayed survey if this node is its target, and otherwise passes it on.
+    pub(super) fn take_relayed_survey(&self, from: NodeId, route: SurveyRoute, out: &mut ControlOutbox) {
+        if route.target == self.me {
+            let vote = Box::new(self.state.vote.clone());
+            self.send(from, ControlBody::RelayedAnswer { route, version: LATEST_VERSION, vote }, out);
+        } else {
+            self.send(route.target, ControlBody::RelayedSurvey(route), out);
+        }
+    }
+}
