@@ -176,6 +176,7 @@ fn follow(next: &View, membership: &mut Membership, timekeeper: &mut Timekeeper,
     while membership.poll_event().is_some() {}
     let is_up = |node| if is_member { membership.is_up(node) } else { peers.connected(node) };
     let up: Vec<bool> = next.members().map(|member| is_up(member.id)).collect();
+    handle.observe_departures(next);
     handle.set_view(Arc::new(next.with_liveness_of(&handle.view()).with_flags(&up)));
     peers.set_members(others().map(|one| PeerMember { id: one.id, name: one.name.clone(), addr: one.quic.clone() }));
 }

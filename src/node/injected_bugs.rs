@@ -49,8 +49,8 @@ injected_bugs! {
     WipedNodesVote = 56, "wiped_nodes_vote": "an emptied node votes only after copying the votes of all members";
     FinalizeUnchecked = 57, "finalize_unchecked":
         "an upgrade is finalized only if every member supports the new version";
-    UpgradeFinalizesItself = 130, "upgrade_finalizes_itself": "only an operator finalizes a cluster that is not new";
-    RecoveryTakesNextEpoch = 131, "recovery_takes_next_epoch":
+    UpgradeFinalizesItself = 153, "upgrade_finalizes_itself": "only an operator finalizes a cluster that is not new";
+    RecoveryTakesNextEpoch = 154, "recovery_takes_next_epoch":
         "a recovered record replaces the records that only the lost members know";
     BarrierSkipsMember = 58, "barrier_skips_member": "a phase ends only when every member has finished it";
     BarrierIgnoresRequests = 59, "barrier_ignores_requests":

@@ -91,6 +91,11 @@ impl View {
         self.epoch.change.as_ref().map(|(phase, _)| *phase)
     }
 
+    /// Returns the placement of the old or aborted layout, from [`Phase::Switch`] until the change ends.
+    pub(super) fn former_layout(&self) -> Option<&View> {
+        self.epoch.change.as_ref().filter(|(phase, _)| *phase >= Phase::Switch).map(|(_, other)| other)
+    }
+
     /// Returns true if a layout change is in progress, or one is about to remove a member that was declared dead.
     pub(crate) fn is_changing(&self) -> bool {
         self.epoch.change.is_some() || !self.epoch.evicted.is_empty()

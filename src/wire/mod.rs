@@ -22,6 +22,7 @@ pub mod message;
 pub mod packed_log;
 pub(crate) mod peer_frame;
 mod plain_acks;
+pub(crate) mod proxy;
 pub(crate) mod relay;
 pub(crate) mod snapshot;
 pub mod status;

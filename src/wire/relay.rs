@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::proxy::ProxyMessage;
 use crate::data::context::Context;
 
 /// A message between the frontends of two nodes.
@@ -16,6 +17,8 @@ pub(crate) enum RelayMessage {
     AskContexts { ticket: u64, slots: Vec<u16> },
     /// The reply to `AskContexts`, in the order of the slots. An entry is `None` if the context could not be read.
     Contexts { ticket: u64, contexts: Vec<Option<Context>> },
+    /// A request that a leaving node passes on, or the reply with the same ticket. Needs a link of version 7.
+    Proxy { ticket: u64, message: Box<ProxyMessage> },
 }
 
 /// A message that a client has published.

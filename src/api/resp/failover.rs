@@ -119,6 +119,10 @@ impl ClusterClient {
         Self { slots: Vec::new(), quiet_since_ms: opened_ms, rejected_since_ms: None }
     }
 
+    pub fn slots(&self) -> &[u16] {
+        &self.slots
+    }
+
     /// Samples the slot of a command's first key.
     pub fn record_command(&mut self, slot: Option<u16>) {
         if let Some(slot) = slot.filter(|slot| self.slots.len() < SLOTS_SAMPLED && !self.slots.contains(slot)) {

@@ -1,9 +1,10 @@
 //! Sends Redis cluster clients to an owner with `MOVED` if this node is not in the layout.
 //!
-//! A member forwards any request, so it never redirects. A node that waits to join, or has left, runs no request.
+//! A member forwards any request, so it never redirects. A node that has left keeps forwarding for plain clients, which
+//! cannot follow a redirect. A node that waits to join runs no request.
 
 use crate::api::backend::Backend;
-use crate::api::resp::failover::code_if_not_applied;
+use crate::api::resp::failover::{ClusterClient, code_if_not_applied};
 use crate::api::resp::frame::Frame;
 use crate::api::resp::placement::{Placement, address};
 use crate::api::resp::plan::Plan;
@@ -19,9 +20,16 @@ pub(super) fn slot_of(plan: &Plan) -> Option<u16> {
     Some(slot::slot(&key.bytes))
 }
 
+/// Returns the `MOVED` reply for a command on `slot`, unless this node runs or forwards the commands of `client`.
+pub(super) fn for_client<B: Backend>(backend: &B, slot: Option<u16>, client: &ClusterClient) -> Option<Frame> {
+    let is_served =
+        backend.takes_requests() || backend.as_handle().is_some_and(|node| node.proxies_for(client.slots()));
+    if is_served { None } else { moved(backend, slot) }
+}
+
 /// Returns the `MOVED` reply for a command on `slot` if this node takes no requests. It names the first owner that is
 /// up.
-pub(super) fn moved<B: Backend>(backend: &B, slot: Option<u16>) -> Option<Frame> {
+fn moved<B: Backend>(backend: &B, slot: Option<u16>) -> Option<Frame> {
     let slot = slot.filter(|_| !backend.takes_requests() && backend.failure().is_none())?;
     let (layout, up, owners) =
         Placement::read(backend, |layout| Backend::owners(backend, slot::partition_of_slot(slot, layout.partitions)));
@@ -32,7 +40,7 @@ pub(super) fn moved<B: Backend>(backend: &B, slot: Option<u16>) -> Option<Frame>
 }
 
 /// Replaces an `OUTOFSERVICE` reply with `MOVED` if nothing was applied and this node takes no requests. That happens
-/// when the node leaves the layout after accepting the command.
+/// when the node leaves the layout after accepting the command, or cannot forward it.
 pub(super) fn replace_refusal<B: Backend>(backend: &B, slot: Option<u16>, reply: Frame) -> Frame {
     match &reply {
         Frame::Error(text) if code_if_not_applied(text) == Some("OUTOFSERVICE") => {

@@ -28,7 +28,9 @@ use crate::node::control::ControlState;
 use crate::storage::DataFolder;
 
 pub(super) use port::{ControlInputs, ControlPort};
-pub(super) use startup::{StoreAge, initial_state, may_take_another_layout, overrides_configured_layout};
+pub(super) use startup::{
+    StoreAge, initial_state, is_store_empty, may_take_another_layout, overrides_configured_layout,
+};
 
 /// The reason given to clients and in the log once this node is retired: evicted or removed while it held data.
 pub(crate) const RETIRED: &str = "the cluster has evicted or removed this node while it held data, and that data could \
@@ -75,5 +77,7 @@ impl ControlTasks {
 
 #[cfg(test)]
 mod encodings;
+#[cfg(test)]
+mod membership_encodings;
 #[cfg(test)]
 mod tests;

@@ -116,7 +116,7 @@ pub(super) fn store_state(
 }
 
 /// Returns true if the store holds no rows, log entries or hints.
-pub(super) fn is_store_empty(store: &dyn Storage) -> Result<bool, StoreError> {
+pub(in crate::host) fn is_store_empty(store: &dyn Storage) -> Result<bool, StoreError> {
     let mut is_empty = true;
     for space in [Space::Rows, Space::Log, Space::Hints] {
         store.scan(space, &[], &[0xff; 16], &mut |_, _| {

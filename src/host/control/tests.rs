@@ -203,7 +203,7 @@ async fn a_node_joins_takes_over_and_restarts_without_its_seed() {
     assert!(site.until(&second, is_over).await.bytes_received >= 1_000);
     let left = site.until(&first, is_over).await;
     assert!(left.has_outdated_layout && !left.is_retired);
-    assert!(matches!(set(&n1).await, Err(RequestError::OutOfService { .. })));
+    assert_eq!(set(&n1).await, Ok(()), "the removed node passes the request on");
 
     n1.stop().await.unwrap();
     n2.stop().await.unwrap();

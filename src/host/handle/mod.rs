@@ -3,6 +3,7 @@
 mod http;
 mod machine;
 mod namespaces;
+mod proxy;
 pub(crate) mod relay;
 mod status;
 
@@ -95,6 +96,7 @@ struct Inner {
     /// Native requests that were refused because they arrived after their deadline.
     expired_in_transit: AtomicU64,
     relay: relay::Relay,
+    proxy: proxy::Proxy,
 }
 
 impl Handle {
@@ -127,6 +129,7 @@ impl Handle {
             stopping: AtomicBool::new(false),
             expired_in_transit: AtomicU64::new(0),
             relay: relay::Relay::default(),
+            proxy: proxy::Proxy::new(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -180,6 +183,12 @@ impl Handle {
         let refusal = self.refusal(lane);
         let now_us = clock::mono_us();
         let reply = ReplyTo::Door { reply, under_way: lane.requests.begin(now_us), sole };
+        if sole
+            && self.has_departed()
+            && let Some(link) = self.proxy_link(self.view().partition_of(&request.key.bytes))
+        {
+            return self.proxy_request(&link, request, reply);
+        }
         self.enter(lane, request, refusal, now_us, reply);
     }
 
@@ -295,6 +304,9 @@ impl Handle {
 
     /// Returns one page of the keys in one partition, as read from one owner.
     pub async fn scan(&self, scan: ScanRequest) -> Result<ScanPage, RequestError> {
+        if let Some(link) = self.proxy_link(scan.partition) {
+            return self.proxy_scan(&link, scan).await;
+        }
         let (reply, answer) = oneshot::channel();
         self.scan_to(scan, ScanReplyTo::Door(reply));
         answer.await.unwrap_or_else(|_| Err(self.stopping()))

@@ -215,6 +215,7 @@ impl Handle {
                     drop(permit);
                 });
             }
+            RelayMessage::Proxy { ticket, message } => self.receive_proxied(from, ticket, *message),
             RelayMessage::Contexts { ticket, contexts } => {
                 if let Some(reply) = lock(&relay.pending).remove(&(from, ticket)) {
                     // The caller may have stopped waiting.

@@ -1,7 +1,8 @@
 //! The links from guests: nodes of this cluster that are not members in this node's record.
 //!
 //! A guest waits to be added, has been removed, or is a member according to a record that this node has not received
-//! yet. Its link serves to exchange records. The lanes ignore its data messages, and its datagrams are dropped.
+//! yet. Its link carries records, and the requests that a removed node passes on. The lanes ignore its data messages,
+//! and its datagrams are dropped.
 
 use std::collections::BTreeMap;
 

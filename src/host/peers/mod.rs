@@ -169,6 +169,18 @@ impl Peers {
         lock(&self.0.acceptor).get_or_insert_with(accept);
     }
 
+    /// Removes a member but keeps its link open, so that the requests in flight on it get their replies.
+    pub(super) fn keep_as_guest(&self, node: NodeId) {
+        let mut guests = lock(&self.0.guests);
+        let Some(peer) = self.0.peers.write().expect("no code panics under the lock").remove(&node) else { return };
+        if let Some(link) = peer.current().filter(|_| guests.has_room_for(node)) {
+            lock(&peer.links).remove(&link);
+            guests.insert(node, link);
+        }
+        drop(guests);
+        self.0.remove_member(&peer);
+    }
+
     /// Queues one frame for a member without blocking.
     pub fn send(&self, to: NodeId, class: Class, frame: &Bytes) -> Result<(), SendError> {
         self.send_all(to, class, std::slice::from_ref(frame)).1
@@ -190,10 +202,7 @@ impl Peers {
 
     /// Returns the link to `to` (member or not) if it has protocol version 6 or later, which control messages need.
     pub(super) fn control_link(&self, to: NodeId) -> Option<Link> {
-        let link = match self.0.peer(to) {
-            Some(peer) => peer.current(),
-            None => lock(&self.0.guests).link(to),
-        };
+        let link = self.0.peer(to).and_then(|peer| peer.current()).or_else(|| lock(&self.0.guests).link(to));
         link.filter(|link| link.protocol().is_peer() && link.protocol().is_v6())
     }
 

@@ -177,7 +177,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             Ok(Prepared { plan, terms }) => {
                 style.slot = redirect::slot_of(&plan);
-                if let Some(moved) = redirect::moved(backend, style.slot) {
+                self.cluster_client.record_command(style.slot);
+                if let Some(moved) = redirect::for_client(backend, style.slot, &self.cluster_client) {
                     return self.answer(moved, style);
                 }
                 if let Some(error) = self.pacing.shed_error() {
@@ -186,7 +187,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 if matches!(&plan, Plan::One(_, op, _) if op.is_read()) {
                     self.pacing.record_read();
                 }
-                self.cluster_client.record_command(style.slot);
                 self.exclusive = barrier;
                 let touched = plan.touched();
                 self.queue_bytes += style.queue_bytes;

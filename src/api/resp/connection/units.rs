@@ -45,11 +45,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         started: &mut Vec<(u64, Work)>,
     ) {
         style.slot = unit.slot();
+        self.cluster_client.record_command(style.slot);
         let shed = || self.pacing.shed_error().map(|error| error::frame(&error));
-        if let Some(refusal) = redirect::moved(backend, style.slot).or_else(shed) {
+        if let Some(refusal) = redirect::for_client(backend, style.slot, &self.cluster_client).or_else(shed) {
             return self.answer(refusal, style);
         }
-        self.cluster_client.record_command(style.slot);
         self.exclusive = unit.is_barrier;
         style.queue_bytes += unit.queued_bytes;
         self.queue_bytes += style.queue_bytes;

@@ -1,0 +1,188 @@
+//! Passes the Redis and HTTP requests of a node that leaves the layout to a member, which runs them as its own.
+//!
+//! The node starts this when reads move to the new layout, so that its lanes are idle before they refuse requests. It
+//! sends each request once. Native clients follow the layout by themselves.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::{Handle, NOT_IN_LAYOUT};
+use crate::data::id::{NodeId, Partition};
+use crate::data::op::{Request, RequestError, Response, ScanPage, ScanRequest};
+use crate::host::clock;
+use crate::host::locks::lock;
+use crate::host::reply::{Answered, ReplyTo};
+use crate::net::link::{Link, SendError};
+use crate::ring::departures::Departures;
+use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::ring::view::View;
+use crate::wire::frame::{Class, FrameError};
+use crate::wire::peer_frame::PeerFrame;
+use crate::wire::proxy::ProxyMessage;
+use crate::wire::relay::RelayMessage;
+
+/// The allowed difference between two nodes' wall clocks. A request's deadline is later by this much, and its sender waits
+/// for this much longer again, so that no request runs after its client has received an error.
+const SKEW_MS: u64 = 1_000;
+
+/// The state of a node as the sender and as the receiver of proxied requests.
+pub(super) struct Proxy {
+    departures: Mutex<Departures>,
+    /// True if `departures` contains this node. Every request reads it.
+    has_departed: AtomicBool,
+    /// The requests that wait for a member's reply, by their random tickets; at most `limits.requests_max`.
+    pending: Arc<Mutex<HashMap<u64, oneshot::Sender<ProxyMessage>>>>,
+    runtime: tokio::runtime::Handle,
+}
+
+impl Proxy {
+    pub(super) fn new() -> Self {
+        let runtime = tokio::runtime::Handle::current();
+        Self { departures: Mutex::default(), has_departed: AtomicBool::new(false), pending: Arc::default(), runtime }
+    }
+}
+
+/// Returns a member's response to the leaving node.
+struct ProxyReply {
+    link: Link,
+    ticket: u64,
+    /// The monotonic time after which the leaving node may have stopped waiting.
+    until_us: u64,
+}
+
+impl Answered for ProxyReply {
+    fn answer(self: Box<Self>, response: Response) {
+        let sent = send(&self.link, self.ticket, ProxyMessage::Response(response.clone()));
+        if let Err(SendError::Unframeable(FrameError::TooLarge { max, .. })) = sent {
+            // The leaving node times out if a reply is lost.
+            let _ = send(&self.link, self.ticket, ProxyMessage::Response(response.too_large(max as u64)));
+        }
+    }
+
+    fn hung_up_us(&self) -> Option<u64> {
+        (clock::mono_us() >= self.until_us).then_some(self.until_us)
+    }
+}
+
+fn send(link: &Link, ticket: u64, message: ProxyMessage) -> Result<(), SendError> {
+    link.send(Class::Foreground, &PeerFrame::Relay(RelayMessage::Proxy { ticket, message: Box::new(message) }).encode())
+}
+
+impl Handle {
+    /// Records the departures in the view of a new epoch, and keeps the links of the nodes that have just left.
+    pub(in crate::host) fn observe_departures(&self, next: &View) {
+        let mut departures = lock(&self.inner.proxy.departures);
+        departures.observe(next, self.me());
+        self.inner.proxy.has_departed.store(departures.contains(self.me()), Ordering::SeqCst);
+        for member in self.view().members().filter(|one| departures.contains(one.id) && !next.is_active(one.id)) {
+            self.inner.shared.peers.keep_as_guest(member.id);
+        }
+    }
+
+    /// Returns true if this node passes on the requests of a Redis connection that has used the distinct `slots`.
+    pub(crate) fn proxies_for(&self, slots: &[u16]) -> bool {
+        let departures = lock(&self.inner.proxy.departures);
+        departures.contains(self.me()) && !departures.follows_old_slot_map(slots)
+    }
+
+    pub(super) fn has_departed(&self) -> bool {
+        self.inner.proxy.has_departed.load(Ordering::Relaxed)
+    }
+
+    /// Returns the link to the member that runs this node's requests on `partition`, if this node passes them on.
+    pub(super) fn proxy_link(&self, partition: Partition) -> Option<Link> {
+        if !self.has_departed() || self.inner.stopping.load(Ordering::Relaxed) || self.fenced().is_some() {
+            return None;
+        }
+        let view = self.view();
+        let members = view.owners(partition).chain(view.stand_ins(partition)).filter(|node| view.is_up(*node));
+        let mut links = members.filter_map(|node| self.inner.shared.peers.control_link(node));
+        links.find(|link| link.protocol().version() >= SNAPSHOTS_VERSION)
+    }
+
+    pub(super) fn proxy_request(&self, link: &Link, request: Request, reply: ReplyTo) {
+        let (timeout_us, mutation) = (request.timeout_us, !request.op.is_read());
+        let deadline_ms = clock::wall_ms() + timeout_us / 1_000 + SKEW_MS;
+        let lost = self.refused(RequestError::Disconnected { node: link.peer().name().into(), mutation });
+        match self.ask_member(link, ProxyMessage::Request { request, deadline_ms }, timeout_us) {
+            Ok(answer) => drop(self.inner.proxy.runtime.spawn(async move {
+                let response =
+                    if let Ok(Some(ProxyMessage::Response(response))) = answer.await { response } else { lost };
+                reply.answer(response, clock::mono_us());
+            })),
+            Err(error) => reply.answer(self.refused(error), clock::mono_us()),
+        }
+    }
+
+    pub(super) async fn proxy_scan(&self, link: &Link, scan: ScanRequest) -> Result<ScanPage, RequestError> {
+        let timeout_us = scan.timeout_us;
+        match self.ask_member(link, ProxyMessage::Scan(scan), timeout_us)?.await {
+            Ok(Some(ProxyMessage::Page(page))) => page,
+            _ => Err(RequestError::Disconnected { node: link.peer().name().into(), mutation: false }),
+        }
+    }
+
+    /// Sends a request, and returns the task that waits for its reply. After an error, nothing was sent.
+    fn ask_member(
+        &self,
+        link: &Link,
+        request: ProxyMessage,
+        timeout_us: u64,
+    ) -> Result<tokio::task::JoinHandle<Option<ProxyMessage>>, RequestError> {
+        let (pending, ticket) = (self.inner.proxy.pending.clone(), clock::random_u64());
+        let refusal = |why| RequestError::Overloaded(format!("cannot forward to {}: {why}", link.peer().name()));
+        let (reply, answer) = oneshot::channel();
+        match &mut *lock(&pending) {
+            all if all.len() >= self.inner.requests_max => {
+                return Err(refusal(format!("{} requests are in flight", all.len())));
+            }
+            all => drop(all.insert(ticket, reply)),
+        }
+        if let Err(error) = send(link, ticket, request) {
+            lock(&pending).remove(&ticket);
+            return Err(refusal(error.to_string()));
+        }
+        Ok(self.inner.proxy.runtime.spawn(async move {
+            let answer = tokio::time::timeout(Duration::from_millis(timeout_us / 1_000 + 2 * SKEW_MS), answer).await;
+            lock(&pending).remove(&ticket);
+            answer.ok()?.ok()
+        }))
+    }
+
+    /// Handles a leaving node's request, or a member's reply.
+    pub(super) fn receive_proxied(&self, from: NodeId, ticket: u64, message: ProxyMessage) {
+        match (message, self.inner.shared.peers.control_link(from)) {
+            (ProxyMessage::Request { mut request, deadline_ms }, Some(link)) => {
+                let left_us = deadline_ms.saturating_sub(clock::wall_ms()).saturating_mul(1_000);
+                let delay_us = request.timeout_us.saturating_sub(left_us);
+                let refusal = self.proxy_refusal(from, &link).or_else(|| self.deduct_transit(&mut request, delay_us));
+                let reply = Box::new(ProxyReply { link, ticket, until_us: clock::mono_us().saturating_add(left_us) });
+                match refusal {
+                    Some(error) => reply.answer(self.refused(error)),
+                    None => self.submit_with(request, reply),
+                }
+            }
+            (ProxyMessage::Scan(scan), Some(link)) => {
+                let (handle, refusal) = (self.clone(), self.proxy_refusal(from, &link));
+                self.inner.proxy.runtime.spawn(async move {
+                    let page = if let Some(error) = refusal { Err(error) } else { handle.scan(scan).await };
+                    send(&link, ticket, ProxyMessage::Page(page))
+                });
+            }
+            (ProxyMessage::Request { .. } | ProxyMessage::Scan(_), None) => {}
+            (reply, _) => drop(lock(&self.inner.proxy.pending).remove(&ticket).map(|waiting| waiting.send(reply))),
+        }
+    }
+
+    /// Refuses the requests of a node that was evicted or never was a member, and of one that does not read its replies.
+    fn proxy_refusal(&self, from: NodeId, link: &Link) -> Option<RequestError> {
+        if self.view().is_active(from) || lock(&self.inner.proxy.departures).contains(from) {
+            return self.slow_reader_error(link);
+        }
+        Some(RequestError::OutOfService { node: link.peer().name().into(), why: NOT_IN_LAYOUT.into() })
+    }
+}
