@@ -27,7 +27,7 @@ async fn start(nodes: u16) -> Cluster {
         cluster.edit_settings(number, "[resp]\n", "[resp]\npasswords = [\"root\"]\n");
         cluster.edit_settings(number, "[layout]\n", "[layout]\npartitions = 16\n");
     }
-    cluster.start_all().await;
+    cluster.start_as_upgraded().await;
     cluster.until_all_see_each_other().await;
     let refusal = login(&cluster, 1, "default root").await.line("ACL SETUSER early on").await;
     assert!(refusal.starts_with("-ERR") && refusal.contains("tidewater upgrade finalize"), "{refusal}");

@@ -35,7 +35,7 @@ async fn start_unfinalized(nodes: u16, backup: &str) -> Cluster {
         cluster.edit_settings(number, "[layout]\n", "[layout]\npartitions = 16\n");
         cluster.edit_settings(number, DIRECTORY, backup);
     }
-    cluster.start_all().await;
+    cluster.start_as_upgraded().await;
     cluster.until_all_see_each_other().await;
     cluster
 }

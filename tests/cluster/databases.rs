@@ -12,7 +12,7 @@ const LONGEST: Duration = Duration::from_secs(180);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn export_and_import_keep_each_key_in_its_database() {
     within(LONGEST, async {
-        let cluster = Cluster::start_resizable(1, false).await;
+        let cluster = Cluster::start_unfinalized(1).await;
         told(&run(&cluster, "put k three --db 3").await.expect(2).err, &["tidewater upgrade finalize"]);
         run(&cluster, "get k --db 16").await.expect(2);
         cluster.operate("upgrade finalize --yes").await.expect(0);

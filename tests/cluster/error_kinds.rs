@@ -18,7 +18,7 @@ fn kind<T>(result: Result<T, ClientError>) -> Option<ErrorKind> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_cause_of_a_refusal_has_its_kind() {
     within(Duration::from_secs(120), async {
-        let cluster = Cluster::start(1).await;
+        let cluster = Cluster::start_unfinalized(1).await;
         let client = cluster.client().await;
         assert_eq!(kind(client.add_to_sorted_set("z", [("a", 1.0)]).await), Some(ErrorKind::NotFinalized));
         assert_eq!(kind(client.in_namespace(Namespace(1)).set("k", "v").await), Some(ErrorKind::NotFinalized));

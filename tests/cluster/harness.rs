@@ -73,6 +73,23 @@ impl Cluster {
         cluster
     }
 
+    /// Starts a cluster at version 5, with 32 partitions, fault injection, and ports for one more node.
+    pub async fn start_unfinalized(nodes: u16) -> Self {
+        let lock = TestLock::Shared { _guard: TEST_LOCK.read().await };
+        let mut cluster = Self::open_with_ports(nodes, nodes + 1, 1, true, lock);
+        for number in 1..=nodes {
+            cluster.edit_settings(number, "[layout]\n", "[layout]\npartitions = 32\n");
+        }
+        cluster.start_as_upgraded().await;
+        cluster
+    }
+
+    /// Starts the nodes of a new cluster as if an earlier release had created n1's data directory.
+    pub async fn start_as_upgraded(&mut self) {
+        drop(tidewater::storage::DataFolder::open(&self.node(1).store, "n1", "dev", "").expect("created"));
+        self.start_all().await;
+    }
+
     /// Starts a cluster whose nodes are assigned to zones round-robin.
     pub async fn start_in_zones(nodes: u16, zones: u16) -> Self {
         let mut cluster = Self::open(nodes, zones, false, TestLock::Shared { _guard: TEST_LOCK.read().await });

@@ -216,7 +216,7 @@ async fn a_client_certificate_is_presented_to_redis() {
 async fn a_stopped_copy_resumes() {
     within(LONGEST, async {
         // Without finalization the cluster refuses database 1, which stops the copy after database 0.
-        let cluster = Cluster::start(1).await;
+        let cluster = Cluster::start_unfinalized(1).await;
         let redis = Redis::start(cluster.path(), &[]).await;
         let mut source = redis.connect().await;
         source.line(&format!("MSET {}", words(1_200, |at| format!("k{at} v")))).await;

@@ -26,7 +26,7 @@ pub fn members(shown: &Value) -> Vec<String> {
 }
 
 /// Starts a finalized cluster that holds some keys.
-async fn start(nodes: u16) -> Cluster {
+pub async fn start(nodes: u16) -> Cluster {
     let cluster = Cluster::start_resizable(nodes, false).await;
     cluster.operate("upgrade finalize --yes").await.expect(0);
     let client = cluster.client().await.within(WAIT_MAX);
@@ -38,7 +38,7 @@ async fn start(nodes: u16) -> Cluster {
 }
 
 /// Checks that every owner has the keys that [`start`] wrote.
-async fn assert_keys_are_kept(cluster: &Cluster) {
+pub async fn assert_keys_are_kept(cluster: &Cluster) {
     let all = Consistency { read: Level::All, owners_only: true, ..Consistency::default() };
     let client = cluster.client().await.with(all).within(WAIT_MAX);
     cluster.until_in_sync(&client).await;
@@ -51,7 +51,7 @@ async fn assert_keys_are_kept(cluster: &Cluster) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_needs_a_finalized_cluster_an_admin_certificate_and_a_new_name() {
     within(LONGEST, async {
-        let mut cluster = Cluster::start_resizable(2, false).await;
+        let mut cluster = Cluster::start_unfinalized(2).await;
         let refused = async |cluster: &Cluster, line: &str, code, part: &str| {
             told(&cluster.operate(line).await.expect(code).err, &[part]);
         };

@@ -35,6 +35,7 @@ mod late_requests;
 mod layout;
 mod ledger;
 mod lookups;
+mod lost_members;
 mod manual;
 mod observability;
 mod operations;

@@ -43,7 +43,7 @@ fn many() -> Vec<(String, f64)> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn both_sides_of_a_partition_merge() {
     within(LONGEST, async {
-        let cluster = Cluster::start_with_faults(3).await;
+        let cluster = Cluster::start_unfinalized(3).await;
         let (mut one, mut two) = (cluster.resp(1).await, cluster.resp(2).await);
         until("the node answers", WAIT_MAX, async || one.line("EXISTS board").await == ":0").await;
         let refused = one.line("ZADD board 1 a").await;

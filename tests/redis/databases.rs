@@ -30,7 +30,7 @@ fn scan(resp: &mut Resp, count: usize) -> Vec<String> {
 
 #[test]
 fn databases_need_a_finalized_upgrade() {
-    let cluster = Cluster::start("");
+    let cluster = Cluster::start_unfinalized();
     let mut resp = cluster.resp(1);
     // A new node refuses data commands until it has the other members' access rules.
     until("the node has started", || resp.line("GET a") == "(nil)");

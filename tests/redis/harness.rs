@@ -46,15 +46,22 @@ impl Cluster {
 
     /// Starts a cluster with extra lines in the `[resp]` section of each node's configuration.
     pub fn start(resp_settings: &str) -> Self {
-        Self::launch(resp_settings, false)
+        Self::create(resp_settings, false).started()
     }
 
     /// Like [`start`](Self::start), with nodes that accept injected faults.
     pub fn start_with_faults(resp_settings: &str) -> Self {
-        Self::launch(resp_settings, true)
+        Self::create(resp_settings, true).started()
     }
 
-    fn launch(resp_settings: &str, allow_faults: bool) -> Self {
+    /// Starts a cluster at version 5, as if an earlier release had created n1's data directory.
+    pub fn start_unfinalized() -> Self {
+        let cluster = Self::create("", false);
+        drop(tidewater::storage::DataFolder::open(&cluster.local.nodes()[0].store, "n1", "dev", "").expect("created"));
+        cluster.started()
+    }
+
+    fn create(resp_settings: &str, allow_faults: bool) -> Self {
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         let folder = tempfile::tempdir().expect("a folder");
         let first = free_ports();
@@ -73,10 +80,12 @@ impl Cluster {
             let text = text.replace("[resp]\n", &format!("[resp]\n{resp_settings}\n"));
             std::fs::write(&node.config, text).expect("ours");
         }
-        let mut cluster = Self { local, folder, runtime };
-        let Self { local, runtime, .. } = &mut cluster;
-        runtime.block_on(local.start_all(TIMEOUT)).expect("all start");
-        cluster
+        Self { local, folder, runtime }
+    }
+
+    fn started(mut self) -> Self {
+        self.runtime.block_on(self.local.start_all(TIMEOUT)).expect("all start");
+        self
     }
 
     /// Starts a node that has been created since the cluster started.
@@ -89,7 +98,7 @@ impl Cluster {
         self.folder.path().join(name)
     }
 
-    /// Waits until every node reaches every other, and raises the cluster version as `tidewater dev` does.
+    /// Waits until every node reaches every other and has the latest cluster version.
     pub fn until_all_answer(&self) {
         for number in 1..=NODES {
             let mut resp = self.resp(number);

@@ -1,4 +1,4 @@
-//! Cluster clients follow a layout change.
+//! Cluster clients follow a layout change, and plain clients keep using a node that leaves.
 
 use tidewater::devcluster::Resizer;
 
@@ -16,6 +16,13 @@ fn redis_py_follows_the_replacement_of_its_only_seed() {
     let ports = std::thread::scope(|scope| {
         let client = scope.spawn(|| cluster.python("resize.py", &[]));
         until("the client has written", || cluster.path("loaded").exists() || client.is_finished());
+        let (mut plain, resized) = (cluster.resp(1), cluster.path("resized"));
+        scope.spawn(move || {
+            for count in (1..=30_000).take_while(|_| !resized.exists()) {
+                assert_eq!(plain.line("TW.WITH WRITE all -- INCR plain"), format!(":{count}"));
+                std::thread::sleep(std::time::Duration::from_millis(2));
+            }
+        });
         runtime.block_on(resizer.change(&[4], &[1], |_, _| ())).expect("n4 replaces n1");
         std::fs::write(cluster.path("resized"), "").expect("written");
         client.join().expect("the client got no error")
@@ -23,8 +30,10 @@ fn redis_py_follows_the_replacement_of_its_only_seed() {
     assert!(!ports.split_whitespace().any(|port| port == cluster.port(1)), "{ports}");
 
     let (mut left, mut joined) = (cluster.resp(1), cluster.resp(4));
-    assert!(left.line("SET key lost").starts_with("-MOVED 12539 127.0.0.1:"));
-    assert_eq!(joined.line("EXISTS key"), ":0", "a member does not redirect, and the redirected write was not applied");
+    assert_eq!(left.line("SET key kept"), "+OK");
+    assert_eq!(joined.line("GET key"), "kept");
+    assert_eq!(left.ask(&["EVAL", "return redis.call('GET', KEYS[1])", "1", "key"]), "kept");
+    assert_eq!(left.line("DBSIZE"), joined.line("DBSIZE"));
     let nodes = left.line("CLUSTER NODES");
     assert!(nodes.contains(cluster.address(4)) && !nodes.contains(cluster.address(1)), "{nodes}");
 }

@@ -140,7 +140,7 @@ fn a_script_is_confined_to_its_key() {
 
 #[test]
 fn units_need_the_finalized_cluster_version() {
-    let cluster = Cluster::start("");
+    let cluster = Cluster::start_unfinalized();
     let resp = &mut cluster.resp(1);
     until("the node has started", || resp.line("GET k") == "(nil)");
     for reply in [resp.ask(&["EVAL", ADD_ONE, "1", "k"]), transaction(resp, &["INCR k"])] {

@@ -181,7 +181,10 @@ async fn all_pages(http: &Http, path: &str, field: &str) -> Vec<Value> {
 
 #[tokio::test]
 async fn pages_list_every_key_and_member_once() {
-    let (cluster, http) = one_node().await;
+    let mut cluster = Cluster::make(1).await;
+    cluster.edit_settings(1, "[tls]", "[consistency]\ntimeout = \"20s\"\n\n[tls]");
+    cluster.start_as_upgraded().await;
+    let http = Http::new(&cluster, 1);
     // The keys with a hash tag share a partition, which therefore takes several pages.
     let keys: BTreeSet<String> = (0..30).flat_map(|at| [format!("key{at}"), format!("{{tag}}{at}")]).collect();
     http.batch(keys.iter().map(|key| json!({ "op": "put", "key": key, "value": "" })).collect::<Vec<_>>()).await;

@@ -1,0 +1,112 @@
+//! The procedures of `docs/recovery.md`: the ways out when too few members can vote.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use crate::commands::told;
+use crate::harness::{Cluster, WAIT_MAX, free_ports, until, within};
+use crate::layout::{assert_keys_are_kept, members, start};
+
+const LONGEST: Duration = Duration::from_secs(240);
+
+async fn start_in_sync(nodes: u16) -> Cluster {
+    let cluster = start(nodes).await;
+    cluster.until_in_sync(&cluster.client().await).await;
+    cluster
+}
+
+async fn destroy(cluster: &mut Cluster, number: u16) {
+    cluster.kill(number).await;
+    std::fs::remove_dir_all(&cluster.node(number).store).expect("removed");
+}
+
+/// Previews and carries out a recovery, checks the remaining members and the keys, and returns the preview.
+async fn recover(cluster: &Cluster, survivors: &[&str]) -> Value {
+    let preview = cluster.operate("layout recover --output json --timeout 3s").await.expect(0).json();
+    assert_eq!(preview["survivors"], json!(survivors));
+    let line = format!("layout recover {} --yes --wait --output json", preview["hash"].as_str().expect("a hash"));
+    assert_eq!(members(&cluster.operate(&line).await.expect(0).json()), survivors);
+    assert_keys_are_kept(cluster).await;
+    preview
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_member_is_gone_and_another_has_a_new_disk() {
+    within(LONGEST, async {
+        let mut cluster = start_in_sync(3).await;
+        told(&cluster.operate("layout recover").await.expect(1).err, &["nothing to recover"]);
+        destroy(&mut cluster, 3).await;
+        destroy(&mut cluster, 2).await;
+        cluster.restart(2).await;
+        until("n2 has the record", WAIT_MAX, async || cluster.metric(2, "cluster_version").await == 7).await;
+        assert_eq!(recover(&cluster, &["n1", "n2"]).await["new_stores"], json!(["n2"]));
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_of_three_members_continues_and_fences_the_others() {
+    within(LONGEST, async {
+        let mut cluster = start_in_sync(3).await;
+        cluster.kill(2).await;
+        cluster.kill(3).await;
+        let (stale, preview) =
+            tokio::join!(cluster.operate("layout recover 0123456789abcdef --yes"), cluster.operate("layout recover"));
+        told(&stale.expect(1).err, &["differ from the preview"]);
+        told(&preview.expect(0).out, &["32 of 32 partitions lose a quorum", "cut off: n2, n3", "Nothing has changed"]);
+        recover(&cluster, &["n1"]).await;
+
+        assert_eq!(cluster.resp(1).await.line("DEL key:0").await, ":1");
+        cluster.restart(2).await;
+        let mut returned = cluster.resp(2).await;
+        until("n2 is fenced", WAIT_MAX, async || returned.line("GET key:0").await.starts_with("-STOREFAILED")).await;
+        assert_eq!(cluster.resp(1).await.line("GET key:0").await, "(nil)");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_backup_of_five_members_is_restored_on_four() {
+    within(LONGEST, async {
+        let mut cluster = start_in_sync(5).await;
+        cluster.operate("backup create").await.expect(0);
+        for number in 1..=5 {
+            destroy(&mut cluster, number).await;
+        }
+        let lines = [1, 2, 3, 4].map(|number| format!("restore --config data/n{number}/node.toml --restore-id test"));
+        for restored in futures_util::future::join_all(lines.iter().map(|line| cluster.operate(line))).await {
+            restored.expect(0);
+        }
+        for number in 1..=4 {
+            cluster.restart(number).await;
+        }
+        assert_eq!(recover(&cluster, &["n1", "n2", "n3", "n4"]).await["partitions"]["quorum_lost"], 0);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_lost_machines_are_replaced_at_new_addresses() {
+    within(LONGEST, async {
+        let mut cluster = start_in_sync(3).await;
+        let moves = [2, 3].map(|number| (number, format!("127.0.0.1:{}", free_ports(1))));
+        for (number, address) in &moves {
+            destroy(&mut cluster, *number).await;
+            // Each replacement knows its own new address, and the old one of the other.
+            cluster.edit_settings(*number, &cluster.node(*number).quic, address);
+        }
+        cluster.restart(2).await;
+        cluster.restart(3).await;
+        let seeds = format!("--connect {} --timeout 3s", cluster.node(1).quic);
+        let mut earlier = String::new();
+        for (number, address) in &moves {
+            let hash = cluster.plan(&format!("set n{number} --quic {address} --resp {address} {seeds}{earlier}")).await;
+            earlier = format!(" --plan {hash}");
+        }
+        cluster.operate(&format!("layout apply{} {seeds}", earlier.trim_start_matches(" --plan"))).await.expect(0);
+        cluster.until_all_see_each_other().await;
+        assert_keys_are_kept(&cluster).await;
+    })
+    .await;
+}
