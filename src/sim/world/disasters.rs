@@ -38,10 +38,11 @@ impl World {
         if self.healed || spared == victim || !can_recover || !self.nodes.iter().all(|node| node.is_running()) {
             return false;
         }
+        // Some disk must keep the latest record.
+        let mut may_wipe = [spared, victim].iter().any(|node| self.nodes[*node].placement.epoch() == latest.epoch());
         self.count("sim_disasters", 1);
         self.trace.line(|| format!("{:>10} DISASTER spares {spared}", self.now_us));
         self.kill(victim, false, ABSENCE_US + random.below(ABSENCE_US));
-        let mut may_wipe = true;
         for node in members.into_iter().filter(|node| ![spared, victim].contains(node)) {
             if random.chance(600_000) {
                 self.kill(node, false, ABSENCE_US + random.below(ABSENCE_US));
