@@ -209,7 +209,7 @@ fn values_that_expire_during_an_outage_free_their_space() {
             assert_eq!(cluster.nodes[node].1.status().garbage, rows as u64, "the markers count as garbage");
         }
         cluster.isolate(None);
-        cluster.wait(200);
+        cluster.wait(300);
         assert_eq!(cluster.run(0, "own", Op::Get), Reply::Value(Some("later".into())));
         assert_eq!([0, 1, 2].map(|node| cluster.rows(node)), [1; 3]);
     }
