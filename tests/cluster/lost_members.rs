@@ -59,8 +59,7 @@ async fn the_last_of_three_members_continues_and_fences_the_others() {
 
         assert_eq!(cluster.resp(1).await.line("DEL key:0").await, ":1");
         cluster.restart(2).await;
-        let mut returned = cluster.resp(2).await;
-        until("n2 is fenced", WAIT_MAX, async || returned.line("GET key:0").await.starts_with("-STOREFAILED")).await;
+        until("n2 is fenced", WAIT_MAX, async || cluster.log(2).contains("is retired and serves no data")).await;
         assert_eq!(cluster.resp(1).await.line("GET key:0").await, "(nil)");
     })
     .await;
