@@ -17,7 +17,7 @@ impl NodeId {
 }
 
 /// A writer ID: identifies one unbroken stretch of a node's write history. A node picks a new random incarnation at its
-/// first start, after an unclean shutdown and after a restore, so that it never reuses a dot for a write that it may
+/// first start, after a power cut and after a restore, so that it never reuses a dot for a write that it may
 /// have forgotten.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Incarnation(pub u64);

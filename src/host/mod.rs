@@ -28,6 +28,7 @@ pub mod faults;
 pub mod gossip;
 pub mod handle;
 pub mod inbox;
+mod incarnation;
 pub mod lane;
 pub(crate) mod locks;
 pub mod options;
@@ -106,6 +107,7 @@ use faults::Faults;
 use gossip::{GossipInput, Timekeeper};
 use handle::Handle;
 use inbox::LaneInput;
+use incarnation::Evidence;
 use lane::Lane;
 use options::{HostSettings, NodeConfig, TlsConfig};
 use peers::{Peers, PeersOptions};
@@ -185,26 +187,21 @@ impl Host {
             Wiped::Refused => tracing::warn!("ignoring a pending wipe because fault injection is not allowed"),
         }
         let (folder, start) = open_folder(config)?;
-        let resumed = start.clean.filter(|_| stopped_recently(start.stopped_ms, clock::wall_ms()));
-        let incarnation = resumed.unwrap_or_else(|| Incarnation(clock::random_u64()));
-        tracing::info!(
-            node = config.name,
-            %incarnation,
-            resumed = resumed.is_some(),
-            first = start.first,
-            "starting"
-        );
+        let quick = incarnation::after_quick_restart(&start, clock::wall_ms());
+        tracing::info!(node = config.name, first = start.first, "starting");
         let scheduler = Scheduler::new(config.thread_count());
         let store_bytes = memory_shares(config).store_bytes;
         let engine =
             open_paced_store(&folder.store_path(), store_bytes, spare_files(config), scheduler.compaction_pacer())?;
         let store = Arc::new(FailStop::new(engine).recording_damage(DamageMarker::new(&folder.store_path())));
         let store_id = store_id(&*store)?;
-        // After an unclean stop the node cannot tell a process crash from a power cut, and after a long stop it cannot
-        // rule out a restored snapshot. In both cases its latest writes may be missing.
-        let tail_lost = resumed.is_none() && !start.first;
+        // After an unclean or a long stop, the store may lack writes of other nodes that this node has acknowledged.
+        let tail_lost = quick.is_none() && !start.first;
         let is_founder = FounderMark::renew(&*store, start.starts)?;
         let state = control::initial_state(config, &settings.join, &identity, &folder, &*store, stop).await?;
+        let evidence =
+            Evidence { me, start, folder: &folder, store: &*store, record: &state.record, identity: &identity };
+        let incarnation = evidence.choose(quick).await?;
         let (access, users) = UsersTask::load(config, settings, &*store)?;
         let admin_identity = identity.clone();
         let identity = identity.with_layout(state.record.origin);
@@ -372,7 +369,7 @@ impl Host {
             folder.mark_clean(incarnation)?;
             tracing::info!("stopped cleanly");
         } else {
-            tracing::warn!("unclean stop; the next start will use a new incarnation");
+            tracing::warn!("unclean stop; the next start will assume that recent writes may be missing");
         }
         Ok(())
     }
@@ -468,16 +465,6 @@ fn shard_options(config: &NodeConfig, lane: u16, lanes: u16) -> ShardOptions {
     }
 }
 
-/// The longest downtime after which a node resumes its incarnation. A restart takes less time than this; restoring a
-/// disk snapshot takes more.
-const RESTART_MS_MAX: u64 = 30_000;
-
-/// Returns true if the node stopped recently enough to resume its incarnation. A restored snapshot carries a valid
-/// clean-shutdown mark, and only the age of the mark gives it away.
-fn stopped_recently(stopped_ms: u64, now_ms: u64) -> bool {
-    now_ms.checked_sub(stopped_ms).is_some_and(|gone_ms| gone_ms <= RESTART_MS_MAX)
-}
-
 /// Memory a busy node needs outside its caches: code, requests in flight, recent operation IDs and compaction.
 const WORKING_BYTES: u64 = 128 << 20;
 const STORE_BYTES_MIN: u64 = 32 << 20;
@@ -559,13 +546,6 @@ fn open_paced_store(_: &Path, _: u64, _: u64, _: CompactionPacer) -> Result<Shar
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_a_recently_stopped_node_resumes_its_incarnation() {
-        assert!(stopped_recently(1_000, 1_000) && stopped_recently(1_000, 1_000 + RESTART_MS_MAX));
-        assert!(!stopped_recently(1_000, 1_001 + RESTART_MS_MAX), "a snapshot may have been restored meanwhile");
-        assert!(!stopped_recently(1_000, 999), "a clock that went backwards proves nothing");
-    }
 
     #[test]
     fn a_node_accepts_only_its_own_certificate() {

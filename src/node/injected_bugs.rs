@@ -79,7 +79,9 @@ injected_bugs! {
         "an increment that one owner holds in a total and another as a retry counts once";
     StandInsCountAnew = 45, "stand_ins_count_anew":
         "a fallback node does not restart a counter total that it has handed off";
-    IncarnationResumed = 1, "incarnation_resumed": "a node uses a new incarnation after a crash";
+    IncarnationResumed = 1, "incarnation_resumed": "a node uses a new incarnation after a power cut";
+    ResumedUnconfirmed = 111, "resumed_unconfirmed":
+        "a crashed node resumes its incarnation only if no member holds a dot that the node has forgotten";
     RepliesBeforeCommit = 2, "replies_before_commit": "a batch is committed before its messages and replies are sent";
     SeenNotAsked = 3, "seen_not_asked": "a dot in the causal context is not applied again";
     PeersSeenFromOneKey = 7, "peers_seen_from_one_key":
@@ -93,6 +95,8 @@ injected_bugs! {
     SyncTrustedEarly = 14, "sync_trusted_early": "a full sync adopts the sender's context only after the last page";
     SyncTrustedLate = 15, "sync_trusted_late": "a full sync adopts the context that came with its first page";
     OperationsForgotten = 19, "operations_forgotten": "operation IDs are remembered";
+    OperationsNotFetched = 110, "operations_not_fetched":
+        "a replica fetches the operation IDs of the writes that it received as rows";
     RetriesCountedAgain = 20, "retries_counted_again":
         "an increment that may be a retry is stored under its operation ID";
     FloorsRemoveAll = 21, "floors_remove_all": "a counter reset removes only the increments that it observed";

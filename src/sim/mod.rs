@@ -227,6 +227,11 @@ fn settle(world: &mut World, options: &SimOptions) -> u64 {
     {
         world.violate("convergence", format!("the replicas diverged after converging: {message}"));
     }
+    if world.violation.is_none()
+        && let Err(message) = check::operation_ids::replicated(world)
+    {
+        world.violate("operation_ids", message);
+    }
     level_after_us.unwrap_or(0)
 }
 

@@ -459,6 +459,11 @@ impl Oracle {
         self.minted(op_id).count() > 1 && self.minted(op_id).any(|(_, node)| forgot(node))
     }
 
+    /// Returns true if the dot was lost from every disk that held it.
+    pub(crate) fn is_dot_lost(&self, dot: GlobalDot) -> bool {
+        self.lost.contains(&dot)
+    }
+
     pub fn lost(&self) -> usize {
         self.lost.len()
     }

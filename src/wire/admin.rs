@@ -3,11 +3,12 @@
 //!
 //! Like all messages, they are encoded by position: a later release may only append variants.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::backup::{BackupReply, BackupRequest};
 use super::users::{UsersReply, UsersRequest};
-use crate::data::id::Partition;
+use crate::data::id::{Incarnation, NodeId, Partition};
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::{Command, CommandError, Record};
 
@@ -39,6 +40,20 @@ pub(crate) enum AdminRequest {
     Backup(BackupRequest),
     /// Lists or changes users. This needs an admin certificate, and a node that supports cluster version 7.
     Users(UsersRequest),
+    /// Asks whether the node holds no dot beyond the claim. This needs a node certificate and cluster version 7.
+    ConfirmDots(DotClaim),
+}
+
+/// A restarting node's statement of the dots that its previous incarnation has allocated.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct DotClaim {
+    /// The revision of the cluster record from which the node took the list of members to ask.
+    pub epoch: u64,
+    pub incarnation: Incarnation,
+    /// For each partition, the counter of the last allocated dot, or 0 if there is none.
+    pub last_counters: Vec<u64>,
+    /// The node's causal context of each partition in which it has applied such a dot, in the encoding of version 7.
+    pub contexts: Vec<(Partition, Bytes)>,
 }
 
 /// The answer to an [`AdminRequest`].
@@ -56,6 +71,10 @@ pub(crate) enum AdminReply {
     NotAdmin,
     Backup(BackupReply),
     Users(UsersReply),
+    /// `by` is the answering node if it confirms the [`DotClaim`].
+    DotsConfirmed {
+        by: Option<NodeId>,
+    },
 }
 
 /// One node's copy of the cluster record (agreed layout and protocol version), and its progress in a layout change.

@@ -22,6 +22,7 @@ mod backup;
 mod bad_input;
 mod command_line;
 mod commands;
+mod counters;
 mod damage;
 mod databases;
 mod doctor;

@@ -223,7 +223,7 @@ async fn stalled_node_drops_commands_of_disconnected_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_a_clean_shutdown_keeps_the_incarnation() {
+async fn only_a_clean_shutdown_keeps_the_incarnation_without_confirmation() {
     within(Duration::from_secs(60), async {
         let mut cluster = Cluster::start(2).await;
         let client = cluster.client().await;
@@ -236,7 +236,9 @@ async fn only_a_clean_shutdown_keeps_the_incarnation() {
         let client = cluster.client().await;
         assert_eq!(client.status(member.id).await.expect("it answers").incarnation, incarnation);
         cluster.kill(2).await;
+        cluster.stop(1).await;
         cluster.restart(2).await;
+        cluster.restart(1).await;
         let client = cluster.client().await;
         assert_ne!(client.status(member.id).await.expect("it answers").incarnation, incarnation);
         // A normal start must not log a warning.

@@ -11,6 +11,7 @@ use super::port::AdminCaller;
 use crate::data::id::Partition;
 use crate::host::clock;
 use crate::host::handle::Handle;
+use crate::host::incarnation::confirm_dots;
 use crate::host::options::NodeConfig;
 use crate::host::shared::LaneShared;
 use crate::node::replica::upper_bound;
@@ -77,6 +78,7 @@ impl AdminTask {
                 let link = caller.link.clone();
                 return self.handle.access().serve(&link, request, |reply| caller.reply(reply));
             }
+            AdminRequest::ConfirmDots(claim) => confirm_dots(&self.handle, &self.shared, &caller.link, claim).await,
             AdminRequest::Backup(request) => {
                 let link = caller.link.clone();
                 return self.handle.control().backups().ask(&self.handle, &link, request, |reply| caller.reply(reply));

@@ -127,6 +127,7 @@ impl Replica {
     pub fn reincarnate(&mut self, incarnation: Incarnation) {
         self.incarnation = incarnation;
         self.began_ms = None;
+        self.voids_run = true;
         for state in self.partitions.iter_mut().flatten() {
             state.spent = 0;
         }

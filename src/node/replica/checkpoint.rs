@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::keys::checkpoint_key;
+use super::resume::RUN_KEY;
 use super::type_filter::TypeFilter;
 use super::{PartitionState, Replica, STORED_BYTES_MAX, Turn, undecodable};
 use crate::data::clock::Hlc;
@@ -18,7 +19,7 @@ struct Checkpoint {
     seen: Context,
     log_start: Context,
     newest: Hlc,
-    /// The partition's flags: a bit set of [`RETRIES`], [`NOTHING_COUNTED`] and [`BOOTSTRAPPING`].
+    /// The partition's flags: a bit set of [`RETRIES`], [`NOTHING_COUNTED`], [`BOOTSTRAPPING`] and [`ID_GAP`].
     marks: u8,
     ends: bool,
     mixed: TypeFilter,
@@ -36,6 +37,8 @@ const RETRIES: u8 = 1;
 /// written before it existed reads as "may have counters".
 const NOTHING_COUNTED: u8 = 2;
 const BOOTSTRAPPING: u8 = 4;
+/// Checkpoint flag: the partition may hold writes without their operation IDs. Earlier releases ignore it.
+const ID_GAP: u8 = 8;
 
 impl Replica {
     /// Schedules the partition's checkpoint to be written in the current batch.
@@ -48,10 +51,19 @@ impl Replica {
 
     /// Adds the scheduled checkpoints to the current batch.
     pub(super) fn write_checkpoints(&mut self, turn: &mut Turn) {
+        // The checkpoints of a new incarnation do not record which dots the old one has allocated.
+        if std::mem::take(&mut self.voids_run) {
+            turn.delete(Space::Meta, RUN_KEY.to_vec());
+        }
         for partition in std::mem::take(&mut self.due) {
             let state = self.partitions[partition.0 as usize].as_deref_mut().expect("due only when loaded");
             state.checkpoint_due = false;
-            let marks = [(state.retries, RETRIES), (!state.counted, NOTHING_COUNTED), (state.novice, BOOTSTRAPPING)];
+            let marks = [
+                (state.retries, RETRIES),
+                (!state.counted, NOTHING_COUNTED),
+                (state.novice, BOOTSTRAPPING),
+                (self.id_gaps.contains_key(&partition), ID_GAP),
+            ];
             let checkpoint = Checkpoint {
                 seen: state.seen.clone(),
                 log_start: state.log_start.clone(),
@@ -77,12 +89,13 @@ fn decode_checkpoint(bytes: &[u8]) -> Result<Checkpoint, StoreError> {
 }
 
 /// Copies a partition's checkpoint, if it has one, into `state`. `incarnation` is the replica's current incarnation.
+/// Returns true if the partition may hold writes without their operation IDs.
 pub(super) fn restore(
     turn: &Turn,
     partition: Partition,
     incarnation: Incarnation,
     state: &mut PartitionState,
-) -> Result<(), StoreError> {
+) -> Result<bool, StoreError> {
     if let Some(bytes) = turn.get(Space::Meta, &checkpoint_key(partition))? {
         let checkpoint: Checkpoint = decode_checkpoint(&bytes)?;
         state.seen = checkpoint.seen;
@@ -99,8 +112,9 @@ pub(super) fn restore(
         if checkpoint.spent_incarnation == incarnation {
             state.spent = checkpoint.spent;
         }
+        return Ok(checkpoint.marks & ID_GAP != 0);
     }
-    Ok(())
+    Ok(false)
 }
 
 /// Decodes a raw checkpoint record, for tools and tests that inspect a store. Returns the partition, the timestamp

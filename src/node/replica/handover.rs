@@ -141,7 +141,19 @@ impl Replica {
         let state = self.state(turn, partition)?;
         state.promised = state.promised.max(handover.promised);
         state.dropped = state.dropped.max(handover.dropped);
-        for (op_id, dot, tally) in handover.operations.iter().copied() {
+        self.schedule_checkpoint(partition);
+        self.store_operations(turn, partition, &handover.operations)
+    }
+
+    /// Adds another node's stored operation IDs to this replica's.
+    pub(crate) fn store_operations(
+        &mut self,
+        turn: &mut Turn,
+        partition: Partition,
+        operations: &[Operation],
+    ) -> Result<(), StoreError> {
+        let state = self.state(turn, partition)?;
+        for (op_id, dot, tally) in operations.iter().copied() {
             let key = op_key(partition, op_id);
             let stored = turn.get(Space::Meta, &key)?.map(|bytes| decode::<Known>(&bytes, "an operation id"));
             // The record that a running total contains the operation prevents a retry from counting again.
@@ -150,7 +162,6 @@ impl Replica {
                 state.op_first_ms = state.op_first_ms.min(op_id.wall_ms());
             }
         }
-        self.schedule_checkpoint(partition);
         Ok(())
     }
 

@@ -49,6 +49,7 @@ pub(crate) mod probe;
 pub mod read;
 pub mod recent_ops;
 mod replaced;
+pub(crate) mod resume;
 pub(crate) mod score_index;
 mod score_read;
 mod small_object;
@@ -115,12 +116,17 @@ pub struct Replica {
     /// here. They are kept so that a retry reports the same entries to the coordinator for removal. `None` means that
     /// the write lost to a newer value. A write that replaced nothing is not in the map.
     resets: BTreeMap<OpId, Option<Counted>>,
+    /// The partitions that may hold writes without their operation IDs (see `shard::operation_sync`). The number grows
+    /// with each such write.
+    pub(super) id_gaps: BTreeMap<Partition, u64>,
     /// The total number of log entries in all loaded partitions.
     pub log_entries: u64,
     log_size: LogSize,
     /// Set if the store is missing writes of its own incarnation, after data loss or after discarding a partition to
     /// fetch it again. The node must then switch to a new incarnation.
     pub amnesia: bool,
+    /// True if the current batch must delete the run record, so that no restart resumes the abandoned incarnation.
+    voids_run: bool,
     /// The latest monotonic time passed to this replica, in microseconds. Operation IDs loaded from the log enter the
     /// cache of recent operations with this as their insertion time.
     pub now_us: u64,
@@ -149,9 +155,11 @@ impl Replica {
             bookmarks: Bookmarks::default(),
             due: BTreeSet::new(),
             resets: BTreeMap::new(),
+            id_gaps: BTreeMap::new(),
             log_entries: 0,
             log_size: LogSize::new(partitions),
             amnesia: false,
+            voids_run: false,
             now_us: 0,
             began_ms: None,
             planted: InjectedBug::None,

@@ -42,6 +42,24 @@ impl Replica {
         self.recent.forget(now_us.saturating_sub(keep_us));
     }
 
+    /// Durably records that the partition has received a write whose operation ID may not have come with it.
+    pub(super) fn open_id_gap(&mut self, partition: Partition) {
+        if self.planted == InjectedBug::OperationsNotFetched {
+            return;
+        }
+        let gap = self.id_gaps.entry(partition).or_default();
+        *gap += 1;
+        if *gap == 1 {
+            self.schedule_checkpoint(partition);
+        }
+    }
+
+    /// Records that the replica has fetched the partition's operation IDs from all other holders.
+    pub(crate) fn close_id_gap(&mut self, partition: Partition) {
+        self.id_gaps.remove(&partition);
+        self.schedule_checkpoint(partition);
+    }
+
     /// Records the operation ID of a dot that was applied without one, because read repair delivered its row first.
     pub(super) fn attach_op_id(
         &mut self,
@@ -52,7 +70,9 @@ impl Replica {
         entry: &LogEntry,
     ) -> Result<(), StoreError> {
         let Some(op_id) = entry.op_id else { return Ok(()) };
-        if self.known_op(turn, partition, op_id)?.is_some() {
+        // An ID that is only in memory would not last for the whole window.
+        let is_missing = entry.remember && turn.get(Space::Meta, &op_key(partition, op_id))?.is_none();
+        if !is_missing && self.known_op(turn, partition, op_id)?.is_some() {
             return Ok(());
         }
         let at = log_key(partition, dot);

@@ -242,6 +242,8 @@ impl Replica {
         // Reads that are in flight restart, because their local rows do not match the new causal context.
         state.forgotten += 1;
         gc::load(turn, partition, state)?;
+        // The sender may still have been fetching operation IDs.
+        self.open_id_gap(partition);
         self.apply_own_writes(turn, now, partition, own)
     }
 

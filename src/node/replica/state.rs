@@ -149,7 +149,9 @@ impl Replica {
     /// Reads a partition's state. Returns it with the approximate bytes of the partition's log.
     fn load(&mut self, turn: &Turn, partition: Partition, part: LogPart) -> Result<(PartitionState, u64), StoreError> {
         let mut state = PartitionState::default();
-        checkpoint::restore(turn, partition, self.incarnation, &mut state)?;
+        if checkpoint::restore(turn, partition, self.incarnation, &mut state)? {
+            self.id_gaps.insert(partition, 1);
+        }
         let skipped = if part == LogPart::Recent { old_entries(turn, partition, &state)? } else { Vec::new() };
         let (mut failure, mut bytes) = (None, 0);
         let (recent, now_us) = (&mut self.recent, self.now_us);

@@ -100,6 +100,10 @@ impl Replica {
             if known {
                 self.attach_op_id(turn, now, partition, entry.dot, &noted)?;
             } else {
+                // The peer may itself have received the write as a row.
+                if noted.puts && noted.op_id.is_none() {
+                    self.open_id_gap(partition);
+                }
                 self.log_dot(turn, now, partition, entry.dot, &noted)?;
             }
             self.deduplicate_entry(turn, now, partition, entry.dot, &noted, again)?;
@@ -232,7 +236,7 @@ impl Replica {
     ///
     /// Anti-entropy would never forward the row if its dots were in no causal context. Adding them is safe because a
     /// mutation writes at most one row, and the row lists the dots that the mutation removed. The new log entries have
-    /// no operation ID until the original entries arrive.
+    /// no operation ID, so the shard fetches the IDs separately.
     fn adopt(
         &mut self,
         turn: &mut Turn,
@@ -259,6 +263,7 @@ impl Replica {
             let (key, paths) = (key.clone(), vec![path.clone()]);
             let entry = LogEntry { key, paths, removes, puts: true, op_id: None, remember: false, tally: false, made };
             self.log_dot(turn, now, partition, dot, &entry)?;
+            self.open_id_gap(partition);
         }
         self.deduplicate_row(turn, now, partition, key, path)
     }
@@ -441,6 +446,7 @@ impl Replica {
         }
         // Dots received as rows have no complete entry in this log, so a peer that lacks them needs a full sync too.
         self.advance_log_start(turn, partition, seen)?;
+        self.open_id_gap(partition);
         let state = self.state(turn, partition)?;
         state.seen.join(seen);
         state.unsure = left;

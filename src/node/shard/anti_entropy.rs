@@ -108,7 +108,7 @@ impl Shard {
                 }
             }
             if state.novice || state.behind || state.tail_lost {
-                let all = self.has_caught_up(partition, state, false);
+                let all = self.has_caught_up(partition, state, false) && !self.awaits_operations(partition);
                 caught_up.extend((all || self.has_caught_up(partition, state, true)).then_some((partition, all)));
             }
             if state.log_entries > 0 {
@@ -137,6 +137,7 @@ impl Shard {
         let replica = &self.replica;
         self.anti_entropy.end_round(is_in, |partition| Some(replica.loaded(partition)?.seen.clone()));
         self.pull_next(now, turn, out)?;
+        self.review_id_gaps(now);
         if self.part == 0 {
             self.anti_entropy.end_all();
             self.run_maintenance(now, turn, out)?;

@@ -376,6 +376,8 @@ impl Shard {
                 if asked.is_some_and(|(about, node, _)| (about, node) == (partition, from)) {
                     self.take_holder_state(now, from, partition, *state, turn, out)?;
                     self.ask_holders(now, turn, out)?;
+                } else {
+                    self.handle_operations(now, from, partition, ticket, *state, turn)?;
                 }
             }
         }

@@ -14,6 +14,7 @@
 //! | `anti_entropy` | sends reports, pulls logs, runs full syncs and read repair, trims the log |
 //! | `handoff` | delivers and offloads hints |
 //! | `handover` | moves partitions to their new owners during a layout change |
+//! | `operation_sync` | fetches the operation IDs of writes that arrived as rows |
 //! | `snapshots` | sends and installs whole partitions as tables |
 //! | `steps` | divides background work into steps for the scheduler |
 //! | `gc` | agrees on GC watermarks, collects garbage and fences members |
@@ -25,6 +26,7 @@ mod dispatch;
 mod gc;
 mod handoff;
 mod handover;
+mod operation_sync;
 mod outage;
 mod read_contexts;
 mod scans;
@@ -63,6 +65,7 @@ use anti_entropy::ROUND_PARTS;
 use handoff::{Deliveries, Offload};
 use handover::Handover;
 pub(crate) use handover::Progress;
+use operation_sync::OperationSync;
 use scans::PendingScan;
 use snapshots::Snapshots;
 pub(crate) use snapshots::{Job, Outcome};
@@ -120,6 +123,7 @@ pub struct Shard {
     snapshots: Snapshots,
     scans: BTreeMap<Ticket, PendingScan>,
     handover: Handover,
+    operation_sync: OperationSync,
     deliveries: Deliveries,
     /// Hints being sent to a partition's other owners in place of the intended one, by the hint's storage key.
     offloads: BTreeMap<Vec<u8>, Offload>,
@@ -212,6 +216,7 @@ impl Shard {
             snapshots: Snapshots::default(),
             scans: BTreeMap::new(),
             handover: Handover::default(),
+            operation_sync: OperationSync::default(),
             deliveries: Deliveries::default(),
             offloads: BTreeMap::new(),
             offload_tickets: BTreeMap::new(),

@@ -38,7 +38,8 @@ pub struct ShardStatus {
     /// Number of dots that this replica is known to lack, from its peers' reports and from the gaps in its causal
     /// contexts, summed over partitions.
     pub behind: u64,
-    /// Number of partitions for which at least one other owner has not yet reported its causal context.
+    /// Number of partitions for which at least one other owner has not yet reported its causal context, or the
+    /// operation IDs that this replica has asked for.
     pub unheard: u64,
     /// Number of requests that this shard is coordinating.
     pub under_way: u64,
@@ -92,7 +93,7 @@ impl Shard {
             status.garbage += state.garbage;
             status.unsure += u64::from(state.unsure);
             status.due += u64::from(self.replica.has_due(partition, self.replica.clock.last().wall_ms()));
-            let (mut behind, mut unheard) = (0, false);
+            let (mut behind, mut unheard) = (0, self.awaits_operations(partition));
             for peer in self.view.owners(partition).filter(|peer| *peer != self.options.me) {
                 behind = behind.max(self.anti_entropy.known_missing(peer, partition, &state.seen));
                 let lag = status.peer_lag.entry(peer).or_insert(0);

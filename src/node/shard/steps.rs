@@ -24,11 +24,12 @@ enum Task {
     ReadRepair,
     Hints,
     Handover,
+    Operations,
     Snapshots,
 }
 
 impl Task {
-    const ALL: [Task; 11] = [
+    const ALL: [Task; 12] = [
         Task::Round,
         Task::Scrub,
         Task::Collect,
@@ -39,6 +40,7 @@ impl Task {
         Task::ReadRepair,
         Task::Hints,
         Task::Handover,
+        Task::Operations,
         Task::Snapshots,
     ];
 
@@ -46,7 +48,7 @@ impl Task {
         match self {
             Task::Round | Task::Pulls | Task::LeftoverRows | Task::ReadRepair => Work::CatchUp,
             Task::Hints => Work::Hints,
-            Task::Handover | Task::Snapshots => Work::Transfer,
+            Task::Handover | Task::Operations | Task::Snapshots => Work::Transfer,
             Task::Collect | Task::Sweep | Task::Trim => Work::Cleanup,
             Task::Scrub => Work::Scrub,
         }
@@ -106,6 +108,7 @@ impl Shard {
             Task::ReadRepair => self.read_repairs.due_us(),
             Task::Hints => self.deliveries.due_us.map(|due_us| due_us.max(self.transfer_at_us)),
             Task::Handover => self.handover.step_at_us,
+            Task::Operations => self.operation_sync.step_at_us.map(|due_us| due_us.max(self.transfer_at_us)),
             Task::Snapshots => self.snapshots.step_at_us,
         };
         due_us.unwrap_or(u64::MAX)
@@ -129,6 +132,7 @@ impl Shard {
             Task::ReadRepair => self.send_read_repairs(now, turn, out),
             Task::Hints => self.step_handoff(now, turn, out),
             Task::Handover => self.step_handover(now, turn, out),
+            Task::Operations => self.request_operations(now, turn),
             Task::Snapshots => {
                 self.step_snapshots(now);
                 self.pull_next(now, turn, out)

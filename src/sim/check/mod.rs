@@ -25,6 +25,7 @@ pub mod floors;
 pub(crate) mod late_writes;
 pub(crate) mod layouts;
 pub(crate) mod limiters;
+pub(crate) mod operation_ids;
 pub mod reads;
 pub mod receipts;
 pub mod registers;

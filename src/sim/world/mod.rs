@@ -11,6 +11,7 @@ mod control;
 mod disasters;
 mod events;
 mod faults;
+mod incarnations;
 mod lanes;
 mod network;
 mod nodes;
@@ -88,6 +89,8 @@ pub struct Node {
     lost_own_writes: bool,
     /// True if the disk records a clean shutdown.
     clean: bool,
+    /// Counts the power cuts of the node's machine.
+    boots: u64,
     /// Counts the node's starts. Events addressed to an earlier process are dropped.
     process: u64,
     paused_until: u64,
@@ -195,6 +198,7 @@ impl World {
                 incarnation: Incarnation(identity.draw()),
                 lost_own_writes: false,
                 clean: false,
+                boots: 0,
                 process: 0,
                 paused_until: 0,
                 up: vec![true; count],

@@ -4,9 +4,8 @@ use super::events::Event;
 use super::lanes::Lane;
 use super::{COLLECT_REST_US, World};
 use crate::data::clock::Now;
-use crate::data::id::{Incarnation, Partition, StoreId};
+use crate::data::id::{Partition, StoreId};
 use crate::data::op::{RequestError, Response};
-use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{Input, Outbox, ShardOptions};
 use crate::node::replica::Turn;
 use crate::node::scheduler::Budget;
@@ -26,16 +25,13 @@ impl World {
             .map(|of| of == at || self.now_us == 0 || self.is_reachable(at, of) || self.chaos.chance(100_000))
             .collect();
         let clean = std::mem::take(&mut self.nodes[at].clean);
-        if !clean && self.now_us > 0 && self.planted != InjectedBug::IncarnationResumed {
-            self.nodes[at].incarnation = Incarnation(self.identity.draw());
-            self.count("sim_incarnations_minted", 1);
-        }
         let stores: Vec<StoreId> = self.nodes.iter().map(|node| node.store).collect();
         let node = &mut self.nodes[at];
         node.stores = reality.iter().zip(stores).map(|(up, store)| if *up { store } else { StoreId(0) }).collect();
         node.up = reality;
         node.disk.set_broken(Broken::Nothing);
         self.start_control(at);
+        self.choose_incarnation(at, clean);
         let view = self.view_of(at);
         let now = self.now_of(at);
         let mut options = ShardOptions::new(self.nodes[at].id);
@@ -275,6 +271,7 @@ impl World {
         let unsynced = self.nodes[at].disk.unsynced();
         let keep = if self.chaos.chance(500_000) { 0 } else { self.chaos.below(unsynced as u64 + 1) as usize };
         self.nodes[at].disk.cut_power(keep);
+        self.nodes[at].boots += 1;
         self.ghost.forgot(at, Some((unsynced - keep) as u64), self.now_us);
         self.count("power_cut_batches_lost", (unsynced - keep) as u64);
         self.trace.line(|| format!("{:>10} {at} loses the last {} batches", self.now_us, unsynced - keep));

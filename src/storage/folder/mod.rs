@@ -13,8 +13,8 @@
 //!
 //! # When an incarnation may be resumed
 //!
-//! A node that has lost writes must not allocate the same dots again. So it resumes its previous incarnation only if
-//! the directory is exactly as that incarnation left it. The file `clean` is trusted only if:
+//! A node that has lost writes must not allocate the same dots again. So a shutdown counts as clean only if
+//! the directory is exactly as the node left it. The file `clean` is trusted only if:
 //! 1. Its checksum is valid and the previous start wrote it, according to the marker's start count.
 //! 2. The directory and the file are the ones it was written to: same device, inodes and file birth time, which
 //!    programs cannot set. A copied or moved directory fails this check, as does a restored backup, even if restored in
@@ -22,7 +22,7 @@
 //! 3. The store's files have the same names, lengths and inodes. A replaced or incomplete store fails this check.
 //!
 //! These checks cannot detect a whole disk rolled back to a snapshot taken while the node was stopped. Only the age of
-//! the shutdown reveals that, so [`Start::stopped_ms`] reports it and the caller resumes only after a very recent one.
+//! the shutdown reveals that, so [`Start::stopped_ms`] reports it and the caller asks its peers unless it is recent.
 //! Rejecting a valid marker only costs a new incarnation.
 
 mod restore;
@@ -104,7 +104,7 @@ pub struct DataFolder {
 /// Facts about the node's previous runs, read when its data directory is opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Start {
-    /// The incarnation that shut down cleanly and may be resumed. `None` means that the node needs a new one.
+    /// The incarnation that shut down cleanly and may be resumed. `None` after any other end.
     pub clean: Option<Incarnation>,
     /// The time of that clean shutdown in Unix milliseconds, or 0 if there was none.
     pub stopped_ms: u64,

@@ -1,0 +1,144 @@
+//! Fetches the operation IDs of writes that reached this replica without their log entries.
+//!
+//! An ID normally travels in the write's delta or log entry. A full sync or a read repair delivers only rows, and
+//! anti-entropy never sends the entry of a dot that the replica has. If the other owners then lost their disks, a retry
+//! would be applied a second time. So the replica records an *ID gap* for the partition, and the shard compares its
+//! stored IDs with those of every other holder.
+
+use std::collections::BTreeMap;
+
+use super::Shard;
+use crate::data::clock::Now;
+use crate::data::id::{NodeId, OpId, Partition};
+use crate::node::replica::{OPERATION_BYTES, Turn, operation_digests};
+use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
+use crate::storage::StoreError;
+use crate::wire::control::{HandoverBody, HandoverMessage, HandoverState};
+use crate::wire::message::Ticket;
+
+/// A request for a page of operation IDs is sent again if it gets no answer within this time.
+const TIMEOUT_US: u64 = 2_000_000;
+/// The maximum number of requests for operation IDs that a shard has in flight to one peer.
+const REQUESTS_MAX: usize = 8;
+
+/// One shard's comparisons of operation IDs.
+#[derive(Default)]
+pub(super) struct OperationSync {
+    comparisons: BTreeMap<Partition, BTreeMap<NodeId, Comparison>>,
+    /// The monotonic time at which the shard next looks for a page to request.
+    pub step_at_us: Option<u64>,
+}
+
+/// One pass over the operation IDs that one peer stores for one partition.
+struct Comparison {
+    /// The number of the partition's latest ID gap when the pass began. A later gap needs another pass.
+    gap: u64,
+    /// The start of the next page, or `None` if the pass is complete.
+    next: Option<OpId>,
+    /// The ticket of the request for that page. A repeated request keeps it, so that a slow answer still counts.
+    ticket: Option<Ticket>,
+    /// The monotonic time until which the shard waits for the answer.
+    waits_until_us: u64,
+}
+
+impl Comparison {
+    fn new(gap: u64) -> Self {
+        Self { gap, next: Some(OpId([0; 16])), ticket: None, waits_until_us: 0 }
+    }
+}
+
+impl Shard {
+    /// Returns the peers whose operation IDs this replica must still fetch to close the ID gap with the number `gap`.
+    fn operation_sources(&self, partition: Partition, gap: u64) -> impl Iterator<Item = NodeId> {
+        let (view, me) = (&self.view, self.options.me);
+        let comparisons = self.operation_sync.comparisons.get(&partition);
+        view.holders(partition).filter(move |peer| {
+            let comparison = comparisons.and_then(|comparisons| comparisons.get(peer));
+            *peer != me
+                && view.is_holder(partition, me)
+                && view.is_active(*peer)
+                && !self.fences.is_fenced(view, *peer)
+                && !comparison.is_some_and(|comparison| comparison.gap == gap && comparison.next.is_none())
+        })
+    }
+
+    /// Returns true if a live peer may store operation IDs of the partition that this replica has yet to fetch.
+    pub(super) fn awaits_operations(&self, partition: Partition) -> bool {
+        let has_source = |gap: &u64| self.operation_sources(partition, *gap).any(|peer| self.view.is_up(peer));
+        self.view.version() >= RECORD_VERSION && self.replica.id_gaps.get(&partition).is_some_and(has_source)
+    }
+
+    /// Closes the ID gaps that have no source left, and schedules the requests for the others. Protocol 5 has no such
+    /// request, so gaps stay open until the cluster is finalized.
+    pub(super) fn review_id_gaps(&mut self, now: Now) {
+        if self.replica.id_gaps.is_empty() || self.view.version() < RECORD_VERSION {
+            return;
+        }
+        let gaps = self.replica.id_gaps.iter();
+        let closed = gaps.filter(|(partition, gap)| self.operation_sources(**partition, **gap).next().is_none());
+        for partition in closed.map(|(partition, _)| *partition).collect::<Vec<_>>() {
+            self.replica.close_id_gap(partition);
+            self.operation_sync.comparisons.remove(&partition);
+        }
+        self.operation_sync.step_at_us.get_or_insert(now.mono_us);
+    }
+
+    /// Returns a partition, its latest ID gap and a peer from which a page of operation IDs may be requested now.
+    fn next_operation_source(&self, now: Now) -> Option<(Partition, u64, NodeId)> {
+        let mut in_flight: BTreeMap<NodeId, Vec<Partition>> = BTreeMap::new();
+        for (partition, comparisons) in &self.operation_sync.comparisons {
+            for (peer, _) in comparisons.iter().filter(|(_, comparison)| now.mono_us < comparison.waits_until_us) {
+                in_flight.entry(*peer).or_default().push(*partition);
+            }
+        }
+        self.replica.id_gaps.iter().find_map(|(partition, gap)| {
+            let has_capacity = |asked: &Vec<Partition>| asked.len() < REQUESTS_MAX && !asked.contains(partition);
+            let is_ready = |peer: &NodeId| self.view.is_up(*peer) && in_flight.get(peer).is_none_or(has_capacity);
+            Some((*partition, *gap, self.operation_sources(*partition, *gap).find(is_ready)?))
+        })
+    }
+
+    /// Requests one page of operation IDs, if one is due.
+    pub(super) fn request_operations(&mut self, now: Now, turn: &Turn) -> Result<(), StoreError> {
+        let source = self.next_operation_source(now);
+        self.operation_sync.step_at_us = source.map(|_| now.mono_us);
+        let Some((partition, gap, peer)) = source else { return Ok(()) };
+        let comparisons = self.operation_sync.comparisons.entry(partition).or_default();
+        let comparison = comparisons.entry(peer).or_insert_with(|| Comparison::new(gap));
+        if comparison.next.is_none() {
+            *comparison = Comparison::new(gap);
+        }
+        comparison.waits_until_us = now.mono_us + TIMEOUT_US;
+        let ticket = *comparison.ticket.get_or_insert(self.next_ticket);
+        self.next_ticket += 1;
+        let body = match comparison.next {
+            Some(from) if self.view.version() >= SNAPSHOTS_VERSION => {
+                HandoverBody::Compare(operation_digests(turn, partition, from, self.options.page_bytes)?)
+            }
+            operations_from => HandoverBody::Ask { durable: false, operations_from },
+        };
+        self.handover.sends.push((peer, HandoverMessage { partition, ticket, body }));
+        Ok(())
+    }
+
+    /// Stores a page of operation IDs, if it answers a request of [`Shard::request_operations`].
+    pub(super) fn handle_operations(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        partition: Partition,
+        ticket: Ticket,
+        mut page: HandoverState,
+        turn: &mut Turn,
+    ) -> Result<(), StoreError> {
+        let comparison = self.operation_sync.comparisons.get_mut(&partition).and_then(|all| all.get_mut(&from));
+        let Some(comparison) = comparison.filter(|comparison| comparison.ticket == Some(ticket)) else { return Ok(()) };
+        *comparison = Comparison { next: page.next_operation, ..Comparison::new(comparison.gap) };
+        self.operation_sync.step_at_us.get_or_insert(now.mono_us);
+        self.limit_rate(now, page.operations.len() * OPERATION_BYTES);
+        // With the ID of a write that it lacks, the replica would acknowledge a retry without holding its effect.
+        let seen = &self.replica.state(turn, partition)?.seen;
+        page.operations.retain(|(_, dot, _)| seen.contains(*dot));
+        self.replica.store_operations(turn, partition, &page.operations)
+    }
+}

@@ -1,0 +1,31 @@
+//! Checks that an operation ID is replicated as widely as its write: in an idle cluster, every owner stores each ID
+//! that another owner stores. Otherwise the loss of one disk would let a retry be applied a second time.
+//!
+//! IDs near the end of their window are exempt, and so are clusters at version 5, which cannot transfer IDs.
+
+use super::super::plan::Kind;
+use super::super::world::World;
+use super::floors;
+use crate::data::id::OpId;
+use crate::node::replica::stores_operation;
+use crate::ring::record::RECORD_VERSION;
+
+pub(crate) fn replicated(world: &World) -> Result<(), String> {
+    let view = world.placement();
+    if view.version() < RECORD_VERSION || world.plan.faults.iter().any(|fault| fault.kind == Kind::ClockLeap) {
+        return Ok(());
+    }
+    let latest_ms = world.true_ms() + world.plan.skew_ms + 1_000;
+    for call in world.history.calls.iter().filter(|call| call.request.remember) {
+        let is_kept = |op_id: &OpId| latest_ms < op_id.wall_ms() + world.plan.op_id_window_ms;
+        let Some(op_id) = call.request.op_id.filter(is_kept) else { continue };
+        let partition = world.partition_of(&call.request.key);
+        let owners = view.owners(partition).filter_map(|owner| world.number_of(owner));
+        let (with, without): (Vec<usize>, Vec<usize>) =
+            owners.partition(|node| floors::read(world, *node, |disk| stores_operation(disk, partition, op_id)));
+        if !with.is_empty() && !without.is_empty() && !world.ghost.is_lost(op_id) {
+            return Err(format!("the owners {without:?} lack the operation ID that {with:?} store for {call:?}"));
+        }
+    }
+    Ok(())
+}
