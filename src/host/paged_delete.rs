@@ -10,7 +10,10 @@ use crate::data::id::OpId;
 use crate::data::op::{Op, Reply, Request, RequestError, Response};
 use crate::host::clock;
 use crate::host::handle::Handle;
-use crate::wire::message::{Collection, PAGE_PLACES};
+use crate::wire::message::Collection;
+
+/// The number of members or fields in a page. A page's removal is one mutation, whose rows each owner reads with one scan.
+const PAGE_PLACES: u32 = 2_048;
 
 /// Runs the steps of a multi-step operation, one request at a time.
 pub trait StepExecutor: Sync {

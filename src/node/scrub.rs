@@ -73,6 +73,10 @@ pub struct Scrub {
     next_us: u64,
     pause_us: u64,
     report: ScrubStatus,
+    /// The Unix millisecond at which the next background scrub starts.
+    pub(super) next_pass_ms: u64,
+    /// True if that time or the position has changed since the shard stored them.
+    pub(super) is_unsaved: bool,
 }
 
 impl Scrub {
@@ -101,7 +105,24 @@ impl Scrub {
         self.next_partition();
     }
 
+    /// Moves a scrub that has just begun to the position and the `report` that an earlier process had reached.
+    pub(super) fn skip_to(&mut self, position: RowRange, report: ScrubStatus) {
+        self.report = ScrubStatus { running: self.report.running, ..report };
+        while self.range.as_ref().is_some_and(|range| range.partition < position.partition) {
+            self.next_partition();
+        }
+        if let Some(range) = self.range.as_mut().filter(|range| range.partition == position.partition) {
+            *range = position;
+        }
+    }
+
+    /// Returns the start of the first range that the running scrub has not compared yet.
+    pub(super) fn position(&self) -> Option<&RowRange> {
+        self.range.as_ref()
+    }
+
     fn next_partition(&mut self) {
+        self.is_unsaved |= self.report.running;
         self.range = self.queue.pop_front().map(|partition| RowRange { partition, from: Bytes::new() });
         (self.tries, self.mismatches) = (0, 0);
         if self.range.is_none() {
@@ -200,6 +221,7 @@ impl Scrub {
             return None;
         }
         self.report.rows += comparison.rows;
+        self.is_unsaved = true;
         (self.tries, self.mismatches) = (0, 0);
         self.next_us = now_us + self.pause_us;
         if differing.is_empty() {

@@ -143,6 +143,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("moved_over_total", "misplaced writes relocated to the correct TTL generation"),
     ("objects_read_total", "keys read from the store"),
     ("objects_remembered_total", "keys found in the object cache"),
+    ("prefetches_total", "requests and peer messages that waited while another thread loaded their rows"),
     ("op_ids_forgotten_total", "operation IDs dropped after their deduplication window"),
     ("page_bytes_received_total", "bytes received in pages of full syncs, replication logs and operation IDs"),
     ("partitions_released_total", "copies of partitions deleted after their new owners had stored them"),

@@ -20,6 +20,7 @@
 mod access;
 mod backup;
 mod bad_input;
+mod cold_reads;
 mod command_line;
 mod commands;
 mod counters;

@@ -362,7 +362,7 @@ impl Lane {
         if is_poll_due { self.start_large_reads(now, turn, out) } else { Ok(()) }
     }
 
-    fn is_half_full(&self) -> bool {
+    pub(super) fn is_half_full(&self) -> bool {
         self.taken >= BATCH_INPUTS_MAX / 2 || clock::mono_us().saturating_sub(self.began_us) >= BATCH_US_MAX / 2
     }
 

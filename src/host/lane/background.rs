@@ -21,9 +21,14 @@ use crate::wire::snapshot::SnapshotBody;
 /// time is not measured, so the budget is charged for background messages by size.
 const NETWORK_BYTES_PER_US: usize = 400;
 
-/// The result of work that a lane started outside its batches: a job on its worker thread, or an fsync.
+/// The result of work that a lane started outside its batches: a job on its worker thread, a load or an fsync.
 pub(super) enum Done {
     Job(Outcome),
+    /// The rows of the parked input `number` are cached. `has_waited` is true if they came from the disk.
+    Load {
+        number: u64,
+        has_waited: bool,
+    },
     Sync(Result<(), StoreError>),
 }
 
@@ -34,7 +39,7 @@ pub(super) struct Background {
     pub parked: Parked<Output>,
     /// The queue of the worker thread, which starts with the first job.
     jobs: Option<Sender<Job>>,
-    done_sender: UnboundedSender<Done>,
+    pub done_sender: UnboundedSender<Done>,
     pub done: UnboundedReceiver<Done>,
     /// The number of requests that have finished in the current batch, and the sum of their latencies.
     requests: (u64, u64),
@@ -205,9 +210,10 @@ impl Lane {
         }
     }
 
-    /// Handles the end of a job or of an fsync.
+    /// Handles the end of a job, a load or an fsync.
     pub(super) fn take_done(&mut self, done: Done) {
         match done {
+            Done::Load { number, has_waited } => self.finish_load(number, has_waited),
             _ if self.failed.is_some() => {}
             Done::Job(outcome) => self.defer(Work::Transfer, Deferred::Outcome(outcome), 0, clock::mono_us()),
             Done::Sync(Ok(())) => {

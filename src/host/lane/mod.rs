@@ -2,7 +2,7 @@
 //!
 //! A lane runs on the network's threads, so an input is usually handled on the thread that read it. The lane yields
 //! before each batch to let other ready tasks enqueue their inputs, which makes batches large under load and short
-//! otherwise. Calls that can block for long (an fsync, a write stall) move to a blocking thread.
+//! otherwise. Calls that can block for long (an fsync, a write stall, a disk read) move to a blocking thread.
 //!
 //! Background work runs between those batches, in short slices that the node's budget allows (`background`).
 //!
@@ -12,8 +12,10 @@
 
 mod admit;
 mod background;
+mod key_queues;
 mod observer;
 mod outbound;
+mod prefetch;
 mod worker;
 
 use std::pin::Pin;
@@ -27,7 +29,7 @@ use tokio::time::{Instant, Sleep};
 
 use crate::data::clock::Now;
 use crate::data::id::NodeId;
-use crate::data::op::{RequestError, Response};
+use crate::data::op::{RequestError, Response, ScanRequest};
 use crate::host::blocking::end_process;
 use crate::host::clock;
 use crate::host::control::ControlPort;
@@ -50,6 +52,7 @@ use crate::wire::trace::TracedTicket;
 use admit::{Admission, EXPIRED, RunningRequest};
 use background::Background;
 use observer::{Cause, Observer};
+use prefetch::{Prefetch, Waiting};
 
 /// Limits on the inputs (each peer message counts as one) and the duration of a batch. They bound latency: no input is
 /// answered until the whole batch is done, and other tasks on the thread also wait for it.
@@ -147,6 +150,7 @@ pub struct Lane {
     timer: Timer,
     admission: Admission,
     background: Background,
+    prefetch: Prefetch,
     replies: FastMap<u64, RunningRequest>,
     scans: FastMap<u64, ScanReplyTo>,
     next: u64,
@@ -177,6 +181,7 @@ impl Lane {
             inputs,
             timer: Timer::new(),
             admission: Admission::new(sender.requests.clone()),
+            prefetch: Prefetch::new(),
             replies: FastMap::default(),
             scans: FastMap::default(),
             next: 0,
@@ -260,6 +265,7 @@ impl Lane {
                 None if !self.unsent.is_empty() => 0,
                 None => self.shard.deadlines_due_us().min(self.admission.poll_timeout()),
             };
+            let due_us = due_us.min(self.prefetch.parked.due_us());
             if due_us <= now_us {
                 return Some(Wake::Timer);
             }
@@ -372,6 +378,7 @@ impl Lane {
         if self.failed.is_none() && result.is_ok() {
             result = self.admit_waiting(now, &mut turn, &mut out);
         }
+        result = result.and_then(|()| self.resume_due(now, &mut turn, &mut out));
         if result.is_ok()
             && let Some(incoming) = self.rest.take()
         {
@@ -387,9 +394,10 @@ impl Lane {
             && !stop
             && let Some(next) = input.take()
         {
+            result = self.resume_before(now, &next, &mut turn, &mut out);
             match next {
                 LaneInput::Stop => stop = true,
-                other => result = self.handle_input(now, other, &mut turn, &mut out),
+                other => result = result.and_then(|()| self.handle_input(now, other, &mut turn, &mut out)),
             }
             if !self.inputs.is_empty() && !self.is_batch_full(&turn) {
                 input = self.inputs.try_recv().ok();
@@ -410,6 +418,7 @@ impl Lane {
     /// Returns true if the current batch has reached one of its limits.
     fn is_batch_full(&self, turn: &Turn) -> bool {
         self.taken >= BATCH_INPUTS_MAX
+            || self.prefetch.parked.is_over_limit()
             || turn.bytes() >= BATCH_BYTES_MAX
             || clock::mono_us().saturating_sub(self.began_us) >= BATCH_US_MAX
     }
@@ -430,6 +439,12 @@ impl Lane {
                 continue;
             }
             self.taken += 1;
+            if let Some(miss) = self.find_message_miss(from, &message) {
+                let single =
+                    Incoming { messages: vec![message].into_iter(), traced: incoming.traced.clone(), ..incoming };
+                self.park(miss, Waiting::Message(single), incoming.bytes_each);
+                continue;
+            }
             let (traced, times) = (incoming.traced.as_deref(), (incoming.arrived_us, now.mono_us));
             let trace = self.observer.as_mut().and_then(|it| it.receive(from, &message.body, traced, times, out));
             if let Some(cause) = &self.failed {
@@ -491,7 +506,13 @@ impl Lane {
             return Ok(());
         }
         match input {
-            LaneInput::Request { request, reply, .. } => {
+            LaneInput::Request { request, reply, bytes } => {
+                if let Some(miss) =
+                    self.find_miss(Some(&request.key), |shard| shard.replica().request_extents(&request))
+                {
+                    self.park(miss, Waiting::Request(request, reply), bytes);
+                    return Ok(());
+                }
                 if self.shared.disk.low.load(Ordering::Relaxed) && request.op.asks_for_room() {
                     self.refuse_client(now, reply, DISK_LOW);
                     return Ok(());
@@ -505,16 +526,13 @@ impl Lane {
                 let left = Input::Left(left.collect());
                 self.shard.handle(now, left, turn, out)
             }
-            LaneInput::Scan { mut scan, reply } => {
-                let waited_us = reply.waited_us(self.inputs.last_arrived_us(), now.mono_us);
-                if reply.is_gone() || waited_us > 0 && waited_us >= scan.timeout_us {
-                    reply.answer(Err(RequestError::Overloaded(format!("{}: {EXPIRED}", self.shared.name))));
+            LaneInput::Scan { scan, reply } => {
+                let arrived_us = self.inputs.last_arrived_us();
+                if let Some(miss) = self.find_miss(None, |shard| shard.scan_extents(&scan)) {
+                    self.park(miss, Waiting::Scan(scan, reply, arrived_us), 0);
                     return Ok(());
                 }
-                scan.timeout_us -= waited_us;
-                let ticket = self.ticket();
-                self.scans.insert(ticket, reply);
-                self.shard.handle(now, Input::Scan { ticket, scan }, turn, out)
+                self.start_scan(now, scan, reply, arrived_us, turn, out)
             }
             LaneInput::Messages { from, messages, bytes } => {
                 let Attachment { epoch, handover, traced, contexts } = self.inputs.take_attachment();
@@ -547,6 +565,26 @@ impl Lane {
             // Both are handled by the code above.
             LaneInput::Status(_) | LaneInput::Stop => Ok(()),
         }
+    }
+
+    fn start_scan(
+        &mut self,
+        now: Now,
+        mut scan: ScanRequest,
+        reply: ScanReplyTo,
+        arrived_us: u64,
+        turn: &mut Turn,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        let waited_us = reply.waited_us(arrived_us, now.mono_us);
+        if reply.is_gone() || waited_us > 0 && waited_us >= scan.timeout_us {
+            reply.answer(Err(RequestError::Overloaded(format!("{}: {EXPIRED}", self.shared.name))));
+            return Ok(());
+        }
+        scan.timeout_us -= waited_us;
+        let ticket = self.ticket();
+        self.scans.insert(ticket, reply);
+        self.shard.handle(now, Input::Scan { ticket, scan }, turn, out)
     }
 
     /// Handles a store failure: discards the batch's output and fails every request in flight.

@@ -29,9 +29,13 @@ impl ReplicaRows {
 
 /// Merges the owners' rows, then applies the hinted mutations that no owner has seen.
 pub fn join(held: &[(NodeId, ReplicaRows)], hinted: &[Delta], scope: &Scope) -> Object {
-    let mut parts = held.iter().map(|(_, held)| held.clone());
-    let mut sum = parts.next().unwrap_or(ReplicaRows { rows: BTreeMap::new(), context: Context::default() });
+    let mut parts = held.iter().map(|(_, held)| held);
+    let mut sum = parts.next().cloned().unwrap_or(ReplicaRows { rows: BTreeMap::new(), context: Context::default() });
     for part in parts {
+        if part.rows == sum.rows {
+            sum.context.join(&part.context);
+            continue;
+        }
         let mut rows = BTreeMap::new();
         let paths: Vec<Path> = sum.rows.keys().chain(part.rows.keys()).cloned().collect();
         for path in paths {
@@ -87,7 +91,7 @@ pub fn repair(held: &ReplicaRows, merged: &Object) -> Vec<RepairRow> {
 /// removed.
 pub fn surplus(held: &[(NodeId, ReplicaRows)], merged: &Object) -> Vec<Effect> {
     let mut gone: BTreeMap<&Path, Vec<Dot>> = BTreeMap::new();
-    for (path, row) in held.iter().flat_map(|(_, held)| &held.rows) {
+    for (path, row) in held.iter().filter(|(_, held)| held.rows != merged.rows).flat_map(|(_, held)| &held.rows) {
         let kept = merged.rows.get(path).map(Row::removable).unwrap_or_default();
         if path.component == Component::Register {
             continue;

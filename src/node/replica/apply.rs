@@ -102,8 +102,10 @@ impl Replica {
                 continue;
             }
             let dead = state.dead.contains(&mutation.dot) && self.planted != InjectedBug::DeadForgotten;
+            let mut stored = super::bulk_removal::stored_rows(turn, &prefix, &mutation.effects)?.into_iter();
             for effect in &mutation.effects {
-                let newer = self.apply_effect(turn, partition, &prefix, mutation.dot, effect, dead)?;
+                let stored = stored.next().flatten();
+                let newer = self.apply_effect(turn, partition, &prefix, mutation.dot, effect, stored, dead)?;
                 outcome.newer = outcome.newer.max(newer.filter(|_| Some(effect.path.component) != except));
             }
             let entry = entry();
@@ -183,6 +185,7 @@ impl Replica {
         Ok(newest)
     }
 
+    /// Applies one effect. `stored` is its row, if the caller has read it.
     #[allow(clippy::too_many_arguments)]
     fn apply_effect(
         &mut self,
@@ -191,6 +194,7 @@ impl Replica {
         prefix: &[u8],
         dot: Dot,
         effect: &Effect,
+        stored: Option<Row>,
         dead: bool,
     ) -> Result<Option<Stamp>, StoreError> {
         let at = row_key(prefix, &effect.path);
@@ -200,7 +204,7 @@ impl Replica {
             && (self.planted == InjectedBug::BlindBelowNewest
                 || effect.put.as_ref().and_then(Put::stamp).is_some_and(|stamp| stamp.hlc > state.newest))
             && matches!(effect.put, Some(Put::Register { .. } | Put::Deadline { .. }));
-        let before = if blind { None } else { self.fetch_row(turn, &at)? };
+        let before = if blind || stored.is_some() { stored } else { self.fetch_row(turn, &at)? };
         if matches!(effect.put, Some(Put::Retried { .. })) {
             self.mark_retries(partition);
         }

@@ -29,11 +29,13 @@
 mod aliases;
 mod allocate;
 mod apply;
+mod bulk_removal;
 mod checkpoint;
 mod context_digest;
 mod counter_dedup;
 pub mod digest;
 pub(crate) mod expired;
+mod extents;
 pub mod gc;
 mod handover;
 mod keys;

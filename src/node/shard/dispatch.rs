@@ -177,7 +177,9 @@ impl Shard {
                 let is_behind = self.replica.as_of(turn, now, partition)?.is_behind();
                 let mine = &self.replica.state(turn, partition)?.seen;
                 let digest = if *mine == seen && !is_behind && self.view.is_holder(partition, self.options.me) {
-                    Replica::sum_between(turn, partition, first, to.as_ref(), standing, wall_ms)?
+                    let sum =
+                        |turn: &Turn| Replica::sum_between(turn, partition, first, to.as_ref(), standing, wall_ms);
+                    super::scrub::read_once(turn, partition, sum)?
                 } else {
                     None
                 };

@@ -19,18 +19,21 @@
 //! | `steps` | divides background work into steps for the scheduler |
 //! | `gc` | agrees on GC watermarks, collects garbage and fences members |
 //! | `scrub` | compares stored rows with the other owners |
-//! | `scans` | lists the keys of a partition |
+//! | `scrub_schedule` | keeps the scrub's position across restarts |
+//! | `scans`, `key_listing` | list the keys of a partition |
 
 mod anti_entropy;
 mod dispatch;
 mod gc;
 mod handoff;
 mod handover;
+mod key_listing;
 mod operation_sync;
 mod outage;
 mod read_contexts;
 mod scans;
 mod scrub;
+mod scrub_schedule;
 mod snapshots;
 mod status;
 mod steps;
@@ -122,6 +125,7 @@ pub struct Shard {
     pub(crate) log_bytes_max: u64,
     snapshots: Snapshots,
     scans: BTreeMap<Ticket, PendingScan>,
+    key_lister: key_listing::KeyLister,
     handover: Handover,
     operation_sync: OperationSync,
     deliveries: Deliveries,
@@ -215,6 +219,7 @@ impl Shard {
             log_bytes_max: LOG_BYTES_MAX / u64::from(options.lanes),
             snapshots: Snapshots::default(),
             scans: BTreeMap::new(),
+            key_lister: key_listing::KeyLister::new(options.objects_bytes / 8),
             handover: Handover::default(),
             operation_sync: OperationSync::default(),
             deliveries: Deliveries::default(),
@@ -232,6 +237,7 @@ impl Shard {
             options,
         };
         shard.plan_handover(now, turn)?;
+        shard.load_scrub(now, turn)?;
         Ok(shard)
     }
 
@@ -341,9 +347,20 @@ impl Shard {
         &self.options
     }
 
+    pub(crate) fn replica(&self) -> &Replica {
+        &self.replica
+    }
+
+    /// Counts an input that the host has parked in order to load its rows.
+    pub(crate) fn count_prefetch(&mut self) {
+        self.stats.add("prefetches_total", 1);
+    }
+
     /// Ends a batch. Call it once after the batch's last input and before the commit.
     pub fn finish(&mut self, turn: &mut Turn, out: &mut Outbox) {
         self.apply_scan_lookups(out);
+        self.key_lister.finish(turn);
+        self.save_scrub(turn);
         self.replica.finish(turn);
     }
 
@@ -436,3 +453,6 @@ pub fn run_turn(
     }
     Ok(out)
 }
+
+#[cfg(test)]
+mod tests;

@@ -32,6 +32,15 @@ impl Shard {
         self.replica.context_digest(partition).filter(|_| self.view.is_holder(partition, self.options.me))
     }
 
+    /// Returns true if the read with this ticket came with the digest of this replica's causal context.
+    pub(crate) fn can_confirm(&mut self, from: NodeId, partition: Partition, ticket: Ticket) -> bool {
+        let received = self.received_contexts.as_ref().filter(|(sender, _)| *sender == from);
+        let theirs = received.and_then(|(_, contexts)| {
+            Some(contexts[contexts.binary_search_by_key(&ticket, |context| context.ticket).ok()?].digest)
+        });
+        theirs.is_some() && theirs == self.context_digest(partition)
+    }
+
     /// Replies "same" and returns true if the coordinator `from` has read its rows under this replica's causal context.
     pub(super) fn confirm_read(
         &mut self,
@@ -40,11 +49,7 @@ impl Shard {
         ticket: Ticket,
         out: &mut Outbox,
     ) -> bool {
-        let received = self.received_contexts.as_ref().filter(|(sender, _)| *sender == from);
-        let theirs = received.and_then(|(_, contexts)| {
-            Some(contexts[contexts.binary_search_by_key(&ticket, |context| context.ticket).ok()?].digest)
-        });
-        if theirs.is_none() || theirs != self.context_digest(partition) {
+        if !self.can_confirm(from, partition, ticket) {
             return false;
         }
         self.stats.add("reads_confirmed_by_context_total", 1);

@@ -1,30 +1,22 @@
-//! Key scans: lists the keys that this replica stores in a partition, and coordinates pages merged from a majority of
-//! the owners. `node::scan` holds the merge rules.
+//! Key scans: coordinates pages merged from a majority of the owners. `key_listing` builds this replica's page, and
+//! `node::scan` holds the merge rules.
 
 use crate::data::clock::Now;
 use crate::data::consistency::{Consistency, Level};
 use crate::data::context::Context;
 use crate::data::id::NodeId;
-use crate::data::object::Object;
-use crate::data::op::{Key, Kind, Op, Request, RequestError, ScanPage, ScanRequest};
-use crate::data::path::{Component, Path, parse_row_key, row_prefix};
-use crate::data::row::Row;
+use crate::data::op::{Key, Op, Request, RequestError, ScanPage, ScanRequest};
 use crate::data::types::Type;
-use crate::node::coordinator::{Origin, plan};
+use crate::node::coordinator::Origin;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{Outbox, RequestTicket};
-use crate::node::replica::{Turn, corrupt, decode, try_scan, upper_bound};
+use crate::node::replica::Turn;
 use crate::node::scan::{Merged, PageCollector, merge};
-use crate::storage::{Space, StoreError};
-use crate::wire::message::{Body, PAGE_BYTES, Ticket, ToldPage};
+use crate::storage::{Extent, StoreError};
+use crate::wire::message::{Body, Ticket, ToldPage};
 
 use super::{Shard, reply};
 use crate::node::coordinator::not_in_layout;
-
-/// A page of a key scan ends after this many rows have been examined, even if it contains no live key yet.
-const SCAN_ROWS_MAX: usize = 20_000;
-/// Number of rows of one key after which the scan tries to determine the key's type and skip its remaining rows.
-const LARGE_ROWS: usize = 256;
 
 /// A client's request for one page of keys, which this shard is coordinating.
 pub(super) struct PendingScan {
@@ -276,6 +268,11 @@ impl Shard {
         out.pages.extend(failed.map(|scanning| (scanning.ticket, Err(error(false)))));
     }
 
+    /// Predicts the parts of the store that this replica's page for a scan reads.
+    pub(crate) fn scan_extents(&self, scan: &ScanRequest) -> Vec<Extent> {
+        vec![self.key_lister.extent(scan)]
+    }
+
     /// Returns this replica's page for a scan. Returns an `Unavailable` error while a full sync is filling the
     /// partition, because the page would be incomplete.
     pub(super) fn serve_scan_page(
@@ -289,127 +286,11 @@ impl Shard {
             || is_empty && self.anti_entropy.is_pulling(scan.partition);
         if !is_filling && self.view.is_holder(scan.partition, self.options.me) {
             let novice = self.replica.is_bootstrapping(turn, scan.partition)?;
-            return Ok(Ok(ToldPage { page: self.scan_here(now, scan, turn)?, novice }));
+            let as_of = self.replica.as_of(turn, now, scan.partition)?;
+            return Ok(Ok(ToldPage { page: self.key_lister.page(turn, scan, as_of)?, novice }));
         }
         let missing = vec![self.view.name_of(self.options.me).to_string()];
         Ok(Err(RequestError::Unavailable { needed: 1, reachable: 0, missing }))
-    }
-
-    /// Lists one page of the live keys stored locally in the namespaces that `scan` selects, in key-hash order.
-    fn scan_here(&mut self, now: Now, scan: &ScanRequest, turn: &Turn) -> Result<ScanPage, StoreError> {
-        let start = scan.partition.0.to_be_bytes();
-        let from = match scan.after {
-            None => start.to_vec(),
-            Some(u64::MAX) => return Ok(ScanPage { keys: Vec::new(), next: None }),
-            Some(after) => [&start[..], &(after + 1).to_be_bytes()[..]].concat(),
-        };
-        let limit = scan.page_keys() as usize;
-        let wall_ms = now.wall_ms;
-        let as_of = self.replica.as_of(turn, now, scan.partition)?;
-        let mut page = ScanPage { keys: Vec::new(), next: None };
-        let mut found: Option<ScannedKey> = None;
-        let (mut looked, mut bytes) = (0, 0);
-        let end = upper_bound(&start);
-        let mut next = Some(from);
-        while let Some(from) = next.take() {
-            try_scan(turn, Space::Rows, &from, &end, |at, value| {
-                let (_, hash, key, path) = parse_row_key(at).ok_or_else(|| corrupt("a row key"))?;
-                looked += 1;
-                if let Some(before) = found.take_if(|found| found.key != key) {
-                    let last = before.hash;
-                    page.keys.extend(before.end(wall_ms).filter(|(key, _)| scan.selects(key)));
-                    let is_full = page.keys.len() >= limit || looked > SCAN_ROWS_MAX || bytes > PAGE_BYTES;
-                    if last != hash && is_full {
-                        page.next = Some(last);
-                        return Ok(false);
-                    }
-                }
-                let mut row: Row = decode(value, "a row")?;
-                if as_of.is_behind() {
-                    row.end_by(as_of);
-                }
-                let found = found.get_or_insert_with(|| {
-                    bytes += key.bytes.len();
-                    ScannedKey { hash, key, rows: Vec::new(), looked: 0, kind: None }
-                });
-                next = match (found.add(path, row, wall_ms), row_prefix(at)) {
-                    (Resume::NextKey, Some(prefix)) => Some(upper_bound(prefix)),
-                    (Resume::Members, Some(prefix)) => Some([prefix, &[Component::Member as u8]].concat()),
-                    _ => None,
-                };
-                Ok(next.is_none())
-            })?;
-        }
-        page.keys.extend(found.and_then(|found| found.end(wall_ms)).filter(|(key, _)| scan.selects(key)));
-        Ok(page)
-    }
-}
-
-/// The key that a local scan is currently examining, with the rows needed to determine its type.
-struct ScannedKey {
-    hash: u64,
-    key: Key,
-    rows: Vec<(Path, Row)>,
-    looked: usize,
-    /// The key's type according to the rows already examined and discarded.
-    kind: Option<Kind>,
-}
-
-/// Where a local scan continues after a row.
-enum Resume {
-    /// At the next row.
-    NextRow,
-    /// Skip ahead to the key's set members. The rows in between cannot change the key's type, but a live member would
-    /// make it a set.
-    Members,
-    /// At the next key.
-    NextKey,
-}
-
-impl ScannedKey {
-    /// Adds one row of the key and decides which rows can be skipped.
-    fn add(&mut self, path: Path, row: Row, wall_ms: u64) -> Resume {
-        let component = path.component;
-        self.looked += 1;
-        self.rows.push((path, row));
-        if self.rows.len() < LARGE_ROWS || !self.rows.len().is_power_of_two() {
-            return Resume::NextRow;
-        }
-        let object = Object::new(std::mem::take(&mut self.rows));
-        let kind = plan::kind(&object, wall_ms).or(self.kind);
-        let was_known = std::mem::replace(&mut self.kind, kind).is_some();
-        if matches!(kind, Some(Kind::String | Kind::Set)) {
-            return Resume::NextKey;
-        }
-        if self.looked > SCAN_ROWS_MAX {
-            let may_be_live =
-                component <= Component::Deadline || object.will_end(wall_ms) || object.endless_life().is_some();
-            // At the row limit, assume that the key is live. Listing an expired key is better than omitting a live one
-            // or blocking the shard.
-            self.kind = kind.or_else(|| may_be_live.then(|| kind_of(component)));
-            return Resume::NextKey;
-        }
-        // Keep the rows that carry expiry times: they decide whether later rows are live.
-        let carry_expiry = [Component::Register, Component::Deadline];
-        self.rows = object.rows.into_iter().filter(|(path, _)| carry_expiry.contains(&path.component)).collect();
-        if kind.is_some() && !was_known && component < Component::Member { Resume::Members } else { Resume::NextRow }
-    }
-
-    /// Returns the key and its type, or `None` if the key has no live value.
-    fn end(self, wall_ms: u64) -> Option<(Key, Kind)> {
-        let kind = plan::kind(&Object::new(self.rows), wall_ms).or(self.kind)?;
-        Some((self.key, kind))
-    }
-}
-
-/// Returns the data type of a key that has a live row of this kind.
-fn kind_of(component: Component) -> Kind {
-    match component {
-        Component::Member => Kind::Set,
-        Component::Field | Component::FieldCounter | Component::FieldRetry => Kind::Hash,
-        Component::Sibling => Kind::Siblings,
-        Component::Flag => Kind::Flag,
-        Component::Register | Component::Deadline | Component::Counter | Component::Retry => Kind::String,
     }
 }
 

@@ -1,11 +1,11 @@
 //! The shard's side of a scrub: reads row ranges, sends their digests to the other owners and acts on mismatches.
 
 use crate::data::clock::Now;
-use crate::data::id::NodeId;
+use crate::data::id::{NodeId, Partition};
 use crate::node::io::Outbox;
 use crate::node::replica::Turn;
 use crate::node::scrub::{Finding, RowRange};
-use crate::storage::StoreError;
+use crate::storage::{SinglePass, Space, Storage, StoreError};
 use crate::wire::message::Body;
 
 use super::{Shard, background};
@@ -23,7 +23,7 @@ impl Shard {
     /// Computes the digest of the scrub's next row range, if one is due, and asks the other owners for theirs.
     pub(super) fn scrub(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
         if now.mono_us >= self.scrub_at_us {
-            self.scrub_at_us = now.mono_us + self.options.scrub_interval_us;
+            self.schedule_scrub(now, now.mono_us + self.options.scrub_interval_us);
             self.begin_scrub(now);
         }
         let Some(RowRange { partition, from }) = self.scrub.next(now.mono_us) else { return Ok(()) };
@@ -41,7 +41,7 @@ impl Shard {
             return Ok(());
         }
         let wall_ms = now.wall_ms;
-        let digest = self.replica.digest(turn, partition, &from, wall_ms)?;
+        let digest = read_once(turn, partition, |turn| self.replica.digest(turn, partition, &from, wall_ms))?;
         self.stats.add("scrub_rows_total", digest.rows);
         if digest.unseen > 0 {
             // Some rows have dots outside the causal context. Mark them as leftover sync rows, so that their dots are
@@ -89,4 +89,12 @@ impl Shard {
         self.alarms.push(text);
         Ok(())
     }
+}
+
+/// Runs `read` on the rows of `partition` without filling the store's cache, unless the current batch has changed them.
+pub(super) fn read_once<T>(turn: &Turn, partition: Partition, read: impl FnOnce(&Turn) -> T) -> T {
+    if turn.touches(Space::Rows, &partition.0.to_be_bytes()) {
+        return read(turn);
+    }
+    read(&Turn::new(&SinglePass(turn.store()) as &dyn Storage))
 }

@@ -1,0 +1,242 @@
+//! Keeps disk reads off the lane: an input whose rows are not cached is parked while a blocking thread loads them.
+//!
+//! The thread only fills the store's cache. The shard then runs the input as if it had arrived late, so a prefetch
+//! cannot change a result. Later inputs for the same key wait behind a parked one.
+
+use std::collections::BTreeMap;
+
+use super::background::Done;
+use super::key_queues::KeyQueues;
+use super::{Incoming, Lane};
+use crate::data::clock::Now;
+use crate::data::id::NodeId;
+use crate::data::op::{Key, Request, ScanRequest};
+use crate::data::path::key_hash;
+use crate::host::clock;
+use crate::host::inbox::LaneInput;
+use crate::host::reply::{ReplyTo, ScanReplyTo};
+use crate::node::io::Outbox;
+use crate::node::replica::Turn;
+use crate::node::shard::Shard;
+use crate::storage::{Extent, Storage, StoreError};
+use crate::wire::message::{Body, PeerMessage};
+
+/// The most loads that one lane runs at once.
+const LOADS_MAX: usize = 32;
+/// After a load has waited for the disk, this many inputs are all checked against the cache.
+const CHECKS_AFTER_WAIT: u32 = 4_096;
+/// Otherwise checks take one part in this many of the lane's time. They are useless while the operating system caches
+/// all files, because a read then costs less than a switch of threads.
+const SAMPLING_DIVISOR: u64 = 100;
+/// The assumed cost of handing a load to another thread.
+const HANDOFF_US: u64 = 50;
+/// The time for checks that a lane may save up, so that a lightly loaded one checks every input.
+const BURST_US: u64 = 5_000;
+
+/// A parked input.
+pub(super) enum Waiting {
+    Request(Request, ReplyTo),
+    /// A key scan, and the monotonic time of its arrival.
+    Scan(ScanRequest, ScanReplyTo, u64),
+    Message(Incoming),
+}
+
+/// The reason to park an input.
+pub(super) struct Miss {
+    key: u64,
+    /// Empty if the input only has to stay behind an earlier one.
+    extents: Vec<Extent>,
+}
+
+/// Chooses the inputs that are checked against the cache.
+#[derive(Default)]
+struct Sampler {
+    checks_left: u32,
+    next_us: u64,
+}
+
+impl Sampler {
+    fn is_due(&self, now_us: u64) -> bool {
+        self.checks_left > 0 || now_us >= self.next_us
+    }
+
+    fn charge(&mut self, now_us: u64, cost_us: u64) {
+        if let Some(left) = self.checks_left.checked_sub(1) {
+            self.checks_left = left;
+        } else {
+            let earliest_us = now_us.saturating_sub(BURST_US * SAMPLING_DIVISOR);
+            self.next_us = self.next_us.max(earliest_us) + cost_us.clamp(1, BURST_US / 4) * SAMPLING_DIVISOR;
+        }
+    }
+}
+
+pub(super) struct Prefetch {
+    pub parked: KeyQueues<Waiting>,
+    /// The loads that wait for a thread, by the number of their input.
+    loads: BTreeMap<u64, Vec<Extent>>,
+    running: usize,
+    sampler: Sampler,
+    /// True while a released input runs, which must not be parked again.
+    is_resuming: bool,
+}
+
+impl Prefetch {
+    pub(super) fn new() -> Self {
+        // A node starts with empty caches.
+        let sampler = Sampler { checks_left: CHECKS_AFTER_WAIT, next_us: 0 };
+        Self { parked: KeyQueues::new(), loads: BTreeMap::new(), running: 0, sampler, is_resuming: false }
+    }
+}
+
+impl Lane {
+    /// Returns the reason to park an input for `key`, or for no single key, or `None` if the input may run at once.
+    #[inline]
+    pub(super) fn find_miss(
+        &mut self,
+        key: Option<&Key>,
+        predict: impl FnOnce(&mut Shard) -> Vec<Extent>,
+    ) -> Option<Miss> {
+        let Prefetch { parked, sampler, is_resuming, .. } = &mut self.prefetch;
+        let is_checked = sampler.is_due(self.began_us);
+        if *is_resuming || !is_checked && parked.is_empty() {
+            return None;
+        }
+        let mut extents = Vec::new();
+        if is_checked {
+            let began_us = clock::mono_us();
+            extents = predict(&mut self.shard);
+            let cached = extents.iter().take_while(|extent| self.shared.store.is_cached(extent)).count();
+            extents.drain(..cached);
+            sampler.charge(began_us, clock::mono_us() - began_us + if extents.is_empty() { 0 } else { HANDOFF_US });
+        }
+        let key = key.map_or(0, key_hash);
+        (!extents.is_empty() || parked.has_key(key)).then_some(Miss { key, extents })
+    }
+
+    /// Like [`Lane::find_miss`], for a peer's message.
+    #[inline]
+    pub(super) fn find_message_miss(&mut self, from: NodeId, message: &PeerMessage) -> Option<Miss> {
+        let PeerMessage { partition, body } = message;
+        let key = match body {
+            Body::Forward { request, .. } => Some(&request.key),
+            Body::Read { key, .. } | Body::Repair { key, .. } => Some(key),
+            Body::Replicate { delta, .. } => Some(&delta.key),
+            Body::Scan { .. } => None,
+            _ => return None,
+        };
+        self.find_miss(key, |shard| match body {
+            Body::Read { ticket, .. } if shard.can_confirm(from, *partition, *ticket) => Vec::new(),
+            Body::Scan { scan, .. } => shard.scan_extents(scan),
+            _ => shard.replica().message_extents(body),
+        })
+    }
+
+    /// Parks an input that holds about `bytes` of memory.
+    pub(super) fn park(&mut self, Miss { key, extents }: Miss, input: Waiting, bytes: usize) {
+        let bytes = bytes + extents.iter().map(Extent::bytes).sum::<usize>();
+        let number = self.prefetch.parked.push(key, input, bytes, self.began_us);
+        if extents.is_empty() {
+            self.prefetch.parked.mark_loaded(number);
+        } else {
+            self.shard.count_prefetch();
+            self.prefetch.loads.insert(number, extents);
+            self.start_load();
+        }
+    }
+
+    fn start_load(&mut self) {
+        if self.prefetch.running < LOADS_MAX
+            && let Some((number, extents)) = self.prefetch.loads.pop_first()
+        {
+            self.prefetch.running += 1;
+            let (shared, done) = (self.shared.clone(), self.background.done_sender.clone());
+            tokio::task::spawn_blocking(move || {
+                let before = thread_waits();
+                extents.iter().take_while(|_| !done.is_closed()).for_each(|extent| shared.store.prefetch(extent));
+                drop(done.send(Done::Load { number, has_waited: thread_waits() > before }));
+            });
+        }
+    }
+
+    pub(super) fn finish_load(&mut self, number: u64, has_waited: bool) {
+        self.prefetch.running -= 1;
+        self.prefetch.parked.mark_loaded(number);
+        if has_waited {
+            self.prefetch.sampler.checks_left = CHECKS_AFTER_WAIT;
+        }
+        self.start_load();
+    }
+
+    /// Runs the parked inputs that are due, within about half of the batch.
+    pub(super) fn resume_due(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+        while self.resume_one(now, now.mono_us, turn, out)? {
+            if self.is_half_full() && !self.prefetch.parked.is_over_limit() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs all parked inputs if `next` must not overtake them. For example, a message from a peer's old store would
+    /// be attributed to its new store after the view that announces the new one.
+    #[inline]
+    pub(super) fn resume_before(
+        &mut self,
+        now: Now,
+        next: &LaneInput,
+        turn: &mut Turn,
+        out: &mut Outbox,
+    ) -> Result<(), StoreError> {
+        if matches!(next, LaneInput::View(_) | LaneInput::LinkDown(_) | LaneInput::Stop) {
+            while self.resume_one(now, u64::MAX, turn, out)? {}
+        }
+        Ok(())
+    }
+
+    /// Runs one parked input that is due at `due_us`. Returns false if there is none.
+    fn resume_one(&mut self, now: Now, due_us: u64, turn: &mut Turn, out: &mut Outbox) -> Result<bool, StoreError> {
+        let Some((number, input)) = self.prefetch.parked.pop(due_us) else { return Ok(false) };
+        self.prefetch.loads.remove(&number);
+        self.prefetch.is_resuming = true;
+        let result = match input {
+            Waiting::Request(request, reply) => {
+                self.handle_input(now, LaneInput::Request { request, reply, bytes: 0 }, turn, out)
+            }
+            Waiting::Scan(scan, reply, _) if self.failed.is_some() => {
+                self.handle_input(now, LaneInput::Scan { scan, reply }, turn, out)
+            }
+            Waiting::Scan(scan, reply, arrived_us) => self.start_scan(now, scan, reply, arrived_us, turn, out),
+            Waiting::Message(incoming) => self.handle_messages(now, incoming, turn, out),
+        };
+        self.prefetch.is_resuming = false;
+        result.map(|()| true)
+    }
+}
+
+/// Returns how often this thread has slept, for example for the disk. Losing the CPU to another thread does not count.
+fn thread_waits() -> libc::c_long {
+    // SAFETY: rusage consists of integers, so zeros are valid, and the pointer is to a live local.
+    unsafe {
+        let mut usage: libc::rusage = std::mem::zeroed();
+        libc::getrusage(libc::RUSAGE_THREAD, &mut usage);
+        usage.ru_nvcsw
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns how many of 100,000 inputs are checked, at a cost of 5 µs each.
+    fn checked(mut sampler: Sampler, interval_us: u64) -> usize {
+        let times = (0..100_000).map(|number| number * interval_us);
+        times.filter(|now_us| sampler.is_due(*now_us).then(|| sampler.charge(*now_us, 5)).is_some()).count()
+    }
+
+    #[test]
+    fn only_a_busy_lane_without_disk_reads_skips_checks() {
+        assert_eq!(checked(Sampler::default(), 1_000), 100_000);
+        assert_eq!(checked(Sampler::default(), 10), 2_000);
+        assert_eq!(checked(Sampler { checks_left: CHECKS_AFTER_WAIT, next_us: 0 }, 0), 4_097);
+    }
+}
