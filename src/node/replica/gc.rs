@@ -146,13 +146,13 @@ impl Replica {
             self.state(turn, partition)?.ends = true;
             self.schedule_checkpoint(partition);
         }
-        let Some(due_ms) = self.due_ms(path, row) else { return Ok(()) };
+        let Some(due_ms) = self.due_ms(partition, path, row) else { return Ok(()) };
         self.note_due(turn, partition, due_ms, at, reset_mark(row))
     }
 
     /// Returns the earliest time at which a row can be garbage-collected, or `None` if it never can. 0 means as soon as
     /// the GC watermark (the time below which no new write can appear) has passed the row's timestamp.
-    fn due_ms(&self, path: &Path, row: &Row) -> Option<u64> {
+    fn due_ms(&self, partition: Partition, path: &Path, row: &Row) -> Option<u64> {
         let clock_ms = self.clock.last().wall_ms();
         match row {
             Row::Register(register) if register.payload.is_none() => Some(0),
@@ -165,7 +165,8 @@ impl Replica {
                 let strips = tally.is_none_or(|tally| floor.upto <= tally.run);
                 // Keep the reset for the whole retry window, so that a retry of an increment that it removed stays
                 // removed.
-                (strips || !tally_is_live(tally, &Some(*floor))).then_some(clock_ms + self.op_id_window_ms)
+                (strips || !tally_is_live(tally, &Some(*floor)))
+                    .then(|| clock_ms + self.retry_window_ms(partition, *tally, floor.upto))
             }
             Row::Retried(retried) => retried.removed.then_some(clock_ms + self.op_id_window_ms),
             _ => None,
@@ -364,7 +365,9 @@ impl Replica {
         let is_stable = |row: &Row| row.dots().iter().all(|dot| cut.target.contains(*dot));
         let below = |stamp: Option<crate::data::clock::Stamp>| stamp.is_none_or(|stamp| stamp.hlc < cut.floor);
         if !is_stable(&row) || !below(row.stamp()) {
-            if due_ms == 0 && self.due_ms(&path, &row).is_some_and(|due_ms| due_ms <= self.clock.last().wall_ms()) {
+            if due_ms == 0
+                && self.due_ms(partition, &path, &row).is_some_and(|due_ms| due_ms <= self.clock.last().wall_ms())
+            {
                 return Ok(NoteAction::Keep);
             }
             // A row that keeps changing is never stable, so its old notes must not wait for that.

@@ -8,7 +8,9 @@ use super::recent_ops::Known;
 use super::{LogEntry, Replica, Turn, decode};
 use crate::data::clock::Now;
 use crate::data::id::{Dot, OpId, Partition};
+use crate::data::row::Tally;
 use crate::node::injected_bugs::InjectedBug;
+use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::storage::{Space, Storage, StoreError};
 use crate::wire::codec;
 
@@ -34,6 +36,18 @@ impl Replica {
             Some(bytes) => decode(&bytes, "an operation id").map(Some),
             None => Ok(None),
         }
+    }
+
+    /// Returns how long the increments of `tally`, up to the dot counter `upto`, may still be retried. Only an operation
+    /// whose ID is stored on disk may be retried for the whole deduplication window. A replica can rule that out if it
+    /// has received all those increments with their IDs, and stores no ID for the partition.
+    pub(super) fn retry_window_ms(&self, partition: Partition, tally: Option<Tally>, upto: u64) -> u64 {
+        let has_no_stored_id = self.cluster_version >= SNAPSHOTS_VERSION
+            && !self.id_gaps.contains_key(&partition)
+            && self.loaded(partition).zip(tally).is_some_and(|(state, tally)| {
+                state.op_first_ms == u64::MAX && state.seen.upto(tally.dot.incarnation) >= upto
+            });
+        if has_no_stored_id { self.op_id_window_ms.min(RECENT_US / 1_000) } else { self.op_id_window_ms }
     }
 
     /// Drops in-memory operation IDs older than `keep_us`, because their requests are no longer retried.

@@ -60,6 +60,8 @@ struct Cluster {
     now: Now,
     /// The node that exchanges no messages with the others.
     isolated: Option<usize>,
+    /// True if requests ask the owners to store their operation IDs.
+    remember: bool,
     requests: u64,
 }
 
@@ -77,7 +79,7 @@ impl Cluster {
             (id, shard.unwrap(), store)
         };
         let nodes = view.owners(view.partition_of(b"k")).map(start).collect();
-        let mut cluster = Self { nodes, view, now, isolated: None, requests: 0 };
+        let mut cluster = Self { nodes, view, now, isolated: None, remember: false, requests: 0 };
         cluster.wait(3);
         cluster
     }
@@ -127,7 +129,13 @@ impl Cluster {
         self.tick(1);
         let consistency = if self.isolated == Some(node) { Consistency::ONE } else { Consistency::default() };
         let op_id = Some(OpId::new(self.now.wall_ms, [0; 10]));
-        let request = Request { op_id, fresh: true, consistency, ..Request::new(Key::new(key.to_string()), op) };
+        let request = Request {
+            op_id,
+            fresh: true,
+            remember: self.remember,
+            consistency,
+            ..Request::new(Key::new(key.to_string()), op)
+        };
         let response = self.deliver(node, Some(Input::Request { ticket: self.requests, request, sole: true }));
         response.or_else(|| (0..5_000).find_map(|_| self.tick(1))).unwrap().result.unwrap()
     }

@@ -160,6 +160,18 @@ fn removed_counters_cost_later_commands_nothing() {
 }
 
 #[test]
+fn a_removed_counter_stays_only_while_its_increments_may_be_retried() {
+    for remember in [false, true] {
+        let mut cluster = Cluster { remember, ..Cluster::new() };
+        cluster.run(0, "k", hincrby("f".into()));
+        cluster.remember = false;
+        cluster.run(1, "k", Op::Delete);
+        cluster.wait(120);
+        assert_eq!([0, 1, 2].map(|node| cluster.rows(node)), [usize::from(remember); 3]);
+    }
+}
+
+#[test]
 fn rank_ranges_from_either_end_select_the_right_members() {
     let (mut cluster, all) = (Cluster::new(), names(0..300));
     cluster.run(0, "k", zadd(all.clone()));
