@@ -15,7 +15,7 @@ use crate::node::users::UsersState;
 use crate::ring::record::tests::layout;
 use crate::ring::record::{Change, Command, CommandError, Phase, Record};
 use crate::storage::{MemoryStore, Pairs, Space, Storage};
-use crate::wire::admin::{AdminFrame, AdminReply, AdminRequest, ControlStatus};
+use crate::wire::admin::{AdminFrame, AdminReply, AdminRequest, ControlStatus, DotClaim};
 use crate::wire::codec;
 use crate::wire::control::{
     Ballot, ControlBody, ControlMessage, HandoverBody, HandoverMessage, HandoverState, OperationDigests, Vote,
@@ -228,5 +228,11 @@ fn version_7_keeps_its_encodings() {
     let kept = Kept { fsynced: false, newer: None, strays: None, counted: Some(Counted::nothing(Incarnation(3))) };
     let ack = PeerMessage { partition: Partition(2), body: Body::ReplicateAck { ticket: 7, result: Ok(kept) } };
     let _ = writeln!(actual, "with-acks {:x}", PeerFrame::data(9, vec![ack], 7).encode_for(7));
+    let contexts = vec![(Partition(2), "c".into())];
+    let claim = DotClaim { epoch: 9, incarnation: Incarnation(3), last_counters: vec![4], contexts };
+    let request = AdminFrame::Request { ticket: 7, request: AdminRequest::ConfirmDots(claim) };
+    let _ = writeln!(actual, "confirm-dots {:x}", codec::encode_v6(&request));
+    let reply = AdminFrame::Reply { ticket: 7, reply: AdminReply::DotsConfirmed { by: Some(NodeId(5)) } };
+    let _ = writeln!(actual, "dots-confirmed {:x}", codec::encode_v6(&reply));
     assert!(actual == GOLDEN_7, "an encoding of version 7 has changed; this build writes:\n{actual}");
 }
