@@ -7,8 +7,8 @@ use std::path::Path;
 
 use rocksdb::{CStrLike, DB};
 
-use super::family;
-use crate::storage::contract::Space;
+use super::{failed, family};
+use crate::storage::contract::{Space, StoreError};
 
 pub(super) const BLOB_FILES: &str = "rocksdb.num-blob-files";
 pub(super) const BLOB_BYTES: &str = "rocksdb.live-blob-file-size";
@@ -28,6 +28,24 @@ pub(super) fn sizes(folder: &Path, extension: &str) -> Vec<u64> {
     let mut files: Vec<(u64, u64)> = fs::read_dir(folder).into_iter().flatten().flatten().filter_map(measure).collect();
     files.sort_unstable();
     files.into_iter().map(|(_, bytes)| bytes).collect()
+}
+
+/// Fails if blob files are missing or truncated. RocksDB checks only its tables when it opens a database.
+pub(super) fn check_blobs(db: &DB) -> Result<(), StoreError> {
+    let doing = "opening the store";
+    if space_property(db, Space::Rows, BLOB_FILES) == 0 {
+        return Ok(());
+    }
+    // A compaction could otherwise delete a file between the two measurements.
+    db.disable_file_deletions().map_err(|error| failed(doing, error))?;
+    let expected = space_property(db, Space::Rows, BLOB_BYTES);
+    let found: u64 = sizes(db.path(), "blob").iter().sum();
+    db.enable_file_deletions().map_err(|error| failed(doing, error))?;
+    if found < expected {
+        let message = format!("the blob files hold {found} bytes instead of {expected}");
+        return Err(StoreError::Corrupt { doing, message });
+    }
+    Ok(())
 }
 
 /// Returns the free space of the file system that holds `path`.

@@ -157,6 +157,7 @@ impl RocksStore {
         db_options.set_max_open_files(spare_files.clamp(OPEN_TABLES_MIN, OPEN_TABLES_MAX) as i32);
         let db =
             DB::open_cf_descriptors(&db_options, path, spaces).map_err(|error| failed("opening the store", error))?;
+        files::check_blobs(&db)?;
         staging::clear(path).map_err(|error| unreadable(path, &error))?;
         #[cfg(target_os = "linux")]
         tuning::lower_compaction_priority();

@@ -108,6 +108,11 @@ fn blobs_are_measured_checkpointed_and_verified_but_not_compacted() {
     assert!(matches!(store.get(Space::Rows, &key(0)), Err(StoreError::Corrupt { .. })));
     let scanned = store.scan_once(Space::Rows, &key(0), &key(100), &mut |_, _| true);
     assert!(matches!(scanned, Err(StoreError::Corrupt { .. })));
+
+    drop((store, reviewer));
+    drop(open(&path));
+    fs::remove_file(blob).unwrap();
+    assert!(matches!(RocksStore::open(&path, RocksOptions::default()), Err(StoreError::Corrupt { .. })));
 }
 
 #[test]
