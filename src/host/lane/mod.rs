@@ -432,6 +432,8 @@ impl Lane {
     ) -> Result<(), StoreError> {
         let low = self.shared.disk.low.load(Ordering::Relaxed);
         let (from, waited_us) = (incoming.from, now.mono_us.saturating_sub(incoming.arrived_us));
+        // A parked message keeps its whole frame in memory, so the first one is charged for all.
+        let mut frame_bytes = incoming.bytes_each * incoming.messages.len();
         while let Some(message) = incoming.messages.next() {
             if let Some(work) = Shard::work_of(&message.body).filter(|_| self.failed.is_none()) {
                 let input = Deferred::Message { from, epoch: incoming.epoch, message };
@@ -442,7 +444,7 @@ impl Lane {
             if let Some(miss) = self.find_message_miss(from, &message) {
                 let single =
                     Incoming { messages: vec![message].into_iter(), traced: incoming.traced.clone(), ..incoming };
-                self.park(miss, Waiting::Message(single), incoming.bytes_each);
+                self.park(miss, Waiting::Message(single), std::mem::take(&mut frame_bytes).max(incoming.bytes_each));
                 continue;
             }
             let (traced, times) = (incoming.traced.as_deref(), (incoming.arrived_us, now.mono_us));
@@ -459,7 +461,8 @@ impl Lane {
                 self.attribute_sends(trace, out);
                 if result.is_err() {
                     // The next batch refuses the remaining messages, so their sender need not wait for a timeout.
-                    self.rest = Some(incoming);
+                    // A message that was parked has none, and must not displace those of another frame.
+                    self.rest.get_or_insert(incoming);
                     return result;
                 }
             }

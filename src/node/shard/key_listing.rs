@@ -114,9 +114,14 @@ impl KeyLister {
             return;
         }
         if turn.deleted_ranges(Space::Rows).next().is_some() {
-            self.free_bytes += std::mem::take(&mut self.large).keys().map(|prefix| entry_bytes(prefix)).sum::<usize>();
+            self.clear();
         }
         turn.written(Space::Rows).filter_map(|(at, _)| row_prefix(at)).for_each(|prefix| self.forget(prefix));
+    }
+
+    /// Forgets all keys, because whole partitions have changed.
+    pub(super) fn clear(&mut self) {
+        self.free_bytes += std::mem::take(&mut self.large).keys().map(|prefix| entry_bytes(prefix)).sum::<usize>();
     }
 
     fn forget(&mut self, prefix: &[u8]) {

@@ -86,7 +86,7 @@ pub(super) fn db_options(memory_bytes: usize, buffers: &WriteBufferManager) -> O
     options.set_max_manifest_file_size(256 << 10);
     options.set_log_level(LogLevel::Warn);
     options.set_max_log_file_size(4 << 20);
-    options.set_keep_log_file_num(4);
+    options.set_keep_log_file_num(2);
     options.set_stats_dump_period_sec(0);
     options.set_stats_persist_period_sec(0);
     options

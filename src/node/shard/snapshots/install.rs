@@ -112,6 +112,7 @@ impl Shard {
     /// Adopts the snapshots whose tables the host has ingested. An error means that the store failed, as in
     /// [`Shard::handle`].
     pub(crate) fn finish_installation(&mut self, now: Now, turn: &mut Turn) -> Result<(), StoreError> {
+        self.key_lister.clear();
         let Some(Installation { partitions, .. }) = self.snapshots.installation.take() else { return Ok(()) };
         self.replica.forget_cached(&partitions.iter().map(|(partition, ..)| *partition).collect::<Vec<_>>());
         for (partition, head, own) in partitions {

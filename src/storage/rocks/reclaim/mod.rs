@@ -129,7 +129,7 @@ impl Reviewer {
             let properties = self.db.property_value_cf(family(&self.db, space), AGGREGATED_TABLE_PROPERTIES)?;
             let properties = properties.unwrap_or_default();
             if properties.split_once("# range deletions=").is_some_and(|(_, count)| !count.starts_with('0')) {
-                self.changes[space.index()].dropped_bytes = self.usage(space)?.table_bytes;
+                self.changes[space.index()].has_old_ranges = true;
             }
         }
         Ok(())
@@ -171,7 +171,9 @@ impl Reviewer {
     fn headroom(&self, space: Space) -> Result<u64, rocksdb::Error> {
         let levels = self.db.property_value_cf(family(&self.db, space), LEVELSTATS)?.unwrap_or_default();
         let buffered_bytes = space_property(&self.db, space, rocksdb::properties::CUR_SIZE_ALL_MEM_TABLES);
-        Ok(self.free_bytes().saturating_sub((compacting_mib(&[levels_mib(&levels)]) << 20) + buffered_bytes))
+        let step_bytes = compacting_mib(&[levels_mib(&levels)]) << 20;
+        let needed_bytes = self.changes[space.index()].needed_bytes(&self.usage(space)?, step_bytes);
+        Ok(self.free_bytes().saturating_sub(needed_bytes + buffered_bytes))
     }
 
     /// Flushes a space and merges all its tables into the last level. RocksDB does so in steps of bounded size.

@@ -6,7 +6,7 @@ pub(super) const REVIEW_SECONDS: u64 = 5;
 const BYTES_MIN: u64 = 256 << 10;
 const ENTRIES_MIN: u64 = 4_096;
 /// A space with at most this many bytes of tables is compacted after any change. One deleted row can hold a large part
-/// of so small a space.
+/// of so small a space. So it can if the tables are less than a quarter of the size of the blob files.
 const SMALL_BYTES_MAX: u64 = 64 << 20;
 /// The average rate at which a small space is rewritten.
 const SMALL_BYTES_PER_SECOND: u64 = 256 << 10;
@@ -34,7 +34,9 @@ pub(super) struct Usage {
 pub(super) struct Changes {
     seconds: u64,
     /// The bytes of tables that range deletions have covered.
-    pub dropped_bytes: u64,
+    dropped_bytes: u64,
+    /// True if an earlier process has left range deletions, whose extent is unknown.
+    pub has_old_ranges: bool,
 }
 
 impl Changes {
@@ -47,10 +49,16 @@ impl Changes {
         self.dropped_bytes += dropped_bytes;
         let &Usage { table_bytes, old_entries, new_entries, blob_bytes, .. } = usage;
         let is_negligible = table_bytes + blob_bytes < BYTES_MIN && new_entries < ENTRIES_MIN;
-        let is_cheap = table_bytes <= SMALL_BYTES_MAX.min(self.seconds * SMALL_BYTES_PER_SECOND);
+        let is_cheap = table_bytes <= SMALL_BYTES_MAX.max(blob_bytes / 4).min(self.seconds * SMALL_BYTES_PER_SECOND);
         let is_dropped = self.dropped_bytes > table_bytes / 16 && dropped_bytes <= self.dropped_bytes / 4;
         let is_replaced = new_entries > old_entries / 4 && writes <= new_entries / 16;
-        new_entries > 0 && !is_negligible && (is_cheap || is_dropped || is_replaced)
+        new_entries > 0 && !is_negligible && (is_cheap || is_dropped || is_replaced || self.has_old_ranges)
+    }
+
+    /// Returns the free space that a compaction needs, if one of its steps reads up to `step_bytes`. It rewrites no
+    /// deleted range, so a nearly full disk can still free the partitions that have moved away.
+    pub(super) fn needed_bytes(&self, usage: &Usage, step_bytes: u64) -> u64 {
+        step_bytes.min(usage.table_bytes.saturating_sub(self.dropped_bytes))
     }
 }
 
@@ -104,6 +112,15 @@ mod tests {
             (1..1_000).find(|_| changes.review(&usage, 0, 0))
         };
         assert_eq!((reviews(0), reviews(1)), (None, Some(8)));
+    }
+
+    #[test]
+    fn deleted_ranges_need_no_free_space_and_one_deleted_blob_is_found() {
+        let (mut changes, usage) = (Changes::default(), Usage { table_bytes: 400 << 20, ..large(1) });
+        changes.review(&usage, 1, 390 << 20);
+        assert_eq!(changes.needed_bytes(&usage, 400 << 20), 10 << 20);
+        let (mut changes, usage) = (Changes::default(), Usage { blob_bytes: 10 << 30, ..usage });
+        assert!((0..1_000).any(|_| changes.review(&usage, 0, 0)));
     }
 
     #[test]
