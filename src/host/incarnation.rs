@@ -16,7 +16,7 @@ use crate::net::tls::{Identity, Role};
 use crate::node::replica::resume;
 use crate::ring::record::Record;
 use crate::ring::view::View;
-use crate::storage::{DataFolder, Start, Storage, StoreError};
+use crate::storage::{DamageMarker, DataFolder, Start, Storage, StoreError};
 use crate::wire::admin::{AdminReply, AdminRequest, DotClaim};
 
 /// The longest downtime after which a node resumes its incarnation without asking the other members. A restart takes
@@ -45,9 +45,10 @@ pub(super) struct Evidence<'a> {
 impl Evidence<'_> {
     /// Returns the node's incarnation and records it in the store. `quick` is the result of [`after_quick_restart`].
     pub(super) async fn choose(&self, quick: Option<Incarnation>) -> Result<Incarnation, StoreError> {
+        let was_healthy = DamageMarker::new(&self.folder.store_path()).begin_run();
         let resumed = match quick {
             Some(incarnation) => Ok(incarnation),
-            None => self.resume().await,
+            None => self.resume(was_healthy).await,
         };
         let (first, why_new) = (self.start.first, resumed.as_ref().err());
         let incarnation = resumed.as_ref().map_or_else(|_| Incarnation(clock::random_u64()), |resumed| *resumed);
@@ -59,9 +60,10 @@ impl Evidence<'_> {
     }
 
     /// Returns the previous incarnation, or the reason why the node must not resume it.
-    async fn resume(&self) -> Result<Incarnation, String> {
+    /// `was_healthy` is false if the previous run's store failed: a failed fsync can drop commits without a reboot.
+    async fn resume(&self, was_healthy: bool) -> Result<Incarnation, String> {
         let previous = match (self.start.clean, self.environment(self.start.starts - 1)) {
-            (None, Some(environment)) => {
+            (None, Some(environment)) if was_healthy => {
                 resume::previous_run(self.store, environment).map_err(|why| why.to_string())?
             }
             (clean, _) => clean,

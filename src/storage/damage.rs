@@ -9,9 +9,12 @@
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
+use std::thread::JoinHandle;
 
 /// The name of the file, within the store directory, that marks the store as corrupt across restarts.
 const FILE_NAME: &str = "DAMAGED";
+/// The name of the empty file that exists from the start of a run until its store fails for any reason.
+const HEALTHY: &str = "HEALTHY";
 /// The text that identifies corruption in the message of [`StoreError::Corrupt`](super::StoreError::Corrupt).
 const DAMAGE_TEXT: &str = "damaged data";
 /// The maximum number of bytes read from the file that marks a store as corrupt, to be quoted in the error message.
@@ -31,6 +34,18 @@ impl DamageMarker {
     /// Locates the corruption marker file in `directory`, the directory of the storage engine's files. Does no I/O.
     pub(crate) fn new(directory: &Path) -> Self {
         Self { directory: directory.to_owned() }
+    }
+
+    /// Marks the store of a starting run as healthy. Returns true if the previous run ended without a store failure.
+    pub(crate) fn begin_run(&self) -> bool {
+        File::create_new(self.directory.join(HEALTHY)).is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists)
+    }
+
+    /// Records that the store has failed and may have lost commits. Deleting a file works on a full disk, and a thread
+    /// of its own keeps a hung disk from blocking the caller.
+    pub(super) fn fail_run(&self) -> io::Result<JoinHandle<io::Result<()>>> {
+        let path = self.directory.join(HEALTHY);
+        std::thread::Builder::new().spawn(move || std::fs::remove_file(path))
     }
 
     /// Durably writes `cause` to the file that marks the store as corrupt. An existing file is kept, because the first
@@ -80,6 +95,15 @@ mod tests {
         let store = FailStop::new(MemoryStore::new()).recording_damage(DamageMarker::new(directory));
         causes.iter().for_each(|cause| store.fence(cause.as_str()));
         DamageMarker::new(directory).cause()
+    }
+
+    #[test]
+    fn a_run_learns_whether_the_previous_one_had_a_store_failure() {
+        let directory = tempfile::tempdir().unwrap();
+        let marker = DamageMarker::new(directory.path());
+        assert_eq!([marker.begin_run(), marker.begin_run()], [false, true]);
+        marker.fail_run().unwrap().join().unwrap().unwrap();
+        assert_eq!([marker.begin_run(), marker.begin_run()], [false, true]);
     }
 
     #[test]

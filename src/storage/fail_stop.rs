@@ -51,7 +51,11 @@ impl<S: Storage> FailStop<S> {
     pub fn fence(&self, cause: impl Into<String>) {
         let cause = cause.into();
         // Stop first, because writing the marker may block on a failing disk.
-        let _ = self.cause.set(cause.clone());
+        if self.cause.set(cause.clone()).is_ok()
+            && let Some(marker) = &self.damage_marker
+        {
+            drop(marker.fail_run());
+        }
         if let Some(marker) = self.damage_marker.as_ref().filter(|_| survives_restart(&cause))
             && let Err(error) = marker.write(&cause)
         {

@@ -52,7 +52,7 @@ impl Replica {
     /// Adds the scheduled checkpoints to the current batch.
     pub(super) fn write_checkpoints(&mut self, turn: &mut Turn) {
         // The checkpoints of a new incarnation do not record which dots the old one has allocated.
-        if std::mem::take(&mut self.voids_run) {
+        if std::mem::take(&mut self.voids_run) || self.amnesia {
             turn.delete(Space::Meta, RUN_KEY.to_vec());
         }
         for partition in std::mem::take(&mut self.due) {

@@ -260,6 +260,8 @@ mod tests {
     fn the_run_record_is_void_in_another_environment_and_after_data_loss() {
         let store = store_after(WRITER, |_, _| ());
         assert_eq!([7, 8].map(|environment| previous_run(&store, environment)), [Ok(Some(WRITER)), Ok(None)]);
+        let store = store_after(WRITER, |replica, turn| replica.forget_partition(turn, P).unwrap());
+        assert_eq!(previous_run(&store, 7), Ok(None));
         let store = store_after(WRITER, |replica, _| replica.reincarnate(Incarnation(3)));
         assert_eq!(previous_run(&store, 7), Ok(None));
     }

@@ -108,7 +108,7 @@ impl Shard {
                 }
             }
             if state.novice || state.behind || state.tail_lost {
-                let all = self.has_caught_up(partition, state, false) && !self.awaits_operations(partition);
+                let all = self.has_caught_up(partition, state, false);
                 caught_up.extend((all || self.has_caught_up(partition, state, true)).then_some((partition, all)));
             }
             if state.log_entries > 0 {
@@ -130,7 +130,11 @@ impl Shard {
             }
         }
         self.stats.add("logs_too_long_total", u64::from(is_long));
-        caught_up.into_iter().for_each(|(partition, all)| self.replica.mark_in_sync(partition, all));
+        for (partition, all) in caught_up {
+            let is_bootstrapping = self.replica.is_bootstrapping(turn, partition)?;
+            let all = all && (!is_bootstrapping || self.has_caught_up_on_operations(partition));
+            self.replica.mark_in_sync(partition, all);
+        }
         if !self.trims.is_empty() {
             self.trim_at_us = self.trim_at_us.min(now.mono_us);
         }

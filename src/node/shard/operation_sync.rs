@@ -25,6 +25,8 @@ const REQUESTS_MAX: usize = 8;
 #[derive(Default)]
 pub(super) struct OperationSync {
     comparisons: BTreeMap<Partition, BTreeMap<NodeId, Comparison>>,
+    /// For each bootstrapping partition that has all rows, the number of its ID gap at that moment.
+    caught_up_at: BTreeMap<Partition, u64>,
     /// The monotonic time at which the shard next looks for a page to request.
     pub step_at_us: Option<u64>,
 }
@@ -33,6 +35,8 @@ pub(super) struct OperationSync {
 struct Comparison {
     /// The number of the partition's latest ID gap when the pass began. A later gap needs another pass.
     gap: u64,
+    /// The value of `gap` in the last complete pass, or 0 if there was none.
+    closed: u64,
     /// The start of the next page, or `None` if the pass is complete.
     next: Option<OpId>,
     /// The ticket of the request for that page. A repeated request keeps it, so that a slow answer still counts.
@@ -43,7 +47,7 @@ struct Comparison {
 
 impl Comparison {
     fn new(gap: u64) -> Self {
-        Self { gap, next: Some(OpId([0; 16])), ticket: None, waits_until_us: 0 }
+        Self { gap, closed: 0, next: Some(OpId([0; 16])), ticket: None, waits_until_us: 0 }
     }
 }
 
@@ -58,7 +62,7 @@ impl Shard {
                 && view.is_holder(partition, me)
                 && view.is_active(*peer)
                 && !self.fences.is_fenced(view, *peer)
-                && !comparison.is_some_and(|comparison| comparison.gap == gap && comparison.next.is_none())
+                && comparison.is_none_or(|comparison| comparison.closed < gap)
         })
     }
 
@@ -66,6 +70,17 @@ impl Shard {
     pub(super) fn awaits_operations(&self, partition: Partition) -> bool {
         let has_source = |gap: &u64| self.operation_sources(partition, *gap).any(|peer| self.view.is_up(peer));
         self.view.version() >= RECORD_VERSION && self.replica.id_gaps.get(&partition).is_some_and(has_source)
+    }
+
+    /// Returns true if a replica that has caught up on a partition's rows also has their operation IDs. Later gaps do
+    /// not count, or read repairs of a hot key could keep the replica bootstrapping forever.
+    pub(super) fn has_caught_up_on_operations(&mut self, partition: Partition) -> bool {
+        let latest = self.replica.id_gaps.get(&partition).filter(|_| self.view.version() >= RECORD_VERSION);
+        let Some(latest) = latest.copied() else { return true };
+        let gap = self.operation_sync.caught_up_at.remove(&partition).unwrap_or(latest);
+        let waits = self.operation_sources(partition, gap).any(|peer| self.view.is_up(peer));
+        self.operation_sync.caught_up_at.extend(waits.then_some((partition, gap)));
+        !waits
     }
 
     /// Closes the ID gaps that have no source left, and schedules the requests for the others. Protocol 5 has no such
@@ -79,6 +94,7 @@ impl Shard {
         for partition in closed.map(|(partition, _)| *partition).collect::<Vec<_>>() {
             self.replica.close_id_gap(partition);
             self.operation_sync.comparisons.remove(&partition);
+            self.operation_sync.caught_up_at.remove(&partition);
         }
         self.operation_sync.step_at_us.get_or_insert(now.mono_us);
     }
@@ -106,7 +122,7 @@ impl Shard {
         let comparisons = self.operation_sync.comparisons.entry(partition).or_default();
         let comparison = comparisons.entry(peer).or_insert_with(|| Comparison::new(gap));
         if comparison.next.is_none() {
-            *comparison = Comparison::new(gap);
+            *comparison = Comparison { closed: comparison.closed, ..Comparison::new(gap) };
         }
         comparison.waits_until_us = now.mono_us + TIMEOUT_US;
         let ticket = *comparison.ticket.get_or_insert(self.next_ticket);
@@ -133,7 +149,8 @@ impl Shard {
     ) -> Result<(), StoreError> {
         let comparison = self.operation_sync.comparisons.get_mut(&partition).and_then(|all| all.get_mut(&from));
         let Some(comparison) = comparison.filter(|comparison| comparison.ticket == Some(ticket)) else { return Ok(()) };
-        *comparison = Comparison { next: page.next_operation, ..Comparison::new(comparison.gap) };
+        let closed = if page.next_operation.is_none() { comparison.gap } else { comparison.closed };
+        *comparison = Comparison { closed, next: page.next_operation, ..Comparison::new(comparison.gap) };
         self.operation_sync.step_at_us.get_or_insert(now.mono_us);
         self.limit_rate(now, page.operations.len() * OPERATION_BYTES);
         // With the ID of a write that it lacks, the replica would acknowledge a retry without holding its effect.
