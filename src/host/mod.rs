@@ -279,12 +279,12 @@ impl Host {
         // The gossip task takes the members from the record, and starts accepting connections.
         let membership = Membership::new(me, generation, store_id, &[], config.swim.clone(), clock::random_u64());
         task::spawn(gossip::run(membership, timekeeper, gossip_inputs, handle.clone(), peers.clone(), shared.clone()));
-        let deadline = tokio::time::Instant::now() + CLOCK_SYNC_WAIT;
-        if tokio::time::timeout_at(deadline, settled.wait_for(|settled| *settled)).await.is_err() {
+        let until_us = clock::mono_us() + CLOCK_SYNC_WAIT.as_micros() as u64;
+        if tokio::time::timeout(CLOCK_SYNC_WAIT, settled.wait_for(|settled| *settled)).await.is_err() {
             tracing::info!("too few members reachable to agree on the time; using this machine's clock");
         }
         // If all members of a new cluster are running, its first request already finds the latest version.
-        while is_founder && handle.view().epoch() == 0 && tokio::time::Instant::now() < deadline {
+        while is_founder && handle.view().epoch() == 0 && clock::mono_us() < until_us {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let lanes = lanes.into_iter().map(Lane::start).collect();

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::layout::{Layout, Member};
-use super::recovery::Recovery;
+use super::recovery::{EPOCH_LEAP, Recovery};
 use super::view::View;
 use crate::data::id::{NodeId, Partition};
 
@@ -168,6 +168,13 @@ impl Record {
         }
     }
 
+    /// Returns the lowest protocol version that a peer's link may have. A lone member that has only finalized itself may
+    /// be an emptied node of a cluster that has grown since, and must still be able to receive that cluster's record.
+    pub(crate) fn peer_version_min(&self) -> u16 {
+        let is_lone = self.epoch == 1 && self.members().count() == 1;
+        if is_lone { self.version.min(RECORD_VERSION) } else { self.version }
+    }
+
     pub(crate) fn phase(&self) -> Option<Phase> {
         self.change.as_ref().map(|change| change.phase)
     }
@@ -233,10 +240,10 @@ impl Record {
 
     /// Refreshes the members' addresses if reads still use the cluster's first layout. Operators change that layout's
     /// addresses in the configuration files, so the record may have outdated ones. Copies them from `configured` (this
-    /// node's `[layout]` section) or, if that is `None`, from [`Change::other`].
+    /// node's `[layout]` section) or, if that is `None`, from [`Change::other`]. A recovery fixes the addresses.
     pub(crate) fn with_current_addresses(mut self, configured: Option<&Layout>) -> Self {
         let source = configured.or(self.change.as_ref().map(|change| &change.other));
-        for member in self.layout.members.iter_mut().filter(|_| self.layout.version == 1) {
+        for member in self.layout.members.iter_mut().filter(|_| self.layout.version == 1 && self.epoch < EPOCH_LEAP) {
             if let Some(current) = source.and_then(|layout| layout.member(member.id)) {
                 (member.quic, member.resp, member.http) =
                     (current.quic.clone(), current.resp.clone(), current.http.clone());
@@ -430,6 +437,23 @@ pub(crate) mod tests {
         let steps = steps(before.after(&apply(&before, &["a", "b", "c", "d"]), |_| true).expect("all are up"));
         assert_eq!(steps[0].after(&Command::Finalize, |_| true), Err(CommandError::InProgress));
         assert_eq!(steps[6].after(&Command::Finalize, |_| true).map(|record| record.version), Ok(LATEST_VERSION));
+    }
+
+    #[test]
+    fn only_a_lone_founder_accepts_links_of_an_earlier_version() {
+        let lone = finalized(1, &["a"]);
+        let growing = lone.after(&apply(&lone, &["a", "b"]), |_| true).expect("all are up");
+        assert_eq!([lone, growing, finalized(1, &["a", "b"])].map(|record| record.peer_version_min()), [6, 7, 7]);
+    }
+
+    #[test]
+    fn a_recovery_during_the_first_change_overrides_the_configured_addresses() {
+        let before = finalized(3, &["a", "b", "c"]);
+        let copy = before.after(&apply(&before, &["a", "b", "c", "d"]), |_| true).expect("all are up");
+        let moved = vec![Member { quic: "new:1".into(), ..before.layout.members[0].clone() }];
+        let recovery = Recovery { epoch: copy.epoch, lost: [NodeId::from_name("c")].into(), moved };
+        let after = copy.after(&Command::Recover(recovery), |_| false).expect("a and b remain");
+        assert_eq!(after.with_current_addresses(Some(&before.layout)).layout.members[0].quic, "new:1");
     }
 
     #[test]

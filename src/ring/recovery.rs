@@ -12,7 +12,7 @@ use crate::data::id::{NodeId, Partition};
 
 /// A recovery raises the epoch by this much. The lost members may have agreed on records that no survivor received, and
 /// the recovered record must replace those too.
-const EPOCH_LEAP: u64 = 1_000_000;
+pub(super) const EPOCH_LEAP: u64 = 1_000_000;
 
 /// An operator's request to continue without some members, even if they are the majority.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -66,6 +66,11 @@ impl Record {
     /// Returns true if `proposed`, a proposal for the record after this one, is a recovery.
     pub(crate) fn is_recovered_by(&self, proposed: &Self) -> bool {
         proposed.epoch >= self.epoch + EPOCH_LEAP
+    }
+
+    /// Returns this recovered record with an epoch that also replaces the `interrupted` recovery.
+    pub(crate) fn replacing(&self, interrupted: &Self) -> Self {
+        Self { epoch: interrupted.epoch + EPOCH_LEAP, ..self.clone() }
     }
 
     /// Counts the partitions that have evicted owners in the layout that serves reads.

@@ -16,4 +16,6 @@ pub(crate) enum ProxyMessage {
     Response(Response),
     Scan(ScanRequest),
     Page(Result<ScanPage, RequestError>),
+    /// The client of the request with this ticket has given up, so the member must not start it.
+    Cancel,
 }

@@ -173,7 +173,7 @@ impl ControlTask {
         let (record, me) = (self.control.record(), self.handle.me());
         let (epoch, version) = (record.epoch, record.version);
         tracing::info!(epoch, version, "cluster record: {}", describe_record(record));
-        self.shared.peers.refuse_peers_below(version);
+        self.shared.peers.refuse_peers_below(record.peer_version_min());
         if self.control.state().is_retired {
             tracing::error!("this node is retired and serves no data: {RETIRED}");
             self.shared.store.fence(RETIRED);

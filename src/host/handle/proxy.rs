@@ -3,7 +3,7 @@
 //! The node starts this when reads move to the new layout, so that its lanes are idle before they refuse requests. It
 //! sends each request once. Native clients follow the layout by themselves.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -28,6 +28,11 @@ use crate::wire::relay::RelayMessage;
 /// The allowed difference between two nodes' wall clocks. A request's deadline is later by this much, and its sender waits
 /// for this much longer again, so that no request runs after its client has received an error.
 const SKEW_MS: u64 = 1_000;
+/// How often the leaving node checks whether the client of an unanswered request has given up.
+const CANCEL_CHECK: Duration = Duration::from_millis(10);
+
+/// The tickets of the requests that a member runs for leaving nodes, and that have not been cancelled.
+type Wanted = Arc<Mutex<HashSet<u64>>>;
 
 /// The state of a node as the sender and as the receiver of proxied requests.
 pub(super) struct Proxy {
@@ -36,13 +41,20 @@ pub(super) struct Proxy {
     has_departed: AtomicBool,
     /// The requests that wait for a member's reply, by their random tickets; at most `limits.requests_max`.
     pending: Arc<Mutex<HashMap<u64, oneshot::Sender<ProxyMessage>>>>,
+    wanted: Wanted,
     runtime: tokio::runtime::Handle,
 }
 
 impl Proxy {
     pub(super) fn new() -> Self {
         let runtime = tokio::runtime::Handle::current();
-        Self { departures: Mutex::default(), has_departed: AtomicBool::new(false), pending: Arc::default(), runtime }
+        Self {
+            departures: Mutex::default(),
+            has_departed: AtomicBool::new(false),
+            pending: Arc::default(),
+            wanted: Arc::default(),
+            runtime,
+        }
     }
 }
 
@@ -52,6 +64,13 @@ struct ProxyReply {
     ticket: u64,
     /// The monotonic time after which the leaving node may have stopped waiting.
     until_us: u64,
+    wanted: Wanted,
+}
+
+impl Drop for ProxyReply {
+    fn drop(&mut self) {
+        lock(&self.wanted).remove(&self.ticket);
+    }
 }
 
 impl Answered for ProxyReply {
@@ -64,7 +83,8 @@ impl Answered for ProxyReply {
     }
 
     fn hung_up_us(&self) -> Option<u64> {
-        (clock::mono_us() >= self.until_us).then_some(self.until_us)
+        let is_cancelled = self.link.end().is_some() || !lock(&self.wanted).contains(&self.ticket);
+        (is_cancelled || clock::mono_us() >= self.until_us).then_some(self.until_us)
     }
 }
 
@@ -108,19 +128,29 @@ impl Handle {
         let (timeout_us, mutation) = (request.timeout_us, !request.op.is_read());
         let deadline_ms = clock::wall_ms() + timeout_us / 1_000 + SKEW_MS;
         let lost = self.refused(RequestError::Disconnected { node: link.peer().name().into(), mutation });
-        match self.ask_member(link, ProxyMessage::Request { request, deadline_ms }, timeout_us) {
-            Ok(answer) => drop(self.inner.proxy.runtime.spawn(async move {
-                let response =
-                    if let Ok(Some(ProxyMessage::Response(response))) = answer.await { response } else { lost };
-                reply.answer(response, clock::mono_us());
-            })),
-            Err(error) => reply.answer(self.refused(error), clock::mono_us()),
-        }
+        let (link, ticket) = (link.clone(), clock::random_u64());
+        let mut answer =
+            match self.ask_member(&link, ticket, ProxyMessage::Request { request, deadline_ms }, timeout_us) {
+                Ok(answer) => answer,
+                Err(error) => return reply.answer(self.refused(error), clock::mono_us()),
+            };
+        self.inner.proxy.runtime.spawn(async move {
+            let mut is_cancelled = false;
+            let response = loop {
+                match tokio::time::timeout(CANCEL_CHECK, &mut answer).await {
+                    Ok(Ok(Some(ProxyMessage::Response(response)))) => break response,
+                    Ok(_) => break lost,
+                    Err(_) if is_cancelled || !reply.is_given_up() => {}
+                    Err(_) => is_cancelled = send(&link, ticket, ProxyMessage::Cancel).is_ok(),
+                }
+            };
+            reply.answer(response, clock::mono_us());
+        });
     }
 
     pub(super) async fn proxy_scan(&self, link: &Link, scan: ScanRequest) -> Result<ScanPage, RequestError> {
         let timeout_us = scan.timeout_us;
-        match self.ask_member(link, ProxyMessage::Scan(scan), timeout_us)?.await {
+        match self.ask_member(link, clock::random_u64(), ProxyMessage::Scan(scan), timeout_us)?.await {
             Ok(Some(ProxyMessage::Page(page))) => page,
             _ => Err(RequestError::Disconnected { node: link.peer().name().into(), mutation: false }),
         }
@@ -130,10 +160,11 @@ impl Handle {
     fn ask_member(
         &self,
         link: &Link,
+        ticket: u64,
         request: ProxyMessage,
         timeout_us: u64,
     ) -> Result<tokio::task::JoinHandle<Option<ProxyMessage>>, RequestError> {
-        let (pending, ticket) = (self.inner.proxy.pending.clone(), clock::random_u64());
+        let pending = self.inner.proxy.pending.clone();
         let refusal = |why| RequestError::Overloaded(format!("cannot forward to {}: {why}", link.peer().name()));
         let (reply, answer) = oneshot::channel();
         match &mut *lock(&pending) {
@@ -160,7 +191,9 @@ impl Handle {
                 let left_us = deadline_ms.saturating_sub(clock::wall_ms()).saturating_mul(1_000);
                 let delay_us = request.timeout_us.saturating_sub(left_us);
                 let refusal = self.proxy_refusal(from, &link).or_else(|| self.deduct_transit(&mut request, delay_us));
-                let reply = Box::new(ProxyReply { link, ticket, until_us: clock::mono_us().saturating_add(left_us) });
+                let (until_us, wanted) = (clock::mono_us().saturating_add(left_us), self.inner.proxy.wanted.clone());
+                lock(&wanted).insert(ticket);
+                let reply = Box::new(ProxyReply { link, ticket, until_us, wanted });
                 match refusal {
                     Some(error) => reply.answer(self.refused(error)),
                     None => self.submit_with(request, reply),
@@ -174,6 +207,10 @@ impl Handle {
                 });
             }
             (ProxyMessage::Request { .. } | ProxyMessage::Scan(_), None) => {}
+            (ProxyMessage::Cancel, _) => {
+                lock(&self.inner.proxy.wanted).remove(&ticket);
+                self.left();
+            }
             (reply, _) => drop(lock(&self.inner.proxy.pending).remove(&ticket).map(|waiting| waiting.send(reply))),
         }
     }

@@ -40,7 +40,7 @@ pub(super) enum Quorum {
     /// A majority of the voters.
     Majority,
     /// For a recovery: every member except these lost ones, even a member that has not restored its vote. Two recoveries
-    /// that share a survivor therefore choose the same record.
+    /// that share a survivor therefore learn of each other.
     AllExcept(BTreeSet<NodeId>),
 }
 
@@ -60,6 +60,8 @@ pub(super) struct Proposal {
     pub quorum: Quorum,
     /// The cluster record to propose. Paxos's prepare round replaces it if a voter has already accepted another.
     pub record: Record,
+    /// The record with which the ballot began.
+    pub own: Record,
     /// False during Paxos's first round (prepare) and true during the second (accept).
     pub is_accepting: bool,
     /// The highest ballot that any voter had already accepted when it promised this one. That ballot's record is
@@ -81,7 +83,15 @@ pub(super) enum Next {
 
 impl Proposal {
     pub(super) fn new(ballot: Ballot, quorum: Quorum, record: Record) -> Self {
-        Self { ballot, quorum, record, is_accepting: false, inherited: None, agreed: BTreeSet::new() }
+        Self {
+            ballot,
+            quorum,
+            own: record.clone(),
+            record,
+            is_accepting: false,
+            inherited: None,
+            agreed: BTreeSet::new(),
+        }
     }
 
     /// Counts the Paxos state `vote` of voter `from` toward this ballot, and returns the proposer's next action.

@@ -139,6 +139,10 @@ impl Control {
         match proposal.count(from, vote, voters.len()) {
             Next::Wait => {}
             Next::Accept => {
+                // An interrupted recovery must not fence a member that has returned and is a survivor of this one.
+                if proposal.quorum != Quorum::Majority && !voters.iter().all(|node| proposal.record.is_active(*node)) {
+                    proposal.record = proposal.own.replacing(&proposal.record);
+                }
                 let (ballot, quorum, record) = (proposal.ballot, proposal.quorum.clone(), proposal.record.clone());
                 if let Some(command) = &mut self.command {
                     command.may_be_chosen |= record.reflects(&command.command);

@@ -160,3 +160,15 @@ fn a_recovery_completes_an_interrupted_recovery_but_no_other_proposal() {
         assert_eq!(cluster.state("a").record == accepted, outcome.is_err());
     }
 }
+
+#[test]
+fn a_recovery_replaces_an_interrupted_one_that_would_fence_a_survivor() {
+    let (mut cluster, mut state) = (Cluster::default(), empty());
+    let interrupted = state.record.after(&recover(&["c"]), |_| false).unwrap();
+    paxos::accept(&mut state.vote, Ballot { round: 1, proposer: id("b") }, interrupted.clone());
+    cluster.start("a", state, false);
+    cluster.start("c", empty(), false);
+    assert_eq!(cluster.submit(recover(&["b"])), Ok(()));
+    cluster.start("b", ControlState::new(interrupted), false);
+    assert!(cluster.state("b").is_retired && !cluster.state("c").is_retired);
+}
