@@ -8,7 +8,7 @@ use super::view::View;
 use crate::data::id::{NodeId, Partition};
 
 /// A connection counts as a cluster client's if a plain client would choose its slots with at most this probability.
-const COINCIDENCE: f64 = 1e-4;
+const COINCIDENCE: f64 = 1e-3;
 
 /// The departures that one process has seen.
 #[derive(Default)]
@@ -45,7 +45,7 @@ impl Departures {
     }
 
     /// Returns true if a client that sent the distinct `slots` to this node evidently follows the old slot map. On one of
-    /// three nodes, that takes nine slots which all belonged to this node.
+    /// three nodes, that takes seven slots which all belonged to this node.
     pub(crate) fn follows_old_slot_map(&self, slots: &[u16]) -> bool {
         let partition = |at: &u16| slot::partition_of_slot(*at, self.was_first_owner.len() as u16);
         self.share.powi(slots.len() as i32) <= COINCIDENCE
@@ -81,7 +81,7 @@ mod tests {
     fn only_many_slots_of_this_node_reveal_a_cluster_client() {
         let third = Departures { was_first_owner: vec![true, false, false], share: 1.0 / 3.0, ..Departures::default() };
         let slots = [0, 1, 2, 3, 4, 5, 6, 7, 8, 16_000];
-        assert_eq!([8, 9, 10].map(|count| third.follows_old_slot_map(&slots[..count])), [false, true, false]);
+        assert_eq!([6, 7, 10].map(|count| third.follows_old_slot_map(&slots[..count])), [false, true, false]);
         assert!(!Departures { was_first_owner: vec![true], share: 1.0, ..third }.follows_old_slot_map(&slots));
     }
 }

@@ -18,9 +18,9 @@ fn redis_py_follows_the_replacement_of_its_only_seed() {
         until("the client has written", || cluster.path("loaded").exists() || client.is_finished());
         let (mut plain, resized) = (cluster.resp(1), cluster.path("resized"));
         scope.spawn(move || {
-            for count in (1..=30_000).take_while(|_| !resized.exists()) {
+            for count in (1..=3_000).take_while(|_| !resized.exists()) {
                 assert_eq!(plain.line("TW.WITH WRITE all -- INCR plain"), format!(":{count}"));
-                std::thread::sleep(std::time::Duration::from_millis(2));
+                std::thread::sleep(std::time::Duration::from_millis(20));
             }
         });
         runtime.block_on(resizer.change(&[4], &[1], |_, _| ())).expect("n4 replaces n1");
