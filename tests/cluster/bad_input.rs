@@ -365,7 +365,8 @@ async fn unusable_data_directory_is_rejected_unchanged() {
 
         let marker = second.join("tidewater.toml");
         let good = std::fs::read_to_string(&marker).expect("there");
-        std::fs::write(&marker, good.replace(&format!("format = {FORMAT}"), "format = 99")).expect("written");
+        let format_line = good.lines().find(|line| line.starts_with("format = ")).expect("a format");
+        std::fs::write(&marker, good.replace(format_line, "format = 99")).expect("written");
         let before = listing(&second);
         let output = node(&config, &[]).await.expect(1);
         told(&output.err, &["has format 99", &format!("reads only format {FORMAT}"), "the version that wrote it"]);
