@@ -99,10 +99,16 @@ fn files_in(folder: &Path) -> Vec<PathBuf> {
 
 /// Returns the object of a member's largest file, which has the rows.
 fn largest_object(cluster: &Cluster, backup: &Value, member: &str) -> PathBuf {
+    largest_object_named(cluster, backup, member, "")
+}
+
+/// Like [`largest_object`], among the files whose names end with `suffix`.
+fn largest_object_named(cluster: &Cluster, backup: &Value, member: &str, suffix: &str) -> PathBuf {
     let manifest = fs::read(target(cluster).join(format!("manifests/{}.json", id(backup)))).expect("a manifest");
     let manifest: Value = serde_json::from_slice(&manifest).expect("JSON");
     let files = manifest["backup"]["members"][member]["files"].as_array().expect("a list");
-    let largest = files.iter().max_by_key(|file| file["bytes"].as_u64()).expect("a file");
+    let named = files.iter().filter(|file| file["name"].as_str().is_some_and(|name| name.ends_with(suffix)));
+    let largest = named.max_by_key(|file| file["bytes"].as_u64()).expect("a file");
     target(cluster).join("objects").join(largest["sha256"].as_str().expect("a hash"))
 }
 
@@ -386,7 +392,8 @@ async fn a_member_with_a_damaged_object_is_restored_from_the_other_replicas() {
         let backup = create(&cluster).await;
         destroy(&mut cluster).await;
         let flip_a_bit = |member| {
-            let object = largest_object(&cluster, &backup, member);
+            // A table belongs to one member, whereas equal blob files of several members share an object.
+            let object = largest_object_named(&cluster, &backup, member, ".sst");
             let mut bytes = fs::read(&object).expect("an object");
             bytes[100] ^= 1;
             fs::write(&object, &bytes).expect("written");
