@@ -38,7 +38,11 @@ impl NodeFlags {
     }
 
     pub(super) fn store(&self, data: &Path) -> Result<(), CliError> {
-        write_toml(&data.join(FILE), self)
+        let path = data.join(FILE);
+        write_toml(&path, self)?;
+        // A setting may hold a password.
+        std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o600))
+            .map_err(CliError::io(format!("cannot restrict the permissions of {}", path.display())))
     }
 
     /// Returns a usage error unless the overrides are valid for a node with the configuration file `file`.

@@ -42,7 +42,7 @@ pub(crate) fn command(operation: Operation<'_>) -> Option<&'static str> {
             HashOp::Length => "hlen",
             HashOp::Page { remove: true, .. } => return None,
         },
-        Operation::Sorted(op) => sorted_command(op),
+        Operation::Sorted(op) => return sorted_command(op),
         Operation::HyperLogLog(SketchOp::Merge(_)) => "pfadd",
         Operation::HyperLogLog(SketchOp::Count | SketchOp::Registers) => "pfcount",
         Operation::Siblings(SiblingsOp::Get) => "tw.get",
@@ -51,8 +51,8 @@ pub(crate) fn command(operation: Operation<'_>) -> Option<&'static str> {
     })
 }
 
-fn sorted_command(op: &SortedOp) -> &'static str {
-    match op {
+fn sorted_command(op: &SortedOp) -> Option<&'static str> {
+    Some(match op {
         SortedOp::Add { .. } => "zadd",
         SortedOp::Increment { .. } => "zincrby",
         SortedOp::Remove { .. } => "zrem",
@@ -63,10 +63,16 @@ fn sorted_command(op: &SortedOp) -> &'static str {
         SortedOp::Rank { .. } => "zrank",
         SortedOp::Page { .. } => "zscan",
         SortedOp::Pick { .. } => "zrandmember",
+        // Of Redis's commands, only the pops return the members that they remove.
+        SortedOp::RemoveRange { selection, returns: true } => match (&selection.range, selection.offset) {
+            (Range::Rank(0, _), 0) if selection.reverse => "zpopmax",
+            (Range::Rank(0, _), 0) => "zpopmin",
+            _ => return None,
+        },
         SortedOp::RemoveRange { selection, .. } => match selection.range {
             Range::Rank(..) => "zremrangebyrank",
             Range::Score(..) => "zremrangebyscore",
             Range::Name(..) => "zremrangebylex",
         },
-    }
+    })
 }

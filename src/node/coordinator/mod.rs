@@ -154,8 +154,8 @@ pub struct Coordinator {
     peers: PeerLatency,
     next: Ticket,
     forwards: ForwardDedup,
-    /// How often the cluster view has changed since the shard started.
-    pub(super) view_changes: u64,
+    /// Rises with every change of the cluster view, from a start that differs in each process.
+    pub(super) view_number: u64,
     /// The additions in flight that adopted the expiry of an existing entry of their key. The other owners have not yet
     /// confirmed that this entry is still live.
     pub leaning: ProvisionalWrites,
@@ -173,7 +173,7 @@ impl Coordinator {
             peers: PeerLatency::default(),
             next: first,
             forwards: ForwardDedup::default(),
-            view_changes: 0,
+            view_number: first,
             leaning: ProvisionalWrites::default(),
         }
     }

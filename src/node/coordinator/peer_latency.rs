@@ -23,6 +23,8 @@ const SILENT_LAPSE_US: u64 = 1_000_000;
 #[derive(Default)]
 pub(super) struct PeerLatency {
     peers: BTreeMap<NodeId, Peer>,
+    /// How often a peer that had missed a reply was heard again.
+    pub silences_ended: u64,
 }
 
 struct Peer {
@@ -42,7 +44,7 @@ impl PeerLatency {
     pub(super) fn heard(&mut self, node: NodeId, now_us: u64) {
         let peer = self.peer(node);
         peer.heard_us = now_us;
-        peer.missing_since_us = None;
+        self.silences_ended += u64::from(peer.missing_since_us.take().is_some());
     }
 
     /// Updates the peer's latency estimate with a reply that took `took_us`.

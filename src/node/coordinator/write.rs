@@ -109,7 +109,9 @@ impl Coordinator {
         let lags = needs.replaces() && !knows_all();
         let pool = (owner && with_expiry.will_end(wall_ms)).then(|| {
             let probed = if let ProbeState::Done(probed) = &running.probe.state { Some(probed) } else { None };
-            GenerationPool::new(cx.replica.incarnation, self.view_changes, knows_all(), probed)
+            // An owner is often unreachable before the view shows it, and each such silence gets its own pool.
+            let silence = if knows_all() { 0 } else { self.peers.silences_ended + 1 };
+            GenerationPool::new([cx.replica.incarnation.0, self.view_number, silence], cx.view.version(), probed)
         });
         let facts = Facts {
             key: &request.key,

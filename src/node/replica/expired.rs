@@ -6,6 +6,7 @@
 
 use super::gc::{content_of, note_key, note_parts, parse_mark};
 use super::keys::{after_components, component_start};
+use super::log::log_entry;
 use super::{Replica, Turn, decode_row, get_row, try_scan};
 use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::context::Context;
@@ -15,6 +16,7 @@ use crate::data::op::Key;
 use crate::data::path::{Component, Path, key_prefix, parse_row_key, row_key};
 use crate::data::row::{Generation, Put, Row};
 use crate::node::gc_watermark::GcBounds;
+use crate::node::types::generation_pool::started_generation;
 use crate::storage::{Space, StoreError};
 
 /// One step of a sweep visits at most this many notes.
@@ -23,28 +25,62 @@ const NOTES_MAX: usize = 16;
 const ROWS_MAX: usize = 256;
 const BYTES_MAX: usize = 256 << 10;
 
+/// The maximum number of earlier writes that are traced for one entry. An entry with a longer history stays.
+const ANCESTORS_MAX: usize = 64;
+
+/// A scan of the collection rows of one expired generation. The first pass checks that the absent member knows nothing
+/// of the generation, and the second removes its entries.
+struct Pass {
+    removes: bool,
+    /// The row key at which the scan continues.
+    from: Vec<u8>,
+    /// True once the first pass has found an entry that the second could remove.
+    has_entries: bool,
+}
+
 /// The progress of one sweep through a partition.
 pub(crate) struct Sweep {
     pub partition: Partition,
     /// The watermark and the frontier on which the reachable owners have agreed.
     bounds: GcBounds,
-    /// The dots that an absent member may know, whose entries must stay. `None` if another owner removes the entries.
+    /// The dots that an absent member may know, whose generations must stay. `None` if another owner removes the entries.
     shared: Option<Context>,
     /// The storage key from which the sweep looks for the next note.
     next_note: Vec<u8>,
-    /// The row at which the sweep continues, if it stopped inside the key of `next_note`.
-    next_row: Option<Vec<u8>>,
+    /// Where the sweep continues, if it stopped inside the key of `next_note`.
+    pass: Option<Pass>,
     /// The number of rows from which the sweep has removed a value.
     pub removed: u64,
 }
 
 impl Sweep {
     pub fn new(partition: Partition, bounds: GcBounds, shared: Option<Context>) -> Self {
-        Self { partition, bounds, shared, next_note: note_key(partition, 1, &[]), next_row: None, removed: 0 }
+        Self { partition, bounds, shared, next_note: note_key(partition, 1, &[]), pass: None, removed: 0 }
     }
 
     fn may_remove(&self, dot: Dot) -> bool {
         self.bounds.target.contains(dot) && self.shared.as_ref().is_some_and(|shared| !shared.contains(dot))
+    }
+
+    /// Returns true if the entries `dots` of `row`, and all entries that they replaced, were written during the outage.
+    /// Adds the number of log entries read to `read`.
+    fn is_new(&self, turn: &Turn, row: &Row, mut dots: Vec<Dot>, read: &mut usize) -> Result<bool, StoreError> {
+        if let Row::Counter { tally: Some(tally), .. } = row {
+            return Ok(self.may_remove(Dot { counter: tally.run + 1, ..tally.dot }));
+        }
+        // Only the log records what a sibling replaced.
+        if !matches!(row, Row::Sibling(_)) && dots.iter().all(|dot| row.removed_by(*dot).is_empty()) {
+            return Ok(dots.into_iter().all(|dot| self.may_remove(dot)));
+        }
+        for _ in 0..ANCESTORS_MAX {
+            let Some(dot) = dots.pop() else { break };
+            *read += 1;
+            match log_entry(turn, self.partition, dot)? {
+                Some(entry) if self.may_remove(dot) => dots.extend(entry.removes),
+                _ => return Ok(false),
+            }
+        }
+        Ok(dots.is_empty())
     }
 
     /// Returns the generation whose expiry `row` holds, if that expiry is below the watermark.
@@ -77,16 +113,20 @@ impl Replica {
         })?;
         let is_last = notes.len() < NOTES_MAX;
         for (note, mark) in notes {
-            let resumed = sweep.next_row.take().filter(|_| sweep.next_note == note);
+            let resumed = sweep.pass.take().filter(|_| sweep.next_note == note);
             sweep.next_note.clone_from(&note);
             let at = note_parts(&note).map_or(&[][..], |(_, at)| at);
             if let (Some((.., key, path)), Some(row)) = (parse_row_key(at), get_row(turn, at)?) {
-                if sweep.shared.is_some()
+                if row.dots().into_iter().all(|dot| sweep.may_remove(dot))
                     && let Some(life) = sweep.expired(turn, &key, &path, &row)?
                 {
                     self.remove_string(turn, now, &key, life, sweep)?;
-                    sweep.next_row = self.remove_entries(turn, now, &key, life, resumed, sweep)?;
-                    if sweep.next_row.is_some() {
+                    let mut pass = self.scan_entries(turn, now, &key, life, resumed, sweep)?;
+                    if pass.is_some() {
+                        pass = self.scan_entries(turn, now, &key, life, pass, sweep)?;
+                    }
+                    if pass.is_some() {
+                        sweep.pass = pass;
                         return Ok(false);
                     }
                 }
@@ -117,9 +157,11 @@ impl Replica {
         let Some(Row::Register(value)) = get_row(turn, &row_key(&key_prefix(sweep.partition, key), &path))? else {
             return Ok(());
         };
-        // A register may hold the only record of its increments' expiry.
+        // `APPEND` and `SET KEEPTTL` continue a generation that the absent member may know.
+        // A register may also hold the only record of its increments' expiry.
         if value.life != life
             || value.payload.is_none()
+            || !started_generation(&value)
             || !sweep.may_remove(value.dot)
             || self.has_live_counter(turn, key, life)?
         {
@@ -135,40 +177,59 @@ impl Replica {
         Ok(())
     }
 
-    /// Removes the next flags, siblings, fields and members of the expired generation `life`, from the row key `from`
-    /// on. Returns the row key at which to continue, or `None` at the end of the key.
-    fn remove_entries(
+    /// Advances `pass`, or starts the first one, over the flags, siblings, fields and members of the expired generation
+    /// `life`. Returns the pass to continue, or `None` if the sweep is done with the key.
+    fn scan_entries(
         &mut self,
         turn: &mut Turn,
         now: Now,
         key: &Key,
         life: Generation,
-        from: Option<Vec<u8>>,
+        pass: Option<Pass>,
         sweep: &mut Sweep,
-    ) -> Result<Option<Vec<u8>>, StoreError> {
+    ) -> Result<Option<Pass>, StoreError> {
         let prefix = key_prefix(sweep.partition, key);
-        let from = from.unwrap_or_else(|| component_start(&prefix, Component::Flag as u8));
-        let (mut effects, mut next, mut rows, mut bytes) = (Vec::new(), None, 0, 0);
+        let start =
+            |removes| Pass { removes, from: component_start(&prefix, Component::Flag as u8), has_entries: false };
+        let Pass { removes, from, mut has_entries } = pass.unwrap_or_else(|| start(false));
+        let (mut rows, mut bytes, mut next) = (Vec::new(), 0, None);
         try_scan(turn, Space::Rows, &from, &after_components(&prefix), |at, value| {
-            let (path, row) = decode_row(at, value)?;
-            if path.component.counts() {
-                next = Some(component_start(&prefix, Component::Member as u8));
-            } else if rows >= ROWS_MAX || bytes >= BYTES_MAX {
+            if rows.len() >= ROWS_MAX || bytes >= BYTES_MAX {
                 next = Some(at.to_vec());
             } else {
-                (rows, bytes) = (rows + 1, bytes + at.len() + value.len());
-                let mut removes = content_of(&path, &row, life);
-                removes.retain(|dot| sweep.may_remove(*dot));
-                effects.extend((!removes.is_empty()).then_some(Effect { path, removes, put: None }));
+                bytes += at.len() + value.len();
+                rows.push(decode_row(at, value)?);
             }
             Ok(next.is_none())
         })?;
+        let (mut effects, mut traced) = (Vec::new(), 0);
+        for (path, row) in rows {
+            // Counter rows stay, so they matter only as evidence about the fields before them.
+            if path.component.counts() && !has_entries {
+                next = Some(component_start(&prefix, Component::Member as u8));
+                break;
+            }
+            if traced >= ROWS_MAX {
+                next = Some(row_key(&prefix, &path));
+                break;
+            }
+            let mut dots = content_of(&path, &row, life);
+            if removes {
+                dots.retain(|dot| sweep.may_remove(*dot));
+                effects.extend((!dots.is_empty()).then_some(Effect { path, removes: dots, put: None }));
+            } else if !dots.is_empty() {
+                has_entries = true;
+                if !sweep.is_new(turn, &row, dots, &mut traced)? {
+                    return Ok(None);
+                }
+            }
+        }
         if !effects.is_empty() {
             sweep.removed += effects.len() as u64;
             self.build_and_apply(turn, now, key, None, false, Hlc(0), |mint| {
                 vec![Mutation { dot: mint.dot(), effects }]
             })?;
         }
-        Ok(next)
+        Ok(next.map(|from| Pass { removes, from, has_entries }).or_else(|| has_entries.then(|| start(true))))
     }
 }

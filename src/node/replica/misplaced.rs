@@ -98,9 +98,14 @@ impl Replica {
         }
         let valued = counts && {
             let path = Path::new(Component::Register, Bytes::new());
-            let register = self.fetch_row(turn, &row_key(&prefix, &path))?;
-            matches!(register, Some(Row::Register(register)) if register.payload.is_some()
-                && register.life != life && register.deadline_ms.is_some())
+            match self.fetch_row(turn, &row_key(&prefix, &path))? {
+                Some(Row::Register(register)) if register.payload.is_some() && register.life != life => {
+                    let expiry = self.row(turn, &row_key(&prefix, &Path::deadline(register.life)))?;
+                    register.deadline_ms.is_some()
+                        || matches!(expiry, Some(Row::Deadline(Deadline { at_ms: Some(_), .. })))
+                }
+                _ => false,
+            }
         };
         if news.is_none() && !gone && !valued {
             return Ok(None);

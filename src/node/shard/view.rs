@@ -25,7 +25,7 @@ impl Shard {
     ) -> Result<(), StoreError> {
         let before = std::mem::replace(&mut self.view, view);
         self.replica.cluster_version = self.view.version();
-        self.coordinator.view_changes += 1;
+        self.coordinator.view_number += 1;
         self.outage = Outage::new(&self.options);
         self.fences.observe(&self.view, self.options.me, now.mono_us);
         if before.epoch() != self.view.epoch() {

@@ -120,6 +120,20 @@ fn a_refill_does_not_revive_members_that_expired_in_a_partition() {
 }
 
 #[test]
+fn an_increment_expires_with_a_value_in_a_reused_generation() {
+    let mut cluster = Cluster::new();
+    (0..4).for_each(|_| cluster.refill(1, &set("1", SetExpiry::Never), HOUR_MS));
+    cluster.run(1, "k", set("5", SetExpiry::Never));
+    // The first owner, which coordinates the increment, misses the new value.
+    cluster.isolated = Some(0);
+    cluster.run(1, "k", set("0", SetExpiry::At(cluster.now.wall_ms + 2_000)));
+    cluster.isolated = None;
+    cluster.run(0, "k", Op::Increment { by: Decimal::from_integer(1), integer: true });
+    cluster.wait(3);
+    assert_eq!(cluster.run(0, "k", Op::Get), Reply::Value(None));
+}
+
+#[test]
 fn a_sliding_expiry_leaves_a_bounded_gc_index() {
     let mut cluster = Cluster::new();
     for _ in 0..300 {
@@ -231,9 +245,13 @@ fn values_that_expire_during_an_outage_free_their_space() {
 fn a_value_that_the_absent_node_extended_survives_the_outage() {
     for fill in values(1, &"v".into()) {
         let mut cluster = Cluster::new();
-        cluster.run(0, "k", fill);
+        cluster.run(0, "k", fill.clone());
         cluster.expire(0, "k", 10_000);
         cluster.isolate(Some(2));
+        // These writes replace every dot of the key that the absent node knows.
+        let again = if matches!(fill, Op::Set { .. }) { Op::Append { value: "w".into() } } else { fill };
+        (0..2).for_each(|_| drop(cluster.run(0, "k", again.clone())));
+        cluster.expire(0, "k", 10_000);
         let expiry = cluster.expire(2, "k", HOUR_MS);
         cluster.wait(60);
         assert_eq!(cluster.nodes[0].1.status().garbage, 1);

@@ -35,7 +35,7 @@ const UNCHECKED_GENERATIONS_MAX: usize = 8;
 /// never. Returns the generation and the expiry that the value itself must carry.
 ///
 /// A value without a TTL goes to generation 0 if that has no expiry row. Any other value reuses an empty generation or
-/// starts a new one. If an owner reports a newer TTL for a reused generation, the coordinator moves the value.
+/// starts a new one. Reuse overrides every earlier TTL; if an owner reports a later one, the coordinator moves the value.
 pub(super) fn generation_for_value(
     out: &mut Mutations,
     facts: &Facts,
@@ -54,7 +54,8 @@ pub(super) fn generation_for_value(
 
 /// Gives one of the key's empty generations the expiry `at_ms` and returns it, if the write may reuse one.
 fn reuse_generation(out: &mut Mutations, facts: &Facts, at_ms: Option<u64>) -> Option<Generation> {
-    let life = out.pool?.spare(facts.object, facts.wall_ms)?;
+    let life =
+        out.pool.filter(|pool| at_ms.is_none() || pool.takes_expiring_values)?.spare(facts.object, facts.wall_ms)?;
     if facts.planted != InjectedBug::ReusedExpiryKept {
         let stamp = out.mint.stamp;
         out.put(Path::deadline(life), facts.object, Put::Deadline { stamp, at_ms });
@@ -94,18 +95,19 @@ pub(super) fn generation_for_addition(out: &mut Mutations, facts: &Facts, named:
         None => {}
     }
     let endless = || object.endless_life().filter(|_| !object.will_end(facts.wall_ms));
-    match beside(facts).map(|entry| entry.life).or_else(endless).or_else(|| reuse_generation(out, facts, None)) {
-        Some(life) => life,
-        None => {
-            let named = named.filter(|_| unexpired(object, facts.wall_ms) < NAMED_GENERATIONS_MAX);
-            // A generation that has expired since the first attempt must not restart.
-            let named = named.map(|op_id| Generation(hash64(&op_id.0) | 1));
-            match named.filter(|life| !object.rows.contains_key(&Path::deadline(*life))) {
-                Some(life) if !facts.fresh => rejoin_generation(out, facts, life),
-                Some(life) => start_generation(out, object, life),
-                None => start_generation(out, object, out.new_life()),
-            }
-        }
+    // A deletion removes two retries of an increment only if they share a row, and so a generation.
+    let is_retry_row = named.is_some() && !(facts.counts_on && (facts.fresh || facts.counts_alone));
+    let reused = || if is_retry_row { None } else { reuse_generation(out, facts, None) };
+    if let Some(life) = beside(facts).map(|entry| entry.life).or_else(endless).or_else(reused) {
+        return life;
+    }
+    let named = named.filter(|_| is_retry_row || unexpired(object, facts.wall_ms) < NAMED_GENERATIONS_MAX);
+    // A generation that has expired since the first attempt must not restart.
+    let named = named.map(|op_id| Generation(hash64(&op_id.0) | 1));
+    match named.filter(|life| !object.rows.contains_key(&Path::deadline(*life))) {
+        Some(life) if !facts.fresh => rejoin_generation(out, facts, life),
+        Some(life) => start_generation(out, object, life),
+        None => start_generation(out, object, out.new_life()),
     }
 }
 

@@ -10,10 +10,12 @@
 
 use std::cmp::Reverse;
 
-use crate::data::id::{Incarnation, mix64};
+use crate::data::clock::Stamp;
+use crate::data::id::mix64;
 use crate::data::object::Object;
 use crate::data::path::Component;
-use crate::data::row::Generation;
+use crate::data::row::{Generation, Register};
+use crate::ring::record::SNAPSHOTS_VERSION;
 
 /// The bits of a generation's number that identify its pool. The other 44 distinguish the generations of one key.
 const TAG_BITS: u64 = (1 << 20) - 1;
@@ -24,14 +26,26 @@ pub(crate) struct GenerationPool<'a> {
     tag: u64,
     /// The rows that other replicas returned when they were asked for a live entry of the key.
     probed: Option<&'a Object>,
+    /// True if a `SET` with a TTL may reuse a generation. An owner of an earlier release looks for that TTL only in the
+    /// value's own row when it checks the placement of an increment.
+    pub takes_expiring_values: bool,
+}
+
+/// Returns the number of the generation that a write with this timestamp starts, outside any pool.
+pub(super) fn started_at(stamp: Stamp) -> Generation {
+    Generation(mix64(stamp.hlc.0 ^ stamp.incarnation.0.rotate_left(32)) | 1)
+}
+
+/// Returns true if the write of this value started the value's generation.
+pub(crate) fn started_generation(value: &Register) -> bool {
+    (started_at(value.stamp).0 ^ value.life.0) & !TAG_BITS == 0
 }
 
 impl<'a> GenerationPool<'a> {
-    /// `view_changes` counts the coordinator's changes of cluster view, and `is_in_sync` is true if every owner responds
-    /// and the local replica has caught up with all of them.
-    pub fn new(incarnation: Incarnation, view_changes: u64, is_in_sync: bool, probed: Option<&'a Object>) -> Self {
-        let serial = mix64(incarnation.0).wrapping_add(view_changes << 1 | u64::from(is_in_sync));
-        Self { tag: (serial << 1 | 1) & TAG_BITS, probed }
+    /// `period` identifies the coordinator's process and the period in which it has reached the same nodes.
+    pub fn new(period: [u64; 3], cluster_version: u16, probed: Option<&'a Object>) -> Self {
+        let tag = period.into_iter().fold(0, |hash, part| mix64(hash ^ part)) & TAG_BITS | 1;
+        Self { tag, probed, takes_expiring_values: cluster_version >= SNAPSHOTS_VERSION }
     }
 
     /// Turns the number of a new generation into one that belongs to this pool.

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use super::generation_pool::GenerationPool;
-use crate::data::id::{Dot, mix64};
+use super::generation_pool::{GenerationPool, started_at};
+use crate::data::id::Dot;
 use crate::data::mutation::{Effect, Mutation};
 use crate::data::object::Object;
 use crate::data::path::{Component, Path};
@@ -115,7 +115,7 @@ impl<'a> Mutations<'a> {
     /// Returns a number, unique to this write, for a new TTL generation (the part of a key's history that shares one
     /// expiry).
     pub fn new_life(&self) -> Generation {
-        let life = Generation(mix64(self.mint.stamp.hlc.0 ^ self.mint.incarnation.0.rotate_left(32)) | 1);
+        let life = started_at(self.mint.stamp);
         self.pool.map_or(life, |pool| pool.adopt(life))
     }
 }

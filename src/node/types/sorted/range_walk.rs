@@ -9,7 +9,8 @@
 //! ```
 //!
 //! The walk starts at the end of the set from which the ranks are counted. For example, `ZREMRANGEBYRANK k 0 -101` counts
-//! the 100 highest members and lists the rest. Ranks from both ends, such as `5 -6`, need a count of the whole set first.
+//! the 100 highest members and lists the rest. For ranks from both ends, such as `5 -6`, it first finds the two members
+//! that border the range, so that concurrent removals cannot make it list a member beyond them.
 
 use std::collections::BTreeSet;
 
@@ -88,12 +89,47 @@ impl Narrowed {
     }
 }
 
+/// The search for the members just before and just after a range of ranks. Each takes a pass through the set.
+#[derive(Debug)]
+struct Borders {
+    selection: Selection,
+    /// The ranks of the two members. A negative rank counts from the end; `None` means that the range is open there.
+    ranks: [Option<i64>; 2],
+    /// The result of each finished search. `None` means that the set has no such member.
+    found: Vec<Option<Position>>,
+}
+
+impl Borders {
+    fn of(selection: &Selection) -> Option<Self> {
+        let Range::Rank(start, stop) = selection.range else { return None };
+        let ranks = [start.checked_sub(1).filter(|_| start != 0), stop.checked_add(1).filter(|_| stop != -1)];
+        Some(Self { selection: selection.clone(), ranks, found: Vec::new() })
+    }
+
+    /// Aims `window` at the next border, or at the members between the two. Returns how many to skip and to take.
+    fn next_pass(&mut self, window: &mut Window) -> (u64, u64) {
+        while let Some(rank) = self.ranks.get(self.found.len()) {
+            if let Some(rank) = *rank {
+                window.reverse = self.selection.reverse != (rank < 0);
+                return (rank.unsigned_abs() - u64::from(rank < 0), 1);
+            }
+            self.found.push(None);
+        }
+        window.reverse = self.selection.reverse;
+        (window.after, window.before) = (self.found[0].clone(), self.found[1].clone());
+        let starts_after_set = window.after.is_none() && self.ranks[0].is_some_and(|rank| rank >= 0);
+        let ends_before_set = window.before.is_none() && self.ranks[1].is_some_and(|rank| rank < 0);
+        let take = if starts_after_set || ends_before_set { 0 } else { self.selection.limit.unwrap_or(u64::MAX) };
+        (self.selection.offset, take)
+    }
+}
+
 /// The progress of one request through a sorted set.
 #[derive(Debug)]
 pub(crate) struct RangeWalk {
     op: SortedOp,
-    /// The selection, while the walk counts the whole set to resolve its ranks.
-    unresolved: Option<Selection>,
+    /// Set for a range of ranks that are counted from both ends.
+    borders: Option<Borders>,
     step: Step,
     /// The first step in a set that is too large to read whole.
     first_step: Step,
@@ -116,12 +152,12 @@ impl RangeWalk {
     /// than `whole_max` members.
     pub(super) fn new(op: &SortedOp, whole_max: u32) -> Option<Self> {
         let (mut first_step, mut range, mut reverse) = (Step::Count, Range::ALL, false);
-        let mut unresolved = None;
+        let mut borders = None;
         let (skip, take) = match *op {
             SortedOp::Range { ref selection } | SortedOp::RemoveRange { ref selection, .. } => {
                 let extent = extent(selection);
-                unresolved = extent.is_none().then(|| selection.clone());
-                let (is_reversed, skip, take) = extent.unwrap_or((false, u64::MAX, 0));
+                borders = Borders::of(selection).filter(|_| extent.is_none());
+                let (is_reversed, skip, take) = extent.unwrap_or_default();
                 (range, reverse) = (selection.range.clone(), is_reversed);
                 (skip, take)
             }
@@ -143,7 +179,7 @@ impl RangeWalk {
         let (after, before, expired) = (None, None, Vec::new());
         Some(Self {
             op: op.clone(),
-            unresolved,
+            borders,
             step: Step::Whole(whole_max),
             first_step,
             window: Window { range, reverse, after, before, expired, limit: 0, counts_only: false },
@@ -160,7 +196,15 @@ impl RangeWalk {
 
     /// Starts over, without trying to read the set whole.
     pub fn start_large(&mut self) {
+        self.borders.iter_mut().for_each(|borders| borders.found.clear());
+        self.start_pass();
+    }
+
+    fn start_pass(&mut self) {
         (self.window.after, self.window.before) = (None, None);
+        if let Some(borders) = &mut self.borders {
+            (self.skip, self.take) = borders.next_pass(&mut self.window);
+        }
         (self.skipped, self.kept_bytes, self.pages) = (0, 0, 0);
         self.rows.rows.clear();
         self.kept.clear();
@@ -282,18 +326,14 @@ impl RangeWalk {
         if self.kept.len() as u64 > MEMBERS_MAX || self.kept_bytes > BYTES_MAX {
             return Err(RequestError::CollectionTooLarge { entries: MEMBERS_MAX, bytes: BYTES_MAX as u64 });
         }
-        Ok(if is_done { self.finish(was_counting) } else { Progress::Continues })
+        Ok(if is_done { self.finish(was_counting, evaluated, wall_ms) } else { Progress::Continues })
     }
 
-    /// Ends a pass through the set. `was_counting` is true if its last read only counted members.
-    fn finish(&mut self, was_counting: bool) -> Progress {
-        if let Some(selection) = self.unresolved.take() {
-            let ranks = selection.ranks(self.skipped);
-            let following = self.skipped - ranks.end;
-            // The second pass starts at the nearer end.
-            self.window.reverse = selection.reverse != (following < ranks.start);
-            (self.skip, self.take) = (ranks.start.min(following), ranks.end - ranks.start);
-            self.start_large();
+    /// Ends a pass through the set. `was_counting` is true if its last read, `evaluated`, only counted members.
+    fn finish(&mut self, was_counting: bool, evaluated: &Object, wall_ms: u64) -> Progress {
+        if let Some(borders) = self.borders.as_mut().filter(|borders| borders.found.len() < borders.ranks.len()) {
+            borders.found.push(self.kept.first().and_then(|field| sorted::position(evaluated, field, wall_ms)));
+            self.start_pass();
             return Progress::Continues;
         }
         // Even a write that selects nothing needs a read by name, to find its earlier attempt.
