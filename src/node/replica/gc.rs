@@ -642,13 +642,15 @@ impl Replica {
             CloseMode::RemoveByDot => match mark.filter(|mark| *mark <= self.clock.last()) {
                 // The generation was already empty before this round began, so all owners have seen the last removal.
                 mark if mark.is_some_and(|mark| mark < cut.began) || self.planted == InjectedBug::LifeReopenedEarly => {
+                    // The new expiry row gets a note, which may have the same storage key as this one.
+                    self.delete_note(turn, partition, note)?;
                     self.build_and_apply(turn, now, &key, None, false, Hlc(0), |mint| {
                         let put = Some(Put::Deadline { stamp: mint.stamp, at_ms: None });
                         let effect = Effect { path: Path::deadline(life), removes: Vec::new(), put };
                         vec![Mutation { dot: mint.dot(), effects: vec![effect] }]
                     })?;
                     collected.reopened += 1;
-                    self.delete_note(turn, partition, note)
+                    Ok(())
                 }
                 Some(_) => Ok(()),
                 None => {
