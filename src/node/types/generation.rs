@@ -24,6 +24,9 @@ pub enum TargetGeneration {
     New,
 }
 
+/// The number of empty, unexpired generations that a string may have before a `SET` reuses one of any coordinator.
+const EMPTY_GENERATIONS_MAX: usize = 3;
+
 /// Once a key has this many unexpired expiry rows, an increment stops deriving a new generation from its operation ID,
 /// because such a generation cannot be reused.
 const NAMED_GENERATIONS_MAX: usize = 3;
@@ -35,21 +38,38 @@ const UNCHECKED_GENERATIONS_MAX: usize = 8;
 /// never. Returns the generation and the expiry that the value itself must carry.
 ///
 /// A value without a TTL goes to generation 0 if that has no expiry row. Any other value reuses an empty generation or
-/// starts a new one. Reuse overrides every earlier TTL; if an owner reports a later one, the coordinator moves the value.
+/// starts a new one. If an owner reports a TTL that the reuse did not replace, the coordinator moves the value.
 pub(super) fn generation_for_value(
     out: &mut Mutations,
     facts: &Facts,
     at_ms: Option<u64>,
 ) -> (Generation, Option<u64>) {
     let Facts { object, others, joins, lags, .. } = *facts;
-    if at_ms.is_none() && joins.is_none() && !lags && !object.rows.contains_key(&Path::deadline(Generation(0))) {
+    let may_share = at_ms.is_none() && joins.is_none() && !lags;
+    if may_share && !object.rows.contains_key(&Path::deadline(Generation(0))) {
         return (Generation(0), None);
     }
+    let reuse = || if may_share { reuse_shared_generation(out, facts) } else { reuse_generation(out, facts, at_ms) };
     // A collection may have entries that this node does not know.
-    match others.rows.is_empty().then(|| reuse_generation(out, facts, at_ms)).flatten() {
+    match others.rows.is_empty().then(reuse).flatten() {
         Some(life) => (life, None),
         None => (out.new_life(), at_ms),
     }
+}
+
+/// Reuses an empty generation of any coordinator for a value without a TTL, while all owners respond. The write clears
+/// only the TTL that this coordinator has seen, so an owner that knows of a newer one reports it.
+fn reuse_shared_generation(out: &mut Mutations, facts: &Facts) -> Option<Generation> {
+    let Facts { object, wall_ms, .. } = *facts;
+    // An expired generation must not restart before it is garbage-collected. One without a TTL is collected soon anyway.
+    let is_free = |(life, at_ms): &(Generation, Option<u64>)| {
+        at_ms.is_some_and(|at_ms| at_ms > wall_ms) && object.visible_entries(wall_ms).all(|entry| entry.life != *life)
+    };
+    let (life, _) = object.deadlines().filter(is_free).nth(EMPTY_GENERATIONS_MAX)?;
+    let path = Path::deadline(life);
+    let stamp = Stamp { hlc: Hlc(object.rows.get(&path)?.stamp()?.hlc.0 + 1), ..out.mint.stamp };
+    out.put(path, object, Put::Deadline { stamp, at_ms: None });
+    Some(life)
 }
 
 /// Gives one of the key's empty generations the expiry `at_ms` and returns it, if the write may reuse one.
