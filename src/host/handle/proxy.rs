@@ -211,7 +211,11 @@ impl Handle {
                 lock(&self.inner.proxy.wanted).remove(&ticket);
                 self.left();
             }
-            (reply, _) => drop(lock(&self.inner.proxy.pending).remove(&ticket).map(|waiting| waiting.send(reply))),
+            (reply, _) => {
+                if let Some(waiting) = lock(&self.inner.proxy.pending).remove(&ticket) {
+                    let _ = waiting.send(reply);
+                }
+            }
         }
     }
 
