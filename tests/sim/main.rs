@@ -12,6 +12,7 @@ use tidewater::sim::{self, Lines, SimOptions, Verdict};
 
 /// Regression seeds, each group with the bug that it found.
 const REGRESSIONS: &[(&str, Aim, &[u64])] = &[
+    ("a rebuilt hint delivered a write without its operation ID", Aim::Partitions, &[606_796_180_002]),
     (
         "a late duplicate of a removal deleted a member added after the removal was acknowledged",
         Aim::Usual,

@@ -111,6 +111,9 @@ impl Replica {
             let entry = entry();
             let again = self.may_be_retry(now, partition, &entry);
             self.log_dot(turn, now, partition, mutation.dot, &entry)?;
+            if !minted {
+                self.note_received(partition, &entry);
+            }
             debug_assert!(
                 self.loaded(partition).is_some_and(|state| state.seen.contains(mutation.dot))
                     || self.planted != InjectedBug::None,

@@ -8,6 +8,7 @@ use super::recent_ops::Known;
 use super::{LogEntry, Replica, Turn, decode};
 use crate::data::clock::Now;
 use crate::data::id::{Dot, OpId, Partition};
+use crate::data::path::Component;
 use crate::data::row::Tally;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::record::SNAPSHOTS_VERSION;
@@ -54,6 +55,16 @@ impl Replica {
     pub fn forget_recent(&mut self, now_us: u64, keep_us: u64) {
         self.now_us = now_us;
         self.recent.forget(now_us.saturating_sub(keep_us));
+    }
+
+    /// Opens an ID gap if a mutation from another node has arrived without an operation ID. Repaired rows and rebuilt
+    /// hints carry none, and neither do the log entries that other replicas have made for them.
+    pub(super) fn note_received(&mut self, partition: Partition, entry: &LogEntry) {
+        // Only garbage collection removes a string by its dot.
+        let is_cleanup = || !entry.puts && matches!(&entry.paths[..], [path] if path.component == Component::Register);
+        if entry.op_id.is_none() && !is_cleanup() {
+            self.open_id_gap(partition);
+        }
     }
 
     /// Durably records that the partition has received a write whose operation ID may not have come with it.

@@ -100,10 +100,7 @@ impl Replica {
             if known {
                 self.attach_op_id(turn, now, partition, entry.dot, &noted)?;
             } else {
-                // The peer may itself have received the write as a row.
-                if noted.puts && noted.op_id.is_none() {
-                    self.open_id_gap(partition);
-                }
+                self.note_received(partition, &noted);
                 self.log_dot(turn, now, partition, entry.dot, &noted)?;
             }
             self.deduplicate_entry(turn, now, partition, entry.dot, &noted, again)?;
@@ -263,7 +260,7 @@ impl Replica {
             let (key, paths) = (key.clone(), vec![path.clone()]);
             let entry = LogEntry { key, paths, removes, puts: true, op_id: None, remember: false, tally: false, made };
             self.log_dot(turn, now, partition, dot, &entry)?;
-            self.open_id_gap(partition);
+            self.note_received(partition, &entry);
         }
         self.deduplicate_row(turn, now, partition, key, path)
     }
