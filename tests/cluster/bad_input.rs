@@ -189,6 +189,8 @@ async fn invalid_client_frame_closes_the_link_and_is_counted() {
             assert!(!end.text.is_empty());
         }
         assert_eq!(cluster.metric(1, "frames_refused_total").await, 3);
+        until("the frame is logged", WAIT_MAX, async || cluster.log(1).contains("cannot decode a client's frame"))
+            .await;
         told(&cluster.log(1), &["cannot decode a client's frame", "client=\"client\""]);
 
         let end = send_frames(cluster.identity(), &address, &[Bytes::from(vec![0; 17 << 20])]).await;
@@ -229,7 +231,7 @@ async fn invalid_peer_frame_is_dropped_and_counted() {
             link.send_datagram(Bytes::from(vec![byte; 100])).expect("taken");
         }
         until("the frames are counted", WAIT_MAX, async || cluster.metric(1, "frames_refused_total").await == 32).await;
-        told(&cluster.log(1), &["cannot decode a peer's frame"]);
+        until("the frame is logged", WAIT_MAX, async || cluster.log(1).contains("cannot decode a peer's frame")).await;
         assert_serving(&mut cluster, 1, pid).await;
         link.close(tidewater::net::link::CloseCode::Done, "done");
         cluster.restart(3).await;
@@ -285,7 +287,7 @@ async fn a_foreign_certificate_is_refused_with_its_reason() {
         let refused = Client::connect(options).await.expect_err("not of this cluster").to_string();
         told(&refused, &["another authority issued its certificate", &cluster.node(1).quic]);
         until("the node counts it", WAIT_MAX, async || cluster.metric(1, "handshakes_failed_total").await > 0).await;
-        told(&cluster.log(1), &["no link:"]);
+        until("the refusal is logged", WAIT_MAX, async || cluster.log(1).contains("no link:")).await;
 
         let output = output_of(command(["get", "a", "--connect", &cluster.node(1).quic, "--tls-dir"]).arg(&foreign))
             .await
@@ -531,7 +533,8 @@ async fn full_disk_affects_only_its_own_node() {
         }
         let (_, health) = http_get(&cluster.node(3).http, "/health").await.expect("the node is alive");
         told(&health, &["fenced"]);
-        told(&cluster.log(3), &["the store failed and is fenced"]);
+        until("the failure is logged", WAIT_MAX, async || cluster.log(3).contains("the store failed and is fenced"))
+            .await;
         cluster.local.poll();
         assert_eq!(cluster.node(3).pid(), Some(pid), "alive");
         let refused = cluster.resp(3).await.line("TW.WITH WRITE one -- SET a x").await;
