@@ -84,6 +84,12 @@ pub trait Backend: Clone + Send + Sync + 'static {
         self.as_handle().map_or_else(|| Access::standalone(&[]), |node| node.access().clone())
     }
 
+    /// See [`StepExecutor::stores_replies`].
+    #[doc(hidden)]
+    fn stores_replies(&self) -> bool {
+        self.as_handle().is_some_and(StepExecutor::stores_replies)
+    }
+
     /// Returns this node's ID.
     fn me(&self) -> NodeId;
 
@@ -115,6 +121,10 @@ impl<B: Backend> StepExecutor for Through<'_, B> {
 
     fn is_given_up(&self) -> bool {
         self.hung_up.has_begun()
+    }
+
+    fn stores_replies(&self) -> bool {
+        self.door.stores_replies()
     }
 }
 

@@ -27,6 +27,8 @@ impl Tag {
     pub const TYPED: Self = Self(1);
     /// A step of a transaction or script (`wire::unit`).
     pub const TRANSACTION: Self = Self(2);
+    /// The last step of the deletion of a large collection. It has no payload.
+    pub const FINISH_DELETE: Self = Self(3);
 }
 
 /// What an extended operation may do to its key.

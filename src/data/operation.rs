@@ -38,6 +38,9 @@ pub(crate) enum KeyOp {
     SetExpiry(Option<u64>, DeadlineCondition),
     Delete,
     DeleteRest,
+    /// Ends a deletion whose earlier steps have removed entries. It acts like `DeleteRest`, but always replies true,
+    /// because a retry of the whole deletion gets this step's stored reply.
+    FinishDelete,
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]

@@ -10,6 +10,8 @@ use crate::data::id::OpId;
 use crate::data::op::{Op, Reply, Request, RequestError, Response};
 use crate::host::clock;
 use crate::host::handle::Handle;
+use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::wire::carriers::op::FINISH_DELETE;
 use crate::wire::message::Collection;
 
 /// The number of members or fields in a page. A page's removal is one mutation, whose rows each owner reads with one scan.
@@ -26,6 +28,12 @@ pub trait StepExecutor: Sync {
     fn is_given_up(&self) -> bool {
         false
     }
+
+    /// Returns true if the cluster stores the replies to writes for their retries, as it does from version 7.
+    #[doc(hidden)]
+    fn stores_replies(&self) -> bool {
+        false
+    }
 }
 
 impl StepExecutor for Handle {
@@ -35,6 +43,10 @@ impl StepExecutor for Handle {
 
     fn step_id(&self) -> OpId {
         self.op_id()
+    }
+
+    fn stores_replies(&self) -> bool {
+        self.view().version() >= SNAPSHOTS_VERSION
     }
 }
 
@@ -51,7 +63,8 @@ pub async fn delete(steps: &impl StepExecutor, request: Request, until_us: u64) 
     }
     // A first attempt that finds no rows is not recorded, so a retry would remove entries added in between.
     let fresh = request.fresh && !progress.any;
-    let last = progress.step(steps, Request { op: Op::DeleteRest, fresh, ..request }).await;
+    let op = if progress.any && steps.stores_replies() { FINISH_DELETE.into_op() } else { Op::DeleteRest };
+    let last = progress.step(steps, Request { op, fresh, ..request }).await;
     progress.answer(last)
 }
 

@@ -92,6 +92,10 @@ impl StepExecutor for StepsWithTerms<'_> {
     fn is_given_up(&self) -> bool {
         self.hung_up.has_begun()
     }
+
+    fn stores_replies(&self) -> bool {
+        self.handle.stores_replies()
+    }
 }
 
 /// Passes the `response` to a delete on to `reply`. If the key was too large, a new task first deletes it page by page.

@@ -47,6 +47,22 @@ async fn every_interface_has_every_level() {
     an_isolated_node_refuses(&cluster).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_retry_of_a_paged_delete_gets_the_first_reply() {
+    let (_cluster, client) = start().await;
+    for (client, key) in [(client.clone(), "plain"), (client.serial(), "serial")] {
+        for batch in 0..21 {
+            client.add_to_set(key, (0..1_000).map(|number| format!("{batch}:{number}"))).await.unwrap();
+        }
+        let retried = client.named(client.next_op_id());
+        assert!(retried.delete(key).await.unwrap().value, "{key}");
+        client.add_to_set(key, ["later"]).await.unwrap();
+        let again = retried.delete(key).await.unwrap();
+        assert!(again.value && again.receipt.duplicate, "{key}: {again:?}");
+        assert_eq!(client.set_members(key).await.unwrap().value, ["later"]);
+    }
+}
+
 async fn rust_client(client: &Client) {
     let retried = client.serial().named(client.next_op_id());
     let (first, proof) = retried.increment("n", 1).with_proof().await.unwrap();

@@ -14,7 +14,7 @@ pub(crate) fn command(operation: Operation<'_>) -> Option<&'static str> {
             KeyOp::Expiry => "ttl",
             KeyOp::SetExpiry(Some(_), _) => "expire",
             KeyOp::SetExpiry(None, _) => "persist",
-            KeyOp::Delete | KeyOp::DeleteRest => "del",
+            KeyOp::Delete | KeyOp::DeleteRest | KeyOp::FinishDelete => "del",
         },
         Operation::String(op) => match op {
             StringOp::Get => "get",

@@ -70,8 +70,7 @@ impl Coordinator {
         let is_duplicate = matches!(running.first_reply, Some(FirstReply::Wanted(_)));
         let Some(key) = reply_key(&running.request).filter(|_| !is_duplicate) else { return Ok(()) };
         let (view, options, now) = (cx.view, cx.options, cx.now);
-        let stored =
-            StoredReply { result: Ok(running.operation().reply_to_keep(reply)), unchanged: false, place: None };
+        let stored = StoredReply { result: Ok(reply.clone()), unchanged: false, place: None };
         let delta = cx.replica.build_delta(cx.turn, now, &key, None, false, Hlc(0), |dots| {
             stored.mutations(dots, &running.request, options, now.wall_ms)
         })?;

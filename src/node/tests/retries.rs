@@ -32,6 +32,7 @@ fn every_node_repeats_the_first_reply_after_other_writes() {
         (put("a"), Op::Append { value: "x".into() }, put("longer")),
         (put("a"), Op::GetDelete, put("b")),
         (Op::Delete, Op::Delete, put("b")),
+        (Op::Delete, Op::DeleteRest, put("b")),
     ];
     for (before, op, between) in cases {
         let mut cluster = Cluster::of(&["z"; 4], 1);

@@ -22,13 +22,13 @@ impl DataType for KeyOp {
                 Needs::write(OwnRows::All, PreRead::Conditional).with(Handling::SetsExpiry { stores_rows: true })
             }
             Self::Delete => Needs::removal(OwnRows::All, PreRead::Observes).with(Handling::DeletesAll),
-            Self::DeleteRest => Needs::removal(OwnRows::All, PreRead::Observes),
+            Self::DeleteRest | Self::FinishDelete => Needs::removal(OwnRows::All, PreRead::Observes),
         }
     }
 
     fn scope(&self, reach: Reach) -> Scope {
         match (self, reach) {
-            (Self::DeleteRest, _) | (Self::Delete, Reach::Rest) => Scope::Rest,
+            (Self::DeleteRest | Self::FinishDelete, _) | (Self::Delete, Reach::Rest) => Scope::Rest,
             (Self::Delete, _) | (_, Reach::Whole) => Scope::Everything,
             _ => Scope::Glance,
         }
@@ -52,6 +52,7 @@ impl DataType for KeyOp {
         match self {
             Self::Type | Self::Types => Type::reply(types(object, wall_ms), *self == Self::Type),
             Self::Expiry => Reply::Deadline(object.is_visible(wall_ms).then(|| deadline(object, wall_ms))),
+            Self::FinishDelete => Reply::Bool(true),
             Self::Exists | Self::SetExpiry(..) | Self::Delete | Self::DeleteRest => {
                 Reply::Bool(object.is_visible(wall_ms))
             }
@@ -64,20 +65,17 @@ impl DataType for KeyOp {
                 let exists = facts.object.is_visible(facts.wall_ms);
                 return Ok(Reply::Bool(exists && set_deadline(out, facts, at_ms, condition)));
             }
-            Self::Delete | Self::DeleteRest => out.remove_all(facts.object),
+            Self::Delete | Self::DeleteRest | Self::FinishDelete => out.remove_all(facts.object),
             Self::Type | Self::Types | Self::Exists | Self::Expiry => {}
         }
         Ok(self.answer(&facts.found()))
     }
 
-    fn reply_to_keep(&self, reply: &Reply) -> Reply {
-        // The earlier steps of this deletion have removed the key's entries.
-        if matches!(self, Self::DeleteRest) { Reply::Bool(true) } else { reply.clone() }
-    }
-
     fn duplicate_reply(&self, _: &Found, traces: &Traces) -> Option<Reply> {
         // A large key is deleted in steps, and the last step may find nothing.
-        Some(Reply::Bool(matches!(self, Self::Delete | Self::DeleteRest) || !traces.changed_nothing()))
+        Some(Reply::Bool(
+            matches!(self, Self::Delete | Self::DeleteRest | Self::FinishDelete) || !traces.changed_nothing(),
+        ))
     }
 }
 

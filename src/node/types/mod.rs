@@ -81,11 +81,6 @@ pub(crate) trait DataType {
     /// A stored reply (`node::replies`) takes precedence.
     fn duplicate_reply(&self, found: &Found, traces: &Traces) -> Option<Reply>;
 
-    /// Returns the reply to store for retries of a write whose own reply is `reply`.
-    fn reply_to_keep(&self, reply: &Reply) -> Reply {
-        reply.clone()
-    }
-
     /// Plans a write again, after it adopted the wrong expiry of its key. Only the rows in `live` are written: those
     /// from which the original write has not been removed or replaced since.
     fn plan_again(&self, out: &mut Mutations, facts: &Facts, _live: &BTreeSet<Path>) -> Result<Reply, RequestError> {

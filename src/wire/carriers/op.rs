@@ -18,6 +18,9 @@ use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
 use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
 use crate::wire::unit::{Action, Envelope};
 
+/// The encoding of [`KeyOp::FinishDelete`], which nodes know from cluster version 7.
+pub(crate) const FINISH_DELETE: Extended = Extended { tag: Tag::FINISH_DELETE, access: Access::Remove, payload: &[] };
+
 /// The operation that is encoded inside an [`Op`], if any. For an ordinary `Op` this is empty and allocates nothing.
 #[derive(Default)]
 pub(crate) struct Decoded(Option<Box<Carried>>);
@@ -28,14 +31,19 @@ enum Carried {
     Sorted(SortedOp),
     HyperLogLog(SketchOp),
     List(ListOp),
+    FinishDelete,
     /// An `Op` whose inner operation cannot be decoded, or does not have the access (read, remove, write) it declares.
     Malformed(Op),
 }
 
 impl Decoded {
-    /// Decodes the operation on a newer data type inside `op`, if any. For transactions, use [`Self::open`].
+    /// Decodes the operation inside `op`, if any. For transactions, use [`Self::open`].
     pub fn new(op: &Op) -> Self {
-        let carried = carried_type(op).map(|of| decode(op, of).unwrap_or_else(|| Carried::Malformed(op.clone())));
+        let carried = match Extended::of(op) {
+            None => None,
+            Some(FINISH_DELETE) => Some(Carried::FinishDelete),
+            Some(_) => carried_type(op).map(|of| decode(op, of).unwrap_or_else(|| Carried::Malformed(op.clone()))),
+        };
         Self(carried.map(Box::new))
     }
 
@@ -55,6 +63,7 @@ impl Decoded {
             Some(Carried::Sorted(op)) => Operation::Sorted(op),
             Some(Carried::HyperLogLog(op)) => Operation::HyperLogLog(op),
             Some(Carried::List(op)) => Operation::List(op),
+            Some(Carried::FinishDelete) => Operation::Key(KeyOp::FinishDelete),
         }
     }
 
@@ -180,6 +189,8 @@ mod tests {
         assert_eq!(payload, b"z\x06\x00\x01\x01a\0\0\0\0\0\0\0\x40\x00\x00\x01");
         assert_eq!(Decoded::new(&op).operation(&op), Operation::Sorted(&add));
         assert_eq!(Extended::of(&SketchOp::Count.into_op()).expect("an extended operation").payload, b"h\x06\x01");
+        let op = Op::SiblingsPut { value: "".into(), context: Some(b"\xfftwx\x03\x01"[..].into()) };
+        assert_eq!(Decoded::new(&op).operation(&op), Operation::Key(KeyOp::FinishDelete));
     }
 
     #[test]

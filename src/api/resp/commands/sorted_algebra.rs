@@ -144,7 +144,7 @@ struct Input {
     other_type: OtherType,
 }
 
-/// What to do with a key that does not hold a sorted set.
+/// The treatment of a key that does not hold a sorted set.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OtherType {
     /// A set's members have the score 1.

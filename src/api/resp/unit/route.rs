@@ -131,6 +131,10 @@ impl<B: Backend> Backend for Routed<B> {
         tokio::spawn(async move { reply.answer(routed.submit(request, &Arc::default()).await) });
     }
 
+    fn stores_replies(&self) -> bool {
+        self.backend.stores_replies()
+    }
+
     fn left(&self) {
         self.backend.left();
     }
