@@ -52,15 +52,30 @@ impl SyncBarrier {
     /// Returns true once all awaited writes are on all their owners. `cluster` is the latest status poll. If it is
     /// healthy and each member has once reported no hints, this also queries the owners of the pending partitions.
     pub(crate) async fn is_passed(&mut self, client: &Client, cluster: &ClusterStatus) -> bool {
+        self.follow_layout(client);
+        let statuses = || cluster.nodes.iter().filter_map(|(member, status)| Some((member.id, status.as_ref().ok()?)));
+        self.hinting.retain(|node| !statuses().any(|(id, status)| id == *node && status.hints == 0));
+        self.hinting.is_empty()
+            && cluster.is_healthy()
+            && self.poll_owners(client).await
+            && statuses().all(|(_, status)| status.unheard == 0 && status.sync.under_way == 0)
+    }
+
+    /// Runs only the second stage, for a caller that has waited for the hints itself.
+    pub(crate) async fn have_owners_caught_up(&mut self, client: &Client) -> bool {
+        self.follow_layout(client);
+        self.poll_owners(client).await
+    }
+
+    fn follow_layout(&mut self, client: &Client) {
         let (layout, _) = client.layout();
         if layout.version != self.view.layout.version {
             *self = Self::new(layout);
         }
-        let statuses = || cluster.nodes.iter().filter_map(|(member, status)| Some((member.id, status.as_ref().ok()?)));
-        self.hinting.retain(|node| !statuses().any(|(id, status)| id == *node && status.hints == 0));
-        if !self.hinting.is_empty() || !cluster.is_healthy() {
-            return false;
-        }
+    }
+
+    /// Queries the owners of the pending partitions, and returns true if none stays pending.
+    async fn poll_owners(&mut self, client: &Client) -> bool {
         let partitions: Vec<Partition> = self.pending.keys().copied().collect();
         for partitions in partitions.chunks(PARTITIONS_AT_ONCE) {
             let answers = join_all(partitions.iter().map(|partition| self.ask_owners(client, *partition))).await;
@@ -70,7 +85,7 @@ impl SyncBarrier {
                 self.take_contexts(*partition, &contexts);
             }
         }
-        self.pending.is_empty() && statuses().all(|(_, status)| status.unheard == 0 && status.sync.under_way == 0)
+        self.pending.is_empty()
     }
 
     /// Returns the causal contexts of all owners of a partition, or `None` if one does not answer.

@@ -2,10 +2,12 @@
 
 use super::CliError;
 use super::args::{ConnectArgs, DEFAULT_SEEDS, RequestArgs};
+use crate::admin::certificates::admin_identity;
 pub use crate::admin::certificates::{AUTHORITY, identity};
 use crate::client::{Client, ClientOptions};
 use crate::data::consistency::Consistency;
 use crate::devcluster::resized_addresses;
+use crate::net::tls::Identity;
 use crate::wire::codec::MESSAGE_BYTES_MAX;
 
 /// The largest value allowed for the `quic.frame_size_max` setting. The command line uses it as its own limit because
@@ -19,7 +21,12 @@ pub async fn for_request(args: &RequestArgs) -> Result<Client, CliError> {
 
 /// Connects to the cluster; `consistency` becomes the client's default for all requests.
 pub async fn connect(args: &ConnectArgs, consistency: Consistency) -> Result<Client, CliError> {
-    Ok(Client::connect(options(args, consistency)?).await?)
+    Ok(Client::connect(options(args, identity(&args.tls_dir)?, consistency)).await?)
+}
+
+/// Connects to the cluster with the admin certificate.
+pub(super) async fn connect_as_admin(args: &ConnectArgs) -> Result<Client, CliError> {
+    Ok(Client::connect(options(args, admin_identity(&args.tls_dir)?, Consistency::default())).await?)
 }
 
 /// Returns the addresses of `--connect`. If they are the default, and `--tls-dir` belongs to a resized local cluster,
@@ -32,14 +39,14 @@ pub(super) fn seeds(args: &ConnectArgs) -> Vec<String> {
     seeds
 }
 
-fn options(args: &ConnectArgs, consistency: Consistency) -> Result<ClientOptions, CliError> {
-    let defaults = ClientOptions::new(seeds(args), identity(&args.tls_dir)?);
-    Ok(ClientOptions {
+fn options(args: &ConnectArgs, identity: Identity, consistency: Consistency) -> ClientOptions {
+    let defaults = ClientOptions::new(seeds(args), identity);
+    ClientOptions {
         consistency,
         zone: args.zone.clone(),
         timeout: args.timeout,
         dial_timeout: defaults.dial_timeout.min(args.timeout),
         frame_bytes_max: FRAME_BYTES_MAX,
         ..defaults
-    })
+    }
 }

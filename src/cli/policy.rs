@@ -60,7 +60,10 @@ async fn change(operator: &mut Operator, rule: &RuleArgs, command: fn(Policy) ->
             eprintln!("waiting: {reasons}");
         }
     };
-    if let Err(error) = operator.change_policy(&survey, &command, rule.wait_timeout, watch).await {
+    let client = connect::connect_as_admin(&rule.connect).await?;
+    let result = operator.change_policy(&client, &survey, &command, rule.wait_timeout, watch).await;
+    client.close();
+    if let Err(error) = result {
         eprintln!("tidewater: {error}");
         return Ok(error.exit_code());
     }

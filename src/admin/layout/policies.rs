@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use super::{ChangeError, Operator, Survey};
+use crate::admin::sync_barrier::SyncBarrier;
+use crate::client::Client;
 use crate::net::entropy;
 use crate::ring::layout::Member;
 use crate::ring::record::Command;
@@ -15,9 +17,11 @@ impl Operator {
     /// the reasons for the wait.
     ///
     /// A write that is not serial could overwrite a serial one. After a new policy, the wait therefore lasts until all
-    /// members have finished their older requests, and then until each has delivered the hints of those requests.
+    /// members have finished their older requests, then until each has delivered the hints of those requests, and then
+    /// until all owners have those writes. `client` asks the owners.
     pub(crate) async fn change_policy(
         &mut self,
+        client: &Client,
         survey: &Survey,
         command: &Command,
         longest: Duration,
@@ -29,11 +33,16 @@ impl Operator {
             self.run(survey, command.clone()).await?;
         }
         let (began, mut delivered) = (entropy::instant(), Vec::new());
+        let mut barrier = SyncBarrier::new(client.layout().0);
         loop {
-            let obstacles = match self.survey().await {
+            let mut obstacles = match self.survey().await {
                 Ok(survey) => self.obstacles(&survey, command, &mut delivered).await,
                 Err(_) => vec!["no member answers".to_owned()],
             };
+            let is_addition = matches!(command, Command::AddPolicy(_));
+            if obstacles.is_empty() && is_addition && !barrier.have_owners_caught_up(client).await {
+                obstacles.push("earlier writes have not reached all their owners; see `tidewater status`".to_owned());
+            }
             match obstacles.join("; ") {
                 _ if obstacles.is_empty() => return Ok(()),
                 reasons if began.elapsed() >= longest => return Err(ChangeError::PolicyPending(reasons)),
