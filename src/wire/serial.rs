@@ -159,4 +159,6 @@ pub(crate) enum SerialBody {
     /// Asks a node that has not answered a forwarded command whether it is alive.
     Ping,
     Pong,
+    /// Reports that the sender's disk is nearly full. It takes the place of `Pong`, and also answers `Ask` and `Forward`.
+    NoRoom,
 }

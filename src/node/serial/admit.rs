@@ -54,6 +54,10 @@ impl Serial {
             command.fail(cx, error);
             return Ok(());
         }
+        // The host admits such a request only if the disk has room.
+        if command.asks_for_room() {
+            self.peers.set_room(cx.options.me, true, cx.now.mono_us);
+        }
         self.route(cx, command)
     }
 }

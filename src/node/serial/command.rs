@@ -81,6 +81,11 @@ impl Command {
         }
     }
 
+    /// Returns true if the command must be refused when disk space is low.
+    pub fn asks_for_room(&self) -> bool {
+        self.request().is_some_and(|request| request.op.asks_for_room())
+    }
+
     /// Returns true if the command may be sent again although an earlier attempt may have run. A second `Begin` could
     /// reopen a unit without its first writes, so no step of a unit qualifies.
     pub fn is_repeatable(&self) -> bool {

@@ -27,7 +27,7 @@ impl Leader {
         *seat.nonce += 1;
         self.ballot = Some(Ballot { number, node: cx.options.me, nonce: *seat.nonce });
         cx.stats.add("serial_elections_total", 1);
-        Ok(Stage::Electing(Poll::start(cx, seat.voter, self.next_round(), Question::Prepare)?))
+        Ok(Stage::Electing(Poll::start(cx, seat, self.next_round(), Question::Prepare)?))
     }
 
     /// Returns the next stage if a majority has promised and the replica has all decided positions.

@@ -113,8 +113,8 @@ impl Leader {
 
     pub fn enqueue(&mut self, cx: &mut SerialContext, peers: &Peers, mut command: Command) {
         let owners = cx.view.owners(self.partition);
-        let possible: Vec<Ack> =
-            owners.clone().filter(|node| peers.may_respond(cx, *node)).map(|node| ack(cx, node)).collect();
+        let may_vote = |node: &NodeId| peers.may_vote(cx, self.partition, *node);
+        let possible: Vec<Ack> = owners.clone().filter(may_vote).map(|node| ack(cx, node)).collect();
         if let Some(needed) = command.unmet_level(cx, &possible) {
             // A unit whose commit is refused must not block the partition until its lease ends.
             if let Stage::Unit(unit) = &mut self.stage
@@ -123,8 +123,7 @@ impl Leader {
                 self.queue.extend(unit.steps.drain(..));
                 self.stage = Stage::Idle;
             }
-            let missing =
-                owners.filter(|node| !peers.may_respond(cx, *node)).map(|node| cx.view.name_of(node).into()).collect();
+            let missing = owners.filter(|node| !may_vote(node)).map(|node| cx.view.name_of(node).into()).collect();
             return command.fail(cx, RequestError::Unavailable { needed, reachable: possible.len() as u8, missing });
         }
         match &mut self.stage {
@@ -265,7 +264,7 @@ impl Leader {
             let mut gives_up = false;
             if let Stage::Electing(poll) | Stage::Deciding(poll) = &mut stage {
                 gives_up = poll.age_us(cx) >= if has_work { ROUND_US_MAX } else { 2 * STUCK_US };
-                poll.ask(cx);
+                poll.ask(cx, seat.peers);
             }
             self.stage = stage;
             return Ok(gives_up.then_some(Successor(None)));
@@ -391,7 +390,7 @@ impl Leader {
     }
 
     fn confirm(&mut self, cx: &mut SerialContext, seat: &mut Seat) -> Result<Stage, StoreError> {
-        Ok(Stage::Deciding(Poll::start(cx, seat.voter, self.next_round(), Question::Confirm)?))
+        Ok(Stage::Deciding(Poll::start(cx, seat, self.next_round(), Question::Confirm)?))
     }
 
     pub fn propose(
@@ -405,7 +404,7 @@ impl Leader {
         (self.flight.proposed_in, self.must_propose) = (Some(round), false);
         let proposal = Proposal { round, base: self.position, time_ms, deltas };
         let seen = cx.seen(self.partition)?.clone();
-        let poll = Poll::start(cx, seat.voter, round, Question::Accept { proposal, seen })?;
+        let poll = Poll::start(cx, seat, round, Question::Accept { proposal, seen })?;
         if cx.has_bug(InjectedBug::AppliedBeforeMajority) {
             seat.voter.apply(cx, round)?;
         }
@@ -428,7 +427,7 @@ impl Leader {
         if poll.age_us(cx) < STUCK_US && wants_more() {
             // The pings let later commands be refused at once, so that a cut link stalls the partition only once.
             let mut absent = cx.other_voters(self.partition);
-            absent.retain(|node| !poll.consents.contains_key(node) && seat.peers.may_respond(cx, *node));
+            absent.retain(|node| !poll.consents.contains_key(node) && seat.peers.may_vote(cx, self.partition, *node));
             absent.iter().for_each(|node| seat.peers.ping(cx, *node, self.partition));
             if !absent.is_empty() {
                 return Ok(None);

@@ -127,7 +127,7 @@ impl Serial {
     }
 
     pub fn handle_peer_up(&mut self, node: NodeId) {
-        self.peers.answered(node);
+        self.peers.connected(node);
         self.hurry_inquiries();
     }
 
@@ -167,25 +167,36 @@ impl Serial {
         has_room: bool,
     ) -> Result<(), StoreError> {
         let Sender { node, partition, epoch } = sender;
-        if matches!(body, SerialBody::Answer { .. } | SerialBody::Reply { .. } | SerialBody::Pong) {
-            self.peers.answered(node);
+        self.peers.set_room(cx.options.me, has_room, cx.now.mono_us);
+        if !has_room && matches!(body, SerialBody::Ask { .. } | SerialBody::Forward { .. }) {
+            cx.send(node, partition, SerialBody::NoRoom);
+        }
+        if matches!(body, SerialBody::Answer { .. } | SerialBody::Reply { .. } | SerialBody::Pong | SerialBody::NoRoom)
+        {
+            if !self.peers.has_answered_lately(node, cx.now.mono_us) {
+                self.router.resume(cx);
+            }
+            self.peers.answered(node, cx.now.mono_us);
         }
         match body {
             SerialBody::Forward { ticket, task, timeout_us, expires_ms, path } => {
                 let timeout_us = timeout_us.min(expires_ms.saturating_sub(cx.now.wall_ms).saturating_mul(1_000));
                 let mut command = Command::new(cx, command::Origin::Peer { node, ticket }, partition, task, timeout_us);
                 command.path = path;
-                self.handle_forward(cx, node, command, has_room)
+                self.handle_forward(cx, node, command)
             }
             SerialBody::Answer { ticket, answer } => self.handle_answer(cx, node, ticket, *answer),
             SerialBody::Ping => {
-                cx.send(node, partition, SerialBody::Pong);
+                cx.send(node, partition, if has_room { SerialBody::Pong } else { SerialBody::NoRoom });
                 Ok(())
             }
-            SerialBody::Pong => Ok(()),
+            SerialBody::Pong | SerialBody::NoRoom => {
+                self.peers.set_room(node, body == SerialBody::Pong, cx.now.mono_us);
+                Ok(())
+            }
             // Majorities intersect only if all voters of a round agree on who votes.
             body if epoch == cx.view.epoch() || matches!(body, SerialBody::Chosen(_)) => {
-                self.handle_voting(cx, sender, body, has_room)
+                self.handle_voting(cx, sender, body)
             }
             _ => Ok(()),
         }
@@ -196,11 +207,10 @@ impl Serial {
         cx: &mut SerialContext,
         Sender { node, partition, .. }: Sender,
         body: SerialBody,
-        has_room: bool,
     ) -> Result<(), StoreError> {
         let Some(Register { voter, leader, inquiry, .. }) = self.registers.get_mut(&partition) else { return Ok(()) };
         match (body, leader, inquiry) {
-            (SerialBody::Ask { round, question }, ..) => voter.handle(cx, &self.peers, round, question, has_room)?,
+            (SerialBody::Ask { round, question }, ..) => voter.handle(cx, &self.peers, round, question)?,
             (SerialBody::Chosen(round), ..) => voter.apply(cx, round)?,
             (SerialBody::Reply { round, result }, Some(leader), _) => leader.handle_reply(cx, node, round, result)?,
             (SerialBody::Inquire { ticket }, ..) => {

@@ -1,4 +1,5 @@
 //! Tracks which peers answer this node. The failure detector cannot tell: it calls a peer up if any member reaches it.
+//! It also tracks which nodes, this one included, have a nearly full disk.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +13,8 @@ const UNRESPONSIVE_US: u64 = 500_000;
 pub(super) const PING_US: u64 = 100_000;
 /// After this long without a ping, a peer that was unresponsive may well have returned.
 const FORGET_US: u64 = 2_000_000;
+/// An answer shows for this long that the link to its sender works.
+const ANSWER_HOLDS_US: u64 = 1_500_000;
 
 #[derive(Default)]
 pub(super) struct Peers(BTreeMap<NodeId, Peer>);
@@ -19,6 +22,7 @@ pub(super) struct Peers(BTreeMap<NodeId, Peer>);
 #[derive(Default)]
 struct Peer {
     heard_us: Option<u64>,
+    answered_us: Option<u64>,
     /// The end of the latest silence in which the peer may have elected another leader.
     resumed_us: u64,
     /// The time from which the peer counts as unresponsive, unless it answers.
@@ -26,6 +30,8 @@ struct Peer {
     next_ping_us: u64,
     /// The time of the first ping after the latest pause of [`FORGET_US`].
     pinged_from_us: u64,
+    /// The time of the latest sign that the node's disk is nearly full, unless it has had room since.
+    full_at_us: Option<u64>,
 }
 
 impl Peers {
@@ -37,7 +43,39 @@ impl Peers {
     }
 
     /// Records an answer. Unlike other messages, it shows that the link works in both directions.
-    pub fn answered(&mut self, node: NodeId) {
+    pub fn answered(&mut self, node: NodeId, now_us: u64) {
+        let peer = self.0.entry(node).or_default();
+        (peer.answered_us, peer.silent_from_us) = (Some(now_us), None);
+    }
+
+    pub fn has_answered_lately(&self, node: NodeId, now_us: u64) -> bool {
+        self.0.get(&node).and_then(|peer| peer.answered_us).is_some_and(|at_us| now_us < at_us + ANSWER_HOLDS_US)
+    }
+
+    pub fn set_room(&mut self, node: NodeId, has_room: bool, now_us: u64) {
+        self.0.entry(node).or_default().full_at_us = (!has_room).then_some(now_us);
+    }
+
+    pub fn has_room(&self, node: NodeId) -> bool {
+        self.0.get(&node).is_none_or(|peer| peer.full_at_us.is_none())
+    }
+
+    /// Returns true if the disk of `node` was nearly full a moment ago. An older report is no reason to refuse a command.
+    pub fn is_surely_full(&self, node: NodeId, now_us: u64) -> bool {
+        self.0.get(&node).and_then(|peer| peer.full_at_us).is_some_and(|at_us| now_us < at_us + UNRESPONSIVE_US)
+    }
+
+    /// Returns true if the disk of `node` is nearly full, and the other voters can form a majority without such nodes.
+    pub fn spares(&self, cx: &SerialContext, partition: Partition, node: NodeId) -> bool {
+        !self.has_room(node) && cx.is_majority(partition, |other| self.has_room(other) && self.may_respond(cx, other))
+    }
+
+    /// Returns true if a command that asks for more than a majority should wait for the vote of `node`.
+    pub fn may_vote(&self, cx: &SerialContext, partition: Partition, node: NodeId) -> bool {
+        self.may_respond(cx, node) && !self.spares(cx, partition, node)
+    }
+
+    pub fn connected(&mut self, node: NodeId) {
         self.0.entry(node).or_default().silent_from_us = None;
     }
 

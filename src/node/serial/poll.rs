@@ -3,15 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::SerialContext;
-use super::voter::Voter;
+use super::leader::Seat;
+use super::peers::Peers;
 use crate::data::consistency::Ack;
 use crate::data::id::{NodeId, Partition};
+use crate::data::mutation::Delta;
 use crate::data::op::RequestError;
+use crate::node::replies::REPLIES;
 use crate::storage::StoreError;
 use crate::wire::serial::{Consent, Proposal, Question, Round, SerialBody};
 
 /// An unanswered question is first repeated after this time. The pause then doubles, up to eight times this.
 const REPEAT_US: u64 = 125_000;
+/// A voter with a nearly full disk gets a proposal that adds data only if the other voters have not chosen it within this
+/// time. An undecided proposal would block the partition's reads and removals too.
+const SPARE_US: u64 = 500_000;
 /// A leader that lacks a voter's writes pulls them after this time. Most are already on their way.
 const PULL_AFTER_US: u64 = 5_000;
 /// The bounds of the interval at which a leader with a majority checks whether missing writes have arrived.
@@ -34,29 +40,35 @@ impl Poll {
     /// Casts the leader's own vote and asks the others.
     pub fn start(
         cx: &mut SerialContext,
-        voter: &mut Voter,
+        seat: &mut Seat,
         round: Round,
         question: Question,
     ) -> Result<Self, StoreError> {
-        let consents = BTreeMap::from([(cx.options.me, voter.consent(cx, round, &question)?)]);
-        let (partition, began_us) = (voter.partition, cx.now.mono_us);
+        let consents = BTreeMap::from([(cx.options.me, seat.voter.consent(cx, round, &question)?)]);
+        let (partition, began_us) = (seat.voter.partition, cx.now.mono_us);
         let mut poll =
             Self { partition, round, question, consents, recovering: BTreeSet::new(), began_us, repeat_at_us: 0 };
-        poll.ask(cx);
+        poll.ask(cx, seat.peers);
         Ok(poll)
     }
 
     /// Sends the question to the voters that have not consented, if that is due.
-    pub fn ask(&mut self, cx: &mut SerialContext) {
+    pub fn ask(&mut self, cx: &mut SerialContext, peers: &Peers) {
         if cx.now.mono_us < self.repeat_at_us {
             return;
         }
         self.repeat_at_us = cx.now.mono_us + self.age_us(cx).clamp(REPEAT_US, 8 * REPEAT_US);
         for node in cx.other_voters(self.partition) {
-            if cx.is_up(node) && !self.consents.contains_key(&node) {
+            let is_spared = peers.spares(cx, self.partition, node) && self.age_us(cx) < SPARE_US && self.adds_data();
+            if cx.is_up(node) && !self.consents.contains_key(&node) && !is_spared {
                 cx.send(node, self.partition, SerialBody::Ask { round: self.round, question: self.question.clone() });
             }
         }
+    }
+
+    fn adds_data(&self) -> bool {
+        let adds = |delta: &Delta| !delta.only_removes() && delta.key.namespace != REPLIES;
+        self.proposal().is_some_and(|proposal| proposal.deltas.iter().any(adds))
     }
 
     pub fn age_us(&self, cx: &SerialContext) -> u64 {

@@ -71,6 +71,13 @@ impl Router {
         self.due_us = Some(self.due_us.unwrap_or(cx.now.mono_us + REVIEW_US).min(deadline_us));
     }
 
+    /// Ends the pause of all commands.
+    pub fn resume(&mut self, cx: &SerialContext) {
+        if !self.paused.is_empty() {
+            self.review_by(cx, cx.now.mono_us);
+        }
+    }
+
     fn pause(&mut self, cx: &SerialContext, command: Command) {
         self.review_by(cx, command.deadline_us);
         self.paused.push(command);
@@ -83,7 +90,6 @@ impl Serial {
         cx: &mut SerialContext,
         from: NodeId,
         command: Command,
-        has_room: bool,
     ) -> Result<(), StoreError> {
         // The sender evidently does not lead, and a route that has brought the command back reaches no leader.
         let has_returned = command.path.contains(&cx.options.me);
@@ -92,11 +98,6 @@ impl Serial {
         }
         if let Some(register) = self.registers.get_mut(&command.partition) {
             register.voter.forget_leader(from);
-        }
-        if !has_room && command.request().is_some_and(|request| request.op.asks_for_room()) {
-            let error = format!("the disk of {} is nearly full", cx.view.name_of(cx.options.me));
-            command.fail(cx, RequestError::Overloaded(error));
-            return Ok(());
         }
         self.route_or_pause(cx, command)
     }
@@ -121,12 +122,28 @@ impl Serial {
 
     pub(super) fn route(&mut self, cx: &mut SerialContext, mut command: Command) -> Result<(), StoreError> {
         let (partition, view) = (command.partition, cx.view);
-        for owner in view.owners(partition) {
-            if !self.peers.responds(cx, owner) {
-                self.peers.ping(cx, owner, partition);
+        let full = view.write_owners(partition).find(|node| !self.peers.has_room(*node) && cx.is_up(*node));
+        // The answers show who has returned, and who has room again.
+        for voter in view.write_owners(partition) {
+            if !self.peers.responds(cx, voter) && view.is_owner(partition, voter)
+                || full.is_some() && voter != cx.options.me
+            {
+                self.peers.ping(cx, voter, partition);
             }
         }
-        let may_retry = matches!(command.origin, Origin::Client { .. }) && !command.has_expired(cx);
+        if let Some(node) = full.filter(|node| command.asks_for_room() && !self.peers.spares(cx, partition, *node)) {
+            if self.peers.is_surely_full(node, cx.now.mono_us) || command.has_expired(cx) {
+                command
+                    .fail(cx, RequestError::Overloaded(format!("the disk of {} is nearly full", view.name_of(node))));
+            } else {
+                self.router.pause(cx, command);
+            }
+            return Ok(());
+        }
+        // A pause helps to find a leader, but does not bring back the owner that `WRITE all` needs.
+        let is_too_strict =
+            matches!(command.refusal, Some(RequestError::Unavailable { needed, .. }) if needed > cx.majority());
+        let may_retry = matches!(command.origin, Origin::Client { .. }) && !is_too_strict && !command.has_expired(cx);
         match self.choose(cx, &command)?.filter(|_| !command.has_expired(cx)) {
             Some(node) if node == cx.options.me => self.lead(cx, command),
             Some(node) => self.forward(cx, command, node),
@@ -156,8 +173,10 @@ impl Serial {
         let (partition, me, view) = (command.partition, cx.options.me, cx.view);
         let register = self.registers.get(&partition);
         let leader = register.and_then(|register| register.leader.as_ref());
+        let is_spared = self.peers.spares(cx, partition, me) && !command.continues_unit();
         let mut may_lead = view.is_owner(partition, me)
             && register.is_some_and(|register| register.voter.is_trusted)
+            && !is_spared
             && cx.is_majority(partition, |node| cx.is_up(node));
         let followed = register.and_then(|register| register.voter.leader(cx, &self.peers));
         // The other nodes have stopped routing to a dormant leader. If it kept its own commands, it would duel with the
@@ -181,6 +200,13 @@ impl Serial {
         if known.is_some() || command.continues_unit() {
             return Ok(known);
         }
+        // An active leader has refused the command. An election would leave that leader's other writes in doubt.
+        if followed.is_some_and(|leader| leader != me) {
+            return Ok(None);
+        }
+        if is_spared {
+            return Ok(view.owners(partition).find(|node| is_usable(*node) && self.peers.has_room(*node)));
+        }
         // An earlier owner on the path has declined to lead. A later one has only deferred to this node.
         let is_later =
             |node: NodeId| view.owners(partition).skip_while(|owner| *owner != me).any(|owner| owner == node);
@@ -188,6 +214,7 @@ impl Serial {
             true => is_fit && leader.is_none() || may_lead && is_dormant,
             false => {
                 is_usable(*node)
+                    && !self.peers.spares(cx, partition, *node)
                     && (!command.path.contains(node) || leader.is_none() && command.path == [*node] && is_later(*node))
             }
         };
@@ -202,9 +229,15 @@ impl Serial {
     }
 
     fn forward(&mut self, cx: &mut SerialContext, command: Command, to: NodeId) {
-        let count = self.router.forwards.len();
+        let count = self.router.forwards.len() + self.router.paused.len();
         if count >= cx.options.requests_max {
             return command.fail(cx, RequestError::Overloaded(format!("{count} serial commands are in flight")));
+        }
+        // An idle link may have been cut long ago, and a command that is lost on it would have an unknown outcome.
+        if !command.is_repeatable() && !command.continues_unit() && !self.peers.has_answered_lately(to, cx.now.mono_us)
+        {
+            self.peers.ping(cx, to, command.partition);
+            return self.router.pause(cx, command);
         }
         self.next += 1;
         let left_us = command.deadline_us.saturating_sub(cx.now.mono_us);

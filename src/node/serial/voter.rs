@@ -7,7 +7,6 @@ use crate::data::id::{NodeId, Partition};
 use crate::data::mutation::Delta;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::{Turn, corrupt, decode, try_scan};
-use crate::node::replies::REPLIES;
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 use crate::wire::serial::{Consent, Objection, Proposal, Question, Round, SerialBody, Task, Vote};
@@ -98,7 +97,8 @@ impl Voter {
     /// Returns the partition's leader, if it has recently been active.
     pub fn leader(&self, cx: &SerialContext, peers: &Peers) -> Option<NodeId> {
         let (Round { ballot, .. }, since_us) = self.followed?;
-        (cx.now.mono_us < since_us + LOYALTY_US && peers.responds(cx, ballot.node)).then_some(ballot.node)
+        let is_able = peers.responds(cx, ballot.node) && !peers.spares(cx, self.partition, ballot.node);
+        (cx.now.mono_us < since_us + LOYALTY_US && is_able).then_some(ballot.node)
     }
 
     pub fn forget_leader(&mut self, node: NodeId) {
@@ -116,16 +116,13 @@ impl Voter {
         peers: &Peers,
         round: Round,
         question: Question,
-        has_room: bool,
     ) -> Result<(), StoreError> {
         let (partition, asker) = (self.partition, round.ballot.node);
         let result = match self.objection(cx, peers, round, &question) {
             Some(objection) => Err(objection),
             None => {
                 if let Question::Accept { proposal, seen } = &question {
-                    let is_outdated = self.vote.accepted.as_ref().is_some_and(|accepted| accepted.round > round);
-                    let frees_room = |delta: &Delta| delta.only_removes() || delta.key.namespace == REPLIES;
-                    if is_outdated || !has_room && !proposal.deltas.iter().all(frees_room) {
+                    if self.vote.accepted.as_ref().is_some_and(|accepted| accepted.round > round) {
                         return Ok(());
                     }
                     // A vote holds one proposal, so the replicas of a majority must hold all earlier ones.
@@ -207,7 +204,7 @@ impl Voter {
         let (now_us, applied) = (cx.now.mono_us, cx.applied(self.partition)?);
         self.offered.take_if(|(_, until_us)| *until_us <= now_us);
         if let Some((proposal, _)) = self.offered.take_if(|(proposal, _)| proposal.base <= applied) {
-            self.handle(cx, peers, proposal.round, Question::Accept { proposal, seen: Default::default() }, true)?;
+            self.handle(cx, peers, proposal.round, Question::Accept { proposal, seen: Default::default() })?;
         }
         // On a busy partition, the next vote comes first and saves this write.
         if self.stores_applied && now_us >= self.settle_at_us {

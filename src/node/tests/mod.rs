@@ -93,6 +93,8 @@ struct Cluster {
     isolated: Option<usize>,
     /// The links, as (sender, recipient), that lose all messages although no view shows it.
     cut: BTreeSet<(usize, usize)>,
+    /// The nodes whose disks are nearly full.
+    full: BTreeSet<usize>,
     /// False if all background messages are lost, so that no owner catches up.
     repairs: bool,
     /// The node that runs no batch, and the monotonic time at which it continues.
@@ -138,6 +140,7 @@ impl Cluster {
             now: Now { wall_ms: 1_800_000_000_000, mono_us: 10_000_000 },
             isolated: None,
             cut: BTreeSet::new(),
+            full: BTreeSet::new(),
             repairs: true,
             stalled: None,
             ahead_ms: None,
@@ -196,9 +199,13 @@ impl Cluster {
         shard.begin(now);
         match event {
             Event::Timers => {}
+            Event::Input(Input::Message { message, .. }) if self.full.contains(&node) && message.body.grows() => {}
             Event::Input(input) => shard.handle(now, input, &mut turn, &mut out)?,
             Event::Request(request) => shard.handle_level_request(now, request, &mut turn, &mut out)?,
-            Event::Message(message) => shard.handle_level_message(now, message, &mut turn, &mut out)?,
+            Event::Message(message) => {
+                let message = LevelInput { has_room: !self.full.contains(&node), ..message };
+                shard.handle_level_message(now, message, &mut turn, &mut out)?
+            }
         }
         shard.handle_timeout(now, &mut turn, &mut out)?;
         shard.finish(&mut turn, &mut out);

@@ -250,3 +250,52 @@ fn no_write_is_left_in_doubt_when_a_replaced_leader_returns() {
     }
     assert_eq!(cluster.serially(2, Op::Get), Ok(text("4")));
 }
+
+#[test]
+fn one_full_disk_stops_no_command_and_takes_no_more_data() {
+    for full in 0..3 {
+        let mut cluster = Cluster::new();
+        assert_eq!(cluster.serially(0, increment()), Ok(Reply::Integer(1)));
+        cluster.full.insert(full);
+        for number in 0..100 {
+            let request = cluster.request(&format!("k{number}"), put("v"), Consistency::default());
+            let write = cluster.submit((full + 1 + number % 2) % 3, request, serial());
+            // These reads would keep a full leader in office.
+            while !cluster.answers.contains_key(&write) {
+                assert_eq!(cluster.serially(full, Op::Get), Ok(text("1")));
+            }
+            assert_eq!(cluster.answer(write).0.result, Ok(Reply::Bool(true)));
+            cluster.tick(20);
+        }
+        assert!(cluster.rows(full) <= 3, "{} rows on node {full}", cluster.rows(full));
+    }
+}
+
+#[test]
+fn a_majority_of_full_disks_refuses_additions_and_serves_reads_and_removals() {
+    for (full, entry) in [(&[1, 2][..], 0), (&[0, 1], 2), (&[0, 1, 2], 3)] {
+        let mut cluster = Cluster::of(&["z"; 4], 1);
+        assert_eq!(cluster.serially(entry, increment()), Ok(Reply::Integer(1)));
+        cluster.full.extend(full);
+        // The write that reveals the full disks may still be chosen.
+        let count = 1 + u8::from(cluster.serially(entry, increment()).is_ok());
+        let refusal = cluster.serially(entry, increment());
+        assert!(matches!(&refusal, Err(RequestError::Overloaded(why)) if why.contains("nearly full")), "{refusal:?}");
+        assert_eq!(cluster.serially(entry, Op::Get), Ok(text(&count.to_string())));
+        assert_eq!(cluster.serially(entry, Op::Delete), Ok(Reply::Bool(true)));
+        cluster.full.clear();
+        cluster.wait(60);
+        assert_eq!(cluster.serially(entry, increment()), Ok(Reply::Integer(1)));
+    }
+}
+
+#[test]
+fn the_first_write_after_an_idle_link_was_cut_takes_another_route() {
+    let mut cluster = Cluster::new();
+    let began_ms = cluster.now.wall_ms;
+    assert_eq!(cluster.serially(1, increment()), Ok(Reply::Integer(1)));
+    assert!(cluster.now.wall_ms - began_ms < 10, "the answer to the ping ends the pause");
+    cluster.cut = BTreeSet::from([(0, 1), (1, 0)]);
+    cluster.wait(10);
+    assert_eq!(cluster.serially(1, increment()), Ok(Reply::Integer(2)));
+}

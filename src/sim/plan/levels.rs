@@ -14,6 +14,8 @@ impl Plan {
             3 => Self { horizon_us: 1_000_000, hurt_us: 12_000_000, rest_us: 200_000, ..plan }.with_lasting_fault(draw),
             // The leader often lacks a plain write.
             4 | 5 => Self { kinds: b"WWWU", rest_us: 60_000, ..plan.with_lagging_replicas(draw) },
+            6 if draw.chance(500_000) => plan.with_lasting_fault(draw).with_full_disks(),
+            6 => plan.with_full_disks(),
             _ => plan,
         }
     }
@@ -93,6 +95,14 @@ impl Plan {
             crash_at_turn_ppm: 0,
             ..self
         }
+    }
+
+    /// Turns the first fault, and every second one after it, into a nearly full disk.
+    fn with_full_disks(mut self) -> Self {
+        for fault in self.faults.iter_mut().step_by(2) {
+            (fault.kind, fault.for_us) = (Kind::FullDisk, fault.for_us.max(3_000_000));
+        }
+        self
     }
 
     /// Loses and delays many messages, so that a single replica is often stale.

@@ -141,7 +141,13 @@ impl World {
         held.script.extend(moving.into_iter().flatten());
         let is_abandoned = self.plan.crash_at_turn_ppm > 0 && self.levels.load.chance(ABANDON_PPM);
         if !continues_script(&previous) || is_abandoned {
-            held.script.clear();
+            // Like the RESP frontend, the client aborts a transaction whose command has failed, unless nodes crash.
+            let has_run = previous.terms.step.as_ref().is_some_and(|step| step.action == UnitAction::Run);
+            let mut last = held.script.pop_back().filter(|_| has_run && self.plan.crash_at_turn_ppm == 0);
+            if let Some(step) = last.as_mut().and_then(|last| last.terms.step.as_mut()) {
+                step.action = UnitAction::Abort;
+            }
+            held.script = last.into_iter().collect();
         }
         let watched = previous.answer.as_ref().filter(|_| !held.script.is_empty());
         if held.script.is_empty() && !self.healed && self.now_us < self.plan.hurt_us {
