@@ -12,6 +12,11 @@ use tidewater::sim::{self, Lines, SimOptions, Verdict};
 
 /// Regression seeds, each group with the bug that it found.
 const REGRESSIONS: &[(&str, Aim, &[u64])] = &[
+    ("a write was lost on an idle link that had been cut seconds earlier", Aim::Serial, &[902_134]),
+    ("a refused command started an election against an active leader", Aim::Serial, &[900_116]),
+    ("removals at a strict level waited for a voter with a full disk", Aim::Serial, &[900_969, 901_123]),
+    ("a retry carried the removal of a sibling without its replacement", Aim::FullSyncs, &[21631]),
+    ("the last step of a paged delete stored another reply than it gave", Aim::Serial, &[800_035]),
     ("a rebuilt hint delivered a write without its operation ID", Aim::Partitions, &[606_796_180_002]),
     (
         "a late duplicate of a removal deleted a member added after the removal was acknowledged",
@@ -252,15 +257,6 @@ fn regression_seeds_pass() {
             assert!(verdict.violation.is_none(), "regression: {found}\n{}", describe(&verdict, *aim));
         }
     }
-}
-
-/// A write of siblings adds its value and removes the old ones under separate dots. The retry of an earlier write can
-/// carry only the removal to the other owners, which then lack the key until anti-entropy brings the new value.
-#[test]
-#[ignore = "open fault: the removal of a sibling can travel without its replacement"]
-fn a_replaced_sibling_stays_until_its_replacement_arrives() {
-    let verdict = sim::run(21631, &SimOptions { aim: Aim::FullSyncs, ..SimOptions::default() });
-    assert!(verdict.violation.is_none(), "{}", describe(&verdict, Aim::FullSyncs));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! The log stores no values, so entries are sent with their rows' current state. If an entry's write has since been
 //! removed, the mutation that removed it is sent too. A receiver that applied the dot without its remover would diverge
-//! permanently.
+//! permanently. A removal in turn is sent with the value that replaced the removed entries (`log_replacements`).
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +21,7 @@ use crate::storage::{Space, StoreError};
 use crate::wire::message::LogRow;
 
 use super::keys::{log_key, parse_log_key};
+use super::log_replacements::replacements;
 use super::sync::size;
 use super::{Replica, Turn, corrupt, decode, get_row, try_scan};
 
@@ -32,7 +33,7 @@ const READ_FOR_SENT: usize = 8;
 /// search takes about 20 ms at this limit and blocks the shard's requests.
 const SEARCHED_MAX: u64 = 20_000;
 /// A retried operation's log entries are sent with the mutations that removed its writes, the mutations that removed
-/// those in turn, and so on. If that chain exceeds about this many bytes, it ends after the direct removers.
+/// those in turn, and so on. If that chain exceeds about this many bytes, no entries are sent.
 const CHAIN_BYTES_MAX: usize = 1 << 20;
 /// How many log entries of one incarnation a search examines before it moves to the next incarnation or gives up.
 const SEARCHED_AT_ONCE: u64 = 4_096;
@@ -175,6 +176,8 @@ impl Replica {
                             queue.extend(log_entry(turn, partition, *first)?.map(|entry| (*first, entry)));
                         }
                     }
+                    let replacing = replacements(turn, partition, &one)?.into_iter();
+                    queue.extend(replacing.filter(|(dot, _)| !have.contains(*dot) && included.insert(*dot)));
                     page.entries.push(one);
                 }
                 if bytes > whole_max {
@@ -195,11 +198,11 @@ impl Replica {
         Ok(page)
     }
 
-    /// Returns the log entries of a known operation, followed by the mutations that have since removed its writes.
-    /// Returns `None` if the operation is unknown.
+    /// Returns the log entries of a known operation, followed by the mutations that have since removed or replaced its
+    /// writes. Returns `None` if the operation is unknown.
     ///
     /// The list is empty if the entries were trimmed. Usually every owner has them by then, but not if the log was
-    /// trimmed for its size or replaced by a full sync.
+    /// trimmed for its size or replaced by a full sync. The list is also empty if the later mutations are too many.
     pub fn op_rows(
         &mut self,
         turn: &Turn,
@@ -234,25 +237,26 @@ impl Replica {
             log_start: state.log_start.clone(),
         };
         let mut included: BTreeSet<Dot> = rows.iter().map(|row| row.dot).collect();
-        let (own, mut named, mut bytes) = (rows.len(), 0, 0);
-        let mut at = 0;
+        let (own, mut at, mut bytes) = (rows.len(), 0, 0);
         while let Some(row) = rows.get(at) {
-            if at == own {
-                named = rows.len();
-            }
             at += 1;
-            bytes += row.rows.iter().map(|(_, row)| 64 + row.as_ref().map_or(0, size)).sum::<usize>();
-            // If the chain is too long, send only the direct removers; anti-entropy delivers the rest.
-            if at > own && bytes > CHAIN_BYTES_MAX {
-                rows.truncate(named);
-                break;
+            if at > own {
+                bytes += row.rows.iter().map(|(_, row)| 64 + row.as_ref().map_or(0, size)).sum::<usize>();
             }
+            // A part of the chain would remove a value without bringing its successor.
+            if bytes > CHAIN_BYTES_MAX {
+                return Ok(Some(Vec::new()));
+            }
+            let replacing = replacements(turn, partition, row)?;
             if may_be_removed(row)
                 && let Some(by) = search.remover(turn, partition, row)?
                 && included.insert(by)
                 && let Some(entry) = log_entry(turn, partition, by)?
             {
                 rows.push(log_row(turn, partition, by, entry)?);
+            }
+            for (dot, entry) in replacing.into_iter().filter(|(dot, _)| included.insert(*dot)) {
+                rows.extend(Some(log_row(turn, partition, dot, entry)?).filter(|row| !was_collected(row)));
             }
         }
         Ok(Some(rows))

@@ -45,6 +45,7 @@ mod kind_index;
 mod list_index;
 mod list_read;
 mod log;
+mod log_replacements;
 mod log_size;
 mod lookup;
 pub mod misplaced;

@@ -380,6 +380,11 @@ impl Shard {
         &self.replica
     }
 
+    #[cfg(test)]
+    pub(super) fn replica_mut(&mut self) -> &mut Replica {
+        &mut self.replica
+    }
+
     /// Counts an input that the host has parked in order to load its rows.
     pub(crate) fn count_prefetch(&mut self) {
         self.stats.add("prefetches_total", 1);

@@ -3,6 +3,7 @@
 mod first_owner;
 mod freshness;
 mod lists;
+mod replacements;
 mod retries;
 mod serial;
 mod sessions;
