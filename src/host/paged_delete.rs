@@ -125,6 +125,10 @@ impl Progress {
     fn answer(self, last: Result<Reply, RequestError>) -> Response {
         let result = match last {
             Ok(Reply::Bool(was)) => Ok(Reply::Bool(was || self.any)),
+            // A retry continues with the remaining entries, so the error must still allow one.
+            Err(error) if self.any && error.retryable() && !error.clone().in_part().retryable() => {
+                Err(RequestError::Timeout { needed: 0, got: 0, missing: vec![error.to_string()], mutation: true })
+            }
             Err(error) if self.any => Err(error.in_part()),
             other => other,
         };
@@ -134,3 +138,16 @@ impl Progress {
 
 #[doc(hidden)]
 pub use StepExecutor as Steps;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::op::Outcome;
+
+    #[test]
+    fn a_delete_that_meets_an_overload_after_its_first_page_may_be_retried() {
+        let progress = Progress { any: true, receipt: None, until_us: 0 };
+        let error = progress.answer(Err(RequestError::Overloaded("the request expired".into()))).result.unwrap_err();
+        assert!(error.retryable() && error.outcome() == Outcome::Unknown, "{error:?}");
+    }
+}

@@ -49,7 +49,10 @@ async fn every_interface_has_every_level() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_retry_of_a_paged_delete_gets_the_first_reply() {
-    let (_cluster, client) = start().await;
+    let (cluster, _) = start().await;
+    // The first attempt needs the time to finish, or it would have no reply.
+    let options = ClientOptions { first_try_timeout: WAIT_MAX, timeout: 3 * WAIT_MAX, ..cluster.client_options() };
+    let client = Client::connect(options).await.unwrap();
     for (client, key) in [(client.clone(), "plain"), (client.serial(), "serial")] {
         for batch in 0..21 {
             client.add_to_set(key, (0..1_000).map(|number| format!("{batch}:{number}"))).await.unwrap();
