@@ -80,19 +80,11 @@ async fn a_removed_node_passes_on_terms_and_the_policy_outlasts_the_change() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_policy_is_in_force_only_once_every_owner_has_the_earlier_writes() {
-    let (mut cluster, client) = start().await;
-    // Slow rounds leave time for the policy to overtake the write.
-    for number in 1..=3 {
-        cluster.stop(number).await;
-        cluster.edit_settings(number, "\ncluster = ", "\nexchange_interval = \"5s\"\ncluster = ");
-        cluster.restart(number).await;
-    }
-    cluster.until_in_sync(&client).await;
-    cluster.operate("faults cut n3 n1,n2").await.expect(0);
-    cluster.until_seen_up(3, &[]).await;
+    let (cluster, client) = start().await;
+    // The write reaches n1 only by anti-entropy with n2.
+    cluster.operate("faults cut n1 n3").await.expect(0);
     Http::new(&cluster, 3).send("PUT /v1/kv/lock:a?write=one", "early").await.ok();
-    cluster.operate("faults heal").await.expect(0);
-    cluster.operate(&format!("{ADD} --wait-timeout 2m")).await.expect(0);
+    cluster.operate(ADD).await.expect(0);
     for member in client.layout().0.members {
         assert!(!client.explain(member.id, "lock:a").await.unwrap().rows.is_empty(), "{}", member.name);
     }
