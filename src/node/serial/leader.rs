@@ -18,7 +18,7 @@ use super::draft::{Draft, SoloView};
 use super::peers::Peers;
 use super::poll::{Poll, ack};
 use super::unit::{Unit, unit_lost};
-use super::voter::Voter;
+use super::voter::{LOYALTY_US, Voter};
 use crate::data::consistency::Ack;
 use crate::data::context::{Context, Interval};
 use crate::data::id::{Incarnation, NodeId, Partition, mix64};
@@ -330,9 +330,16 @@ impl Leader {
     fn may_run_unconfirmed(&self, cx: &SerialContext, seat: &Seat, command: &Command) -> bool {
         let Task::Single(call) = &command.task else { return false };
         let is_blind = || !call.stores_reply && call.if_equal.is_none() && !needs_pre_read(&call.request.op);
+        let is_heard = |node| seat.peers.is_heard_since(cx, node, self.decided_us);
+        // Once the voters' loyalty has ended, an owner behind a cut link can be elected without this node's notice.
+        let has_no_rival = || {
+            cx.now.mono_us < self.decided_us + LOYALTY_US
+                || cx.view.owners(self.partition).all(|node| is_heard(node) || !cx.is_up(node))
+        };
         command.writes()
             && (!command.sees_plain_writes() || is_blind())
-            && cx.is_majority(self.partition, |node| seat.peers.is_heard_since(cx, node, self.decided_us))
+            && cx.is_majority(self.partition, is_heard)
+            && has_no_rival()
     }
 
     /// Runs commands from the front of the queue, or starts the round that confirms them.

@@ -323,7 +323,10 @@ impl Serial {
             }
         }
         let leader = self.registers.get_mut(&partition).and_then(|register| register.leader.as_mut());
-        leader.expect("routing removes no leader").queue = staying;
+        let queue = &mut leader.expect("routing removes no leader").queue;
+        // Routing may have brought a command back.
+        staying.append(queue);
+        *queue = staying;
         Ok(())
     }
 }

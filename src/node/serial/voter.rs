@@ -15,7 +15,7 @@ use crate::wire::serial::{Consent, Objection, Proposal, Question, Round, SerialB
 const TAG: u8 = b'v';
 /// A voter refuses other candidates for this long after its leader began a round. Two owners that cannot reach each
 /// other would otherwise displace each other forever.
-const LOYALTY_US: u64 = 500_000;
+pub(super) const LOYALTY_US: u64 = 500_000;
 /// A voter that hears no decision about a proposal for this long asks for one.
 const SETTLE_US: u64 = 1_500_000;
 /// The interval at which a voter that lacks earlier positions checks whether they have arrived.
