@@ -12,6 +12,9 @@ use tidewater::sim::{self, Lines, SimOptions, Verdict};
 
 /// Regression seeds, each group with the bug that it found.
 const REGRESSIONS: &[(&str, Aim, &[u64])] = &[
+    ("a stuck leader dropped a command that routing had brought back", Aim::Serial, &[1_000_600]),
+    ("an idle leader proposed a write after an owner behind a cut link had replaced it", Aim::Serial, &[1_000_149]),
+    ("a forwarded write failed early although its first node reached enough replicas", Aim::Partitions, &[1_000_195]),
     ("a write was lost on an idle link that had been cut seconds earlier", Aim::Serial, &[902_134]),
     ("a refused command started an election against an active leader", Aim::Serial, &[900_116]),
     ("removals at a strict level waited for a voter with a full disk", Aim::Serial, &[900_969, 901_123]),

@@ -191,6 +191,11 @@ impl Coordinator {
         let again = again
             || matches!(response.result, Err(RequestError::OpIdExpired { .. }))
                 && check_op_id(cx.options, &running.request, cx.now.wall_ms).is_ok();
+        // An owner that gives up early has found too few replicas. Another node may reach more, as if that owner were silent.
+        let again = again
+            || matches!(response.result, Err(RequestError::Timeout { needed, got, .. }) if got < needed)
+                && running.request.op_id.is_some()
+                && running.remaining_us(cx) >= 2 * RETRY_US;
         if again && running.hold().is_none() && cx.now.mono_us < running.deadline_us {
             let unknown = response.result.is_err_and(|error| error.outcome() == Outcome::Unknown);
             return self.forward_on(cx, running, unknown);
