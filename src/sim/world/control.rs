@@ -101,8 +101,9 @@ impl World {
         }
         node.placement = moves.epochs[&state.record.epoch].view.clone();
         let has_mark = state.record.version == FIRST_VERSION && !moves.unmarked.contains(&node.store);
-        // Only runs with policies need an empty node to wait for the record. The others also test that it may serve.
-        let waits = level_load::has_serial(&self.plan) && moves.reached.get(&at) > Some(&0);
+        // As on a real host, an empty node waits for the record, on which policies and stored replies depend. The runs
+        // without levels also test that such a node may serve.
+        let waits = level_load::has_levels(&self.plan) && moves.reached.get(&at) > Some(&0);
         node.control = Some(
             Control::new(node.id, state, moves.random.draw(), self.planted)
                 .with_founder_mark(has_mark)
