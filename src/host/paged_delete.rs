@@ -11,7 +11,7 @@ use crate::data::op::{Op, Reply, Request, RequestError, Response};
 use crate::host::clock;
 use crate::host::handle::Handle;
 use crate::ring::record::SNAPSHOTS_VERSION;
-use crate::wire::carriers::op::FINISH_DELETE;
+use crate::wire::carriers::op::finish_delete;
 use crate::wire::message::Collection;
 
 /// The number of members or fields in a page. A page's removal is one mutation, whose rows each owner reads with one scan.
@@ -63,7 +63,7 @@ pub async fn delete(steps: &impl StepExecutor, request: Request, until_us: u64) 
     }
     // A first attempt that finds no rows is not recorded, so a retry would remove entries added in between.
     let fresh = request.fresh && !progress.any;
-    let op = if progress.any && steps.stores_replies() { FINISH_DELETE.into_op() } else { Op::DeleteRest };
+    let op = if progress.any && steps.stores_replies() { finish_delete() } else { Op::DeleteRest };
     let last = progress.step(steps, Request { op, fresh, ..request }).await;
     progress.answer(last)
 }

@@ -25,7 +25,6 @@ use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
 use crate::data::op::{Condition, DeadlineCondition, Key, Op, Reply, SetExpiry};
 use crate::data::path::PLACES;
-use crate::wire::carriers::op::FINISH_DELETE;
 
 pub const KINDS: &[u8] = b"cdsrmhifx";
 
@@ -249,7 +248,6 @@ fn anything(
         // The operations that delete a large collection in pages.
         23 => Op::SetPageRemove { from: random.below(PLACES), limit: random.between(1, 3) as u32 },
         24 => Op::HashPageRemove { from: random.below(PLACES), limit: random.between(1, 3) as u32 },
-        25 if soon.is_multiple_of(3) => FINISH_DELETE.into_op(),
         25 => Op::DeleteRest,
         _ => Op::FlagSet { on: random.chance(500_000) },
     }

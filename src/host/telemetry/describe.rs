@@ -4,12 +4,11 @@ use std::fmt::Write;
 
 use crate::data::acl::printable;
 use crate::data::consistency::{Ack, Receipt};
-use crate::data::extended::Extended;
 use crate::data::id::NodeId;
 use crate::data::op::Op;
 use crate::data::types::Type;
 use crate::ring::view::View;
-use crate::wire::carriers::op::{FINISH_DELETE, carried_type, is_carrier};
+use crate::wire::carriers::op::{carried_type, is_carrier, is_finish_delete};
 
 /// Keys are shortened to this many bytes.
 pub(super) const KEY_BYTES_MAX: usize = 128;
@@ -70,7 +69,7 @@ macro_rules! operations {
                     Some(Type::SortedSet) => OpIndex::SortedSet,
                     Some(Type::HyperLogLog) => OpIndex::HyperLogLog,
                     Some(Type::List) => OpIndex::List,
-                    _ if Extended::of(op) == Some(FINISH_DELETE) => OpIndex::DeleteRest,
+                    _ if is_finish_delete(op) => OpIndex::DeleteRest,
                     _ => OpIndex::Transaction,
                 },
                 $(Op::$variant { .. } => OpIndex::$variant),+

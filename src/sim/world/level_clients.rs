@@ -16,6 +16,7 @@ use crate::sim::check::votes::Votes;
 use crate::sim::level_load::{self, SERIAL_KEYS, Script, Step};
 use crate::sim::random::Random;
 use crate::sim::{list_load, load};
+use crate::wire::carriers::op::finish_delete;
 
 /// The rate, in parts per million, at which the reply to a write is lost on its way to the client.
 const LOST_REPLY_PPM: u32 = 50_000;
@@ -187,6 +188,7 @@ impl World {
             return Script { random, plan, number, wall_ms, read: &client.read, has_policies }.draw(kind);
         }
         let (key, op, _) = load::draw(random, &[kind], plan.keys, number, wall_ms, &BTreeMap::new());
+        let op = if op == Op::DeleteRest && number.is_multiple_of(3) { finish_delete() } else { op };
         vec![Step {
             key,
             op,

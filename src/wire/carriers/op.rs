@@ -19,7 +19,7 @@ use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
 use crate::wire::unit::{Action, Envelope};
 
 /// The encoding of [`KeyOp::FinishDelete`], which nodes know from cluster version 7.
-pub(crate) const FINISH_DELETE: Extended = Extended { tag: Tag::FINISH_DELETE, access: Access::Remove, payload: &[] };
+const FINISH_DELETE: Extended = Extended { tag: Tag::FINISH_DELETE, access: Access::Remove, payload: &[] };
 
 /// The operation that is encoded inside an [`Op`], if any. For an ordinary `Op` this is empty and allocates nothing.
 #[derive(Default)]
@@ -148,6 +148,15 @@ pub(crate) fn is_carrier(op: &Op) -> bool {
 pub(crate) fn carried_type(op: &Op) -> Option<Type> {
     let extended = Extended::of(op).filter(|extended| extended.tag == Tag::TYPED)?;
     Type::from_code(*extended.payload.first()?)
+}
+
+/// Encodes [`KeyOp::FinishDelete`] inside an [`Op`], which has no variant for it.
+pub(crate) fn finish_delete() -> Op {
+    FINISH_DELETE.into_op()
+}
+
+pub(crate) fn is_finish_delete(op: &Op) -> bool {
+    Extended::of(op) == Some(FINISH_DELETE)
 }
 
 fn carry(of: Type, access: Access, op: &impl Serialize) -> Op {
