@@ -185,7 +185,11 @@ impl<'a, S: Storage + ?Sized> Overlay<'a, S> {
     pub fn take_batch(&mut self) -> Batch {
         let mut batch = Batch::with_capacity(self.len());
         for space in Space::ALL {
-            let pending = std::mem::take(&mut self.spaces[space.index()]);
+            let pending = &mut self.spaces[space.index()];
+            if pending.written.is_empty() && pending.ranges.is_empty() {
+                continue;
+            }
+            let pending = std::mem::take(pending);
             for (from, to) in pending.ranges {
                 batch.delete_range(space, from, to);
             }

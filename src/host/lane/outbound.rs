@@ -44,8 +44,10 @@ impl Lane {
     pub(super) fn flush_outbox(&mut self, out: Outbox) {
         let answered = self.observer.as_ref().and_then(|observer| observer.answered_peers(&out));
         self.send_messages(out.sends);
-        let levels = self.shard.take_level_outbox();
-        self.flush_levels(levels);
+        if self.shard.has_level_output() {
+            let levels = self.shard.take_level_outbox();
+            self.flush_levels(levels);
+        }
         if let Some((observer, answered)) = self.observer.as_mut().zip(answered) {
             observer.finish_peers(&answered);
         }

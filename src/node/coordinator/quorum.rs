@@ -114,6 +114,10 @@ impl Quorum {
 
     /// Returns true if the acknowledgements satisfy the level and the zone and durability requirements.
     pub fn met(&self, acks: &NodeMap<Ack>) -> bool {
+        // Every default request asks this before its peers have answered.
+        if self.level == Level::Quorum && acks.len() < usize::from(self.needed_at(Level::Quorum)) {
+            return false;
+        }
         let any = self.level == Level::Any || !self.owners_only;
         let counted = || acks.values().filter(|ack| (ack.stand_in_for.is_none() || any) && self.counts(ack));
         let zones = || self.zones <= 1 || distinct(counted(), |ack| ack.zone) >= usize::from(self.zones);

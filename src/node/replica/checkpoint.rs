@@ -55,7 +55,7 @@ impl Replica {
         if std::mem::take(&mut self.voids_run) || self.amnesia {
             turn.delete(Space::Meta, RUN_KEY.to_vec());
         }
-        for partition in std::mem::take(&mut self.due) {
+        while let Some(partition) = self.due.pop_first() {
             let state = self.partitions[partition.0 as usize].as_deref_mut().expect("due only when loaded");
             state.checkpoint_due = false;
             let marks = [

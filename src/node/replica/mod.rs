@@ -198,6 +198,14 @@ impl Replica {
     /// Updates the score index and the object cache with the batch's row changes, and writes the pending checkpoints.
     /// Call this once per batch, just before the commit.
     pub fn finish(&mut self, turn: &mut Turn) {
+        if turn.touches(Space::Rows, &[]) {
+            self.follow_rows(turn);
+        }
+        self.write_checkpoints(turn);
+    }
+
+    /// Updates the indexes and caches for the rows that the batch has changed.
+    fn follow_rows(&mut self, turn: &mut Turn) {
         self.update_score_index(turn);
         for (key, value) in turn.written(Space::Rows) {
             let partition = key.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes));
@@ -227,7 +235,6 @@ impl Replica {
             self.bookmarks = Bookmarks::default();
         }
         self.objects.forget(&discarded);
-        self.write_checkpoints(turn);
     }
 }
 

@@ -130,8 +130,12 @@ impl Replica {
 
     /// Writes the index changes that follow from the batch's row changes.
     pub(super) fn update_score_index(&mut self, turn: &mut Turn) {
+        let changed = pending(turn, &[]);
+        if changed.is_empty() {
+            return;
+        }
         let mut lists: BTreeMap<Vec<u8>, Vec<Bytes>> = BTreeMap::new();
-        for ((prefix, field), paths) in pending(turn, &[]) {
+        for ((prefix, field), paths) in changed {
             if let Some(partition) = prefix.first_chunk() {
                 self.scores.in_use.insert(Partition(u16::from_be_bytes(*partition)), true);
             }

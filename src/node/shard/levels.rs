@@ -54,6 +54,16 @@ impl Shard {
         std::mem::take(&mut self.levels)
     }
 
+    /// Returns false if [`Shard::take_level_outbox`] would return nothing, as after any batch of default requests.
+    #[inline]
+    pub(crate) fn has_level_output(&self) -> bool {
+        let (levels, coordinator) = (&self.levels, &self.coordinator);
+        !(levels.sends.is_empty()
+            && levels.proofs.is_empty()
+            && coordinator.level_sends.is_empty()
+            && coordinator.proofs.is_empty())
+    }
+
     /// Makes the session tokens of this shard's replies fold at `count` entries, so that short tests reach the floor.
     pub(crate) fn limit_session_entries(&mut self, count: usize) {
         self.coordinator.session_entries_max = count;
