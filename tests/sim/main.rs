@@ -12,6 +12,7 @@ use tidewater::sim::{self, Lines, SimOptions, Verdict};
 
 /// Regression seeds, each group with the bug that it found.
 const REGRESSIONS: &[(&str, Aim, &[u64])] = &[
+    ("a new owner reported a write as applied that it held only as a hint", Aim::SerialMoves, &[2_000_464]),
     ("a stuck leader dropped a command that routing had brought back", Aim::Serial, &[1_000_600]),
     ("an idle leader proposed a write after an owner behind a cut link had replaced it", Aim::Serial, &[1_000_149]),
     ("a forwarded write failed early although its first node reached enough replicas", Aim::Partitions, &[1_000_195]),

@@ -194,7 +194,7 @@ impl Coordinator {
             // Even a request that claims to be a first attempt may have been forwarded twice.
             let mut known = op_known;
             if cx.replica.knows_recent(op_id) || !running.request.fresh {
-                let here = cx.replica.op_rows(cx.turn, running.partition, op_id)?;
+                let here = cx.replica.earlier_attempt(cx.turn, running.partition, op_id, owner)?;
                 if let Some(rows) = here {
                     known.get_or_insert_default().extend(rows);
                 }

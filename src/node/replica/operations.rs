@@ -15,6 +15,7 @@ use crate::node::replies::REPLIES;
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::storage::{Space, Storage, StoreError};
 use crate::wire::codec;
+use crate::wire::message::LogRow;
 
 /// How long operation IDs stay in memory for deduplicating retries, such as those of the RESP frontend, in
 /// microseconds.
@@ -38,6 +39,29 @@ impl Replica {
             Some(bytes) => decode(&bytes, "an operation id").map(Some),
             None => Ok(None),
         }
+    }
+
+    /// Like [`Replica::op_rows`], for the pre-read of a retry. `reads_rows` is true if the pre-read takes this node's rows
+    /// and not its hints. The node then reports an operation only if those rows include it.
+    ///
+    /// For example, a fallback node stores a write as a hint, and then becomes an owner. If it reported that write as
+    /// applied, the retry would replicate nothing and still be acknowledged.
+    pub(crate) fn earlier_attempt(
+        &mut self,
+        turn: &Turn,
+        partition: Partition,
+        op_id: OpId,
+        reads_rows: bool,
+    ) -> Result<Option<Vec<LogRow>>, StoreError> {
+        let entries = self.op_rows(turn, partition, op_id)?;
+        if reads_rows
+            && entries.as_ref().is_some_and(Vec::is_empty)
+            && let Some(known) = self.known_op(turn, partition, op_id)?
+            && !self.state(turn, partition)?.seen.contains(known.dot)
+        {
+            return Ok(None);
+        }
+        Ok(entries)
     }
 
     /// Returns how long the increments of `tally`, up to the dot counter `upto`, may still be retried. Only an operation

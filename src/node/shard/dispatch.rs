@@ -310,11 +310,11 @@ impl Shard {
         op_id: Option<OpId>,
         turn: &mut Turn,
     ) -> Result<Reading, StoreError> {
+        let owner = self.view.is_holder(partition, self.options.me);
         let op_known = match op_id {
-            Some(op_id) => self.replica.op_rows(turn, partition, op_id)?,
+            Some(op_id) => self.replica.earlier_attempt(turn, partition, op_id, owner)?,
             None => None,
         };
-        let owner = self.view.is_holder(partition, self.options.me);
         let rows = if owner {
             if theirs.is_some() && theirs == self.replica.held_digest(turn, &key, &scope) {
                 self.replica.objects.hits += 1;

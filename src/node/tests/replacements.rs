@@ -31,7 +31,7 @@ fn overwritten(times: usize) -> [(Cluster, Request); 2] {
 
 impl Cluster {
     /// Calls `run` with the replica of `node`, and commits its changes.
-    fn with_replica<T>(&mut self, node: usize, run: impl FnOnce(&mut Replica, &mut Turn) -> T) -> T {
+    pub(super) fn with_replica<T>(&mut self, node: usize, run: impl FnOnce(&mut Replica, &mut Turn) -> T) -> T {
         let (_, shard, store) = &mut self.nodes[node];
         let mut turn = Turn::new(store as &dyn Storage);
         let result = run(shard.replica_mut(), &mut turn);

@@ -1,9 +1,11 @@
 //! A retry with a client-chosen operation ID gets the reply of the first attempt.
 
 use super::{Cluster, Event, put};
+use crate::data::clock::Hlc;
 use crate::data::consistency::Consistency;
 use crate::data::decimal::Decimal;
 use crate::data::id::Partition;
+use crate::data::mutation::Mutation;
 use crate::data::op::{Key, Kind, Op, Reply, Request, ScanRequest};
 use crate::data::terms::Terms;
 use crate::node::io::Input;
@@ -70,4 +72,22 @@ fn a_stored_reply_is_not_listed_and_ends_with_its_operation_id() {
     assert_eq!(cluster.pages[0].keys, [(Key::new("k"), Kind::String)]);
     (0..900).for_each(|_| cluster.tick(1_000));
     assert_eq!(cluster.rows(1), 1);
+}
+
+#[test]
+fn an_owner_that_has_only_the_id_of_a_write_does_not_vouch_for_it() {
+    for coordinator in [0, 1] {
+        let mut cluster = Cluster::new();
+        let request = Request { alike: false, ..named(&mut cluster, put("v")) };
+        // Node 0 has the state of a former fallback node that has not delivered its hint.
+        let now = cluster.now;
+        cluster.with_replica(0, |replica, turn| {
+            let delta = replica.build_delta(turn, now, &request.key, request.op_id, true, Hlc(0), |dots| {
+                vec![Mutation { dot: dots.dot(), effects: Vec::new() }]
+            });
+            replica.reserve_dots(turn, now, &delta.unwrap()).unwrap();
+        });
+        attempt(&mut cluster, coordinator, &request);
+        assert_eq!(cluster.run(2, "k", Op::Get), super::text("v"));
+    }
 }
