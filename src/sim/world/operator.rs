@@ -122,10 +122,12 @@ impl World {
     /// Wipes node 0 and restarts it with the `join` setting, if it was the only member of the first layout, lost its
     /// cluster record and was then evicted. Such a node knows no peer, and would otherwise stay a cluster of its own.
     pub(super) fn rejoin_lone_founder(&mut self) {
-        let Some(moves) = self.moves.as_ref().filter(|moves| moves.configured.contains(&0)) else { return };
+        let Some(moves) = &self.moves else { return };
         let (node, is_lone) = (&self.nodes[0], moves.epochs[&0].record.layout.members.len() == 1);
         let stored = ControlState::load(&node.disk).expect("injected errors are disabled");
-        if is_lone && !moves.latest().view.is_active(node.id) && stored.is_none_or(|state| state.record.epoch <= 1) {
+        // An old copy of the disk brings the first layout back, even if the configuration no longer lists it.
+        let has_first = stored.map_or(moves.configured.contains(&0), |state| state.record.epoch <= 1);
+        if is_lone && !moves.latest().view.is_active(node.id) && has_first {
             self.replace_retired(0);
         }
     }
