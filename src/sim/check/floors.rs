@@ -146,9 +146,19 @@ pub(crate) fn swept(world: &World, at: usize, incarnation: Incarnation, batch: &
         }
         // An ordinary GC round removes only entries that expired before the absent node's last promise.
         let promised_ms = world.ghost.promised(absent, partition).wall_ms();
-        let theirs = Object::new(rows_of(world, absent, &key_prefix(partition, &entry.key)));
+        let prefix = key_prefix(partition, &entry.key);
+        let theirs = Object::new(rows_of(world, absent, &prefix));
+        // A full sync logs the removals that its sender has already applied. Those were checked where they began.
+        let is_passed_on = |dot| {
+            (0..world.nodes.len()).filter(|node| *node != at).any(|node| {
+                read(world, node, |disk| inspect(disk, partition)).seen.contains(dot)
+                    && rows_of(world, node, &prefix).iter().all(|(_, row)| !row.holds(dot))
+            })
+        };
         if !world.view_of_shard(at, partition).is_up(world.nodes[absent].id)
-            && let Some(held) = theirs.visible_entries(promised_ms).find(|held| entry.removes.contains(&held.dot))
+            && let Some(held) = theirs
+                .visible_entries(promised_ms)
+                .find(|held| entry.removes.contains(&held.dot) && !is_passed_on(held.dot))
         {
             return Err(format!("node {at} removes {held:?} of {:?}, which node {absent} may extend", entry.key));
         }
