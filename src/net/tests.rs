@@ -444,7 +444,7 @@ async fn each_pair_negotiates_its_newest_protocol_and_finalization_shuts_out_ver
     assert_eq!(negotiated(&client, &old, &old_addr).await, Protocol::ClientV5);
 
     b.identity().refuse_peers_below(6);
-    assert_eq!(negotiated(&a, &b, &addr).await, Protocol::PeerV7);
+    assert_eq!(negotiated(&a, &b, &addr).await, Protocol::PeerV8);
     assert_eq!(negotiated(&client, &b, &addr).await, Protocol::ClientV7);
     assert_eq!(negotiated(&old_client, &b, &addr).await, Protocol::ClientV5);
     let (sink, _events) = Recorder::new();

@@ -4,7 +4,8 @@
 //!
 //! | String | Offered by | If it is selected |
 //! |---|---|---|
-//! | `tidewater/7 node ORIGIN` | nodes | a peer link of version 7 |
+//! | `tidewater/8 node ORIGIN` | nodes | a peer link of version 8 |
+//! | `tidewater/7 node ORIGIN` | nodes, up to cluster version 7 | a peer link of version 7 |
 //! | `tidewater/6 node ORIGIN` | nodes, up to cluster version 6 | a peer link of version 6 |
 //! | `tidewater/5 layout HASH` | nodes, at cluster version 5 | a peer link of version 5 |
 //! | `tidewater/5 layout` | nodes | the link is refused: the nodes have no layout or version in common |
@@ -26,6 +27,7 @@ pub(crate) enum Protocol {
     PeerV5,
     PeerV6,
     PeerV7,
+    PeerV8,
     ClientV5,
     /// A client link of version 6. A node that fetches the cluster record before it joins also uses a client link.
     ClientV6,
@@ -34,11 +36,11 @@ pub(crate) enum Protocol {
 }
 
 /// The protocols of links between members, most preferred first.
-const PEER_PROTOCOLS: [Protocol; 3] = [Protocol::PeerV7, Protocol::PeerV6, Protocol::PeerV5];
+const PEER_PROTOCOLS: [Protocol; 4] = [Protocol::PeerV8, Protocol::PeerV7, Protocol::PeerV6, Protocol::PeerV5];
 
 impl Protocol {
     pub(crate) fn is_peer(self) -> bool {
-        matches!(self, Self::PeerV5 | Self::PeerV6 | Self::PeerV7)
+        matches!(self, Self::PeerV5 | Self::PeerV6 | Self::PeerV7 | Self::PeerV8)
     }
 
     pub(crate) fn version(self) -> u16 {
@@ -46,6 +48,7 @@ impl Protocol {
             Self::PeerV5 | Self::ClientV5 => 5,
             Self::PeerV6 | Self::ClientV6 => 6,
             Self::PeerV7 | Self::ClientV7 => 7,
+            Self::PeerV8 => 8,
         }
     }
 
