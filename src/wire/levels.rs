@@ -1,11 +1,14 @@
-//! The messages between shards for serial, bounded-staleness and session requests. They need cluster version 7.
+//! The messages between shards for serial, bounded-staleness and session requests, and for the replies to retries. They
+//! need cluster version 7.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::message::{Body, Ticket};
 use super::serial::SerialBody;
+use crate::data::clock::Stamp;
 use crate::data::context::Context;
-use crate::data::id::Partition;
+use crate::data::id::{OpId, Partition};
 use crate::data::op::{Request, Response};
 use crate::data::terms::Proof;
 use crate::data::token::SessionToken;
@@ -36,6 +39,17 @@ pub(crate) enum LevelBody {
     ProbeReply(ProbeReply),
     /// A `Body::Read` whose reply must include the serial writes that the owner has accepted, if they are chosen.
     DecidedRead(Box<Body>),
+    /// Needs cluster version 8.
+    RecentReply(RecentReply),
+}
+
+/// A message about the reply to a write that a node may repeat for its client (see `node::replies`). Each copy of the
+/// encoded reply has the timestamp of the round that produced it.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) enum RecentReply {
+    Keep { op_id: OpId, copy: (Stamp, Bytes) },
+    Ask { ticket: Ticket, op_id: OpId },
+    Found { ticket: Ticket, copy: Option<(Stamp, Bytes)> },
 }
 
 /// The limits on how stale the data may be that a request sees.

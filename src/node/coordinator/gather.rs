@@ -488,9 +488,9 @@ impl Coordinator {
         let Some(mut running) = self.unpark(ticket) else { return Ok(()) };
         let mut reads = match std::mem::replace(&mut running.stage, Stage::Starting) {
             Stage::Reading(reads) => reads,
-            Stage::Recalling(recall) => {
-                let rows = result.ok().map(|reading| reading.rows);
-                return self.continue_recall(cx, ticket, running, recall, (from, rows));
+            Stage::Recalling(mut recall) => {
+                recall.hear(from, result.ok().map(|reading| reading.rows));
+                return self.continue_recall(cx, ticket, running, recall);
             }
             _ => {
                 self.park(ticket, running);

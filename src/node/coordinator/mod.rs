@@ -70,6 +70,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{Outbox, RequestTicket, ShardOptions, Stats, Traffic};
 use crate::node::read_repair::RepairQueue;
 use crate::node::replica::{Replica, Turn};
+use crate::node::replies::RecentReplies;
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::levels::LevelMessage;
@@ -164,6 +165,7 @@ pub struct Coordinator {
     peers: PeerLatency,
     next: Ticket,
     forwards: ForwardDedup,
+    recent_replies: RecentReplies,
     phase_loop: ranges::PhaseLoop,
     /// Rises with every change of the cluster view, from a start that differs in each process.
     pub(super) view_number: u64,
@@ -191,6 +193,7 @@ impl Coordinator {
             peers: PeerLatency::default(),
             next: first,
             forwards: ForwardDedup::default(),
+            recent_replies: RecentReplies::default(),
             phase_loop: Default::default(),
             view_number: first,
             leaning: ProvisionalWrites::default(),

@@ -264,7 +264,7 @@ pub enum Stage {
     Reading(Box<ReadPhase>),
     Deduplicating(Box<CounterDedup>),
     Replicating(Box<Replicating>),
-    /// A duplicate waits for the stored reply of its first attempt.
+    /// A duplicate waits for the reply of its first attempt.
     Recalling(Box<Recall>),
 }
 

@@ -17,7 +17,7 @@ use crate::node::coordinator::{Coordinator, CoordinatorContext, Origin, check_op
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{Outbox, Stats};
 use crate::node::replica::{Replica, Turn};
-use crate::node::replies::{StoredReply, reply_key, reply_lost};
+use crate::node::replies::{ReplyRow, StoredReply, reply_lost};
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::Record;
 use crate::ring::view::View;
@@ -125,9 +125,9 @@ impl Draft {
     /// Runs a client's command, unless it is the retry of one that has run.
     pub fn run(&mut self, cx: &mut SerialContext, call: &Call) -> Result<Answer, StoreError> {
         let request = &call.request;
-        let reply_key = call.stores_reply.then(|| reply_key(request)).flatten();
-        if let Some((key, op_id)) = reply_key.clone().zip(request.op_id) {
-            let mut first = StoredReply::decode(&self.execute(cx, Request::new(key, Op::Get))?);
+        let row = call.stores_reply.then(|| ReplyRow::of(request, call.if_equal.as_ref(), cx.view)).flatten();
+        if let Some((row, op_id)) = row.as_ref().zip(request.op_id) {
+            let mut first = row.read(&self.execute(cx, Request::new(row.key.clone(), Op::Get))?);
             if first.is_none() && cx.replica.known_op(cx.turn, self.partition, op_id)?.is_some() {
                 first = Some(StoredReply { result: Err(reply_lost()), unchanged: true, place: None });
             }
@@ -149,12 +149,12 @@ impl Draft {
         let unchanged = self.position == before && !request.op.is_read();
         let reply = StoredReply { result, unchanged, place: Some(self.place()) };
         // A key that is too large is deleted in pages, of which the last may carry the same ID.
-        if let Some(key) = reply_key.filter(|_| !matches!(reply.result, Err(RequestError::CollectionTooLarge { .. }))) {
+        if let Some(row) = row.filter(|_| !matches!(reply.result, Err(RequestError::CollectionTooLarge { .. }))) {
             // If the reply is too large for a value or for the proposal, a retry is still recognized by its operation ID.
-            let store = reply.store(request, cx.options, self.time_ms);
+            let store = row.store(&reply, request, cx.options, self.time_ms);
             let room = cx.proposal_bytes_max().saturating_sub(self.bytes - bytes_before).max(SMALL_REPLY_BYTES);
             if matches!(&store, Op::Set { value, .. } if value.len() <= room) {
-                let _ = self.execute(cx, Request::new(key, store))?;
+                let _ = self.execute(cx, Request::new(row.key, store))?;
             }
         }
         Ok(self.answer(reply, false))

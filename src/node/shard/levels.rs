@@ -160,6 +160,10 @@ impl Shard {
                 let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
                 return coordinator.handle_proven_reply(&mut cx, from, ticket, *response, Some(proof));
             }
+            LevelBody::RecentReply(message) => {
+                let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+                return coordinator.handle_recent_reply(&mut cx, from, partition, message);
+            }
             LevelBody::DecidedRead(body) => {
                 return self.read_when_decided(now, from, PeerMessage { partition, body: *body }, turn, out);
             }

@@ -2,6 +2,7 @@
 
 mod first_owner;
 mod freshness;
+mod limits;
 mod lists;
 mod replacements;
 mod retries;
