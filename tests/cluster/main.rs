@@ -50,6 +50,7 @@ mod overload;
 mod policies;
 mod recovery;
 mod resize;
+mod sole_member;
 mod sorted_sets;
 mod traces;
 mod transfer;
