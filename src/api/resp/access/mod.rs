@@ -150,6 +150,9 @@ fn authorize(caller: &Caller, need: Need, command: &Command, arguments: &[Bytes]
     match need {
         Need::Connect => check(Action::Connect),
         Need::Monitor => check(Action::Monitor),
+        Need::Read if catalog::only_inspects(command.name) => {
+            check(Action::Use(Category::Read)).and_then(|()| keys.try_for_each(|key| check(Action::Inspect(key))))
+        }
         Need::Read => {
             check(Action::Use(Category::Read)).and_then(|()| keys.try_for_each(|key| check(Action::Read(key))))
         }
@@ -176,6 +179,8 @@ fn authorize(caller: &Caller, need: Need, command: &Command, arguments: &[Bytes]
 pub(super) fn check_plan(caller: &Caller, name: &str, plan: &Plan) -> Result<(), Denial> {
     match plan {
         Plan::Now(_) => Ok(()),
+        // The keys are checked already. `STRLEN`, for example, reads a value but does not return it.
+        Plan::One(..) | Plan::Many(_) if catalog::only_inspects(name) => Ok(()),
         Plan::One(key, op, _) => submit::authorize(caller, key, op, Some(name)),
         Plan::Many(many) => {
             many.parts.iter().try_for_each(|(key, op)| submit::authorize(caller, key, op, Some(name)))?;
