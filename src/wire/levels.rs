@@ -34,7 +34,8 @@ pub(crate) enum LevelBody {
     },
     Probe(Probe),
     ProbeReply(ProbeReply),
-    /// A `Body::Read` whose reply must include the serial writes that the owner has accepted, if they are chosen.
+    /// A `Body::Read` whose reply must include the serial writes that the owner has accepted, if they are chosen. Only
+    /// the release of protocol 7 omits them from other reads.
     DecidedRead(Box<Body>),
 }
 
@@ -66,7 +67,10 @@ pub(crate) struct ProbeReply {
 impl LevelMessage {
     /// Returns true if the message passes on a client's request, which a link must not deliver twice.
     pub fn is_forward(&self) -> bool {
-        matches!(self.body, LevelBody::Serial(SerialBody::Forward { .. }) | LevelBody::Forward { .. })
+        match &self.body {
+            LevelBody::Serial(body) => body.is_forward(),
+            body => matches!(body, LevelBody::Forward { .. }),
+        }
     }
 
     /// Returns the error reply to send instead of this reply when it exceeds `bytes_max`, if there is one.

@@ -50,6 +50,7 @@ mod overload;
 mod policies;
 mod recovery;
 mod resize;
+mod serial_restarts;
 mod sorted_sets;
 mod traces;
 mod transfer;

@@ -24,6 +24,7 @@ mod admit;
 mod bounds;
 mod counter_dedup;
 mod counter_reset;
+mod decision;
 mod duplicate;
 mod errors;
 mod expiry;
@@ -161,6 +162,8 @@ pub struct Coordinator {
     busy: BTreeMap<Key, VecDeque<Ticket>>,
     /// The keys that transactions and scripts hold or wait for.
     units: UnitLocks,
+    /// The requests that wait for the decision about a serial write to their key.
+    awaiting_decisions: Vec<Ticket>,
     peers: PeerLatency,
     next: Ticket,
     forwards: ForwardDedup,
@@ -188,6 +191,7 @@ impl Coordinator {
             wakes: BTreeSet::new(),
             busy: BTreeMap::new(),
             units: UnitLocks::default(),
+            awaiting_decisions: Vec::new(),
             peers: PeerLatency::default(),
             next: first,
             forwards: ForwardDedup::default(),

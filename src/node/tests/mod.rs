@@ -6,6 +6,9 @@ mod lists;
 mod replacements;
 mod retries;
 mod serial;
+mod serial_restarts;
+mod serial_then_plain;
+mod serial_time;
 mod sessions;
 mod wear;
 
