@@ -162,7 +162,9 @@ impl Serial {
 
     /// Returns the position of the last undecided write to `key`, or to any key if that is `None`.
     pub fn undecided_position(&self, partition: Partition, key: Option<&Key>) -> Option<u64> {
-        let delta = self.undecided(partition).iter().rfind(|delta| key.is_none_or(|key| delta.key == *key))?;
+        // An owner that has lost its vote is catching up, so its replies promise nothing. Nor could it get a decision.
+        let voter = self.registers.get(&partition).map(|one| &one.voter).filter(|voter| voter.trust != Trust::Lost)?;
+        let delta = voter.undecided().iter().rfind(|delta| key.is_none_or(|key| delta.key == *key))?;
         delta.mutations.last().map(|mutation| mutation.dot.counter)
     }
 

@@ -85,6 +85,7 @@ impl Inquiry {
         let has_answered = |node| node == cx.options.me || self.answered.contains(&node);
         if voter.trust == Trust::Unchecked && cx.is_majority(voter.partition, has_answered) {
             let until_us = *self.check_until_us.get_or_insert(cx.now.mono_us + CHECK_US);
+            self.repeat_at_us = self.repeat_at_us.min(cx.now.mono_us + CHECK_US / 6);
             if cx.now.mono_us >= until_us {
                 (voter.trust, self.check_until_us) = (Trust::Full, None);
             }

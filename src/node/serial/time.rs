@@ -28,7 +28,9 @@ pub(super) fn serial_time_ms(cx: &SerialContext, chosen_ms: u64) -> u64 {
 /// may be much older than the command.
 pub(super) fn sender_time_ms(task: &Task, wall_ms: u64) -> u64 {
     match task {
-        Task::Single(call) if call.request.fresh => call.request.op_id.map_or(wall_ms, |op_id| op_id.wall_ms()),
+        Task::Single(call) if call.request.fresh && !call.request.op.is_read() => {
+            call.request.op_id.map_or(wall_ms, |op_id| op_id.wall_ms())
+        }
         _ => wall_ms,
     }
 }

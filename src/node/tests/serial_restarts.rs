@@ -1,6 +1,6 @@
 //! Serial commands after an owner has restarted, on its own disk or on an old copy.
 
-use super::serial::increment;
+use super::serial::{increment, serial};
 use super::*;
 use crate::data::id::Partition;
 use crate::node::backup::restore_batch;
@@ -58,7 +58,7 @@ fn a_restarted_owner_supplies_a_write_that_only_its_vote_holds() {
     cluster.serially(0, Op::Get).unwrap();
     cluster.cut = BTreeSet::from([(0, 2)]);
     let request = cluster.request("k", increment(), Consistency::default());
-    let ticket = cluster.submit(0, request, super::serial::serial());
+    let ticket = cluster.submit(0, request, serial());
     while cluster.nodes[1].1.undecided_writes(Partition(0)) == 0 {
         cluster.tick(1);
     }
@@ -80,10 +80,13 @@ fn an_old_disk_copies_the_vote_of_an_owner_that_answers_late() {
     cluster.nodes[1].2 = old;
     cluster.restart(1);
     let request = cluster.request("k", Op::Get, Consistency::default());
-    let ticket = cluster.submit(1, Request { timeout_us: 4_000_000, ..request }, super::serial::serial());
-    (0..7).for_each(|_| cluster.tick(100));
-    cluster.cut.clear();
-    assert_eq!(cluster.answer(ticket).0.result, Ok(text("2")));
+    let (early, _) = cluster.call(2, Request { timeout_us: 1_000_000, ..request }, serial());
+    assert!(early.result.is_err(), "{early:?}");
+    cluster.cut.remove(&(0, 1));
+    cluster.cut.remove(&(1, 0));
+    cluster.wait(3);
+    cluster.isolate(Some(0));
+    assert_eq!(cluster.serially(2, Op::Get), Ok(text("2")));
 }
 
 #[test]
