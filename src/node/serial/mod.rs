@@ -267,6 +267,10 @@ impl Serial {
     fn advance(&mut self, cx: &mut SerialContext, partition: Partition) -> Result<(), StoreError> {
         let Some(Register { voter, leader, inquiry, .. }) = self.registers.get_mut(&partition) else { return Ok(()) };
         inquiry.take_if(|inquiry| inquiry.advance(cx, voter));
+        // The consents of a restarted owner depend on whether the others respond, which the failure detector cannot tell.
+        if voter.vote.promised.is_some() && cx.replica.loaded(partition).is_some_and(|state| state.tail_lost) {
+            cx.other_voters(partition).into_iter().for_each(|node| self.peers.ping(cx, node, partition));
+        }
         let mut homeless = Vec::new();
         if let Some(active) = leader {
             let mut seat = Seat { voter, peers: &mut self.peers, solo: &self.solo, nonce: &mut self.next };

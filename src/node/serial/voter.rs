@@ -172,7 +172,7 @@ impl Voter {
                         return cx.note_context(asker, partition, seen);
                     }
                 }
-                Ok(self.consent(cx, round, &question)?)
+                Ok(self.consent(cx, peers, round, &question)?)
             }
         };
         cx.send(asker, partition, SerialBody::Reply { round, result });
@@ -195,6 +195,7 @@ impl Voter {
     pub fn consent(
         &mut self,
         cx: &mut SerialContext,
+        peers: &Peers,
         round: Round,
         question: &Question,
     ) -> Result<Consent, StoreError> {
@@ -212,9 +213,9 @@ impl Voter {
                 self.raise(cx, Vote { promised, accepted: Some(proposal.clone()) });
             }
         }
-        // A restarted owner catches up only once all others are up. Until then, a leader must not wait for the plain
+        // A restarted owner catches up only once all others respond. Until then, a leader must not wait for the plain
         // writes that the owner may have lost with its power, or a majority could not serve.
-        let can_catch_up = cx.view.owners(self.partition).all(|node| cx.is_up(node));
+        let can_catch_up = cx.view.owners(self.partition).all(|node| peers.responds(cx, node));
         let state = cx.replica.state(cx.turn, self.partition)?;
         let is_bootstrapping = state.novice || state.tail_lost && can_catch_up;
         Ok(Consent { seen: cx.seen(self.partition)?.clone(), is_bootstrapping, accepted })

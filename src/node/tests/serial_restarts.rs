@@ -53,6 +53,16 @@ fn a_majority_serves_after_any_of_its_owners_have_restarted() {
 }
 
 #[test]
+fn a_restarted_owner_serves_although_no_view_shows_the_absent_one_as_down() {
+    let mut cluster = Cluster::new();
+    cluster.serially(0, increment()).unwrap();
+    cluster.cut = BTreeSet::from([(0, 2), (2, 0), (1, 2), (2, 1)]);
+    cluster.restart(1);
+    cluster.wait(2);
+    assert_eq!(cluster.serially(0, increment()), Ok(Reply::Integer(2)));
+}
+
+#[test]
 fn a_restarted_owner_supplies_a_write_that_only_its_vote_holds() {
     let mut cluster = Cluster { delay_us: 20_000, ..Cluster::of(&["a", "b", "c"], 1) };
     cluster.serially(0, Op::Get).unwrap();
