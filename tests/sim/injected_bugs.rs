@@ -137,7 +137,7 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::PlainWritesMissed, Aim::Serial, 1),
     (InjectedBug::TtlBySenderClock, Aim::Serial, 0),
     (InjectedBug::UndecidedOwnersAnswer, Aim::Serial, 0),
-    (InjectedBug::UndecidedCoordinatorCounts, Aim::Serial, 0),
+    (InjectedBug::UndecidedCoordinatorCounts, Aim::Serial, 92),
     (InjectedBug::RepliesNotStored, Aim::Serial, 3),
     (InjectedBug::AgeFromReply, Aim::Staleness, 18),
     (InjectedBug::FreshBeforeApplied, Aim::Staleness, 0),
