@@ -37,7 +37,7 @@ struct Held {
 }
 
 enum HeldInput {
-    Message { from: NodeId, epoch: u64, body: Body },
+    Message { from: NodeId, epoch: u64, body: Box<Body> },
     Scan { ticket: RequestTicket, scan: ScanRequest },
 }
 
@@ -114,7 +114,7 @@ impl Shard {
         let (bytes, since_us) = (payload_bytes(&body), now.mono_us);
         self.stats.add("serial_decisions_awaited_total", 1);
         if self.held.inputs.len() < HELD_MAX && self.held.bytes + bytes <= HELD_BYTES_MAX {
-            let input = HeldInput::Message { from, epoch: self.view.epoch(), body };
+            let input = HeldInput::Message { from, epoch: self.view.epoch(), body: Box::new(body) };
             self.held.push(Held { input, partition, position, since_us, until_us: since_us + HELD_US_MAX, bytes });
         }
         None
@@ -156,7 +156,7 @@ impl Shard {
                 // The shard admitted the message under the epoch and the fences of its arrival.
                 HeldInput::Message { from, epoch, .. }
                     if is_undecided || epoch != self.view.epoch() || self.fences.refuses(&self.view, from) => {}
-                HeldInput::Message { from, body, .. } => self.dispatch(now, from, held.partition, body, turn, out)?,
+                HeldInput::Message { from, body, .. } => self.dispatch(now, from, held.partition, *body, turn, out)?,
                 HeldInput::Scan { ticket, scan } => {
                     let timeout_us = scan.timeout_us.saturating_sub(now.mono_us - held.since_us);
                     self.handle_scan(now, ticket, ScanRequest { timeout_us, ..scan }, turn, out)?;
