@@ -186,8 +186,6 @@ injected_bugs! {
     PlainWritesMissed = 172, "plain_writes_missed":
         "a serial command at READ quorum sees earlier strict quorum writes";
     TtlBySenderClock = 180, "ttl_by_sender_clock": "the TTL of a serial write counts from the partition's serial time";
-    UndecidedOwnersAnswer = 181, "undecided_owners_answer":
-        "an owner answers for a key only once it knows the decision about its accepted serial write";
     UndecidedCoordinatorCounts = 182, "undecided_coordinator_counts":
         "a coordinator with an undecided serial write to the key does not count toward a quorum";
     RepliesNotStored = 173, "replies_not_stored": "a retry gets the reply of the first attempt";

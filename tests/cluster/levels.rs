@@ -18,7 +18,7 @@ use tidewater::{Client, ClientOptions, ErrorKind};
 use crate::harness::{Cluster, LATEST_VERSION, WAIT_MAX, until};
 use crate::http_api::client::Http;
 
-/// Starts three nodes with two lanes each, and waits until they have cluster version 7 and are in sync.
+/// Starts three nodes with two lanes each, and waits until they have the latest cluster version and are in sync.
 pub async fn start() -> (Cluster, Client) {
     let mut cluster = Cluster::make_with_faults(3).await;
     for number in 1..=3 {

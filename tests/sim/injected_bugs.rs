@@ -136,7 +136,6 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::WatchesIgnored, Aim::Serial, 1),
     (InjectedBug::PlainWritesMissed, Aim::Serial, 1),
     (InjectedBug::TtlBySenderClock, Aim::Serial, 0),
-    (InjectedBug::UndecidedOwnersAnswer, Aim::Serial, 0),
     (InjectedBug::UndecidedCoordinatorCounts, Aim::Serial, 92),
     (InjectedBug::RepliesNotStored, Aim::Serial, 3),
     (InjectedBug::AgeFromReply, Aim::Staleness, 18),

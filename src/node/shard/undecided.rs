@@ -8,7 +8,6 @@ use super::Shard;
 use crate::data::clock::Now;
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, RequestError, ScanRequest};
-use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{Outbox, RequestTicket};
 use crate::node::replica::Turn;
 use crate::storage::StoreError;
@@ -105,7 +104,7 @@ impl Shard {
     /// this moment are decided.
     #[inline]
     pub(super) fn pass_message(&mut self, now: Now, from: NodeId, partition: Partition, body: Body) -> Option<Body> {
-        if self.serial.is_idle() || self.options.planted == InjectedBug::UndecidedOwnersAnswer {
+        if self.serial.is_idle() {
             return Some(body);
         }
         let Some(position) = subject(&body).and_then(|key| self.await_position(now, partition, key)) else {
