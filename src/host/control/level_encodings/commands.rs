@@ -26,7 +26,7 @@ use crate::wire::levels::{Bounds, LevelBody, Probe, ProbeReply};
 use crate::wire::message::Body;
 use crate::wire::proxy::{Delegation, ProxyMessage, ScriptCall, ScriptMessage, ScriptOutcome};
 use crate::wire::serial::{
-    Answer, Ballot, Call, Consent, Objection, Place, Proposal, Question, Round, SerialBody, Task, Vote,
+    Answer, Ballot, Call, Consent, Forwarded, Objection, Place, Proposal, Question, Round, SerialBody, Task, Vote,
 };
 use crate::wire::unit::Claim;
 
@@ -124,7 +124,8 @@ fn proxied() -> Vec<ProxyMessage> {
 
 fn serial() -> Vec<SerialBody> {
     let call = || Box::new(Call { request: request(), if_equal: Some("v".into()), stores_reply: true });
-    let forward = |task| SerialBody::Forward { ticket: 7, task, timeout_us: 8, expires_ms: 9, path: vec![NodeId(10)] };
+    let forward =
+        |task| SerialBody::Forward(Forwarded { ticket: 7, task, timeout_us: 8, expires_ms: 9, path: vec![NodeId(10)] });
     let step = |action| forward(Task::Step(call(), UnitStep { unit: 11, action }));
     let ask = |question| SerialBody::Ask { round: ROUND, question };
     let reply = |result| SerialBody::Reply { round: ROUND, result };
@@ -217,6 +218,6 @@ fn serial_commands_scripts_and_lists_keep_their_encodings() {
 #[test]
 fn a_stored_reply_of_format_8_is_read() {
     let stored = [&codec::encode(&response().result)[..], &[0, 1, 27, 28]].concat();
-    let reply = StoredReply::decode(&Ok(Reply::Value(Some(stored.into())))).expect("a stored reply");
+    let reply = StoredReply::decode(&stored, None).expect("a stored reply");
     assert_eq!((reply.result, reply.unchanged, reply.place), (response().result, false, Some(PLACE)));
 }
