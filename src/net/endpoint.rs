@@ -70,7 +70,7 @@ struct Inner {
     options: NetOptions,
     stats: Arc<NetStats>,
     arrivals: Mutex<mpsc::Receiver<Authenticated>>,
-    layout_mismatches: Mutex<mpsc::Receiver<(PeerIdentity, SocketAddr)>>,
+    layout_mismatches: Mutex<mpsc::Receiver<PeerIdentity>>,
     links: AtomicU64,
 }
 
@@ -225,11 +225,6 @@ impl Endpoint {
     /// Waits for the next node that was refused because its layout differs. Returns `None` if the endpoint is closed or
     /// dial-only.
     pub async fn layout_mismatch(&self) -> Option<PeerIdentity> {
-        self.mismatched_node().await.map(|(node, _)| node)
-    }
-
-    /// Like [`layout_mismatch`](Self::layout_mismatch), with the address from which the node dialled.
-    pub(crate) async fn mismatched_node(&self) -> Option<(PeerIdentity, SocketAddr)> {
         self.0.layout_mismatches.lock().await.recv().await
     }
 
@@ -402,7 +397,7 @@ async fn accept(
     options: NetOptions,
     stats: Arc<NetStats>,
     arrivals: mpsc::Sender<Authenticated>,
-    layout_mismatches: mpsc::Sender<(PeerIdentity, SocketAddr)>,
+    layout_mismatches: mpsc::Sender<PeerIdentity>,
 ) {
     let handshakes = HandshakeLimit::new(options.handshakes_max);
     let limit = Duration::from_millis(options.dial_timeout_ms);
@@ -450,7 +445,7 @@ async fn handshake(
     incoming: Incoming,
     mut server: ServerConfig,
     identity: &Identity,
-    layout_mismatches: &mpsc::Sender<(PeerIdentity, SocketAddr)>,
+    layout_mismatches: &mpsc::Sender<PeerIdentity>,
 ) -> Result<Authenticated, String> {
     server.crypto = Arc::new(identity.quic_server().map_err(|error| error.to_string())?);
     let connecting = incoming.accept_with(Arc::new(server)).map_err(|error| error.to_string())?;
@@ -461,7 +456,7 @@ async fn handshake(
     let negotiated = identify(&connection, identity).map_err(|error| {
         if let TlsError::OtherLayout { other, .. } = &error {
             // The peer will dial again, so a report dropped on a full channel is only delayed.
-            let _ = layout_mismatches.try_send((other.clone(), connection.remote_address()));
+            let _ = layout_mismatches.try_send(other.clone());
         }
         error.to_string()
     })?;

@@ -24,7 +24,6 @@
 use std::borrow::Cow;
 
 use crate::api::resp::frame::Frame;
-use crate::data::acl::Denial;
 use crate::data::op::{Outcome, RequestError};
 use crate::data::terms::TermsError;
 
@@ -80,10 +79,9 @@ impl From<TermsError> for Refusal {
     }
 }
 
-impl From<Denial> for Refusal {
-    fn from(denial: Denial) -> Self {
-        format!("{} {denial}", denial.word()).into()
-    }
+/// Like [`of`], but prefers the exact `cause` from the request's proof.
+pub(super) fn exact(error: &RequestError, cause: Option<TermsError>) -> Refusal {
+    cause.map_or_else(|| of(error), Refusal::from)
 }
 
 /// Converts a request error to an error reply.

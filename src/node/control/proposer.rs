@@ -38,8 +38,7 @@ impl Control {
     }
 
     fn can_vote(&self, quorum: &Quorum) -> bool {
-        !self.has_stopped()
-            && !self.is_listening()
+        !self.state.is_retired
             && match quorum {
                 Quorum::Majority => self.state.may_vote && self.state.record.voters().any(|node| node == self.me),
                 // A member that any survivor can reach is not lost.

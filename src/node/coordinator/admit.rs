@@ -58,18 +58,27 @@ impl Coordinator {
         origin: Origin,
         request: Request,
     ) -> Result<(), StoreError> {
-        self.start(cx, origin, request, None, None)
+        self.start(cx, origin, request, None)
     }
 
-    /// Starts a request that may have a session token or a maximum age. `undecided` is the position of a serial write to
-    /// its key that this node has accepted and not applied.
-    pub(crate) fn start(
+    /// Starts a request that has a session token or a maximum age.
+    pub(crate) fn handle_bounded_request(
         &mut self,
         cx: &mut CoordinatorContext,
         origin: Origin,
         request: Request,
-        bounds: Option<Bounds>,
+        bounds: Bounds,
         undecided: Option<u64>,
+    ) -> Result<(), StoreError> {
+        self.start(cx, origin, request, Some(Bounded::new(bounds, undecided)))
+    }
+
+    fn start(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        origin: Origin,
+        request: Request,
+        bounded: Option<Box<Bounded>>,
     ) -> Result<(), StoreError> {
         if let (Origin::Peer { node, ticket }, Some(op_id)) = (origin, request.op_id)
             && !self.forwards.first(node, ticket, op_id)
@@ -113,8 +122,7 @@ impl Coordinator {
             provisional: Provisional::default(),
             counter_reset: CounterReset::default(),
             unit: UnitRole { action, has_started: false },
-            bounded: bounds.map(|bounds| Bounded::new(bounds, undecided)),
-            undecided,
+            bounded,
             first_reply: None,
             stage: Stage::Starting,
             request,

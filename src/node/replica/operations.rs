@@ -32,8 +32,7 @@ impl Replica {
         if self.planted == InjectedBug::OperationsForgotten {
             return Ok(None);
         }
-        // A write to another partition under the same ID is another operation.
-        if let Some((_, known)) = self.recent.find(op_id).filter(|(applied_in, _)| *applied_in == partition) {
+        if let Some(known) = self.recent.get(op_id) {
             return Ok(Some(known));
         }
         match turn.get(Space::Meta, &op_key(partition, op_id))? {
@@ -150,7 +149,7 @@ impl Replica {
         {
             known = before;
         }
-        self.recent.record(op_id, partition, known, now.mono_us);
+        self.recent.insert(op_id, known, now.mono_us);
         if entry.remember {
             turn.put(Space::Meta, op_key(partition, op_id), codec::encode(&known));
             let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded by every caller");

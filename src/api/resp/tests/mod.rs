@@ -3,7 +3,6 @@
 mod combine;
 mod failover;
 mod memory;
-mod pipeline;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
