@@ -107,7 +107,9 @@ test-install: setup-build ## install from git and from a package archive, and ru
 test-upgrade: setup-build ## upgrade a loaded cluster from each release, which is built from git history
 	first=$$(tests/upgrade/build-release.sh $(TARGET_DIR) 20b9660) && \
 	second=$$(tests/upgrade/build-release.sh $(TARGET_DIR) 428aa42) && \
-	TIDEWATER_20B9660=$$first TIDEWATER_428AA42=$$second cargo test $(ARGS) --test upgrade -- --nocapture --test-threads=1
+	third=$$(tests/upgrade/build-release.sh $(TARGET_DIR) 6b03212) && \
+	TIDEWATER_20B9660=$$first TIDEWATER_428AA42=$$second TIDEWATER_6B03212=$$third \
+	cargo test $(ARGS) --test upgrade -- --nocapture --test-threads=1
 
 bench: optimized ## three nodes under load with a partition and a kill, every reply checked (3 minutes)
 	$(BENCH) $(ARGS)

@@ -4,11 +4,12 @@ CLIENTS_VENV := $(abspath $(TARGET_DIR))/clients
 CLIENTS_PIP := $(CLIENTS_VENV)/bin/pip install --quiet --disable-pip-version-check
 CLIENTS_PHP := php-cli php-redis $(addprefix php-illuminate-,events queue redis) $(addprefix php-symfony-,cache semaphore)
 CLIENTS_JS := tests/clients/js
+CLIENTS_GO := $(abspath $(TARGET_DIR))/go-redis
 # Set CLIENTS_PROGRAM to test a program that is already built.
 CLIENTS_BUILD := $(if $(CLIENTS_PROGRAM),,build)
 CLIENTS_TIDEWATER := $(abspath $(or $(CLIENTS_PROGRAM),$(TARGET_DIR)/debug/tidewater))
 
-.PHONY: setup-clients-js setup-apps setup-apps-php lint-clients test-apps test-job-faults test-differential
+.PHONY: setup-clients-js setup-apps setup-apps-php setup-apps-go lint-clients test-apps test-job-faults test-differential
 
 lint: lint-clients
 
@@ -34,11 +35,17 @@ setup-apps-php:
 		dpkg -s $$package 2>/dev/null | grep -q 'ok installed' || missing="$$missing $$package"; \
 	done; $(call install,$$missing)
 
-# Ruby and PHP are checked here, so that `make lint` does not have to install them.
-test-apps: setup-clients-js setup-apps setup-apps-php $(CLIENTS_BUILD) ## run Redis clients, job queues, limiters and caches with default settings
+setup-apps-go:
+	@missing=""; command -v go >/dev/null || missing=" golang-go"; $(call install,$$missing)
+	tests/clients/go/build.sh $(CLIENTS_GO)
+
+# Ruby, PHP and Go are checked here, so that `make lint` does not have to install them.
+test-apps: setup-clients-js setup-apps setup-apps-php setup-apps-go $(CLIENTS_BUILD) ## run Redis clients, job queues, limiters and caches with default settings
 	for file in tests/clients/apps/*.rb; do ruby -wc $$file || exit; done
 	for file in tests/clients/apps/*.php; do php -l $$file || exit; done
-	$(CLIENTS_VENV)/bin/python -B -m pytest -p no:cacheprovider tests/clients --tidewater=$(CLIENTS_TIDEWATER) $(ARGS)
+	! gofmt -l tests/clients/go | grep .
+	$(CLIENTS_VENV)/bin/python -B -m pytest -p no:cacheprovider tests/clients --tidewater=$(CLIENTS_TIDEWATER) \
+		--go-redis-app=$(CLIENTS_GO)/go-redis-app $(ARGS)
 
 test-job-faults: setup-apps $(CLIENTS_BUILD) ## count the jobs that Celery and Sidekiq lose or repeat during a kill and a partition (about 10 minutes)
 	$(CLIENTS_VENV)/bin/python -Bu tests/clients/job_faults.py $(CLIENTS_TIDEWATER) --out $(TARGET_DIR)/job-faults $(ARGS)

@@ -4,7 +4,7 @@
 DEB_BUILD := $(if $(DEB_PROGRAMS),,optimized)
 DEB_TOOLS := $(abspath $(TARGET_DIR))/cargo-deb
 
-.PHONY: deb setup-deb
+.PHONY: deb test-deb setup-deb
 
 # dpkg-shlibdeps, from dpkg-dev, finds the libraries that the package depends on.
 setup-deb:
@@ -14,3 +14,7 @@ setup-deb:
 
 deb: setup-deb $(DEB_BUILD) ## build a Debian package of both programs, fully optimized, in target/debian
 	PATH="$$PATH:$(DEB_TOOLS)/bin" packaging/deb/build.sh $(or $(DEB_PROGRAMS),$(TARGET_DIR)/release) $(TARGET_DIR)/debian $(ARGS)
+
+test-deb: deb ## build the Debian package, and check it with lintian
+	@missing=""; command -v lintian >/dev/null || missing=" lintian"; $(call install,$$missing)
+	lintian --fail-on error,warning "$$(ls -t $(TARGET_DIR)/debian/tidewater_*.deb | head -1)"

@@ -272,6 +272,28 @@ fn the_coordinator_names_no_operation_or_data_type() {
 }
 
 #[test]
+fn the_redis_frontend_decides_nothing_by_the_text_of_an_error() {
+    // These files format an error, label it for metrics, or pass it between Lua and its caller.
+    let may_read = ["outcome.rs", "observer.rs", "lua/"];
+    let inspections = ["starts_with", "ends_with", "contains", "strip_prefix", "strip_suffix", "split", "find"];
+    let mut violations = Vec::new();
+    for source in sources().iter().filter(|source| !source.is_test()) {
+        let Some(name) = source.name.strip_prefix("api/resp/") else { continue };
+        for (at, line) in source.code().filter(|_| !may_read.iter().any(|allowed| name.starts_with(allowed))) {
+            let inspects = |text: &str| inspections.iter().any(|method| line.contains(&format!("{text}.{method}")));
+            let matches_frame = line.contains("Frame::Error(text) if");
+            if matches_frame || ["error", "refusal", "cause", ".text"].into_iter().any(inspects) {
+                violations.push(format!(
+                    "src/{}:{at}: the text of an error is inspected; use the code of its ErrorReply instead",
+                    source.name
+                ));
+            }
+        }
+    }
+    check(violations);
+}
+
+#[test]
 fn every_counter_has_a_description() {
     let all = sources();
     let table = all.iter().find(|source| source.name == "wire/counters.rs").expect("src/wire/counters.rs");

@@ -104,6 +104,12 @@ fn each_subcommand_has_a_man_page() {
 }
 
 #[test]
+fn the_debian_changelog_starts_with_this_version() {
+    let entry = format!("tidewater ({}-", env!("CARGO_PKG_VERSION"));
+    assert!(include_str!("../packaging/deb/changelog").starts_with(&entry), "add an entry to packaging/deb/changelog");
+}
+
+#[test]
 fn the_compose_file_mounts_its_configuration_from_a_file() {
     let compose = include_str!("../deploy/compose.yaml");
     let values = |key: &'static str| compose.lines().filter_map(move |line| line.trim().strip_prefix(key));

@@ -79,7 +79,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/setup
-      - run: make deb
+      - run: make test-deb
       - name: Install the package, run the demo from it and purge it
         run: |
           sudo apt-get install -y ./target/debian/tidewater_*.deb

@@ -31,4 +31,4 @@ sed -i -e '/^\.SH /i .fi' -e '/^\.SH EXTRA$/a .nf' "$stage"/man/*.1
 gzip -9 --no-name "$stage"/man/*.1
 sed 's|/usr/local/bin/|/usr/bin/|' deploy/tidewater.service >"$stage/tidewater.service"
 
-CARGO_TARGET_DIR=$work cargo deb --no-build --locked --output "$output/" "${@:3}"
+CARGO_TARGET_DIR=$work cargo deb --no-build --strip --locked --output "$output/" "${@:3}"

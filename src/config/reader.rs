@@ -14,8 +14,8 @@ use super::kinds::{Kind, Raw};
 
 const ENVIRONMENT_PREFIX: &str = "TIDEWATER_";
 /// `TIDEWATER_*` variables that are command-line options rather than node settings, and so cause no warning.
-const CLI_VARIABLES: [&str; 10] =
-    ["CONFIG", "CONNECT", "ZONE", "TLS", "TIMEOUT", "READ", "WRITE", "DURABLE", "ZONES", "OWNERS"];
+const CLI_VARIABLES: [&str; 11] =
+    ["CONFIG", "CONNECT", "ZONE", "TLS", "TIMEOUT", "READ", "WRITE", "DURABLE", "ZONES", "OWNERS", "NEW_CLUSTER"];
 
 /// The source of a setting's value.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,6 +3,8 @@
 //! Code that builds or classifies an error uses [`Failure`]. `wire::carriers::error` converts it to and from the
 //! released type.
 
+use serde::{Deserialize, Serialize};
+
 use super::acl::Denial;
 use super::op::RequestError;
 
@@ -50,6 +52,8 @@ pub(crate) enum Invalid {
     IndexOutOfRange,
     /// No ID of a permitted length fits between the neighbours of an `LINSERT`.
     NoPlace,
+    /// The operation ID was used for another write.
+    IdReused,
 }
 
 /// The general cause of an error, as [`RequestError::kind`] returns it. A later release may add kinds for errors that
@@ -80,4 +84,36 @@ impl Failure {
             Self::Request(_) => ErrorKind::Other,
         }
     }
+}
+
+/// The cause of a command's error, as far as the Redis frontend acts on it. It is encoded by position.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Code {
+    /// The command or its data is at fault, in a way that has no variant of its own.
+    Command,
+    /// A script has returned or raised the error. Its text is the user's, and shows nothing about the cluster.
+    Script,
+    WrongType,
+    Denied,
+    CrossSlot,
+    NoReplicas,
+    Timeout,
+    Overloaded,
+    StoreFailed,
+    ClockAhead,
+    Disconnected,
+    Stopping,
+    OutOfService,
+    Behind,
+    BadSession,
+    /// A transaction or script has stopped halfway.
+    Incomplete,
+}
+
+/// The effect of a command that has failed. It is encoded by position.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Applied {
+    No,
+    Unknown,
+    InPart,
 }

@@ -19,6 +19,8 @@ use super::row::{Generation, Put, Row, tally_is_live};
 const MUTATION_BYTES: usize = 24;
 const EFFECT_BYTES: usize = 48;
 const DOT_BYTES: usize = 12;
+/// The least that writing one member, field or element adds to [`Delta::bytes`].
+pub(crate) const ENTRY_BYTES_MIN: usize = MUTATION_BYTES + EFFECT_BYTES;
 /// The allowance in [`members_bytes`] for effects that accompany the set members, such as a write of the key's expiry.
 const OVERHEAD_BYTES: usize = 1 << 10;
 

@@ -492,7 +492,7 @@ pub enum RequestError {
         limit: u64,
     },
     /// The request or its reply covers too much of a collection at once. The request was not applied.
-    #[error("{}: use smaller batches or page through the collection (SSCAN, HSCAN); to replace a large collection, delete it first", at_once(*.entries, *.bytes))]
+    #[error("{}: use smaller batches, or work through the collection in pages; to replace a large collection, delete it first", at_once(*.entries, *.bytes))]
     CollectionTooLarge {
         /// The limit on set members or hash fields per request, or 0 if none applies.
         entries: u64,

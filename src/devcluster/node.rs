@@ -13,6 +13,7 @@ use super::process::{ProcessId, ReadyFile, last_lines};
 use super::roster::{Entry, Roster};
 use super::{NodeFlags, Plan};
 use crate::admin::CliError;
+use crate::host::options::NEW_CLUSTER_VARIABLE;
 
 /// The interval at which a process is checked while it starts or stops.
 pub(super) const POLL: Duration = Duration::from_millis(50);
@@ -109,7 +110,13 @@ impl LocalNode {
         Some(LocalEvent::Ended { number: self.number, name: self.name.clone(), how, log_tail })
     }
 
-    pub(super) fn spawn(&self, program: &Path, flags: &NodeFlags) -> Result<(Child, ProcessId), CliError> {
+    /// Starts the node's process. `is_new_cluster` is true if no node of the cluster has ever run.
+    pub(super) fn spawn(
+        &self,
+        program: &Path,
+        flags: &NodeFlags,
+        is_new_cluster: bool,
+    ) -> Result<(Child, ProcessId), CliError> {
         let log_error = || CliError::io(format!("cannot write the log {}", self.log.display()));
         if fs::metadata(&self.log).is_ok_and(|log| log.len() > LOG_BYTES_MAX) {
             fs::rename(&self.log, self.log.with_extension("log.1")).map_err(log_error())?;
@@ -123,6 +130,7 @@ impl LocalNode {
                 command.env_remove(variable);
             }
         }
+        command.envs(is_new_cluster.then_some((NEW_CLUSTER_VARIABLE, "1")));
         command.stdin(Stdio::null()).stdout(log.try_clone().map_err(log_error())?).stderr(log).process_group(0);
         let child = command.spawn().map_err(CliError::io(format!("cannot run {}", program.display())))?;
         // The child has not been reaped, so its PID cannot have been reused. A child that has already exited gets start
@@ -172,7 +180,7 @@ pub(crate) async fn restart_with(
         return Err(CliError::failed(format!("{} is already running (pid {})", node.name, process.pid)));
     }
     flags.check(&node.config)?;
-    let (mut child, process) = node.spawn(program, flags)?;
+    let (mut child, process) = node.spawn(program, flags, false)?;
     let wait = async {
         loop {
             match child.try_wait() {

@@ -16,7 +16,7 @@ use crate::admin::layout::{ChangeError, ChangeProgress, Edit, MemberEdit, Nodes,
 use crate::admin::lock::FolderLock;
 use crate::data::id::NodeId;
 use crate::net::entropy;
-use crate::ring::record::{CommandError, LATEST_VERSION};
+use crate::ring::record::{CommandError, FIRST_VERSION, LATEST_VERSION};
 
 /// The time allowed for one node to answer one request.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -75,21 +75,31 @@ impl Resizer {
         Ok(self.operator.finalize(&survey).await?)
     }
 
-    /// Raises the cluster version like [`Self::finalize`], then waits up to `timeout` until every node uses it.
+    /// Raises the cluster version like [`Self::finalize`] until every node uses it, for up to `timeout`. Nodes that are
+    /// ready may have no links to each other yet, so every failure is retried, and the last one is returned.
     pub(crate) async fn finalize_everywhere(&mut self, timeout: Duration) -> Result<(), CliError> {
         let until = entropy::instant() + timeout;
-        self.finalize().await?;
         loop {
-            let survey = self.survey().await?;
-            let has_version = |member| survey.status(member).is_some_and(|node| node.record.version == LATEST_VERSION);
-            if survey.record.active().all(has_version) {
-                return Ok(());
+            match self.try_finalize_everywhere().await {
+                Err(_) if entropy::instant() < until => tokio::time::sleep(POLL).await,
+                result => return result,
             }
-            if entropy::instant() >= until {
-                return Err(CliError::failed("not every node has adopted the new cluster version in time"));
-            }
-            tokio::time::sleep(POLL).await;
         }
+    }
+
+    async fn try_finalize_everywhere(&mut self) -> Result<(), CliError> {
+        let survey = self.survey().await?;
+        let has_version = |member| survey.status(member).is_some_and(|node| node.record.version == LATEST_VERSION);
+        if survey.record.active().all(has_version) {
+            return Ok(());
+        }
+        self.operator.finalize(&survey).await?;
+        Err(CliError::failed("not every node has adopted the new cluster version in time"))
+    }
+
+    /// Finalizes a cluster whose version has a fixed layout. A cluster at a later version keeps its option to roll back.
+    async fn allow_layout_changes(&self, survey: &Survey) -> Result<(), ChangeError> {
+        if survey.record.version == FIRST_VERSION { self.operator.finalize(survey).await } else { Ok(()) }
     }
 
     /// Creates the certificate and the settings of a node that is to join. The caller must start the node.
@@ -121,7 +131,7 @@ impl Resizer {
             Some(entry) => LocalNode::new(&self.data, entry),
             None => {
                 check_all_up(&survey)?;
-                self.operator.finalize(&survey).await?;
+                self.allow_layout_changes(&survey).await?;
                 self.create_node()?
             }
         };
@@ -183,7 +193,7 @@ impl Resizer {
         };
         if !addresses.is_empty() || !names.is_empty() {
             resized.replicas = self.roster.replicas_for(layout.replicas, layout.members.len(), members);
-            self.operator.finalize(&survey).await?;
+            self.allow_layout_changes(&survey).await?;
             let survey = self.operator.until_stable(None, |_, _| ()).await?;
             let add = self.operator.joiners(&survey, &addresses, &MemberEdit::default()).await?;
             let edit = Edit { add, remove: names, set: None, replicas: Some(resized.replicas) };
@@ -252,6 +262,38 @@ impl ReceivedBytes {
         for status in survey.record.members().filter_map(|member| survey.status(member)) {
             let before = self.latest.insert(status.member.id, status.bytes_received).unwrap_or(0);
             self.total += status.bytes_received.checked_sub(before).unwrap_or(status.bytes_received);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::devcluster::{ClusterSpec, LocalCluster};
+    use crate::host::Host;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn finalization_outlasts_a_member_that_does_not_answer_at_first() {
+        let folder = tempfile::tempdir().unwrap();
+        let is_free = |port: u16| UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
+        let quic_port = (21_000..22_000).find(|port| is_free(*port) && is_free(port + 1));
+        let spec = ClusterSpec { nodes: Some(2), quic_port, ..ClusterSpec::default() };
+        let cluster = LocalCluster::open(&folder.path().join("data"), &spec, PathBuf::new()).unwrap();
+        let start = async |node: &LocalNode| {
+            let (loaded, _) = crate::config::load(&node.config, &[], &["layout.partitions=8".into()]).unwrap();
+            Host::start(&loaded.config).await.unwrap()
+        };
+        let first = start(&cluster.nodes()[0]).await;
+        let mut resizer = Resizer::open(&cluster.data).unwrap();
+        let late = async {
+            tokio::time::sleep(TIMEOUT + Duration::from_millis(500)).await;
+            start(&cluster.nodes()[1]).await
+        };
+        let (finalized, second) = tokio::join!(resizer.finalize_everywhere(Duration::from_secs(60)), late);
+        finalized.unwrap();
+        for host in [first, second] {
+            assert_eq!(host.handle().view().version(), LATEST_VERSION);
+            host.stop().await.unwrap();
         }
     }
 }

@@ -1,11 +1,12 @@
 //! Detects store calls that hang, and runs calls that may block for long off the network threads.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::task;
 
+use super::thread_activity::{ThreadActivity, current_thread};
 use crate::net::task::spawn;
 use crate::storage::{FailStop, SharedStorage, Storage, StoreError};
 
@@ -23,6 +24,8 @@ const CHECKS_MAX: u32 = 30;
 pub struct HangDetector {
     done: u64,
     checks: u32,
+    /// The CPU time of the calling thread at the previous check, in clock ticks.
+    cpu_ticks: u64,
 }
 
 impl HangDetector {
@@ -30,10 +33,20 @@ impl HangDetector {
     /// checks.
     pub fn is_over(&mut self, done: u64) -> bool {
         if done != self.done {
-            *self = Self { done, checks: 0 };
+            (self.done, self.checks) = (done, 0);
         }
         self.checks += 1;
         self.checks > CHECKS_MAX
+    }
+
+    /// Like [`Self::is_over`], but the call also makes progress while its `thread` computes or waits for a CPU.
+    fn is_blocked(&mut self, done: u64, thread: Option<ThreadActivity>) -> bool {
+        if let Some(ThreadActivity { is_runnable, cpu_ticks }) = thread
+            && (std::mem::replace(&mut self.cpu_ticks, cpu_ticks) != cpu_ticks || is_runnable)
+        {
+            self.checks = 0;
+        }
+        self.is_over(done)
     }
 }
 
@@ -52,7 +65,11 @@ pub fn end_process() -> ! {
 /// a call and identifies that call. Each lane updates its own counter in every batch, hence the cache-line alignment.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-pub struct StoreCalls(AtomicU64);
+pub struct StoreCalls {
+    count: AtomicU64,
+    /// The thread of the latest call. A lane moves between the runtime's threads.
+    thread: AtomicI32,
+}
 
 /// Marks a store call as in progress until it is dropped.
 #[must_use]
@@ -60,32 +77,33 @@ pub struct Call<'a>(&'a StoreCalls);
 
 impl StoreCalls {
     pub fn enter(&self) -> Call<'_> {
-        self.0.fetch_add(1, Ordering::Relaxed);
+        self.thread.store(current_thread(), Ordering::Relaxed);
+        self.count.fetch_add(1, Ordering::Relaxed);
         Call(self)
     }
 
     /// A number that changes whenever the thread enters or leaves a call.
     pub(super) fn count(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+        self.count.load(Ordering::Relaxed)
     }
 
-    /// Records one check. Returns true if the thread has been in the same call for too many checks.
+    /// Records one check. Returns true if the thread has been blocked in the same call for too many checks.
     pub(super) fn hangs(&self, detector: &mut HangDetector) -> bool {
         let now = self.count();
-        now % 2 == 1 && detector.is_over(now)
+        now % 2 == 1 && detector.is_blocked(now, ThreadActivity::of(self.thread.load(Ordering::Relaxed)))
     }
 }
 
 impl Drop for Call<'_> {
     fn drop(&mut self) {
-        self.0.0.fetch_add(1, Ordering::Relaxed);
+        self.0.count.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 /// Moves a store call that may block for a long time to a blocking thread, and awaits its result.
 ///
-/// The call is abandoned with an error if `progress` stops changing for too many checks. `came_back` is set if an
-/// abandoned call later succeeds.
+/// The call is abandoned with an error if its thread is blocked and `progress` stops changing for too many checks.
+/// `came_back` is set if an abandoned call later succeeds.
 pub(super) async fn run_blocking_watched<T: Send + 'static>(
     store: &Arc<FailStop<SharedStorage>>,
     came_back: &Arc<AtomicBool>,
@@ -94,8 +112,12 @@ pub(super) async fn run_blocking_watched<T: Send + 'static>(
     progress: fn(&dyn Storage) -> u64,
     work: impl FnOnce(&dyn Storage) -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, StoreError> {
-    let worked_on = store.clone();
-    let mut work = task::spawn_blocking(move || work(&*worked_on));
+    let thread = Arc::new(AtomicI32::new(0));
+    let (worked_on, worker) = (store.clone(), thread.clone());
+    let mut work = task::spawn_blocking(move || {
+        worker.store(current_thread(), Ordering::Relaxed);
+        work(&*worked_on)
+    });
     let mut detector = HangDetector::default();
     let result = loop {
         match tokio::time::timeout(check_interval, &mut work).await {
@@ -103,7 +125,7 @@ pub(super) async fn run_blocking_watched<T: Send + 'static>(
             Err(_) => {
                 // A call to an engine that has hit a background error, or to a hung disk, might never return.
                 store.check()?;
-                if detector.is_over(progress(&**store)) {
+                if detector.is_blocked(progress(&**store), ThreadActivity::of(thread.load(Ordering::Relaxed))) {
                     let came_back = came_back.clone();
                     spawn(async move {
                         if matches!(work.await, Ok(Ok(_))) {
@@ -147,16 +169,40 @@ mod tests {
     }
 
     #[test]
-    fn only_one_long_call_hangs() {
+    fn a_thread_that_computes_or_is_starved_of_cpu_is_not_blocked() {
+        let hangs = |sample: fn(u64) -> Option<(bool, u64)>| {
+            let mut detector = HangDetector::default();
+            let activity =
+                |check| sample(check).map(|(is_runnable, cpu_ticks)| ThreadActivity { is_runnable, cpu_ticks });
+            (0..3 * u64::from(CHECKS_MAX)).any(|check| detector.is_blocked(1, activity(check)))
+        };
+        assert!(!hangs(|_| Some((true, 5))), "starved");
+        assert!(!hangs(|check| Some((false, check / 10))), "computing between reads");
+        assert!(hangs(|check| Some((check < 20, check.min(20)))), "blocked after it has computed");
+        assert!(hangs(|_| None), "the kernel does not report the thread");
+    }
+
+    #[test]
+    fn only_one_long_and_blocked_call_hangs() {
         let (calls, mut detector) = (StoreCalls::default(), HangDetector::default());
         assert!((0..=CHECKS_MAX).all(|_| !calls.hangs(&mut detector)), "not in a call");
-        for _ in 0..=CHECKS_MAX {
-            let _call = calls.enter();
-            assert!(!calls.hangs(&mut detector), "in a new call at each check");
-        }
         let call = calls.enter();
-        assert!((0..=CHECKS_MAX).any(|_| calls.hangs(&mut detector)), "stuck in one call");
+        assert!((0..3 * CHECKS_MAX).all(|_| !calls.hangs(&mut detector)), "this thread computes in its call");
         drop(call);
+        std::thread::scope(|scope| {
+            let (let_go, held) = std::sync::mpsc::channel::<()>();
+            let calls = &calls;
+            scope.spawn(move || {
+                let _call = calls.enter();
+                let _ = held.recv();
+            });
+            let hangs = |_| {
+                std::thread::sleep(Duration::from_millis(1));
+                calls.hangs(&mut detector)
+            };
+            assert!((0..30_000).any(hangs), "blocked in one call");
+            drop(let_go);
+        });
         assert!(!calls.hangs(&mut detector), "the call returned");
     }
 
@@ -210,6 +256,13 @@ mod tests {
         let hangs =
             run_blocking_watched(&store, &came_back, check_interval, "syncing", |_| 0, |store| store.sync()).await;
         assert!(matches!(&hangs, Err(StoreError::Io { doing: "syncing", .. })), "{hangs:?}");
+
+        let compute = |_: &dyn Storage| {
+            let until_us = crate::host::clock::mono_us() + 300_000;
+            while crate::host::clock::mono_us() < until_us {}
+            Ok(())
+        };
+        assert_eq!(run_blocking_watched(&store, &came_back, check_interval, "computing", |_| 0, compute).await, Ok(()));
 
         // Block for several times the hang limit.
         std::thread::spawn(move || {

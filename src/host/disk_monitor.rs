@@ -6,8 +6,9 @@
 //! | `watch` | fails the store if a call is stuck; announces the node's departure once it has failed | no |
 //!
 //! A hung disk (a stuck controller, an unreachable network volume) returns no error, and its node would look healthy
-//! while answering no requests. A call that makes no progress for 30 seconds therefore counts as a store failure. If
-//! the disk later responds, the process aborts so that its supervisor restarts it.
+//! while answering no requests. A call whose thread is blocked for 30 seconds therefore counts as a store failure; a
+//! thread that computes or waits for a CPU is not blocked. If the disk later responds, the process aborts so that its
+//! supervisor restarts it.
 
 use std::io;
 use std::sync::Arc;

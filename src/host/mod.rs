@@ -43,6 +43,7 @@ pub mod shared;
 pub mod stall_detector;
 pub(crate) mod submit;
 pub(crate) mod telemetry;
+mod thread_activity;
 pub(crate) mod wakeups;
 
 #[doc(hidden)]
@@ -87,7 +88,7 @@ use crate::net::task;
 use crate::net::tls::{Identity, PeerIdentity, TlsError};
 use crate::node::backup::STORE_ID_KEY;
 use crate::node::clock_sync::Clocks;
-use crate::node::control::{ControlState, FounderMark};
+use crate::node::control::{ControlState, FounderMark, LISTEN_US, SupersededMark};
 use crate::node::io::ShardOptions;
 use crate::node::membership::Membership;
 use crate::node::replica::Turn;
@@ -163,7 +164,8 @@ pub struct Host {
 impl Host {
     /// Starts a node. Loads the certificate, opens the data directory and the store, binds the network and joins the
     /// membership, in that order. It then waits briefly for a majority of members to agree on the time before it starts
-    /// the lanes. On error, no task is left running.
+    /// the lanes. An empty node whose layout lists no other member first waits four seconds for members of a former
+    /// cluster. On error, no task is left running.
     pub async fn start(config: &NodeConfig) -> Result<Self, HostError> {
         Self::start_with(config, &HostSettings::default(), std::future::pending()).await
     }
@@ -200,6 +202,7 @@ impl Host {
         // After an unclean or a long stop, the store may lack writes of other nodes that this node has acknowledged.
         let tail_lost = quick.is_none() && !start.first;
         let is_founder = FounderMark::renew(&*store, start.starts)?;
+        let was_superseded = SupersededMark::exists(&*store)?;
         let state = control::initial_state(config, &settings.join, &identity, &folder, &*store, stop).await?;
         let evidence =
             Evidence { me, start, folder: &folder, store: &*store, record: &state.record, identity: &identity };
@@ -207,6 +210,11 @@ impl Host {
         let (access, users) = UsersTask::load(config, settings, &*store)?;
         let admin_identity = identity.clone();
         let identity = identity.with_layout(state.record.origin);
+        // Handshakes begin as soon as the socket is bound.
+        identity.refuse_peers_below(state.record.version);
+        if let Some(id) = state.record.cluster_id() {
+            identity.set_cluster_id(id);
+        }
         let net = NetOptions {
             stream_window_bytes: settings.stream_window_bytes.try_into().unwrap_or(u32::MAX),
             ..NetOptions::for_frames(config.quic.frame_bytes_max as usize)
@@ -275,7 +283,8 @@ impl Host {
             .map_err(HostError::Thread)?;
         dispatcher.ready(&handle);
         let folder = Arc::new(folder);
-        let age = StoreAge { is_first_start: start.first, is_founder };
+        let is_new_cluster = settings.is_new_cluster && start.first;
+        let age = StoreAge { is_first_start: start.first, is_founder, was_superseded, is_new_cluster };
         let control = ControlTasks::start(config, state, control_inputs, &handle, &shared, folder.clone(), age);
         let users = users.start(handle.clone(), shared.clone()).await;
         // The start count orders membership generations; the random bits only break ties.
@@ -283,12 +292,15 @@ impl Host {
         // The gossip task takes the members from the record, and starts accepting connections.
         let membership = Membership::new(me, generation, store_id, &[], config.swim.clone(), clock::random_u64());
         task::spawn(gossip::run(membership, timekeeper, gossip_inputs, handle.clone(), peers.clone(), shared.clone()));
+        let has_listened = listen_for_former_members(&handle).await;
         let until_us = clock::mono_us() + CLOCK_SYNC_WAIT.as_micros() as u64;
         if tokio::time::timeout(CLOCK_SYNC_WAIT, settled.wait_for(|settled| *settled)).await.is_err() {
             tracing::info!("too few members reachable to agree on the time; using this machine's clock");
         }
         // If all members of a new cluster are running, its first request already finds the latest version.
-        while (is_founder && handle.view().epoch() == 0 || !handle.knows_record()) && clock::mono_us() < until_us {
+        let is_founding = || is_founder && handle.view().epoch() == 0;
+        let lacks_users = || has_listened && !handle.access().has_all_users();
+        while (is_founding() || !handle.knows_record() || lacks_users()) && clock::mono_us() < until_us {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         let lanes = lanes.into_iter().map(Lane::start).collect();
@@ -377,6 +389,16 @@ impl Host {
         }
         Ok(())
     }
+}
+
+/// Waits while the control plane listens for former members, and returns true if it did. A peer can prolong that wait,
+/// so this one has its own limit. The node refuses requests until both have ended.
+async fn listen_for_former_members(handle: &Handle) -> bool {
+    let (is_listening, until_us) = (handle.control().is_listening(), clock::mono_us() + 4 * LISTEN_US);
+    while handle.control().is_listening() && clock::mono_us() < until_us {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    is_listening
 }
 
 /// Opens the data directory. A directory created under a different `[layout]` is adopted if it holds no data yet, so

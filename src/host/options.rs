@@ -79,6 +79,10 @@ pub struct NodeConfig {
     pub log: LogConfig,
 }
 
+/// The environment variable with which `tidewater dev` starts the only node of a cluster whose certificates it has just
+/// created. No former member can exist, so the node does not wait for one.
+pub(crate) const NEW_CLUSTER_VARIABLE: &str = "TIDEWATER_NEW_CLUSTER";
+
 /// Settings of the host that have no field in [`NodeConfig`]. Programs build that struct with literals, so it cannot
 /// gain fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,12 +97,15 @@ pub(crate) struct HostSettings {
     pub backup: BackupSettings,
     /// `acl.restore_default`: this node ignores the stored changes to the user `default`.
     pub restores_default_user: bool,
+    /// True if [`NEW_CLUSTER_VARIABLE`] is set.
+    pub is_new_cluster: bool,
 }
 
 impl Default for HostSettings {
     fn default() -> Self {
         Self {
             restores_default_user: false,
+            is_new_cluster: false,
             join: Vec::new(),
             telemetry: TelemetrySettings::default(),
             backup: BackupSettings::default(),

@@ -31,7 +31,11 @@ pub(crate) fn authorize(caller: &Caller, key: &Key, op: &Op, command: Option<&st
         && !op.is_read()
         && !caller.is_unrestricted()
         && !matches!(Decoded::new(op).operation(op), Operation::List(ListOp::Pop { .. }));
-    let action = if only_writes { Action::Write(&key.bytes) } else { Action::of(key, op) };
+    let action = match Action::of(key, op) {
+        _ if only_writes => Action::Write(&key.bytes),
+        Action::Read(key) if !caller.is_unrestricted() && caller.only_inspects(op) => Action::Inspect(key),
+        action => action,
+    };
     caller.authorize(action, command.unwrap_or(if op.is_read() { "read" } else { "write" }))
 }
 

@@ -70,7 +70,7 @@ struct Inner {
     options: NetOptions,
     stats: Arc<NetStats>,
     arrivals: Mutex<mpsc::Receiver<Authenticated>>,
-    layout_mismatches: Mutex<mpsc::Receiver<PeerIdentity>>,
+    layout_mismatches: Mutex<mpsc::Receiver<(PeerIdentity, SocketAddr)>>,
     links: AtomicU64,
 }
 
@@ -225,6 +225,11 @@ impl Endpoint {
     /// Waits for the next node that was refused because its layout differs. Returns `None` if the endpoint is closed or
     /// dial-only.
     pub async fn layout_mismatch(&self) -> Option<PeerIdentity> {
+        self.mismatched_node().await.map(|(node, _)| node)
+    }
+
+    /// Like [`layout_mismatch`](Self::layout_mismatch), with the address from which the node dialled.
+    pub(crate) async fn mismatched_node(&self) -> Option<(PeerIdentity, SocketAddr)> {
         self.0.layout_mismatches.lock().await.recv().await
     }
 
@@ -397,7 +402,7 @@ async fn accept(
     options: NetOptions,
     stats: Arc<NetStats>,
     arrivals: mpsc::Sender<Authenticated>,
-    layout_mismatches: mpsc::Sender<PeerIdentity>,
+    layout_mismatches: mpsc::Sender<(PeerIdentity, SocketAddr)>,
 ) {
     let handshakes = HandshakeLimit::new(options.handshakes_max);
     let limit = Duration::from_millis(options.dial_timeout_ms);
@@ -445,7 +450,7 @@ async fn handshake(
     incoming: Incoming,
     mut server: ServerConfig,
     identity: &Identity,
-    layout_mismatches: &mpsc::Sender<PeerIdentity>,
+    layout_mismatches: &mpsc::Sender<(PeerIdentity, SocketAddr)>,
 ) -> Result<Authenticated, String> {
     server.crypto = Arc::new(identity.quic_server().map_err(|error| error.to_string())?);
     let connecting = incoming.accept_with(Arc::new(server)).map_err(|error| error.to_string())?;
@@ -456,7 +461,7 @@ async fn handshake(
     let negotiated = identify(&connection, identity).map_err(|error| {
         if let TlsError::OtherLayout { other, .. } = &error {
             // The peer will dial again, so a report dropped on a full channel is only delayed.
-            let _ = layout_mismatches.try_send(other.clone());
+            let _ = layout_mismatches.try_send((other.clone(), connection.remote_address()));
         }
         error.to_string()
     })?;

@@ -428,6 +428,27 @@ async fn nodes_with_different_layouts_are_not_linked_and_older_ones_are() {
 }
 
 #[tokio::test]
+async fn two_nodes_are_of_other_clusters_only_if_both_have_an_id_and_the_ids_differ() {
+    let authority = authority("shop");
+    let bind = |name, id: Option<u64>| {
+        let identity = identity(&authority, name, Role::Node).with_layout(7);
+        assert!(id.is_none_or(|id| identity.set_cluster_id(id)));
+        bind_as(identity, NetOptions::default())
+    };
+    for (dialling, accepting, expected) in [
+        (Some(1), Some(1), Protocol::PeerV8),
+        (None, Some(1), Protocol::PeerV8),
+        (Some(1), None, Protocol::PeerV8),
+        (Some(1), Some(2), Protocol::OtherCluster),
+        (Some(0), Some(2), Protocol::OtherCluster),
+    ] {
+        let ((a, _), (b, addr)) = (bind("a", dialling), bind("b", accepting));
+        let link = pair(&a, &b, &addr, "b").await;
+        assert_eq!([link.dialled.protocol(), link.accepted.protocol()], [expected; 2], "{dialling:?} {accepting:?}");
+    }
+}
+
+#[tokio::test]
 async fn each_pair_negotiates_its_newest_protocol_and_finalization_shuts_out_version_5_peers() {
     let authority = authority("shop");
     let new = |name| bind_as(identity(&authority, name, Role::Node).with_layout(7), NetOptions::default());
@@ -444,7 +465,7 @@ async fn each_pair_negotiates_its_newest_protocol_and_finalization_shuts_out_ver
     assert_eq!(negotiated(&client, &old, &old_addr).await, Protocol::ClientV5);
 
     b.identity().refuse_peers_below(6);
-    assert_eq!(negotiated(&a, &b, &addr).await, Protocol::PeerV7);
+    assert_eq!(negotiated(&a, &b, &addr).await, Protocol::PeerV8);
     assert_eq!(negotiated(&client, &b, &addr).await, Protocol::ClientV7);
     assert_eq!(negotiated(&old_client, &b, &addr).await, Protocol::ClientV5);
     let (sink, _events) = Recorder::new();

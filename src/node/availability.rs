@@ -48,18 +48,28 @@ pub(crate) fn coverage(
     if members_up == members {
         return Coverage { served: partitions, partitions, members_up, members };
     }
+    let is_served = predictor(layout, up, me, consistency);
+    let served = (0..partitions).filter(|partition| is_served(owners_of(Partition(*partition)))).count() as u16;
+    Coverage { served, partitions, members_up, members }
+}
+
+/// Returns true if node `me` can meet `consistency` for a partition with these `owners`. The arguments are as in
+/// [`coverage`].
+pub(crate) fn serves(layout: &Layout, up: &[bool], me: NodeId, owners: Vec<usize>, consistency: &Consistency) -> bool {
+    predictor(layout, up, me, consistency)(owners)
+}
+
+fn predictor(layout: &Layout, up: &[bool], me: NodeId, consistency: &Consistency) -> impl Fn(Vec<usize>) -> bool {
     let zones = layout.zones();
     let zone_number = |zone: &str| zones.binary_search(&zone).map_or(u16::MAX, |at| at as u16);
     let nodes: Vec<(NodeId, u16)> =
         layout.members.iter().map(|member| (member.id, zone_number(&member.zone))).collect();
     let live: Vec<(NodeId, u16)> = nodes.iter().zip(up).filter(|(_, is_up)| **is_up).map(|(node, _)| *node).collect();
     let my_zone = nodes.iter().find(|node| node.0 == me).map_or(u16::MAX, |node| node.1);
-    let is_served = |partition: &Partition| {
-        let owners: Owners = owners_of(*partition).into_iter().filter_map(|at| nodes.get(at).copied()).collect();
+    move |owners| {
+        let owners: Owners = owners.into_iter().filter_map(|at| nodes.get(at).copied()).collect();
         can_serve(&owners, &live, my_zone, consistency)
-    };
-    let served = (0..partitions).map(Partition).filter(is_served).count() as u16;
-    Coverage { served, partitions, members_up, members }
+    }
 }
 
 /// Returns true if a read and a write of one partition would meet `consistency` when all `live` nodes reply. Nodes are

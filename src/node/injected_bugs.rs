@@ -185,6 +185,9 @@ injected_bugs! {
     WatchesIgnored = 171, "watches_ignored": "a serial transaction does not begin if a watched key has changed";
     PlainWritesMissed = 172, "plain_writes_missed":
         "a serial command at READ quorum sees earlier strict quorum writes";
+    TtlBySenderClock = 180, "ttl_by_sender_clock": "the TTL of a serial write counts from the partition's serial time";
+    UndecidedCoordinatorCounts = 182, "undecided_coordinator_counts":
+        "a coordinator with an undecided serial write to the key does not count toward a quorum";
     RepliesNotStored = 173, "replies_not_stored": "a retry gets the reply of the first attempt";
     AgeFromReply = 174, "age_from_reply": "a replica's age counts from the time at which it asked the other owners";
     FreshBeforeApplied = 175, "fresh_before_applied":

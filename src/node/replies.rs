@@ -1,8 +1,10 @@
-//! Stores the reply to a write under its operation ID, so that a retry gets the same reply.
+//! Keeps the reply to a write under its operation ID, so that a retry gets the same reply.
 //!
-//! A reply is an expiring string in a reserved namespace, in the slot of the written key. It is therefore replicated,
-//! repaired, moved and collected like any other value.
+//! A client may retry for minutes, so its reply is *stored*: it is an expiring string in a reserved namespace, in the
+//! partition of the written key, and is replicated, repaired, moved and collected like any other value. A node retries for
+//! its client only within the request's timeout, so memory is enough for that reply ([`RecentReplies`]).
 
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::LazyLock;
 
 use bytes::Bytes;
@@ -12,13 +14,17 @@ use super::io::ShardOptions;
 use super::replica::{DotAllocator, RECENT_US};
 use super::types::mutations::Mutations;
 use crate::data::clock::Stamp;
-use crate::data::id::Namespace;
+use crate::data::failure::{Failure, Invalid};
+use crate::data::id::{Namespace, OpId, hash64};
 use crate::data::mutation::{Delta, Mutation};
 use crate::data::object::Object;
 use crate::data::op::{Condition, Key, Op, Reply, Request, RequestError, SetExpiry};
 use crate::data::path::{Component, Path, key_hash};
 use crate::data::row::{Put, Row};
-use crate::ring::slot::{SLOTS, slot};
+use crate::ring::record::OUTCOMES_VERSION;
+use crate::ring::slot::{SLOTS, slot, slots_of};
+use crate::ring::view::View;
+use crate::wire::carriers::op::common_to_attempts;
 use crate::wire::codec;
 use crate::wire::serial::Place;
 
@@ -28,6 +34,10 @@ pub(crate) const REPLIES: Namespace = Namespace(u16::MAX);
 /// A reply is stored if it exceeds the limit for values by at most this much, so that a retried pop always gets its
 /// element. The retry of a write with a larger reply is recognized, but reports an unknown outcome.
 const FRAMING_BYTES: u64 = 1_024;
+
+/// The memory of one shard for recent replies, and the share of it that each reply needs besides its own bytes.
+const RECENT_BYTES_MAX: usize = 8 << 20;
+const RECENT_ENTRY_BYTES: usize = 128;
 
 /// For each slot, a number whose decimal digits hash to that slot.
 static SLOT_TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
@@ -51,62 +61,134 @@ pub(crate) struct StoredReply {
     pub place: Option<Place>,
 }
 
-/// Returns the key under which the reply to `request` is stored, or `None` if the request has no operation ID.
-pub(crate) fn reply_key(request: &Request) -> Option<Key> {
-    let tag = format!("{{{}}}", SLOT_TAGS[usize::from(slot(&request.key.bytes))]);
-    let bytes = [tag.as_bytes(), &request.op_id?.0, &key_hash(&request.key).to_be_bytes()].concat();
-    Some(Key { namespace: REPLIES, bytes: bytes.into() })
-}
-
 /// Returns the error for a retry of an applied write whose reply is not known.
 pub(crate) fn reply_lost() -> RequestError {
     RequestError::Timeout { needed: 0, got: 0, missing: vec!["the reply to the first attempt".into()], mutation: true }
 }
 
+/// Returns the error for a write whose operation ID another write has used.
+pub(crate) fn id_reused() -> RequestError {
+    Failure::Invalid(Invalid::IdReused).into()
+}
+
 impl StoredReply {
-    /// Returns the write that stores this reply for as long as `request` may be retried.
-    pub fn store(&self, request: &Request, options: &ShardOptions, wall_ms: u64) -> Op {
-        let (value, until_ms) = self.encode(request, options, wall_ms);
-        Op::Set { value, expiry: SetExpiry::At(until_ms), condition: Condition::Always, old: false }
+    /// Returns the encoded reply, followed by `fingerprint` if there is one.
+    pub fn encode(&self, fingerprint: Option<u64>, options: &ShardOptions) -> Bytes {
+        let encode =
+            |reply: &Self| fingerprint.map_or_else(|| codec::encode(reply), |own| codec::encode(&(reply, own)));
+        let value = encode(self);
+        if value.len() as u64 <= options.value_size_max + FRAMING_BYTES {
+            return value;
+        }
+        encode(&Self { result: Err(reply_lost()), ..*self })
     }
 
-    /// Returns the mutations that have the effect of [`StoredReply::store`].
+    /// Decodes the reply for the write with this `fingerprint`. The reply to another write becomes a refusal.
+    pub fn decode(value: &[u8], fingerprint: Option<u64>) -> Option<Self> {
+        let Some(own) = fingerprint else { return codec::decode(value, codec::MESSAGE_BYTES_MAX).ok() };
+        let (reply, first): (Self, u64) = codec::decode(value, codec::MESSAGE_BYTES_MAX).ok()?;
+        Some(if first == own { reply } else { Self { result: Err(id_reused()), unchanged: true, place: None } })
+    }
+}
+
+/// The string that stores the reply to one write.
+pub(crate) struct ReplyRow {
+    pub key: Key,
+    /// A hash of the write, which tells its retries from other writes under its ID. It needs cluster version 8.
+    pub fingerprint: Option<u64>,
+}
+
+impl ReplyRow {
+    /// Returns the row for `request`, unless that has no operation ID. `if_equal` is the argument of `SET ... IFEQ`.
+    pub fn of(request: &Request, if_equal: Option<&Bytes>, view: &View) -> Option<Self> {
+        let Request { key, op, op_id, .. } = request;
+        let name = |slot: u16, suffix: &[u8]| {
+            let tag = format!("{{{}}}", SLOT_TAGS[usize::from(slot)]);
+            Some(Key { namespace: REPLIES, bytes: [tag.as_bytes(), &op_id.as_ref()?.0, suffix].concat().into() })
+        };
+        if view.version() < OUTCOMES_VERSION {
+            return Some(Self { key: name(slot(&key.bytes), &key_hash(key).to_be_bytes())?, fingerprint: None });
+        }
+        // Replicas recognize an ID anywhere in its partition, so a write to any key there must find this row.
+        let first_slot = *slots_of(view.partition_of(&key.bytes), view.layout.partitions).start();
+        let fingerprint = Some(hash64(&codec::encode(&(key, common_to_attempts(op), if_equal))));
+        Some(Self { key: name(first_slot, &[])?, fingerprint })
+    }
+
+    /// Returns the write that stores `reply` for as long as `request` may be retried.
+    pub fn store(&self, reply: &StoredReply, request: &Request, options: &ShardOptions, wall_ms: u64) -> Op {
+        let (value, expiry) =
+            (reply.encode(self.fingerprint, options), SetExpiry::At(until_ms(request, options, wall_ms)));
+        Op::Set { value, expiry, condition: Condition::Always, old: false }
+    }
+
+    /// Returns the mutations that have the effect of [`ReplyRow::store`].
     pub fn mutations(
         &self,
+        reply: &StoredReply,
         dots: &mut DotAllocator,
         request: &Request,
         options: &ShardOptions,
         wall_ms: u64,
     ) -> Vec<Mutation> {
-        let (value, until_ms) = self.encode(request, options, wall_ms);
         let mut out = Mutations::new(dots);
         let (stamp, life) = (out.mint.stamp, out.new_life());
-        let put = Put::Register { stamp, life, deadline_ms: Some(until_ms), payload: Some(value) };
+        let (deadline_ms, value) = (Some(until_ms(request, options, wall_ms)), reply.encode(self.fingerprint, options));
+        let put = Put::Register { stamp, life, deadline_ms, payload: Some(value) };
         out.put(Path::new(Component::Register, Bytes::new()), &Object::default(), put);
         out.list
     }
 
-    /// Returns the value to store, and its expiry.
-    fn encode(&self, request: &Request, options: &ShardOptions, wall_ms: u64) -> (Bytes, u64) {
-        let mut value = codec::encode(self);
-        if value.len() as u64 > options.value_size_max + FRAMING_BYTES {
-            value = codec::encode(&Self { result: Err(reply_lost()), ..*self });
-        }
-        let until_ms = match request.op_id.filter(|_| request.remember) {
-            Some(op_id) => op_id.wall_ms() + options.op_id_window_ms + options.settle_us / 1_000,
-            None => wall_ms + RECENT_US / 1_000,
-        };
-        (value, until_ms)
-    }
-
-    /// Decodes the result of a `GET` of a [`reply_key`].
-    pub fn decode(result: &Result<Reply, RequestError>) -> Option<Self> {
-        let Ok(Reply::Value(Some(bytes))) = result else { return None };
-        codec::decode(bytes, codec::MESSAGE_BYTES_MAX).ok()
+    /// Decodes the result of a `GET` of the row's key.
+    pub fn read(&self, result: &Result<Reply, RequestError>) -> Option<StoredReply> {
+        let Ok(Reply::Value(Some(value))) = result else { return None };
+        StoredReply::decode(value, self.fingerprint)
     }
 }
 
-/// The latest of the copies of one stored reply that several nodes have sent.
+/// Returns the time at which the stored reply to `request` expires.
+fn until_ms(request: &Request, options: &ShardOptions, wall_ms: u64) -> u64 {
+    match request.op_id.filter(|_| request.remember) {
+        Some(op_id) => op_id.wall_ms() + options.op_id_window_ms + options.settle_us / 1_000,
+        None => wall_ms + RECENT_US / 1_000,
+    }
+}
+
+/// The replies to the latest writes that a node may repeat for its client.
+#[derive(Default)]
+pub(crate) struct RecentReplies {
+    replies: BTreeMap<OpId, (Stamp, Bytes)>,
+    /// The IDs in the order of their arrival, each with the monotonic time of that arrival.
+    arrivals: VecDeque<(OpId, u64)>,
+    bytes: usize,
+}
+
+impl RecentReplies {
+    /// Keeps an encoded reply, unless the write already has one with a later `stamp`. Drops the oldest replies if there are
+    /// too many, or if their requests have ended.
+    pub fn insert(&mut self, op_id: OpId, (stamp, reply): (Stamp, Bytes), now_us: u64) {
+        while let Some(&(oldest, at_us)) = self.arrivals.front()
+            && (self.bytes + reply.len() > RECENT_BYTES_MAX || at_us + RECENT_US < now_us)
+        {
+            self.arrivals.pop_front();
+            self.bytes -= self.replies.remove(&oldest).map_or(0, |(_, reply)| RECENT_ENTRY_BYTES + reply.len());
+        }
+        match self.replies.get(&op_id) {
+            Some((kept, _)) if *kept >= stamp => return,
+            Some((_, replaced)) => self.bytes -= RECENT_ENTRY_BYTES + replaced.len(),
+            None => self.arrivals.push_back((op_id, now_us)),
+        }
+        self.bytes += RECENT_ENTRY_BYTES + reply.len();
+        // A slice would keep the whole frame in memory.
+        self.replies.insert(op_id, (stamp, Bytes::copy_from_slice(&reply)));
+    }
+
+    pub fn get(&self, op_id: OpId) -> Option<(Stamp, Bytes)> {
+        self.replies.get(&op_id).cloned()
+    }
+}
+
+/// The latest of the copies of one reply that several nodes have sent.
 #[derive(Default)]
 pub(crate) struct NewestReply(Option<(Stamp, Bytes)>);
 
@@ -114,7 +196,7 @@ impl NewestReply {
     pub fn add_rows(&mut self, rows: &[(Path, Row)]) {
         for (_, row) in rows {
             if let Row::Register(register) = row {
-                self.add(register.stamp, register.payload.clone());
+                self.add(register.payload.clone().map(|value| (register.stamp, value)));
             }
         }
     }
@@ -122,20 +204,40 @@ impl NewestReply {
     pub fn add_hints(&mut self, hints: &[Delta]) {
         for effect in hints.iter().flat_map(|delta| &delta.mutations).flat_map(|mutation| &mutation.effects) {
             if let Some(Put::Register { stamp, payload, .. }) = &effect.put {
-                self.add(*stamp, payload.clone());
+                self.add(payload.clone().map(|value| (*stamp, value)));
             }
         }
     }
 
-    fn add(&mut self, stamp: Stamp, value: Option<Bytes>) {
-        self.0 = self.0.take().max(value.map(|value| (stamp, value)));
+    pub fn add(&mut self, copy: Option<(Stamp, Bytes)>) {
+        self.0 = self.0.take().max(copy);
     }
 
     pub fn is_missing(&self) -> bool {
         self.0.is_none()
     }
 
-    pub fn decode(self) -> Option<StoredReply> {
-        codec::decode(&self.0?.1, codec::MESSAGE_BYTES_MAX).ok()
+    pub fn decode(self, fingerprint: Option<u64>) -> Option<StoredReply> {
+        StoredReply::decode(&self.0?.1, fingerprint)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::clock::Hlc;
+    use crate::data::id::Incarnation;
+
+    #[test]
+    fn recent_replies_keep_the_latest_round_within_their_memory_and_time() {
+        let copy = |round, size| (Stamp { hlc: Hlc(round), incarnation: Incarnation(1) }, Bytes::from(vec![0; size]));
+        let id = |number| OpId::new(number, [0; 10]);
+        let mut recent = RecentReplies::default();
+        [2, 3, 1].into_iter().for_each(|round| recent.insert(id(0), copy(round, round as usize), 0));
+        assert_eq!(recent.get(id(0)), Some(copy(3, 3)));
+        (1..=20).for_each(|number| recent.insert(id(number), copy(1, 1 << 20), 0));
+        assert!(recent.get(id(0)).is_none() && recent.get(id(20)).is_some() && recent.bytes <= RECENT_BYTES_MAX);
+        recent.insert(id(21), copy(1, 1), RECENT_US + 1);
+        assert_eq!((recent.replies.len(), recent.bytes), (1, RECENT_ENTRY_BYTES + 1));
     }
 }

@@ -85,6 +85,8 @@ pub(crate) struct Members {
     pub allows_command_rules: bool,
     /// True if a member runs the first release, which proves that the cluster has no users.
     pub has_old_release: bool,
+    /// True while this node lists no other member but may have lost the record of a larger cluster.
+    pub may_be_more: bool,
 }
 
 /// The result of replicating one change.
@@ -320,7 +322,7 @@ impl UserSync {
     /// timed out, or that a majority and all live members have stored.
     fn settle(&mut self, now_us: u64, members: &Members, out: &mut UsersOutbox) {
         let all = members.others.len() + 1;
-        if !self.state.is_complete {
+        if !self.state.is_complete && !members.may_be_more {
             let empty = 1 + members.others.iter().filter(|member| self.incomplete_peers.contains(member)).count();
             // A new cluster must start without waiting for every member. A finalized cluster is not new.
             if empty == all || (!members.is_finalized && (empty > all / 2 || members.has_old_release)) {
@@ -362,6 +364,7 @@ mod tests {
     #[test]
     fn an_empty_node_needs_evidence_that_the_cluster_has_no_users() {
         assert!(completes(&members(0, false), &[]), "it is the only member");
+        assert!(!completes(&Members { may_be_more: true, ..members(0, false) }, &[]));
         assert!(!completes(&members(2, false), &[]) && completes(&members(2, false), &[1]));
         assert!(!completes(&members(2, false), &[9]), "that node is not a member");
         assert!(!completes(&members(4, false), &[1, 1]) && completes(&members(4, false), &[1, 2]));

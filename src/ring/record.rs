@@ -24,8 +24,10 @@ pub(crate) const FIRST_VERSION: u16 = 5;
 pub(crate) const RECORD_VERSION: u16 = 6;
 /// The cluster version that adds snapshot transfers and encodes causal contexts as intervals.
 pub(crate) const SNAPSHOTS_VERSION: u16 = 7;
+/// The cluster version in which replies and stored replies say more about the command that they answer.
+pub(crate) const OUTCOMES_VERSION: u16 = 8;
 /// The newest cluster (protocol) version that this program supports.
-pub(crate) const LATEST_VERSION: u16 = SNAPSHOTS_VERSION;
+pub(crate) const LATEST_VERSION: u16 = OUTCOMES_VERSION;
 
 /// A step of a layout change. A phase ends when every member that is not evicted (declared dead) has finished it, so
 /// the members are at most one phase apart. A write made in one phase reaches the owners that serve reads in the phases
@@ -188,11 +190,20 @@ impl Record {
         }
     }
 
-    /// Returns the lowest protocol version that a peer's link may have. A lone member that has only finalized itself may
-    /// be an emptied node of a cluster that has grown since, and must still be able to receive that cluster's record.
-    pub(crate) fn peer_version_min(&self) -> u16 {
-        let is_lone = self.epoch == 1 && self.members().count() == 1;
-        if is_lone { self.version.min(RECORD_VERSION) } else { self.version }
+    /// Returns the number that distinguishes this cluster from others with the same origin. A record of epoch 0 has
+    /// none, because any empty node derives that record from its configuration.
+    pub(crate) fn cluster_id(&self) -> Option<u64> {
+        (self.epoch > 0).then_some(self.salt)
+    }
+
+    /// Returns false if the two records certainly belong to different clusters.
+    pub(crate) fn is_of_same_cluster(&self, other: &Record) -> bool {
+        self.origin == other.origin && self.cluster_id().zip(other.cluster_id()).is_none_or(|(one, two)| one == two)
+    }
+
+    /// Returns true if the record lists `node` and no other member.
+    pub(crate) fn has_sole_member(&self, node: NodeId) -> bool {
+        self.members().map(|member| member.id).eq([node])
     }
 
     pub(crate) fn phase(&self) -> Option<Phase> {
@@ -463,13 +474,6 @@ pub(crate) mod tests {
         let steps = steps(before.after(&apply(&before, &["a", "b", "c", "d"]), |_| true).expect("all are up"));
         assert_eq!(steps[0].after(&Command::Finalize, |_| true), Err(CommandError::InProgress));
         assert_eq!(steps[6].after(&Command::Finalize, |_| true).map(|record| record.version), Ok(LATEST_VERSION));
-    }
-
-    #[test]
-    fn only_a_lone_founder_accepts_links_of_an_earlier_version() {
-        let lone = finalized(1, &["a"]);
-        let growing = lone.after(&apply(&lone, &["a", "b"]), |_| true).expect("all are up");
-        assert_eq!([lone, growing, finalized(1, &["a", "b"])].map(|record| record.peer_version_min()), [6, 7, 7]);
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //! | `M` | not a key: a transaction over several of the above in one slot |
 //! | `P` | like `C`, but made serial by a policy |
 //! | `W` | a key that gets one plain strict write, and then only serial commands |
+//! | `Z` | a key that gets one serial write, and then plain strict requests |
 //! | `V`, `G` | a string and a set that sessions use |
 //! | `U` | like `G` under a policy, of which most reads opt out |
 //! | `A`, `B` | a string and a set with plain writes, which are read with a maximum age |
@@ -75,6 +76,7 @@ impl Script<'_> {
         match kind {
             b'M' => self.unit(slot),
             b'W' if self.random.chance(300_000) => self.after_plain_write(slot),
+            b'W' if self.random.chance(300_000) => self.after_serial_write(slot),
             b'Q' | b'D' | b'R' | b'X' => vec![self.on_list(key(kind, slot))],
             b'A' | b'B' => vec![self.bounded(key(kind, slot))],
             b'U' if !self.has_policies => vec![self.serial(key(b'S', slot))],
@@ -176,6 +178,24 @@ impl Script<'_> {
         };
         let first = self.set(SetExpiry::Never, Condition::Always);
         vec![step(first, None), step(second, Some(true)), step(Op::Get, Some(true))]
+    }
+
+    fn after_serial_write(&mut self, slot: u64) -> Vec<Step> {
+        let key = Key::new(format!("Z{{{slot}}}{}", self.number));
+        let consistency = Consistency { owners_only: true, ..Consistency::default() };
+        let step = |op, serial| Step { key: key.clone(), op, consistency, terms: Terms { serial, ..Terms::default() } };
+        let (write, read) = match self.random.below(4) {
+            0 => (Op::Increment { by: Decimal::from_integer(1), integer: true }, Op::Get),
+            1 => (self.set(SetExpiry::Never, Condition::Always), Op::Get),
+            2 => (Op::SetAdd { members: vec![self.value()] }, Op::SetMembers),
+            _ => (Op::HashSet { fields: vec![(self.value(), self.value())], absent_only: false }, Op::HashAll),
+        };
+        let plain = match self.random.below(4) {
+            0 => vec![self.set(SetExpiry::Never, Condition::Always), Op::Get],
+            1 => vec![Op::Delete, Op::Exists],
+            _ => vec![read],
+        };
+        [step(write, Some(true))].into_iter().chain(plain.into_iter().map(|op| step(op, None))).collect()
     }
 
     /// Draws an operation on a string or a set. No value or member is written twice, so a reply identifies its writes.

@@ -112,6 +112,7 @@ impl World {
             is_finalized: self.now_us >= self.nodes[at].finalized_us,
             allows_command_rules: self.now_us >= self.nodes[at].finalized_us,
             has_old_release: false,
+            may_be_more: false,
         }
     }
 

@@ -12,6 +12,8 @@ pub(crate) const BACKUP_INTERVAL: &str = "backup_interval_seconds";
 
 pub(crate) const BACKGROUND_BUDGET: &str = "background_budget_percent";
 pub(crate) const LOG_BYTES: &str = "log_bytes";
+pub(crate) const SERIAL_STOPPED: &str = "serial_partitions_stopped";
+pub(crate) const SERIAL_VOTES_WAITING: &str = "serial_votes_waiting";
 pub(crate) const DEFAULT_USER_OPEN: &str = "default_user_open";
 
 /// A metric that has one value for each value of a label. A node's status lists each under the name `NAME/VALUE`.
@@ -86,9 +88,9 @@ pub const COUNTERS: &[(&str, &str)] = &[
     (BACKUP_INTERVAL, "seconds between scheduled backups; 0 without a schedule"),
     (BACKUP_AGE, "seconds since the last complete backup began or, if there is none, since a target was configured"),
     ("blocked_clients", "clients that wait in a blocking command"),
-    ("blocking_lost_total", "pops for waiting clients whose reply or put-back failed for good"),
+    ("blocking_lost_total", "pops whose elements neither reached a client nor could be put back"),
     ("blocking_polls_total", "reads with which the node checked keys that clients wait for"),
-    ("blocking_restored_total", "pops that were put back because their client had disconnected"),
+    ("blocking_restored_total", "pops that were put back because their reply had not reached the client"),
     (CERTIFICATE_DAYS, "days until the node's certificate expires"),
     ("clients_refused_total", "client connections rejected"),
     ("clock_ahead_refused_total", "writes rejected because their timestamp was too far ahead"),
@@ -170,7 +172,14 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("scrub_partitions_forgotten_total", "partitions that a scrub found damaged and discarded, to be copied again"),
     ("scrub_rows_total", "rows compared by scrubs"),
     ("scrub_rows_unseen_total", "rows found by scrubs that were missing from the causal context"),
+    ("serial_decisions_awaited_total", "plain requests and messages that waited for a serial write to their key"),
     ("serial_elections_total", "attempts of this node to become the leader of a partition's serial commands"),
+    ("serial_old_disks_total", "times another owner's serial vote showed that this node's disk is an old copy"),
+    (SERIAL_STOPPED, "partitions in which this node sees no majority of owners that can vote on serial commands"),
+    (
+        SERIAL_VOTES_WAITING,
+        "partitions in which this node has lost its serial vote and waits for an owner that is down",
+    ),
     (
         "serial_positions_lost_total",
         "positions of serial writes that no owner had any more, because most lost their disks",

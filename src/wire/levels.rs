@@ -1,11 +1,14 @@
-//! The messages between shards for serial, bounded-staleness and session requests. They need cluster version 7.
+//! The messages between shards for serial, bounded-staleness and session requests, and for the replies to retries. They
+//! need cluster version 7.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::message::{Body, Ticket};
 use super::serial::SerialBody;
+use crate::data::clock::Stamp;
 use crate::data::context::Context;
-use crate::data::id::Partition;
+use crate::data::id::{OpId, Partition};
 use crate::data::op::{Request, Response};
 use crate::data::terms::Proof;
 use crate::data::token::SessionToken;
@@ -34,8 +37,20 @@ pub(crate) enum LevelBody {
     },
     Probe(Probe),
     ProbeReply(ProbeReply),
-    /// A `Body::Read` whose reply must include the serial writes that the owner has accepted, if they are chosen.
+    /// A `Body::Read` whose reply must include the serial writes that the owner has accepted, if they are chosen. Only
+    /// the release of protocol 7 omits them from other reads.
     DecidedRead(Box<Body>),
+    /// Needs cluster version 8.
+    RecentReply(RecentReply),
+}
+
+/// A message about the reply to a write that a node may repeat for its client (see `node::replies`). Each copy of the
+/// encoded reply has the timestamp of the round that produced it.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) enum RecentReply {
+    Keep { op_id: OpId, copy: (Stamp, Bytes) },
+    Ask { ticket: Ticket, op_id: OpId },
+    Found { ticket: Ticket, copy: Option<(Stamp, Bytes)> },
 }
 
 /// The limits on how stale the data may be that a request sees.
@@ -66,7 +81,10 @@ pub(crate) struct ProbeReply {
 impl LevelMessage {
     /// Returns true if the message passes on a client's request, which a link must not deliver twice.
     pub fn is_forward(&self) -> bool {
-        matches!(self.body, LevelBody::Serial(SerialBody::Forward { .. }) | LevelBody::Forward { .. })
+        match &self.body {
+            LevelBody::Serial(body) => body.is_forward(),
+            body => matches!(body, LevelBody::Forward { .. }),
+        }
     }
 
     /// Returns the error reply to send instead of this reply when it exceeds `bytes_max`, if there is one.

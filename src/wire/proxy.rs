@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::unit::ScriptId;
 use crate::data::consistency::{Consistency, Receipt};
+use crate::data::failure::{Applied, Code};
 use crate::data::id::Namespace;
 use crate::data::op::{Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::data::terms::{Proof, Terms};
@@ -54,6 +55,8 @@ pub(crate) enum ScriptMessage {
     Done(Box<ScriptOutcome>),
     /// Either node has given up, and the script stops wherever it is.
     Abandon,
+    /// Takes the place of `Done` after an error, on a link of version 8. The outcome's reply is the error's text.
+    Failed(Box<ScriptOutcome>, Code, Applied),
 }
 
 /// A script with the state of its connection. The sender has checked the client's right to call it.

@@ -36,7 +36,7 @@ pub(crate) struct Proposal {
     pub round: Round,
     /// The position before the first mutation. All positions up to it are decided.
     pub base: u64,
-    /// The Unix time before which no later command evaluates expiry.
+    /// The serial time at which the commands evaluated expiry.
     pub time_ms: u64,
     /// The writes, whose dots are the positions after `base`, in order.
     pub deltas: Arc<Vec<Delta>>,
@@ -121,17 +121,22 @@ pub(crate) struct Answer {
     pub place: Option<Place>,
 }
 
+/// A command on its way to the leader.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Forwarded {
+    pub ticket: Ticket,
+    pub task: Task,
+    pub timeout_us: u64,
+    pub expires_ms: u64,
+    /// The nodes that have passed the command on or failed to run it.
+    pub path: Vec<NodeId>,
+}
+
 /// A message about the serial commands of one partition.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum SerialBody {
-    /// Passes a command toward the leader. `path` lists the nodes that have passed it on or failed to run it.
-    Forward {
-        ticket: Ticket,
-        task: Task,
-        timeout_us: u64,
-        expires_ms: u64,
-        path: Vec<NodeId>,
-    },
+    /// Passes a command toward the leader, at cluster version 7.
+    Forward(Forwarded),
     Answer {
         ticket: Ticket,
         answer: Box<Answer>,
@@ -161,4 +166,16 @@ pub(crate) enum SerialBody {
     Pong,
     /// Reports that the sender's disk is nearly full. It takes the place of `Pong`, and also answers `Ask` and `Forward`.
     NoRoom,
+    /// Passes a command toward the leader, from cluster version 8 on. Its TTL counts from `sender_ms`.
+    DatedForward {
+        command: Forwarded,
+        sender_ms: u64,
+    },
+}
+
+impl SerialBody {
+    /// Returns true if the message passes on a command.
+    pub fn is_forward(&self) -> bool {
+        matches!(self, Self::Forward(_) | Self::DatedForward { .. })
+    }
 }

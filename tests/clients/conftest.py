@@ -10,6 +10,7 @@ import servers
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--tidewater", type=Path, required=True, help="the tidewater program")
+    parser.addoption("--go-redis-app", type=Path, help="the program that go/build.sh builds")
 
 
 @pytest.fixture(scope="session")

@@ -12,7 +12,7 @@ use tidewater::data::op::{Condition, DeadlineCondition, Op, RequestError, SetExp
 use tidewater::wire::fault::FaultOrder;
 use tidewater::{Client, ClientError, ClientOptions};
 
-use crate::harness::{Cluster, Resp, WAIT_MAX, until, within};
+use crate::harness::{Cluster, LATEST_VERSION, Resp, WAIT_MAX, until, within};
 
 const LONGEST: Duration = Duration::from_secs(240);
 
@@ -34,7 +34,7 @@ async fn start(nodes: u16) -> Cluster {
     assert!(refusal.starts_with("-ERR") && refusal.contains("tidewater upgrade finalize"), "{refusal}");
     cluster.operate("tls issue --dir data/tls --name admin --role admin --force").await.expect(0);
     cluster.operate("upgrade finalize --yes").await.expect(0);
-    until("n1 is finalized", WAIT_MAX, async || cluster.metric(1, "cluster_version").await == 7).await;
+    until("n1 is finalized", WAIT_MAX, async || cluster.metric(1, "cluster_version").await == LATEST_VERSION).await;
     cluster
 }
 
@@ -187,6 +187,42 @@ async fn client_kill_closes_the_matching_connections() {
         until("the kill is audited", WAIT_MAX, async || cluster.log(1).contains("\"client kill\" detail=\"ada@")).await;
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_that_return_no_value_need_either_right_to_the_key() {
+    let cluster = start(1).await;
+    let mut producer = user(&cluster, "producer", "+@read +@write %W~in:*").await;
+    for line in ["RPUSH in:l a b", "SET in:v abc", "SADD in:s a", "HSET in:h f abcd"] {
+        assert!(!producer.line(line).await.starts_with('-'), "{line}");
+    }
+    let mut writer = user(&cluster, "writer", "+@write ~*").await;
+    for (line, expected) in [
+        ("LLEN in:l", ":2"),
+        ("SCARD in:s", ":1"),
+        ("HLEN in:h", ":1"),
+        ("ZCARD in:z", ":0"),
+        ("SISMEMBER in:s a", ":1"),
+        ("EXISTS in:l in:v in:z", ":2"),
+        ("TOUCH in:l", ":1"),
+        ("TYPE in:l", "+list"),
+        ("OBJECT ENCODING in:v", "raw"),
+        ("STRLEN in:v", ":3"),
+        ("HEXISTS in:h f", ":1"),
+        ("HSTRLEN in:h f", ":4"),
+        ("WATCH in:v", "+OK"),
+    ] {
+        assert_eq!(producer.line(line).await, expected, "{line}");
+        assert_refused(&mut producer, &line.replace("in:", "other:")).await;
+        assert_refused(&mut writer, line).await;
+    }
+    for (line, expected) in [("MULTI", "+OK"), ("LLEN in:l", "+QUEUED"), ("EXISTS in:l in:v", "+QUEUED")] {
+        assert_eq!(producer.line(line).await, expected, "{line}");
+    }
+    assert_eq!(flat(&mut producer, "EXEC").await, ":2 :2");
+    for line in ["GET in:v", "LINDEX in:l 0", "HGET in:h f", "SMISMEMBER in:s a", "ZCOUNT in:z -inf +inf", "TTL in:v"] {
+        assert_refused(&mut producer, line).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

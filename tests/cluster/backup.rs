@@ -19,7 +19,9 @@ use tidewater::devcluster::{ClusterSpec, LocalCluster};
 use tokio::task::JoinSet;
 
 use crate::bad_input::SmallDisk;
-use crate::harness::{Cluster, PROGRAM, WAIT_MAX, command, free_ports, http_get, output_of, until, within};
+use crate::harness::{
+    Cluster, LATEST_VERSION, PROGRAM, WAIT_MAX, command, free_ports, http_get, output_of, until, within,
+};
 
 const LONGEST: Duration = Duration::from_secs(400);
 /// The `[backup]` section of a local cluster.
@@ -45,7 +47,8 @@ async fn start_unfinalized(nodes: u16, backup: &str) -> Cluster {
 async fn finalize(cluster: &Cluster) {
     cluster.operate("upgrade finalize --yes").await.expect(0);
     for node in cluster.local.nodes() {
-        until("version 7", WAIT_MAX, async || cluster.metric(node.number, "cluster_version").await == 7).await;
+        until("finalized", WAIT_MAX, async || cluster.metric(node.number, "cluster_version").await == LATEST_VERSION)
+            .await;
     }
     cluster.until_in_sync(&cluster.client().await).await;
 }

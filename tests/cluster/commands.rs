@@ -14,7 +14,8 @@ use tidewater::devcluster::{ClusterSpec, LocalCluster, LocalNode};
 use tokio::sync::RwLockReadGuard;
 
 use crate::harness::{
-    Cluster, Output, PROGRAM, Resp, WAIT_MAX, command, free_ports, http_get, output_of, shared_test_lock, until, within,
+    Cluster, LATEST_VERSION, Output, PROGRAM, Resp, WAIT_MAX, command, free_ports, http_get, output_of,
+    shared_test_lock, until, within,
 };
 
 const LONGEST: Duration = Duration::from_secs(60);
@@ -276,8 +277,10 @@ async fn blocked_log_pipe_does_not_block_the_node() {
 async fn status_reports_health_in_text_json_and_exit_code() {
     within(LONGEST, async {
         let mut cluster = Cluster::start(3).await;
-        until("the new cluster finalizes itself", WAIT_MAX, async || cluster.metric(1, "cluster_version").await == 7)
-            .await;
+        until("the new cluster finalizes itself", WAIT_MAX, async || {
+            cluster.metric(1, "cluster_version").await == LATEST_VERSION
+        })
+        .await;
         let level = run(&cluster, "status --wait level --timeout 20s").await.expect(0);
         run(&cluster, "status --wait in-sync --timeout 20s").await.expect(0);
         let lines: Vec<&str> = level.out.lines().take_while(|line| !line.is_empty()).collect();
@@ -288,7 +291,7 @@ async fn status_reports_health_in_text_json_and_exit_code() {
         let status = run(&cluster, "status --output json").await.expect(0).json();
         assert_eq!((&status["well"], &status["level"]), (&json!(true), &json!(true)), "{status}");
         assert_eq!(status["nodes"].as_array().expect("a list").len(), 3);
-        assert_eq!(status["cluster_version"], 7);
+        assert_eq!(status["cluster_version"], LATEST_VERSION);
         assert_eq!(status["nodes"][2]["name"], "n3");
         assert_eq!(status["nodes"][2]["partitions_owned"], 1024);
 

@@ -8,7 +8,7 @@ use tidewater::admin::ClusterStatus;
 use tidewater::data::id::{Incarnation, OpId};
 use tidewater::data::row::Row;
 
-use crate::harness::{Cluster, WAIT_MAX, until, within};
+use crate::harness::{Cluster, LATEST_VERSION, WAIT_MAX, until, within};
 
 const LONGEST: Duration = Duration::from_secs(180);
 const INCREMENTS: [&str; 3] = ["INCR string", "HINCRBY hash field 1", "ZINCRBY sorted 1 member"];
@@ -18,7 +18,7 @@ async fn finalized_cluster() -> Cluster {
     in_sync(&cluster).await;
     cluster.operate("upgrade finalize --yes").await.expect(0);
     for number in 1..=3 {
-        until("version 7", WAIT_MAX, async || cluster.metric(number, "cluster_version").await == 7).await;
+        until("finalized", WAIT_MAX, async || cluster.metric(number, "cluster_version").await == LATEST_VERSION).await;
     }
     cluster
 }

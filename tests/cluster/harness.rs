@@ -25,6 +25,8 @@ use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_tidewater");
 /// The timeout for operations that take well under a second on an idle machine.
 pub const WAIT_MAX: Duration = Duration::from_secs(20);
+/// The cluster version to which this build finalizes.
+pub const LATEST_VERSION: u64 = 8;
 
 /// Light tests share this lock and heavy tests hold it exclusively, because the machine may have only two cores.
 static TEST_LOCK: RwLock<()> = RwLock::const_new(());

@@ -7,7 +7,7 @@ use tidewater::data::consistency::{Consistency, Level};
 
 use crate::bad_input::SmallDisk;
 use crate::commands::told;
-use crate::harness::{Cluster, WAIT_MAX, free_ports, until, within};
+use crate::harness::{Cluster, LATEST_VERSION, WAIT_MAX, free_ports, until, within};
 
 const LONGEST: Duration = Duration::from_secs(240);
 const KEYS: usize = 64;
@@ -56,11 +56,17 @@ async fn a_change_needs_a_finalized_cluster_an_admin_certificate_and_a_new_name(
             told(&cluster.operate(line).await.expect(code).err, &[part]);
         };
         let status = cluster.operate("status --output json").await.expect(0).json();
-        assert!(status["cluster_version"] == 5 && status["nodes"][1]["protocol"] == 7, "{status}");
+        assert!(status["cluster_version"] == 5 && status["nodes"][1]["protocol"] == LATEST_VERSION, "{status}");
         refused(&cluster, "layout set n1 --weight 2", 1, "run `tidewater upgrade finalize` first").await;
         refused(&cluster, "upgrade finalize", 2, "Add --yes").await;
-        told(&cluster.operate("upgrade finalize --yes").await.expect(0).out, &["now runs at version 7"]);
-        told(&cluster.operate("upgrade finalize").await.expect(0).out, &["already runs at version 7"]);
+        told(
+            &cluster.operate("upgrade finalize --yes").await.expect(0).out,
+            &[&format!("now runs at version {LATEST_VERSION}")],
+        );
+        told(
+            &cluster.operate("upgrade finalize").await.expect(0).out,
+            &[&format!("already runs at version {LATEST_VERSION}")],
+        );
 
         let plain = cluster.path().join("plain");
         std::fs::create_dir(&plain).expect("created");

@@ -15,10 +15,10 @@ use tidewater::client::{TermsError, WithProof};
 use tidewater::data::op::SetExpiry;
 use tidewater::{Client, ClientOptions, ErrorKind};
 
-use crate::harness::{Cluster, WAIT_MAX, until};
+use crate::harness::{Cluster, LATEST_VERSION, WAIT_MAX, until};
 use crate::http_api::client::Http;
 
-/// Starts three nodes with two lanes each, and waits until they have cluster version 7 and are in sync.
+/// Starts three nodes with two lanes each, and waits until they have the latest cluster version and are in sync.
 pub async fn start() -> (Cluster, Client) {
     let mut cluster = Cluster::make_with_faults(3).await;
     for number in 1..=3 {
@@ -27,7 +27,7 @@ pub async fn start() -> (Cluster, Client) {
     }
     cluster.start_all().await;
     for number in 1..=3 {
-        until("version 7", WAIT_MAX, async || cluster.metric(number, "cluster_version").await == 7).await;
+        until("finalized", WAIT_MAX, async || cluster.metric(number, "cluster_version").await == LATEST_VERSION).await;
     }
     let client = cluster.client().await.within(WAIT_MAX);
     cluster.until_in_sync(&client).await;

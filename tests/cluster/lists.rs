@@ -96,6 +96,26 @@ async fn an_exported_list_is_imported_in_order_and_never_twice() {
 }
 
 #[tokio::test]
+async fn overlapping_offsets_are_reported_at_every_run_and_the_corrected_file_resumes() {
+    let (cluster, client) = start().await;
+    let import = async |offset: u64| {
+        let first = json!({"key": "q", "list": ["a", "b", "c"], "list_offset": 0});
+        let second = json!({"key": "q", "list": ["d", "e"], "list_offset": offset});
+        fs::write(cluster.path().join("q.ndjson"), format!("{first}\n{second}\n")).unwrap();
+        cluster.operate("import q.ndjson").await
+    };
+    for offset in [2, 2, 0] {
+        let failed = import(offset).await.expect(1);
+        assert!(failed.err.contains(&format!("q.ndjson:2: list_offset {offset} overlaps")), "{failed:?}");
+        assert_eq!(elements(&client, "q").await, ["a", "b", "c"]);
+    }
+    for _ in 0..2 {
+        import(3).await.expect(0);
+        assert_eq!(elements(&client, "q").await, ["a", "b", "c", "d", "e"]);
+    }
+}
+
+#[tokio::test]
 async fn records_without_an_offset_append_once_and_bad_records_change_nothing() {
     let (cluster, client) = start().await;
     client.push_to_list("q", Right, ["old"]).await.unwrap();

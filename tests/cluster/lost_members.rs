@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::commands::told;
-use crate::harness::{Cluster, WAIT_MAX, free_ports, until, within};
+use crate::harness::{Cluster, LATEST_VERSION, WAIT_MAX, free_ports, until, within};
 use crate::layout::{assert_keys_are_kept, members, start};
 
 const LONGEST: Duration = Duration::from_secs(240);
@@ -39,7 +39,8 @@ async fn one_member_is_gone_and_another_has_a_new_disk() {
         destroy(&mut cluster, 3).await;
         destroy(&mut cluster, 2).await;
         cluster.restart(2).await;
-        until("n2 has the record", WAIT_MAX, async || cluster.metric(2, "cluster_version").await == 7).await;
+        until("n2 has the record", WAIT_MAX, async || cluster.metric(2, "cluster_version").await == LATEST_VERSION)
+            .await;
         assert_eq!(recover(&cluster, &["n1", "n2"]).await["new_stores"], json!(["n2"]));
     })
     .await;

@@ -50,6 +50,8 @@ mod overload;
 mod policies;
 mod recovery;
 mod resize;
+mod serial_restarts;
+mod sole_member;
 mod sorted_sets;
 mod traces;
 mod transfer;

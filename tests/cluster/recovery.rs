@@ -7,7 +7,7 @@ use tidewater::admin::ClusterStatus;
 use tidewater::data::consistency::{Consistency, Level};
 use tokio::task::JoinSet;
 
-use crate::harness::{Cluster, WAIT_MAX, until, within};
+use crate::harness::{Cluster, LATEST_VERSION, WAIT_MAX, until, within};
 
 const LONGEST: Duration = Duration::from_secs(240);
 const KEYS: usize = 6_000;
@@ -18,7 +18,7 @@ async fn finalized_cluster() -> (Cluster, Client) {
     cluster.until_in_sync(&client).await;
     cluster.operate("upgrade finalize --yes").await.expect(0);
     for number in 1..=3 {
-        until("version 7", WAIT_MAX, async || cluster.metric(number, "cluster_version").await == 7).await;
+        until("finalized", WAIT_MAX, async || cluster.metric(number, "cluster_version").await == LATEST_VERSION).await;
     }
     (cluster, client)
 }

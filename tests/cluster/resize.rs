@@ -11,7 +11,7 @@ use tidewater::{Client, ClientOptions};
 use tokio::task::JoinSet;
 
 use crate::commands::told;
-use crate::harness::{Cluster, WAIT_MAX, until, within};
+use crate::harness::{Cluster, LATEST_VERSION, WAIT_MAX, until, within};
 use crate::layout::{members, show};
 use crate::ledger::Ledger;
 
@@ -112,7 +112,10 @@ async fn dev_grows_one_node_to_three_and_removes_the_first_without_a_client_erro
         cluster.start_all().await;
         cluster.until_in_sync(&cluster.client().await).await;
         let status = cluster.operate("status").await.expect(0);
-        assert!(status.out.contains("cluster version 7") && !status.out.contains("outdated"), "{status:#?}");
+        assert!(
+            status.out.contains(&format!("cluster version {LATEST_VERSION}")) && !status.out.contains("outdated"),
+            "{status:#?}"
+        );
         assert_eq!(ledger.audit(&cluster.client().await.within(Duration::from_secs(10))).await, [""; 0]);
     })
     .await;

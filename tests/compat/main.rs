@@ -1,6 +1,6 @@
-//! Checks the promises in `docs/compatibility.md` against the releases at commits 20b9660 and 428aa42.
+//! Checks the promises in `docs/compatibility.md` against the releases at commits 20b9660, 428aa42 and 6b03212.
 //!
-//! `api/` and `release/` describe the first commit, and `api_428aa42/` and `backup-428aa42/` the second. They must
+//! `api/` and `release/` describe the first commit, and the directories named after a commit describe that one. They must
 //! never be regenerated or edited to make a test pass. A failure means that the change under test breaks existing
 //! programs, stores, backups or mixed-version clusters.
 
@@ -10,6 +10,7 @@
 #[macro_use]
 mod api;
 mod api_428aa42;
+mod api_6b03212;
 #[cfg(feature = "rocks")]
 mod backup;
 mod config;
@@ -18,5 +19,9 @@ mod placement;
 mod release;
 #[cfg(feature = "rocks")]
 mod resp;
+#[cfg(feature = "rocks")]
+mod sample_cluster;
+#[cfg(feature = "rocks")]
+mod serial_samples;
 #[cfg(feature = "rocks")]
 mod store;

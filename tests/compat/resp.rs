@@ -22,13 +22,15 @@ impl Resp {
     }
 
     /// Sends the words of `line`. Returns the elements of the reply separated by spaces, or the code of an error.
-    pub async fn call(&mut self, line: &str) -> String {
+    pub async fn try_call(&mut self, line: &str) -> RedisResult<String> {
         let mut command = redis::Cmd::new();
         command.arg(line.split(' ').collect::<Vec<_>>());
-        match self.connection.send_packed_command(&command).await {
-            Ok(reply) => text(&reply),
-            Err(error) => panic!("`{line}` at {}: {error}", self.address),
-        }
+        Ok(text(&self.connection.send_packed_command(&command).await?))
+    }
+
+    /// Like [`try_call`](Self::try_call), but panics if the connection fails.
+    pub async fn call(&mut self, line: &str) -> String {
+        self.try_call(line).await.unwrap_or_else(|error| panic!("`{line}` at {}: {error}", self.address))
     }
 
     /// Sends each command in turn, and requires its reply.

@@ -17,6 +17,7 @@
 //!  units        transactions and scripts
 //!  serial       serial commands, transactions and scripts; policies
 //!  sessions     session tokens and bounded staleness
+//!  replies      replies that say what happened: scripts' errors, refused watches, reused IDs, pops in doubt
 //!  pipelines    ordering within a connection, inline commands
 //!  clients      redis-py and redis-benchmark
 //!  failover     cluster clients and a node that is cut off
@@ -45,6 +46,7 @@ mod lists;
 mod manual;
 mod pipelines;
 mod pubsub;
+mod replies;
 mod resize;
 mod serial;
 mod server;

@@ -135,6 +135,8 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::HalfUnitProposed, Aim::Serial, 2),
     (InjectedBug::WatchesIgnored, Aim::Serial, 1),
     (InjectedBug::PlainWritesMissed, Aim::Serial, 1),
+    (InjectedBug::TtlBySenderClock, Aim::Serial, 0),
+    (InjectedBug::UndecidedCoordinatorCounts, Aim::Serial, 92),
     (InjectedBug::RepliesNotStored, Aim::Serial, 3),
     (InjectedBug::AgeFromReply, Aim::Staleness, 18),
     (InjectedBug::FreshBeforeApplied, Aim::Staleness, 0),

@@ -1,12 +1,14 @@
 //! Upgrades a cluster of each release node by node, under checked load. Run it with `make test-upgrade`, which builds
-//! the releases and passes their paths in `TIDEWATER_20B9660` and `TIDEWATER_428AA42`.
+//! the releases and passes their paths in `TIDEWATER_20B9660`, `TIDEWATER_428AA42` and `TIDEWATER_6B03212`.
 //!
 //! The tests ask the current build for its cluster version and store format, so raising those needs no edit here.
 
 mod cluster;
 mod from_20b9660;
 mod from_428aa42;
+mod from_6b03212;
 mod load;
 #[path = "../compat/resp.rs"]
 mod resp;
+mod serial_load;
 mod steps;

@@ -131,5 +131,5 @@ impl Nodes {
 fn supersedes(status: &ControlStatus, known: &Record) -> bool {
     let record = &status.record;
     let is_member = record.layout.member(status.member.id).is_some();
-    record.origin == known.origin && (record.epoch > known.epoch || record.epoch == known.epoch && is_member)
+    record.is_of_same_cluster(known) && (record.epoch > known.epoch || record.epoch == known.epoch && is_member)
 }

@@ -62,6 +62,11 @@ impl Operator {
                  empty data directory"
                     .to_owned()
             }
+            Ok(status) if !status.record.is_of_same_cluster(record) => {
+                "it belongs to another cluster with the same first layout; export any writes that you need from it, and \
+                 start it with `join` and an empty data directory"
+                    .to_owned()
+            }
             Ok(status) if status.is_retired => {
                 "it holds data from an earlier membership; empty its data directory and restart it".to_owned()
             }

@@ -3,7 +3,7 @@
 use super::{ChangeError, PlanHash, Survey};
 use crate::data::id::hash64;
 use crate::ring::layout::Member;
-use crate::ring::record::{Command, CommandError, FIRST_VERSION, LATEST_VERSION, Record};
+use crate::ring::record::{Command, CommandError, FIRST_VERSION, Record, SNAPSHOTS_VERSION};
 use crate::ring::recovery::Recovery;
 use crate::wire::codec;
 
@@ -29,7 +29,7 @@ impl RecoveryPlan {
         for member in record.active() {
             match survey.reached(member).filter(|(_, status)| !status.is_retired) {
                 None => drop(recovery.lost.insert(member.id)),
-                Some((_, status)) if status.version_max < LATEST_VERSION => old.push(member.name.clone()),
+                Some((_, status)) if status.version_max < SNAPSHOTS_VERSION => old.push(member.name.clone()),
                 Some((address, status)) if address != member.quic && status.member.quic != member.quic => {
                     recovery.moved.push(status.member.clone());
                 }
@@ -81,6 +81,18 @@ mod tests {
         assert_eq!(losses(3, &["c"]), Ok(Losses { minority: 8, quorum: 0, all: 0 }));
         assert_eq!(losses(3, &["b", "c"]), Ok(Losses { minority: 0, quorum: 8, all: 0 }));
         assert_eq!(losses(1, &["a"]).unwrap().all + losses(1, &["b", "c"]).unwrap().all, 8);
+    }
+
+    #[test]
+    fn survivors_need_only_the_first_release_that_can_recover() {
+        let plan = |version| {
+            let record = Record { version, ..finalized(3, &["a", "b"]) };
+            let mut survey = Survey::sample(&record, |status| status.version_max = version);
+            survey.replies.remove("b:1");
+            RecoveryPlan::of(&survey).map(|plan| plan.after.version)
+        };
+        assert_eq!(plan(7), Ok(7));
+        assert_eq!(plan(6), Err(CommandError::NotUpgraded(vec!["a".into()]).into()));
     }
 
     #[test]

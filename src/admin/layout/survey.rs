@@ -25,7 +25,7 @@ impl Survey {
         let own = self.replies.get_key_value(&member.quic);
         own.into_iter().chain(&self.replies).find_map(|(address, reply)| {
             let status = reply.as_ref().ok()?;
-            (status.member.id == member.id && status.record.origin == self.record.origin)
+            (status.member.id == member.id && status.record.is_of_same_cluster(&self.record))
                 .then_some((&address[..], status))
         })
     }

@@ -18,7 +18,7 @@ use serde::Serialize;
 use super::{AppState, response, url};
 use crate::api::backend::Backend;
 use crate::data::consistency::{Consistency, Level};
-use crate::host::control::RETIRED;
+use crate::host::control::{RETIRED, SUPERSEDED};
 use crate::node::availability::coverage;
 use crate::node::shard::FENCED_OUT;
 use crate::storage::survives_restart;
@@ -102,7 +102,7 @@ fn required_consistency(query: &str, replicas: u8) -> Result<Option<Consistency>
 
 /// Returns false for the fail-stop causes that need an operator: damaged data, or exclusion by the other nodes.
 fn restart_helps(cause: &str) -> bool {
-    !survives_restart(cause) && cause != FENCED_OUT && cause != RETIRED
+    !survives_restart(cause) && ![FENCED_OUT, RETIRED, SUPERSEDED].contains(&cause)
 }
 
 fn fenced(reason: &str) -> Response {

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
 
-use super::error::Refusal;
-use super::frame::{Frame, Version};
+use super::frame::Version;
 use super::guarantees::ConnectionGuarantees;
 use super::options::RespOptions;
+use super::outcome::{Answer, ErrorReply};
 use super::plan::Scope;
 use crate::data::consistency::{Consistency, Receipt};
 use crate::data::id::Namespace;
@@ -65,14 +65,14 @@ pub(super) struct ClientState {
 /// The part of a connection's blocking command that other tasks use.
 #[derive(Default)]
 pub(super) struct Blocked {
-    unblock: Mutex<Option<oneshot::Sender<Frame>>>,
+    unblock: Mutex<Option<oneshot::Sender<Answer>>>,
     /// The monotonic time at which a blocking command last woke up. Its latency counts from there.
     pub resumed_us: AtomicU64,
 }
 
 impl Blocked {
     /// Marks the connection as blocked until the returned channel, which [`Self::end`] writes to, closes.
-    pub fn begin(&self) -> oneshot::Receiver<Frame> {
+    pub fn begin(&self) -> oneshot::Receiver<Answer> {
         let (sender, receiver) = oneshot::channel();
         *lock(&self.unblock) = Some(sender);
         receiver
@@ -83,13 +83,13 @@ impl Blocked {
     }
 
     /// Makes the command return `reply` instead of sleeping. Returns false if no command blocks.
-    pub fn end(&self, reply: Frame) -> bool {
+    pub fn end(&self, reply: Answer) -> bool {
         lock(&self.unblock).take().is_some_and(|sender| sender.send(reply).is_ok())
     }
 }
 
 /// The last step of a deferred command, which may change the session and builds the reply.
-pub(super) type Finish = Box<dyn FnOnce(&mut Session) -> Result<Frame, Refusal> + Send>;
+pub(super) type Finish = Box<dyn FnOnce(&mut Session) -> Answer + Send>;
 /// The work of a command that waits for a login or for other nodes. No later command starts before it has finished.
 pub(super) type Deferred = Pin<Box<dyn Future<Output = Finish> + Send>>;
 
@@ -192,9 +192,9 @@ impl Default for ScriptTurns {
 
 impl ScriptTurns {
     /// Waits, for at most `limit`, until the connection may run another script.
-    pub(super) async fn take(&self, limit: Duration) -> Result<SemaphorePermit<'_>, Frame> {
+    pub(super) async fn take(&self, limit: Duration) -> Result<SemaphorePermit<'_>, ErrorReply> {
         let turn = tokio::time::timeout(limit, self.0.acquire()).await.ok().and_then(Result::ok);
-        turn.ok_or_else(|| Frame::error("OVERLOADED earlier scripts of this connection are still running"))
+        turn.ok_or_else(|| ErrorReply::overloaded("earlier scripts of this connection are still running"))
     }
 }
 

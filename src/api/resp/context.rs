@@ -20,6 +20,7 @@ use super::options::{RespOptions, ServerSettings};
 use super::parser;
 use super::plan::{Plan, Scope};
 use super::pubsub::Broker;
+use super::recovery::POPS_MAX;
 use super::scripts::Scripts;
 use crate::data::decimal::Decimal;
 use crate::host::access::Access;
@@ -160,8 +161,10 @@ pub struct Server {
     cut_off: CutOffCache,
     pub(super) scripts: Scripts,
     pub(super) broker: Arc<Broker>,
-    /// Each blocking command holds a permit per key, until its elements have been delivered or put back.
+    /// Each blocking command holds a permit per key.
     pub(super) awaited_keys: Arc<Semaphore>,
+    /// Each pop holds a permit until its elements have been delivered or put back.
+    pub(super) pops: Arc<Semaphore>,
     /// The key counts of the whole cluster and of this node's own slots.
     key_counters: [Arc<KeyCounter>; 2],
     node: OnceLock<WeakHandle>,
@@ -196,6 +199,7 @@ impl Server {
             scripts: Scripts::new(settings.units, memory),
             broker: Arc::default(),
             awaited_keys: Arc::new(Semaphore::new(AWAITED_KEYS_MAX as usize)),
+            pops: Arc::new(Semaphore::new(POPS_MAX as usize)),
             key_counters: Default::default(),
             node: OnceLock::new(),
             access: OnceLock::new(),

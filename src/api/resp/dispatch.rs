@@ -1,4 +1,4 @@
-//! Turns a parsed command into a plan: looks it up, checks it against the session, and runs its handler.
+//! Turns a parsed command into a task: looks it up, checks it against the session, and runs its handler.
 
 use std::sync::atomic::Ordering;
 
@@ -9,14 +9,18 @@ use crate::api::resp::client_state::Session;
 use crate::api::resp::commands::{self, Command, strings, tidewater, transactions};
 use crate::api::resp::context::{Call, Server};
 use crate::api::resp::error::{self, Refusal};
+use crate::api::resp::execute::scope_op_id;
 use crate::api::resp::flags::{BLOCKING, MOVABLE, READ, SERIAL_ONLY, WRITE};
 use crate::api::resp::guarantees::{Guarantees, Overrides};
 use crate::api::resp::namespace;
 use crate::api::resp::node_info::NodeInfo;
+use crate::api::resp::outcome::ErrorReply;
 use crate::api::resp::parser::{self, Oversize};
 use crate::api::resp::plan::{Plan, RequestOptions};
+use crate::api::resp::task::Task;
 use crate::data::consistency::Consistency;
 use crate::data::op::RequestError;
+use crate::ring::record::OUTCOMES_VERSION;
 
 const IF_EQUAL_NEEDS_SERIAL: &str = "ERR IFEQ needs TW.WITH SERIAL yes or a serial policy for the key, because two \
     nodes could otherwise both find the value equal";
@@ -63,6 +67,13 @@ impl Resolved {
         self.command.has(READ) || (self.name() == "tw.flag" && self.arguments().len() == 2)
     }
 
+    /// Returns true if running the command twice may differ from running it once.
+    #[inline]
+    pub(super) fn may_write(&self) -> bool {
+        let is_unflagged_write = || matches!(self.name(), "exec" | "eval" | "evalsha" | "publish" | "spublish");
+        !self.is_read() && (self.command.has(WRITE) || is_unflagged_write())
+    }
+
     /// Returns true if the command reads or writes keys that it names.
     pub(super) fn uses_keys(&self) -> bool {
         let command = self.command;
@@ -102,9 +113,9 @@ impl Resolved {
     }
 
     /// Makes the checks that need no plan: the user's rights to the command, and the size of its arguments.
-    pub(super) fn check(&self, session: &Session, server: &Server) -> Result<(), Refusal> {
+    pub(super) fn check(&self, session: &Session, server: &Server) -> Result<(), ErrorReply> {
         access::check_queued(self.command, self.arguments(), &session.client)?;
-        self.oversize.map_or(Ok(()), |oversize| Err(too_large(oversize, self.offset, self.command, server)))
+        self.oversize.map_or(Ok(()), |oversize| Err(too_large(oversize, self.offset, self.command, server).into()))
     }
 
     /// Returns the command's position in the table, all its arguments, the number of those that belong to prefixes, and
@@ -163,24 +174,47 @@ pub fn prepare(
     if inherits || resolved.overrides.is_some() || resolved.command.has(SERIAL_ONLY) {
         return Err(tidewater::NEEDS_CONNECTION.into());
     }
-    plan(&resolved, session, server, facts)
+    let prepared = plan(&resolved, session, server, facts).map_err(|error| error.text);
+    drop(access::take_deferred(&session.client));
+    prepared
 }
 
-/// Like [`prepare`], but borrows the command, and leaves its guarantees to the caller.
-pub(super) fn plan(
+/// Checks the user's rights, and builds a command's task. The caller applies the command's guarantees.
+#[inline]
+pub(super) fn task(
     resolved: &Resolved,
     session: &mut Session,
     server: &Server,
     facts: &dyn NodeInfo,
-) -> Result<Prepared, Refusal> {
-    let Resolved { command, place, ref arguments, offset, terms, oversize, .. } = *resolved;
+) -> Result<(Task, RequestOptions), ErrorReply> {
+    let Prepared { plan, terms } = match plan(resolved, session, server, facts) {
+        Ok(prepared) => prepared,
+        Err(error) => {
+            return access::take_deferred(&session.client)
+                .map(|work| (Task::Deferred(work), resolved.terms))
+                .ok_or(error);
+        }
+    };
+    let Some(build) = commands::builder(resolved.place) else { return Ok((Task::Plan(plan), terms)) };
+    let (name, arguments, is_named) = (resolved.name(), resolved.arguments(), terms.op_id.is_some());
+    Ok((build(&Call { name, arguments, is_named, session, server, facts }, plan)?, terms))
+}
+
+/// Runs a command's handler, and checks its plan against the user's rights and the size limits.
+fn plan(
+    resolved: &Resolved,
+    session: &mut Session,
+    server: &Server,
+    facts: &dyn NodeInfo,
+) -> Result<Prepared, ErrorReply> {
+    let Resolved { command, place, ref arguments, offset, mut terms, oversize, .. } = *resolved;
     session.client.command.store(place, Ordering::Relaxed);
     let restricted = access::check_command(command, &arguments[offset..], session, server)?;
     if session.in_transaction && !command.has(commands::ENDS_MULTI) {
-        return Err(transactions::refused());
+        return Err(transactions::refused().into());
     }
     if let Some(oversize) = oversize {
-        return Err(too_large(oversize, offset, command, server));
+        return Err(too_large(oversize, offset, command, server).into());
     }
     let arguments = &arguments[offset..];
     let is_named = terms.op_id.is_some();
@@ -189,8 +223,12 @@ pub(super) fn plan(
         access::check_plan(&caller, command.name, &plan)?;
     }
     access::audit(command, arguments, &session.client);
-    plan.check(server.options.key_size_max, server.options.value_size_max).map_err(|error| error::of(&error))?;
-    Ok(Prepared { plan: namespace::apply(command.name, plan, session.client.namespace()), terms })
+    plan.check(server.options.key_size_max, server.options.value_size_max)?;
+    let namespace = session.client.namespace();
+    if is_named && server.node().is_some_and(|node| node.view().version() >= OUTCOMES_VERSION) {
+        scope_op_id(&mut terms, &plan, &(namespace, command.name, &arguments[1..]));
+    }
+    Ok(Prepared { plan: namespace::apply(command.name, plan, namespace), terms })
 }
 
 fn too_large(oversize: Oversize, offset: usize, command: &Command, server: &Server) -> Refusal {

@@ -24,6 +24,7 @@
 use std::borrow::Cow;
 
 use crate::api::resp::frame::Frame;
+use crate::data::acl::Denial;
 use crate::data::op::{Outcome, RequestError};
 use crate::data::terms::TermsError;
 
@@ -79,9 +80,10 @@ impl From<TermsError> for Refusal {
     }
 }
 
-/// Like [`of`], but prefers the exact `cause` from the request's proof.
-pub(super) fn exact(error: &RequestError, cause: Option<TermsError>) -> Refusal {
-    cause.map_or_else(|| of(error), Refusal::from)
+impl From<Denial> for Refusal {
+    fn from(denial: Denial) -> Self {
+        format!("{} {denial}", denial.word()).into()
+    }
 }
 
 /// Converts a request error to an error reply.

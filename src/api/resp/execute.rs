@@ -3,18 +3,20 @@
 use std::sync::Arc;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use serde::Serialize;
 
 use crate::api::backend::Backend;
 use crate::api::resp::budget::{self, Budget};
 use crate::api::resp::frame::Frame;
+use crate::api::resp::outcome::{self, ErrorReply, Outcome};
 use crate::api::resp::plan::{Many, Part, Plan, RequestOptions};
 use crate::api::resp::{key_scan, paged_read};
 use crate::data::consistency::Receipt;
-use crate::data::failure::Failure;
+use crate::data::failure::{Failure, Invalid};
 use crate::data::id::{OpId, hash64, mix64};
-use crate::data::op::{Key, Op, Outcome, Reply, Request, RequestError, Response};
+use crate::data::op::{self, Key, Op, Reply, Request, RequestError, Response};
 use crate::host::submit;
-use crate::wire::unit;
+use crate::wire::{codec, unit};
 
 /// Maximum number of concurrent requests of one command.
 pub(super) const PARTS_AT_ONCE: usize = 256;
@@ -31,28 +33,32 @@ pub struct Done {
     pub mutation: bool,
 }
 
-/// Runs a command's plan to completion. `ticket` is the command's position in its connection's queue. Most
-/// single-request plans bypass this function: the connection submits them directly.
-pub async fn execute<B: Backend>(
-    backend: B,
-    ticket: u64,
-    mut plan: Plan,
-    terms: RequestOptions,
-    budget: Budget,
-) -> Done {
+/// Runs a command's plan to completion. `ticket` is the command's position in its connection's queue.
+pub async fn execute<B: Backend>(backend: B, ticket: u64, plan: Plan, terms: RequestOptions, budget: Budget) -> Done {
+    let Outcome { answer, receipt, mutation } = run(backend, plan, terms, budget).await;
+    Done { ticket, frame: outcome::frame(answer), receipt, mutation }
+}
+
+/// Runs a command's plan to completion. Most single-request plans bypass this function: the connection submits them directly.
+pub(super) async fn run<B: Backend>(backend: B, mut plan: Plan, terms: RequestOptions, budget: Budget) -> Outcome {
     let mut receipt: Option<(Receipt, usize)> = None;
-    let mut mutation = false;
-    let mut has_changed = false;
-    let mut number = 0;
-    loop {
+    let (mut mutation, mut has_changed, mut number) = (false, false, 0);
+    let is_computed = terms.op_id.is_some() && computes_writes(&plan);
+    let result_of = |response: Response| match response.result {
+        // An earlier attempt has made this step, from other data (see `scope_op_id`).
+        Err(error) if is_computed && Failure::of(&error) == Failure::Invalid(Invalid::IdReused) => {
+            Ok(Reply::Integer(0))
+        }
+        result => result,
+    };
+    let answer = loop {
         plan = match plan {
-            Plan::Now(frame) => return Done { ticket, frame, receipt, mutation },
+            Plan::Now(frame) => break Ok(frame),
             Plan::One(key, op, shape) => {
                 mutation |= !op.is_read();
-                let response = submit(&backend, (key, op), &terms, number, &budget).await;
-                number += 1;
-                keep_weaker(&mut receipt, response.receipt);
-                Plan::Now(shape.frame(with_command_outcome(response.result, has_changed)))
+                let mut response = submit(&backend, (key, op), &terms, number, &budget).await;
+                keep_weaker(&mut receipt, std::mem::take(&mut response.receipt));
+                break shape.answer(with_command_outcome(result_of(response), has_changed));
             }
             Plan::Many(many) => {
                 let Many { parts, join, .. } = *many;
@@ -63,23 +69,62 @@ pub async fn execute<B: Backend>(
                 number += parts.len().max(1) as u64;
                 let mut results: Vec<Option<Part>> = Vec::new();
                 results.resize_with(parts.len(), || None);
-                for (at, response) in submit_all(&backend, parts, &terms, first, &budget).await {
+                for (at, mut response) in submit_all(&backend, parts, &terms, first, &budget).await {
                     has_changed |= mutates[at] && may_have_changed(&response);
-                    keep_weaker(&mut receipt, response.receipt);
-                    results[at] = Some(response.result);
+                    keep_weaker(&mut receipt, std::mem::take(&mut response.receipt));
+                    results[at] = Some(result_of(response));
                 }
                 if budget.is_spent() {
-                    Plan::Now(budget.memory_error().map_or_else(budget::too_large, |error| Frame::Error(error.into())))
-                } else {
-                    let parts = results.into_iter().map(|part| part.expect("submit_all answers every part"));
-                    join(parts.map(|part| with_command_outcome(part, has_changed)).collect())
+                    break budget.memory_error().map_or_else(|| Ok(budget::too_large()), |error| Err(error.into()));
+                }
+                let parts = results.into_iter().map(|part| part.expect("submit_all answers every part"));
+                match join_step(parts.collect(), has_changed, join) {
+                    Ok(next) => next,
+                    Err(error) => break Err(error),
                 }
             }
-            Plan::Walk(scan) => {
-                Plan::Now(key_scan::run(&backend, &scan, &terms, &budget).await.unwrap_or_else(Frame::Error))
-            }
-            Plan::Status(shape) => Plan::Now(shape(backend.status().await)),
+            Plan::Walk(scan) => break key_scan::run(&backend, &scan, &terms, &budget).await,
+            Plan::Status(shape) => break Ok(shape(backend.status().await)),
         };
+    };
+    Outcome { answer, receipt, mutation }
+}
+
+/// Passes the results of one step to its `join`, and returns the next plan or the command's error.
+///
+/// `join` turns an error into a frame, which does not show its cause. A failure of the cluster therefore takes the place of
+/// the step's other errors, so that an error frame can only stand for that failure.
+fn join_step(
+    mut parts: Vec<Part>,
+    has_changed: bool,
+    join: impl FnOnce(Vec<Part>) -> Plan,
+) -> Result<Plan, ErrorReply> {
+    let errors = || parts.iter().filter_map(|part| part.as_ref().err());
+    let failure = errors().find(|error| ErrorReply::from((*error).clone()).is_cluster_failure()).cloned();
+    let mut cause = None;
+    for error in parts.iter_mut().filter_map(|part| part.as_mut().err()) {
+        let own = failure.as_ref().unwrap_or(error).clone();
+        *error = if has_changed { own.in_part() } else { own };
+        cause.get_or_insert_with(|| error.clone());
+    }
+    match (join(parts), cause) {
+        (Plan::Now(Frame::Error(text)), Some(cause)) => Err(ErrorReply { text, ..cause.into() }),
+        (next, _) => Ok(next),
+    }
+}
+
+/// Returns true if a command first reads keys, and computes its writes from them.
+fn computes_writes(plan: &Plan) -> bool {
+    matches!(plan, Plan::Many(many) if many.parts.iter().all(|(_, op)| op.is_read()))
+}
+
+/// Ties the client's operation ID to the text of its `command`, if that command computes its writes.
+///
+/// The owners refuse an ID that another write has used, but the retry of a `SUNIONSTORE` writes other members if a source
+/// has changed. With an ID that only this command can have, such a refusal shows an earlier attempt.
+pub(super) fn scope_op_id(terms: &mut RequestOptions, plan: &Plan, command: &impl Serialize) {
+    if computes_writes(plan) {
+        terms.op_id = terms.op_id.map(|id| derived(id, hash64(&codec::encode(command))));
     }
 }
 
@@ -90,7 +135,7 @@ fn may_have_changed(response: &Response) -> bool {
         Ok(Reply::Members(taken)) if taken.is_empty() => false,
         Ok(Reply::Pairs(taken)) if taken.is_empty() => false,
         Ok(_) => !response.receipt.unchanged,
-        Err(error) => error.outcome() == Outcome::Unknown,
+        Err(error) => error.outcome() == op::Outcome::Unknown,
     }
 }
 

@@ -11,11 +11,12 @@ use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 
 use crate::api::resp::client_state::Client;
-use crate::api::resp::error::MAY_HAVE_HAPPENED;
 use crate::api::resp::node_info::NodeInfo;
+use crate::api::resp::options::ServerSettings;
+use crate::api::resp::outcome::{Code, ErrorReply};
 use crate::data::consistency::Consistency;
 use crate::host::locks::lock_anyway as lock;
-use crate::node::availability::coverage;
+use crate::node::availability::{coverage, serves};
 use crate::ring::slot;
 
 /// Number of distinct slots sampled per connection to recognize a cluster client.
@@ -80,25 +81,47 @@ impl CutOffCache {
     }
 }
 
-/// Returns the code of an error reply, unless the command may have been applied.
-pub(super) fn code_if_not_applied(error: &str) -> Option<&str> {
-    error.split(' ').next().filter(|_| !error.ends_with(MAY_HAVE_HAPPENED))
-}
-
 /// Returns true for the errors with which a cut-off node rejects a command without applying it.
-pub(super) fn is_unavailable(error: &str) -> bool {
-    matches!(code_if_not_applied(error), Some("NOREPLICAS" | "OUTOFSERVICE"))
+pub(super) fn is_unavailable(error: &ErrorReply) -> bool {
+    matches!(error.code_if_not_applied(), Some(Code::NoReplicas | Code::OutOfService))
 }
 
 /// Returns the Redis error code to put before `error` so that cluster clients retry: `CLUSTERDOWN` if they should also
 /// reload the slot map, otherwise `TRYAGAIN`. Returns `None` if a retry is useless or could apply a write twice.
-pub(super) fn retry_prefix(error: &str, is_cut_off: impl FnOnce() -> bool) -> Option<&'static str> {
-    match code_if_not_applied(error)? {
-        "OVERLOADED" => Some("TRYAGAIN"),
-        "NOREPLICAS" | "BEHIND" => Some(if is_cut_off() { "CLUSTERDOWN" } else { "TRYAGAIN" }),
-        "STOPPING" | "OUTOFSERVICE" | "STOREFAILED" => Some("CLUSTERDOWN"),
+pub(super) fn retry_prefix(error: &ErrorReply, is_cut_off: impl FnOnce() -> bool) -> Option<&'static str> {
+    match error.code_if_not_applied()? {
+        Code::Overloaded => Some("TRYAGAIN"),
+        Code::NoReplicas | Code::Behind => Some(if is_cut_off() { "CLUSTERDOWN" } else { "TRYAGAIN" }),
+        Code::Stopping | Code::OutOfService | Code::StoreFailed => Some("CLUSTERDOWN"),
         _ => None,
     }
+}
+
+/// Adds the [`retry_prefix`] if `resp.retry_prefixes` is set.
+pub(super) fn with_retry_prefix(
+    error: ErrorReply,
+    settings: &ServerSettings,
+    is_cut_off: impl FnOnce() -> bool,
+) -> ErrorReply {
+    match settings.retry_prefixes.then(|| retry_prefix(&error, is_cut_off)).flatten() {
+        Some(prefix) => error.prefixed(prefix),
+        None => error,
+    }
+}
+
+/// Returns true if the client gets `error` with a word on which some libraries send their whole pipeline again.
+pub(super) fn invites_resend(error: &ErrorReply, settings: &ServerSettings) -> bool {
+    error.code_if_not_applied() == Some(Code::NoReplicas)
+        || settings.retry_prefixes && retry_prefix(error, || false).is_some()
+}
+
+/// Returns true if the members that are down may make a command on `slot` fail with `NOREPLICAS`. A serial command also
+/// depends on the votes of the remaining owners, which only the request itself can find out.
+pub(super) fn may_be_unavailable(node: &dyn NodeInfo, slot: u16, consistency: &Consistency, is_serial: bool) -> bool {
+    let (layout, up) = node.layout();
+    let owners = node.owners(slot::partition_of_slot(slot, layout.partitions));
+    owners.iter().any(|owner| up.get(*owner) != Some(&true))
+        && (is_serial || !serves(&layout, &up, node.me(), owners, consistency))
 }
 
 /// Decides whether one connection belongs to a cluster client that should be disconnected from a cut-off node.

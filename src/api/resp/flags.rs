@@ -21,6 +21,8 @@ pub const ENDS_MULTI: Flags = 1 << 10;
 pub(super) const SERIAL_ONLY: Flags = 1 << 11;
 /// The command takes several requests, and holds the turns of its keys meanwhile.
 pub(crate) const ISOLATED: Flags = 1 << 12;
+/// The command removes elements and returns them, so the node must recover an unknown outcome.
+pub(super) const POPS: Flags = 1 << 13;
 /// Outside a transaction or script, the command waits for an element.
 pub(super) const BLOCKING: Flags = 1 << 15;
 

@@ -14,8 +14,9 @@ use crate::api::resp::budget::Budget;
 use crate::api::resp::execute::request;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::key_scan::Scanner;
+use crate::api::resp::outcome::{Answer, ErrorReply};
+use crate::api::resp::paged_read;
 use crate::api::resp::plan::{RequestOptions, Scope};
-use crate::api::resp::{error, paged_read};
 use crate::data::consistency::Level;
 use crate::data::failure::Failure;
 use crate::data::id::Namespace;
@@ -45,7 +46,7 @@ pub(super) async fn run<B: Backend>(
     namespace: Option<Namespace>,
     terms: RequestOptions,
     budget: &Budget,
-) -> Frame {
+) -> Answer {
     let mut scanner = Scanner::new(backend, Scope { namespace, has_own_slots_only: false }, &terms);
     // A minority of the owners may lack acknowledged keys, which would survive a flush that reports success.
     scanner.needs_majority = terms.consistency.read != Level::Count(1);
@@ -53,12 +54,11 @@ pub(super) async fn run<B: Backend>(
     let flush = &Flush { backend, scanner, terms, budget, deleted: AtomicU64::new(0) };
     let emptied = stream::iter(0..partitions).map(|partition| flush.empty(partition));
     match emptied.buffer_unordered(PARTITIONS_AT_ONCE).try_collect::<()>().await {
-        Ok(()) => Frame::OK,
+        Ok(()) => Ok(Frame::OK),
         Err(error) => {
             let deleted = flush.deleted.load(Ordering::Relaxed);
-            let text = error::of(&if deleted > 0 { error.in_part() } else { error });
-            let (code, cause) = text.split_once(' ').unwrap_or(("ERR", ""));
-            Frame::error(format!("{code} the flush stopped after about {deleted} keys; repeat it to continue: {cause}"))
+            let error = ErrorReply::from(if deleted > 0 { error.in_part() } else { error });
+            Err(error.with_context(&format!("the flush stopped after about {deleted} keys; repeat it to continue")))
         }
     }
 }

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 
 use super::error::Refusal;
+use super::frame::Frame;
 use super::watches::Watches;
 use crate::data::terms::TermsError;
 use crate::data::token::SessionToken;
@@ -26,6 +27,14 @@ pub(super) struct SharedToken(Arc<Mutex<SessionToken>>);
 impl SharedToken {
     pub fn get(&self) -> SessionToken {
         lock(&self.0).clone()
+    }
+
+    /// Returns the reply to a command that has brought its own token: `reply` and the next token, unless `reply` is an error.
+    pub fn attach(&self, reply: Frame) -> Frame {
+        match reply {
+            Frame::Error(_) => reply,
+            _ => Frame::Array(vec![reply, Frame::text(self.get().to_string())]),
+        }
     }
 
     /// Adds `other`. The token stays unchanged after an error.

@@ -11,6 +11,7 @@ use crate::api::resp::error::Refusal;
 use crate::api::resp::failover;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::glob::Matcher;
+use crate::api::resp::outcome::Answer;
 use crate::api::resp::placement::Placement;
 use crate::api::resp::plan::{Goal, KeyScan, RequestOptions, Scope};
 use crate::api::resp::scan_types::TypeFilter;
@@ -101,7 +102,7 @@ pub(super) async fn run<B: Backend>(
     key_scan: &KeyScan,
     terms: &RequestOptions,
     budget: &Budget,
-) -> Result<Frame, Refusal> {
+) -> Answer {
     let scanner = Scanner { caller: budget.caller(), ..Scanner::new(backend, budget.key_scope, terms) };
     match key_scan.goal {
         Goal::Page { cursor, count } => {
@@ -133,7 +134,7 @@ async fn page<B: Backend>(
     types: &TypeFilter<'_, B>,
     cursor: u64,
     count: u32,
-) -> Result<Frame, Refusal> {
+) -> Answer {
     let partitions = scanner.partitions;
     let (start, mut after) = resume(cursor);
     let mut partition = u16::try_from(start).unwrap_or(u16::MAX);
@@ -185,11 +186,7 @@ fn matching(key_scan: &KeyScan, keys: Vec<(Key, Kind)>, matcher: &mut Matcher) -
 }
 
 /// Implements `KEYS` and `DBSIZE` by scanning every key of every partition.
-async fn scan_everything<B: Backend>(
-    scanner: &Scanner<'_, B>,
-    key_scan: &KeyScan,
-    budget: &Budget,
-) -> Result<Frame, Refusal> {
+async fn scan_everything<B: Backend>(scanner: &Scanner<'_, B>, key_scan: &KeyScan, budget: &Budget) -> Answer {
     let partitions = scanner.partitions;
     let mut found = Vec::new();
     let mut total = 0_i64;
@@ -231,7 +228,7 @@ async fn scan_everything<B: Backend>(
 
 /// Implements `RANDOMKEY`: returns the first key after a random position, wrapping around once. The choice is not
 /// uniform, because a key after a large hash gap is more likely.
-async fn any<B: Backend>(scanner: &Scanner<'_, B>, seed: u64) -> Result<Frame, Refusal> {
+async fn any<B: Backend>(scanner: &Scanner<'_, B>, seed: u64) -> Answer {
     let (backend, partitions) = (scanner.backend, scanner.partitions);
     let start = (seed % u64::from(partitions.max(1))) as u16;
     let after = Some(mix64(seed));

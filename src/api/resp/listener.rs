@@ -13,7 +13,8 @@ use tokio::task::JoinSet;
 
 use super::context::{AWAITED_KEYS_MAX, Server};
 use super::options::{RespOptions, ServerSettings};
-use super::{commands, connection, error, failover};
+use super::recovery::POPS_MAX;
+use super::{commands, connection, failover};
 use crate::api::backend::Backend;
 use crate::api::stream::AnyStream;
 use crate::net::socket::keep_alive;
@@ -122,8 +123,9 @@ pub(crate) async fn serve_both<A: Accept, B: Backend>(
     leave.send_replace(true);
     let drained = tokio::time::timeout(DRAIN, async {
         while connections.join_next().await.is_some() {}
-        // Cancelled blocking commands may still be putting their elements back.
+        // Cancelled blocking commands and failed pops may still be putting their elements back.
         drop(server.awaited_keys.acquire_many(AWAITED_KEYS_MAX).await);
+        drop(server.pops.acquire_many(POPS_MAX).await);
     })
     .await;
     if drained.is_err() {
@@ -150,10 +152,8 @@ async fn serve_one<A: Accept, B: Backend>(
         |found: io::Result<std::net::SocketAddr>| found.map_or_else(|_| "?".into(), |found| found.to_string());
     let (peer, local) = (address(stream.peer_addr()), address(stream.local_addr()));
     if let Some(error) = backend.failure() {
-        let error = error::of(&error);
-        let prefix = failover::retry_prefix(&error, || true).filter(|_| server.settings.retry_prefixes);
-        let error = prefix.map_or(error.to_string(), |prefix| format!("{prefix} {error}"));
-        return reject(&server, stream, &error).await;
+        let error = failover::with_retry_prefix(error.into(), &server.settings, || true);
+        return reject(&server, stream, &error.text).await;
     }
     let Some(client) = server.enter(peer, local, backend.wall_ms()) else {
         return reject(&server, stream, "ERR max number of clients reached").await;

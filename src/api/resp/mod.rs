@@ -1,7 +1,7 @@
 //! The Redis frontend: RESP2 and RESP3 clients can ask any node for any key.
 //!
 //! ```text
-//!  stream -> parser -> dispatch -> commands (arguments -> Plan) -> queue (orders by key) -> execute -> Backend
+//!  stream -> parser -> dispatch -> commands (arguments -> Task) -> queue (orders by key) -> execute -> Backend
 //!  stream <- frame (encodes replies) <---------------------------- queue (replies in order) <- mailbox <--/
 //! ```
 //!
@@ -9,7 +9,7 @@
 //! command order. A member never replies `MOVED`; it forwards requests for keys it does not own. Cluster clients learn
 //! the owners from `CLUSTER SLOTS` and `COMMAND` and connect to them directly.
 //!
-//! Imports run one way: shared types (`frame`, `plan`, `client_state`, `context`), then the command families, the
+//! Imports run one way: shared types (`frame`, `outcome`, `plan`, `client_state`, `context`, `task`), then the command families, the
 //! command table, `dispatch`, `unit`, `blocking`, `connection` and `listener`. Handlers
 //! read the table from `Server::commands`.
 //!
@@ -45,17 +45,22 @@ mod namespace;
 mod node_info;
 mod observer;
 mod options;
+mod outcome;
 pub mod paged_read;
 pub mod parser;
 mod placement;
 pub mod plan;
+mod pop;
 mod pubsub;
 pub mod queue;
 pub mod read_ahead;
+mod recovery;
 mod redirect;
 mod scan_types;
 mod scripts;
+mod sender;
 pub mod session;
+mod task;
 #[cfg(test)]
 mod tests;
 mod unit;

@@ -10,9 +10,8 @@ use bytes::Bytes;
 
 use super::commands::{self, Command, tidewater};
 use super::dispatch::Resolved;
-use super::execute::Done;
-use super::frame::Frame;
 use super::mailbox::IDLE_CAPACITY;
+use super::outcome::{Answer, Outcome, error_word};
 use super::session::Client;
 use crate::data::consistency::{Consistency, Receipt};
 use crate::host::clock;
@@ -93,23 +92,23 @@ impl Observer {
     }
 
     /// Records a reply that needed no request. If no command is being dispatched, the reply counts as rejected input.
-    pub(super) fn answer(&mut self, frame: &Frame) {
-        if let Frame::Error(text) = frame
+    pub(super) fn answer(&mut self, answer: &Answer) {
+        if let Err(error) = answer
             && let Some(telemetry) = &self.telemetry
-            && let Some(name) = unsupported_command(text)
+            && let Some(name) = unsupported_command(&error.text)
         {
             telemetry.unsupported_commands().count(name);
         }
         if let Some(running) = self.current.take() {
             let ended_us = running.began_us;
-            return self.record(running, frame, None, Phases::default(), ended_us);
+            return self.record(running, answer, None, Phases::default(), ended_us);
         }
         let (command, now_us) = (*REJECTED, self.now_us());
         let Some(telemetry) = &self.telemetry else { return };
         let completed = Completed {
             command,
             access: None,
-            error: error_code(frame),
+            error: error_word(answer),
             receipt: None,
             began_us: now_us,
             ended_us: now_us,
@@ -149,8 +148,8 @@ impl Observer {
 
     /// Records the result of a queued command. `phases` is the timing of its request, unless it ran in a scope.
     #[inline]
-    pub(super) fn finish(&mut self, done: &Done, mut phases: Phases) {
-        let slot = done.ticket.checked_sub(self.first_ticket).and_then(|at| self.queued.get_mut(at as usize));
+    pub(super) fn finish(&mut self, ticket: u64, outcome: &Outcome, mut phases: Phases) {
+        let slot = ticket.checked_sub(self.first_ticket).and_then(|at| self.queued.get_mut(at as usize));
         let Some(running) = slot.and_then(Option::take) else { return };
         while let Some(None) = self.queued.front() {
             self.queued.pop_front();
@@ -164,8 +163,9 @@ impl Observer {
             self.tick();
             phases = scope.phases();
         }
-        let (ended_us, receipt) = (self.now_us(), done.receipt.as_ref().map(|(receipt, _)| (receipt, done.mutation)));
-        self.record(running, &done.frame, receipt, phases, ended_us);
+        let (ended_us, receipt) =
+            (self.now_us(), outcome.receipt.as_ref().map(|(receipt, _)| (receipt, outcome.mutation)));
+        self.record(running, &outcome.answer, receipt, phases, ended_us);
     }
 
     /// Reports a finished command to the telemetry. The `bool` in `receipt` is true if the command was a write.
@@ -173,7 +173,7 @@ impl Observer {
     fn record(
         &self,
         running: Running,
-        frame: &Frame,
+        answer: &Answer,
         receipt: Option<(&Receipt, bool)>,
         phases: Phases,
         ended_us: u64,
@@ -183,7 +183,7 @@ impl Observer {
         let completed = Completed {
             command: NAMES[place],
             access: receipt.map(|(_, is_write)| Access::new(&consistency, is_write)),
-            error: error_code(frame),
+            error: error_word(answer),
             receipt: receipt.map(|(receipt, _)| receipt),
             began_us,
             ended_us,
@@ -199,11 +199,6 @@ impl Observer {
     fn details(&self, arguments: Vec<Bytes>, key: Option<Bytes>) -> Details {
         Details { arguments, key, client: self.client.peer.clone(), client_name: self.client.texts().name }
     }
-}
-
-#[inline]
-fn error_code(frame: &Frame) -> Option<&str> {
-    if let Frame::Error(text) = frame { text.split(' ').next() } else { None }
 }
 
 /// Returns the name of the command, such as `xadd` or `config|set`, if `error` refuses it as unsupported. The error

@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 use crate::api::resp::error;
 use crate::api::resp::frame::Frame;
+use crate::api::resp::outcome::{self, Answer};
 use crate::api::resp::queue::Touched;
 use crate::data::consistency::Consistency;
 use crate::data::id::{Namespace, OpId, hash64};
@@ -19,11 +20,15 @@ pub enum Shape {
 
 impl Shape {
     pub fn frame(self, result: Result<Reply, RequestError>) -> Frame {
-        match (result, self) {
-            (Ok(reply), Shape::Plain(shape)) => shape(reply),
-            (Ok(reply), Shape::With(shape)) => shape(reply),
-            (Err(error), _) => error::frame(&error),
-        }
+        outcome::frame(self.answer(result))
+    }
+
+    #[inline]
+    pub(super) fn answer(self, result: Result<Reply, RequestError>) -> Answer {
+        Ok(match self {
+            Shape::Plain(shape) => shape(result?),
+            Shape::With(shape) => shape(result?),
+        })
     }
 }
 

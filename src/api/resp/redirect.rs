@@ -4,8 +4,8 @@
 //! cannot follow a redirect. A node that waits to join runs no request.
 
 use crate::api::backend::Backend;
-use crate::api::resp::failover::{ClusterClient, code_if_not_applied};
-use crate::api::resp::frame::Frame;
+use crate::api::resp::failover::ClusterClient;
+use crate::api::resp::outcome::{Code, ErrorReply};
 use crate::api::resp::placement::{Placement, address};
 use crate::api::resp::plan::Plan;
 use crate::ring::slot;
@@ -21,7 +21,7 @@ pub(super) fn slot_of(plan: &Plan) -> Option<u16> {
 }
 
 /// Returns the `MOVED` reply for a command on `slot`, unless this node runs or forwards the commands of `client`.
-pub(super) fn for_client<B: Backend>(backend: &B, slot: Option<u16>, client: &ClusterClient) -> Option<Frame> {
+pub(super) fn for_client<B: Backend>(backend: &B, slot: Option<u16>, client: &ClusterClient) -> Option<ErrorReply> {
     let is_served =
         backend.takes_requests() || backend.as_handle().is_some_and(|node| node.proxies_for(client.slots()));
     if is_served { None } else { moved(backend, slot) }
@@ -29,23 +29,21 @@ pub(super) fn for_client<B: Backend>(backend: &B, slot: Option<u16>, client: &Cl
 
 /// Returns the `MOVED` reply for a command on `slot` if this node takes no requests. It names the first owner that is
 /// up.
-fn moved<B: Backend>(backend: &B, slot: Option<u16>) -> Option<Frame> {
+fn moved<B: Backend>(backend: &B, slot: Option<u16>) -> Option<ErrorReply> {
     let slot = slot.filter(|_| !backend.takes_requests() && backend.failure().is_none())?;
     let (layout, up, owners) =
         Placement::read(backend, |layout| Backend::owners(backend, slot::partition_of_slot(slot, layout.partitions)));
     let others = || owners.iter().copied().filter(|at| layout.members[*at].id != Backend::me(backend));
     let owner = others().find(|at| up.get(*at) == Some(&true)).or_else(|| others().next())?;
     let (host, port) = address(&layout.members[owner]);
-    Some(Frame::error(format!("MOVED {slot} {host}:{port}")))
+    Some(format!("MOVED {slot} {host}:{port}").into())
 }
 
 /// Replaces an `OUTOFSERVICE` reply with `MOVED` if nothing was applied and this node takes no requests. That happens
 /// when the node leaves the layout after accepting the command, or cannot forward it.
-pub(super) fn replace_refusal<B: Backend>(backend: &B, slot: Option<u16>, reply: Frame) -> Frame {
-    match &reply {
-        Frame::Error(text) if code_if_not_applied(text) == Some("OUTOFSERVICE") => {
-            moved(backend, slot).unwrap_or(reply)
-        }
-        _ => reply,
+pub(super) fn replace_refusal<B: Backend>(backend: &B, slot: Option<u16>, error: ErrorReply) -> ErrorReply {
+    match error.code_if_not_applied() {
+        Some(Code::OutOfService) => moved(backend, slot).unwrap_or(error),
+        _ => error,
     }
 }

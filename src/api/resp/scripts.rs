@@ -11,12 +11,12 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::api::backend::Backend;
-use crate::api::resp::error;
 use crate::api::resp::execute::send_action;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::lua::{self, Failure, Meter, Turns};
 use crate::api::resp::memory::{self, ClientMemory};
 use crate::api::resp::options::UnitSettings;
+use crate::api::resp::outcome::{Answer, ErrorReply};
 use crate::api::resp::plan::RequestOptions;
 use crate::data::op::{Key, Reply};
 use crate::host::locks::lock_anyway as lock;
@@ -76,11 +76,11 @@ impl Scripts {
     }
 
     /// Waits, for at most the request timeout, until another script may run.
-    pub(super) async fn thread(&self, terms: RequestOptions) -> Result<OwnedSemaphorePermit, Frame> {
+    pub(super) async fn thread(&self, terms: RequestOptions) -> Result<OwnedSemaphorePermit, ErrorReply> {
         let permit =
             tokio::time::timeout(Duration::from_micros(terms.timeout_us), self.threads.clone().acquire_owned());
         permit.await.ok().and_then(Result::ok).ok_or_else(|| {
-            Frame::error(format!("OVERLOADED {RUNNING_MAX} scripts are running on this node; retry after a pause"))
+            ErrorReply::overloaded(&format!("{RUNNING_MAX} scripts are running on this node; retry after a pause"))
         })
     }
 
@@ -98,9 +98,9 @@ impl Scripts {
         Some(source)
     }
 
-    pub(super) async fn run<B: Backend>(&self, command: CacheCommand, backend: &B, terms: RequestOptions) -> Frame {
+    pub(super) async fn run<B: Backend>(&self, command: CacheCommand, backend: &B, terms: RequestOptions) -> Answer {
         match command {
-            CacheCommand::Load(source) => self.load(source, backend, terms).await.unwrap_or_else(|reply| reply),
+            CacheCommand::Load(source) => self.load(source, backend, terms).await,
             CacheCommand::Exists(ids) => {
                 let mut replies = Vec::with_capacity(ids.len());
                 for id in ids {
@@ -110,35 +110,39 @@ impl Scripts {
                     };
                     replies.push(Frame::Integer(i64::from(exists)));
                 }
-                Frame::Array(replies)
+                Ok(Frame::Array(replies))
             }
             CacheCommand::Flush => {
                 ask_directory(Action::FlushScripts, backend, terms).await;
                 *self.cache() = ScriptCache::default();
-                Frame::OK
+                Ok(Frame::OK)
             }
         }
     }
 
-    async fn load<B: Backend>(&self, source: Bytes, backend: &B, terms: RequestOptions) -> Result<Frame, Frame> {
+    async fn load<B: Backend>(&self, source: Bytes, backend: &B, terms: RequestOptions) -> Answer {
         let (id, permit) = (lua::digest(&source), self.thread(terms).await?);
         let (text, meter) = (source.clone(), self.meter());
         let checked = tokio::task::spawn_blocking(move || (lua::check(&text, &meter), permit).0).await;
-        checked.unwrap_or(Err(Failure::Stopped)).map_err(|failure| Frame::error(self.describe(failure, id)))?;
+        checked.unwrap_or(Err(Failure::Stopped)).map_err(|failure| self.describe(failure, id))?;
         self.cache().insert(id, &source);
         ask_directory(Action::StoreScript { id, source }, backend, terms).await;
         Ok(Frame::text(hex::encode(id)))
     }
 
     /// Returns the error reply for a script that failed.
-    pub(super) fn describe(&self, failure: Failure, id: ScriptId) -> String {
+    pub(super) fn describe(&self, failure: Failure, id: ScriptId) -> ErrorReply {
         let UnitSettings { script_timeout_ms: ms, script_memory_bytes: bytes, .. } = self.settings;
         match failure {
-            Failure::Syntax(text) => format!("ERR Error compiling script (new function): {text}"),
-            Failure::Raised(text) => format!("{text} script: {}", hex::encode(id)),
-            Failure::OutOfMemory => format!("ERR the script needs over {bytes} bytes (setting resp.script_memory)"),
-            Failure::Overloaded => error::of(&memory::exhausted()).into_owned(),
-            Failure::Stopped => format!("ERR the script was stopped after {ms} ms (setting resp.script_timeout)"),
+            Failure::Syntax(text) => format!("ERR Error compiling script (new function): {text}").into(),
+            Failure::Raised(text) => ErrorReply::of_script(format!("{text} script: {}", hex::encode(id))),
+            Failure::OutOfMemory => {
+                format!("ERR the script needs over {bytes} bytes (setting resp.script_memory)").into()
+            }
+            Failure::Overloaded => memory::exhausted().into(),
+            Failure::Stopped => {
+                format!("ERR the script was stopped after {ms} ms (setting resp.script_timeout)").into()
+            }
         }
     }
 }

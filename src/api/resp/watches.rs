@@ -12,6 +12,8 @@ use crate::data::terms::Watch;
 const KEYS_MAX: usize = 1_000;
 const BYTES_MAX: usize = 64 << 10;
 
+const REFUSED: &str = "EXECABORT Transaction discarded: a WATCH before it was refused, so its keys may have changed";
+
 /// The state in which `WATCH` found a key that is not serial.
 #[derive(PartialEq, Debug)]
 pub(super) struct PlainWatch {
@@ -48,61 +50,74 @@ impl Reads {
 }
 
 #[derive(Default)]
-pub(super) struct Watches(BTreeMap<Key, Reads>);
+pub(super) struct Watches {
+    keys: BTreeMap<Key, Reads>,
+    /// True if a `WATCH` was refused. A client that pipelines its transaction has not seen that error yet.
+    has_refusal: bool,
+}
 
 impl Watches {
     /// Adds distinct keys before they are read, so that a pipelined `EXEC` does not run unguarded after a failed read.
     pub fn add(&mut self, keys: &[Key]) -> Result<(), Refusal> {
         let new: Vec<&Key> = keys.iter().filter(|key| !self.contains(key)).collect();
-        let bytes: usize = self.0.keys().chain(new.iter().copied()).map(|key| key.bytes.len()).sum();
-        if self.0.len() + new.len() > KEYS_MAX || bytes > BYTES_MAX {
+        let bytes: usize = self.keys.keys().chain(new.iter().copied()).map(|key| key.bytes.len()).sum();
+        if self.keys.len() + new.len() > KEYS_MAX || bytes > BYTES_MAX {
             return Err(format!("ERR a connection may watch {KEYS_MAX} keys with {BYTES_MAX} bytes together").into());
         }
         // A slice would keep the connection's whole input buffer in memory.
         let copy = |key: &Key| Key { namespace: key.namespace, bytes: Bytes::copy_from_slice(&key.bytes) };
-        self.0.extend(new.into_iter().map(|key| (copy(key), Reads::default())));
+        self.keys.extend(new.into_iter().map(|key| (copy(key), Reads::default())));
         Ok(())
     }
 
     /// Records the read of an added key. As in Redis, a second `WATCH` does not excuse a change since the first.
     pub fn record(&mut self, Watch { key, position, existed }: Watch) {
-        if let Some(reads) = self.0.get_mut(&key) {
+        if let Some(reads) = self.keys.get_mut(&key) {
             reads.serial.get_or_insert((position, existed));
         }
     }
 
     pub fn record_plain(&mut self, PlainWatch { key, since, existed }: PlainWatch) {
-        if let Some(reads) = self.0.get_mut(&key) {
+        if let Some(reads) = self.keys.get_mut(&key) {
             reads.plain.get_or_insert((since, existed));
         }
     }
 
     pub fn is_serial(&self, key: &Key) -> bool {
-        self.0.get(key).is_some_and(|reads| reads.serial.is_some())
+        self.keys.get(key).is_some_and(|reads| reads.serial.is_some())
     }
 
     pub fn contains(&self, key: &Key) -> bool {
-        self.0.contains_key(key)
+        self.keys.contains_key(key)
     }
 
     /// Returns true if a `WATCH` has succeeded.
     pub fn has_positions(&self) -> bool {
-        self.0.values().any(Reads::has_any)
+        self.keys.values().any(Reads::has_any)
+    }
+
+    /// Makes the next `EXEC` fail, because a `WATCH` has not added its keys.
+    pub fn record_refusal(&mut self) {
+        self.has_refusal = true;
     }
 
     pub fn clear(&mut self) {
-        self.0.clear();
+        *self = Self::default();
     }
 
     /// Removes and returns all watches. Returns `None` if a key could not be read, and so may have changed.
-    pub fn take(&mut self) -> Option<Watched> {
+    pub fn take(&mut self) -> Result<Option<Watched>, &'static str> {
+        let Self { keys, has_refusal } = std::mem::take(self);
+        if has_refusal {
+            return Err(REFUSED);
+        }
         let mut watched = Watched::default();
-        for (key, reads) in std::mem::take(&mut self.0) {
-            let Reads { serial, plain } = Some(reads).filter(Reads::has_any)?;
+        for (key, reads) in keys {
+            let Some(Reads { serial, plain }) = Some(reads).filter(Reads::has_any) else { return Ok(None) };
             watched.serial.extend(serial.map(|(position, existed)| Watch { key: key.clone(), position, existed }));
             watched.plain.extend(plain.map(|(since, existed)| PlainWatch { key, since, existed }));
         }
-        Some(watched)
+        Ok(Some(watched))
     }
 }
 
@@ -118,10 +133,11 @@ mod tests {
             watches.add(&[Key::new("a")]).unwrap();
             watches.record(at(position));
         }
-        assert_eq!(watches.take().unwrap().serial, [at(3)]);
+        assert_eq!(watches.take().unwrap().unwrap().serial, [at(3)]);
         watches.add(&[Key::new("a")]).unwrap();
-        assert_eq!(watches.take(), None);
+        assert_eq!(watches.take(), Ok(None));
         assert!(watches.add(&[Key::new(vec![0; BYTES_MAX + 1])]).is_err());
-        assert_eq!(watches.take(), Some(Watched::default()));
+        watches.record_refusal();
+        assert_eq!([watches.take(), watches.take()], [Err(REFUSED), Ok(Some(Watched::default()))]);
     }
 }

@@ -9,7 +9,7 @@ use crate::admin::ClusterStatus;
 use crate::admin::layout::{ChangeError, ChangeProgress};
 use crate::cli::faults::format;
 use crate::cli::render::{bytes, count, counted, duration};
-use crate::cli::status::held_by;
+use crate::cli::status::{SerialObstacle, held_by};
 use crate::net::options::NetOptions;
 use crate::wire::counters::{DEFAULT_USER_OPEN, PACKET_LOSS, UNKNOWN_COMMAND, UNSUPPORTED_COMMANDS};
 use crate::wire::status::{
@@ -41,6 +41,7 @@ pub(super) fn all(probed: &Probed, own_certificate_days: i64) -> Vec<Check> {
         versions(cluster),
         replication(cluster),
         requests(probed),
+        serial(cluster),
         layout(probed),
         security(cluster),
         commands(cluster),
@@ -293,6 +294,16 @@ fn requests(probed: &Probed) -> Check {
     let what = if probed.is_read_only { "a read" } else { "a write, a read and a delete" };
     let passed = format!("{what} at quorum succeeded through each node that answers (slowest: {})", duration(slowest));
     Check { name: "requests", passed, findings }
+}
+
+fn serial(cluster: &ClusterStatus) -> Check {
+    let finding = |status: &NodeStatus| {
+        let SerialObstacle { stops_commands, problem, advice } = SerialObstacle::of(status)?;
+        let problem = format!("{} {problem}", status.name);
+        Some(if stops_commands { Finding::failure(problem, advice) } else { Finding::warning(problem, advice) })
+    };
+    let passed = "no node reports a partition without a majority for serial commands".into();
+    Check { name: "serial", passed, findings: statuses(cluster).filter_map(finding).collect() }
 }
 
 /// Reports a layout change that is in progress, and fails if the change waits for a member that is down.

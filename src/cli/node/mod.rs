@@ -20,7 +20,7 @@ use crate::api::http::{self, HttpOptions};
 use crate::api::resp::{self, Plain, RespOptions, ServerSettings};
 use crate::config::reader::Place;
 use crate::config::{self, ExtraSettings, Loaded};
-use crate::host::options::NodeConfig;
+use crate::host::options::{NEW_CLUSTER_VARIABLE, NodeConfig};
 use crate::host::{Host, foreign_certificate, identity};
 use crate::net::tls::{TlsAcceptor, TlsError, TlsStream, hosts_of, resp_server_config};
 
@@ -46,7 +46,8 @@ pub fn run(mut args: NodeArgs) -> Result<ExitCode, CliError> {
         args.overrides.push("allow_faults=true".to_owned());
     }
     let environment = environment();
-    let (loaded, extra) = config::load(&args.config, &environment, &args.overrides).map_err(usage_error)?;
+    let (loaded, mut extra) = config::load(&args.config, &environment, &args.overrides).map_err(usage_error)?;
+    extra.host.is_new_cluster = std::env::var_os(NEW_CLUSTER_VARIABLE).is_some();
     if args.check {
         print(&describe_settings(&loaded))?;
         let unusable = |error: TlsError| {

@@ -5,6 +5,7 @@
 
 mod json;
 mod partition;
+mod serial;
 mod text;
 mod versions;
 
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+pub(super) use self::serial::SerialObstacle;
 pub use self::text::held_by;
 pub(super) use self::versions::Versions;
 use super::args::{ConnectArgs, StatusArgs, StatusWait};

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
+use super::serial::SerialObstacle;
 use super::versions::Versions;
 use crate::admin::status::{ClockReading, ClusterStatus};
 use crate::cli::faults::format;
@@ -155,6 +156,7 @@ fn node_notes(status: &NodeStatus) -> Vec<String> {
     if status.unheard > 0 {
         notes.push(format!(" is waiting for anti-entropy reports on {}", render::counted(status.unheard, "partition")));
     }
+    notes.extend(SerialObstacle::of(status).map(|obstacle| format!(" {}", obstacle.problem)));
     let held = status.held.as_ref().filter(|held| held.for_ms > GC_WARNING_MS).map(held_by);
     let work = [held, sync_note(&status.sync), background_note(&status.counters)];
     notes.extend(work.into_iter().flatten().map(|note| format!(" {note}")));

@@ -187,6 +187,16 @@ impl CommandInfo {
     }
 }
 
+/// Returns true if the command `name` returns no stored value, so that Redis allows it with either right to its keys.
+pub(crate) fn only_inspects(name: &str) -> bool {
+    matches!(
+        name.split('|').next(),
+        Some("exists" | "touch" | "type" | "object" | "watch")
+            | Some("strlen" | "llen" | "scard" | "zcard" | "hlen")
+            | Some("sismember" | "hexists" | "hstrlen")
+    )
+}
+
 /// Returns all entries, sorted by name.
 pub(crate) fn all() -> impl Iterator<Item = &'static CommandInfo> {
     COMMANDS.values()

@@ -84,6 +84,8 @@ pub(crate) enum Action<'a> {
     /// Runs a command of this category. The frontend checks its keys or channels separately.
     Use(Category),
     Read(&'a [u8]),
+    /// Reads a key's existence, type or size, but no value. This needs `@read`, and either right to the key.
+    Inspect(&'a [u8]),
     Write(&'a [u8]),
     ReadWrite(&'a [u8]),
     /// Writes any key, as a flush does. The user needs the right to write every key.

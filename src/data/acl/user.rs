@@ -145,7 +145,7 @@ impl User {
     pub(crate) fn permits_in<'a>(&self, scope: Scope, action: Action<'a>) -> Result<(), Missing<'a>> {
         let denied = match (scope, action) {
             (Scope::Command(name), _) => self.commands.denied.contains(name).then_some(name),
-            (Scope::Unnamed, Action::Read(_)) => self.commands.denied_on_a_key(Category::Read),
+            (Scope::Unnamed, Action::Read(_) | Action::Inspect(_)) => self.commands.denied_on_a_key(Category::Read),
             (Scope::Unnamed, Action::Write(_)) => self.commands.denied_on_a_key(Category::Write),
             (Scope::Unnamed | Scope::Step, _) => None,
         };
@@ -164,6 +164,10 @@ impl User {
             Action::Scan => category(Category::Read),
             Action::Use(wanted) => category(wanted),
             Action::Read(key) => category(Category::Read).and(require(self.readable.matches(key), Missing::Key(key))),
+            Action::Inspect(key) => {
+                let is_allowed = self.readable.matches(key) || self.writable.matches(key);
+                category(Category::Read).and(require(is_allowed, Missing::Key(key)))
+            }
             Action::Write(key) => category(Category::Write).and(require(self.writable.matches(key), Missing::Key(key))),
             Action::ReadWrite(key) => permits(Action::Write(key)).and(permits(Action::Read(key))),
             Action::WriteAll => {

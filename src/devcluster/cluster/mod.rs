@@ -26,6 +26,8 @@ pub struct LocalCluster {
     roster: Roster,
     /// The nodes that the cluster now has (`roster`), and removed nodes whose process has not ended yet.
     nodes: Vec<LocalNode>,
+    /// True if this process has created the cluster with one node, and has not started that node yet.
+    is_new_single_node: bool,
     _lock: FolderLock,
 }
 
@@ -66,8 +68,9 @@ impl LocalCluster {
         make_certificates(data, &nodes)?;
         settings::write_missing(&plan, &roster, &nodes)?;
         let (allow_faults, overrides) = (spec.allow_faults, Vec::new());
+        let (data, is_new_single_node) = (data.to_owned(), stored.is_none() && nodes.len() == 1);
         let mut cluster =
-            Self { data: data.to_owned(), plan, allow_faults, overrides, program, roster, nodes, _lock: lock };
+            Self { data, plan, allow_faults, overrides, program, roster, nodes, is_new_single_node, _lock: lock };
         cluster.poll();
         Ok(cluster)
     }
@@ -193,7 +196,7 @@ impl LocalCluster {
         let node = self.nodes.iter_mut().find(|node| node.number == number);
         let node = node.ok_or_else(|| self.roster.no_such_node(number))?;
         let flags = NodeFlags { allow_faults: self.allow_faults, overrides: self.overrides.clone() };
-        let (child, process) = node.spawn(&self.program, &flags)?;
+        let (child, process) = node.spawn(&self.program, &flags, std::mem::take(&mut self.is_new_single_node))?;
         node.state = State::Child(Box::new(child), process);
         Ok(())
     }

@@ -7,7 +7,7 @@ use super::denials::Reason;
 use super::{Access, Origin, lock};
 use crate::data::acl::commands::Scope;
 use crate::data::acl::user::User;
-use crate::data::acl::{Action, Denial, Missing, equivalent, printable};
+use crate::data::acl::{Action, Denial, Missing, catalog, equivalent, printable};
 use crate::data::id::hash64;
 use crate::data::op::Op;
 use crate::wire::carriers::op::{Decoded, carried_type, is_carrier};
@@ -56,6 +56,13 @@ struct Inner {
 #[derive(Clone)]
 pub(crate) struct Caller(Arc<Inner>, Scope);
 
+/// Returns the Redis command that does the same as `op`, if there is one.
+fn equivalent_command(op: &Op) -> Option<&'static str> {
+    // The step of a transaction or script may contain any operation.
+    let is_step = is_carrier(op) && carried_type(op).is_none();
+    if is_step { None } else { equivalent::command(Decoded::new(op).operation(op)) }
+}
+
 impl Caller {
     pub(super) fn new(access: &Access, name: String, origin: Origin, proof: Proof, logouts: Option<u64>) -> Self {
         let rights = Rights { version: None, logouts, user: None, is_complete: false, is_unrestricted: false };
@@ -93,11 +100,12 @@ impl Caller {
     /// Returns this client with its actions checked as those of the Redis command that is equivalent to `op`.
     pub(crate) fn performing(&self, op: &Op) -> Self {
         let has_rules = self.with_rights(|rights| rights.user.as_deref().is_some_and(User::has_command_rules));
-        // The step of a transaction or script may contain any operation.
-        if !has_rules || (is_carrier(op) && carried_type(op).is_none()) {
-            return self.within(Scope::Unnamed);
-        }
-        self.within(equivalent::command(Decoded::new(op).operation(op)).map_or(Scope::Unnamed, Scope::Command))
+        self.within(has_rules.then(|| equivalent_command(op)).flatten().map_or(Scope::Unnamed, Scope::Command))
+    }
+
+    /// Returns true if `op` is a step of a Redis command, and reads no stored value.
+    pub(crate) fn only_inspects(&self, op: &Op) -> bool {
+        self.1 == Scope::Step && equivalent_command(op).is_some_and(catalog::only_inspects)
     }
 
     /// Returns the user's name, or `certificate:NAME` for a certificate that names no user.

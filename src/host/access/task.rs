@@ -104,7 +104,7 @@ impl UsersTask {
         Ok((access.clone(), Self { access, cluster, sync, inputs, waiting: HashMap::new() }))
     }
 
-    /// Starts the task. On a node without peers, the user table is already marked complete when this returns.
+    /// Starts the task. On a node that knows that it has no peers, the user table is complete when this returns.
     pub(in crate::host) async fn start(mut self, handle: Handle, shared: Arc<LaneShared>) -> RunningUsersTask {
         *lock(&self.access.shared.pending) = other_members(&handle);
         self.step(None, &handle, &shared).await;
@@ -245,6 +245,8 @@ fn other_members(handle: &Handle) -> MemberNames {
 }
 
 fn members(handle: &Handle, shared: &LaneShared) -> Members {
+    // The record is published before it is trusted, so this value must be read first.
+    let knows_record = handle.knows_record();
     let (record, view) = (handle.control().snapshot().record, handle.view());
     let others: Vec<NodeId> = record.active().map(|member| member.id).filter(|id| *id != handle.me()).collect();
     Members {
@@ -252,6 +254,7 @@ fn members(handle: &Handle, shared: &LaneShared) -> Members {
         is_finalized: record.version > FIRST_VERSION,
         allows_command_rules: record.version > RECORD_VERSION,
         has_old_release: others.iter().any(|member| shared.peers.link_version(*member) == Some(FIRST_VERSION)),
+        may_be_more: others.is_empty() && !knows_record,
         others,
     }
 }

@@ -62,7 +62,7 @@ pub(crate) async fn restore_member(
     }
     blocking(move || {
         let store = crate::host::open_store(&store_path, STORE_BYTES)?;
-        store.commit(&restore_batch(&*store, record), true)?;
+        store.commit(&restore_batch(&*store, record)?, true)?;
         Ok(store.flush()?)
     })
     .await?;

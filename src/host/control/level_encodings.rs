@@ -1,5 +1,7 @@
 //! Pins the encodings of policies, terms and proofs, which protocol version 7 adds.
 
+mod commands;
+
 use crate::data::id::{Namespace, Partition};
 use crate::data::op::{Key, Op, Request, RequestError, Response};
 use crate::data::terms::{Proof, TermsError};
@@ -19,7 +21,7 @@ const GOLDEN: &str = include_str!("../../../tests/compat/version-7/levels.txt");
 fn policies_terms_and_proofs_keep_their_encodings() {
     let policy = Policy::serial(Namespace(2), "lock:");
     let record = finalized(1, &["a"]).after(&Command::AddPolicy(policy.clone()), |_| true).unwrap();
-    let record = Record { salt: 9, ..record };
+    let record = Record { version: 7, salt: 9, ..record };
     assert_eq!(codec::decode(&codec::encode(&record), usize::MAX), Ok(record.clone()));
     let request = Request::new(Key::new("k"), Op::Get);
     let terms = ClientTerms { serial: Some(true), max_age_ms: Some(5), session: None, if_equal: Some("v".into()) };

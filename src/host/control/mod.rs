@@ -11,6 +11,7 @@
 
 mod admin;
 mod port;
+mod refused;
 mod seeds;
 mod startup;
 mod task;
@@ -36,6 +37,12 @@ pub(super) use startup::{
 pub(crate) const RETIRED: &str = "the cluster has evicted or removed this node while it held data, and that data could \
      bring deleted values back; to use the node again, empty its data directory, set `join` instead of [layout], and add \
      it with `tidewater layout add`";
+
+/// The reason given to clients and in the log once this node has met the cluster in whose place it has served alone.
+pub(crate) const SUPERSEDED: &str = "this node has served as a cluster of its own, but members of its former cluster have \
+     dialled it, and the data of the two is never merged; to keep its writes, restart it on another QUIC port and run \
+     `tidewater export`; then empty its data directory and start it with `join` instead of [layout]. If the former \
+     cluster is obsolete, stop its nodes and restart this one";
 
 /// The running control and admin tasks.
 pub(super) struct ControlTasks {

@@ -1,7 +1,7 @@
 //! The state and the queues that connect the control and admin tasks to the rest of the node.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::{mpsc, watch};
@@ -90,6 +90,7 @@ pub(in crate::host) struct ControlPort {
     /// Each lane's progress as of its latest commit.
     progress: Vec<Mutex<Progress>>,
     page_bytes: AtomicU64,
+    is_listening: AtomicBool,
     snapshot: watch::Sender<Snapshot>,
     backups: BackupPort,
 }
@@ -104,6 +105,7 @@ impl ControlPort {
             to_greet: Mutex::default(),
             progress: (0..lanes).map(|_| Mutex::default()).collect(),
             page_bytes: AtomicU64::new(0),
+            is_listening: AtomicBool::new(false),
             snapshot: watch::Sender::new(Snapshot::new(state, config.first_layout(), 0)),
             backups: BackupPort::default(),
         };
@@ -163,6 +165,15 @@ impl ControlPort {
     /// Returns the total size of the bulk-transfer pages that this process has received.
     pub(in crate::host) fn page_bytes(&self) -> u64 {
         self.page_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns true while this node, as the only member of its record, waits for former members to dial it.
+    pub(in crate::host) fn is_listening(&self) -> bool {
+        self.is_listening.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn set_listening(&self, is_listening: bool) {
+        self.is_listening.store(is_listening, Ordering::SeqCst);
     }
 
     pub(in crate::host) fn snapshot(&self) -> Snapshot {

@@ -77,7 +77,7 @@ async fn ask_seeds(client: &AdminClient, me: &str, seeds: &[String]) -> Result<R
         failures.push(match reply {
             Ok(AdminReply::Status(status)) => {
                 // Another cluster may have taken over the address of a former member.
-                if answers.first().is_none_or(|first| first.record.origin == status.record.origin) {
+                if answers.first().is_none_or(|first| first.record.is_of_same_cluster(&status.record)) {
                     answers.push(*status);
                 }
                 format!("the node at {address} is not a current member")

@@ -21,6 +21,10 @@ pub(in crate::host) struct StoreAge {
     pub is_first_start: bool,
     /// True if the store has a valid [`FounderMark`].
     pub is_founder: bool,
+    /// True if the store has a [`SupersededMark`](crate::node::control::SupersededMark).
+    pub was_superseded: bool,
+    /// True if the cluster has certainly never run before.
+    pub is_new_cluster: bool,
 }
 
 /// Returns the control state with which the node starts. If it must be fetched from `seeds`, this waits until one of

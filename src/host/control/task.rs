@@ -4,18 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 
-use super::RETIRED;
 use super::port::{AdminCaller, Snapshot};
 use super::startup::{StoreAge, is_store_empty, store_state};
+use super::{RETIRED, SUPERSEDED, refused};
 use crate::data::id::NodeId;
 use crate::host::clock;
 use crate::host::handle::Handle;
 use crate::host::options::NodeConfig;
 use crate::host::shared::LaneShared;
 use crate::node::clock_sync;
-use crate::node::control::{Control, ControlOutbox, ControlState, FounderMark, TICK_US};
+use crate::node::control::{Control, ControlOutbox, ControlState, FounderMark, LISTEN_US, SupersededMark, TICK_US};
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::layout::Layout;
 use crate::ring::record::{Command, CommandError, LATEST_VERSION, Record};
@@ -36,6 +37,8 @@ pub(super) struct ControlTask {
     is_first_start: bool,
     /// The client that waits for the outcome of the command in progress.
     caller: Option<AdminCaller>,
+    /// The question to a refused node that is in flight. There is at most one.
+    inquiry: JoinSet<Option<(NodeId, Record)>>,
 }
 
 impl ControlTask {
@@ -45,16 +48,23 @@ impl ControlTask {
         handle: Handle,
         shared: Arc<LaneShared>,
         folder: Arc<DataFolder>,
-        StoreAge { is_first_start, is_founder }: StoreAge,
+        StoreAge { is_first_start, is_founder, was_superseded, is_new_cluster }: StoreAge,
     ) -> Self {
         let configured = config.first_layout().cloned();
         let control = new_control(handle.me(), state, configured.clone()).with_founder_mark(is_founder);
         // A new store lacks the table of users until its node has reached the cluster.
         let control = control.with_empty_store(!handle.access().has_all_users());
+        let control = if is_new_cluster { control } else { control.with_listening(was_superseded) };
+        if control.is_listening() {
+            let seconds = LISTEN_US / 1_000_000;
+            tracing::info!("this node lists no other member; waiting {seconds} s for members of a former cluster");
+            handle.control().set_listening(true);
+        }
         if control.knows_record() {
             handle.trust_record();
         }
-        let task = Self { control, handle, shared, folder, configured, is_first_start, caller: None };
+        let (caller, inquiry) = (None, JoinSet::new());
+        let task = Self { control, handle, shared, folder, configured, is_first_start, caller, inquiry };
         task.apply_record();
         task
     }
@@ -75,6 +85,11 @@ impl ControlTask {
                 _ = ticks.tick() => self.tick(&mut out),
                 Some((from, message)) = messages.recv() => self.receive(from, message, &mut out),
                 Some((caller, command)) = commands.recv() => self.submit(caller, command, &mut out),
+                Some(answer) = self.inquiry.join_next() => {
+                    if let Ok(Some((from, record))) = answer {
+                        self.control.check_superseded(from, &record, &mut out);
+                    }
+                }
             }
             if let Err(error) = self.act_on(out).await {
                 tracing::error!(%error, "cannot store the cluster record: this node no longer serves data");
@@ -82,16 +97,24 @@ impl ControlTask {
             }
         }
         self.handle.control().set_done(false);
+        self.handle.control().set_listening(false);
         if let Some(caller) = self.caller.take() {
             caller.reply(AdminReply::Refused(CommandError::Undecided));
         }
     }
 
     fn tick(&mut self, out: &mut ControlOutbox) {
-        let is_old = |node| self.shared.peers.link_version(node).is_some_and(|version| version < LATEST_VERSION);
-        if (self.control.is_founding() || !self.control.knows_record()) && self.control.record().voters().any(is_old) {
-            self.control.meet_earlier_release();
-            self.control.stop_founding(out);
+        let peers = &self.shared.peers;
+        if (self.control.is_founding() || !self.control.knows_record())
+            && let Some(oldest) = self.control.record().voters().filter_map(|node| peers.link_version(node)).min()
+            && oldest < LATEST_VERSION
+        {
+            self.control.meet_earlier_release(oldest, out);
+        }
+        if self.inquiry.is_empty()
+            && let Some(address) = peers.take_refused_node().filter(|_| self.control.is_sole_member())
+        {
+            self.inquiry.spawn(refused::record_of(peers.client_identity(), address));
         }
         let (port, epoch) = (self.handle.control(), self.control.record().epoch);
         let up = self.handle.view().up_members().map(|member| member.id).collect();
@@ -129,11 +152,18 @@ impl ControlTask {
         if out.must_delete_founder_mark {
             self.shared.run_blocking("deleting the founder mark", FounderMark::delete).await?;
         }
+        if let Some(record) = &out.superseded_by {
+            let former = describe_record(record);
+            tracing::error!(former, "this node serves no data: {SUPERSEDED}");
+            self.shared.run_blocking("marking the store as superseded", SupersededMark::store).await?;
+            self.shared.store.fence(SUPERSEDED);
+        }
         // The handle trusts any later record once it has passed that record to the lanes.
         if self.control.record().epoch == 0 && self.control.knows_record() {
             self.handle.trust_record();
         }
         self.handle.control().set_done(self.control.is_done());
+        self.handle.control().set_listening(self.control.is_listening());
         for (to, message) in out.sends {
             if let Some(link) = self.shared.peers.control_link(to)
                 && link.protocol().version() >= message.body.protocol()
@@ -178,12 +208,16 @@ impl ControlTask {
         Ok(())
     }
 
-    /// Logs the cluster record and refuses peers below its version. If this node is retired, stops its store and links.
+    /// Logs the cluster record and refuses peers below its version or of another cluster. If this node is retired,
+    /// stops its store and links.
     fn apply_record(&self) {
         let (record, me) = (self.control.record(), self.handle.me());
         let (epoch, version) = (record.epoch, record.version);
         tracing::info!(epoch, version, "cluster record: {}", describe_record(record));
-        self.shared.peers.refuse_peers_below(record.peer_version_min());
+        self.shared.peers.refuse_peers_below(version);
+        if let Some(id) = record.cluster_id() {
+            self.shared.peers.set_cluster_id(id, |node| record.is_active(node));
+        }
         if self.control.state().is_retired {
             tracing::error!("this node is retired and serves no data: {RETIRED}");
             self.shared.store.fence(RETIRED);
@@ -198,7 +232,7 @@ impl ControlTask {
 fn new_control(me: NodeId, state: ControlState, configured: Option<Layout>) -> Control {
     Control::new(me, state, clock::random_u64(), InjectedBug::default())
         .with_configured_layout(configured)
-        .with_salt(clock::random_u64())
+        .with_salt(clock::random_u64().max(1))
 }
 
 fn describe_record(record: &Record) -> String {

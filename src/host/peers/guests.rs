@@ -33,6 +33,12 @@ impl Guests {
         self.0.retain(|_, held| held != link);
     }
 
+    /// Closes and unregisters the links of the guests for which `stays` returns false.
+    pub(super) fn close_unless(&mut self, stays: impl Fn(NodeId) -> bool, why: &str) {
+        self.0.iter().filter(|(node, _)| !stays(**node)).for_each(|(_, link)| link.close(CloseCode::Replaced, why));
+        self.0.retain(|node, _| stays(*node));
+    }
+
     pub(super) fn link(&self, node: NodeId) -> Option<Link> {
         self.0.get(&node).cloned()
     }

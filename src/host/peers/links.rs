@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 
 use super::peer::{Peer, count};
-use super::{Inner, OUTDATED};
+use super::{Inner, OTHER_CLUSTER, OUTDATED};
 use crate::data::id::NodeId;
 use crate::host::clock;
 use crate::host::locks::lock;
@@ -122,6 +122,10 @@ impl Inner {
     }
 
     fn arrive(self: &Arc<Self>, arrival: Arrival) {
+        if arrival.protocol() == Protocol::OtherCluster {
+            *lock(&self.refused_node) = Some(arrival.remote());
+            return self.refuse_stranger(arrival, OTHER_CLUSTER);
+        }
         if !arrival.protocol().is_peer() {
             return self.arrive_client(arrival);
         }
@@ -134,16 +138,21 @@ impl Inner {
         let name = arrival.peer().name();
         let id = NodeId::from_name(name);
         let has_free_id = id != self.me && self.peer(id).is_none();
-        if arrival.protocol().is_v6() && has_free_id && guests.has_room_for(id) {
+        let is_current = arrival.protocol().is_v6() && !self.endpoint.identity().refuses(arrival.protocol());
+        if is_current && has_free_id && guests.has_room_for(id) {
             return guests.insert(id, arrival.welcome(self.clone()));
         }
         let text = format!("{name} is not a member of the layout");
+        self.refuse_stranger(arrival, &text);
+    }
+
+    fn refuse_stranger(&self, arrival: Arrival, text: &str) {
         let refused = self.strangers_refused.fetch_add(1, Ordering::Relaxed) + 1;
         // The node keeps redialling, so log only at powers of two.
         if refused.is_power_of_two() {
             tracing::warn!(remote = %arrival.remote(), refused, "refused: {text}");
         }
-        arrival.refuse(CloseCode::NotMember, &text);
+        arrival.refuse(CloseCode::NotMember, text);
     }
 
     fn arrive_client(self: &Arc<Self>, arrival: Arrival) {
@@ -193,9 +202,10 @@ pub(super) async fn accept(endpoint: Endpoint, inner: Weak<Inner>) {
                 let Some(inner) = inner.upgrade() else { return };
                 inner.arrive(arrival);
             }
-            Some(misfit) = endpoint.misfit() => {
+            Some((node, address)) = endpoint.mismatched_node() => {
                 let Some(inner) = inner.upgrade() else { return };
-                if let Some(peer) = inner.member(&misfit) {
+                *lock(&inner.refused_node) = Some(address);
+                if let Some(peer) = inner.member(&node) {
                     inner.note_other_layout(&peer);
                 }
             }

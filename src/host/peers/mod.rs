@@ -37,7 +37,7 @@ use crate::net::endpoint::Endpoint;
 use crate::net::link::{self, CloseCode, Link, Route};
 use crate::net::stats::NetCounts;
 use crate::net::task;
-use crate::net::tls::Protocol;
+use crate::net::tls::{Identity, Protocol};
 use crate::wire::frame::Class;
 
 use guests::Guests;
@@ -47,6 +47,10 @@ pub use peer::{Dropped, PeerMember, PeerReport, SendError};
 
 /// The reason given for closing a link to a node of an older release once the upgrade is finalized.
 const OUTDATED: &str = "the cluster has finalized a version that this link does not speak";
+/// The reason given for refusing a node whose cluster ID differs.
+const OTHER_CLUSTER: &str = "the two nodes belong to different clusters with the same first layout, whose data is never \
+     merged; export any writes that you need from the node that is in the wrong cluster, empty its data directory, and \
+     start it with `join`";
 
 /// Receives incoming traffic and link events. Methods run on network tasks: they must not block or call
 /// [`Peers::set_members`].
@@ -113,6 +117,8 @@ struct Inner {
     clients: AtomicUsize,
     clients_refused: AtomicU64,
     strangers_refused: AtomicU64,
+    /// The address of the latest node that was refused for its cluster ID, layout or version.
+    refused_node: Mutex<Option<SocketAddr>>,
     acceptor: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -131,6 +137,7 @@ impl Peers {
             clients: AtomicUsize::new(0),
             clients_refused: AtomicU64::new(0),
             strangers_refused: AtomicU64::new(0),
+            refused_node: Mutex::new(None),
             acceptor: Mutex::new(None),
         }))
     }
@@ -221,6 +228,24 @@ impl Peers {
                 link.close(CloseCode::NotMember, OUTDATED);
             }
         }
+    }
+
+    /// Refuses the nodes of other clusters from now on. The first call also closes the links of the guests that are not
+    /// members by `is_member`, because their handshakes compared no IDs.
+    pub(super) fn set_cluster_id(&self, id: u64, is_member: impl Fn(NodeId) -> bool) {
+        if self.0.endpoint.identity().set_cluster_id(id) {
+            lock(&self.0.guests).close_unless(is_member, "this node has a new cluster record; dial again");
+        }
+    }
+
+    /// Returns the address of the latest node that was refused for its cluster ID, layout or version, and forgets it.
+    pub(super) fn take_refused_node(&self) -> Option<SocketAddr> {
+        lock(&self.0.refused_node).take()
+    }
+
+    /// Returns this node's identity for client links.
+    pub(super) fn client_identity(&self) -> Identity {
+        self.0.endpoint.identity().without_layout()
     }
 
     /// Sends an unreliable datagram to a member.

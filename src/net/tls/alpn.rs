@@ -4,7 +4,10 @@
 //!
 //! | String | Offered by | If it is selected |
 //! |---|---|---|
-//! | `tidewater/7 node ORIGIN` | nodes | a peer link of version 7 |
+//! | `tidewater/8 node ORIGIN cluster ID` | nodes that know their cluster's ID | a peer link of version 8 |
+//! | `tidewater/8 node ORIGIN cluster` | nodes that know their cluster's ID | the link is refused: the IDs differ |
+//! | `tidewater/8 node ORIGIN` | nodes | a peer link of version 8; at least one node has no ID yet |
+//! | `tidewater/7 node ORIGIN` | nodes, up to cluster version 7 | a peer link of version 7 |
 //! | `tidewater/6 node ORIGIN` | nodes, up to cluster version 6 | a peer link of version 6 |
 //! | `tidewater/5 layout HASH` | nodes, at cluster version 5 | a peer link of version 5 |
 //! | `tidewater/5 layout` | nodes | the link is refused: the nodes have no layout or version in common |
@@ -26,6 +29,9 @@ pub(crate) enum Protocol {
     PeerV5,
     PeerV6,
     PeerV7,
+    PeerV8,
+    /// A connection between nodes of two clusters with the same first layout. The accepting node must refuse it.
+    OtherCluster,
     ClientV5,
     /// A client link of version 6. A node that fetches the cluster record before it joins also uses a client link.
     ClientV6,
@@ -34,11 +40,11 @@ pub(crate) enum Protocol {
 }
 
 /// The protocols of links between members, most preferred first.
-const PEER_PROTOCOLS: [Protocol; 3] = [Protocol::PeerV7, Protocol::PeerV6, Protocol::PeerV5];
+const PEER_PROTOCOLS: [Protocol; 4] = [Protocol::PeerV8, Protocol::PeerV7, Protocol::PeerV6, Protocol::PeerV5];
 
 impl Protocol {
     pub(crate) fn is_peer(self) -> bool {
-        matches!(self, Self::PeerV5 | Self::PeerV6 | Self::PeerV7)
+        matches!(self, Self::PeerV5 | Self::PeerV6 | Self::PeerV7 | Self::PeerV8)
     }
 
     pub(crate) fn version(self) -> u16 {
@@ -46,6 +52,7 @@ impl Protocol {
             Self::PeerV5 | Self::ClientV5 => 5,
             Self::PeerV6 | Self::ClientV6 => 6,
             Self::PeerV7 | Self::ClientV7 => 7,
+            Self::PeerV8 | Self::OtherCluster => 8,
         }
     }
 
@@ -62,6 +69,12 @@ impl Identity {
         self.peer_version_min.fetch_max(version, Ordering::SeqCst);
     }
 
+    /// Sets the cluster's ID in this identity and all its clones, so that later handshakes detect the nodes of other
+    /// clusters. Returns false, and changes nothing, if the ID is already set.
+    pub(crate) fn set_cluster_id(&self, id: u64) -> bool {
+        self.cluster_id.set(id).is_ok()
+    }
+
     pub(crate) fn refuses(&self, protocol: Protocol) -> bool {
         protocol.version() < self.peer_version_min.load(Ordering::SeqCst)
     }
@@ -72,7 +85,8 @@ impl Identity {
             Some(origin) => {
                 let peers = PEER_PROTOCOLS.into_iter().filter(|protocol| !self.refuses(*protocol));
                 let peers = peers.map(|protocol| peer_string(protocol, origin));
-                peers.chain([mismatch(), client_v7(), client_v6(), client_v5()]).collect()
+                let clusters = self.cluster_strings().into_iter().flatten();
+                clusters.chain(peers).chain([mismatch(), client_v7(), client_v6(), client_v5()]).collect()
             }
             // A listener without a layout has no cluster record, on which all of version 6 depends.
             None if listens => vec![client_v5()],
@@ -93,6 +107,8 @@ impl Identity {
             Err(self.other_layout(peer))
         } else if !are_nodes {
             Ok(Protocol::ClientV5)
+        } else if let Some([own, _]) = self.cluster_strings().filter(|strings| strings.iter().cloned().any(is)) {
+            Ok(if is(own) { Protocol::PeerV8 } else { Protocol::OtherCluster })
         } else {
             let is_selected =
                 |protocol: &Protocol| self.layout.is_some_and(|origin| is(peer_string(*protocol, origin)));
@@ -100,6 +116,13 @@ impl Identity {
             let protocol = PEER_PROTOCOLS.into_iter().find(is_selected).unwrap_or(Protocol::PeerV5);
             if self.refuses(protocol) { Err(self.other_layout(peer)) } else { Ok(protocol) }
         }
+    }
+
+    /// Returns the string that only this cluster's nodes offer, and the string that every node with an ID offers.
+    fn cluster_strings(&self) -> Option<[String; 2]> {
+        let (origin, id) = self.layout.zip(self.cluster_id.get())?;
+        let any = format!("{} cluster", peer_string(Protocol::PeerV8, origin));
+        Some([format!("{any} {id:016x}"), any])
     }
 
     fn other_layout(&self, peer: &PeerIdentity) -> TlsError {

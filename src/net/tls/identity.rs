@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::sync::atomic::AtomicU16;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use rustls::crypto::CryptoProvider;
@@ -31,6 +31,8 @@ pub struct Identity {
     pub(super) layout: Option<u64>,
     /// The lowest protocol version allowed on links between nodes, or 0 while it is unknown. Shared by all clones.
     pub(super) peer_version_min: Arc<AtomicU16>,
+    /// The cluster's ID, once the node has a record with one. Shared by all clones.
+    pub(super) cluster_id: Arc<OnceLock<u64>>,
     refused: Arc<[Fingerprint]>,
 }
 
@@ -114,7 +116,8 @@ impl Identity {
         let credentials = Credentials { certified: Arc::new(certified), roots, not_after_s, authority_not_after_s };
         let credentials = Arc::new(RwLock::new(credentials));
         let (cluster, peer_version_min, refused) = (cluster.into(), Arc::default(), Arc::default());
-        Ok(Self { cluster, bearer, credentials, provider, reset_key, layout: None, peer_version_min, refused })
+        let (layout, cluster_id) = (None, Arc::default());
+        Ok(Self { cluster, bearer, credentials, provider, reset_key, layout, peer_version_min, cluster_id, refused })
     }
 
     /// Replaces the certificate, key and trusted authorities of this identity and all its clones with those of `new`.
@@ -141,6 +144,11 @@ impl Identity {
     /// Sets the hash of the cluster's first layout. Links to nodes with a different hash are refused.
     pub fn with_layout(self, hash: u64) -> Self {
         Self { layout: Some(hash), ..self }
+    }
+
+    /// Returns this identity without its layout, for opening client links.
+    pub(crate) fn without_layout(&self) -> Self {
+        Self { layout: None, ..self.clone() }
     }
 
     /// Sets the fingerprints of certificates whose links are refused. Fails if this identity's own certificate is

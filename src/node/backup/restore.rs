@@ -6,10 +6,10 @@
 
 use crate::data::id::hash64;
 use crate::node::control::ControlState;
-use crate::node::fence;
+use crate::node::{fence, serial};
 use crate::ring::layout::Layout;
 use crate::ring::record::Record;
-use crate::storage::{Batch, Space, Storage};
+use crate::storage::{Batch, Space, Storage, StoreError};
 use crate::wire::codec;
 
 /// The key of the store's ID in the `Meta` space.
@@ -41,11 +41,13 @@ pub(crate) fn restored_record(
 }
 
 /// Returns the batch that gives `store` the record of the restored cluster. It also deletes the store's ID, votes,
-/// fences and backup time, which describe the old cluster.
-pub(crate) fn restore_batch(store: &dyn Storage, record: Record) -> Batch {
+/// fences and backup time, which describe the old cluster. The checkpoints are of different moments, so no serial vote
+/// counts before the owners have compared them.
+pub(crate) fn restore_batch(store: &dyn Storage, record: Record) -> Result<Batch, StoreError> {
     let mut batch = ControlState::new(record).batch(store);
     batch.delete(Space::Meta, STORE_ID_KEY);
     batch.delete(Space::Meta, LAST_BACKUP_KEY);
     fence::delete_all(&mut batch);
-    batch
+    serial::distrust_votes(store, &mut batch)?;
+    Ok(batch)
 }

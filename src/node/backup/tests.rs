@@ -97,7 +97,7 @@ fn a_restore_replaces_the_identity_and_keeps_everything_else() {
     }
     store.commit(&turn.into_batch(), true).unwrap();
     let record = restored_record("backup", "restore", (4, 6), &layout);
-    store.commit(&restore_batch(&store, record.clone()), true).unwrap();
+    store.commit(&restore_batch(&store, record.clone()).unwrap(), true).unwrap();
 
     assert_eq!(ControlState::load(&store), Ok(Some(ControlState::new(record.clone()))));
     assert!(fence::inspect(&store).unwrap().is_empty());

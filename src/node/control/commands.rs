@@ -27,10 +27,10 @@ impl Control {
         command: Command,
         out: &mut ControlOutbox,
     ) -> Result<(), CommandError> {
-        if self.command.is_some() {
+        if self.command.is_some() || self.is_listening() {
             return Err(CommandError::Busy);
         }
-        if self.state.is_retired || !self.state.record.voters().any(|node| node == self.me) {
+        if self.has_stopped() || !self.state.record.voters().any(|node| node == self.me) {
             return Err(CommandError::NotAVoter);
         }
         if command == Command::Finalize && !self.state.record.reflects(&command) {

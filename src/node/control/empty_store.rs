@@ -6,7 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use super::Control;
+use super::{Control, ControlOutbox};
+use crate::ring::record::SNAPSHOTS_VERSION;
 
 impl Control {
     /// Sets whether this node's store is new, and has not been in contact with the cluster since its creation.
@@ -17,11 +18,16 @@ impl Control {
 
     /// Returns true if this node may serve keys under its record.
     pub(crate) fn knows_record(&self) -> bool {
-        self.without_record.as_ref().is_none_or(|members| members.len() * 2 > self.state.record.voters().count())
+        let is_majority = |members: &BTreeSet<_>| members.len() * 2 > self.state.record.voters().count();
+        !self.is_listening() && self.without_record.as_ref().is_none_or(is_majority)
     }
 
-    /// Records that a member runs an earlier release, which a cluster with policies would not admit.
-    pub(crate) fn meet_earlier_release(&mut self) {
-        self.without_record = None;
+    /// Records that a member runs an earlier release, whose newest cluster version is `version`.
+    pub(crate) fn meet_earlier_release(&mut self, version: u16, out: &mut ControlOutbox) {
+        // A cluster with policies admits no member below this version.
+        if version < SNAPSHOTS_VERSION {
+            self.without_record = None;
+        }
+        self.stop_founding(out);
     }
 }

@@ -16,6 +16,7 @@ mod empty_store;
 mod founding;
 mod paxos;
 mod proposer;
+mod sole_member;
 mod state;
 mod survey;
 #[cfg(test)]
@@ -31,6 +32,8 @@ use crate::wire::control::{ControlBody, ControlMessage, Vote};
 use commands::PendingCommand;
 pub(crate) use founding::FounderMark;
 use paxos::{Proposal, Quorum};
+use sole_member::Listening;
+pub(crate) use sole_member::{LISTEN_US, SupersededMark};
 pub(crate) use state::ControlState;
 use survey::Survey;
 
@@ -48,6 +51,9 @@ pub(crate) struct ControlOutbox {
     pub must_store: bool,
     /// True if the cluster has turned out not to be new, so that the [`FounderMark`] must be deleted.
     pub must_delete_founder_mark: bool,
+    /// The record of the cluster in whose place this node has served alone. The [`SupersededMark`] must be stored, and
+    /// the node must stop serving.
+    pub superseded_by: Option<Record>,
     pub sends: Vec<(NodeId, ControlMessage)>,
     /// The outcome of the operator command that was submitted last, or `None` if this call did not end a command.
     pub outcome: Option<Result<(), CommandError>>,
@@ -80,6 +86,10 @@ pub(crate) struct Control {
     salt: u64,
     /// While this node may have lost the cluster record, the members that are known to have none either.
     without_record: Option<BTreeSet<NodeId>>,
+    /// Set while this node, as the only member of its record, waits for former members to dial it.
+    listening: Option<Listening>,
+    /// True once this node has found that it served alone in place of a larger cluster.
+    is_superseded: bool,
     /// The `[layout]` section of this node's configuration, if it has one. It may have newer addresses than the record.
     configured: Option<Layout>,
     bug: InjectedBug,
@@ -106,6 +116,8 @@ impl Control {
             founders: None,
             salt: 0,
             without_record: None,
+            listening: None,
+            is_superseded: false,
             configured: None,
             bug,
         }
@@ -132,7 +144,8 @@ impl Control {
     /// Runs the timers. `up` lists the members that are up. `finished` is the epoch (revision of the cluster record)
     /// whose layout-change work all of this node's shards have finished and committed, if there is one.
     pub(crate) fn tick(&mut self, now_us: u64, up: BTreeSet<NodeId>, finished: Option<u64>, out: &mut ControlOutbox) {
-        if self.state.is_retired {
+        self.listen(now_us, out);
+        if self.has_stopped() || self.is_listening() {
             return;
         }
         self.up = up;
@@ -157,7 +170,7 @@ impl Control {
     /// Sends this node's epoch (the revision of its cluster record) and progress to a peer that has just connected, or
     /// whose messages show that it has another epoch. The node with the older record then receives the newer one.
     pub(crate) fn greet(&self, peer: NodeId, out: &mut ControlOutbox) {
-        if !self.state.is_retired {
+        if !self.has_stopped() {
             self.send(peer, ControlBody::Report { done: self.is_done() }, out);
         }
     }
@@ -171,14 +184,10 @@ impl Control {
         {
             members.insert(from);
         }
+        self.note_epoch(message.epoch);
         match message.body {
-            _ if self.state.is_retired => return,
-            ControlBody::Record(record) if record.epoch > epoch && self.is_of_this_cluster(&record) => {
-                // A sole voter decides its records itself. It learns one from a peer only if it has lost its store.
-                self.state.may_vote &= !self.state.record.voters().eq([self.me]);
-                self.install(now_us, *record, out);
-            }
-            ControlBody::Record(_) => {}
+            _ if self.has_stopped() => return,
+            ControlBody::Record(record) => self.take_record(now_us, from, *record, out),
             _ if message.epoch < epoch => self.send_record(from, out),
             _ if message.epoch > epoch => self.greet(from, out),
             _ if !self.state.record.is_active(from) => {}
@@ -212,9 +221,8 @@ impl Control {
         self.drive(now_us, out);
     }
 
-    fn is_of_this_cluster(&self, record: &Record) -> bool {
-        let own = &self.state.record;
-        record.origin == own.origin && record.layout.partitions == own.layout.partitions && record.is_valid()
+    fn has_stopped(&self) -> bool {
+        self.state.is_retired || self.is_superseded
     }
 
     /// Adopts a cluster record that Paxos has decided, and resets the voting state for the next one.
@@ -230,7 +238,7 @@ impl Control {
         out.must_store = true;
         self.done.clear();
         (self.survey, self.proposal, self.highest_round) = (None, None, 0);
-        (self.founders, self.without_record) = (None, None);
+        (self.founders, self.without_record, self.listening) = (None, None, None);
         (self.report_at_us, self.propose_at_us) = (now_us, now_us);
     }
 

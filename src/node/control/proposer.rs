@@ -38,7 +38,8 @@ impl Control {
     }
 
     fn can_vote(&self, quorum: &Quorum) -> bool {
-        !self.state.is_retired
+        !self.has_stopped()
+            && !self.is_listening()
             && match quorum {
                 Quorum::Majority => self.state.may_vote && self.state.record.voters().any(|node| node == self.me),
                 // A member that any survivor can reach is not lost.

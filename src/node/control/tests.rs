@@ -103,6 +103,93 @@ fn an_empty_store_waits_for_the_record_or_for_a_majority_without_one() {
 }
 
 #[test]
+fn only_a_release_without_policies_proves_that_an_empty_store_lacks_none() {
+    for (version, is_known) in [(5, true), (6, true), (7, false)] {
+        let first = ControlState::new(Record::first(layout(3, &NAMES)));
+        let mut control = Control::new(id("a"), first, 1, InjectedBug::None).with_empty_store(true);
+        control.meet_earlier_release(version, &mut ControlOutbox::default());
+        assert_eq!(control.knows_record(), is_known, "version {version}");
+    }
+}
+
+/// Returns node `a` with an empty store and a layout that lists only itself.
+fn emptied_sole_member(is_founder: bool) -> Control {
+    let control = Control::new(id("a"), ControlState::new(Record::first(layout(1, &["a"]))), 1, InjectedBug::None);
+    control.with_salt(9).with_founder_mark(is_founder).with_empty_store(true).with_listening(false)
+}
+
+/// Returns the record of a cluster that has grown from `a` to three members.
+fn grown(salt: u64) -> Record {
+    Record { epoch: 8, layout: layout(3, &NAMES), salt, ..finalized(1, &["a"]) }
+}
+
+fn wait(control: &mut Control, us: u64) {
+    for at in 0..us / TICK_US {
+        control.tick(at * TICK_US, BTreeSet::new(), None, &mut ControlOutbox::default());
+    }
+}
+
+/// Passes `record` to `control`, and returns true if it supersedes that node.
+fn offer(control: &mut Control, from: &str, record: &Record) -> bool {
+    let (mut out, body) = (ControlOutbox::default(), ControlBody::Record(Box::new(record.clone())));
+    control.handle(0, id(from), ControlMessage { epoch: record.epoch, body }, &mut out);
+    out.superseded_by.is_some()
+}
+
+#[test]
+fn an_emptied_sole_member_serves_and_decides_nothing_until_it_has_listened() {
+    let mut control = emptied_sole_member(true);
+    wait(&mut control, LISTEN_US - TICK_US);
+    assert!(!control.knows_record() && control.record().epoch == 0);
+    assert_eq!(control.submit(0, Command::Finalize, &mut ControlOutbox::default()), Err(CommandError::Busy));
+    wait(&mut control, TICK_US);
+    assert!(control.knows_record() && control.record().cluster_id() == Some(9));
+}
+
+#[test]
+fn a_listening_node_waits_for_an_announced_record_and_prefers_one_with_other_members() {
+    let outdated = Record { salt: 5, ..finalized(1, &["a"]) };
+    for has_grown in [false, true] {
+        let mut control = emptied_sole_member(true);
+        wait(&mut control, LISTEN_US - TICK_US);
+        let report = ControlMessage { epoch: 1, body: ControlBody::Report { done: false } };
+        control.handle(0, id("joiner"), report, &mut ControlOutbox::default());
+        wait(&mut control, LISTEN_US - TICK_US);
+        assert!(!offer(&mut control, "joiner", &outdated) && !control.knows_record());
+        assert!(!(has_grown && offer(&mut control, "b", &grown(5))));
+        wait(&mut control, LISTEN_US);
+        assert_eq!(*control.record(), if has_grown { grown(5) } else { outdated.clone() });
+    }
+}
+
+#[test]
+fn a_sole_member_that_has_served_stops_instead_of_joining_other_members() {
+    // The former cluster has another ID, was upgraded, or is the one from which an old copy of the disk stems.
+    for (is_founder, salt) in [(true, 5), (true, 0), (true, 9), (false, 5), (false, 0)] {
+        let mut control = emptied_sole_member(is_founder);
+        wait(&mut control, LISTEN_US);
+        let own = control.state().clone();
+        assert!(offer(&mut control, "b", &grown(salt)), "{is_founder} {salt}");
+        let mut out = ControlOutbox::default();
+        control.greet(id("b"), &mut out);
+        assert!(out.sends.is_empty() && *control.state() == own);
+    }
+    let mut control = emptied_sole_member(true);
+    wait(&mut control, LISTEN_US);
+    assert!(!offer(&mut control, "joiner", &grown(5)) && !offer(&mut control, "b", &Record { origin: 1, ..grown(5) }));
+    let mut restarted = Control::new(id("a"), control.state().clone(), 1, InjectedBug::None).with_listening(true);
+    assert!(!restarted.knows_record() && offer(&mut restarted, "b", &grown(5)));
+}
+
+#[test]
+fn no_member_adopts_the_record_of_another_cluster() {
+    let mut control = Control::new(id("b"), ControlState::new(grown(5)), 1, InjectedBug::None);
+    for salt in [0, 9] {
+        assert!(!offer(&mut control, "a", &Record { epoch: 99, ..grown(salt) }) && *control.record() == grown(5));
+    }
+}
+
+#[test]
 fn a_new_cluster_finalizes_itself_once_every_member_has_started() {
     let mut cluster = Cluster::default();
     for (name, version) in NAMES.into_iter().zip([FIRST_VERSION, FIRST_VERSION, LATEST_VERSION]) {

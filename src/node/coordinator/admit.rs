@@ -58,27 +58,18 @@ impl Coordinator {
         origin: Origin,
         request: Request,
     ) -> Result<(), StoreError> {
-        self.start(cx, origin, request, None)
+        self.start(cx, origin, request, None, None)
     }
 
-    /// Starts a request that has a session token or a maximum age.
-    pub(crate) fn handle_bounded_request(
+    /// Starts a request that may have a session token or a maximum age. `undecided` is the position of a serial write to
+    /// its key that this node has accepted and not applied.
+    pub(crate) fn start(
         &mut self,
         cx: &mut CoordinatorContext,
         origin: Origin,
         request: Request,
-        bounds: Bounds,
+        bounds: Option<Bounds>,
         undecided: Option<u64>,
-    ) -> Result<(), StoreError> {
-        self.start(cx, origin, request, Some(Bounded::new(bounds, undecided)))
-    }
-
-    fn start(
-        &mut self,
-        cx: &mut CoordinatorContext,
-        origin: Origin,
-        request: Request,
-        bounded: Option<Box<Bounded>>,
     ) -> Result<(), StoreError> {
         if let (Origin::Peer { node, ticket }, Some(op_id)) = (origin, request.op_id)
             && !self.forwards.first(node, ticket, op_id)
@@ -122,7 +113,8 @@ impl Coordinator {
             provisional: Provisional::default(),
             counter_reset: CounterReset::default(),
             unit: UnitRole { action, has_started: false },
-            bounded,
+            bounded: bounds.map(|bounds| Bounded::new(bounds, undecided)),
+            undecided,
             first_reply: None,
             stage: Stage::Starting,
             request,

@@ -12,7 +12,7 @@ use crate::data::mutation::{Delta, Effect, Mutation};
 use crate::data::object::Object;
 use crate::data::op::Reply;
 use crate::data::row::Row;
-use crate::node::replies::reply_lost;
+use crate::node::replies::{id_reused, reply_lost};
 use crate::node::types::facts::Found;
 use crate::node::types::traces::Traces;
 use crate::storage::StoreError;
@@ -39,6 +39,9 @@ impl Coordinator {
         cx.stats.add("duplicates_total", 1);
         running.receipt.duplicate = true;
         let request = &running.request;
+        if known.iter().any(|entry| entry.op_id == request.op_id && entry.key != request.key) {
+            return self.finish(cx, running, Err(id_reused()));
+        }
         let known = if hinted.as_ref().is_some_and(|hint| extends(hint, &known)) { Vec::new() } else { known };
         let hinted = hinted.filter(|_| known.is_empty());
         let traces = Traces::new(request.op_id, &known, hinted.as_ref());
@@ -105,14 +108,14 @@ impl Coordinator {
             }
         };
         self.release_key(cx, &mut running)?;
-        let reply = match told {
-            told if running.keeps_reply(cx) => {
-                running.want_first_reply(told);
-                // The stored reply takes the place of this one.
+        let reply = match (running.reply_keeping(cx), told) {
+            (Some(keeping), told) => {
+                running.want_first_reply(keeping, told);
+                // The first reply takes the place of this one.
                 Reply::Bool(true)
             }
-            Some(reply) => reply,
-            None => return self.finish(cx, running, Err(reply_lost())),
+            (None, Some(reply)) => reply,
+            (None, None) => return self.finish(cx, running, Err(reply_lost())),
         };
         // The write keeps its original timestamp, so that it stays earlier than the writes that followed it.
         self.replicate(cx, running, payload, reply, ROUNDS_MAX)

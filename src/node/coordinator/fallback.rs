@@ -150,7 +150,7 @@ impl Coordinator {
             cx.stats.add("stand_ins_asked_total", 1);
             replicating.acks.remove(node);
             if node != me {
-                self.send_stored_reply(cx, running, node, Role::StandInFor(owner));
+                self.send_first_reply(cx, running, node, Role::StandInFor(owner));
                 let body = Body::Replicate { ticket, delta: delta.clone(), role: Role::StandInFor(owner), sync };
                 self.send(cx, node, partition, body);
                 replicating.pending.insert(node, Some(owner));

@@ -1,141 +1,266 @@
-//! Gives a retry the reply of the first attempt, if the client chose the operation ID or the write hands out entries.
+//! Gives a retry the reply of the first attempt.
 //!
-//! The coordinator sends the reply (`node::replies`) just ahead of the write, to the same nodes, and waits for no
-//! acknowledgement of it. A link keeps that order, so a node that acknowledges the write normally has the reply too.
+//! The coordinator sends the reply (`node::replies`) beside the write, to the same nodes, and waits for no acknowledgement
+//! of it. A node that acknowledges the write therefore normally has the reply too.
 
 use std::sync::Arc;
+
+use bytes::Bytes;
 
 use super::node_set::NodeSet;
 use super::request::{InFlightRequest, Stage};
 use super::{Coordinator, CoordinatorContext};
-use crate::data::clock::Hlc;
-use crate::data::id::{Incarnation, NodeId};
+use crate::data::clock::{Hlc, Stamp};
+use crate::data::id::{Incarnation, NodeId, OpId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::op::Reply;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::replies::{NewestReply, StoredReply, reply_key, reply_lost};
+use crate::node::replies::{NewestReply, ReplyRow, StoredReply, id_reused, reply_lost};
 use crate::node::types::needs::Handling;
-use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::ring::record::{OUTCOMES_VERSION, SNAPSHOTS_VERSION};
 use crate::storage::StoreError;
+use crate::wire::levels::{LevelBody, LevelMessage, RecentReply};
 use crate::wire::message::{Body, Role, Rows, Scope, Ticket};
+
+/// The place in which the replicas keep the reply to a write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Keeping {
+    Row,
+    Memory,
+}
 
 /// A request's part in keeping the first reply.
 pub(super) enum FirstReply {
     /// The request is the first attempt that took effect, and this delta stores its reply.
     Stored(Arc<Delta>),
+    /// The request is the first attempt that took effect, and this message carries its reply.
+    Recent(Box<RecentReply>),
     /// The request is a duplicate. It looks the reply up once it has replicated the first attempt's effect.
     Wanted(Box<Recall>),
 }
 
-/// The search for a stored reply.
+/// The search for the first reply.
 pub(super) struct Recall {
+    keeping: Keeping,
     /// The reply as far as the log and the current rows show it.
     reconstructed: Option<Reply>,
     /// The nodes that answered the pre-read. The search waits for them, because a relocated write replaces its reply.
     witnesses: NodeSet,
     pub awaited: NodeSet,
+    /// The fingerprint of the request, if the reply has one to compare.
+    fingerprint: Option<u64>,
     found: NewestReply,
 }
 
+impl Recall {
+    /// Records the answer of the node `from` to a read of the reply's row. `rows` is `None` if the node has failed.
+    pub fn hear(&mut self, from: NodeId, rows: Option<Rows>) {
+        self.awaited.remove(from);
+        match rows {
+            Some(Rows::Held { rows, .. }) => self.found.add_rows(&rows),
+            Some(Rows::Hinted { deltas }) => self.found.add_hints(&deltas),
+            Some(Rows::Same) | None => {}
+        }
+    }
+}
+
 impl InFlightRequest {
-    /// Returns true if the reply to this write is stored. A plain `SET` has only one possible reply, and the leader of
-    /// serial commands stores their replies itself.
+    /// Returns where the reply to this write is kept, if it is. The leader of serial commands stores their replies itself.
     #[inline]
-    pub(super) fn keeps_reply(&self, cx: &CoordinatorContext) -> bool {
-        let may_repeat = || self.hold().is_none() && !(self.is_sole() && self.request.fresh);
-        (self.request.remember || self.needs.handling == Handling::HandsOut && may_repeat())
-            && (!self.needs.replaces() || self.needs.has_pre_read())
-            && cx.view.version() >= SNAPSHOTS_VERSION
+    pub(super) fn reply_keeping(&self, cx: &CoordinatorContext) -> Option<Keeping> {
+        let (request, version) = (&self.request, cx.view.version());
+        let is_only_attempt = self.is_sole() && request.fresh;
+        let (keeping, since) = if self.has_one_possible_reply() {
+            // Only a row shows that a client has used the ID before, for another write.
+            (request.remember && !request.fresh).then_some((Keeping::Row, OUTCOMES_VERSION))?
+        } else if request.remember
+            || self.needs.handling == Handling::HandsOut && self.hold().is_none() && !is_only_attempt
+        {
+            (Keeping::Row, SNAPSHOTS_VERSION)
+        } else {
+            // The node that drives a transaction may repeat one of its commands.
+            (!is_only_attempt || self.hold().is_some()).then_some((Keeping::Memory, OUTCOMES_VERSION))?
+        };
+        let is_kept = version >= since
+            && request.op_id.is_some()
             && cx.replica.incarnation != Incarnation::SERIAL
-            && cx.options.planted != InjectedBug::RepliesNotStored
+            && cx.options.planted != InjectedBug::RepliesNotStored;
+        is_kept.then_some(keeping)
+    }
+
+    /// Returns true for a plain `SET`.
+    fn has_one_possible_reply(&self) -> bool {
+        self.needs.replaces() && !self.needs.has_pre_read()
     }
 
     /// Marks the request as a duplicate whose reply must be looked up.
-    pub(super) fn want_first_reply(&mut self, reconstructed: Option<Reply>) {
+    pub(super) fn want_first_reply(&mut self, keeping: Keeping, reconstructed: Option<Reply>) {
         let mut witnesses = NodeSet::default();
         witnesses.extend(self.receipt.acks.iter().map(|ack| ack.node));
-        let recall = Recall { reconstructed, witnesses, awaited: NodeSet::default(), found: NewestReply::default() };
+        let (awaited, found) = Default::default();
+        let recall = Recall { keeping, reconstructed, witnesses, awaited, fingerprint: None, found };
         self.first_reply = Some(FirstReply::Wanted(Box::new(recall)));
     }
 }
 
 impl Coordinator {
-    /// Stores the reply to a write that is about to be replicated, and sends it to the holders of the partition.
-    pub(super) fn store_reply(
+    /// Keeps the reply to a write that is about to be replicated, and sends it to the holders of the partition. `round`
+    /// counts the earlier rounds of the write.
+    pub(super) fn keep_reply(
         &mut self,
         cx: &mut CoordinatorContext,
         running: &mut InFlightRequest,
+        keeping: Keeping,
         reply: &Reply,
+        round: u8,
     ) -> Result<(), StoreError> {
         let is_duplicate = matches!(running.first_reply, Some(FirstReply::Wanted(_)));
-        let Some(key) = reply_key(&running.request).filter(|_| !is_duplicate) else { return Ok(()) };
+        let Some(op_id) = running.request.op_id.filter(|_| !is_duplicate) else { return Ok(()) };
         let (view, options, now) = (cx.view, cx.options, cx.now);
-        let stored = StoredReply { result: Ok(reply.clone()), unchanged: false, place: None };
-        let delta = cx.replica.build_delta(cx.turn, now, &key, None, false, Hlc(0), |dots| {
-            stored.mutations(dots, &running.request, options, now.wall_ms)
-        })?;
-        if self.store_locally(cx, running, &delta, view.is_owner(running.partition, options.me))? {
-            running.first_reply = Some(FirstReply::Stored(Arc::new(delta)));
-            for node in view.holders(running.partition).filter(|node| *node != options.me && view.is_up(*node)) {
-                self.send_stored_reply(cx, running, node, Role::Owner);
+        let reply = StoredReply { result: Ok(reply.clone()), unchanged: false, place: None };
+        if keeping == Keeping::Memory {
+            let copy =
+                (Stamp { hlc: Hlc(round.into()), incarnation: cx.replica.incarnation }, reply.encode(None, options));
+            self.recent_replies.insert(op_id, copy.clone(), now.mono_us);
+            running.first_reply = Some(FirstReply::Recent(Box::new(RecentReply::Keep { op_id, copy })));
+        } else if let Some(row) = ReplyRow::of(&running.request, None, view) {
+            let delta = cx.replica.build_delta(cx.turn, now, &row.key, None, false, Hlc(0), |dots| {
+                row.mutations(&reply, dots, &running.request, options, now.wall_ms)
+            })?;
+            if !self.store_locally(cx, running, &delta, view.is_owner(running.partition, options.me))? {
+                return Ok(());
             }
+            running.first_reply = Some(FirstReply::Stored(Arc::new(delta)));
+        }
+        for node in view.holders(running.partition).filter(|node| *node != options.me && view.is_up(*node)) {
+            self.send_first_reply(cx, running, node, Role::Owner);
         }
         Ok(())
     }
 
-    /// Sends the request's stored reply, if it has one.
-    pub(super) fn send_stored_reply(
+    /// Sends the request's reply to a node that gets the write, if the reply is kept.
+    pub(super) fn send_first_reply(
         &mut self,
         cx: &mut CoordinatorContext,
         running: &InFlightRequest,
         to: NodeId,
         role: Role,
     ) {
-        if let Some(FirstReply::Stored(delta)) = &running.first_reply {
-            let body = Body::Replicate { ticket: self.ticket(), delta: delta.clone(), role, sync: false };
-            self.send(cx, to, running.partition, body);
+        match &running.first_reply {
+            Some(FirstReply::Stored(delta)) => {
+                let body = Body::Replicate { ticket: self.ticket(), delta: delta.clone(), role, sync: false };
+                self.send(cx, to, running.partition, body);
+            }
+            Some(FirstReply::Recent(message)) => self.send_recent(cx, to, running.partition, (**message).clone()),
+            Some(FirstReply::Wanted(_)) | None => {}
         }
     }
 
-    /// Asks the owners, and the fallback nodes of the pre-read, for the stored reply.
+    fn send_recent(&mut self, cx: &CoordinatorContext, to: NodeId, partition: Partition, message: RecentReply) {
+        self.level_sends.push((to, cx.view.epoch(), LevelMessage { partition, body: LevelBody::RecentReply(message) }));
+    }
+
+    pub(crate) fn handle_recent_reply(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        from: NodeId,
+        partition: Partition,
+        message: RecentReply,
+    ) -> Result<(), StoreError> {
+        match message {
+            RecentReply::Keep { op_id, copy } => self.recent_replies.insert(op_id, copy, cx.now.mono_us),
+            RecentReply::Ask { ticket, op_id } => {
+                let copy = self.recent_replies.get(op_id);
+                self.send_recent(cx, from, partition, RecentReply::Found { ticket, copy });
+            }
+            RecentReply::Found { ticket, copy } => return self.hear_recent(cx, from, ticket, copy),
+        }
+        Ok(())
+    }
+
+    fn hear_recent(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        from: NodeId,
+        ticket: Ticket,
+        copy: Option<(Stamp, Bytes)>,
+    ) -> Result<(), StoreError> {
+        let Some(mut running) = self.unpark(ticket) else { return Ok(()) };
+        match std::mem::replace(&mut running.stage, Stage::Starting) {
+            Stage::Recalling(mut recall) => {
+                recall.awaited.remove(from);
+                recall.found.add(copy);
+                return self.continue_recall(cx, ticket, running, recall);
+            }
+            stage => running.stage = stage,
+        }
+        self.park(ticket, running);
+        Ok(())
+    }
+
+    /// Asks the owners, and the fallback nodes of the pre-read, for the first reply.
     pub(super) fn recall_reply(
         &mut self,
         cx: &mut CoordinatorContext,
         mut running: Box<InFlightRequest>,
         mut recall: Box<Recall>,
     ) -> Result<(), StoreError> {
-        let Some(key) = reply_key(&running.request) else { return self.finish_recall(cx, running, *recall) };
+        let Some(op_id) = running.request.op_id else { return self.finish_recall(cx, running, *recall) };
         let (me, partition, ticket) = (cx.options.me, running.partition, self.ticket());
-        recall.found.add_hints(&cx.hints.of_key(cx.turn, partition, &key)?);
-        if cx.view.is_owner(partition, me) {
-            recall.found.add_rows(&cx.replica.read(cx.turn, &key, &Scope::Text)?);
-        }
-        let nodes = cx.view.owners(partition).chain(recall.witnesses.iter());
-        recall.awaited.extend(nodes.filter(|node| *node != me && cx.view.is_up(*node)));
-        for node in recall.awaited.iter() {
-            let body = Body::Read { ticket, key: key.clone(), scope: Scope::Text, digest: None, op_id: None };
-            self.send(cx, node, partition, body);
+        // The first attempt of a plain `SET` seldom stores a reply, and its retry must not wait for a silent owner.
+        let owners = cx.view.owners(partition).filter(|_| !running.has_one_possible_reply());
+        recall.awaited.extend(owners.chain(recall.witnesses.iter()).filter(|node| *node != me && cx.view.is_up(*node)));
+        match recall.keeping {
+            Keeping::Row => self.ask_for_row(cx, ticket, &running, &mut recall)?,
+            Keeping::Memory => self.ask_memories(cx, ticket, partition, op_id, &mut recall),
         }
         running.asked_us = cx.now.mono_us;
         running.wake_us = cx.now.mono_us + running.remaining_us(cx) / 2;
-        self.continue_recall(cx, ticket, running, recall, (me, None))
+        self.continue_recall(cx, ticket, running, recall)
     }
 
-    /// Continues the search after the node `from` has sent its `rows`, or has failed to.
+    fn ask_for_row(
+        &mut self,
+        cx: &mut CoordinatorContext,
+        ticket: Ticket,
+        running: &InFlightRequest,
+        recall: &mut Recall,
+    ) -> Result<(), StoreError> {
+        let Some(ReplyRow { key, fingerprint }) = ReplyRow::of(&running.request, None, cx.view) else { return Ok(()) };
+        recall.fingerprint = fingerprint;
+        recall.found.add_hints(&cx.hints.of_key(cx.turn, running.partition, &key)?);
+        if cx.view.is_owner(running.partition, cx.options.me) {
+            recall.found.add_rows(&cx.replica.read(cx.turn, &key, &Scope::Text)?);
+        }
+        for node in recall.awaited.iter() {
+            let body = Body::Read { ticket, key: key.clone(), scope: Scope::Text, digest: None, op_id: None };
+            self.send(cx, node, running.partition, body);
+        }
+        Ok(())
+    }
+
+    fn ask_memories(
+        &mut self,
+        cx: &CoordinatorContext,
+        ticket: Ticket,
+        partition: Partition,
+        op_id: OpId,
+        recall: &mut Recall,
+    ) {
+        recall.found.add(self.recent_replies.get(op_id));
+        for node in recall.awaited.iter() {
+            self.send_recent(cx, node, partition, RecentReply::Ask { ticket, op_id });
+        }
+    }
+
+    /// Ends the search, unless a node whose answer matters has yet to give it.
     pub(super) fn continue_recall(
         &mut self,
         cx: &mut CoordinatorContext,
         ticket: Ticket,
         mut running: Box<InFlightRequest>,
-        mut recall: Box<Recall>,
-        (from, rows): (NodeId, Option<Rows>),
+        recall: Box<Recall>,
     ) -> Result<(), StoreError> {
-        recall.awaited.remove(from);
-        match rows {
-            Some(Rows::Held { rows, .. }) => recall.found.add_rows(&rows),
-            Some(Rows::Hinted { deltas }) => recall.found.add_hints(&deltas),
-            Some(Rows::Same) | None => {}
-        }
         if !recall.awaited.iter().any(|node| recall.found.is_missing() || recall.witnesses.contains(node)) {
             return self.finish_recall(cx, running, *recall);
         }
@@ -149,12 +274,19 @@ impl Coordinator {
         &mut self,
         cx: &mut CoordinatorContext,
         running: Box<InFlightRequest>,
-        Recall { reconstructed, found, .. }: Recall,
+        Recall { reconstructed, fingerprint, found, .. }: Recall,
     ) -> Result<(), StoreError> {
         // The log shows whether a condition held and which members a pop took. It shows no earlier value or count.
-        let is_exact = |reply: &Reply| matches!(reply, Reply::Bool(_) | Reply::Members(_) | Reply::Pairs(_));
-        let exact = reconstructed.filter(|reply| running.needs.is_conditional() && is_exact(reply));
-        let result = found.decode().and_then(|stored| stored.result.ok()).or(exact).ok_or_else(reply_lost);
+        let is_exact = |reply: &Reply| {
+            running.has_one_possible_reply()
+                || running.needs.is_conditional()
+                    && matches!(reply, Reply::Bool(_) | Reply::Members(_) | Reply::Pairs(_))
+        };
+        let result = match found.decode(fingerprint).map(|first| first.result) {
+            Some(Ok(reply)) => Ok(reply),
+            Some(Err(error)) if error == id_reused() => Err(error),
+            _ => reconstructed.filter(is_exact).ok_or_else(reply_lost),
+        };
         self.finish(cx, running, result)
     }
 }

@@ -21,7 +21,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::read;
 use crate::node::types::facts::Reach;
 use crate::node::types::needs::Handling;
-use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::ring::record::{OUTCOMES_VERSION, SNAPSHOTS_VERSION};
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Reading, Refusal, Rows, Scope, Ticket};
 
@@ -31,7 +31,8 @@ impl Coordinator {
         cx: &mut CoordinatorContext,
         running: Box<InFlightRequest>,
     ) -> Result<(), StoreError> {
-        let Some(mut running) = self.pass_unit_lock(cx, running)? else { return Ok(()) };
+        let Some(running) = self.pass_unit_lock(cx, running)? else { return Ok(()) };
+        let Some(mut running) = self.pass_decision(cx, running)? else { return Ok(()) };
         let coverage = if running.bounded.is_some() { self.apply_bounds(cx, &mut running)? } else { Coverage::Local };
         let demand = match coverage {
             Coverage::Local => None,
@@ -86,7 +87,8 @@ impl Coordinator {
             find_prior_attempt && meets && meets_quorums && cx.options.planted != InjectedBug::StampedAgainLate;
         let (mut acks, mut bootstrapping) = (NodeMap::default(), NodeMap::default());
         if owner {
-            let novice = is_lagging || cx.replica.is_bootstrapping(cx.turn, partition)?;
+            let novice =
+                is_lagging || running.undecided.is_some() || cx.replica.is_bootstrapping(cx.turn, partition)?;
             let own = if novice { &mut bootstrapping } else { &mut acks };
             own.insert(me, ack(cx, me, None, false));
         }
@@ -328,7 +330,7 @@ impl Coordinator {
         // forwarding node has had the write applied elsewhere, and a removal would then see entries that must stay.
         let op_id = running.request.op_id.filter(|_| !running.needs.is_read());
         let body = Body::Read { ticket, key: running.request.key.clone(), scope: scope.clone(), digest, op_id };
-        if running.needs_majority_writes() {
+        if running.needs_majority_writes() && cx.view.version() < OUTCOMES_VERSION {
             return self.send_decided_read(cx, to, running.partition, body);
         }
         self.send(cx, to, running.partition, body);
@@ -488,9 +490,9 @@ impl Coordinator {
         let Some(mut running) = self.unpark(ticket) else { return Ok(()) };
         let mut reads = match std::mem::replace(&mut running.stage, Stage::Starting) {
             Stage::Reading(reads) => reads,
-            Stage::Recalling(recall) => {
-                let rows = result.ok().map(|reading| reading.rows);
-                return self.continue_recall(cx, ticket, running, recall, (from, rows));
+            Stage::Recalling(mut recall) => {
+                recall.hear(from, result.ok().map(|reading| reading.rows));
+                return self.continue_recall(cx, ticket, running, recall);
             }
             _ => {
                 self.park(ticket, running);

@@ -24,6 +24,7 @@ mod admit;
 mod bounds;
 mod counter_dedup;
 mod counter_reset;
+mod decision;
 mod duplicate;
 mod errors;
 mod expiry;
@@ -70,6 +71,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{Outbox, RequestTicket, ShardOptions, Stats, Traffic};
 use crate::node::read_repair::RepairQueue;
 use crate::node::replica::{Replica, Turn};
+use crate::node::replies::RecentReplies;
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::levels::LevelMessage;
@@ -161,9 +163,12 @@ pub struct Coordinator {
     busy: BTreeMap<Key, VecDeque<Ticket>>,
     /// The keys that transactions and scripts hold or wait for.
     units: UnitLocks,
+    /// The requests that wait for the decision about a serial write to their key.
+    awaiting_decisions: Vec<Ticket>,
     peers: PeerLatency,
     next: Ticket,
     forwards: ForwardDedup,
+    recent_replies: RecentReplies,
     phase_loop: ranges::PhaseLoop,
     /// Rises with every change of the cluster view, from a start that differs in each process.
     pub(super) view_number: u64,
@@ -188,9 +193,11 @@ impl Coordinator {
             wakes: BTreeSet::new(),
             busy: BTreeMap::new(),
             units: UnitLocks::default(),
+            awaiting_decisions: Vec::new(),
             peers: PeerLatency::default(),
             next: first,
             forwards: ForwardDedup::default(),
+            recent_replies: RecentReplies::default(),
             phase_loop: Default::default(),
             view_number: first,
             leaning: ProvisionalWrites::default(),

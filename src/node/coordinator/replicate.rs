@@ -46,8 +46,8 @@ impl Coordinator {
         if running.bounded.is_some() {
             running.note_written(cx, &payload);
         }
-        if running.keeps_reply(cx) {
-            self.store_reply(cx, &mut running, &reply)?;
+        if let Some(keeping) = running.reply_keeping(cx) {
+            self.keep_reply(cx, &mut running, keeping, &reply, rounds)?;
         }
         let me = cx.options.me;
         let partition = running.partition;

@@ -67,6 +67,8 @@ pub struct InFlightRequest {
     pub unit: UnitRole,
     /// Set if the request has a session token or a maximum age.
     pub(super) bounded: Option<Box<Bounded>>,
+    /// The position of a serial write to the key that this node had accepted when the request began, until it is decided.
+    pub(super) undecided: Option<u64>,
     pub(super) first_reply: Option<FirstReply>,
     pub stage: Stage,
 }
@@ -255,7 +257,7 @@ pub enum Stage {
     AwaitingUnit {
         place_us: u64,
     },
-    /// The request waits until this node's clock has reached the time of its session token.
+    /// The request waits until this node's clock has reached the time of its session token, or for a serial decision.
     AwaitingClock,
     Forwarded {
         to: NodeId,
@@ -264,7 +266,7 @@ pub enum Stage {
     Reading(Box<ReadPhase>),
     Deduplicating(Box<CounterDedup>),
     Replicating(Box<Replicating>),
-    /// A duplicate waits for the stored reply of its first attempt.
+    /// A duplicate waits for the reply of its first attempt.
     Recalling(Box<Recall>),
 }
 

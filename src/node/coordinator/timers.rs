@@ -216,7 +216,10 @@ impl Coordinator {
                     self.ask_or_wait(cx, ticket, running, reads)?;
                 }
                 Stage::Deduplicating(dedup) => self.skip_dedup_owner(cx, ticket, running, dedup, node)?,
-                Stage::Recalling(recall) => self.continue_recall(cx, ticket, running, recall, (node, None))?,
+                Stage::Recalling(mut recall) => {
+                    recall.hear(node, None);
+                    self.continue_recall(cx, ticket, running, recall)?;
+                }
                 Stage::Replicating(mut replicating) => {
                     // The node may or may not have stored the write, so a fallback node takes its place. The node is
                     // not asked again for another owner, because its first reply could be mistaken for the second.

@@ -114,7 +114,7 @@ impl Replica {
             state.newest = state.newest.max(delta.made);
             if let Some(op_id) = delta.op_id {
                 let known = Known { dot: mutation.dot, tally: mutation.adds_to_a_tally() };
-                self.recent.insert(op_id, known, now.mono_us);
+                self.recent.record(op_id, partition, known, now.mono_us);
             }
         }
         let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded above");

@@ -783,7 +783,7 @@ pub(super) fn note_parts(note: &[u8]) -> Option<(u64, &[u8])> {
 }
 
 /// Returns the GC watermark that [`Replica::agree`] has stored.
-pub(super) fn agreed(turn: &Turn, partition: Partition) -> Result<Hlc, StoreError> {
+pub(crate) fn agreed(turn: &Turn, partition: Partition) -> Result<Hlc, StoreError> {
     let held = turn.get(Space::Meta, &tagged(b'c', partition))?;
     Ok(Hlc(held.and_then(|held| Some(u64::from_be_bytes(held[..].try_into().ok()?))).unwrap_or(0)))
 }

@@ -32,7 +32,8 @@ impl Replica {
         if self.planted == InjectedBug::OperationsForgotten {
             return Ok(None);
         }
-        if let Some(known) = self.recent.get(op_id) {
+        // A write to another partition under the same ID is another operation.
+        if let Some((_, known)) = self.recent.find(op_id).filter(|(applied_in, _)| *applied_in == partition) {
             return Ok(Some(known));
         }
         match turn.get(Space::Meta, &op_key(partition, op_id))? {
@@ -149,7 +150,7 @@ impl Replica {
         {
             known = before;
         }
-        self.recent.insert(op_id, known, now.mono_us);
+        self.recent.record(op_id, partition, known, now.mono_us);
         if entry.remember {
             turn.put(Space::Meta, op_key(partition, op_id), codec::encode(&known));
             let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded by every caller");

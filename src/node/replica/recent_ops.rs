@@ -8,7 +8,7 @@ use std::collections::{HashMap, VecDeque}; // lookup only
 use serde::{Deserialize, Serialize};
 
 use super::object_cache::Seeded;
-use crate::data::id::{Dot, OpId};
+use crate::data::id::{Dot, OpId, Partition};
 
 /// The number of operation IDs in one generation (one hash table) of the cache. A hash table reallocates when more than
 /// 7/8 full, so this is the most that 4,096 slots can hold.
@@ -29,8 +29,16 @@ pub struct Known {
     pub tally: bool,
 }
 
+/// A [`Known`] with the partition of its dot, which fits in its padding.
+#[derive(Clone, Copy)]
+struct Entry {
+    dot: Dot,
+    tally: bool,
+    partition: Partition,
+}
+
 struct Generation {
-    known: HashMap<OpId, Known, Seeded>, // lookup only
+    known: HashMap<OpId, Entry, Seeded>, // lookup only
     /// The monotonic time at which an operation ID was last inserted into this table, in microseconds.
     last_us: u64,
     /// The earliest creation time embedded in this table's operation IDs, in Unix milliseconds. `newest_ms` is the
@@ -73,16 +81,28 @@ impl RecentOps {
     }
 
     pub fn get(&self, op_id: OpId) -> Option<Known> {
-        let mut asked = self.generations.iter().take(self.reach(op_id)).filter(|generation| generation.may_have(op_id));
-        asked.find_map(|generation| generation.known.get(&op_id)).copied()
+        self.find(op_id).map(|(_, known)| known)
     }
 
+    /// Returns the record of an operation, and the partition in which it was applied.
+    pub(super) fn find(&self, op_id: OpId) -> Option<(Partition, Known)> {
+        let mut asked = self.generations.iter().take(self.reach(op_id)).filter(|generation| generation.may_have(op_id));
+        let Entry { dot, tally, partition } = *asked.find_map(|generation| generation.known.get(&op_id))?;
+        Some((partition, Known { dot, tally }))
+    }
+
+    /// Records an operation of the first partition.
     pub fn insert(&mut self, op_id: OpId, known: Known, at_us: u64) {
+        self.record(op_id, Partition(0), known, at_us);
+    }
+
+    pub(super) fn record(&mut self, op_id: OpId, partition: Partition, Known { dot, tally }: Known, at_us: u64) {
+        let known = Entry { dot, tally, partition };
         let reach = self.reach(op_id);
         let mut asked = self.generations.iter_mut().take(reach).filter(|generation| generation.may_have(op_id));
         if let Some(held) = asked.find_map(|generation| generation.known.get_mut(&op_id)) {
             // If an increment exists both as a retry row and in a tally, keep the record of the tally.
-            if known.tally && !held.tally {
+            if known.tally && !held.tally && held.partition == partition {
                 *held = known;
             }
             return;

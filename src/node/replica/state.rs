@@ -163,7 +163,7 @@ impl Replica {
                     state.log_entries += 1;
                     bytes += (key.len() + value.len()) as u64;
                     if let Some(op_id) = entry.op_id {
-                        recent.insert(op_id, Known { dot, tally: entry.tally }, now_us);
+                        recent.record(op_id, partition, Known { dot, tally: entry.tally }, now_us);
                     }
                 }
                 (None, _) => failure = Some(corrupt("a log key")),

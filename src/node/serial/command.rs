@@ -36,6 +36,8 @@ pub(super) struct Command {
     pub origin: Origin,
     pub partition: Partition,
     pub task: Task,
+    /// The time from which the command's sender counts TTLs, by the sender's clock.
+    pub sender_ms: u64,
     started_us: u64,
     pub deadline_us: u64,
     /// The nodes that have passed the command on, beginning with the one that received it from the client.
@@ -54,6 +56,7 @@ impl Command {
         Self {
             origin,
             partition,
+            sender_ms: super::time::sender_time_ms(&task, cx.now.wall_ms),
             task,
             started_us: cx.now.mono_us,
             deadline_us: cx.now.mono_us + timeout_us.min(cx.options.settle_us),

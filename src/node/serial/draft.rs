@@ -6,18 +6,21 @@
 use std::sync::{Arc, OnceLock};
 
 use super::SerialContext;
-use crate::data::clock::Now;
+use super::time::{Clocks, serial_time_ms};
+use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::consistency::{Consistency, Receipt};
 use crate::data::id::{Incarnation, Partition};
 use crate::data::mutation::{Delta, Effect, Mutation};
+use crate::data::object::Object;
 use crate::data::op::{Key, Op, Reply, Request, RequestError, Response};
 use crate::data::path::Path;
 use crate::data::row::{Deadline, Generation, Put, Row};
 use crate::node::coordinator::{Coordinator, CoordinatorContext, Origin, check_op_id};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{Outbox, Stats};
+use crate::node::replica::gc::agreed;
 use crate::node::replica::{Replica, Turn};
-use crate::node::replies::{StoredReply, reply_key, reply_lost};
+use crate::node::replies::{ReplyRow, StoredReply, reply_lost};
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::Record;
 use crate::ring::view::View;
@@ -25,9 +28,8 @@ use crate::storage::{Buffered, Space, StoreError};
 use crate::wire::message::Scope;
 use crate::wire::serial::{Answer, Call, Place};
 
-/// A leader whose clock is further than this behind the partition's time assumes that the clocks were corrected, and
-/// uses its own. Otherwise every new lease would count as expired until the clocks caught up.
-const CLOCK_STEP_MS: u64 = 5_000;
+/// The expiry that marks a TTL generation as ended by every clock.
+const ENDED_MS: u64 = 0;
 /// A message has room for a reply of this size even beside the largest write.
 const SMALL_REPLY_BYTES: usize = 1_024;
 
@@ -61,10 +63,6 @@ pub(super) struct Draft {
     position: u64,
     /// The time at which all commands of the draft evaluate expiry.
     pub time_ms: u64,
-    /// The time of the last chosen proposal. Every later leader will see the expiries up to then.
-    chosen_ms: u64,
-    /// True if an answer rests on more than the voters are known to store.
-    needs_votes: bool,
     /// True if a command was the retry of a write that changed data.
     repeats_write: bool,
 }
@@ -78,8 +76,6 @@ impl Draft {
         position: u64,
         chosen_ms: u64,
     ) -> Result<Self, StoreError> {
-        let wall_ms = cx.now.wall_ms;
-        let follows = chosen_ms <= wall_ms + CLOCK_STEP_MS && !cx.has_bug(InjectedBug::ExpiryByLocalClock);
         Ok(Self {
             partition,
             view: solo.get(cx),
@@ -89,16 +85,14 @@ impl Draft {
             deltas: Vec::new(),
             bytes: 0,
             position,
-            time_ms: if follows { wall_ms.max(chosen_ms) } else { wall_ms },
-            chosen_ms,
-            needs_votes: false,
+            time_ms: serial_time_ms(cx, chosen_ms),
             repeats_write: false,
         })
     }
 
     /// Returns true if the draft's answers hold only once a majority has accepted it.
     pub fn must_be_chosen(&self) -> bool {
-        self.needs_votes || self.repeats_write || !self.deltas.is_empty()
+        self.repeats_write || !self.deltas.is_empty()
     }
 
     fn place(&self) -> Place {
@@ -122,12 +116,13 @@ impl Draft {
         Answer { response: Response { result, receipt }, place: place.or(Some(self.place())) }
     }
 
-    /// Runs a client's command, unless it is the retry of one that has run.
-    pub fn run(&mut self, cx: &mut SerialContext, call: &Call) -> Result<Answer, StoreError> {
+    /// Runs a client's command, unless it is the retry of one that has run. `sender_ms` is the time from which its sender
+    /// counts TTLs.
+    pub fn run(&mut self, cx: &mut SerialContext, call: &Call, sender_ms: u64) -> Result<Answer, StoreError> {
         let request = &call.request;
-        let reply_key = call.stores_reply.then(|| reply_key(request)).flatten();
-        if let Some((key, op_id)) = reply_key.clone().zip(request.op_id) {
-            let mut first = StoredReply::decode(&self.execute(cx, Request::new(key, Op::Get))?);
+        let row = call.stores_reply.then(|| ReplyRow::of(request, call.if_equal.as_ref(), cx.view)).flatten();
+        if let Some((row, op_id)) = row.as_ref().zip(request.op_id) {
+            let mut first = row.read(&self.execute(cx, Request::new(row.key.clone(), Op::Get))?);
             if first.is_none() && cx.replica.known_op(cx.turn, self.partition, op_id)?.is_some() {
                 first = Some(StoredReply { result: Err(reply_lost()), unchanged: true, place: None });
             }
@@ -144,17 +139,19 @@ impl Draft {
             return Ok(Answer { response: Response { result: Err(error), receipt }, place: None });
         }
         let (before, bytes_before) = (self.position, self.bytes);
-        let result = self.execute_if_equal(cx, call)?;
-        self.review_expiry(cx, &request.key, self.position > before)?;
+        let clocks = Clocks::new(cx, sender_ms, self.time_ms);
+        let mut result = self.execute_if_equal(cx, call, clocks)?;
+        result.iter_mut().for_each(|reply| clocks.to_sender(reply));
         let unchanged = self.position == before && !request.op.is_read();
+        self.review_expiry(cx, &request.key, self.position > before)?;
         let reply = StoredReply { result, unchanged, place: Some(self.place()) };
         // A key that is too large is deleted in pages, of which the last may carry the same ID.
-        if let Some(key) = reply_key.filter(|_| !matches!(reply.result, Err(RequestError::CollectionTooLarge { .. }))) {
+        if let Some(row) = row.filter(|_| !matches!(reply.result, Err(RequestError::CollectionTooLarge { .. }))) {
             // If the reply is too large for a value or for the proposal, a retry is still recognized by its operation ID.
-            let store = reply.store(request, cx.options, self.time_ms);
+            let store = row.store(&reply, request, cx.options, self.time_ms);
             let room = cx.proposal_bytes_max().saturating_sub(self.bytes - bytes_before).max(SMALL_REPLY_BYTES);
             if matches!(&store, Op::Set { value, .. } if value.len() <= room) {
-                let _ = self.execute(cx, Request::new(key, store))?;
+                let _ = self.execute(cx, Request::new(row.key, store))?;
             }
         }
         Ok(self.answer(reply, false))
@@ -165,7 +162,12 @@ impl Draft {
         Ok(self.execute(cx, Request::new(key.clone(), Op::Exists))? == Ok(Reply::Bool(true)))
     }
 
-    fn execute_if_equal(&mut self, cx: &SerialContext, call: &Call) -> Result<Result<Reply, RequestError>, StoreError> {
+    fn execute_if_equal(
+        &mut self,
+        cx: &SerialContext,
+        call: &Call,
+        clocks: Clocks,
+    ) -> Result<Result<Reply, RequestError>, StoreError> {
         if let (Some(_), Op::Set { old, .. }) = (&call.if_equal, &call.request.op) {
             match self.execute(cx, Request::new(call.request.key.clone(), Op::Get))? {
                 Ok(Reply::Value(value)) if value == call.if_equal => {}
@@ -173,7 +175,9 @@ impl Draft {
                 other => return Ok(other.map(|_| Reply::Bool(false))),
             }
         }
-        self.execute(cx, call.request.clone())
+        let mut request = call.request.clone();
+        clocks.to_serial(&mut request.op);
+        self.execute(cx, request)
     }
 
     fn execute(&mut self, cx: &SerialContext, request: Request) -> Result<Result<Reply, RequestError>, StoreError> {
@@ -198,32 +202,41 @@ impl Draft {
         Ok(out.replies.pop().map_or_else(unfinished, |(_, response)| response.result))
     }
 
-    /// Makes sure that later leaders agree with the way in which a command has judged the expiry of `key`.
+    /// Makes sure that all later commands agree with the way in which a command has judged the expiry of `key`.
     fn review_expiry(&mut self, cx: &SerialContext, key: &Key, has_written: bool) -> Result<(), StoreError> {
         if self.fork.loaded(self.partition).is_none_or(|state| !state.ends) {
             return Ok(());
         }
         self.with_fork(cx, |draft, turn, now| {
-            for (path, row) in draft.fork.read(turn, key, &Scope::Text)? {
-                let at_ms = match &row {
-                    Row::Register(register) => register.deadline_ms,
-                    Row::Deadline(deadline) => deadline.at_ms,
-                    _ => None,
+            let object = Object::new(draft.fork.read(turn, key, &Scope::Text)?);
+            for (life, stamp, at_ms) in expiries(&object) {
+                let (at_ms, keeps_place) = match at_ms {
+                    // A slower clock would revive the generation.
+                    Some(at_ms) if ENDED_MS < at_ms && at_ms <= now.wall_ms => {
+                        // The GC watermark keeps it expired too, and garbage collection may be reopening it.
+                        let is_closing = life == Generation(0) && {
+                            let floor = agreed(turn, draft.partition)?;
+                            stamp.hlc < floor && at_ms < floor.wall_ms()
+                        };
+                        if is_closing || cx.has_bug(InjectedBug::ExpiryByLocalClock) {
+                            continue;
+                        }
+                        (Some(ENDED_MS), true)
+                    }
+                    // Garbage collection has reopened generation 0 by a plain write. A leader that lacked that write
+                    // would take the new entries for expired, so the draft repeats it.
+                    None if has_written && life == Generation(0) && stamp.incarnation != Incarnation::SERIAL => {
+                        (None, false)
+                    }
+                    _ => continue,
                 };
-                // A leader with a slower clock would revive the value, unless the voters store the draft's time.
-                draft.needs_votes |= at_ms.is_some_and(|at_ms| draft.chosen_ms < at_ms && at_ms <= now.wall_ms);
-                // Garbage collection has reopened generation 0 by a plain write. A leader that lacked that write would
-                // take the new entries for expired, so the draft repeats it.
-                if let Row::Deadline(Deadline { dot, stamp, at_ms: None }) = row
-                    && has_written
-                    && dot.incarnation != Incarnation::SERIAL
-                    && path == Path::deadline(Generation(0))
-                {
-                    draft.fork.build_and_apply(turn, now, key, None, false, stamp.hlc, |mint| {
-                        let put = Some(Put::Deadline { stamp: mint.stamp, at_ms: None });
-                        vec![Mutation { dot: mint.dot(), effects: vec![Effect { path, removes: Vec::new(), put }] }]
-                    })?;
-                }
+                draft.fork.build_and_apply(turn, now, key, None, false, stamp.hlc, |mint| {
+                    // The end replaces only the expiry that has passed, and not a later one that a plain write has set.
+                    let stamp =
+                        if keeps_place { Stamp { hlc: Hlc(stamp.hlc.0 + 1), ..mint.stamp } } else { mint.stamp };
+                    let (path, put) = (Path::deadline(life), Some(Put::Deadline { stamp, at_ms }));
+                    vec![Mutation { dot: mint.dot(), effects: vec![Effect { path, removes: Vec::new(), put }] }]
+                })?;
             }
             Ok(())
         })
@@ -249,4 +262,16 @@ impl Draft {
         );
         Ok(())
     }
+}
+
+/// Returns each TTL generation whose expiry `object` stores, with the timestamp and the value of that expiry.
+fn expiries(object: &Object) -> impl Iterator<Item = (Generation, Stamp, Option<u64>)> {
+    object.rows.iter().filter_map(|(path, row)| match row {
+        Row::Deadline(Deadline { stamp, at_ms, .. }) => Some((path.life()?, *stamp, *at_ms)),
+        Row::Register(register) if !object.rows.contains_key(&Path::deadline(register.life)) => {
+            let at_ms = object.deadline_of(register.life, register.deadline_ms)?;
+            Some((register.life, register.stamp, Some(at_ms)))
+        }
+        _ => None,
+    })
 }

@@ -287,7 +287,7 @@ impl Leader {
     /// Reacts to a higher ballot at this node's voter or at another.
     fn review_rivals(&mut self, cx: &SerialContext, seat: &Seat) -> Option<Successor> {
         let promised = seat.voter.vote.promised;
-        if !seat.voter.is_trusted || self.ballot.is_some() && promised != self.ballot {
+        if !seat.voter.may_vote() || self.ballot.is_some() && promised != self.ballot {
             return Some(Successor(promised.map(|ballot| ballot.node)));
         }
         // One objection does not stop work that has, or may still get, a majority without the objector.
@@ -358,7 +358,7 @@ impl Leader {
         {
             let earlier = draft.deltas.len();
             let answer = match &command.task {
-                Task::Single(call) => draft.run(cx, call)?,
+                Task::Single(call) => draft.run(cx, call, command.sender_ms)?,
                 Task::Settle => {
                     self.must_propose = true;
                     draft.verdict(true)

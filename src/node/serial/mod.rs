@@ -14,9 +14,10 @@
 //! | `route`, `peers` | bring a command to the leader, past nodes that do not answer |
 //! | `leader`, `election`, `unit` | turn commands and transactions into proposals |
 //! | `draft` | runs commands on a fork of the replica |
+//! | `time` | gives the serial time, and counts TTLs from it |
 //! | `poll` | asks the voters and counts their answers |
 //! | `voter` | promises, accepts and applies |
-//! | `recover` | copies votes to an owner that is new or may have lost its own |
+//! | `recover` | copies votes to an owner that is new, has restarted or has lost its own |
 
 mod admit;
 mod command;
@@ -28,16 +29,17 @@ mod peers;
 mod poll;
 mod recover;
 mod route;
+mod time;
 mod unit;
 mod voter;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::io::{Outbox, RequestTicket, ShardOptions};
-use super::replica::Turn;
+use super::replica::{Replica, Turn};
 use super::shard::LevelOutbox;
 use crate::data::clock::Hlc;
-use crate::data::id::{NodeId, Partition};
+use crate::data::id::{Incarnation, NodeId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::op::{Key, RequestError};
 use crate::ring::view::View;
@@ -45,15 +47,14 @@ use crate::storage::StoreError;
 use crate::wire::message::Ticket;
 use crate::wire::serial::SerialBody;
 pub(crate) use admit::applies;
-use command::Command;
 pub(crate) use context::SerialContext;
 use draft::SoloView;
 use leader::{Leader, Seat};
 use peers::Peers;
 use recover::Inquiry;
 use route::Router;
-use voter::Voter;
-pub(crate) use voter::inspect_vote;
+use voter::{Trust, Voter};
+pub(crate) use voter::{distrust_votes, inspect_vote};
 
 /// The origin of a peer's message.
 #[derive(Clone, Copy)]
@@ -105,7 +106,8 @@ impl Serial {
             solo: SoloView::default(),
             next: first,
         };
-        serial.plan_inquiries(options, view, options.tail_lost, turn);
+        let trust = if options.tail_lost { Trust::Unchecked } else { Trust::Full };
+        serial.plan_inquiries(options, view, trust, turn);
         Ok(serial)
     }
 
@@ -152,10 +154,31 @@ impl Serial {
         self.registers.get(&partition).map_or(&[], |register| register.voter.undecided())
     }
 
-    /// Returns the position of the last undecided write to `key`.
-    pub fn undecided_position(&self, partition: Partition, key: &Key) -> Option<u64> {
-        let delta = self.undecided(partition).iter().rfind(|delta| delta.key == *key)?;
+    /// Returns true if no partition has an undecided write, or any other serial work. Plain requests check only this.
+    #[inline]
+    pub fn is_idle(&self) -> bool {
+        self.wakes.is_empty() && self.ready.is_empty()
+    }
+
+    /// Returns the position of the last undecided write to `key`, or to any key if that is `None`.
+    pub fn undecided_position(&self, partition: Partition, key: Option<&Key>) -> Option<u64> {
+        // An owner that has lost its vote is catching up, so its replies promise nothing. Nor could it get a decision.
+        let voter = self.registers.get(&partition).map(|one| &one.voter).filter(|voter| voter.trust != Trust::Lost)?;
+        let delta = voter.undecided().iter().rfind(|delta| key.is_none_or(|key| delta.key == *key))?;
         delta.mutations.last().map(|mutation| mutation.dot.counter)
+    }
+
+    /// Returns false once the write for which [`Serial::undecided_position`] gave `position` is applied or replaced.
+    pub fn is_undecided(&self, replica: &Replica, partition: Partition, key: Option<&Key>, position: u64) -> bool {
+        replica.loaded(partition).is_none_or(|state| state.seen.upto(Incarnation::SERIAL) < position)
+            && self.undecided_position(partition, key).is_some()
+    }
+
+    /// Makes the voter ask early for the decision about its proposal, because a plain request waits for it.
+    pub fn hurry_decision(&mut self, partition: Partition, now_us: u64) {
+        let Some(register) = self.registers.get_mut(&partition) else { return };
+        let due_us = register.voter.hurry(now_us).min(register.due_us);
+        self.wake(partition, due_us);
     }
 
     /// Handles a peer's message. `has_room` is false while the disk is nearly full.
@@ -168,7 +191,7 @@ impl Serial {
     ) -> Result<(), StoreError> {
         let Sender { node, partition, epoch } = sender;
         self.peers.set_room(cx.options.me, has_room, cx.now.mono_us);
-        if !has_room && matches!(body, SerialBody::Ask { .. } | SerialBody::Forward { .. }) {
+        if !has_room && (matches!(body, SerialBody::Ask { .. }) || body.is_forward()) {
             cx.send(node, partition, SerialBody::NoRoom);
         }
         if matches!(body, SerialBody::Answer { .. } | SerialBody::Reply { .. } | SerialBody::Pong | SerialBody::NoRoom)
@@ -179,11 +202,9 @@ impl Serial {
             self.peers.answered(node, cx.now.mono_us);
         }
         match body {
-            SerialBody::Forward { ticket, task, timeout_us, expires_ms, path } => {
-                let timeout_us = timeout_us.min(expires_ms.saturating_sub(cx.now.wall_ms).saturating_mul(1_000));
-                let mut command = Command::new(cx, command::Origin::Peer { node, ticket }, partition, task, timeout_us);
-                command.path = path;
-                self.handle_forward(cx, node, command)
+            SerialBody::Forward(command) => self.handle_forward(cx, sender, command, None),
+            SerialBody::DatedForward { command, sender_ms } => {
+                self.handle_forward(cx, sender, command, Some(sender_ms))
             }
             SerialBody::Answer { ticket, answer } => self.handle_answer(cx, node, ticket, *answer),
             SerialBody::Ping => {
@@ -218,7 +239,13 @@ impl Serial {
                 cx.send(node, partition, SerialBody::Vote { ticket, vote: voter.vote.clone(), applied });
             }
             (SerialBody::Vote { ticket, vote, applied }, _, Some(inquiry)) if inquiry.ticket == ticket => {
-                inquiry.take(cx, voter, node, vote, applied)?;
+                if voter.has_forgotten(cx.options.me, &vote) {
+                    // The disk is an old copy, so the votes of the other partitions are outdated too.
+                    cx.stats.add("serial_old_disks_total", 1);
+                    self.distrust_all(cx);
+                } else {
+                    inquiry.take(cx, voter, node, vote, applied)?;
+                }
             }
             _ => return Ok(()),
         }
@@ -240,6 +267,10 @@ impl Serial {
     fn advance(&mut self, cx: &mut SerialContext, partition: Partition) -> Result<(), StoreError> {
         let Some(Register { voter, leader, inquiry, .. }) = self.registers.get_mut(&partition) else { return Ok(()) };
         inquiry.take_if(|inquiry| inquiry.advance(cx, voter));
+        // The consents of a restarted owner depend on whether the others respond, which the failure detector cannot tell.
+        if voter.vote.promised.is_some() && cx.replica.loaded(partition).is_some_and(|state| state.tail_lost) {
+            cx.other_voters(partition).into_iter().for_each(|node| self.peers.ping(cx, node, partition));
+        }
         let mut homeless = Vec::new();
         if let Some(active) = leader {
             let mut seat = Seat { voter, peers: &mut self.peers, solo: &self.solo, nonce: &mut self.next };
@@ -252,7 +283,7 @@ impl Serial {
             }
         }
         homeless.extend(voter.advance(cx, &self.peers)?);
-        let due_us = leader.iter().map(|leader| leader.due_us(cx)).chain(inquiry.iter().map(|one| one.due_us));
+        let due_us = leader.iter().map(|leader| leader.due_us(cx)).chain(inquiry.iter().map(Inquiry::due_us));
         let due_us = due_us.fold(voter.due_us(cx), u64::min);
         self.wake(partition, due_us);
         self.relieve_stuck_leader(cx, partition)?;
@@ -277,7 +308,10 @@ impl Serial {
             leader.iter_mut().for_each(|leader| leader.stand_again(0));
         }
         // A node that has skipped an epoch may have copied the votes of owners that were not the real ones.
-        self.plan_inquiries(cx.options, cx.view, before.epoch() < cx.view.settled(), cx.turn);
+        match before.epoch() < cx.view.settled() {
+            true => self.distrust_all(cx),
+            false => self.plan_inquiries(cx.options, cx.view, Trust::Full, cx.turn),
+        }
         homeless.into_iter().try_for_each(|command| self.route_again(cx, command))
     }
 

@@ -44,7 +44,7 @@ impl Poll {
         round: Round,
         question: Question,
     ) -> Result<Self, StoreError> {
-        let consents = BTreeMap::from([(cx.options.me, seat.voter.consent(cx, round, &question)?)]);
+        let consents = BTreeMap::from([(cx.options.me, seat.voter.consent(cx, seat.peers, round, &question)?)]);
         let (partition, began_us) = (seat.voter.partition, cx.now.mono_us);
         let mut poll =
             Self { partition, round, question, consents, recovering: BTreeSet::new(), began_us, repeat_at_us: 0 };

@@ -1,13 +1,17 @@
-//! Copies the other voters' votes to an owner that is new, or that may have lost its own.
+//! Copies the other voters' votes to an owner that is new, has restarted, or has lost its own.
 //!
-//! A leader stores its own vote before it asks for others. Whatever this node once voted for is therefore in some other
-//! owner's vote, but this node cannot know in whose. It must hear from all of them.
+//! A leader stores its own vote before it asks for others. Whatever a node once voted for is therefore in some other
+//! owner's vote, but a node that has lost its vote cannot know in whose. It must hear from all of them.
+//!
+//! A restarted node has its fsynced votes, unless its disk is an old copy. It copies the votes of the owners that answer,
+//! and does not wait for the others.
 
 use std::collections::BTreeSet;
 
-use super::voter::Voter;
+use super::voter::{Trust, Voter};
 use super::{Register, Serial, SerialContext};
 use crate::data::id::{NodeId, Partition};
+use crate::node::fence::Fences;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
 use crate::node::replica::Turn;
@@ -20,16 +24,31 @@ use crate::wire::serial::{SerialBody, Vote};
 /// The pause before an unanswered request for a vote is repeated. It doubles between these bounds.
 const PAUSE_US_MIN: u64 = 100_000;
 const PAUSE_US_MAX: u64 = 1_600_000;
+/// A restarted owner waits this long for the remaining votes after a majority has answered.
+const CHECK_US: u64 = 1_500_000;
 
 /// The collection of all other votes of one partition, within one epoch.
 pub(super) struct Inquiry {
     pub ticket: Ticket,
     answered: BTreeSet<NodeId>,
     pause_us: u64,
-    pub due_us: u64,
+    repeat_at_us: u64,
+    /// The time from which a restarted owner votes without the remaining answers.
+    check_until_us: Option<u64>,
+    /// True if this node is a new owner, and so needs all votes even if it can rely on its own.
+    takes_over: bool,
 }
 
 impl Inquiry {
+    fn new(ticket: Ticket, takes_over: bool) -> Self {
+        let answered = BTreeSet::new();
+        Self { ticket, answered, pause_us: PAUSE_US_MIN, repeat_at_us: 0, check_until_us: None, takes_over }
+    }
+
+    pub fn due_us(&self) -> u64 {
+        self.repeat_at_us.min(self.check_until_us.unwrap_or(u64::MAX))
+    }
+
     /// Merges the vote of a node whose replica has the positions up to `applied`.
     pub fn take(
         &mut self,
@@ -52,23 +71,34 @@ impl Inquiry {
         Ok(())
     }
 
-    /// Asks the voters that have not answered. Returns true once there are none.
+    /// Asks the voters that have not answered. Returns true once no further answer is needed.
     pub fn advance(&mut self, cx: &mut SerialContext, voter: &mut Voter) -> bool {
         let mut missing = cx.other_voters(voter.partition);
-        let skips = cx.has_bug(InjectedBug::WipedOwnersVote) && !voter.is_trusted
+        let skips = cx.has_bug(InjectedBug::WipedOwnersVote) && !voter.may_vote()
             || cx.has_bug(InjectedBug::VotesNotMoved) && cx.view.phase().is_some();
         missing.retain(|node| !self.answered.contains(node) && !skips);
         if missing.is_empty() {
-            voter.is_trusted = true;
+            voter.trust = Trust::Full;
             voter.store(cx.turn);
             return true;
         }
-        if cx.now.mono_us >= self.due_us {
+        let has_answered = |node| node == cx.options.me || self.answered.contains(&node);
+        if voter.trust == Trust::Unchecked && cx.is_majority(voter.partition, has_answered) {
+            let until_us = *self.check_until_us.get_or_insert(cx.now.mono_us + CHECK_US);
+            self.repeat_at_us = self.repeat_at_us.min(cx.now.mono_us + CHECK_US / 6);
+            if cx.now.mono_us >= until_us {
+                (voter.trust, self.check_until_us) = (Trust::Full, None);
+            }
+        }
+        if voter.may_vote() && !self.takes_over {
+            return true;
+        }
+        if cx.now.mono_us >= self.repeat_at_us {
             missing.retain(|node| cx.is_up(*node));
             missing
                 .iter()
                 .for_each(|node| cx.send(*node, voter.partition, SerialBody::Inquire { ticket: self.ticket }));
-            self.due_us = cx.now.mono_us + self.pause_us;
+            self.repeat_at_us = cx.now.mono_us + self.pause_us;
             self.pause_us = (2 * self.pause_us).min(PAUSE_US_MAX);
         }
         false
@@ -84,8 +114,9 @@ fn is_moving(view: &View, partition: Partition) -> bool {
 }
 
 impl Serial {
-    /// Gives this node a voter for exactly the partitions that it holds, and starts the inquiries that they need.
-    pub(super) fn plan_inquiries(&mut self, options: &ShardOptions, view: &View, doubts_all: bool, turn: &mut Turn) {
+    /// Gives this node a voter for exactly the partitions that it holds, and starts the inquiries that they need. No
+    /// voter keeps more trust than `trust`.
+    pub(super) fn plan_inquiries(&mut self, options: &ShardOptions, view: &View, trust: Trust, turn: &mut Turn) {
         self.next += 1;
         for partition in (options.lane..view.layout.partitions).step_by(options.lanes.into()).map(Partition) {
             if view.version() < SNAPSHOTS_VERSION || !view.is_holder(partition, options.me) {
@@ -95,14 +126,41 @@ impl Serial {
             }
             let Register { voter, inquiry, .. } =
                 self.registers.entry(partition).or_insert_with(|| Register::new(Voter::new(partition)));
-            if doubts_all && std::mem::take(&mut voter.is_trusted) {
+            let before = voter.trust;
+            voter.trust = before.min(trust);
+            if voter.trust == Trust::Lost && before != Trust::Lost {
                 voter.store(turn);
             }
             let takes_over = is_moving(view, partition) && view.co_owners(partition).contains(&options.me);
-            let new = Inquiry { ticket: self.next, answered: BTreeSet::new(), pause_us: PAUSE_US_MIN, due_us: 0 };
-            *inquiry = (!voter.is_trusted || takes_over).then_some(new);
+            *inquiry = (!voter.may_vote() || takes_over).then(|| Inquiry::new(self.next, takes_over));
             self.wake(partition, 0);
         }
+    }
+
+    /// Stops all voters until they have heard from all other owners, even across a restart.
+    pub(super) fn distrust_all(&mut self, cx: &mut SerialContext) {
+        self.plan_inquiries(cx.options, cx.view, Trust::Lost, cx.turn);
+        cx.out.sync |= !self.registers.is_empty();
+    }
+
+    /// Counts the shard's partitions for which this node sees no majority that can vote, and those in which its own vote
+    /// waits for an owner that is down.
+    pub fn count_obstacles(&self, options: &ShardOptions, view: &View, fences: &Fences) -> (u64, u64) {
+        let (mut stopped, mut waiting) = (0, 0);
+        let partitions = (options.lane..view.layout.partitions).step_by(options.lanes.into()).map(Partition);
+        for partition in partitions.filter(|_| view.version() >= SNAPSHOTS_VERSION) {
+            let is_up = |node| node == options.me || view.is_up(node);
+            let is_awaited = |node| !is_up(node) && view.is_active(node) && !fences.is_fenced(view, node);
+            let waits = self.registers.get(&partition).is_some_and(|register| register.voter.trust == Trust::Lost)
+                && view.write_owners(partition).any(is_awaited);
+            let votes = |node: &NodeId| is_up(*node) && !(waits && *node == options.me);
+            let others = if view.counts_co_owners() { view.co_owners(partition) } else { &[] };
+            let has_majority = view.owners(partition).filter(votes).count() > view.owner_count() / 2
+                && (others.is_empty() || others.iter().copied().filter(votes).count() > others.len() / 2);
+            stopped += u64::from(!has_majority);
+            waiting += u64::from(waits);
+        }
+        (stopped, waiting)
     }
 
     /// Repeats the open requests for votes at once, because a peer has become reachable.
@@ -110,7 +168,7 @@ impl Serial {
         let mut open = Vec::new();
         for (partition, register) in &mut self.registers {
             if let Some(inquiry) = &mut register.inquiry {
-                (inquiry.due_us, inquiry.pause_us) = (0, PAUSE_US_MIN);
+                (inquiry.repeat_at_us, inquiry.pause_us) = (0, PAUSE_US_MIN);
                 open.push(*partition);
             }
         }

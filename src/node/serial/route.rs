@@ -10,12 +10,13 @@ use super::context::missed;
 use super::leader::Leader;
 use super::peers::PING_US;
 use super::unit::unit_lost;
-use super::{Serial, SerialContext};
+use super::{Sender, Serial, SerialContext};
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Outcome, RequestError};
+use crate::ring::record::OUTCOMES_VERSION;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
-use crate::wire::serial::{Answer, SerialBody, Task};
+use crate::wire::serial::{Answer, Forwarded, SerialBody, Task};
 
 /// The interval at which forwarded commands are reviewed, and paused ones are routed again.
 const REVIEW_US: u64 = 50_000;
@@ -88,9 +89,13 @@ impl Serial {
     pub(super) fn handle_forward(
         &mut self,
         cx: &mut SerialContext,
-        from: NodeId,
-        command: Command,
+        Sender { node: from, partition, .. }: Sender,
+        Forwarded { ticket, task, timeout_us, expires_ms, path }: Forwarded,
+        sender_ms: Option<u64>,
     ) -> Result<(), StoreError> {
+        let timeout_us = timeout_us.min(expires_ms.saturating_sub(cx.now.wall_ms).saturating_mul(1_000));
+        let mut command = Command::new(cx, Origin::Peer { node: from, ticket }, partition, task, timeout_us);
+        (command.path, command.sender_ms) = (path, sender_ms.unwrap_or(command.sender_ms));
         // The sender evidently does not lead, and a route that has brought the command back reaches no leader.
         let has_returned = command.path.contains(&cx.options.me);
         if self.router.detours.get(&command.partition).is_some_and(|(node, _)| *node == from || has_returned) {
@@ -161,7 +166,7 @@ impl Serial {
     }
 
     fn no_leader(&self, cx: &SerialContext, partition: Partition) -> RequestError {
-        let is_recovering = self.registers.get(&partition).is_some_and(|register| !register.voter.is_trusted);
+        let is_recovering = self.registers.get(&partition).is_some_and(|register| !register.voter.may_vote());
         cx.no_majority(partition, |node| match node == cx.options.me {
             true => is_recovering.then_some(super::poll::RECOVERING),
             false => (!self.peers.responds(cx, node)).then_some("unreachable"),
@@ -175,7 +180,7 @@ impl Serial {
         let leader = register.and_then(|register| register.leader.as_ref());
         let is_spared = self.peers.spares(cx, partition, me) && !command.continues_unit();
         let mut may_lead = view.is_owner(partition, me)
-            && register.is_some_and(|register| register.voter.is_trusted)
+            && register.is_some_and(|register| register.voter.may_vote())
             && !is_spared
             && cx.is_majority(partition, |node| cx.is_up(node));
         let followed = register.and_then(|register| register.voter.leader(cx, &self.peers));
@@ -241,12 +246,16 @@ impl Serial {
         }
         self.next += 1;
         let left_us = command.deadline_us.saturating_sub(cx.now.mono_us);
-        let body = SerialBody::Forward {
+        let forwarded = Forwarded {
             ticket: self.next,
             task: command.task.clone(),
             timeout_us: left_us - ANSWER_US.min(left_us / 8) / (command.path.len() as u64 + 1),
             expires_ms: cx.now.wall_ms + left_us / 1_000,
             path: command.path.iter().copied().chain([cx.options.me]).collect(),
+        };
+        let body = match cx.view.version() >= OUTCOMES_VERSION {
+            true => SerialBody::DatedForward { command: forwarded, sender_ms: command.sender_ms },
+            false => SerialBody::Forward(forwarded),
         };
         cx.send(to, command.partition, body);
         cx.stats.add("forwards_total", 1);

@@ -113,7 +113,7 @@ impl Leader {
     ) -> Result<Option<Stage>, StoreError> {
         let Task::Step(call, UnitStep { action, .. }) = &command.task else { unreachable!("a unit queues only steps") };
         let (answer, next) = match action {
-            UnitAction::Run => (draft.run(cx, call)?, None),
+            UnitAction::Run => (draft.run(cx, call, command.sender_ms)?, None),
             UnitAction::Begin(_) | UnitAction::Renew => (draft.verdict(true), None),
             UnitAction::Abort => (draft.verdict(true), Some(Stage::Idle)),
             UnitAction::Commit => {

@@ -7,7 +7,7 @@ use crate::data::id::{NodeId, Partition};
 use crate::data::mutation::Delta;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::{Turn, corrupt, decode, try_scan};
-use crate::storage::{Space, StoreError};
+use crate::storage::{Batch, Space, Storage, StoreError};
 use crate::wire::codec;
 use crate::wire::serial::{Consent, Objection, Proposal, Question, Round, SerialBody, Task, Vote};
 
@@ -18,14 +18,25 @@ const TAG: u8 = b'v';
 pub(super) const LOYALTY_US: u64 = 500_000;
 /// A voter that hears no decision about a proposal for this long asks for one.
 const SETTLE_US: u64 = 1_500_000;
+/// A voter asks for the decision this long after a plain request began to wait for it.
+const HURRY_US: u64 = 200_000;
 /// The interval at which a voter that lacks earlier positions checks whether they have arrived.
 const CATCH_UP_US: u64 = 5_000;
+
+/// How far a voter can rely on its stored vote. Only the difference between `Lost` and the others is stored.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Trust {
+    /// The node may have cast a vote that it has forgotten. It must copy the votes of all other owners.
+    Lost,
+    /// The node has restarted, and first gives the reachable owners a chance to show that its disk is an old copy.
+    Unchecked,
+    Full,
+}
 
 pub(super) struct Voter {
     pub partition: Partition,
     pub vote: Vote,
-    /// False while this node may have cast a vote that it has forgotten.
-    pub is_trusted: bool,
+    pub trust: Trust,
     /// The latest round of an elected leader, and the time at which it first arrived.
     followed: Option<(Round, u64)>,
     /// A proposal that must wait for earlier positions, and the time at which it is dropped.
@@ -46,12 +57,20 @@ pub(crate) fn inspect_vote(key: &[u8], value: &[u8]) -> Option<(Partition, Vote,
     Some((partition, vote, is_trusted))
 }
 
+/// Adds to `batch` the writes that keep an old copy of a store from voting until it has heard from all other owners.
+pub(crate) fn distrust_votes(store: &dyn Storage, batch: &mut Batch) -> Result<(), StoreError> {
+    for voter in Voter::load_all(&Turn::new(store), |_| true)? {
+        batch.put(Space::Meta, key(voter.partition), codec::encode(&(&voter.vote, false)));
+    }
+    Ok(())
+}
+
 impl Voter {
     pub fn new(partition: Partition) -> Self {
         Self {
             partition,
             vote: Vote::default(),
-            is_trusted: false,
+            trust: Trust::Lost,
             followed: None,
             offered: None,
             settle_at_us: 0,
@@ -63,7 +82,8 @@ impl Voter {
         let mut voters = Vec::new();
         try_scan(turn, Space::Meta, &[TAG], &[TAG + 1], |key, value| {
             let (partition, vote, is_trusted) = inspect_vote(key, value).ok_or_else(|| corrupt("a serial vote"))?;
-            voters.extend(is_mine(partition).then(|| Self { vote, is_trusted, ..Self::new(partition) }));
+            let trust = if is_trusted { Trust::Full } else { Trust::Lost };
+            voters.extend(is_mine(partition).then(|| Self { vote, trust, ..Self::new(partition) }));
             Ok(true)
         })?;
         Ok(voters)
@@ -71,11 +91,30 @@ impl Voter {
 
     pub fn store(&mut self, turn: &mut Turn) {
         self.stores_applied = false;
-        turn.put(Space::Meta, key(self.partition), codec::encode(&(&self.vote, self.is_trusted)));
+        turn.put(Space::Meta, key(self.partition), codec::encode(&(&self.vote, self.trust != Trust::Lost)));
     }
 
     pub fn delete(&self, turn: &mut Turn) {
         turn.delete(Space::Meta, key(self.partition));
+    }
+
+    pub fn may_vote(&self) -> bool {
+        self.trust == Trust::Full
+    }
+
+    /// Returns true if another owner's vote shows that this node, `me`, has restarted on an old copy of its disk. A leader
+    /// fsyncs its own vote before it asks for others, so no owner can know a later round of this node than the node does.
+    pub fn has_forgotten(&self, me: NodeId, theirs: &Vote) -> bool {
+        let round = |vote: &Vote| vote.accepted.as_ref().map(|proposal| proposal.round);
+        self.trust == Trust::Unchecked
+            && (theirs.promised.filter(|ballot| ballot.node == me) > self.vote.promised
+                || round(theirs).filter(|round| round.ballot.node == me) > round(&self.vote))
+    }
+
+    /// Shortens the wait for the decision about the accepted proposal, and returns its end.
+    pub fn hurry(&mut self, now_us: u64) -> u64 {
+        self.settle_at_us = self.settle_at_us.min(now_us + HURRY_US);
+        self.settle_at_us
     }
 
     /// Raises this vote to `vote` wherever that is higher, and fsyncs it before the batch's messages leave.
@@ -133,7 +172,7 @@ impl Voter {
                         return cx.note_context(asker, partition, seen);
                     }
                 }
-                Ok(self.consent(cx, round, &question)?)
+                Ok(self.consent(cx, peers, round, &question)?)
             }
         };
         cx.send(asker, partition, SerialBody::Reply { round, result });
@@ -143,7 +182,7 @@ impl Voter {
     fn objection(&self, cx: &SerialContext, peers: &Peers, round: Round, question: &Question) -> Option<Objection> {
         let has_other_leader = self.leader(cx, peers).is_some_and(|leader| leader != round.ballot.node);
         let higher = self.vote.promised.filter(|promised| *promised > round.ballot);
-        if !self.is_trusted {
+        if !self.may_vote() {
             Some(Objection::Recovering)
         } else if has_other_leader && (higher.is_some() || *question == Question::Prepare) {
             Some(Objection::HasLeader)
@@ -156,6 +195,7 @@ impl Voter {
     pub fn consent(
         &mut self,
         cx: &mut SerialContext,
+        peers: &Peers,
         round: Round,
         question: &Question,
     ) -> Result<Consent, StoreError> {
@@ -173,7 +213,11 @@ impl Voter {
                 self.raise(cx, Vote { promised, accepted: Some(proposal.clone()) });
             }
         }
-        let is_bootstrapping = cx.replica.is_bootstrapping(cx.turn, self.partition)?;
+        // A restarted owner catches up only once all others respond. Until then, a leader must not wait for the plain
+        // writes that the owner may have lost with its power, or a majority could not serve.
+        let can_catch_up = cx.view.owners(self.partition).all(|node| peers.responds(cx, node));
+        let state = cx.replica.state(cx.turn, self.partition)?;
+        let is_bootstrapping = state.novice || state.tail_lost && can_catch_up;
         Ok(Consent { seen: cx.seen(self.partition)?.clone(), is_bootstrapping, accepted })
     }
 

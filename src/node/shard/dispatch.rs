@@ -64,11 +64,12 @@ impl Shard {
             out.sends.extend(refused.map(|message| (from, Traffic::Foreground, message)));
             return Ok(());
         }
+        let Some(body) = self.pass_message(now, from, partition, body) else { return Ok(()) };
         self.dispatch(now, from, partition, body, turn, out)
     }
 
     /// Passes an accepted peer message to the component that handles it.
-    fn dispatch(
+    pub(super) fn dispatch(
         &mut self,
         now: Now,
         from: NodeId,
@@ -108,8 +109,7 @@ impl Shard {
                 coordinator.handle_tallied(&mut cx, from, ticket, dots)?;
             }
             Body::Forward { ticket, request } => {
-                let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
-                coordinator.handle_request(&mut cx, Origin::Peer { node: from, ticket }, request)?;
+                self.coordinate(now, Origin::Peer { node: from, ticket }, request, None, turn, out)?;
             }
             Body::ForwardReply { ticket, response } => {
                 let (coordinator, mut cx) = self.split_coordinator(now, turn, out);

@@ -94,30 +94,29 @@ impl Shard {
                 self.refuse_terms(ticket, TermsError::NotFinalized, out);
             }
             Ok(true) => return self.start_serial(now, call, turn, out),
-            Ok(false) if is_bounded => {
-                let bounds = Bounds { max_age_ms: call.terms.max_age_ms, session: call.terms.session };
-                return self.start_bounded(now, Origin::Door { ticket, sole }, call.request, bounds, turn, out);
-            }
             Ok(false) => {
-                let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
-                return coordinator.handle_request(&mut cx, Origin::Door { ticket, sole }, call.request);
+                let Terms { max_age_ms, session, .. } = call.terms;
+                let bounds = is_bounded.then_some(Bounds { max_age_ms, session });
+                return self.coordinate(now, Origin::Door { ticket, sole }, call.request, bounds, turn, out);
             }
         }
         Ok(())
     }
 
-    fn start_bounded(
+    /// Starts a request that is not serial.
+    #[inline]
+    pub(super) fn coordinate(
         &mut self,
         now: Now,
         origin: Origin,
         request: Request,
-        bounds: Bounds,
+        bounds: Option<Bounds>,
         turn: &mut Turn,
         out: &mut Outbox,
     ) -> Result<(), StoreError> {
-        let undecided = self.serial.undecided_position(self.view.partition_of(&request.key.bytes), &request.key);
+        let undecided = self.undecided_for(now, &request.key);
         let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
-        coordinator.handle_bounded_request(&mut cx, origin, request, bounds, undecided)
+        coordinator.start(&mut cx, origin, request, bounds, undecided)
     }
 
     pub(super) fn refuse_terms(&mut self, ticket: RequestTicket, error: TermsError, out: &mut Outbox) {
@@ -154,14 +153,18 @@ impl Shard {
                 LevelBody::ForwardReply { ticket, response: Box::new(response), proof: Box::default() }
             }
             LevelBody::Forward { ticket, request, bounds } => {
-                return self.start_bounded(now, Origin::Peer { node: from, ticket }, *request, bounds, turn, out);
+                return self.coordinate(now, Origin::Peer { node: from, ticket }, *request, Some(bounds), turn, out);
             }
             LevelBody::ForwardReply { ticket, response, proof } => {
                 let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
                 return coordinator.handle_proven_reply(&mut cx, from, ticket, *response, Some(proof));
             }
+            LevelBody::RecentReply(message) => {
+                let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+                return coordinator.handle_recent_reply(&mut cx, from, partition, message);
+            }
             LevelBody::DecidedRead(body) => {
-                return self.read_when_decided(now, from, PeerMessage { partition, body: *body }, turn, out);
+                return self.handle_message(now, from, PeerMessage { partition, body: *body }, turn, out);
             }
             // In another epoch, the two nodes may count different majorities.
             LevelBody::Probe(_) | LevelBody::ProbeReply(_) if epoch != self.view.epoch() => return Ok(()),

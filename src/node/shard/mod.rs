@@ -9,7 +9,7 @@
 //! |---|---|
 //! | `dispatch` | handles messages from peers |
 //! | `levels`, `serial` | pass on the requests and messages of the levels that do not just count replicas |
-//! | `held_reads` | delays the reads that must not miss an undecided serial write |
+//! | `undecided` | delays the messages and scans that must not miss an undecided serial write |
 //! | `read_contexts` | confirms reads by the digest of the causal context |
 //! | `view` | reacts to peers going down, returning or losing their disk |
 //! | `status` | reports statistics, alarms and per-key diagnostics |
@@ -29,7 +29,6 @@ mod dispatch;
 mod gc;
 mod handoff;
 mod handover;
-mod held_reads;
 mod key_listing;
 mod levels;
 mod operation_sync;
@@ -42,6 +41,7 @@ mod serial;
 mod snapshots;
 mod status;
 mod steps;
+mod undecided;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -100,7 +100,7 @@ pub struct Shard {
     coordinator: Coordinator,
     serial: Serial,
     levels: LevelOutbox,
-    held_reads: Vec<held_reads::HeldRead>,
+    held: undecided::HeldInputs,
     hints: Hints,
     /// While a backup holds this lease, the shard neither sends nor deletes hints.
     hint_lease: HintLease,
@@ -203,7 +203,7 @@ impl Shard {
             coordinator: Coordinator::new(tickets),
             serial: Serial::load(&options, &view, tickets, turn)?,
             levels: LevelOutbox::default(),
-            held_reads: Vec::new(),
+            held: Default::default(),
             replica,
             hints,
             hint_lease: HintLease::default(),
@@ -283,15 +283,17 @@ impl Shard {
                 out,
             ),
             Input::Request { ticket, request, sole } => {
-                let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
-                coordinator.handle_request(&mut cx, Origin::Door { ticket, sole }, request)
+                self.coordinate(now, Origin::Door { ticket, sole }, request, None, turn, out)
             }
             Input::Left(tickets) => {
                 self.coordinator.handle_left(&tickets);
                 self.serial.handle_left(&tickets);
                 Ok(())
             }
-            Input::Scan { ticket, scan } => self.handle_scan(now, ticket, scan, turn, out),
+            Input::Scan { ticket, scan } => match self.pass_scan(now, ticket, scan) {
+                Some(scan) => self.handle_scan(now, ticket, scan, turn, out),
+                None => Ok(()),
+            },
             Input::Message { from, message } => self.handle_message(now, from, message, turn, out),
             Input::View(view) => self.handle_view(now, view, turn, out),
             Input::Scrub => {
@@ -357,8 +359,8 @@ impl Shard {
         coordinator.handle_timeout(&mut cx)?;
         if self.serial.due_us() <= now.mono_us {
             self.with_serial(now, turn, out, Serial::handle_timeout)?;
-            self.release_reads(now, turn, out)?;
         }
+        self.release_decided(now, turn, out)?;
         if self.coordinator.freshness.due_us() <= now.mono_us {
             self.send_probes(now);
         }
@@ -368,7 +370,7 @@ impl Shard {
     /// Returns the monotonic time at which [`Shard::handle_deadlines`] should next be called.
     pub(crate) fn deadlines_due_us(&self) -> u64 {
         let due_us = self.scans.values().map(PendingScan::due_us).chain(self.coordinator.poll_timeout()).min();
-        let levels_due_us = self.serial.due_us().min(self.coordinator.freshness.due_us());
+        let levels_due_us = self.serial.due_us().min(self.coordinator.freshness.due_us()).min(self.held.due_us());
         if self.fenced_out { u64::MAX } else { due_us.unwrap_or(u64::MAX).min(levels_due_us) }
     }
 
@@ -383,6 +385,11 @@ impl Shard {
     #[cfg(test)]
     pub(super) fn replica_mut(&mut self) -> &mut Replica {
         &mut self.replica
+    }
+
+    #[cfg(test)]
+    pub(super) fn undecided_writes(&self, partition: Partition) -> usize {
+        self.serial.undecided(partition).len()
     }
 
     /// Counts an input that the host has parked in order to load its rows.
@@ -403,6 +410,7 @@ impl Shard {
     pub fn fail_all(&mut self, now: Now, out: &mut Outbox, error: impl Fn(bool) -> RequestError) {
         self.coordinator.fail_all(&self.view, out, now, &error);
         self.serial.fail_all(self.view.epoch(), out, &mut self.levels, &error);
+        self.held.fail_all(out, &error(false));
         self.fail_scans(out, error);
     }
 

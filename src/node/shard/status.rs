@@ -13,7 +13,7 @@ use crate::node::io::Stats;
 use crate::node::replica::Turn;
 use crate::ring::view::View;
 use crate::storage::StoreError;
-use crate::wire::counters::LOG_BYTES;
+use crate::wire::counters::{LOG_BYTES, SERIAL_STOPPED, SERIAL_VOTES_WAITING};
 use crate::wire::message::Scope;
 use crate::wire::status::{HeldStatus, KeyStatus, PROBE_PREFIX, ScrubStatus, SyncStatus};
 
@@ -84,6 +84,9 @@ impl Shard {
         };
         status.sync.add(&self.snapshots.status());
         self.coordinator.level_counts.iter().for_each(|(name, count)| status.stats.add(name, count));
+        let (stopped, waiting) = self.serial.count_obstacles(&self.options, &self.view, &self.fences);
+        status.stats.add(SERIAL_STOPPED, stopped);
+        status.stats.add(SERIAL_VOTES_WAITING, waiting);
         status.stats.add(LOG_BYTES, self.replica.log_bytes());
         status.stats.add("objects_remembered_total", self.replica.objects.hits);
         status.stats.add("objects_read_total", self.replica.objects.misses);

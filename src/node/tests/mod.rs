@@ -2,10 +2,14 @@
 
 mod first_owner;
 mod freshness;
+mod limits;
 mod lists;
 mod replacements;
 mod retries;
 mod serial;
+mod serial_restarts;
+mod serial_then_plain;
+mod serial_time;
 mod sessions;
 mod wear;
 

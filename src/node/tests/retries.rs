@@ -1,14 +1,17 @@
-//! A retry with a client-chosen operation ID gets the reply of the first attempt.
+//! A retry gets the reply of the first attempt, whether a client or a node makes it. Another write under its ID is refused.
 
 use super::{Cluster, Event, put};
 use crate::data::clock::Hlc;
 use crate::data::consistency::Consistency;
 use crate::data::decimal::Decimal;
 use crate::data::id::Partition;
+use crate::data::list::{End, ListOp};
 use crate::data::mutation::Mutation;
-use crate::data::op::{Key, Kind, Op, Reply, Request, ScanRequest};
+use crate::data::op::{Condition, Key, Kind, Op, Reply, Request, ScanRequest, SetExpiry};
+use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
 use crate::data::terms::Terms;
 use crate::node::io::Input;
+use crate::node::replies::id_reused;
 
 fn increment() -> Op {
     Op::Increment { by: Decimal::from_integer(1), integer: true }
@@ -20,6 +23,113 @@ fn named(cluster: &mut Cluster, op: Op) -> Request {
 
 fn attempt(cluster: &mut Cluster, node: usize, request: &Request) -> Reply {
     cluster.call(node, request.clone(), Terms::default()).0.result.unwrap()
+}
+
+fn set(value: &'static str, expiry: SetExpiry, condition: Condition, old: bool) -> Op {
+    Op::Set { value: value.into(), expiry, condition, old }
+}
+
+/// Returns a write of every kind, each after a write that creates its key.
+fn writes() -> Vec<(Op, Op)> {
+    let names = |names: &'static str| names.split(' ').map(bytes::Bytes::from).collect::<Vec<_>>();
+    let sadd = |members| Op::SetAdd { members: names(members) };
+    let hset = |fields, absent_only| Op::HashSet {
+        fields: names(fields).into_iter().map(|field| (field, "1".into())).collect(),
+        absent_only,
+    };
+    let zadd = |members| {
+        let members = names(members).into_iter().map(|member| (member, 1.0)).collect();
+        SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op()
+    };
+    let zrange = |returns| SortedOp::RemoveRange { selection: Selection::new(Range::Rank(0, 1)), returns }.into_op();
+    let push = |values| ListOp::Push { end: End::Right, values: names(values), if_exists: false }.into_op();
+    let on_string = [
+        Op::Delete,
+        Op::GetDelete,
+        Op::Append { value: "x".into() },
+        increment(),
+        put("b"),
+        set("b", SetExpiry::Never, Condition::Present, true),
+    ];
+    let on_set = [
+        sadd("c d e"),
+        Op::SetRemove { members: names("a b x") },
+        Op::SetPick { count: 2, repeat: false, remove: true, seed: 1 },
+        Op::Delete,
+    ];
+    let field_increment = Op::HashIncrement { field: "a".into(), by: Decimal::from_integer(2), integer: true };
+    let on_hash = [hset("c d e", false), hset("d", true), Op::HashRemove { fields: names("a b x") }, field_increment];
+    let on_sorted =
+        [zadd("c d e"), SortedOp::Remove { members: names("a b x") }.into_op(), zrange(false), zrange(true)];
+    let lrem = ListOp::Remove { count: 0, value: "a".into() };
+    let on_list = [push("d"), lrem.into_op(), ListOp::Pop { end: End::Left, count: 2 }.into_op()];
+    let families = [
+        (put("1"), on_string.to_vec()),
+        (sadd("a b c"), on_set.to_vec()),
+        (hset("a b c", false), on_hash.to_vec()),
+        (zadd("a b c"), on_sorted.to_vec()),
+        (push("a b a"), on_list.to_vec()),
+        (Op::FlagSet { on: false }, vec![Op::FlagSet { on: true }]),
+    ];
+    families.into_iter().flat_map(|(create, writes)| writes.into_iter().map(move |op| (create.clone(), op))).collect()
+}
+
+#[test]
+fn a_node_that_retries_for_its_client_returns_the_first_reply() {
+    for (create, op) in writes() {
+        let replies = [None, Some(1), Some(3)].map(|deaf| {
+            let mut cluster = Cluster::of(&["z"; 4], 1);
+            cluster.run(0, "k", create.clone());
+            // The first owner applies the write, but its answer does not reach the node that has the client.
+            cluster.cut.extend(deaf.map(|node| (0, node)));
+            let response = cluster.run_with(deaf.unwrap_or(0), "k", op.clone(), Terms::default()).0;
+            assert!(deaf != Some(3) || response.receipt.duplicate, "{op:?}: {response:?}");
+            response.result
+        });
+        assert!(replies[0].is_ok() && replies.iter().all(|reply| *reply == replies[0]), "{op:?}: {replies:?}");
+    }
+}
+
+#[test]
+fn a_write_under_the_id_of_another_is_refused() {
+    let serial = Terms { serial: Some(true), ..Terms::default() };
+    for terms in [Terms::default(), serial] {
+        for (create, op) in writes() {
+            let mut cluster = Cluster::new();
+            cluster.run(0, "k", create);
+            let first = named(&mut cluster, op.clone());
+            let reply = cluster.call(0, first.clone(), terms.clone()).0.result;
+            // The second round follows the trimming of the log.
+            for seconds in [0, 25] {
+                cluster.wait(seconds);
+                let others = [put("other"), set("other", SetExpiry::Never, Condition::Absent, false), Op::GetDelete];
+                let others = others.into_iter().filter(|other| *other != op).map(|op| Request { op, ..first.clone() });
+                for other in others.chain([Request { key: Key::new("k2"), ..first.clone() }]) {
+                    let result = cluster.call(1, other.clone(), terms.clone()).0.result;
+                    assert_eq!(result, Err(id_reused()), "{other:?} after {op:?}, {terms:?}");
+                }
+                assert_eq!(cluster.call(2, first.clone(), terms.clone()).0.result, reply, "{op:?}");
+            }
+            assert_eq!(cluster.run(0, "k2", Op::Exists), Reply::Bool(false));
+        }
+    }
+}
+
+#[test]
+fn attempts_may_differ_in_their_expiry_and_an_id_counts_only_in_its_partition() {
+    let mut cluster = Cluster::of(&["z"; 3], 16);
+    let expiring = |ms| set("v", SetExpiry::At(cluster.now.wall_ms + ms), Condition::Always, false);
+    let (op, later) = (expiring(60_000), expiring(61_000));
+    let first = named(&mut cluster, op);
+    attempt(&mut cluster, 0, &first);
+    assert_eq!(attempt(&mut cluster, 1, &Request { op: later, ..first.clone() }), Reply::Bool(true));
+    let elsewhere = (0..)
+        .map(|n| format!("k{n}"))
+        .find(|key| cluster.view.partition_of(key.as_bytes()) != cluster.view.partition_of(b"k"));
+    let key = elsewhere.unwrap();
+    (0..3).for_each(|node| drop(cluster.run(node, &key, put("old"))));
+    attempt(&mut cluster, 0, &Request { key: Key::new(key.clone()), ..first });
+    assert_eq!(cluster.run(2, &key, Op::Get), super::text("v"));
 }
 
 #[test]

@@ -3,29 +3,48 @@
 use super::*;
 use crate::data::consistency::Level;
 use crate::data::decimal::Decimal;
+use crate::data::list::{End, ListOp};
 use crate::data::op::{Outcome, RequestError};
 use crate::data::sorted::{ScoreRule, SortedOp};
 use crate::data::terms::{UnitAction, UnitStep, Watch};
 
-fn serial() -> Terms {
+pub(super) fn serial() -> Terms {
     Terms { serial: Some(true), ..Terms::default() }
 }
 
-fn increment() -> Op {
+pub(super) fn increment() -> Op {
     Op::Increment { by: Decimal::from_integer(1), integer: true }
 }
 
+/// Returns a write that creates a value of each type, with a read that shows the value.
+pub(super) fn typed_writes() -> Vec<(Op, Op)> {
+    let (by, field) = (Decimal::from_integer(7), || Bytes::from("f"));
+    let add = SortedOp::Add { members: vec![("m".into(), 1.0)], rule: ScoreRule::ALWAYS, counts_changes: false };
+    let push = ListOp::Push { end: End::Right, values: vec!["job".into()], if_exists: false };
+    vec![
+        (put("v"), Op::Get),
+        (increment(), Op::Get),
+        (Op::SetAdd { members: vec!["m".into()] }, Op::SetMembers),
+        (Op::HashSet { fields: vec![(field(), "v".into())], absent_only: false }, Op::HashAll),
+        (Op::HashIncrement { field: field(), by, integer: true }, Op::HashGet { fields: vec![field()] }),
+        (Op::FlagSet { on: true }, Op::FlagGet),
+        (Op::SiblingsPut { value: "v".into(), context: None }, Op::Exists),
+        (add.into_op(), SortedOp::Scores { members: vec!["m".into()] }.into_op()),
+        (push.into_op(), ListOp::Range { start: 0, stop: -1 }.into_op()),
+    ]
+}
+
 impl Cluster {
-    fn serially(&mut self, node: usize, op: Op) -> Result<Reply, RequestError> {
+    pub(super) fn serially(&mut self, node: usize, op: Op) -> Result<Reply, RequestError> {
         self.run_with(node, "k", op, serial()).0.result
     }
 
-    fn lock(&self, for_ms: u64) -> Op {
+    pub(super) fn lock(&self, for_ms: u64) -> Op {
         let expiry = SetExpiry::At(self.now.wall_ms + for_ms);
         Op::Set { value: "held".into(), expiry, condition: Condition::Absent, old: false }
     }
 
-    fn unit_step(&mut self, action: UnitAction, key: &str, op: Op) -> Result<Reply, RequestError> {
+    pub(super) fn unit_step(&mut self, action: UnitAction, key: &str, op: Op) -> Result<Reply, RequestError> {
         self.run_with(2, key, op, Terms { step: Some(UnitStep { unit: 7, action }), ..serial() }).0.result
     }
 }

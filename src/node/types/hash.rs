@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::generation::generation_for_addition;
 use super::needs::{OwnRows, PreRead};
-use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_sizes, distinct, page};
+use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_count, check_sizes, distinct, page};
 use crate::data::failure::{Failure, Invalid};
 use crate::data::object::Object;
 use crate::data::op::{Reply, RequestError};
@@ -32,8 +32,11 @@ impl DataType for HashOp<'_> {
 
     fn check(&self, options: &ShardOptions) -> Result<(), RequestError> {
         match *self {
-            Self::Set { fields, .. } => {
+            Self::Set { fields, absent_only } => {
                 check_sizes(fields.iter().map(|(field, value)| field.len().max(value.len())), options)?;
+                if !absent_only {
+                    check_count(distinct(names(fields)), options)?;
+                }
                 check_names(names(fields))
             }
             Self::Get(fields) | Self::Remove(fields) => check_names(fields),

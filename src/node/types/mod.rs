@@ -29,6 +29,7 @@ use std::collections::BTreeSet;
 use std::ops::Deref;
 
 use crate::data::decimal::Decimal;
+use crate::data::mutation::ENTRY_BYTES_MIN;
 use crate::data::object::Object;
 use crate::data::op::{Reply, RequestError};
 use crate::data::operation::Operation;
@@ -78,7 +79,7 @@ pub(crate) trait DataType {
     fn plan(&self, out: &mut Mutations, facts: &Facts) -> Result<Reply, RequestError>;
 
     /// Returns the reply to a retry of an applied write, or `None` if the original reply cannot be reconstructed.
-    /// A stored reply (`node::replies`) takes precedence.
+    /// A reply that the replicas have kept (`node::replies`) takes precedence.
     fn duplicate_reply(&self, found: &Found, traces: &Traces) -> Option<Reply>;
 
     /// Plans a write again, after it adopted the wrong expiry of its key. Only the rows in `live` are written: those
@@ -124,14 +125,26 @@ pub(crate) fn check_sizes(sizes: impl IntoIterator<Item = usize>, options: &Shar
     if size > limit { Err(RequestError::ValueTooLarge { size, limit }) } else { Ok(()) }
 }
 
+/// Refuses a write if its `entries` are more than one delta can hold, whatever their sizes. It examines no further entry, so
+/// the refusal costs no more for a longer request.
+fn check_count(mut entries: impl Iterator, options: &ShardOptions) -> Result<(), RequestError> {
+    let bytes = options.message_bytes_max / 2;
+    let most = (bytes / ENTRY_BYTES_MIN).max(1);
+    let may_exceed = entries.size_hint().1.is_none_or(|count| count > most);
+    if may_exceed && entries.nth(most).is_some() {
+        return Err(RequestError::CollectionTooLarge { entries: most as u64, bytes: bytes as u64 });
+    }
+    Ok(())
+}
+
 fn page(of: Collection, from: u64, limit: u32) -> Scope {
     Scope::Page { of, from, upto: None, limit: limit.clamp(1, PAGE_PLACES) }
 }
 
-/// Returns the list without duplicates, in order of first occurrence.
-fn distinct<T: Ord>(list: &[T]) -> impl Iterator<Item = &T> {
+/// Returns the items without duplicates, in order of first occurrence.
+fn distinct<'a, T: Ord + 'a>(items: impl IntoIterator<Item = &'a T>) -> impl Iterator<Item = &'a T> {
     let mut met = BTreeSet::new();
-    list.iter().filter(move |one| met.insert(*one))
+    items.into_iter().filter(move |one| met.insert(*one))
 }
 
 #[cfg(test)]

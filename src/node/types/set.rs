@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::generation::generation_for_addition;
 use super::needs::{OwnRows, PreRead};
-use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_sizes, distinct, page};
+use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_count, check_sizes, distinct, page};
 use crate::data::id::mix64;
 use crate::data::object::Object;
 use crate::data::op::{Reply, RequestError};
@@ -39,7 +39,10 @@ impl DataType for SetOp<'_> {
 
     fn check(&self, options: &ShardOptions) -> Result<(), RequestError> {
         match *self {
-            Self::Add(members) => check_sizes(members.iter().map(Bytes::len), options),
+            Self::Add(members) => {
+                check_sizes(members.iter().map(Bytes::len), options)?;
+                check_count(distinct(members), options)
+            }
             Self::Pick { count, repeat: true, .. } if count > PICKS_MAX => Err(RequestError::CollectionTooLarge {
                 entries: PICKS_MAX.into(),
                 bytes: options.message_bytes_max as u64,
@@ -146,7 +149,7 @@ impl DataType for SetOp<'_> {
 
     fn reply_if_empty(&self) -> Option<Reply> {
         let Self::Add(members) = self else { return None };
-        Some(Reply::Integer(distinct(members).count() as i64))
+        Some(Reply::Integer(distinct(*members).count() as i64))
     }
 }
 

@@ -16,6 +16,7 @@ use crate::node::replies::REPLIES;
 use crate::storage::{Space, Storage, StoreError};
 use crate::wire::codec;
 
+mod after_serial;
 pub mod answers;
 pub(crate) mod availability;
 pub(crate) mod backups;
@@ -63,6 +64,7 @@ pub struct Violation {
 pub fn final_state(world: &World) -> Result<(), (&'static str, String)> {
     let objects = objects(world);
     serial::check(world).map_err(|message| ("serial", message))?;
+    after_serial::check(world).map_err(|message| ("serial", message))?;
     counters::check(world, &objects).map_err(|message| ("counters", message))?;
     sets::check(world, &objects).map_err(|message| ("sets", message))?;
     registers::check(world, &objects).map_err(|message| ("registers", message))?;

@@ -23,7 +23,7 @@ const TOKEN_BYTES_MAX: usize = 512;
 const FAILOVER_US: u64 = 2_000_000;
 const ANSWER_US: u64 = 1_000_000;
 /// The tolerance for the drift of a clock during a run.
-const DRIFT_MS: u64 = 200;
+pub(super) const DRIFT_MS: u64 = 200;
 
 /// A reply of node `at` to an attempt that it began to handle at `admitted_us`.
 pub(crate) struct Sent<'a> {

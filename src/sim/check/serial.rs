@@ -5,18 +5,21 @@
 //! 3. A command that began after another had ended has no lower position, and a higher one if it writes.
 //! 4. Every reply equals the model's. A key that one command saw expired stays expired for all later ones.
 //! 5. A serial command sees a plain write that a majority had acknowledged, unless a node has lost data since.
+//! 6. An expiry that a write stores is as far from the serial time as the requested one is from the client's clock.
 //!
 //! A write with an unknown outcome is replayed if it was chosen, which `votes` knows from the disks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::model::Model;
+use super::proofs::DRIFT_MS;
 use super::votes::Decided;
 use crate::data::id::{OpId, Partition};
-use crate::data::op::{Key, Op, Reply, RequestError};
+use crate::data::op::{Key, Op, Reply, RequestError, SetExpiry};
+use crate::data::row::Put;
 use crate::data::terms::UnitAction;
 use crate::sim::history::End;
-use crate::sim::level_load::SERIAL_KEYS;
+use crate::sim::level_load::{SERIAL_KEYS, has_clock_leap};
 use crate::sim::world::World;
 use crate::sim::world::level_clients::Evaluated;
 
@@ -30,6 +33,8 @@ struct Event {
     position: u64,
     writes: bool,
     time_ms: u64,
+    /// The expiry that the command's own mutations store, if the simulator has seen one.
+    expiry_ms: Option<u64>,
     /// The interval in which the command must appear to have run.
     begun_us: u64,
     ended_us: u64,
@@ -110,7 +115,41 @@ fn event(world: &World, chosen: &Chosen, number: usize) -> Result<Option<Event>,
         return fail("is not chosen as its answer claims");
     }
     let (result, ended_us) = answer.map_or((None, u64::MAX), |answer| (Some(answer.result.clone()), answer.at_us));
-    Ok(Some(Event { call: number, position, writes, time_ms, begun_us: call.begun_us, ended_us, result }))
+    let effects = positions.iter().flat_map(|(_, held)| &held.mutation).flat_map(|mutation| &mutation.effects);
+    let expiry_ms = effects.fold(None, |found, effect| match effect.put {
+        Some(Put::Register { deadline_ms: at_ms, .. } | Put::Deadline { at_ms, .. }) => found.or(at_ms),
+        _ => found,
+    });
+    // The operation ID of a first attempt shows the client's clock.
+    if let Some((asked_ms, stored_ms)) = expiry_of(&mut call.op().clone()).copied().zip(expiry_ms)
+        && call.tries == 1
+        && !call.request.alike
+        && level.terms.step.is_none()
+    {
+        let ttl_ms = asked_ms.saturating_sub(call.op_id().wall_ms());
+        if stored_ms.saturating_sub(time_ms).abs_diff(ttl_ms) > ttl_ms / 100 {
+            return fail(&format!("has a TTL of {ttl_ms} ms, but stores the expiry {stored_ms} at {time_ms}"));
+        }
+    }
+    Ok(Some(Event { call: number, position, writes, time_ms, expiry_ms, begun_us: call.begun_us, ended_us, result }))
+}
+
+fn expiry_of(op: &mut Op) -> Option<&mut u64> {
+    match op {
+        Op::Set { expiry: SetExpiry::At(at_ms), .. } | Op::SetDeadline { at_ms: Some(at_ms), .. } => Some(at_ms),
+        _ => None,
+    }
+}
+
+/// Returns true if `event` gives the model's reply. A reported expiry may have moved to the clock of the client's node.
+fn agrees(world: &World, event: &Event, expected: &Result<Reply, RequestError>) -> bool {
+    match (&event.result, expected) {
+        (Some(Ok(Reply::Deadline(Some(Some(got_ms))))), Ok(Reply::Deadline(Some(Some(at_ms))))) => {
+            let moved_ms_max = (event.ended_us - event.begun_us) / 1_000 + 2 * world.plan.skew_ms + DRIFT_MS;
+            has_clock_leap(&world.plan) || got_ms.abs_diff(*at_ms) <= moved_ms_max
+        }
+        (result, _) => result.as_ref().is_none_or(|result| result == expected),
+    }
 }
 
 /// Returns the events of a transaction with the calls `steps`, if it has committed (rule 2).
@@ -190,9 +229,14 @@ fn replay(world: &World, key: &Key, events: &[&Event]) -> Result<(), String> {
         if event.ended_us < unexpired_us {
             return Err(format!("{key:?} had expired for {event:?}, but not for a call that began at {unexpired_us}"));
         }
-        let (before, op) = (model.clone(), world.history.calls[event.call].op());
-        let expected = model.run(op, world.levels.calls[&event.call].terms.if_equal.as_ref());
-        if event.result.as_ref().is_some_and(|result| *result != expected) || !event.writes && model != before {
+        let (before, mut op) = (model.clone(), world.history.calls[event.call].op().clone());
+        if let Some(at_ms) = expiry_of(&mut op).filter(|_| event.writes) {
+            // The only owner of a partition sends no proposal that would show the stored expiry.
+            let Some(stored_ms) = event.expiry_ms else { break };
+            *at_ms = stored_ms;
+        }
+        let expected = model.run(&op, world.levels.calls[&event.call].terms.if_equal.as_ref());
+        if !agrees(world, event, &expected) || !event.writes && model != before {
             return Err(format!("{key:?} is {before:?}, so {op:?} must give {expected:?} and {model:?}: {event:?}"));
         }
     }

@@ -32,7 +32,7 @@ pub(crate) struct Decided {
     pub round: Option<Round>,
     pub time_ms: u64,
     /// `None` if the only owner decided the position without a message.
-    mutation: Option<Mutation>,
+    pub mutation: Option<Mutation>,
     at_us: u64,
 }
 

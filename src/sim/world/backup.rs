@@ -133,7 +133,7 @@ impl World {
         for at in all.clone() {
             self.kill(at, false, random.between(1_000, 500_000));
             let disk = backup.checkpoints.remove(&at).unwrap_or_default();
-            let mut batch = restore_batch(&disk, record.clone());
+            let mut batch = restore_batch(&disk, record.clone()).expect("the copy has no faults");
             if self.planted == InjectedBug::RestoreOmitsContexts {
                 batch.delete_range(Space::Meta, &b"s"[..], &b"t"[..]);
             }

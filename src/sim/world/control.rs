@@ -102,12 +102,14 @@ impl World {
         node.placement = moves.epochs[&state.record.epoch].view.clone();
         let has_mark = state.record.version == FIRST_VERSION && !moves.unmarked.contains(&node.store);
         // As on a real host, an empty node waits for the record, on which policies and stored replies depend. The runs
-        // without levels also test that such a node may serve.
-        let waits = level_load::has_levels(&self.plan) && moves.reached.get(&at) > Some(&0);
+        // without levels also test that such a node may serve, unless it is the only member of its record.
+        let is_sole = state.record.has_sole_member(node.id);
+        let waits = (level_load::has_levels(&self.plan) || is_sole) && moves.reached.get(&at) > Some(&0);
         node.control = Some(
             Control::new(node.id, state, moves.random.draw(), self.planted)
                 .with_founder_mark(has_mark)
-                .with_empty_store(waits),
+                .with_empty_store(waits)
+                .with_listening(false),
         );
         let process = node.process + 1;
         self.after(0, Event::ControlTick { node: at, process });
@@ -142,6 +144,10 @@ impl World {
         let state = control.state().clone();
         if let Some(moves) = self.moves.as_mut().filter(|_| out.must_delete_founder_mark) {
             moves.unmarked.insert(node.store);
+        }
+        if out.superseded_by.is_some() {
+            self.count("sim_sole_members_superseded", 1);
+            return self.replace_retired(at);
         }
         if out.must_store {
             let is_vote = state.record.epoch == node.placement.epoch();

@@ -9,11 +9,12 @@ use crate::data::op::{RequestError, Response};
 use crate::node::io::{Input, Outbox, ShardOptions};
 use crate::node::replica::Turn;
 use crate::node::scheduler::Budget;
+use crate::node::serial::distrust_votes;
 use crate::node::shard::Shard;
 use crate::sim::check::{receipts, rows};
 use crate::sim::disk::Broken;
 use crate::sim::oracle::Knowledge;
-use crate::storage::{Storage, StoreError};
+use crate::storage::{Batch, Storage, StoreError};
 use crate::wire::message::Refusal;
 
 /// Size of the object cache. It is small, so that evictions are frequent.
@@ -305,7 +306,19 @@ impl World {
             self.count("sim_disks_restored", 1);
             self.trace.line(|| format!("{:>10} {at} is restored from a backup, losing {lost} batches", self.now_us));
             self.note_lost(at, &before);
+            self.distrust_serial_votes(at);
         }
+    }
+
+    /// Makes a node hear all other owners before it votes. Serial commands tolerate an old disk only in that case.
+    fn distrust_serial_votes(&mut self, at: usize) {
+        let (disk, mut batch) = (&self.nodes[at].disk, Batch::default());
+        let broken = disk.set_broken(Broken::Nothing);
+        distrust_votes(disk, &mut batch)
+            .and_then(|()| disk.commit(&batch, true))
+            .expect("injected errors are disabled");
+        self.note_commit(at, self.nodes[at].incarnation, &batch, true);
+        self.nodes[at].disk.set_broken(broken);
     }
 
     pub(super) fn note_lost(&mut self, at: usize, before: &Knowledge) {

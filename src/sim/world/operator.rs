@@ -108,8 +108,8 @@ impl World {
         self.wipe(at);
     }
 
-    /// Empties the data directory of a node that the cluster has dropped, and starts it as a node that waits to be
-    /// added.
+    /// Empties the data directory of a node that the cluster has dropped or superseded, and starts it with the `join`
+    /// setting.
     pub(super) fn replace_retired(&mut self, at: usize) {
         self.count("sim_stores_retired", 1);
         if let Some(moves) = &mut self.moves {

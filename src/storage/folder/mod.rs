@@ -40,7 +40,7 @@ use thiserror::Error;
 
 use super::wipe::WIPE;
 use crate::data::id::{Incarnation, hash64};
-use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
+use crate::ring::record::{OUTCOMES_VERSION, RECORD_VERSION, SNAPSHOTS_VERSION};
 pub(crate) use restore::RestoreFolder;
 
 /// The on-disk format of a new data directory, which the first release reads too.
@@ -50,14 +50,17 @@ pub const FORMAT: u64 = 6;
 pub(crate) const FORMAT_WITH_RECORD: u64 = 7;
 /// The format of a directory whose cluster has finalized version 7. Its partition checkpoints encode causal contexts as
 /// intervals, and it may hold a partly installed snapshot.
-pub(crate) const LATEST_FORMAT: u64 = 8;
+pub(crate) const FORMAT_WITH_INTERVALS: u64 = 8;
+/// The format of a directory whose cluster has finalized version 8. Its stored replies identify their commands.
+pub(crate) const LATEST_FORMAT: u64 = 9;
 
 /// Returns the format of a data directory whose cluster runs at this version.
 pub(crate) fn format_at(cluster_version: u16) -> u64 {
     match cluster_version {
         ..RECORD_VERSION => FORMAT,
         RECORD_VERSION => FORMAT_WITH_RECORD,
-        SNAPSHOTS_VERSION.. => LATEST_FORMAT,
+        SNAPSHOTS_VERSION => FORMAT_WITH_INTERVALS,
+        OUTCOMES_VERSION.. => LATEST_FORMAT,
     }
 }
 

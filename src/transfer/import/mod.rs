@@ -10,11 +10,12 @@
 
 mod decode;
 mod key_order;
+mod list_ranges;
 pub mod sources;
 mod stream;
 mod writer;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
@@ -29,6 +30,7 @@ use tokio::task::JoinSet;
 
 use self::decode::{BYTE_ORDER_MARK, Framing};
 use self::key_order::KeyOrder;
+use self::list_ranges::ListRanges;
 use self::sources::{LINE_BYTES_MAX, Line, Reading, Source, files, is_stdin, key_of, read_line};
 use self::writer::{Failure, Fault, MESSAGE_ROOM_BYTES, Writer};
 use super::journal::{Ending, ItemId, Journal};
@@ -57,8 +59,6 @@ const BLOCKED: &str = "not written, because an earlier item with the same key fa
 const OVERTAKEN: &str = "skipped because an earlier run imported it, but a preceding item with the same key was \
                          written only now, so the key may hold the wrong value. Check and correct the key; repeating \
                          the command will not fix it";
-const LIST_OUT_OF_ORDER: &str = "list_offset 0 would remove the elements that earlier records of this input wrote: put \
-                                 this record before the key's others, and import the file with --afresh";
 
 /// The number of items with each outcome.
 #[derive(Default)]
@@ -250,6 +250,7 @@ async fn read_file(import: &Arc<Import>, options: &ImportOptions, path: &Path, i
 async fn read_records(import: &Arc<Import>, path: &Path, in_flight: &mut InFlight) -> io::Result<()> {
     let file = if is_stdin(path) { File::from(io::stdin().as_fd().try_clone_to_owned()?) } else { File::open(path)? };
     let (framing, mut lines) = stream::open(file).await?;
+    in_flight.lists.next_source();
     let source = path.to_string_lossy();
     let default_namespace = import.writer.client.namespace();
     let (mut has_valid, mut has_invalid) = (false, false);
@@ -334,8 +335,7 @@ struct InFlight {
     /// Maps the hash of each key that this run has written to whether any of those writes overwrote data, and so
     /// depends on write order. Maintained only while the journal has completed items left to skip.
     written: HashMap<u64, bool>,
-    /// The hashes of the keys for which the input has had a record with a `list_offset` above 0.
-    continued_lists: HashSet<u64>,
+    lists: ListRanges,
 }
 
 fn hash_of(namespace: Namespace, record: &Record) -> u64 {
@@ -343,18 +343,6 @@ fn hash_of(namespace: Namespace, record: &Record) -> u64 {
 }
 
 impl InFlight {
-    /// Returns false if `record` starts a list whose later records came before it, as they may in a sorted export file.
-    fn keeps_list_order(&mut self, namespace: Namespace, record: &Record) -> bool {
-        match record.list_offset() {
-            Some(0) => !self.continued_lists.contains(&hash_of(namespace, record)),
-            Some(_) => {
-                self.continued_lists.insert(hash_of(namespace, record));
-                true
-            }
-            None => true,
-        }
-    }
-
     fn note_written(&mut self, namespace: Namespace, record: &Record) {
         *self.written.entry(hash_of(namespace, record)).or_default() |= record.order_matters();
     }
@@ -409,7 +397,8 @@ impl Import {
         reservation: OwnedSemaphorePermit,
         in_flight: &mut InFlight,
     ) {
-        let keeps_list_order = in_flight.keeps_list_order(namespace, &record);
+        let conflict =
+            record.list.as_ref().and_then(|list| in_flight.lists.admit(hash_of(namespace, &record), list).err());
         let Some(pending) = self.writer.journal.take_up(id) else {
             if in_flight.is_overtaken(namespace, &record) && !self.writer.has_ended(&record.item) {
                 return self.fail(&label, &Failure::of(Fault::Overtaken, &OVERTAKEN), size);
@@ -433,8 +422,8 @@ impl Import {
             }
             let written = if ticket.follows_a_failure() {
                 Err(Failure::of(Fault::Blocked, &BLOCKED))
-            } else if !keeps_list_order {
-                Err(Failure::new(&LIST_OUT_OF_ORDER))
+            } else if let Some(conflict) = conflict {
+                Err(Failure::new(&conflict))
             } else {
                 import.writer.write(pending, namespace, &record, size).await
             };

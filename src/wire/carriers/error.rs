@@ -17,7 +17,7 @@ const MEMBER_LIMIT: &str = " bytes; a sorted set allows at most ";
 
 const FEATURES: [Feature; 4] = [Feature::Namespaces, Feature::NewTypes, Feature::Transactions, Feature::Lists];
 /// The mistakes whose text is constant.
-const MISTAKES: [Invalid; 7] = [
+const MISTAKES: [Invalid; 8] = [
     Invalid::Namespace,
     Invalid::ReservedField,
     Invalid::Malformed,
@@ -25,6 +25,7 @@ const MISTAKES: [Invalid; 7] = [
     Invalid::NoSuchKey,
     Invalid::IndexOutOfRange,
     Invalid::NoPlace,
+    Invalid::IdReused,
 ];
 
 impl From<Failure> for RequestError {
@@ -45,6 +46,10 @@ impl From<Failure> for RequestError {
             Failure::Invalid(Invalid::IndexOutOfRange) => "index out of range".into(),
             Failure::Invalid(Invalid::NoPlace) => {
                 "too many insertions have split this gap of the list; COPY the list to renumber its elements".into()
+            }
+            Failure::Invalid(Invalid::IdReused) => {
+                "the operation ID belongs to a different write, so this one was not executed: make a new ID for each write"
+                    .into()
             }
             Failure::Invalid(Invalid::MemberTooLarge { size, limit }) => {
                 format!("{MEMBER_SIZE}{size}{MEMBER_LIMIT}{limit}")

@@ -10,7 +10,7 @@ use crate::data::extended::{Access, Extended, Tag};
 use crate::data::failure::{Failure, Feature, Invalid};
 use crate::data::hyperloglog::SketchOp;
 use crate::data::list::ListOp;
-use crate::data::op::{Op, RequestError};
+use crate::data::op::{Op, RequestError, SetExpiry};
 use crate::data::operation::{FlagOp, HashOp, Increment, KeyOp, Operation, SetOp, SiblingsOp, StringOp};
 use crate::data::sorted::SortedOp;
 use crate::data::types::Type;
@@ -84,6 +84,23 @@ impl Decoded {
         }
         if is_malformed { Err(Failure::Invalid(Invalid::Malformed).into()) } else { Ok(()) }
     }
+}
+
+/// Returns the part of `op` that all attempts of one write have in common.
+///
+/// For example, each attempt of `SET k v EX 10` computes another expiry, and each attempt of `SPOP` draws another seed.
+/// A delete may also run in pages, and a transaction's command may be repeated outside its envelope.
+pub(crate) fn common_to_attempts(op: &Op) -> Op {
+    let mut op = Envelope::open(op).ok().flatten().map_or_else(|| op.clone(), |envelope| envelope.op);
+    match &mut op {
+        Op::Set { expiry: SetExpiry::At(varying), .. }
+        | Op::SetDeadline { at_ms: Some(varying), .. }
+        | Op::GetExpire { at_ms: Some(Some(varying)) }
+        | Op::SetPick { seed: varying, .. } => *varying = 0,
+        op if *op == Op::DeleteRest || Extended::of(op) == Some(FINISH_DELETE) => *op = Op::Delete,
+        _ => {}
+    }
+    op
 }
 
 /// Decodes the operation on the data type `of` that `op` carries. Returns `None` if the operation is malformed.

@@ -12,6 +12,7 @@ use super::client_state::{Client, Deferred, Finish, Session};
 use super::context::{Call, Command, Server};
 use super::error::{self, Refusal};
 use super::flags::{BLOCKING, NO_AUTH};
+use super::outcome::ErrorReply;
 use super::plan::Plan;
 use crate::data::acl::commands::Scope;
 use crate::data::acl::{Action, Category, Denial, catalog};
@@ -22,15 +23,9 @@ use crate::host::submit;
 pub(super) use classify::commands_of;
 use classify::{Need, need};
 
-/// The error that a handler returns after storing asynchronous work in `Login::deferred`. The connection normally
-/// awaits that work and drops the error. The client sees it only in a transaction or script, which cannot await it.
-const DEFERRED: &str = "ERR this command must be sent on its own, outside a transaction or script";
-
-impl From<Denial> for Refusal {
-    fn from(denial: Denial) -> Self {
-        format!("{} {denial}", denial.word()).into()
-    }
-}
+/// The error that a handler returns after storing asynchronous work in `Login::deferred`. The client sees it only in a
+/// transaction or script, which cannot await that work.
+pub(super) const DEFERRED: &str = "ERR this command must be sent on its own, outside a transaction or script";
 
 /// Gives `server` its node's access rules when the first connection starts. Logs every new session in as `default` if
 /// that user needs no password.
@@ -53,15 +48,15 @@ fn set_caller(session: &mut Session, caller: Option<Caller>) {
 }
 
 /// Stores `work`, which will produce the command's reply, and returns the [`DEFERRED`] error for the handler to return.
-/// The work starts only if the connection fetches it with [`take_deferred`].
+/// The work becomes the command's task through [`take_deferred`].
 pub(super) fn defer(call: &Call<'_>, work: impl Future<Output = Finish> + Send + 'static) -> Result<Plan, Refusal> {
     *lock(&call.session.client.login.deferred) = Some(Box::pin(work));
     Err(DEFERRED.into())
 }
 
-/// Returns the deferred work of the command that has just failed with `refusal`, if it left any.
-pub(super) fn take_deferred(client: &Client, refusal: &Refusal) -> Option<Deferred> {
-    lock(&client.login.deferred).take().filter(|_| refusal == DEFERRED)
+/// Returns the deferred work of the handler that has just failed, if it left any.
+pub(super) fn take_deferred(client: &Client) -> Option<Deferred> {
+    lock(&client.login.deferred).take()
 }
 
 /// Defers a login (see [`defer`]); on success, `then` builds the reply. A failed login leaves the session unchanged.
@@ -86,7 +81,7 @@ pub(super) fn check_command(
     arguments: &[Bytes],
     session: &mut Session,
     server: &Server,
-) -> Result<Option<Caller>, Refusal> {
+) -> Result<Option<Caller>, ErrorReply> {
     let caller = session.client.caller();
     let is_restricted = !caller.as_ref().is_some_and(Caller::is_unrestricted);
     if is_restricted && caller.as_ref().is_some_and(|caller| !caller.allows(Action::Connect)) {
@@ -150,6 +145,9 @@ fn authorize(caller: &Caller, need: Need, command: &Command, arguments: &[Bytes]
     match need {
         Need::Connect => check(Action::Connect),
         Need::Monitor => check(Action::Monitor),
+        Need::Read if catalog::only_inspects(command.name) => {
+            check(Action::Use(Category::Read)).and_then(|()| keys.try_for_each(|key| check(Action::Inspect(key))))
+        }
         Need::Read => {
             check(Action::Use(Category::Read)).and_then(|()| keys.try_for_each(|key| check(Action::Read(key))))
         }
@@ -176,6 +174,8 @@ fn authorize(caller: &Caller, need: Need, command: &Command, arguments: &[Bytes]
 pub(super) fn check_plan(caller: &Caller, name: &str, plan: &Plan) -> Result<(), Denial> {
     match plan {
         Plan::Now(_) => Ok(()),
+        // The keys are checked already. `STRLEN`, for example, reads a value but does not return it.
+        Plan::One(..) | Plan::Many(_) if catalog::only_inspects(name) => Ok(()),
         Plan::One(key, op, _) => submit::authorize(caller, key, op, Some(name)),
         Plan::Many(many) => {
             many.parts.iter().try_for_each(|(key, op)| submit::authorize(caller, key, op, Some(name)))?;

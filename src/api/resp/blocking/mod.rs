@@ -4,9 +4,8 @@
 //! open meanwhile, so the wait does not depend on any owner.
 //!
 //! The waiter is a task that outlives its connection. Once it has sent a pop, it learns the outcome, and then either the
-//! connection confirms that it has written the reply or the waiter puts the elements back.
+//! connection confirms that it has written the reply or the waiter puts the elements back (see `recovery`).
 
-mod requests;
 mod waiter;
 
 pub(super) use waiter::Waiter;

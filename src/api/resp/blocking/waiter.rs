@@ -9,23 +9,25 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::sleep;
 
-use super::requests::{Debt, RETRY_PAUSE, Requests};
 use crate::api::resp::budget::Budget;
 use crate::api::resp::client_state::Session;
-use crate::api::resp::commands::pops::{Take, is_empty};
 use crate::api::resp::context::{AWAITED_KEYS_MAX, Server};
 use crate::api::resp::dispatch::{self, Resolved};
-use crate::api::resp::error::{self, Refusal};
-use crate::api::resp::execute::Done;
-use crate::api::resp::failover::code_if_not_applied;
+use crate::api::resp::execute::request;
 use crate::api::resp::frame::Frame;
-use crate::api::resp::guarantees::{Evidence, Guarantees, Overrides};
-use crate::api::resp::unit::cluster_failure;
+use crate::api::resp::guarantees::{Evidence, Overrides};
+use crate::api::resp::outcome::{Answer, Applied, Code, ErrorReply, Outcome};
+use crate::api::resp::pop::{Source, Take, is_empty};
+use crate::api::resp::recovery::{OpenPop, RETRY_PAUSE};
+use crate::api::resp::sender::Sender;
+use crate::api::resp::unit::guarantees_of;
 use crate::api::resp::unit::transaction::{Dispatched, single};
-use crate::data::op::{Key, Outcome, Reply, Request, RequestError};
+use crate::data::consistency::Receipt;
+use crate::data::op::{Key, Op, Reply, Request, Response};
 use crate::data::path::key_hash;
 use crate::host::clock;
 use crate::host::handle::Handle;
+use crate::host::locks::lock_anyway as lock;
 use crate::host::wakeups::Place;
 
 /// The most keys of one blocking command.
@@ -35,7 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The first poll after a wake-up that found nothing. At a weak consistency level, a wake-up can overtake its write.
 const EARLY_POLL: Duration = Duration::from_millis(25);
 /// How long a client without a timeout waits for the outcome of a pop.
-const DOUBT_US_MAX: u64 = 30_000_000;
+const DOUBT_MAX: Duration = Duration::from_secs(30);
 /// How long after its timeout a command keeps trying owners that do not answer. Client libraries allow about 5 s.
 const GRACE: Duration = Duration::from_secs(1);
 
@@ -44,7 +46,7 @@ enum Attempt {
     Empty,
     /// The cluster could not answer, and nothing was taken. The waiter tries again, because an error stops many workers.
     Failed,
-    Finished(Frame),
+    Finished(Answer),
 }
 
 /// A blocking command that its handler has accepted.
@@ -54,12 +56,18 @@ pub(in crate::api::resp) struct Waiter {
     /// A copy of the connection's session, which cannot change while the connection waits.
     session: Session,
     server: Arc<Server>,
-    requests: Requests,
+    sender: Sender<Handle>,
+    /// The receipt and the serial position of the latest request.
+    receipt: Option<(Receipt, usize)>,
+    position: Option<u64>,
     /// Receives a value once the reply has been written. It closes if the client leaves before that.
     delivered: oneshot::Receiver<()>,
-    unblocked: oneshot::Receiver<Frame>,
+    unblocked: oneshot::Receiver<Answer>,
     began_us: u64,
-    debt: Option<Debt>,
+    /// True once the command has slept. As in Redis, a key of another type then counts as empty.
+    has_waited: bool,
+    /// The pop that has succeeded, with its elements.
+    taken: Option<(OpenPop<Handle>, Reply)>,
     has_written: bool,
     _permit: OwnedSemaphorePermit,
 }
@@ -68,25 +76,26 @@ impl Waiter {
     /// Returns the waiter, and the channel on which the connection must confirm that it has written the reply.
     pub fn new(
         resolved: Resolved,
+        take: Take,
         session: &Session,
         server: Arc<Server>,
         node: Handle,
-    ) -> Result<(Self, oneshot::Sender<()>), Refusal> {
-        let take = Take::parse(resolved.name(), resolved.arguments())?;
+    ) -> Result<(Self, oneshot::Sender<()>), ErrorReply> {
         if take.sources.len() > KEYS_MAX {
             return Err(format!("ERR a blocking command can wait for at most {KEYS_MAX} keys").into());
         }
         let permit = server.awaited_keys.clone().try_acquire_many_owned(take.sources.len() as u32).map_err(|_| {
-            format!("OVERLOADED the blocked clients of one node can wait for at most {AWAITED_KEYS_MAX} keys together")
+            let cause =
+                format!("the blocked clients of one node can wait for at most {AWAITED_KEYS_MAX} keys together");
+            ErrorReply::overloaded(&cause)
         })?;
         let state = &session.client.state;
-        // An inherited `SERIAL no` or `MAXAGE` concerns only reads.
-        let chosen = state.guarantees.chosen();
-        let inherited = Guarantees { serial: chosen.serial.filter(|is_serial| *is_serial), max_age_ms: None, ..chosen };
-        let guarantees = inherited.with(resolved.overrides.as_deref(), &state.guarantees)?;
+        let guarantees = guarantees_of(&resolved, state.guarantees.chosen(), &session.client)?;
         let (confirm, delivered) = oneshot::channel();
         let waiter = Self {
-            requests: Requests::new(node, resolved.terms, guarantees),
+            sender: Sender { backend: node, guarantees, findings: Arc::default() },
+            receipt: None,
+            position: None,
             session: Session { authenticated: true, ..Session::new(session.client.clone(), &server.options) },
             unblocked: state.blocked.begin(),
             resolved,
@@ -94,7 +103,8 @@ impl Waiter {
             server,
             delivered,
             began_us: clock::mono_us(),
-            debt: None,
+            has_waited: false,
+            taken: None,
             has_written: false,
             _permit: permit,
         };
@@ -102,29 +112,29 @@ impl Waiter {
     }
 
     /// Runs the command, passes its result to `reply`, and puts back any elements that do not reach the client.
-    pub async fn run(mut self, ticket: u64, budget: Budget, reply: oneshot::Sender<Done>) {
-        let mut frame = self.wait(ticket, &budget).await;
+    pub async fn run(mut self, ticket: u64, budget: Budget, reply: oneshot::Sender<Outcome>) {
+        let mut answer = self.wait(ticket, &budget).await;
         self.unblocked.close();
-        let token = self.requests.guarantees.session.as_ref().filter(|_| self.returns_token());
         // The reply of a move has its token already.
-        let is_complete = matches!(frame, Frame::Error(_)) || self.take.destination.is_some() && self.has_written;
-        if let Some(token) = token.filter(|_| !is_complete) {
-            frame = Frame::Array(vec![frame, Frame::text(token.get().to_string())]);
+        let lacks_token = self.returns_token() && !(self.take.destination.is_some() && self.has_written);
+        if let Some(token) = self.sender.guarantees.session.as_ref().filter(|_| lacks_token) {
+            answer = answer.map(|frame| token.attach(frame));
         }
-        if let position @ Some(_) = self.requests.position {
+        if let position @ Some(_) = self.position {
             self.session.client.state.guarantees.record_evidence(ticket, Evidence { position, age_ms: None });
         }
         // If the connection has ended, it never confirms the delivery.
-        drop(reply.send(Done { ticket, frame, receipt: self.requests.receipt.take(), mutation: self.has_written }));
-        let Some(debt) = self.debt else { return };
-        if matches!(debt, Debt::InDoubt(_)) || self.delivered.await.is_err() {
-            self.requests.repay(self.take.pop, debt).await;
+        drop(reply.send(Outcome { answer, receipt: self.receipt.take(), mutation: self.has_written }));
+        if let Some((pop, elements)) = self.taken
+            && self.delivered.await.is_err()
+        {
+            pop.put_back(&elements).await;
         }
     }
 
     /// Returns true if the command may make serial requests.
     pub fn is_serial(&self) -> bool {
-        self.requests.guarantees.serial == Some(true) || self.keys().iter().any(|key| self.requests.node.is_serial(key))
+        self.sender.guarantees.serial == Some(true) || self.keys().iter().any(|key| self.sender.backend.is_serial(key))
     }
 
     fn keys(&self) -> Vec<Key> {
@@ -142,23 +152,24 @@ impl Waiter {
         self.resolved.overrides.as_deref().is_some_and(Overrides::has_token)
     }
 
-    async fn wait(&mut self, ticket: u64, budget: &Budget) -> Frame {
-        let (node, keys) = (self.requests.node.clone(), self.keys());
+    async fn wait(&mut self, ticket: u64, budget: &Budget) -> Answer {
+        let (node, keys) = (self.sender.backend.clone(), self.keys());
         let mut place = node.wakeups().join(keys.iter().map(key_hash).collect());
         let mut timeout = pin!(sleep(self.take.timeout.unwrap_or(Duration::MAX)));
         let mut pause = POLL_INTERVAL;
         loop {
             match self.try_keys(&keys, &mut place, ticket, budget).await {
-                Attempt::Finished(frame) => return frame,
+                Attempt::Finished(answer) => return answer,
                 Attempt::Empty => {}
                 Attempt::Failed => pause = RETRY_PAUSE,
             }
             node.announce(&place);
+            self.has_waited = true;
             let next = tokio::select! {
                 biased;
-                _ = &mut self.delivered => Err(Frame::NullArray),
-                reply = &mut self.unblocked => Err(reply.unwrap_or(Frame::NullArray)),
-                () = &mut timeout => Err(Frame::NullArray),
+                _ = &mut self.delivered => Err(Ok(Frame::NullArray)),
+                reply = &mut self.unblocked => Err(reply.unwrap_or(Ok(Frame::NullArray))),
+                () = &mut timeout => Err(Ok(Frame::NullArray)),
                 () = place.woken() => Ok(EARLY_POLL),
                 () = sleep(pause) => Ok(POLL_INTERVAL),
             };
@@ -170,9 +181,7 @@ impl Waiter {
             if pause == POLL_INTERVAL {
                 place.poll();
             }
-            if let Err(refusal) = dispatch::plan(&self.resolved, &mut self.session, &self.server, &node) {
-                return Frame::Error(refusal);
-            }
+            dispatch::task(&self.resolved, &mut self.session, &self.server, &node)?;
         }
     }
 
@@ -193,73 +202,82 @@ impl Waiter {
         result
     }
 
-    /// Reads before it pops, because a pop that can be retried writes its operation ID even if it finds nothing.
+    /// Reads before it pops, because an empty serial pop is a write, and the client may leave meanwhile.
     async fn try_key(&mut self, key: &Key, ticket: u64, budget: &Budget) -> Attempt {
-        self.requests.node.wakeups().polls.fetch_add(1, Ordering::Relaxed);
-        let probed = self.requests.send(self.requests.build(key, self.take.pop.probe())).await;
+        let probed = self.probe(key).await;
         if self.delivered.try_recv() != Err(TryRecvError::Empty) {
-            return Attempt::Finished(Frame::NullArray);
+            return Attempt::Finished(Ok(Frame::NullArray));
         }
-        match probed {
-            Ok(reply) if is_empty(&reply) => Attempt::Empty,
-            Ok(_) if self.take.destination.is_some() => self.move_element(ticket, budget).await,
+        let attempt = match probed {
+            Ok(reply) if is_empty(&reply) => Ok(Attempt::Empty),
+            Ok(_) if self.take.destination.is_some() => self.move_element(key, ticket, budget).await,
             Ok(_) => self.pop(key).await,
-            Err(error) => self.failure(&error),
-        }
-    }
-
-    fn failure(&mut self, error: &RequestError) -> Attempt {
-        // The client of a node that has left the layout must use another node.
-        let may_pass = error.retryable() && !matches!(error, RequestError::OutOfService { .. });
-        if may_pass { Attempt::Failed } else { Attempt::Finished(Frame::Error(self.requests.explain(error))) }
-    }
-
-    async fn pop(&mut self, key: &Key) -> Attempt {
-        let request = self.requests.build(key, self.take.pop.op());
-        let result = match self.requests.send(request.clone()).await {
-            Ok(reply) => Ok(reply),
-            Err(error) if error.outcome() == Outcome::Unknown => self.resolve_doubt(&request).await,
-            Err(error) => return self.failure(&error),
+            Err(error) => Err(error),
         };
-        let (debt, frame) = match result {
-            Ok(reply) if is_empty(&reply) => return Attempt::Empty,
-            Ok(reply) => (Debt::Popped(key.clone(), reply.clone()), self.take.pop.frame(key.bytes.clone(), reply)),
-            Err(frame) => (Debt::InDoubt(Box::new(request)), frame),
-        };
-        (self.debt, self.has_written) = (Some(debt), true);
-        Attempt::Finished(frame)
+        attempt.unwrap_or_else(|error| match error.code_if_not_applied() {
+            Some(Code::WrongType) if self.has_waited => Attempt::Empty,
+            _ if error.is_transient() => Attempt::Failed,
+            _ => Attempt::Finished(Err(error)),
+        })
     }
 
-    /// Repeats a pop whose outcome is unknown. Fails with the client's reply if the client cannot wait for the outcome.
-    async fn resolve_doubt(&mut self, pop: &Request) -> Result<Reply, Frame> {
-        let time_left = self.time_left();
-        tokio::select! {
-            result = self.requests.insist(pop, DOUBT_US_MAX) => result.map_err(|error| error::frame(&error.in_part())),
-            _ = &mut self.delivered => Err(Frame::NullArray),
-            reply = &mut self.unblocked => Err(reply.unwrap_or(Frame::NullArray)),
-            () = sleep(time_left) => Err(Frame::NullArray),
-        }
+    fn request(&self, key: &Key, op: Op) -> Request {
+        request(&self.sender.backend, key.clone(), op, &self.resolved.terms, 0)
     }
 
-    /// Runs a move like its non-blocking form. It leaves no debt, because the element is always in one of the lists.
-    async fn move_element(&mut self, ticket: u64, budget: &Budget) -> Attempt {
-        let (node, client) = (self.requests.node.clone(), self.session.client.clone());
-        let running = match single(&self.resolved, &mut self.session, &self.server, &node) {
-            Ok(Dispatched::Unit(unit)) => unit.start(node, self.server.clone(), client, ticket, budget.detached()),
-            Ok(Dispatched::Reply(reply)) => return Attempt::Finished(reply),
-            Err(refusal) => return Attempt::Finished(Frame::Error(refusal)),
-        };
-        let Done { frame, receipt, mutation, .. } = running.await;
-        (self.requests.receipt, self.requests.position) = (receipt, None);
-        let may_repeat = cluster_failure(&frame).and_then(code_if_not_applied).is_some_and(|code| code != "INCOMPLETE");
-        match frame {
-            Frame::Null => Attempt::Empty,
-            Frame::Array(with_token) if with_token.first() == Some(&Frame::Null) => Attempt::Empty,
-            _ if may_repeat => Attempt::Failed,
-            frame => {
-                self.has_written = mutation;
-                Attempt::Finished(frame)
+    /// Keeps the receipt and the position of the latest request, and returns its result.
+    fn record(&mut self, Response { result, receipt }: Response) -> Result<Reply, ErrorReply> {
+        let mut findings = std::mem::take(&mut *lock(&self.sender.findings));
+        (self.receipt, self.position) = (Some((receipt, 1)), findings.evidence.position);
+        result.map_err(|error| findings.explain(error.into()))
+    }
+
+    async fn probe(&mut self, key: &Key) -> Result<Reply, ErrorReply> {
+        self.sender.backend.wakeups().polls.fetch_add(1, Ordering::Relaxed);
+        let (response, _) = self.sender.send(self.request(key, self.take.pop.probe()), &Arc::default()).await;
+        self.record(response)
+    }
+
+    async fn pop(&mut self, key: &Key) -> Result<Attempt, ErrorReply> {
+        let (request, source) = (self.request(key, self.take.pop.op()), Source::from(self.take.pop.side));
+        let pop = OpenPop::new(self.sender.clone(), request, source, &self.server.pops)?;
+        let (first, _) = self.sender.send(pop.first_attempt(), &Arc::default()).await;
+        let (time_left, delivered, unblocked) = (self.time_left(), &mut self.delivered, &mut self.unblocked);
+        let patience = async {
+            tokio::select! {
+                _ = delivered => {}
+                _ = unblocked => {}
+                () = sleep(time_left.min(DOUBT_MAX)) => {}
             }
+        };
+        let (response, pop) = pop.settle(first, patience).await;
+        let elements = self.record(response).inspect_err(|error| self.has_written = error.applied != Applied::No)?;
+        if is_empty(&elements) {
+            return Ok(Attempt::Empty);
         }
+        (self.taken, self.has_written) = (pop.map(|pop| (pop, elements.clone())), true);
+        Ok(Attempt::Finished(Ok(self.take.pop.frame(key.bytes.clone(), elements))))
+    }
+
+    /// Runs a move like its non-blocking form. It needs no recovery, because the element is always in one of the lists.
+    async fn move_element(&mut self, source: &Key, ticket: u64, budget: &Budget) -> Result<Attempt, ErrorReply> {
+        let (node, client) = (self.sender.backend.clone(), self.session.client.clone());
+        let running = match single(&self.resolved, &mut self.session, &self.server, &node)? {
+            Dispatched::Unit(unit) => unit.start(node, self.server.clone(), client, ticket, budget.detached()),
+            Dispatched::Reply(reply) => return Ok(Attempt::Finished(Ok(reply))),
+        };
+        let Outcome { answer, receipt, mutation } = running.await;
+        (self.receipt, self.position) = (receipt, None);
+        Ok(match answer {
+            Ok(Frame::Null) => Attempt::Empty,
+            Ok(Frame::Array(with_token)) if with_token.first() == Some(&Frame::Null) => Attempt::Empty,
+            Err(error) if error.is_transient() => Attempt::Failed,
+            // Only a destination of another type ends the wait, so the source must still be a list.
+            Err(error) if error.code == Code::WrongType && is_empty(&self.probe(source).await?) => Attempt::Empty,
+            answer => {
+                self.has_written = mutation;
+                Attempt::Finished(answer)
+            }
+        })
     }
 }

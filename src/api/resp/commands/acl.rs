@@ -6,6 +6,7 @@ use super::prelude::*;
 use crate::api::resp::access;
 use crate::api::resp::client_state::{Finish, Session};
 use crate::api::resp::error::NO_AUTH;
+use crate::api::resp::outcome::{Applied, Code};
 use crate::data::acl::catalog::{GROUPS, Selection};
 use crate::data::acl::user::User;
 use crate::data::acl::{Category, rules, user_name};
@@ -77,7 +78,19 @@ fn acl(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 }
 
 fn reply(result: Result<Frame, ChangeError>) -> Finish {
-    Box::new(move |_: &mut Session| result.map_err(|error| format!("{} {error}", error.word()).into()))
+    let explain = |error: ChangeError| {
+        let text = format!("{} {error}", error.word());
+        match error {
+            ChangeError::Denied(denial) => ErrorReply { text: text.into(), ..denial.into() },
+            ChangeError::Busy => ErrorReply::new(Code::Overloaded, text),
+            ChangeError::Stopped => ErrorReply::new(Code::Stopping, text),
+            ChangeError::Unconfirmed { .. } => {
+                ErrorReply { applied: Applied::InPart, ..ErrorReply::new(Code::Timeout, text) }
+            }
+            _ => text.into(),
+        }
+    };
+    Box::new(move |_: &mut Session| result.map_err(explain))
 }
 
 /// Builds the reply to `ACL GETUSER`.

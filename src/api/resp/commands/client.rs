@@ -95,7 +95,7 @@ fn unblock(call: &Call<'_>, id: &[u8], reason: Option<&Bytes>) -> Result<Frame, 
         Some(_) => return Err("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR".into()),
     };
     let client = matching(call, &[Filter::Ids(HashSet::from([integer(id)? as u64]))]).pop();
-    Ok(Frame::Integer(client.is_some_and(|client| client.state.blocked.end(reply)).into()))
+    Ok(Frame::Integer(client.is_some_and(|client| client.state.blocked.end(Ok(reply))).into()))
 }
 
 fn set_info(own: &Client, option: &[u8], value: &[u8]) -> Result<(), Refusal> {

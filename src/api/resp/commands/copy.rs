@@ -347,12 +347,9 @@ fn restore((member, by): Scored) -> Op {
 /// Returns the error reply for a failed removal of the source. It warns against repeating the command, which would
 /// replace the destination with the remainder of the source.
 fn source_remains(error: &RequestError) -> Frame {
-    let text = error::of(error);
-    let (code, cause) = text.split_once(' ').unwrap_or(("ERR", ""));
-    Frame::error(format!(
-        "{code} the value was copied, but part of the source may remain; delete the source instead of repeating the \
-         command: {cause}"
-    ))
+    let context =
+        "the value was copied, but part of the source may remain; delete the source instead of repeating the command";
+    Frame::Error(ErrorReply::from(error.clone()).with_context(context).text)
 }
 
 fn smove(call: &mut Call<'_>) -> Result<Plan, Refusal> {

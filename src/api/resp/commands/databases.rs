@@ -10,6 +10,8 @@ pub const COMMANDS: &[Command] = &[
     barrier(plain("flushall", -1, WRITE | ADMIN | NOSCRIPT, "server", "Delete every key of all databases", flush)),
 ];
 
+pub(super) const TASKS: &[task::Entry] = &[(&["flushdb", "flushall"], flush_task)];
+
 /// Parses the number of a database that the cluster can use.
 pub(super) fn parse(server: &Server, number: &[u8]) -> Result<Namespace, Refusal> {
     let namespace = u64::try_from(integer(number)?).ok().and_then(Namespace::numbered);
@@ -28,8 +30,10 @@ fn select(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     Ok(Plan::Now(Frame::OK))
 }
 
-/// Validates `FLUSHDB` or `FLUSHALL`; the connection does the work (see `flush`). The returned plan is an error reply
-/// that is used only in a transaction or script.
+fn flush_task(call: &Call<'_>, _: Plan) -> Result<Task, ErrorReply> {
+    Ok(Task::Flush((call.name == "flushdb").then(|| call.session.client.namespace())))
+}
+
 fn flush(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     match &call.arguments[1..] {
         [] => {}
@@ -43,5 +47,5 @@ fn flush(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     if call.is_named {
         return Err(format!("ERR {name} cannot have an operation ID: a repeated {name} also deletes newer keys").into());
     }
-    Ok(outside_transactions(call))
+    Ok(only_as_task(call))
 }

@@ -13,6 +13,8 @@ use crate::api::resp::pubsub::Topic;
 use crate::host::clock;
 use crate::wire::status::NodeStatus;
 
+pub(super) const TASKS: &[task::Entry] = &[(&["info"], info_task)];
+
 pub const COMMANDS: &[Command] =
     &[barrier(plain("info", -1, LOADING | STALE, "server", "Report the node's status", info))];
 
@@ -41,6 +43,13 @@ struct ServerFigures {
     subscribed: [usize; 3],
     slow_subscribers: u64,
     unsent_messages: u64,
+}
+
+fn info_task(call: &Call<'_>, plan: Plan) -> Result<Task, ErrorReply> {
+    let names = |section: &str| call.arguments[1..].iter().any(|argument| is(argument, section));
+    let is_fresh = names("keyspace");
+    let counts_keys = is_fresh || call.arguments.len() == 1 || ["default", "all", "everything"].into_iter().any(names);
+    Ok(if counts_keys { Task::Info { plan, is_fresh } } else { Task::Plan(plan) })
 }
 
 fn info(call: &mut Call<'_>) -> Result<Plan, Refusal> {

@@ -19,7 +19,7 @@ mod lists;
 #[cfg(test)]
 mod manual;
 mod observability;
-pub(super) mod pops;
+mod pops;
 mod prelude;
 mod pubsub;
 pub mod refused;
@@ -40,4 +40,5 @@ pub use super::arguments::{decimal, distinct, integer, integer_or, is, subcomman
 pub use super::context::{Command, Handler};
 pub use super::flags::*;
 pub use prelude::pick;
+pub(super) use table::builder;
 pub use table::{all, find, unknown};

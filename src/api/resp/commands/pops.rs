@@ -7,18 +7,26 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::prelude::*;
-use super::sorted_sets::{self, Listing, double};
+use super::sorted_sets::{Listing, double};
+use crate::api::resp::pop::{Pop, Side, Take, is_empty};
 use crate::data::list::{self, End, ListOp};
-use crate::data::op::{Condition, Key, Op, Reply};
-use crate::data::sorted::{self, ScoreRule, Selection, SortedOp};
+use crate::data::op::{Key, Reply};
+use crate::data::sorted;
 
 const WAITS: Flags = WRITE | BLOCKING;
 const MOVES: Flags = WRITE | DENYOOM | ISOLATED;
 const SORTED: &str = "sorted-set";
 
 pub(super) const COMMANDS: &[Command] = &[
-    plain("lmpop", -4, WRITE | MOVABLE, "list", "Remove and return elements of the first list that has any", take),
-    plain("zmpop", -4, WRITE | MOVABLE, SORTED, "Remove and return members of the first set that has any", take),
+    plain(
+        "lmpop",
+        -4,
+        WRITE | POPS | MOVABLE,
+        "list",
+        "Remove and return elements of the first list that has any",
+        take,
+    ),
+    plain("zmpop", -4, WRITE | POPS | MOVABLE, SORTED, "Remove and return members of the first set that has any", take),
     plain("blmpop", -5, WAITS | MOVABLE, "list", "Wait for elements, and pop them", take),
     plain("bzmpop", -5, WAITS | MOVABLE, SORTED, "Wait for members, and pop them", take),
     keys_to(-2, plain("blpop", -3, WAITS, "list", "Wait for an element, and pop the first", take)),
@@ -31,58 +39,18 @@ pub(super) const COMMANDS: &[Command] = &[
     keys_to(2, plain("brpoplpush", 4, MOVES | BLOCKING, "list", "Wait for an element, and move the last", take)),
 ];
 
+pub(super) const TASKS: &[task::Entry] =
+    &[(&["blmpop", "bzmpop", "blpop", "brpop", "bzpopmin", "bzpopmax", "blmove", "brpoplpush"], |call, plan| {
+        Ok(Task::Blocking(Box::new(Take::parse(call.name, call.arguments)?), plan))
+    })];
+
 const fn keys_to(last: i64, command: Command) -> Command {
     Command { keys: (1, last, 1), ..command }
 }
 
-/// The end of a collection from which a command takes elements.
-#[derive(Clone, Copy)]
-enum Side {
-    List(End),
-    Sorted { highest: bool },
-}
-
-/// A pop from any one key.
-#[derive(Clone, Copy)]
-pub(in crate::api::resp) struct Pop {
-    side: Side,
-    /// `None` for the commands that take one element and do not nest it in an array.
-    count: Option<u64>,
-}
-
 impl Pop {
-    pub fn op(self) -> Op {
-        let count = self.count.unwrap_or(1);
-        match self.side {
-            Side::List(end) => ListOp::Pop { end, count }.into_op(),
-            Side::Sorted { highest } => sorted_sets::pop(count, highest).into_op(),
-        }
-    }
-
-    /// Returns a cheap read whose reply [`is_empty`] if the pop would find nothing.
-    pub fn probe(self) -> Op {
-        match self.side {
-            Side::List(end) => ListOp::peek(end).into_op(),
-            Side::Sorted { highest } => {
-                SortedOp::Range { selection: Selection { reverse: highest, ..Selection::lowest(1) } }.into_op()
-            }
-        }
-    }
-
-    /// Returns the write that puts the `popped` elements back. A member that was added again keeps its newer score.
-    pub fn undo(self, popped: &Reply) -> Option<Op> {
-        match (self.side, popped) {
-            (Side::List(end), Reply::Members(values)) => {
-                Some(ListOp::Push { end, values: values.iter().rev().cloned().collect(), if_exists: false }.into_op())
-            }
-            _ => {
-                let rule = ScoreRule { presence: Condition::Absent, ..ScoreRule::ALWAYS };
-                Some(SortedOp::Add { members: sorted::members_of(popped)?, rule, counts_changes: false }.into_op())
-            }
-        }
-    }
-
-    pub fn frame(self, key: Bytes, popped: Reply) -> Frame {
+    /// Returns the reply of a command that has tried several keys.
+    pub(in crate::api::resp) fn frame(self, key: Bytes, popped: Reply) -> Frame {
         if is_empty(&popped) {
             return Frame::NullArray;
         }
@@ -100,28 +68,9 @@ impl Pop {
     }
 }
 
-/// Returns true if a pop or its probe has found no element.
-pub(in crate::api::resp) fn is_empty(reply: &Reply) -> bool {
-    match reply {
-        Reply::Members(elements) => elements.is_empty(),
-        Reply::Pairs(pairs) | Reply::PairPage { pairs, .. } => pairs.is_empty(),
-        _ => false,
-    }
-}
-
-/// The arguments of any command of this family.
-pub(in crate::api::resp) struct Take {
-    /// The keys to try, in order.
-    pub sources: Vec<Bytes>,
-    pub pop: Pop,
-    pub destination: Option<(Bytes, End)>,
-    /// `None` if the command sets no limit to its wait.
-    pub timeout: Option<Duration>,
-}
-
 impl Take {
     /// Parses a call of the command `name`, which has the right number of `arguments`.
-    pub fn parse(name: &str, arguments: &[Bytes]) -> Result<Self, Refusal> {
+    fn parse(name: &str, arguments: &[Bytes]) -> Result<Self, Refusal> {
         let (name, rest, timeout) = match (name.strip_prefix('b'), &arguments[1..]) {
             (Some(name @ ("lmpop" | "zmpop")), [timeout, rest @ ..]) | (Some(name), [rest @ .., timeout]) => {
                 (name, rest, Some(timeout))

@@ -5,7 +5,9 @@ pub(super) use crate::api::resp::context::{Call, Command, Handler};
 pub(super) use crate::api::resp::error::{self, Refusal, SYNTAX};
 pub(super) use crate::api::resp::flags::*;
 pub(super) use crate::api::resp::frame::Frame;
+pub(super) use crate::api::resp::outcome::ErrorReply;
 pub(super) use crate::api::resp::plan::{Plan, shape, unexpected};
+pub(super) use crate::api::resp::task::{self, Task};
 use crate::data::id::mix64;
 
 /// Defines a command without keys.
@@ -49,11 +51,9 @@ pub(super) const fn barrier(command: Command) -> Command {
     Command { barrier: true, ..command }
 }
 
-/// Returns a plan that refuses the command in a transaction or script. Elsewhere the connection ignores this plan and
-/// runs the command itself (see `connection::jobs`).
-pub(super) fn outside_transactions(call: &Call<'_>) -> Plan {
-    let name = call.name.to_ascii_uppercase();
-    Plan::Now(Frame::error(format!("ERR {name} is not allowed in a transaction or script: send it on its own")))
+/// Returns the plan of a command whose work only its [`Task`] expresses. Only a caller of the released handler sees it.
+pub(super) fn only_as_task(call: &Call<'_>) -> Plan {
+    Plan::Now(Frame::error(format!("ERR {} runs only on a connection", call.name.to_ascii_uppercase())))
 }
 
 /// Checks the count of `SRANDMEMBER`, `HRANDFIELD` or `ZRANDMEMBER`. A negative count allows repetition, so the size of

@@ -2,6 +2,8 @@
 //! such command has several replies.
 
 use super::prelude::*;
+use crate::api::resp::outcome;
+use crate::api::resp::pubsub::Change;
 use crate::api::resp::pubsub::request::Request;
 use crate::data::op::RequestError;
 
@@ -21,6 +23,16 @@ pub const COMMANDS: &[Command] = &[
     plain("pubsub", -2, LOADING | STALE, "pubsub", "Inspect the subscriptions on all nodes", pubsub),
 ];
 
+pub(super) const TASKS: &[task::Entry] = &[
+    (&["subscribe", "psubscribe", "ssubscribe", "unsubscribe", "punsubscribe", "sunsubscribe"], |call, plan| {
+        Ok(Change::of(call.name)
+            .map_or(Task::Plan(plan), |change| Task::Subscribe(change, call.arguments[1..].to_vec())))
+    }),
+    (&["publish", "spublish", "pubsub"], |call, plan| {
+        Ok(Request::of(call.name, call.arguments).map_or(Task::Plan(plan), Task::Publish))
+    }),
+];
+
 fn check_name(call: &Call<'_>, name: &[u8]) -> Result<(), Refusal> {
     let (size, limit) = (name.len(), call.server.options.key_size_max);
     if size > limit {
@@ -31,11 +43,10 @@ fn check_name(call: &Call<'_>, name: &[u8]) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Validates the channels or patterns of a subscribe or unsubscribe command; the connection makes the change. The
-/// returned plan is an error reply that is used only in a transaction or script.
+/// Validates the channels or patterns of a subscribe or unsubscribe command.
 fn subscription(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     call.arguments[1..].iter().try_for_each(|name| check_name(call, name))?;
-    Ok(outside_transactions(call))
+    Ok(only_as_task(call))
 }
 
 fn publish(call: &mut Call<'_>) -> Result<Plan, Refusal> {
@@ -50,12 +61,13 @@ fn publish(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 }
 
 /// Returns a plan whose reply counts only this node's subscribers, because a plan cannot wait for other nodes.
-/// Connections, transactions and scripts run the command's [`Request`] instead.
+/// The command's task is its [`Request`] instead.
 fn local_plan(call: &Call<'_>) -> Result<Plan, Refusal> {
     let (name, arguments) = (call.name, call.arguments.to_vec());
     let (broker, node, caller) = (call.server.broker.clone(), call.server.node(), call.session.client.caller());
     Ok(Plan::many(Vec::new(), move |_| {
-        Request::of(name, &arguments).map_or(Frame::Null, |request| request.send(&broker, node).reply_so_far(caller))
+        let sent = Request::of(name, &arguments).map(|request| request.send(&broker, node));
+        sent.map_or(Frame::Null, |sent| outcome::frame(sent.map(|sent| sent.reply_so_far(caller))))
     }))
 }
 

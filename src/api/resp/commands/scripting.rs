@@ -1,9 +1,9 @@
-//! `EVAL`, `EVALSHA` and `SCRIPT`. The handlers only check the arguments, because a plan cannot express a script. The
-//! connection then runs the command through `api::resp::unit`.
+//! `EVAL`, `EVALSHA` and `SCRIPT`. The handlers only check the arguments, and `api::resp::unit` runs the tasks.
 
 use bytes::Bytes;
 
 use super::prelude::*;
+use crate::api::resp::scripts::{CacheCommand, parse_id};
 use crate::data::acl::Action;
 use crate::data::op::RequestError;
 use crate::node::script_cache::SCRIPT_BYTES_MAX;
@@ -17,6 +17,9 @@ pub const COMMANDS: &[Command] = &[
     plain("evalsha_ro", -3, EVALUATES, "scripting", "Run a loaded Lua script that only reads", eval),
     barrier(plain("script", -2, NOSCRIPT, "scripting", "Load, look for or forget Lua scripts", script)),
 ];
+
+pub(super) const TASKS: &[task::Entry] =
+    &[(&["eval", "evalsha", "eval_ro", "evalsha_ro"], eval_task), (&["script"], script_task)];
 
 pub(crate) const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 const NO_OPERATION_ID: &str = "ERR a script cannot have an operation ID: a repeated script may run other commands";
@@ -34,15 +37,28 @@ fn eval(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     if size > limit {
         return Err(RequestError::KeyTooLarge { size, limit }.into());
     }
-    // A script blocks its keys even if it calls no command.
-    if let Some(caller) = call.session.client.caller() {
-        keys.iter().try_for_each(|key| caller.authorize(Action::Touch(key), call.name))?;
-    }
     if call.is_named {
         return Err(NO_OPERATION_ID.into());
     }
     check_size(&call.arguments[1])?;
-    Ok(needs_connection())
+    Ok(only_as_task(call))
+}
+
+fn eval_task(call: &Call<'_>, _: Plan) -> Result<Task, ErrorReply> {
+    // A script blocks its keys even if it calls no command.
+    if let Some(caller) = call.session.client.caller() {
+        declared_keys(call.arguments)?.iter().try_for_each(|key| caller.authorize(Action::Touch(key), call.name))?;
+    }
+    Ok(Task::Script)
+}
+
+fn script_task(call: &Call<'_>, plan: Plan) -> Result<Task, ErrorReply> {
+    Ok(Task::Cache(match (word(&call.arguments[1]).as_str(), &call.arguments[2..]) {
+        ("LOAD", [source]) => CacheCommand::Load(source.clone()),
+        ("EXISTS", digests) => CacheCommand::Exists(digests.iter().map(|text| parse_id(text)).collect()),
+        ("FLUSH", _) => CacheCommand::Flush,
+        _ => return Ok(Task::Plan(plan)),
+    }))
 }
 
 fn script(call: &mut Call<'_>) -> Result<Plan, Refusal> {
@@ -66,7 +82,7 @@ fn script(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         }
         _ => return Err(unknown_subcommand(call)),
     }
-    Ok(needs_connection())
+    Ok(only_as_task(call))
 }
 
 /// The maximum number of digests in one `SCRIPT EXISTS`. Each unknown one costs a request.
@@ -77,9 +93,4 @@ fn check_size(source: &[u8]) -> Result<(), Refusal> {
         return Err(format!("ERR the script has {} bytes; at most {SCRIPT_BYTES_MAX} are allowed", source.len()).into());
     }
     Ok(())
-}
-
-/// Returns a placeholder plan for a valid command: an error, seen only if the handler is called without a connection.
-fn needs_connection() -> Plan {
-    Plan::Now(Frame::error("ERR scripting commands run only on a connection"))
 }

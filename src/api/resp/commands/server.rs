@@ -1,5 +1,7 @@
 //! Connection commands (`HELLO`, `AUTH`, `PING`) and server introspection (`COMMAND`, `CONFIG`, `TIME`).
 
+use std::time::Duration;
+
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
@@ -15,6 +17,8 @@ use crate::data::acl::DEFAULT_USER;
 
 /// The Redis version reported to clients, which use it to detect features.
 pub const REDIS_VERSION: &str = "7.2.4";
+
+pub(super) const TASKS: &[task::Entry] = &[(&["wait"], wait_task)];
 
 pub const COMMANDS: &[Command] = &[
     plain("ping", -1, FAST, "connection", "Check that the server responds", ping),
@@ -116,7 +120,7 @@ fn hello(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     }
     let name = name.cloned();
     if let Some((user, password)) = credentials {
-        let finish = move |session: &mut Session| finish_hello(session, version, name);
+        let finish = move |session: &mut Session| Ok(finish_hello(session, version, name)?);
         return access::log_in(call, user.clone(), password.clone(), Box::new(finish));
     }
     finish_hello(call.session, version, name).map(Plan::Now)
@@ -185,6 +189,12 @@ fn wait(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     }
     let acks = call.session.reached.report().unwrap_or(0);
     now(Frame::Integer(acks.saturating_sub(1) as i64))
+}
+
+fn wait_task(call: &Call<'_>, plan: Plan) -> Result<Task, ErrorReply> {
+    let Plan::Now(Frame::Integer(known)) = plan else { return Ok(Task::Plan(plan)) };
+    let timeout = Duration::from_millis(integer(&call.arguments[2])? as u64);
+    Ok(Task::Wait { known: known as usize, wanted: integer(&call.arguments[1])?, timeout })
 }
 
 fn time(call: &mut Call<'_>) -> Result<Plan, Refusal> {

@@ -26,7 +26,7 @@ pub const COMMANDS: &[Command] = &[
     keyed("sismember", 3, READ | FAST, "set", "Is this a member?", sismember),
     keyed("smismember", -3, READ | FAST, "set", "Which of these are members?", smismember),
     keyed("scard", 2, READ | FAST, "set", "Count the members", scard),
-    keyed("spop", -2, WRITE | FAST, "set", "Remove and return random members", spop),
+    keyed("spop", -2, WRITE | POPS | FAST, "set", "Remove and return random members", spop),
     keyed("srandmember", -2, READ, "set", "Get random members", srandmember),
     keyed("sscan", -3, READ, "set", "Iterate over the members", sscan),
     multi("sunion", -2, READ, 1, "set", "Members of any of the sets", combine),
@@ -111,8 +111,8 @@ impl Pop {
     /// Plans the next request (step) of this `SPOP`, or the reply if enough members are removed.
     ///
     /// Removed members exist only in `self.taken`. They are therefore returned even if a later step fails, and no step
-    /// starts unless its result fits in the reply. Members removed by a step with an unknown outcome can be recovered
-    /// only by repeating the command with the same operation ID.
+    /// starts unless its result fits in the reply. The node puts back the members of a step with an unknown
+    /// outcome, unless the client has an operation ID with which it can repeat the command.
     fn next_step(mut self) -> Plan {
         let count = self.next_count();
         if count == 0 || self.taken.len() + count > ENTRIES_MAX || self.bytes + self.step_bytes_max > BYTES_MAX {

@@ -9,6 +9,7 @@ use super::scan::{ScanOptions, page};
 use crate::api::resp::budget;
 use crate::api::resp::error::NOT_FLOAT;
 use crate::api::resp::frame::Version;
+use crate::api::resp::pop::sorted_pop;
 use crate::data::op::{Condition, Reply};
 use crate::data::sorted::{self, Range, ScoreChange, ScoreRule, Scored, Selection, SortedOp};
 
@@ -34,8 +35,8 @@ pub(super) const COMMANDS: &[Command] = &[
     keyed("zremrangebyrank", 4, WRITE, GROUP, "Remove a range of ranks", zremrange),
     keyed("zremrangebyscore", 4, WRITE, GROUP, "Remove a range of scores", zremrange),
     keyed("zremrangebylex", 4, WRITE, GROUP, "Remove a range of names", zremrange),
-    keyed("zpopmin", -2, WRITE | FAST, GROUP, "Remove and return the members with the lowest scores", zpop),
-    keyed("zpopmax", -2, WRITE | FAST, GROUP, "Remove and return the members with the highest scores", zpop),
+    keyed("zpopmin", -2, WRITE | POPS | FAST, GROUP, "Remove and return the members with the lowest scores", zpop),
+    keyed("zpopmax", -2, WRITE | POPS | FAST, GROUP, "Remove and return the members with the highest scores", zpop),
     keyed("zrandmember", -2, READ, GROUP, "Get random members", zrandmember),
     keyed("zscan", -3, READ, GROUP, "Iterate over the members", zscan),
 ];
@@ -277,10 +278,6 @@ fn zremrange(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     Ok(Plan::one(&call.arguments[1], SortedOp::RemoveRange { selection, returns: false }.into_op(), shape::integer))
 }
 
-pub(super) fn pop(count: u64, highest: bool) -> SortedOp {
-    SortedOp::RemoveRange { selection: Selection { reverse: highest, ..Selection::lowest(count) }, returns: true }
-}
-
 fn zpop(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     const NEGATIVE: &str = "ERR value is out of range, must be positive";
     let (count, listing) = match &call.arguments[2..] {
@@ -288,7 +285,7 @@ fn zpop(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         [count] => (u64::try_from(integer_or(count, NEGATIVE)?).map_err(|_| NEGATIVE)?, Listing::of(call, true)),
         _ => return Err(SYNTAX.into()),
     };
-    Ok(listing.plan(&call.arguments[1], pop(count, call.name == "zpopmax")))
+    Ok(listing.plan(&call.arguments[1], sorted_pop(count, call.name == "zpopmax")))
 }
 
 fn zrandmember(call: &mut Call<'_>) -> Result<Plan, Refusal> {

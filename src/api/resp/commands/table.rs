@@ -11,6 +11,7 @@ use super::{
 };
 use crate::api::resp::context::{Command, find_in};
 use crate::api::resp::error::Refusal;
+use crate::api::resp::task::Builder;
 
 /// All commands, sorted by name.
 static ALL: LazyLock<Vec<&'static Command>> = LazyLock::new(|| {
@@ -45,6 +46,28 @@ static ALL: LazyLock<Vec<&'static Command>> = LazyLock::new(|| {
     all.sort_unstable_by_key(|command| command.name);
     all
 });
+
+/// The builder of each command's task, in the order of [`ALL`]. The task of a command without one is its plan.
+static BUILDERS: LazyLock<Vec<Option<Builder>>> = LazyLock::new(|| {
+    let families = [
+        pops::TASKS,
+        databases::TASKS,
+        pubsub::TASKS,
+        server::TASKS,
+        info::TASKS,
+        transactions::TASKS,
+        scripting::TASKS,
+    ];
+    let entries = families.concat();
+    let builder = |name| entries.iter().find(|(names, _)| names.contains(name)).map(|(_, builder)| *builder);
+    ALL.iter().map(|command| builder(&command.name)).collect()
+});
+
+/// Returns the builder of the task of the command at this index of [`all`].
+#[inline]
+pub(in crate::api::resp) fn builder(place: usize) -> Option<Builder> {
+    BUILDERS[place]
+}
 
 /// All commands, sorted by name.
 pub fn all() -> &'static [&'static Command] {

@@ -18,6 +18,8 @@ pub const COMMANDS: &[Command] = &[
     plain("unwatch", 1, CONTROLS | FAST, "transactions", "Forget the watched keys", unwatch),
 ];
 
+pub(super) const TASKS: &[task::Entry] = &[(&["watch"], |_, plan| Ok(Task::Watch(plan)))];
+
 /// Returns the error for a nested `MULTI`. Other commands in a `MULTI` block are queued, or end the block.
 pub fn refused() -> Refusal {
     "ERR MULTI calls can not be nested".into()

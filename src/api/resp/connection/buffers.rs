@@ -6,11 +6,11 @@ use std::task::{Context, Poll, ready};
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use super::pipeline::Role;
 use super::state::{Connection, READ_BYTES_MIN};
 use crate::api::resp::backpressure::{Awaiting, Tick};
-use crate::api::resp::error;
-use crate::api::resp::frame::Frame;
 use crate::api::resp::memory::{self, Threshold};
+use crate::api::resp::outcome::{self, Answer, ErrorReply};
 use crate::api::resp::plan::Plan;
 use crate::data::op::Op;
 
@@ -22,7 +22,7 @@ const REJECTED_PER_BATCH: usize = 4_096;
 /// The reply to each command that is rejected because the client pipelined more than can be buffered without reading
 /// replies.
 const PIPELINE_OVERFLOW: &str =
-    "OVERLOADED pipeline too large; the command was not executed: read replies while sending, or send less at once";
+    "pipeline too large; the command was not executed: read replies while sending, or send less at once";
 
 /// Returns true for a write whose reply contains stored values and so may be large.
 fn returns_values(op: &Op) -> bool {
@@ -95,19 +95,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         bytes <= SMALL_REPLY_BYTES || self.reply_bytes + bytes <= memory.fair_share() || memory.is_below(threshold)
     }
 
-    /// Returns `frame`, the reply of `bytes` bytes to a command that changed no data, or an error reply if the node has
-    /// no buffer memory for it. Also returns the size of the returned frame. `is_next` is true if no earlier reply is
+    /// Returns `answer`, the reply of `bytes` bytes to a command that changed no data, or an error reply if the node has
+    /// no buffer memory for it. Also returns the size of the returned reply. `is_next` is true if no earlier reply is
     /// outstanding.
-    pub(super) fn limit_reply(&self, frame: Frame, bytes: usize, is_next: bool) -> (Frame, usize) {
+    pub(super) fn limit_reply(&self, answer: Answer, bytes: usize, is_next: bool) -> (Answer, usize) {
         let fits = match is_next {
             true => self.backpressure.account.allows(bytes, Threshold::Reject),
             false => self.can_hold(bytes, Threshold::Reject),
         };
         if fits {
-            return (frame, bytes);
+            return (answer, bytes);
         }
-        let error = error::frame(&memory::exhausted());
-        let bytes = error.weight();
+        let error = Err(memory::exhausted().into());
+        let bytes = outcome::weight(&error);
         (error, bytes)
     }
 
@@ -116,7 +116,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// The connection stays open and every command gets a reply. After a disconnect the client could not know which
     /// commands had run, and many libraries would resend the whole pipeline.
     pub(super) fn begin_overflow(&mut self) {
-        let held = self.held.take().filter(|(_, style)| !style.silent);
+        let held = self.held.take();
+        held.iter().for_each(|(_, style)| self.record_refusal(style.role));
+        let held = held.filter(|(_, style)| !style.silent);
         self.overflow = Some(u64::from(held.is_some()));
     }
 
@@ -134,7 +136,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.blocked = true;
         for _ in 0..REJECTED_PER_BATCH {
             match self.parser.next(&mut self.buffer, self.session.authenticated) {
-                Ok(Some(_)) => {
+                Ok(Some(command)) => {
+                    self.record_refusal(Role::of_unresolved(&command));
                     self.backpressure.end_command();
                     owed += u64::from(!self.is_silent());
                     self.session.reply_mode.skipped();
@@ -155,10 +158,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Returns the error reply for the next command rejected because the pipeline was too large to buffer. Returns
     /// `None` if none is left, or until the replies to all executed commands are encoded.
-    pub(super) fn next_overflow_error(&mut self) -> Option<Frame> {
+    pub(super) fn next_overflow_error(&mut self) -> Option<ErrorReply> {
         let owed = self.overflow.as_mut().filter(|owed| **owed > 0 && self.queue.is_empty())?;
         *owed -= 1;
-        Some(Frame::error(PIPELINE_OVERFLOW))
+        Some(ErrorReply::overloaded(PIPELINE_OVERFLOW))
     }
 
     /// Polls the timers that retry a command waiting for buffer memory and detect a stalled client. Returns

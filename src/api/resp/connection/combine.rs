@@ -7,8 +7,8 @@
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::state::{Connection, Finished, Group, ReplyStyle, Work};
-use crate::api::resp::execute::Done;
+use super::state::{Connection, Finished, Group, ReplyStyle, Run, Work};
+use crate::api::resp::outcome::Outcome;
 use crate::api::resp::plan::{Plan, Shape};
 use crate::data::op::{Condition, Key, Op, Reply, RequestError, Response, SetExpiry};
 use crate::host::telemetry::Phases;
@@ -49,9 +49,9 @@ impl Work {
     /// Returns the command's key and operation if it may share a request with other commands. Returns `None` if it is
     /// traced, has an operation ID from the client, or is not a single request.
     fn sharable(&self) -> Option<(&Key, &Op)> {
-        let is_plain = self.job.is_none() && self.scope.is_none() && self.terms.op_id.is_none();
-        match &self.plan {
-            Plan::One(key, op, _) if is_plain => Some((key, op)),
+        let is_plain = self.scope.is_none() && self.terms.op_id.is_none();
+        match &self.run {
+            Run::Plan(Plan::One(key, op, _)) if is_plain => Some((key, op)),
             _ => None,
         }
     }
@@ -75,7 +75,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             group.followers += 1;
             group.later_sum += amount(op);
         }
-        if let (Plan::One(_, op, _), 1..) = (&mut work.plan, group.followers) {
+        if let (Run::Plan(Plan::One(_, op, _)), 1..) = (&mut work.run, group.followers) {
             *op = whole;
             self.groups.insert(ticket, group);
         }
@@ -95,7 +95,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             // Nothing was applied, and the first increment may still fit. A group of one keeps it from being combined
             // again.
             self.groups.insert(ticket, Group { first: (key.clone(), op.clone(), terms), followers: 0, later_sum: 0 });
-            started.push((ticket, Work { plan: Plan::One(key, op, shape), terms, style, job: None, scope: None }));
+            started.push((ticket, Work { run: Run::Plan(Plan::One(key, op, shape)), terms, style, scope: None }));
             return;
         }
         loop {
@@ -104,12 +104,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 other => other.clone(),
             };
             let receipt = Some((response.receipt.clone(), 1));
-            let done = Done { ticket, frame: shape.frame(result), receipt, mutation: true };
-            self.finish(Finished { done, style }, phases, started);
+            let outcome = Outcome { answer: shape.answer(result), receipt, mutation: true };
+            self.finish(Finished { ticket, outcome, style }, phases, started);
             if followers == 0 {
                 return;
             }
-            let Some((next, Work { plan: Plan::One(_, op, its_shape), style: its_style, .. })) = started.pop() else {
+            let Some((next, Work { run: Run::Plan(Plan::One(_, op, its_shape)), style: its_style, .. })) =
+                started.pop()
+            else {
                 unreachable!("a command of a group unblocks exactly the next one");
             };
             (ticket, shape, style) = (next, its_shape, its_style);

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use futures_util::stream::FuturesUnordered;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::state::{Connection, Finished, ReplyStyle, Work};
+use super::state::{Connection, Finished, ReplyStyle, Run, Work};
 use crate::api::backend::Backend;
 use crate::api::resp::budget::Budget;
 use crate::api::resp::client_state::Client;
-use crate::api::resp::execute::{execute, request};
+use crate::api::resp::execute::{self, request};
 use crate::api::resp::mailbox::{Mailbox, PendingReply};
 use crate::api::resp::memory::ClientMemory;
+use crate::api::resp::outcome::Outcome;
 use crate::api::resp::paged_read;
 use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::data::consistency::Receipt;
@@ -92,7 +93,12 @@ impl<B: Backend> InFlight<'_, Pin<Box<dyn Future<Output = Finished> + Send>>, B>
         started: &mut Vec<(u64, Work)>,
     ) {
         for (ticket, mut work) in started.drain(..) {
-            connection.combine(ticket, &mut work);
+            if let Some(error) = connection.pipeline.refusal(ticket, work.style.role) {
+                work.run = Run::Job(Box::new(|_, _| Box::pin(async { Outcome::local(Err(error)) })));
+            } else {
+                connection.pipeline.record_start(&mut work.style.role);
+                connection.combine(ticket, &mut work);
+            }
             self.start(ticket, work);
         }
     }
@@ -102,9 +108,9 @@ impl<B: Backend> InFlight<'_, Pin<Box<dyn Future<Output = Finished> + Send>>, B>
             self.answered_us = clock::mono_us();
         }
         let backend = self.backend;
-        let Work { plan, terms, style, job, scope } = work;
-        match plan {
-            Plan::One(key, op, shape) if job.is_none() && scope.is_none() && !paged_read::is_whole(&op) => {
+        let Work { run, terms, style, scope } = work;
+        match run {
+            Run::Plan(Plan::One(key, op, shape)) if scope.is_none() && !paged_read::is_whole(&op) => {
                 let mutation = !op.is_read();
                 let read = matches!(op, Op::Get | Op::HashGet { .. }).then(|| (key.clone(), op.clone(), terms));
                 let tag = RequestTag { style, read, phases: Phases::default() };
@@ -115,16 +121,16 @@ impl<B: Backend> InFlight<'_, Pin<Box<dyn Future<Output = Finished> + Send>>, B>
                 }
                 backend.submit_with(request(backend, key, op, &terms, 0), reply);
             }
-            plan => {
+            run => {
                 let backend = backend.clone();
                 let budget = Budget::new(self.value_bytes_max, self.hung_up.clone()).charged_to(self.memory.clone());
                 let budget = budget.scanning(self.client.scope()).for_caller(self.client.caller());
                 let done = async move {
-                    let done = match job {
-                        Some(job) => job(ticket, plan, budget).await,
-                        None => execute(backend, ticket, plan, terms, budget).await,
+                    let outcome = match run {
+                        Run::Job(job) => job(ticket, budget).await,
+                        Run::Plan(plan) => execute::run(backend, plan, terms, budget).await,
                     };
-                    Finished { done, style }
+                    Finished { ticket, outcome, style }
                 };
                 self.futures.push(Box::pin(in_scope(scope, done)));
             }

@@ -6,14 +6,18 @@ use std::task::{Context, Poll, ready};
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::jobs::Extra;
-use super::state::{Connection, IN_FLIGHT_BYTES_MAX, ReplyStyle, Work};
+use super::jobs::{Action, Runnable};
+use super::pipeline::{First, Role};
+use super::state::{Connection, IN_FLIGHT_BYTES_MAX, Job, ReplyStyle, Run, Work};
 use crate::api::backend::Backend;
 use crate::api::resp::client_state::ReplyMode;
-use crate::api::resp::dispatch::{self, Prepared, Resolved};
+use crate::api::resp::dispatch::{self, Resolved};
 use crate::api::resp::frame::Frame;
-use crate::api::resp::plan::Plan;
-use crate::api::resp::{access, error, memory, paged_read, pubsub, redirect};
+use crate::api::resp::outcome::ErrorReply;
+use crate::api::resp::plan::{Plan, RequestOptions};
+use crate::api::resp::queue::Touched;
+use crate::api::resp::unit::{Unit, may_compute_keys};
+use crate::api::resp::{failover, memory, paged_read, pubsub, redirect};
 
 /// Maximum number of unanswered commands before authentication.
 const UNAUTHENTICATED_PIPELINE_MAX: usize = 8;
@@ -45,15 +49,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             match self.parser.next(&mut self.buffer, self.session.authenticated) {
                 Ok(Some(command)) => {
                     let queue_bytes = command.weight();
-                    let style = ReplyStyle::new(self.session.version, self.is_silent(), queue_bytes);
+                    let mut style = ReplyStyle::new(self.session.version, self.is_silent(), queue_bytes);
+                    style.role = Role::of_unresolved(&command);
+                    let continues = !self.buffer.is_empty() || self.read_ahead.bytes() > 0;
+                    self.pipeline.record_parsed(queue_bytes, self.queue.is_empty(), continues);
                     let has_waited = self.backpressure.end_command();
                     if !self.session.in_transaction {
                         self.backpressure.restart_deadline();
                     }
                     let resolved = match command.is_discarded() {
                         true => Err(memory::exhausted().into()),
-                        false => dispatch::resolve(command, &self.session, backend),
+                        false => dispatch::resolve(command, &self.session, backend).map_err(ErrorReply::from),
                     };
+                    if resolved.as_ref().is_ok_and(|resolved| self.runs_write(resolved)) {
+                        style.role = Role::Write;
+                    }
                     match resolved {
                         // The client may have timed out and retried elsewhere. Check for that before running it.
                         Ok(resolved) if has_waited => {
@@ -61,7 +71,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                             (self.was_delayed, self.blocked) = (true, true);
                             break;
                         }
-                        Ok(resolved) if !self.queue.is_empty() && self.must_wait(&resolved) => {
+                        Ok(resolved) if !self.queue.is_empty() && self.must_wait(&resolved, style.role, backend) => {
                             self.held = Some((resolved, style));
                         }
                         Ok(resolved) => {
@@ -71,7 +81,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                         Err(refusal) => {
                             self.session.reply_mode.skipped();
                             self.transaction.note_refusal(&self.session);
-                            self.answer(Frame::Error(refusal), style);
+                            self.answer(Err(refusal), style);
                         }
                     }
                 }
@@ -83,7 +93,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
                 Err(error) => {
                     let style = ReplyStyle::new(self.session.version, false, 0);
-                    self.answer(Frame::error(error.to_string()), style);
+                    self.answer(Err(error.to_string().into()), style);
                     self.session.closing = true;
                 }
             }
@@ -99,10 +109,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
+    /// Returns true if a command may write now. A transaction only queues its commands until its `EXEC`.
+    #[inline]
+    fn runs_write(&self, resolved: &Resolved) -> bool {
+        resolved.may_write() && (!self.session.in_transaction || resolved.name() == "exec")
+    }
+
     /// Returns true if a command must wait for all earlier ones. Consecutive `PUBLISH` commands form one barrier, so that
     /// a pipeline does not pay a round trip between the nodes for each message.
-    fn must_wait(&self, resolved: &Resolved) -> bool {
-        if self.publishing.is_some() { !pubsub::publishes(resolved.name()) } else { self.runs_alone(resolved) }
+    fn must_wait<B: Backend>(&mut self, resolved: &Resolved, role: Role, backend: &B) -> bool {
+        if self.publishing.is_some() {
+            return !pubsub::publishes(resolved.name());
+        }
+        let is_at_risk = |First { slot, consistency, is_serial }| {
+            failover::may_be_unavailable(backend, slot, &consistency, is_serial)
+        };
+        // Later commands must know whether a watch has aborted a transaction that selects a database.
+        let is_queued_select = self.session.in_transaction && resolved.name() == "select";
+        resolved.is_barrier()
+            || is_queued_select
+            || may_compute_keys(resolved, &self.server)
+            || role == Role::Write && self.pipeline.take_first().is_some_and(is_at_risk)
     }
 
     fn is_full(&self) -> bool {
@@ -160,7 +187,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         started: &mut Vec<(u64, Work)>,
     ) {
         let barrier = resolved.is_barrier();
-        let (prepared, extra) = self.prepare(resolved, style.queue_bytes, backend);
+        let prepared = self.prepare(resolved, style.queue_bytes, backend);
         // `HELLO` replies in the version it selected, and `CLIENT REPLY` in the mode it selected.
         style.version = self.session.version;
         match self.session.reply_mode {
@@ -169,43 +196,78 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             ReplyMode::Off | ReplyMode::SkipNext => style.silent = true,
             ReplyMode::Skipping => self.session.reply_mode.skipped(),
         }
-        style.silent |= matches!(extra, Extra::Pushed);
-        let (job, wait) = match extra {
-            Extra::Unit(unit, terms) => return self.queue_unit(unit, terms, style, backend, started),
-            Extra::Job(job) => (Some(job), None),
-            Extra::Blocking(job, wait) => (Some(job), Some(wait)),
-            Extra::None | Extra::Pushed => (None, None),
+        let (runnable, terms) = match prepared {
+            Ok((Action::Run(runnable), terms)) => (runnable, terms),
+            Ok((Action::Reply(reply), _)) => return self.answer(Ok(reply), style),
+            Ok((Action::Pushed, _)) => return self.answer(Ok(Frame::OK), ReplyStyle { silent: true, ..style }),
+            Ok((Action::Await(work), _)) => return self.awaited = Some((work, style)),
+            Err(error) => return self.answer(Err(error), style),
         };
-        match prepared {
-            Err(refusal) => match access::take_deferred(&self.session.client, &refusal) {
-                Some(work) => self.awaited = Some((work, style)),
-                None => self.answer(Frame::Error(refusal), style),
-            },
-            Ok(Prepared { plan: Plan::Now(frame), .. }) if job.is_none() => self.answer(frame, style),
-            Ok(Prepared { plan, .. }) if self.lacks_memory_for(&plan) => {
-                self.answer(error::frame(&memory::exhausted()), style)
-            }
-            Ok(Prepared { plan, terms }) => {
-                style.slot = redirect::slot_of(&plan);
-                self.cluster_client.record_command(style.slot);
-                if let Some(moved) = redirect::for_client(backend, style.slot, &self.cluster_client) {
-                    return self.answer(moved, style);
-                }
-                if let Some(error) = self.pacing.shed_error() {
-                    return self.answer(error::frame(&error), style);
-                }
-                if matches!(&plan, Plan::One(_, op, _) if op.is_read()) {
-                    self.pacing.record_read();
-                }
-                self.exclusive = barrier && self.publishing.is_none();
-                self.wait = wait;
-                let touched = plan.touched();
-                self.queue_bytes += style.queue_bytes;
-                let is_single = job.is_none() && matches!(&plan, Plan::One(_, op, _) if !paged_read::is_whole(op));
-                let scope = self.observer.enqueue(self.next_ticket(), !is_single);
-                started.extend(self.queue.push_work(Work { plan, terms, style, job, scope }, touched));
-            }
+        style.slot = runnable.slot();
+        if let Err(error) = self.admit(runnable.plan(), &style, backend) {
+            return self.answer(Err(error), style);
         }
+        self.exclusive = barrier && self.publishing.is_none();
+        let (touched, run) = match runnable {
+            Runnable::Plan(plan) => (plan.touched(), Run::Plan(plan)),
+            Runnable::Unit(unit) => (unit.touched(), Run::Job(self.unit_job(unit, &mut style, backend))),
+            Runnable::Job(job) => (Touched::Many(Vec::new()), Run::Job(job)),
+            Runnable::Blocking(job, wait, _) => {
+                self.wait = Some(wait);
+                (Touched::Many(Vec::new()), Run::Job(job))
+            }
+        };
+        self.enqueue(run, touched, terms, style, started);
+    }
+
+    /// Refuses a command that this node or connection cannot run now. `plan` is set if the command consists of one.
+    #[inline]
+    fn admit<B: Backend>(&mut self, plan: Option<&Plan>, style: &ReplyStyle, backend: &B) -> Result<(), ErrorReply> {
+        if plan.is_some_and(|plan| self.lacks_memory_for(plan)) {
+            return Err(memory::exhausted().into());
+        }
+        self.cluster_client.record_command(style.slot);
+        let refusal = redirect::for_client(backend, style.slot, &self.cluster_client)
+            .or_else(|| self.pipeline.refusal(self.next_ticket(), style.role))
+            .or_else(|| self.pacing.shed_error().map(ErrorReply::from));
+        if refusal.is_none() && matches!(plan, Some(Plan::One(_, op, _)) if op.is_read()) {
+            self.pacing.record_read();
+        }
+        refusal.map_or(Ok(()), Err)
+    }
+
+    fn unit_job<B: Backend>(&mut self, unit: Box<Unit>, style: &mut ReplyStyle, backend: &B) -> Job {
+        style.is_serial = unit.has_serial_requests();
+        if unit.is_barrier {
+            // `WAIT` must allow for writes to computed keys, which a policy may also have made serial.
+            style.is_serial |= style.slot.take().is_none();
+        }
+        self.exclusive = unit.is_barrier;
+        style.queue_bytes += unit.queued_bytes;
+        let (backend, server, client) = (backend.clone(), self.server.clone(), self.session.client.clone());
+        Box::new(move |ticket, budget| unit.start(backend, server, client, ticket, budget))
+    }
+
+    /// Adds a command to the queue, behind the earlier commands on its keys.
+    #[inline]
+    fn enqueue(
+        &mut self,
+        run: Run,
+        touched: Touched,
+        terms: RequestOptions,
+        style: ReplyStyle,
+        started: &mut Vec<(u64, Work)>,
+    ) {
+        let (ticket, ReplyStyle { slot, is_serial, role, .. }) = (self.next_ticket(), style);
+        self.pipeline.record_queued(
+            ticket,
+            role,
+            slot.map(|slot| First { slot, consistency: terms.consistency, is_serial }),
+        );
+        self.queue_bytes += style.queue_bytes;
+        let is_single = matches!(&run, Run::Plan(Plan::One(_, op, _)) if !paged_read::is_whole(op));
+        let scope = self.observer.enqueue(ticket, !is_single);
+        started.extend(self.queue.push_work(Work { run, terms, style, scope }, touched));
     }
 
     /// Polls the pending login or change to users. Returns `Ready` once it has finished and its reply is queued.
@@ -213,9 +275,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let Some((work, _)) = &mut self.awaited else { return Poll::Pending };
         let finish = ready!(work.as_mut().poll(context));
         if let Some((_, mut style)) = self.awaited.take() {
-            let frame = finish(&mut self.session).unwrap_or_else(Frame::Error);
+            let answer = finish(&mut self.session);
             style.version = self.session.version;
-            self.answer(frame, style);
+            self.answer(answer, style);
         }
         Poll::Ready(())
     }

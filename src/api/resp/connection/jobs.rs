@@ -1,158 +1,194 @@
-//! Commands whose work a [`Plan`] cannot express: `WAIT`, flushes, the key counts of `INFO`, pub/sub and blocking.
-//!
-//! Their handlers check the arguments like any other, and return the plan that applies inside a transaction. Outside a
-//! transaction, once the handler has accepted the command, the connection changes its subscriptions or adds a [`Job`].
+//! Turns a command's task into the work that the connection queues.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::unconstrained;
 
-use super::pushes::subscription_change;
 use super::state::{self, Connection, Job};
 use crate::api::backend::Backend;
-use crate::api::resp::commands::{integer, is};
-use crate::api::resp::dispatch::{self, Prepared, Resolved};
-use crate::api::resp::error::Refusal;
-use crate::api::resp::execute::{Done, execute};
+use crate::api::resp::client_state::Deferred;
+use crate::api::resp::dispatch::{self, Resolved};
 use crate::api::resp::flags::BLOCKING;
-use crate::api::resp::flush;
 use crate::api::resp::frame::Frame;
+use crate::api::resp::memory::{self, Threshold};
+use crate::api::resp::outcome::{ErrorReply, Outcome};
 use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::pubsub::{self, pace, publishes};
+use crate::api::resp::task::Task;
 use crate::api::resp::unit::Unit;
+use crate::api::resp::unit::transaction::Dispatched;
 use crate::api::resp::wait::Wait;
+use crate::api::resp::{execute, flush, redirect};
+use crate::data::id::Namespace;
 
-/// The part of a command that its plan does not cover.
-pub(super) enum Extra {
-    None,
-    Job(Job),
-    Blocking(Job, state::Wait),
-    /// A transaction, script or command with guarantees runs in place of the plan.
-    Unit(Box<Unit>, RequestOptions),
-    /// The command's replies are queued as pushes, so its plan's reply must not be sent.
+/// What the connection does for a command that it has accepted.
+pub(super) enum Action {
+    Reply(Frame),
+    /// The command's replies are queued as pushes.
     Pushed,
+    /// The connection starts no later command until this work has produced the reply.
+    Await(Deferred),
+    Run(Runnable),
+}
+
+/// The work of a command that enters the queue.
+pub(super) enum Runnable {
+    Plan(Plan),
+    /// A transaction, script, pop or command with guarantees.
+    Unit(Box<Unit>),
+    Job(Job),
+    /// A command that waits for an element, with the slot of its first key.
+    Blocking(Job, state::Wait, Option<u16>),
+}
+
+impl Runnable {
+    /// Returns the plan, if the command consists of one.
+    #[inline]
+    pub fn plan(&self) -> Option<&Plan> {
+        match self {
+            Self::Plan(plan) => Some(plan),
+            Self::Unit(unit) => unit.plan(),
+            Self::Job(_) | Self::Blocking(..) => None,
+        }
+    }
+
+    /// Returns the slot by which a cluster client routes the command.
+    #[inline]
+    pub fn slot(&self) -> Option<u16> {
+        match (self.plan(), self) {
+            (Some(plan), _) => redirect::slot_of(plan),
+            (None, Self::Unit(unit)) => unit.slot(),
+            (None, Self::Blocking(.., slot)) => *slot,
+            (None, _) => None,
+        }
+    }
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    /// Runs a command's handler, and adds the work that its plan does not cover. `bytes` is the command's size.
+    /// Builds a command's task, and returns the action for it and the options of its requests. `bytes` is the command's size.
     pub(super) fn prepare<B: Backend>(
         &mut self,
         resolved: Resolved,
         bytes: usize,
         backend: &B,
-    ) -> (Result<Prepared, Refusal>, Extra) {
+    ) -> Result<(Action, RequestOptions), ErrorReply> {
         self.watches_eof = false;
-        let name = resolved.name();
-        self.publishing.take_if(|_| !publishes(name));
-        let change = subscription_change(name);
-        let is_special = change.is_some() || matches!(name, "wait" | "flushdb" | "flushall" | "info");
-        let arguments = (is_special && !self.session.in_transaction).then(|| resolved.arguments().to_vec());
+        self.publishing.take_if(|_| !publishes(resolved.name()));
+        let terms = resolved.terms;
         if let Some(reply) = self.reply_while_subscribed(&resolved) {
-            let terms = resolved.terms;
             self.observer.begin(resolved);
-            return (Ok(Prepared { plan: Plan::Now(reply), terms }), Extra::None);
+            return Ok((Action::Reply(reply), terms));
         }
-        if resolved.command.has(BLOCKING)
-            && !self.session.in_transaction
-            && let Some(node) = backend.as_handle()
-        {
-            self.observer.begin(resolved.clone());
-            let prepared = dispatch::plan(&resolved, &mut self.session, &self.server, backend);
-            return match prepared.and_then(|prepared| Ok((prepared, self.blocking_job(resolved, node.clone())?))) {
-                Ok((prepared, (job, wait))) => (Ok(prepared), Extra::Blocking(job, wait)),
-                Err(refusal) => (Err(refusal), Extra::None),
-            };
-        }
-        if self.transaction.handles(&resolved, &self.session, backend) {
+        let waits = resolved.command.has(BLOCKING) && !self.session.in_transaction && backend.as_handle().is_some();
+        if !waits && self.transaction.handles(&resolved, &self.session, backend) {
             self.observer.begin(resolved.clone());
             return self.prepare_unit(resolved, bytes, backend);
         }
-        let prepared = dispatch::plan(&resolved, &mut self.session, &self.server, backend);
-        let request = prepared.as_ref().ok().and_then(|_| pubsub::request::Request::of(name, resolved.arguments()));
-        let job = request.map(|request| self.pubsub_job(request, publishes(name), resolved.terms));
+        let prepared = dispatch::task(&resolved, &mut self.session, &self.server, backend)
+            .and_then(|(task, terms)| Ok((self.action_for(task, &resolved, backend)?, terms)));
         self.observer.begin(resolved);
-        if let Some(job) = job {
-            return (prepared, Extra::Job(job));
-        }
-        let (Ok(Prepared { plan, terms }), Some(arguments)) = (&prepared, arguments) else {
-            return (prepared, Extra::None);
-        };
-        let job = match (change, name) {
-            (Some(change), _) => {
-                return match self.change_subscriptions(change, &arguments[1..]) {
-                    Ok(()) => (prepared, Extra::Pushed),
-                    Err(refusal) => (Err(refusal), Extra::None),
-                };
-            }
-            (_, "wait") => self.wait_job(&arguments, plan, *terms),
-            (_, "info") => self.info_job(&arguments, *terms),
-            _ => Some(self.flush_job(name, *terms, backend.clone())),
-        };
-        self.watches_eof = job.is_some() && name != "info";
-        (prepared, job.map_or(Extra::None, Extra::Job))
+        prepared
     }
 
-    /// Returns the job that waits for more replicas for a `WAIT`, or `None` if the count in `plan` is already enough.
-    fn wait_job(&mut self, arguments: &[Bytes], plan: &Plan, terms: RequestOptions) -> Option<Job> {
+    /// Queues a command of `bytes` bytes in the open transaction, or prepares a unit to run.
+    fn prepare_unit<B: Backend>(
+        &mut self,
+        resolved: Resolved,
+        bytes: usize,
+        backend: &B,
+    ) -> Result<(Action, RequestOptions), ErrorReply> {
+        let (terms, is_queued) = (resolved.terms, self.session.in_transaction && resolved.name() != "exec");
+        if is_queued && !self.backpressure.account.allows(self.transaction.bytes() + bytes, Threshold::Reject) {
+            self.transaction.note_refusal(&self.session);
+            return Err(memory::exhausted().into());
+        }
+        Ok(match self.transaction.dispatch(resolved, bytes, &mut self.session, &self.server, backend)? {
+            Dispatched::Reply(reply) => (Action::Reply(reply), terms),
+            Dispatched::Unit(unit) => (Action::Run(Runnable::Unit(unit)), terms),
+        })
+    }
+
+    #[inline]
+    fn action_for<B: Backend>(&mut self, task: Task, resolved: &Resolved, backend: &B) -> Result<Action, ErrorReply> {
+        let terms = resolved.terms;
+        Ok(match task {
+            Task::Plan(Plan::Now(reply)) => Action::Reply(reply),
+            Task::Plan(plan) => Action::Run(Runnable::Plan(plan)),
+            Task::Blocking(take, plan) => match backend.as_handle() {
+                Some(node) => {
+                    let (job, wait) = self.blocking_job(resolved.clone(), *take, node.clone())?;
+                    Action::Run(Runnable::Blocking(job, wait, redirect::slot_of(&plan)))
+                }
+                None => Action::Run(Runnable::Plan(plan)),
+            },
+            Task::Publish(request) => Action::Run(Runnable::Job(self.pubsub_job(request, terms))),
+            Task::Subscribe(change, names) => self.change_subscriptions(change, &names).map(|()| Action::Pushed)?,
+            Task::Wait { known, wanted, timeout } => self.wait_action(known, wanted, timeout, terms),
+            Task::Info { plan, is_fresh } => self.info_action(plan, is_fresh, terms),
+            Task::Flush(namespace) => Action::Run(Runnable::Job(self.flush_job(namespace, terms, backend.clone()))),
+            Task::Deferred(work) => Action::Await(work),
+            Task::Script | Task::Cache(_) | Task::Watch(_) => {
+                unreachable!("`Transaction::handles` takes these commands")
+            }
+        })
+    }
+
+    /// Waits for more replicas for a `WAIT`, unless those that are `known` to have the writes are enough.
+    fn wait_action(&mut self, known: usize, wanted: i64, timeout: Duration, terms: RequestOptions) -> Action {
         let writes = self.recent_writes.report();
-        let Plan::Now(Frame::Integer(known)) = plan else { return None };
-        let (wanted, timeout_ms) = (integer(&arguments[1]).ok()?, integer(&arguments[2]).ok()?);
-        let node = self.server.node().filter(|_| *known < wanted)?;
-        let timeout = Duration::from_millis(timeout_ms as u64);
-        let wait = Wait { writes, known: *known as usize, wanted: wanted as usize, timeout };
-        Some(Box::new(move |ticket, _, budget| {
+        let Some(node) = self.server.node().filter(|_| (known as i64) < wanted) else {
+            return Action::Reply(Frame::Integer(known as i64));
+        };
+        let wait = Wait { writes, known, wanted: wanted as usize, timeout };
+        self.watches_eof = true;
+        Action::Run(Runnable::Job(Box::new(move |_, budget| {
             Box::pin(async move {
                 let replicas = wait.run(&node, Duration::from_micros(terms.timeout_us), &budget.hung_up).await;
-                Done { ticket, frame: Frame::Integer(replicas as i64), receipt: None, mutation: false }
+                Outcome::local(Ok(Frame::Integer(replicas as i64)))
             })
-        }))
+        })))
     }
 
-    /// Returns the job of an `INFO` that includes the keyspace section.
-    fn info_job(&self, arguments: &[Bytes], terms: RequestOptions) -> Option<Job> {
-        let names = |section: &str| arguments[1..].iter().any(|argument| is(argument, section));
-        let is_fresh = names("keyspace");
-        let is_wanted = is_fresh || arguments.len() == 1 || ["default", "all", "everything"].into_iter().any(names);
-        let node = self.server.node().filter(|_| is_wanted)?;
+    fn info_action(&self, plan: Plan, is_fresh: bool, terms: RequestOptions) -> Action {
+        let Some(node) = self.server.node() else { return Action::Run(Runnable::Plan(plan)) };
         let scope = self.session.client.scope();
         let counter = self.server.key_counter(scope);
-        Some(Box::new(move |ticket, plan, budget| {
+        Action::Run(Runnable::Job(Box::new(move |_, budget| {
             Box::pin(async move {
                 counter.refresh(node.clone(), scope, terms, is_fresh).await;
-                execute(node, ticket, plan, terms, budget).await
+                execute::run(node, plan, terms, budget).await
             })
-        }))
+        })))
     }
 
-    fn pubsub_job(&mut self, request: pubsub::request::Request, publishes: bool, terms: RequestOptions) -> Job {
+    fn pubsub_job(&mut self, request: pubsub::request::Request, terms: RequestOptions) -> Job {
         let server = self.server.clone();
-        let order = if publishes { self.publishing.get_or_insert_default().clone() } else { Arc::default() };
-        Box::new(move |ticket, _, budget| {
+        let order = match request.publication() {
+            Some(_) => self.publishing.get_or_insert_default().clone(),
+            None => Arc::default(),
+        };
+        Box::new(move |_, budget| {
             Box::pin(async move {
                 // Jobs are first polled in order, and the lock is fair, provided that no job yields before it queues.
                 let sending = unconstrained(order.lock()).await;
                 pace(server.node(), terms).await;
                 let sent = request.send(&server.broker, server.node());
                 drop(sending);
-                Done {
-                    ticket,
-                    frame: sent.reply(budget.caller().cloned(), terms).await,
-                    receipt: None,
-                    mutation: false,
-                }
+                Outcome::local(match sent {
+                    Ok(sent) => Ok(sent.reply(budget.caller().cloned(), terms).await),
+                    Err(error) => Err(error),
+                })
             })
         })
     }
 
-    fn flush_job<B: Backend>(&self, name: &str, terms: RequestOptions, backend: B) -> Job {
-        let namespace = (name == "flushdb").then(|| self.session.client.namespace());
-        Box::new(move |ticket, _, budget| {
+    fn flush_job<B: Backend>(&mut self, namespace: Option<Namespace>, terms: RequestOptions, backend: B) -> Job {
+        self.watches_eof = true;
+        Box::new(move |_, budget| {
             Box::pin(async move {
-                let frame = flush::run(&backend, namespace, terms, &budget).await;
-                Done { ticket, frame, receipt: None, mutation: true }
+                Outcome { answer: flush::run(&backend, namespace, terms, &budget).await, receipt: None, mutation: true }
             })
         })
     }

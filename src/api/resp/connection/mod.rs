@@ -18,11 +18,11 @@ mod in_flight;
 mod intake;
 mod jobs;
 mod pacing;
+mod pipeline;
 mod pushes;
 mod replies;
 mod state;
 mod stream;
-mod units;
 mod waits;
 
 use std::future::poll_fn;
@@ -94,6 +94,9 @@ where
         }
         if connection.can_resume() {
             tokio::task::yield_now().await;
+            continue;
+        }
+        if connection.pipeline.awaits_end() && connection.extends_pipeline().await {
             continue;
         }
         // More responses of the same batch are probably about to arrive. Yield once so that they share this write.

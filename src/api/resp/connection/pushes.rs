@@ -10,35 +10,16 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::state::{Connection, OUT_BYTES_HIGH};
 use crate::api::resp::dispatch::Resolved;
-use crate::api::resp::error::{self, Refusal};
+use crate::api::resp::error;
 use crate::api::resp::frame::{Frame, Version};
 use crate::api::resp::memory::{self, Threshold};
-use crate::api::resp::pubsub::Topic;
+use crate::api::resp::outcome::ErrorReply;
+use crate::api::resp::pubsub::Change;
 use crate::api::resp::pubsub::subscriber::Subscriber;
 use crate::data::acl::Action;
 
-/// A change to the subscriptions of one kind.
-#[derive(Clone, Copy)]
-pub(super) enum Change {
-    Subscribe(Topic),
-    Unsubscribe(Topic),
-}
-
-/// Returns the change that the command `name` makes to the subscriptions, if any.
-pub(super) fn subscription_change(name: &str) -> Option<Change> {
-    Some(match name {
-        "subscribe" => Change::Subscribe(Topic::Channel),
-        "psubscribe" => Change::Subscribe(Topic::Pattern),
-        "ssubscribe" => Change::Subscribe(Topic::Shard),
-        "unsubscribe" => Change::Unsubscribe(Topic::Channel),
-        "punsubscribe" => Change::Unsubscribe(Topic::Pattern),
-        "sunsubscribe" => Change::Unsubscribe(Topic::Shard),
-        _ => return None,
-    })
-}
-
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    pub(super) fn change_subscriptions(&mut self, change: Change, names: &[Bytes]) -> Result<(), Refusal> {
+    pub(super) fn change_subscriptions(&mut self, change: Change, names: &[Bytes]) -> Result<(), ErrorReply> {
         let subscriber = self
             .subscriber
             .get_or_insert_with(|| Subscriber::new(self.server.broker.clone(), self.session.client.clone()));
@@ -67,7 +48,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.subscriber = None;
                 None
             }
-            (name, _) if !is_restricted || name == "quit" || subscription_change(name).is_some() => None,
+            (name, _) if !is_restricted || name == "quit" || Change::of(name).is_some() => None,
             ("ping", [_]) => Some(Frame::Array(vec![Frame::text("pong"), Frame::text("")])),
             ("ping", [_, message]) => Some(Frame::Array(vec![Frame::text("pong"), Frame::Bulk(message.clone())])),
             ("ping", _) => Some(Frame::Error(error::wrong_arity("ping"))),

@@ -3,26 +3,51 @@
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::in_flight::RequestTag;
-use super::state::{Connection, Finished, QueuedReply, READ_BYTES_MAX, ReplyStyle, Work};
+use super::pipeline::{Role, without_invitation};
+use super::state::{Connection, Finished, QueuedReply, READ_BYTES_MAX, ReplyStyle, Run, Work};
 use crate::api::backend::Backend;
-use crate::api::resp::execute::Done;
-use crate::api::resp::frame::{Frame, Version};
+use crate::api::resp::frame::Frame;
 use crate::api::resp::mailbox::{Delivered, PendingReply};
 use crate::api::resp::memory::Threshold;
+use crate::api::resp::outcome::{self, Answer, ErrorReply, Outcome};
 use crate::api::resp::plan::Plan;
 use crate::api::resp::{failover, redirect};
+use crate::host::clock;
 use crate::host::reply::reply_bytes;
 use crate::host::telemetry::Phases;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Queues a reply that needed no request.
-    pub(super) fn answer(&mut self, frame: Frame, mut style: ReplyStyle) {
-        self.observer.answer(&frame);
-        let bytes = frame.weight();
-        let (frame, bytes) = self.limit_reply(frame, bytes, true);
+    pub(super) fn answer(&mut self, answer: Answer, mut style: ReplyStyle) {
+        self.observer.answer(&answer);
+        let (ticket, bytes) = (self.next_ticket(), outcome::weight(&answer));
+        let (answer, bytes) = self.limit_reply(answer, bytes, true);
+        if answer.is_err() {
+            self.record_refusal(style.role);
+        }
+        self.pipeline.record_queued(ticket, style.role, None);
+        self.record_result(ticket, &answer, &style);
         style.queue_bytes = bytes;
         self.queue_bytes += bytes;
-        self.queue.push_answer(QueuedReply { frame, style, receipt: None, mutation: false, bytes: 0 });
+        self.queue.push_answer(QueuedReply { outcome: Outcome::local(answer), style, bytes: 0 });
+    }
+
+    /// Records that a command was refused before it ran. If that was a `WATCH`, the next `EXEC` must not run unguarded.
+    pub(super) fn record_refusal(&self, role: Role) {
+        if role == Role::Watch {
+            self.session.client.state.guarantees.watches().record_refusal();
+        }
+    }
+
+    #[inline]
+    fn record_result(&mut self, ticket: u64, answer: &Answer, style: &ReplyStyle) {
+        self.pipeline.record_result(style.role, answer);
+        if let Err(error) = answer
+            && !style.silent
+            && failover::invites_resend(error, &self.server.settings)
+        {
+            self.pipeline.record_invitation(ticket, error, clock::mono_us());
+        }
     }
 
     /// Handles the response to a single-request command.
@@ -44,12 +69,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         {
             // The command stays unfinished, so later writes to its key still wait for it.
             self.reply_estimate = self.reply_estimate.max(bytes);
-            self.deferred
-                .insert(ticket, Work { plan: Plan::One(key, op, shape), terms, style, job: None, scope: None });
+            self.deferred.insert(ticket, Work { run: Run::Plan(Plan::One(key, op, shape)), terms, style, scope: None });
             return;
         }
-        let done = Done { ticket, frame: shape.frame(response.result), receipt: Some((response.receipt, 1)), mutation };
-        self.finish(Finished { done, style }, phases, started);
+        let outcome = Outcome { answer: shape.answer(response.result), receipt: Some((response.receipt, 1)), mutation };
+        self.finish(Finished { ticket, outcome, style }, phases, started);
     }
 
     /// Returns a read that must run again because its large result was dropped for lack of memory. Returns `None` until
@@ -62,22 +86,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Records a finished command and appends the commands that it unblocks to `started`.
-    pub(super) fn finish(&mut self, mut finished: Finished, phases: Phases, started: &mut Vec<(u64, Work)>) {
-        self.finish_wait(finished.done.ticket, &mut finished.style);
-        self.observer.finish(&finished.done, phases);
-        let Finished { done: Done { ticket, frame, receipt, mutation }, style } = finished;
+    pub(super) fn finish(&mut self, finished: Finished, phases: Phases, started: &mut Vec<(u64, Work)>) {
+        let Finished { ticket, mut outcome, mut style } = finished;
+        self.finish_wait(ticket, &mut style);
+        self.observer.finish(ticket, &outcome, phases);
         self.pacing.record_response();
-        let weight = frame.weight();
-        self.reply_estimate = weight.max(self.reply_estimate - self.reply_estimate / 8);
-        let is_next = ticket == self.queue.first_ticket();
-        let (frame, bytes) = if mutation { (frame, weight) } else { self.limit_reply(frame, weight, is_next) };
+        let mut bytes = outcome::weight(&outcome.answer);
+        self.reply_estimate = bytes.max(self.reply_estimate - self.reply_estimate / 8);
+        if !outcome.mutation {
+            (outcome.answer, bytes) = self.limit_reply(outcome.answer, bytes, ticket == self.queue.first_ticket());
+        }
+        self.record_result(ticket, &outcome.answer, &style);
         self.reply_bytes += bytes;
         // Charge a large reply now, so that it counts against the other replies of this batch.
         if bytes > READ_BYTES_MAX {
             self.charge();
         }
-        let answer = QueuedReply { frame, style, receipt, mutation, bytes };
-        self.queue.finish(ticket, answer, |ticket, work| started.push((ticket, work)));
+        self.queue.finish(ticket, QueuedReply { outcome, style, bytes }, |ticket, work| started.push((ticket, work)));
         // A barrier command is alone in the queue, so any finished command ends the barrier.
         self.exclusive = false;
     }
@@ -86,38 +111,45 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     pub(super) fn encode_replies<B: Backend>(&mut self, backend: &B) {
         let mut has_written = false;
         self.encode_pushes(self.out_bytes_high());
-        while self.out.len() < self.out_bytes_high() {
-            let Some(mut answer) = self.queue.pop() else {
+        while self.out.len() < self.out_bytes_high() && !self.pipeline.holds_replies() {
+            let ticket = self.queue.first_ticket();
+            let Some(QueuedReply { outcome: Outcome { answer, receipt, mutation }, style, bytes }) = self.queue.pop()
+            else {
                 let Some(error) = self.next_overflow_error() else { break };
-                self.encode(error, self.session.version, backend);
+                self.error_frame(error, backend).encode(self.session.version, &mut self.out);
                 continue;
             };
-            self.queue_bytes -= answer.style.queue_bytes;
-            self.reply_bytes -= answer.bytes;
-            if let Some((receipt, count)) = answer.receipt {
-                if answer.mutation {
+            self.queue_bytes -= style.queue_bytes;
+            self.reply_bytes -= bytes;
+            if let Some((receipt, count)) = receipt {
+                if mutation {
                     // The receipt of a degraded read may hide a write with fewer acknowledgements.
                     let is_uncertain = count > 1 && receipt.is_degraded();
                     self.session.reached.note(if is_uncertain { receipt.owners().min(1) } else { receipt.acks.len() });
-                    self.recent_writes.note(answer.style.slot.filter(|_| count == 1), &receipt);
-                    if answer.style.is_serial {
+                    self.recent_writes.note(style.slot.filter(|_| count == 1), &receipt);
+                    if style.is_serial {
                         self.recent_writes.note_serial();
                     }
                 }
-                self.session.client.state.guarantees.record_receipt(self.queue.first_ticket() - 1);
+                self.session.client.state.guarantees.record_receipt(ticket);
                 self.session.receipt = Some((receipt, count));
             }
-            answer.frame = redirect::replace_refusal(backend, answer.style.slot, answer.frame);
-            let is_unavailable = matches!(&answer.frame, Frame::Error(text) if failover::is_unavailable(text));
-            has_written |= answer.mutation && !is_unavailable;
-            if is_unavailable && !has_written && self.should_fail_over(backend) {
+            let answer = answer.map_err(|error| redirect::replace_refusal(backend, style.slot, error));
+            let is_unavailable = answer.as_ref().is_err_and(failover::is_unavailable);
+            has_written |= mutation && !is_unavailable;
+            let forbids_resend = answer.is_err() && self.pipeline.forbids_resend(ticket);
+            if is_unavailable && !has_written && !forbids_resend && self.should_fail_over(backend) {
                 tracing::debug!(
                     peer = self.session.client.peer,
                     "closing a cluster client's connection: node is cut off"
                 );
                 self.session.closing = true;
-            } else if !answer.style.silent {
-                self.encode(answer.frame, answer.style.version, backend);
+            } else if !style.silent {
+                let frame = answer.unwrap_or_else(|error| match forbids_resend {
+                    true => Frame::Error(without_invitation(error).text),
+                    false => self.error_frame(error, backend),
+                });
+                frame.encode(style.version, &mut self.out);
             }
         }
         if has_written {
@@ -126,15 +158,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.out_peak = self.out_peak.max(self.out.len());
     }
 
-    /// Appends a reply to the output buffer. With `resp.retry_prefixes`, errors may get `TRYAGAIN` or `CLUSTERDOWN`.
-    fn encode<B: Backend>(&mut self, mut frame: Frame, version: Version, backend: &B) {
-        if let Frame::Error(text) = &mut frame
-            && self.server.settings.retry_prefixes
-            && let Some(prefix) = failover::retry_prefix(text, || self.server.is_cut_off(backend))
-        {
-            *text = format!("{prefix} {text}").into();
-        }
-        frame.encode(version, &mut self.out);
+    /// Returns the reply for an error. With `resp.retry_prefixes`, it may get `TRYAGAIN` or `CLUSTERDOWN`.
+    fn error_frame<B: Backend>(&self, error: ErrorReply, backend: &B) -> Frame {
+        Frame::Error(failover::with_retry_prefix(error, &self.server.settings, || self.server.is_cut_off(backend)).text)
     }
 
     /// Returns true if the connection should be closed in place of the "unavailable" error that was just dequeued.

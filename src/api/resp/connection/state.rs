@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 use tokio::time::Sleep;
 
 use super::pacing::Pacing;
+use super::pipeline::{Pipeline, Role};
 use crate::api::backend::Backend;
 use crate::api::resp::access;
 use crate::api::resp::backpressure::Backpressure;
@@ -16,11 +17,11 @@ use crate::api::resp::budget::Budget;
 use crate::api::resp::client_state::{Client, Deferred, Session};
 use crate::api::resp::context::Server;
 use crate::api::resp::dispatch::Resolved;
-use crate::api::resp::execute::Done;
 use crate::api::resp::failover::ClusterClient;
-use crate::api::resp::frame::{Frame, Version};
+use crate::api::resp::frame::Version;
 use crate::api::resp::memory::Account;
 use crate::api::resp::observer::Observer;
+use crate::api::resp::outcome::Outcome;
 use crate::api::resp::parser::Parser;
 use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::pubsub::subscriber::Subscriber;
@@ -28,7 +29,6 @@ use crate::api::resp::queue::Queue;
 use crate::api::resp::read_ahead::ReadAhead;
 use crate::api::resp::unit::transaction::Transaction;
 use crate::api::resp::wait::RecentWrites;
-use crate::data::consistency::Receipt;
 use crate::data::op::{Key, Op};
 use crate::host::telemetry::Scope;
 
@@ -55,40 +55,43 @@ pub(super) struct ReplyStyle {
     pub slot: Option<u16>,
     /// True if the command makes serial requests.
     pub is_serial: bool,
+    pub role: Role,
 }
 
 impl ReplyStyle {
     #[inline]
     pub(super) fn new(version: Version, silent: bool, queue_bytes: usize) -> Self {
-        Self { version, silent, queue_bytes, slot: None, is_serial: false }
+        Self { version, silent, queue_bytes, slot: None, is_serial: false, role: Role::Other }
     }
 }
 
 pub(super) struct QueuedReply {
-    pub frame: Frame,
+    pub outcome: Outcome,
     pub style: ReplyStyle,
-    pub receipt: Option<(Receipt, usize)>,
-    pub mutation: bool,
     /// Bytes that the reply adds to `Connection::reply_bytes`.
     pub bytes: usize,
 }
 
-/// Work that runs in place of `execute`. It receives the command's ticket, plan and budget.
-pub(super) type Job = Box<dyn FnOnce(u64, Plan, Budget) -> Pin<Box<dyn Future<Output = Done> + Send>> + Send>;
+/// Work that is not a plan. It receives the command's ticket and budget.
+pub(super) type Job = Box<dyn FnOnce(u64, Budget) -> Pin<Box<dyn Future<Output = Outcome> + Send>> + Send>;
+
+pub(super) enum Run {
+    Plan(Plan),
+    Job(Job),
+}
 
 pub(super) struct Work {
-    pub plan: Plan,
+    pub run: Run,
     pub terms: RequestOptions,
     pub style: ReplyStyle,
-    /// If set, this runs in place of the plan.
-    pub job: Option<Job>,
     /// If set, the command runs as a future in this telemetry scope.
     pub scope: Option<Arc<Scope>>,
 }
 
 /// The result of a command together with how to send its reply.
 pub(super) struct Finished {
-    pub done: Done,
+    pub ticket: u64,
+    pub outcome: Outcome,
     pub style: ReplyStyle,
 }
 
@@ -145,6 +148,7 @@ pub(super) struct Connection<S> {
     pub was_delayed: bool,
     pub backpressure: Backpressure,
     pub pacing: Pacing,
+    pub pipeline: Pipeline,
     /// Total size of the responses that wait in the queue to be encoded.
     pub reply_bytes: usize,
     /// Largest length of `out` since it was allocated, which is the memory that it occupies.
@@ -202,6 +206,7 @@ impl<S> Connection<S> {
             was_delayed: false,
             backpressure,
             pacing: Pacing::new(),
+            pipeline: Pipeline::default(),
             reply_bytes: 0,
             out_peak: 0,
             deferred: BTreeMap::new(),

@@ -41,6 +41,29 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         tokio::time::timeout(wait, unconstrained(poll_fn(|context| self.poll_eof(context)))).await.unwrap_or(false)
     }
 
+    /// Finds out whether the pipeline whose writes are stopped has ended, before the client can see and answer its replies.
+    /// Returns true if more input has arrived, or its end.
+    pub(super) async fn extends_pipeline(&mut self) -> bool {
+        let is_drained = self.buffer.is_empty() && self.parser.is_between_commands() && self.read_ahead.bytes() == 0;
+        if !is_drained || self.blocked || self.ended || self.session.closing {
+            return false;
+        }
+        let pause = self.pipeline.pause(clock::mono_us());
+        let read = match pause.is_zero() {
+            true => unconstrained(poll_fn(|context| Poll::Ready(self.poll_read(context)))).await,
+            false => {
+                let read = unconstrained(poll_fn(|context| self.poll_read(context)));
+                tokio::time::timeout(pause, read).await.map_or(Poll::Pending, Poll::Ready)
+            }
+        };
+        match &read {
+            Poll::Ready(Ok(1..)) => self.has_new_input = true,
+            Poll::Ready(_) => self.ended = true,
+            Poll::Pending => self.pipeline.record_end(self.next_ticket()),
+        }
+        read.is_ready()
+    }
+
     /// Reads until the input ends or fails, which returns true, or until the buffer is full, which returns false.
     fn poll_eof(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         while self.buffer.len() < READ_BYTES_MAX {

@@ -9,11 +9,10 @@ use tokio::sync::oneshot;
 use super::state::{Connection, Job, ReplyStyle, Wait};
 use crate::api::resp::blocking::Waiter;
 use crate::api::resp::dispatch::Resolved;
-use crate::api::resp::error::{self, Refusal};
-use crate::api::resp::execute::Done;
 use crate::api::resp::flags::ISOLATED;
-use crate::api::resp::frame::Frame;
 use crate::api::resp::memory::Threshold;
+use crate::api::resp::outcome::{ErrorReply, Outcome};
+use crate::api::resp::pop::Take;
 use crate::api::resp::unit::transaction::single;
 use crate::data::op::RequestError;
 use crate::host::handle::Handle;
@@ -22,24 +21,29 @@ use crate::net::task;
 
 /// The most input that may follow a command while it blocks. The connection must read all input to see its end.
 const BACKLOG_BYTES_MAX: usize = 16 << 20;
-const BACKLOG: &str = "OVERLOADED too much input is pipelined behind this blocking command; it has taken no element";
+const BACKLOG: &str = "too much input is pipelined behind this blocking command; it has taken no element";
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Returns the job of a blocking command that its handler has accepted, and the state to keep while the job runs.
-    pub(super) fn blocking_job(&mut self, resolved: Resolved, node: Handle) -> Result<(Job, Wait), Refusal> {
+    pub(super) fn blocking_job(
+        &mut self,
+        resolved: Resolved,
+        take: Take,
+        node: Handle,
+    ) -> Result<(Job, Wait), ErrorReply> {
         if resolved.command.has(ISOLATED) {
             // A move that can never run, such as a serial one across slots, must fail before it waits.
             single(&resolved, &mut self.session, &self.server, &node)?;
         }
-        let (waiter, confirm) = Waiter::new(resolved, &self.session, self.server.clone(), node.clone())?;
+        let (waiter, confirm) = Waiter::new(resolved, take, &self.session, self.server.clone(), node.clone())?;
         let wait = Wait { confirm: Some(confirm), is_serial: waiter.is_serial() };
-        let job: Job = Box::new(move |ticket, _, budget| {
+        let job: Job = Box::new(move |ticket, budget| {
             let (reply, done) = oneshot::channel();
             task::spawn(in_current_scope(waiter.run(ticket, budget, reply)));
             Box::pin(async move {
                 done.await.unwrap_or_else(|_| {
-                    let frame = error::frame(&RequestError::Disconnected { node: node.name().into(), mutation: true });
-                    Done { ticket, frame, receipt: None, mutation: true }
+                    let error = RequestError::Disconnected { node: node.name().into(), mutation: true };
+                    Outcome { answer: Err(error.into()), receipt: None, mutation: true }
                 })
             })
         });
@@ -55,7 +59,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         while !self.ended && !self.session.closing {
             let bytes = self.buffer.len();
             if bytes >= BACKLOG_BYTES_MAX || !self.backpressure.account.allows(bytes, Threshold::Throttle) {
-                self.session.client.state.blocked.end(Frame::error(BACKLOG));
+                self.session.client.state.blocked.end(Err(ErrorReply::overloaded(BACKLOG)));
                 return Poll::Pending;
             }
             if !self.read_ahead.give(&mut self.buffer) {

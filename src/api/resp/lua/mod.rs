@@ -26,6 +26,7 @@ use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Value, Variadic, VmState};
 
+use crate::api::resp::commands::server::REDIS_VERSION;
 use crate::api::resp::frame::Frame;
 use crate::host::clock::random_u64;
 use crate::wire::unit::ScriptId;
@@ -149,6 +150,10 @@ fn natives(
     call: impl Fn(Vec<Bytes>) -> Option<Frame> + Send + 'static,
 ) -> mlua::Result<Table> {
     let natives = lua.create_table()?;
+    natives.raw_set("version", REDIS_VERSION)?;
+    // As in Redis, each part of the version takes one byte.
+    let parts = REDIS_VERSION.split('.').filter_map(|part| part.parse::<u32>().ok());
+    natives.raw_set("version_number", parts.fold(0, |number, part| number << 8 | part))?;
     let meter = shared.clone();
     let call = move |lua: &Lua, (arguments, count): (Table, usize)| -> mlua::Result<Value> {
         let reply = match convert::to_arguments(&arguments, count, meter.bytes_max)? {

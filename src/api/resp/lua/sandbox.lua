@@ -193,6 +193,7 @@ redis = {
   set_repl = function(targets)
     if targets ~= 3 then error("every write of a script is replicated, so only redis.REPL_ALL is accepted", 2) end
   end,
+  REDIS_VERSION = natives.version, REDIS_VERSION_NUM = natives.version_number,
   REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
   -- Scripts cannot write to the node's log.
   log = function() end,

@@ -63,6 +63,7 @@ fn raised(source: &str) -> String {
 fn values_are_converted_as_in_redis() {
     for (source, expected) in [
         ("return 3.9", ":3"),
+        ("return {redis.REDIS_VERSION, redis.REDIS_VERSION_NUM == 0x070204}", "*2 $5 7.2.4 :1"),
         ("return {KEYS[1], ARGV[2], true, false, {}, nil, 1}", "*5 $3 key $1 2 :1 $-1 *0"),
         ("return", "$-1"),
         ("#!lua\nreturn redis.call('ok')", "+OK"),

@@ -33,6 +33,28 @@ use inbox::{Inbox, Push};
 /// The work limit for matching one pattern against one message's channel name, in glob steps beyond a linear scan.
 const PATTERN_STEPS: usize = 4_096;
 
+/// A change to the subscriptions of one kind.
+#[derive(Clone, Copy)]
+pub(super) enum Change {
+    Subscribe(Topic),
+    Unsubscribe(Topic),
+}
+
+impl Change {
+    /// Returns the change that the command `name` makes to the subscriptions, if any.
+    pub fn of(name: &str) -> Option<Self> {
+        Some(match name {
+            "subscribe" => Self::Subscribe(Topic::Channel),
+            "psubscribe" => Self::Subscribe(Topic::Pattern),
+            "ssubscribe" => Self::Subscribe(Topic::Shard),
+            "unsubscribe" => Self::Unsubscribe(Topic::Channel),
+            "punsubscribe" => Self::Unsubscribe(Topic::Pattern),
+            "sunsubscribe" => Self::Unsubscribe(Topic::Shard),
+            _ => return None,
+        })
+    }
+}
+
 /// Returns true if the command `name`, in lower case, publishes a message.
 pub(super) fn publishes(name: &str) -> bool {
     matches!(name, "publish" | "spublish")

@@ -9,6 +9,7 @@ use super::{Broker, Topic, pace, publishes};
 use crate::api::resp::arguments::word;
 use crate::api::resp::context::Server;
 use crate::api::resp::frame::Frame;
+use crate::api::resp::outcome::{Answer, ErrorReply};
 use crate::api::resp::plan::RequestOptions;
 use crate::data::acl::Action;
 use crate::host::access::Caller;
@@ -46,17 +47,19 @@ impl Request {
     }
 
     /// Returns the reply for `caller`, who sees only the channels that it may use.
-    pub async fn run(self, server: &Server, caller: Option<Caller>, terms: RequestOptions) -> Frame {
+    pub async fn run(self, server: &Server, caller: Option<Caller>, terms: RequestOptions) -> Answer {
         pace(server.node(), terms).await;
-        self.send(&server.broker, server.node()).reply(caller, terms).await
+        Ok(self.send(&server.broker, server.node())?.reply(caller, terms).await)
     }
 
-    pub fn send(self, broker: &Broker, node: Option<Handle>) -> Sent {
-        let (own, census) = match node.map(|node| node.broadcast(self.0.clone())).transpose() {
-            Ok(census) => (broker.answer(&self.0), census),
-            Err(error) => (Audience::Refused(crate::api::resp::error::of(&error).into()), None),
-        };
-        Sent { question: self.0, answers: vec![own], census }
+    pub fn send(self, broker: &Broker, node: Option<Handle>) -> Result<Sent, ErrorReply> {
+        let census = node.map(|node| node.broadcast(self.0.clone())).transpose()?;
+        Ok(Sent { answers: vec![broker.answer(&self.0)], question: self.0, census })
+    }
+
+    /// Returns the publication, if the command makes one.
+    pub fn publication(&self) -> Option<&Publication> {
+        if let Question::Deliver(publication) = &self.0 { Some(publication) } else { None }
     }
 }
 
@@ -103,7 +106,7 @@ pub(in crate::api::resp) async fn receivers(
     terms: RequestOptions,
 ) -> usize {
     match Request(Question::Receivers { is_sharded, channel: channel.clone() }).run(server, None, terms).await {
-        Frame::Integer(count) => count as usize,
+        Ok(Frame::Integer(count)) => count as usize,
         _ => server.broker.receivers(is_sharded, channel),
     }
 }

@@ -12,8 +12,8 @@ use tokio::time::{Interval, MissedTickBehavior};
 use super::inbox::{Inbox, Push};
 use super::{Broker, Table, Topic};
 use crate::api::resp::client_state::Client;
-use crate::api::resp::error::Refusal;
 use crate::api::resp::frame::Frame;
+use crate::api::resp::outcome::ErrorReply;
 use crate::data::acl::Action;
 use crate::data::op::RequestError;
 
@@ -85,7 +85,7 @@ impl Subscriber {
 
     /// Subscribes to all of `names`, or to none if that would exceed a limit. Each name's confirmation is queued before
     /// its first message. `node_bytes_max` limits the memory of all connections' subscriptions together.
-    pub fn subscribe(&mut self, topic: Topic, names: &[Bytes], node_bytes_max: usize) -> Result<(), Refusal> {
+    pub fn subscribe(&mut self, topic: Topic, names: &[Bytes], node_bytes_max: usize) -> Result<(), ErrorReply> {
         let own = &self.names[topic as usize];
         let new: BTreeSet<&Bytes> = names.iter().filter(|name| !own.contains(*name)).collect();
         let new_name_bytes: usize = new.iter().map(|name| name.len()).sum();

@@ -145,8 +145,8 @@ async fn retry_prefixes_mark_only_errors_that_applied_nothing() {
         (RequestError::StoreFailed { node: name(), cause: name(), mutation: false }, Some("CLUSTERDOWN")),
         (RequestError::WrongType, None),
     ] {
-        assert_eq!(retry_prefix(&error::of(&failure), || true), prefix, "{failure}");
-        assert_eq!(retry_prefix(&error::of(&failure.in_part()), || true), None);
+        assert_eq!(retry_prefix(&failure.clone().into(), || true), prefix, "{failure}");
+        assert_eq!(retry_prefix(&failure.in_part().into(), || true), None);
     }
 }
 
@@ -170,7 +170,9 @@ async fn only_a_node_outside_the_layout_redirects_to_a_live_owner() {
 fn a_refusal_becomes_a_redirect_only_after_leaving_and_if_nothing_was_applied() {
     let node = node_seeing("+++");
     let refusal = RequestError::OutOfService { node: "n1".into(), why: "it has left".into() };
-    let reply = |error: &RequestError| line(&redirect::replace_refusal(&node, Some(0), error::frame(error)));
+    let reply = |error: &RequestError| {
+        line(&Frame::Error(redirect::replace_refusal(&node, Some(0), error.clone().into()).text))
+    };
     assert!(reply(&refusal).starts_with("-OUTOFSERVICE "));
     node.state().has_left_layout = true;
     assert!(reply(&refusal).starts_with("-MOVED 0 "));

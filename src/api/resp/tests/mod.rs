@@ -3,6 +3,7 @@
 mod combine;
 mod failover;
 mod memory;
+mod pipeline;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

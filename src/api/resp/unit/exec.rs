@@ -1,15 +1,14 @@
 //! Decides the isolation of a transaction, and runs its commands.
 
 use super::lease::has_multi_key_units;
-use super::order::{self, CANNOT_OPT_OUT, CROSS_SLOT, Leeway, Order, common_slot, has_policy};
-use super::runner::{HeldMessage, Isolation, Runner, cluster_failure};
+use super::order::{self, CANNOT_OPT_OUT, Leeway, Order, common_slot, cross_slot, has_policy};
+use super::runner::{HeldMessage, Isolation, Runner};
 use super::serial::SerialScope;
 use super::step::{Step, Work};
 use crate::api::backend::Backend;
-use crate::api::resp::error::Refusal;
-use crate::api::resp::failover::code_if_not_applied;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::guarantees::Guarantees;
+use crate::api::resp::outcome::{self, Answer, Applied, ErrorReply, cluster_failure};
 use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::watches::{PlainWatch, Watched};
 use crate::data::id::Namespace;
@@ -48,7 +47,7 @@ impl Exec {
         guarantees: Guarantees,
         terms: RequestOptions,
         backend: &B,
-    ) -> Result<(Self, Vec<Key>, Order), Refusal> {
+    ) -> Result<(Self, Vec<Key>, Order), ErrorReply> {
         let mut keys: Vec<Key> = steps.iter().flat_map(|step| &step.keys).chain(watched.keys()).cloned().collect();
         keys.sort_unstable();
         keys.dedup();
@@ -86,12 +85,12 @@ impl Exec {
     }
 
     /// Returns true if a command's keys are in the slot of the serial watches. Fails if only some of them are.
-    fn is_in_scope(&self, step: &Step) -> Result<bool, Refusal> {
+    fn is_in_scope(&self, step: &Step) -> Result<bool, ErrorReply> {
         let Some(scope) = &self.scope else { return Ok(false) };
         match step.keys.iter().filter(|key| common_slot([*key, &scope.key]).is_some()).count() {
             0 => Ok(false),
             inside if inside == step.keys.len() => Ok(true),
-            _ => Err(CROSS_SLOT.into()),
+            _ => Err(cross_slot()),
         }
     }
 }
@@ -117,7 +116,7 @@ fn decide_order<B: Backend>(
     watched: &Watched,
     guarantees: &Guarantees,
     backend: &B,
-) -> Result<Order, Refusal> {
+) -> Result<Order, ErrorReply> {
     let says =
         |serial| guarantees.serial == Some(serial) || steps.iter().any(|step| step.guarantees.serial == Some(serial));
     let serial_keys = || watched.serial.iter().map(|watch| &watch.key);
@@ -128,24 +127,24 @@ fn decide_order<B: Backend>(
     let has_watches = !watched.serial.is_empty();
     match order == Order::Serial || has_watches {
         true if says(false) => Err(CANNOT_OPT_OUT.into()),
-        true if has_watches && common_slot(serial_keys()).is_none() => Err(CROSS_SLOT.into()),
+        true if has_watches && common_slot(serial_keys()).is_none() => Err(cross_slot()),
         true if !watched.plain.is_empty() => Err(PLAIN_WATCH.into()),
         _ => Ok(order),
     }
 }
 
 impl<B: Backend> Runner<B> {
-    pub(super) async fn exec(&mut self, exec: Exec) -> Frame {
+    pub(super) async fn exec(&mut self, exec: Exec) -> Answer {
         let left_namespace = exec.left_namespace;
-        let reply = self.try_exec(exec).await.unwrap_or_else(|reply| reply);
-        if let (Frame::NullArray, Some(namespace)) = (&reply, left_namespace) {
+        let reply = self.try_exec(exec).await;
+        if let (Ok(Frame::NullArray), Some(namespace)) = (&reply, left_namespace) {
             self.client.select(namespace);
         }
         reply
     }
 
-    /// Runs a transaction. An error is a reply that stands for the whole transaction.
-    async fn try_exec(&mut self, exec: Exec) -> Result<Frame, Frame> {
+    /// Runs a transaction. The reply is null if a watched key has changed, and an error stands for the whole transaction.
+    async fn try_exec(&mut self, exec: Exec) -> Answer {
         let Exec { turns, watches, scope, serial_steps, steps, terms, .. } = exec;
         if !turns.is_empty() {
             let dispensable = dispensable(&turns, &watches, &steps);
@@ -153,41 +152,45 @@ impl<B: Backend> Runner<B> {
             if let Some(lease) = &mut self.lease {
                 lease.route.dispensable = dispensable.into();
             }
-            self.check_watches(watches, terms).await?;
+            if self.has_changes(watches, terms).await? {
+                return Ok(Frame::NullArray);
+            }
         }
         self.check_client()?;
         let (mut replies, is_first) = (vec![Frame::Null; serial_steps.len() + steps.len()], serial_steps.is_empty());
         if let Some(scope) = scope {
-            self.open(Isolation::Serial(scope), terms).await?;
+            if !self.open(Isolation::Serial(scope), terms).await? {
+                return Ok(Frame::NullArray);
+            }
             let reply = self.steps(serial_steps, replies, true).await;
-            replies = match self.commit(reply).await {
+            replies = match self.commit(reply).await? {
                 Frame::Array(replies) => replies,
-                failure => return Err(failure),
+                other => return Ok(other),
             };
         }
-        Ok(self.steps(steps, replies, is_first).await)
+        self.steps(steps, replies, is_first).await
     }
 
     /// Runs commands in order, and puts their replies into `replies`. `is_first` is true if no command has run yet.
-    async fn steps(&mut self, steps: Vec<(usize, Step)>, mut replies: Vec<Frame>, mut is_first: bool) -> Frame {
+    async fn steps(&mut self, steps: Vec<(usize, Step)>, mut replies: Vec<Frame>, mut is_first: bool) -> Answer {
         let mut steps = steps.into_iter();
         while let Some((at, step)) = steps.next() {
             let reply = match step {
                 Step { work: Work::Publish(request), terms, .. } if self.is_serial() => {
                     self.held_messages.push(HeldMessage { request, terms, reply_at: Some(at) });
-                    Frame::Null
+                    Ok(Frame::Null)
                 }
                 step => Box::pin(self.step(step)).await,
             };
-            let (has_failed, bytes) = (cluster_failure(&reply).is_some(), reply.weight());
+            let (applied, bytes) = (cluster_failure(&reply).map(|failure| failure.applied), outcome::weight(&reply));
+            let has_failed = applied.is_some();
             // Nothing was applied, so the error stands for the whole transaction and cluster clients may try another node.
-            let code = cluster_failure(&reply).and_then(code_if_not_applied);
-            if has_failed && self.is_serial() || is_first && code.is_some_and(|code| code != "INCOMPLETE") {
+            if has_failed && self.is_serial() || is_first && applied == Some(Applied::No) {
                 return reply;
             }
             is_first = false;
             let fits = has_failed || bytes <= SMALL_REPLY_BYTES || self.budget.take(1, bytes);
-            replies[at] = if fits { reply } else { Frame::error(REPLY_DROPPED) };
+            replies[at] = if fits { outcome::frame(reply) } else { Frame::error(REPLY_DROPPED) };
             // A command whose outcome is unknown may still take effect, after the commands that should follow it.
             if has_failed {
                 let skipped =
@@ -195,6 +198,6 @@ impl<B: Backend> Runner<B> {
                 steps.by_ref().for_each(|(later, _)| replies[later] = skipped.clone());
             }
         }
-        Frame::Array(replies)
+        Ok(Frame::Array(replies))
     }
 }

@@ -1,4 +1,4 @@
-//! Transactions, scripts and commands with guarantees, together called *units*.
+//! Transactions, scripts, pops and commands with guarantees, together called *units*.
 //!
 //! The node that receives a unit drives it, and sends its commands one by one, unless it passes a script to the owner
 //! of its keys (`remote`). `order` selects one of two isolations:
@@ -28,9 +28,8 @@ use std::sync::Arc;
 use super::budget::Budget;
 use super::client_state::Client;
 use super::context::Server;
-use super::execute::Done;
-use super::frame::Frame;
 use super::guarantees::{Evidence, SharedToken};
+use super::outcome::{Answer, ErrorReply, Outcome};
 use super::plan::Plan;
 use super::queue::Touched;
 use crate::api::backend::Backend;
@@ -40,8 +39,8 @@ pub(super) use confinement::may_compute_keys;
 use exec::Exec;
 use order::{Order, common_slot};
 pub(super) use remote::host_scripts;
-pub(super) use runner::cluster_failure;
 use runner::{Isolation, Runner};
+pub(super) use step::guarantees_of;
 use step::{Step, Work};
 
 enum Body {
@@ -106,7 +105,7 @@ impl Unit {
         client: Arc<Client>,
         ticket: u64,
         budget: Budget,
-    ) -> Pin<Box<dyn Future<Output = Done> + Send>> {
+    ) -> Pin<Box<dyn Future<Output = Outcome> + Send>> {
         let is_one_command = self.plan().is_some();
         let running = Box::pin(self.run(Runner::new(backend, server, client, budget, is_one_command), ticket));
         if is_one_command {
@@ -114,18 +113,20 @@ impl Unit {
         }
         let task = tokio::spawn(running);
         Box::pin(async move {
-            let frame = Frame::error("INCOMPLETE the node stopped the transaction or script; any part may have run");
-            task.await.unwrap_or(Done { ticket, frame, receipt: None, mutation: true })
+            task.await.unwrap_or_else(|_| {
+                let error = ErrorReply::incomplete("the node stopped the transaction or script; any part may have run");
+                Outcome { answer: Err(error), receipt: None, mutation: true }
+            })
         })
     }
 
-    async fn run<B: Backend>(self, mut runner: Runner<B>, ticket: u64) -> Done {
-        let mut frame = match self.body {
+    async fn run<B: Backend>(self, mut runner: Runner<B>, ticket: u64) -> Outcome {
+        let mut answer = match self.body {
             Body::Single(step) => runner.step(*step).await,
             Body::Transaction(exec) => Box::pin(runner.exec(*exec)).await,
         };
-        if let Some(token) = self.returned_token.filter(|_| !matches!(frame, Frame::Error(_))) {
-            frame = Frame::Array(vec![frame, Frame::text(token.get().to_string())]);
+        if let Some(token) = self.returned_token {
+            answer = answer.map(|frame| token.attach(frame));
         }
         let mut evidence = runner.evidence();
         // The positions of different partitions are not comparable.
@@ -133,13 +134,13 @@ impl Unit {
         if evidence != Evidence::default() {
             runner.client.state.guarantees.record_evidence(ticket, evidence);
         }
-        Done { ticket, frame, receipt: runner.receipt, mutation: runner.mutation }
+        Outcome { answer, receipt: runner.receipt, mutation: runner.mutation }
     }
 }
 
 impl<B: Backend> Runner<B> {
     /// Runs one command, and adds the isolation that its transaction does not provide.
-    async fn step(&mut self, step: Step) -> Frame {
+    async fn step(&mut self, step: Step) -> Answer {
         let is_leased = self.lease.is_some();
         let isolation =
             step.isolation().filter(|own| !self.is_serial() && (!is_leased || matches!(own, Isolation::Serial(_))));

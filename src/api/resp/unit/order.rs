@@ -1,12 +1,12 @@
 //! Decides whether a command, transaction or script is serial.
 
 use crate::api::backend::Backend;
-use crate::api::resp::error::Refusal;
 use crate::api::resp::guarantees::Guarantees;
+use crate::api::resp::outcome::{Code, ErrorReply};
 use crate::data::op::Key;
 use crate::ring::slot;
 
-pub(super) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot, which a serial command, transaction \
+const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot, which a serial command, transaction \
     or script needs: give them one hash tag, as in {order}:a and {order}:b";
 pub(super) const CANNOT_OPT_OUT: &str = "ERR SERIAL no contradicts a serial policy or transaction: only a read outside \
     a transaction or script can opt out";
@@ -33,6 +33,10 @@ pub(super) enum Leeway {
     None,
 }
 
+pub(super) fn cross_slot() -> ErrorReply {
+    ErrorReply::new(Code::CrossSlot, CROSS_SLOT)
+}
+
 /// Returns the slot of `keys`, unless they have several slots or none.
 pub(super) fn common_slot<'a>(keys: impl IntoIterator<Item = &'a Key>) -> Option<u16> {
     let mut slots = keys.into_iter().map(|key| slot::slot(&key.bytes));
@@ -49,7 +53,7 @@ pub(super) fn decide(
     has_policy: impl Fn(&Key) -> bool,
     guarantees: &Guarantees,
     leeway: Leeway,
-) -> Result<Order, Refusal> {
+) -> Result<Order, ErrorReply> {
     let covered = keys.iter().filter(|key| has_policy(key)).count();
     let is_spread = || common_slot(keys).is_none();
     match guarantees.serial {
@@ -58,7 +62,7 @@ pub(super) fn decide(
         Some(false) if leeway == Leeway::Read => Ok(Order::Eventual),
         Some(false) => Err(CANNOT_OPT_OUT.into()),
         None if leeway != Leeway::None && is_spread() => Ok(Order::PerKey),
-        _ if is_spread() => Err(CROSS_SLOT.into()),
+        _ if is_spread() => Err(cross_slot()),
         // The leader may lack the session's ordinary writes to the other keys.
         _ if guarantees.session.is_some() && covered < keys.len() => Err(SESSION_OUTSIDE_POLICY.into()),
         _ => Ok(Order::Serial),
@@ -84,7 +88,11 @@ mod tests {
             let named: Vec<Key> = keys.split(' ').map(Key::new).collect();
             let guarantees = Guarantees { serial, ..Guarantees::default() };
             let order = decide(&named, |key| key.bytes.starts_with(b"lock:"), &guarantees, leeway);
-            assert_eq!(order, expected.map_err(Refusal::from), "{keys}, {serial:?}, {leeway:?}");
+            assert_eq!(
+                order.map_err(|error| error.text),
+                expected.map_err(Into::into),
+                "{keys}, {serial:?}, {leeway:?}"
+            );
         }
     }
 }

@@ -20,8 +20,9 @@ use crate::api::backend::Backend;
 use crate::api::resp::budget::Budget;
 use crate::api::resp::frame::{Frame, Version};
 use crate::api::resp::guarantees::{Evidence, Guarantees, SharedToken};
+use crate::api::resp::lua;
+use crate::api::resp::outcome::{self, Answer, Applied, Code, ErrorReply};
 use crate::api::resp::session::{Client, Server};
-use crate::api::resp::{error, lua};
 use crate::data::consistency::Level;
 use crate::data::id::NodeId;
 use crate::data::op::RequestError;
@@ -52,7 +53,7 @@ impl<B: Backend> Runner<B> {
         source: &Bytes,
         is_serial: bool,
         guarantees: &Guarantees,
-    ) -> Option<Frame> {
+    ) -> Option<Answer> {
         let node = self.backend.as_handle().filter(|_| has_multi_key_units(&self.backend))?.clone();
         let (owner, login) = (choose_owner(&node, invocation, source)?, self.budget.caller()?.delegation()?);
         let (mut channel, round_trip) = node.offer_script(owner, invocation.id)?;
@@ -78,13 +79,13 @@ impl<B: Backend> Runner<B> {
         };
         let silence = silence_limit(&call) + 2 * HEARTBEAT;
         channel.send(ScriptMessage::Run(Box::new(call))).then_some(())?;
-        let outcome = match await_outcome(&mut channel, silence, &self.budget.hung_up).await {
+        let (outcome, failure) = match await_outcome(&mut channel, silence, &self.budget.hung_up).await {
             Ok(outcome) => outcome,
             Err(NoOutcome::Declined) => return None,
             Err(NoOutcome::Lost) => {
                 channel.send(ScriptMessage::Abandon);
                 self.mutation = !invocation.is_read_only;
-                return Some(lost(node.view().name_of(owner), self.mutation, is_serial));
+                return Some(Err(lost(node.view().name_of(owner), self.mutation, is_serial)));
             }
         };
         let ScriptOutcome { mut reply, receipt, mutation, position, age_ms, session } = outcome;
@@ -93,9 +94,14 @@ impl<B: Backend> Runner<B> {
         if let (Some(token), Some(sent), Some(received)) = (&guarantees.session, sent_token, session)
             && let Err(error) = token.advance(&sent, received)
         {
-            return Some(error::frame(&RequestError::from(error).in_part()));
+            return Some(Err(RequestError::from(error).in_part().into()));
         }
-        Some(parse_reply(&mut reply).unwrap_or_else(|| lost(node.view().name_of(owner), mutation, is_serial)))
+        Some(match failure {
+            Some((code, applied)) => {
+                Err(ErrorReply { code, applied, text: String::from_utf8_lossy(&reply).into_owned().into() })
+            }
+            None => parse_reply(&mut reply).ok_or_else(|| lost(node.view().name_of(owner), mutation, is_serial)),
+        })
     }
 }
 
@@ -116,44 +122,49 @@ fn silence_limit(call: &ScriptCall) -> Duration {
     Duration::from_micros(call.timeout_us).max(SILENCE)
 }
 
+/// A script's outcome, with the cause and the effect of its error if it has one.
+type Ended = (ScriptOutcome, Option<(Code, Applied)>);
+
 enum NoOutcome {
     Declined,
     Lost,
 }
 
-async fn await_outcome(
-    channel: &mut ScriptChannel,
-    limit: Duration,
-    client: &HungUp,
-) -> Result<ScriptOutcome, NoOutcome> {
+async fn await_outcome(channel: &mut ScriptChannel, limit: Duration, client: &HungUp) -> Result<Ended, NoOutcome> {
     // The silence is counted in heartbeats, so that a stall of this node does not count against the owner.
     let (mut encoded, mut silence) = (Vec::new(), Duration::ZERO);
     while silence < limit {
         let message = channel.receive(HEARTBEAT).await;
         silence = if message.is_some() { Duration::ZERO } else { silence + HEARTBEAT };
-        match message {
+        let (outcome, failure) = match message {
+            Some(ScriptMessage::Done(outcome)) => (outcome, None),
+            Some(ScriptMessage::Failed(outcome, code, applied)) => (outcome, Some((code, applied))),
             Some(ScriptMessage::Declined) => return Err(NoOutcome::Declined),
-            Some(ScriptMessage::Part(part)) => encoded.extend_from_slice(&part),
-            Some(ScriptMessage::Done(outcome)) => {
-                encoded.extend_from_slice(&outcome.reply);
-                return Ok(ScriptOutcome { reply: encoded.into(), ..*outcome });
-            }
             Some(ScriptMessage::Abandon) => break,
-            Some(_) => {}
-            None => _ = channel.send(ScriptMessage::Waiting { has_client_left: client.has_given_up() }),
-        }
+            Some(ScriptMessage::Part(part)) => {
+                encoded.extend_from_slice(&part);
+                continue;
+            }
+            Some(_) => continue,
+            None => {
+                channel.send(ScriptMessage::Waiting { has_client_left: client.has_given_up() });
+                continue;
+            }
+        };
+        encoded.extend_from_slice(&outcome.reply);
+        return Ok((ScriptOutcome { reply: encoded.into(), ..*outcome }, failure));
     }
     Err(NoOutcome::Lost)
 }
 
 /// Returns the reply of a script whose owner has stopped answering.
-fn lost(owner: &str, mutation: bool, is_serial: bool) -> Frame {
+fn lost(owner: &str, mutation: bool, is_serial: bool) -> ErrorReply {
     if mutation && !is_serial {
-        return Frame::error(format!(
-            "INCOMPLETE {owner} stopped answering while it ran the script; any part may have run"
+        return ErrorReply::incomplete(&format!(
+            "{owner} stopped answering while it ran the script; any part may have run"
         ));
     }
-    error::frame(&RequestError::Disconnected { node: owner.into(), mutation })
+    RequestError::Disconnected { node: owner.into(), mutation }.into()
 }
 
 /// Makes `server` run the scripts that other nodes offer to `node`.
@@ -199,7 +210,7 @@ async fn accept(
 /// Runs a call for as long as its sender waits, and sends the outcome.
 async fn host(runner: Runner<Handle>, call: ScriptCall, channel: &mut ScriptChannel, id: ScriptId) {
     let (limit, hung_up, heard_us) = (silence_limit(&call), runner.budget.hung_up.clone(), AtomicU64::new(mono_us()));
-    let mut running = Box::pin(run(runner, call, id));
+    let mut running = Box::pin(run(runner, call, id, channel.has_typed_errors()));
     // The clock is read before every step of the script, because a timer fires too late after a stall.
     let is_awaited = || Duration::from_micros(mono_us() - heard_us.load(Ordering::Relaxed)) < limit;
     let guarded = poll_fn(move |cx| if is_awaited() { running.as_mut().poll(cx).map(Some) } else { Poll::Ready(None) });
@@ -217,7 +228,7 @@ async fn host(runner: Runner<Handle>, call: ScriptCall, channel: &mut ScriptChan
         outcome = guarded => outcome,
         () = heartbeats => None,
     };
-    let Some(mut outcome) = outcome else {
+    let Some((mut outcome, failure)) = outcome else {
         channel.send(ScriptMessage::Abandon);
         return;
     };
@@ -229,10 +240,13 @@ async fn host(runner: Runner<Handle>, call: ScriptCall, channel: &mut ScriptChan
             tokio::time::sleep(CONGESTION_PAUSE).await;
         }
     }
-    channel.send(ScriptMessage::Done(Box::new(outcome)));
+    channel.send(match failure {
+        Some((code, applied)) => ScriptMessage::Failed(Box::new(outcome), code, applied),
+        None => ScriptMessage::Done(Box::new(outcome)),
+    });
 }
 
-async fn run(mut runner: Runner<Handle>, mut call: ScriptCall, id: ScriptId) -> ScriptOutcome {
+async fn run(mut runner: Runner<Handle>, mut call: ScriptCall, id: ScriptId, has_typed_errors: bool) -> Ended {
     let session = call.session.take().map(|sent| {
         let token = SharedToken::default();
         // Advancing an unchanged token replaces it, which cannot fail.
@@ -243,17 +257,16 @@ async fn run(mut runner: Runner<Handle>, mut call: ScriptCall, id: ScriptId) -> 
     let is_serial = call.is_serial;
     let invocation = Invocation::received(id, call, runner.client.clone(), &runner.server);
     let isolation = Isolation::of(&invocation.declared, is_serial, &guarantees);
-    let mut reply = BytesMut::new();
-    runner.script(invocation, Some(isolation), guarantees).await.encode(Version::Three, &mut reply);
-    let (Evidence { position, age_ms }, session) = (runner.evidence(), session.map(|token| token.get()));
-    ScriptOutcome {
-        reply: reply.freeze(),
-        receipt: runner.receipt,
-        mutation: runner.mutation,
-        position,
-        age_ms,
-        session,
+    let (mut reply, mut failure) = (BytesMut::new(), None);
+    match runner.script(invocation, Some(isolation), guarantees).await {
+        Err(ErrorReply { code, applied, text }) if has_typed_errors => {
+            (reply, failure) = (text.as_bytes().into(), Some((code, applied)));
+        }
+        answer => outcome::frame(answer).encode(Version::Three, &mut reply),
     }
+    let (Evidence { position, age_ms }, session) = (runner.evidence(), session.map(|token| token.get()));
+    let (reply, receipt, mutation) = (reply.freeze(), runner.receipt, runner.mutation);
+    (ScriptOutcome { reply, receipt, mutation, position, age_ms, session }, failure)
 }
 
 /// Removes a script's reply in RESP3 from the start of `rest`.

@@ -3,17 +3,18 @@
 use std::sync::{Arc, Mutex};
 
 use super::lease::Lease;
-use super::route::{Findings, Route, Routed};
+use super::route::{Route, Routed};
 use super::serial::{Ending, SerialScope, SerialUnit};
 use crate::api::backend::Backend;
 use crate::api::resp::budget::Budget;
 use crate::api::resp::client_state::Client;
 use crate::api::resp::context::Server;
-use crate::api::resp::error::{self, MAY_HAVE_HAPPENED};
-use crate::api::resp::execute::{self, execute, keep_weaker};
+use crate::api::resp::execute::{self, keep_weaker};
 use crate::api::resp::frame::Frame;
 use crate::api::resp::guarantees::{Evidence, Guarantees};
+use crate::api::resp::outcome::{self, Answer, ErrorReply, Outcome, cluster_failure};
 use crate::api::resp::plan::{Plan, RequestOptions};
+use crate::api::resp::sender::{Findings, Sender};
 use crate::api::resp::{paged_read, pubsub};
 use crate::data::consistency::{Level, Receipt};
 use crate::data::op::{Key, RequestError, Response};
@@ -107,7 +108,8 @@ impl<B: Backend> Runner<B> {
             (None, Some(lease)) => Route::Lease(lease.route.clone()),
             (None, None) => Route::Direct,
         };
-        Routed { backend: self.backend.clone(), route, guarantees, findings: self.findings.clone() }
+        let sender = Sender { backend: self.backend.clone(), guarantees, findings: self.findings.clone() };
+        Routed { sender, route, pops: self.server.pops.clone() }
     }
 
     fn command_budget(&self) -> Budget {
@@ -124,7 +126,7 @@ impl<B: Backend> Runner<B> {
         plan: Plan,
         mut terms: RequestOptions,
         mut guarantees: Guarantees,
-    ) -> (Frame, bool) {
+    ) -> (Answer, bool) {
         // A read in a transaction or script must see the unit's own writes, so it meets its bound with a strict quorum.
         let is_strict = (!self.is_one_command || self.is_serial()) && guarantees.max_age_ms.take().is_some();
         if is_strict {
@@ -141,18 +143,21 @@ impl<B: Backend> Runner<B> {
             // A scan asks for the types of the keys that it finds, and needs none of their turns.
             lease.grows = false;
         }
-        let done = Box::pin(execute(routed, 0, plan, terms, self.command_budget())).await;
-        let mut findings = lock(&self.findings);
-        if is_strict && done.receipt.is_some() && cluster_failure(&done.frame).is_none() {
-            findings.evidence.age_ms = Some(0);
+        let Outcome { answer, receipt, mutation } =
+            Box::pin(execute::run(routed, plan, terms, self.command_budget())).await;
+        let answer = self.explain(answer);
+        if is_strict && receipt.is_some() && cluster_failure(&answer).is_none() {
+            lock(&self.findings).evidence.age_ms = Some(0);
         }
-        let reply = findings.explain(done.frame);
-        drop(findings);
         // A serial unit reports the receipt of its commit.
-        if let Some((receipt, requests)) = done.receipt.filter(|_| !self.is_serial()) {
-            self.keep_receipt(receipt, requests, done.mutation);
+        if let Some((receipt, requests)) = receipt.filter(|_| !self.is_serial()) {
+            self.keep_receipt(receipt, requests, mutation);
         }
-        (reply, done.mutation)
+        (answer, mutation)
+    }
+
+    fn explain(&self, answer: Answer) -> Answer {
+        answer.map_err(|error| lock(&self.findings).explain(error))
     }
 
     /// Runs a command under an isolation of its own. A serial command needs a unit only if it takes several requests.
@@ -162,14 +167,14 @@ impl<B: Backend> Runner<B> {
         isolation: Isolation,
         terms: RequestOptions,
         guarantees: Guarantees,
-    ) -> Frame {
+    ) -> Answer {
         let plan = match (plan, &isolation) {
             (Plan::One(key, op, shape), Isolation::Serial(_)) if paged_read::is_whole(&op) => {
                 let (routed, budget) = (self.routed(guarantees.clone()), self.command_budget());
                 match Box::pin(execute::submit_unpaged(&routed, (key.clone(), op.clone()), &terms, &budget)).await {
                     Some(Response { result, receipt }) => {
                         self.keep_receipt(receipt, 1, !op.is_read());
-                        return lock(&self.findings).explain(shape.frame(result));
+                        return self.explain(shape.answer(result));
                     }
                     None => Plan::One(key, op, shape),
                 }
@@ -177,61 +182,62 @@ impl<B: Backend> Runner<B> {
             (plan @ Plan::One(..), Isolation::Serial(_)) => return self.plan(plan, terms, guarantees).await.0,
             (plan, _) => plan,
         };
-        if let Err(reply) = self.open(isolation, terms).await {
-            return reply;
-        }
+        self.open(isolation, terms).await?;
         let (reply, _) = self.plan(plan, terms, guarantees).await;
         self.commit(reply).await
     }
 
-    /// Isolates the following plans. On failure none of them may run, and the error is the reply.
-    pub(super) async fn open(&mut self, isolation: Isolation, terms: RequestOptions) -> Result<(), Frame> {
+    /// Isolates the following plans. Returns false if a watched key has changed. None of the plans may then run, nor after
+    /// an error.
+    pub(super) async fn open(&mut self, isolation: Isolation, terms: RequestOptions) -> Result<bool, ErrorReply> {
         match isolation {
             Isolation::Lease(keys) => {
-                let lease = Box::pin(Lease::take(&self.backend, keys, terms, &self.budget.hung_up)).await;
-                let lease = lease.map_err(|error| error::frame(&error))?;
+                let lease = Box::pin(Lease::take(&self.backend, keys, terms, &self.budget.hung_up)).await?;
                 self.check_client()?;
                 self.lease = Some(lease);
             }
             Isolation::Serial(scope) => {
-                let unit = Box::pin(SerialUnit::begin(self.backend.as_handle(), scope, terms)).await;
-                let unit = unit.map_err(|ending| self.record_ending(ending).unwrap_or(Frame::NullArray))?;
+                let unit = match Box::pin(SerialUnit::begin(self.backend.as_handle(), scope, terms)).await {
+                    Ok(unit) => unit,
+                    Err(ending) => return self.record_ending(ending).map(|()| false),
+                };
                 self.check_client()?;
                 self.serial = Some(unit);
             }
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Ends the serial unit, if one is open, and returns the client's reply. The unit releases `reply` and its messages
     /// only if it commits.
-    pub(super) async fn commit(&mut self, mut reply: Frame) -> Frame {
+    pub(super) async fn commit(&mut self, mut reply: Answer) -> Answer {
         let Some(unit) = self.serial.take() else { return reply };
         if let Some(cause) = cluster_failure(&reply) {
             unit.route.fail(cause);
         }
         let messages = std::mem::take(&mut self.held_messages);
         let ending = Box::pin(unit.end()).await;
-        if let Some(failure) = self.record_ending(ending) {
-            return failure;
-        }
+        self.record_ending(ending)?;
         for HeldMessage { request, terms, reply_at } in messages {
             let receivers = self.publish(request, terms).await;
-            if let (Frame::Array(replies), Some(at)) = (&mut reply, reply_at) {
-                replies[at] = receivers;
+            if let (Ok(Frame::Array(replies)), Some(at)) = (&mut reply, reply_at) {
+                replies[at] = outcome::frame(receivers);
             }
         }
         reply
     }
 
-    /// Records the end of a serial unit. Returns the client's reply if the unit has not committed.
-    fn record_ending(&mut self, Ending { failure, receipt, requests, position, mutation }: Ending) -> Option<Frame> {
+    /// Records the end of a serial unit, and returns its failure.
+    fn record_ending(
+        &mut self,
+        Ending { failure, receipt, requests, position, mutation }: Ending,
+    ) -> Result<(), ErrorReply> {
         self.keep_receipt(receipt, requests.max(1), mutation);
         lock(&self.findings).evidence.position = position;
-        failure
+        failure.map_or(Ok(()), Err)
     }
 
-    pub(super) async fn publish(&mut self, request: pubsub::request::Request, terms: RequestOptions) -> Frame {
+    pub(super) async fn publish(&mut self, request: pubsub::request::Request, terms: RequestOptions) -> Answer {
         request.run(&self.server, self.client.caller(), terms).await
     }
 
@@ -250,30 +256,7 @@ impl<B: Backend> Runner<B> {
     }
 
     /// Fails if the client has stopped waiting, because it may have resent the transaction or script to another node.
-    pub(super) fn check_client(&self) -> Result<(), Frame> {
-        if self.budget.hung_up.has_given_up() { Err(error::frame(&RequestError::given_up())) } else { Ok(()) }
+    pub(super) fn check_client(&self) -> Result<(), ErrorReply> {
+        if self.budget.hung_up.has_given_up() { Err(RequestError::given_up().into()) } else { Ok(()) }
     }
-}
-
-/// The error codes that report the state of the cluster, rather than a fault in the command or its data.
-const FAILURE_CODES: [&str; 11] = [
-    "BEHIND",
-    "BADSESSION",
-    "NOREPLICAS",
-    "TIMEOUT",
-    "OVERLOADED",
-    "STOREFAILED",
-    "CLOCKAHEAD",
-    "DISCONNECTED",
-    "STOPPING",
-    "OUTOFSERVICE",
-    "INCOMPLETE",
-];
-
-/// Returns the error text if `reply` must end its transaction or script: the cluster could not run the command, or the
-/// command's outcome is unknown.
-pub(in crate::api::resp) fn cluster_failure(reply: &Frame) -> Option<&str> {
-    let Frame::Error(text) = reply else { return None };
-    let code = text.split(' ').next().unwrap_or_default();
-    (FAILURE_CODES.contains(&code) || text.ends_with(MAY_HAVE_HAPPENED)).then_some(&**text)
 }

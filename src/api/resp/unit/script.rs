@@ -8,24 +8,27 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
 use super::lease::{NEEDS_VERSION_7, has_multi_key_units};
-use super::order::{self, CROSS_SLOT, Leeway, Order, SESSION_OUTSIDE_POLICY, common_slot, has_policy};
-use super::runner::{HeldMessage, Isolation, Runner, cluster_failure};
+use super::order::{self, Leeway, Order, SESSION_OUTSIDE_POLICY, common_slot, cross_slot, has_policy};
+use super::runner::{HeldMessage, Isolation, Runner};
 use crate::api::backend::Backend;
 use crate::api::resp::arguments::is;
 use crate::api::resp::commands::scripting::{NO_SCRIPT, declared_keys};
-use crate::api::resp::dispatch::{self, Prepared, Resolved};
-use crate::api::resp::error::{MAY_HAVE_HAPPENED, Refusal};
+use crate::api::resp::dispatch::{self, Resolved};
+use crate::api::resp::error::Refusal;
 use crate::api::resp::flags::{ADMIN, MOVABLE, NOSCRIPT, WRITE};
 use crate::api::resp::frame::Frame;
 use crate::api::resp::guarantees::Guarantees;
 use crate::api::resp::lua::{self, Failure, Job, Meter};
+use crate::api::resp::outcome::{self, Answer, Applied, Code, ErrorReply, cluster_failure};
 use crate::api::resp::plan::{Plan, RequestOptions, Scope};
 use crate::api::resp::scripts::{ask_directory, parse_id};
 use crate::api::resp::session::{Client, Server, Session};
+use crate::api::resp::task::Task;
 use crate::api::resp::{namespace, parser, pubsub};
 use crate::data::id::Namespace;
 use crate::data::op::Key;
 use crate::wire::proxy::ScriptCall;
+use crate::wire::relay::Publication;
 use crate::wire::unit::{Action, ScriptId};
 
 /// The commands without a key that a script may call.
@@ -36,7 +39,7 @@ const UNDECLARED_SERIAL_KEY: &str = "CROSSSLOT a script that is not serial canno
     in KEYS, and give all keys of the script one hash tag";
 const GUARANTEED_SCAN: &str = "ERR a key scan cannot be part of a script with SERIAL, MAXAGE or SESSION";
 const OWN_GUARANTEES: &str = "ERR SERIAL, MAXAGE and SESSION apply to a whole script: put TW.WITH before EVAL";
-const TOO_MANY_MESSAGES: &str = "OVERLOADED there is no memory to hold the script's messages until it commits";
+const TOO_MANY_MESSAGES: &str = "there is no memory to hold the script's messages until it commits";
 /// The approximate memory of a held message, without its channel and payload.
 const HELD_MESSAGE_BYTES: usize = 512;
 
@@ -114,12 +117,17 @@ impl Invocation {
         }
     }
 
-    /// Plans one `redis.call`, with the same checks as a command from the client.
-    fn prepare<B: Backend>(&mut self, resolved: &Resolved, server: &Server, backend: &B) -> Result<Prepared, Refusal> {
+    /// Builds the task of one `redis.call`, with the same checks as a command from the client.
+    fn prepare<B: Backend>(
+        &mut self,
+        resolved: &Resolved,
+        server: &Server,
+        backend: &B,
+    ) -> Result<(Task, RequestOptions), ErrorReply> {
         let command = resolved.command;
         let has_key = command.keys.0 > 0 || command.has(MOVABLE);
         if command.has(NOSCRIPT | ADMIN) || !has_key && !KEYLESS.contains(&command.name) {
-            return Err(format!("ERR This Redis command is not allowed from script: {}", command.name).into());
+            return Err(not_allowed(command.name));
         }
         if self.is_read_only && command.has(WRITE) {
             return Err("ERR Write commands are not allowed from read-only scripts.".into());
@@ -133,8 +141,7 @@ impl Invocation {
         if leaves_database {
             return Err(OTHER_DATABASE.into());
         }
-        let Prepared { plan, terms } = dispatch::plan(resolved, &mut self.session, server, backend)?;
-        Ok(Prepared { plan: namespace::moved(plan, self.namespace), terms })
+        dispatch::task(resolved, &mut self.session, server, backend)
     }
 }
 
@@ -176,14 +183,17 @@ struct Progress {
 impl Progress {
     /// Returns the reply of a script that was ended by the error `cause`. If the script may have changed data, the
     /// error code is `INCOMPLETE`, on which no client retries. Otherwise the reply is `cause` itself.
-    fn interrupted(&self, cause: &str) -> Frame {
+    fn interrupted(&self, cause: ErrorReply) -> ErrorReply {
         let Self { commands, writes } = self;
-        let outcome = match cause.strip_suffix(MAY_HAVE_HAPPENED) {
-            Some(cause) => format!("its next command may have been applied: {}", cause.trim_end()),
-            None if *writes == 0 => return Frame::error(cause.to_string()),
-            None => format!("nothing further was applied: {cause}"),
+        let outcome = match cause.applied {
+            Applied::No if *writes == 0 => return cause,
+            Applied::No => "nothing further was applied",
+            Applied::Unknown | Applied::InPart => "its next command may have been applied",
         };
-        Frame::error(format!("INCOMPLETE the script completed {commands} commands, {writes} of them writes; {outcome}"))
+        let cause = cause.cause();
+        ErrorReply::incomplete(&format!(
+            "the script completed {commands} commands, {writes} of them writes; {outcome}: {cause}"
+        ))
     }
 }
 
@@ -194,22 +204,19 @@ impl<B: Backend> Runner<B> {
         mut invocation: Invocation,
         isolation: Option<Isolation>,
         guarantees: Guarantees,
-    ) -> Frame {
+    ) -> Answer {
         let (id, terms, server) = (invocation.id, invocation.terms, self.server.clone());
         let source = match invocation.source.take() {
             Some(source) => Some(source),
             None => server.scripts.find(id, &self.backend, terms).await,
         };
-        let Some(source) = source else { return Frame::error(NO_SCRIPT) };
+        let source = source.ok_or(NO_SCRIPT)?;
         invocation.is_read_only |= declares_no_writes(&source);
         let (client, is_in_serial_unit) = (self.client.clone(), self.is_serial());
         // A transaction holds its keys meanwhile, so its wait is limited.
         let holds_keys = is_in_serial_unit || self.lease.is_some();
         let limit = if holds_keys { Duration::from_micros(terms.timeout_us) } else { Duration::MAX };
-        let _turn = match client.state.script_turns.take(limit).await {
-            Ok(turn) => turn,
-            Err(reply) => return reply,
-        };
+        let _turn = client.state.script_turns.take(limit).await?;
         // A new script runs here, because this node must drop it from its cache if it does not compile.
         if invocation.may_move && !invocation.is_new {
             let is_serial = matches!(isolation, Some(Isolation::Serial(_)));
@@ -219,8 +226,7 @@ impl<B: Backend> Runner<B> {
         }
         // The meter keeps the reply charged until this function returns.
         let meter = Arc::new(server.scripts.meter());
-        let result = self.interpret(&mut invocation, source.clone(), &meter, isolation.as_ref(), &guarantees).await;
-        let reply = result.unwrap_or_else(|reply| reply);
+        let reply = self.interpret(&mut invocation, source.clone(), &meter, isolation.as_ref(), &guarantees).await;
         let reply = if is_in_serial_unit { reply } else { self.commit(reply).await };
         self.lease.take_if(|_| !holds_keys);
         if invocation.is_new && server.scripts.cache().get(&id).is_some() {
@@ -235,7 +241,7 @@ impl<B: Backend> Runner<B> {
         &mut self,
         isolation: Option<&Isolation>,
         terms: RequestOptions,
-    ) -> Result<OwnedSemaphorePermit, Frame> {
+    ) -> Result<OwnedSemaphorePermit, ErrorReply> {
         let Some(isolation) = isolation else { return self.server.scripts.thread(terms).await };
         self.open(isolation.clone(), terms).await?;
         if let Some(permit) = self.server.scripts.free_thread() {
@@ -258,17 +264,17 @@ impl<B: Backend> Runner<B> {
         keys: &[Key],
         is_read: bool,
         guarantees: &Guarantees,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), ErrorReply> {
         if let Some(unit) = &self.serial {
             let refusal = if common_slot(keys.iter().chain([unit.route.key()])).is_none() {
-                CROSS_SLOT
+                cross_slot()
             } else if guarantees.session.is_some() && !keys.iter().all(|key| has_policy(&self.backend, key)) {
-                SESSION_OUTSIDE_POLICY
+                SESSION_OUTSIDE_POLICY.into()
             } else {
                 return Ok(());
             };
-            unit.route.fail(refusal);
-            return Err(refusal.into());
+            unit.route.fail(&refusal);
+            return Err(refusal);
         }
         if keys.iter().any(|key| invocation.declared.binary_search(key).is_err()) && !has_multi_key_units(&self.backend)
         {
@@ -278,12 +284,12 @@ impl<B: Backend> Runner<B> {
         let order = order::decide(keys, |key| has_policy(&self.backend, key), guarantees, leeway)?;
         let is_first = !keys.is_empty() && std::mem::take(&mut invocation.is_undecided);
         match order {
-            Order::Serial if is_first => match self.open(Isolation::of(keys, true, guarantees), invocation.terms).await
-            {
-                Err(Frame::Error(refusal)) => Err(refusal),
-                opened => opened.map_err(|_| UNDECLARED_SERIAL_KEY.into()),
-            },
-            Order::Serial if !is_read || guarantees.serial == Some(true) => Err(UNDECLARED_SERIAL_KEY.into()),
+            Order::Serial if is_first => {
+                self.open(Isolation::of(keys, true, guarantees), invocation.terms).await.map(drop)
+            }
+            Order::Serial if !is_read || guarantees.serial == Some(true) => {
+                Err(ErrorReply::new(Code::CrossSlot, UNDECLARED_SERIAL_KEY))
+            }
             _ => Ok(()),
         }
     }
@@ -294,10 +300,16 @@ impl<B: Backend> Runner<B> {
         invocation: &mut Invocation,
         arguments: Vec<Bytes>,
         guarantees: &Guarantees,
-    ) -> Result<(Frame, bool), Refusal> {
+    ) -> Result<(Answer, bool), ErrorReply> {
         let resolved =
             dispatch::resolve(parser::Command { arguments, oversize: None }, &invocation.session, &self.backend)?;
-        let Prepared { plan, terms } = invocation.prepare(&resolved, &self.server, &self.backend)?;
+        let (plan, terms) = match invocation.prepare(&resolved, &self.server, &self.backend)? {
+            (Task::Plan(plan) | Task::Blocking(_, plan), terms) => {
+                (namespace::moved(plan, invocation.namespace), terms)
+            }
+            (Task::Publish(request), terms) => return Ok((self.call_publish(invocation, request, terms).await, true)),
+            _ => return Err(not_allowed(resolved.name())),
+        };
         let mut keys = Vec::new();
         add_plan_keys(&plan, invocation.namespace, &mut keys);
         self.admit(invocation, &keys, resolved.is_read(), guarantees).await?;
@@ -308,32 +320,38 @@ impl<B: Backend> Runner<B> {
             self.budget.key_scope = Scope { namespace: Some(invocation.namespace), has_own_slots_only: false };
         }
         if let Some(refusal) = resolved.error_unless_serial().filter(|_| !self.is_serial()) {
-            return Err(refusal);
+            return Err(refusal.into());
         }
-        let Some(request) = pubsub::request::Request::of(resolved.name(), resolved.arguments()) else {
-            let max_age_ms = guarantees.max_age_ms.filter(|_| resolved.is_read());
-            let if_equal = resolved.overrides.and_then(|given| given.if_equal);
-            return Ok(self.plan(plan, terms, Guarantees { max_age_ms, if_equal, ..guarantees.clone() }).await);
-        };
-        if !self.is_serial() {
+        let max_age_ms = guarantees.max_age_ms.filter(|_| resolved.is_read());
+        let if_equal = resolved.overrides.and_then(|given| given.if_equal);
+        Ok(self.plan(plan, terms, Guarantees { max_age_ms, if_equal, ..guarantees.clone() }).await)
+    }
+
+    /// Publishes a script's message, or holds it until a serial script commits.
+    async fn call_publish(
+        &mut self,
+        invocation: &mut Invocation,
+        request: pubsub::request::Request,
+        terms: RequestOptions,
+    ) -> Answer {
+        let Some(Publication { is_sharded, channel, payload }) =
+            request.publication().filter(|_| self.is_serial()).cloned()
+        else {
             invocation.is_undecided = false;
-            return Ok((self.publish(request, terms).await, true));
-        }
-        let arguments = resolved.arguments();
-        if !self.budget.take(1, HELD_MESSAGE_BYTES + arguments.iter().map(Bytes::len).sum::<usize>()) {
-            return Err(TOO_MANY_MESSAGES.into());
+            return self.publish(request, terms).await;
+        };
+        if !self.budget.take(1, HELD_MESSAGE_BYTES + channel.len() + payload.len()) {
+            return Err(ErrorReply::overloaded(TOO_MANY_MESSAGES));
         }
         self.held_messages.push(HeldMessage { request, terms, reply_at: None });
-        let receivers =
-            pubsub::request::receivers(&self.server, resolved.name() == "spublish", &arguments[1], terms).await;
-        Ok((Frame::Integer(receivers as i64), true))
+        Ok(Frame::Integer(pubsub::request::receivers(&self.server, is_sharded, &channel, terms).await as i64))
     }
 
     /// Returns the reply of a script that was ended by the error `cause`. A serial script is rolled back.
-    fn interrupt(&self, progress: &Progress, cause: &str) -> Frame {
+    fn interrupt(&self, progress: &Progress, cause: ErrorReply) -> ErrorReply {
         let Some(unit) = &self.serial else { return progress.interrupted(cause) };
-        unit.route.fail(cause);
-        Frame::error(cause.to_owned())
+        unit.route.fail(&cause);
+        cause
     }
 
     async fn interpret(
@@ -343,7 +361,7 @@ impl<B: Backend> Runner<B> {
         meter: &Arc<Meter>,
         isolation: Option<&Isolation>,
         guarantees: &Guarantees,
-    ) -> Result<Frame, Frame> {
+    ) -> Answer {
         let (server, id) = (self.server.clone(), invocation.id);
         let permit = self.take_keys_and_thread(isolation, invocation.terms).await?;
         let _stop = StopOnDrop(meter.clone());
@@ -365,34 +383,42 @@ impl<B: Backend> Runner<B> {
         let result = loop {
             let (arguments, answer) = tokio::select! {
                 biased;
-                ended = &mut thread => break ended.map_err(|_| self.interrupt(&progress, INTERPRETER_FAILED))?,
+                ended = &mut thread => break ended.map_err(|_| self.interrupt(&progress, INTERPRETER_FAILED.into()))?,
                 () = &mut time_limit => break Err(Failure::Stopped),
                 Some(call) = calls.recv() => call,
             };
             let called = self.call(invocation, arguments, guarantees).await;
-            let (reply, has_written) = called.unwrap_or_else(|refusal| (Frame::Error(refusal), false));
+            let (reply, has_written) = called.unwrap_or_else(|refusal| (Err(refusal), false));
             // The script must not catch such an error: it may have lost its key, or not know what the key holds.
             if let Some(cause) = cluster_failure(&reply) {
-                return Err(self.interrupt(&progress, cause));
+                return Err(self.interrupt(&progress, cause.clone()));
             }
             progress.commands += 1;
             // A message counts as a write, because a retry of the script would send it again.
-            progress.writes += usize::from(has_written && !matches!(reply, Frame::Error(_)));
+            progress.writes += usize::from(has_written && !outcome::is_error(&reply));
             if progress.writes > 0 {
                 meter.record_write();
             }
             // The interpreter is waiting for this reply, unless its thread has failed.
-            drop(answer.send(reply));
+            drop(answer.send(outcome::frame(reply)));
         };
-        result.map_err(|failure| {
-            let is_limit = matches!(failure, Failure::Stopped | Failure::OutOfMemory | Failure::Overloaded);
-            if matches!(failure, Failure::Syntax(_)) {
-                server.scripts.cache().remove(&id);
+        match result {
+            Ok(Frame::Error(text)) => Err(ErrorReply::of_script(text)),
+            Ok(reply) => Ok(reply),
+            Err(failure) => {
+                let is_limit = matches!(failure, Failure::Stopped | Failure::OutOfMemory | Failure::Overloaded);
+                if matches!(failure, Failure::Syntax(_)) {
+                    server.scripts.cache().remove(&id);
+                }
+                let error = server.scripts.describe(failure, id);
+                Err(if is_limit { self.interrupt(&progress, error) } else { error })
             }
-            let text = server.scripts.describe(failure, id);
-            if is_limit { self.interrupt(&progress, &text) } else { Frame::error(text) }
-        })
+        }
     }
+}
+
+fn not_allowed(command: &str) -> ErrorReply {
+    format!("ERR This Redis command is not allowed from script: {command}").into()
 }
 
 const INTERPRETER_FAILED: &str = "ERR the interpreter failed";
@@ -413,19 +439,21 @@ pub(super) fn add_plan_keys(plan: &Plan, namespace: Namespace, keys: &mut Vec<Ke
 mod tests {
     use super::*;
     use crate::api::resp::failover::retry_prefix;
+    use crate::data::op::RequestError;
 
     #[test]
     fn only_a_script_that_changed_nothing_invites_a_retry() {
-        let text = |writes, cause: &str| match (Progress { commands: 2, writes }).interrupted(cause) {
-            Frame::Error(text) => text.into_owned(),
-            other => panic!("{other:?}"),
-        };
-        assert_eq!(text(0, "NOREPLICAS few"), "NOREPLICAS few");
-        let refused = text(1, "NOREPLICAS few");
+        let reply = |writes, cause: RequestError| Progress { commands: 2, writes }.interrupted(cause.into());
+        let stopping = || RequestError::Stopping { node: "n1".into() };
+        assert_eq!(reply(0, stopping()), stopping().into());
+        let (refused, unknown) = (reply(1, stopping()), reply(0, stopping().in_part()));
         let done = "INCOMPLETE the script completed 2 commands";
-        assert_eq!(refused, format!("{done}, 1 of them writes; nothing further was applied: NOREPLICAS few"));
-        let unknown = text(0, &format!("TIMEOUT late {MAY_HAVE_HAPPENED}"));
-        assert_eq!(unknown, format!("{done}, 0 of them writes; its next command may have been applied: TIMEOUT late"));
-        assert_eq!([refused, unknown].map(|text| retry_prefix(&text, || true)), [None, None]);
+        assert_eq!(
+            refused.text,
+            format!("{done}, 1 of them writes; nothing further was applied: STOPPING n1 is stopping")
+        );
+        let broken = "DISCONNECTED the connection to n1 broke before the reply arrived";
+        assert_eq!(unknown.text, format!("{done}, 0 of them writes; its next command may have been applied: {broken}"));
+        assert_eq!([refused, unknown].map(|error| retry_prefix(&error, || true)), [None, None]);
     }
 }

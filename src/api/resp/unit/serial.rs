@@ -10,9 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use crate::api::resp::error::{self, MAY_HAVE_HAPPENED, Refusal};
-use crate::api::resp::frame::Frame;
 use crate::api::resp::guarantees::SharedToken;
+use crate::api::resp::outcome::ErrorReply;
 use crate::api::resp::plan::RequestOptions;
 use crate::data::consistency::{Consistency, Receipt};
 use crate::data::op::{Key, Op, Outcome, Reply, Request, RequestError, Response};
@@ -24,7 +23,6 @@ use crate::wire::serial::Place;
 
 /// The leader ends a unit that sends nothing for a second.
 const RENEW_INTERVAL: Duration = Duration::from_millis(250);
-const ROLLED_BACK: &str = "(rolled back: nothing was applied)";
 const MIXED_LEVELS: &str =
     "ERR the writes of a serial transaction or script commit together, so they need the same WRITE, DURABLE and ZONES";
 
@@ -41,8 +39,8 @@ pub(super) struct SerialScope {
 /// The end of a unit.
 #[derive(Default)]
 pub(super) struct Ending {
-    /// The reply that replaces the unit's own, unless the unit has committed.
-    pub failure: Option<Frame>,
+    /// The error that replaces the unit's own reply. A unit that does not begin because a watched key has changed has none.
+    pub failure: Option<ErrorReply>,
     pub receipt: Receipt,
     pub requests: usize,
     pub position: Option<u64>,
@@ -51,8 +49,8 @@ pub(super) struct Ending {
 }
 
 impl Ending {
-    pub fn failed(cause: impl Into<Refusal>) -> Self {
-        Self { failure: Some(Frame::error(cause)), ..Self::default() }
+    pub fn failed(cause: impl Into<ErrorReply>) -> Self {
+        Self { failure: Some(cause.into()), ..Self::default() }
     }
 }
 
@@ -107,7 +105,7 @@ pub(super) struct SerialRoute {
     requests: AtomicUsize,
     /// The consistency of the unit's writes, once it has one.
     write_consistency: OnceLock<Consistency>,
-    failure: OnceLock<Refusal>,
+    failure: OnceLock<ErrorReply>,
 }
 
 impl SerialRoute {
@@ -121,24 +119,27 @@ impl SerialRoute {
         let (is_write, asked) = (!request.op.is_read(), request.consistency);
         let level = |consistency: &Consistency| (consistency.write, consistency.durable, consistency.zones);
         if is_write && level(self.write_consistency.get_or_init(|| asked)) != level(&asked) {
-            self.fail(MIXED_LEVELS);
+            self.fail(&MIXED_LEVELS.into());
         }
         if let Some(cause) = self.failure.get() {
-            return Response { result: Err(RequestError::Protocol(cause.to_string())), receipt: Receipt::default() };
+            return Response {
+                result: Err(RequestError::Protocol(cause.text.to_string())),
+                receipt: Receipt::default(),
+            };
         }
         self.requests.fetch_add(1, Ordering::Relaxed);
         let (response, proof) = self.steps.send(UnitAction::Run, request, if_equal).await;
         if let Err(error) = &response.result
             && (error.retryable() || error.outcome() == Outcome::Unknown || proof.error.is_some())
         {
-            self.fail(&error::exact(error, proof.error));
+            self.fail(&exact(error.clone(), proof.error));
         }
         response
     }
 
-    /// Prevents the commit. The first `cause`, the text of an error reply, becomes the unit's reply.
-    pub fn fail(&self, cause: &str) {
-        self.failure.get_or_init(|| rolled_back(cause));
+    /// Prevents the commit. The first `cause` becomes the unit's reply.
+    pub fn fail(&self, cause: &ErrorReply) {
+        self.failure.get_or_init(|| cause.rolled_back());
     }
 }
 
@@ -172,9 +173,9 @@ impl SerialUnit {
             steps.control(UnitAction::Begin(watches), options.consistency).await;
         match result {
             Ok(Reply::Bool(true)) => _ = opened.send(()),
-            Ok(_) => return Err(Ending { failure: Some(Frame::NullArray), receipt, ..Ending::default() }),
+            Ok(_) => return Err(Ending { receipt, ..Ending::default() }),
             Err(error) => {
-                return Err(Ending { receipt, ..Ending::failed(rolled_back(&error::exact(&error, proof.error))) });
+                return Err(Ending { receipt, ..Ending::failed(exact(error, proof.error).rolled_back()) });
             }
         }
         let route = SerialRoute {
@@ -204,7 +205,7 @@ impl SerialUnit {
         // The renewing task ends only with the runtime.
         let _ = committing.send(());
         let failure = session.and_then(|token| extend(&token, steps, &proof).err());
-        let failure = failure.map(|error| error::frame(&RequestError::from(error).in_part()));
+        let failure = failure.map(|error| RequestError::from(error).in_part().into());
         Ending { failure, receipt, requests, position: proof.position, mutation }
     }
 }
@@ -216,32 +217,32 @@ fn extend(token: &SharedToken, steps: &Steps, proof: &Proof) -> Result<(), Terms
     token.advance(&before, session::after_serial(before.clone(), &view, view.partition_of(&steps.key.bytes), place))
 }
 
-/// Returns the reply of a unit that has certainly not committed, even if the outcome of its last step is unknown.
-fn rolled_back(cause: &str) -> Refusal {
-    format!("{} {ROLLED_BACK}", cause.trim_end_matches(MAY_HAVE_HAPPENED).trim_end()).into()
+/// Returns the reply for `error`, or for the exact `cause` from the request's proof.
+fn exact(error: RequestError, cause: Option<TermsError>) -> ErrorReply {
+    cause.map_or_else(|| error.into(), ErrorReply::from)
 }
 
 /// Returns the reply of a unit whose commit has failed. The commit's request looks like a read, so the error of a lost
 /// reply does not say by itself that the outcome is unknown.
-fn commit_error(error: RequestError, has_writes: bool) -> Refusal {
+fn commit_error(error: RequestError, has_writes: bool) -> ErrorReply {
     use RequestError::{Disconnected, StoreFailed, Timeout};
     let is_unknown = matches!(error, Timeout { .. } | Disconnected { .. } | StoreFailed { .. });
     match has_writes && (is_unknown || error.outcome() == Outcome::Unknown) {
-        true => error::of(&error.in_part()),
-        false => rolled_back(&error::of(&error)),
+        true => error.in_part().into(),
+        false => ErrorReply::from(error).rolled_back(),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::resp::outcome::Applied;
 
     #[test]
     fn only_an_unanswered_commit_of_writes_has_an_unknown_outcome() {
         let lost = || RequestError::Disconnected { node: "n1".into(), mutation: false };
-        assert!(commit_error(lost(), true).ends_with(MAY_HAVE_HAPPENED));
-        assert!(commit_error(lost(), false).ends_with(ROLLED_BACK));
-        assert!(commit_error(RequestError::Overloaded("full".into()), true).ends_with(ROLLED_BACK));
-        assert_eq!(rolled_back(&format!("TIMEOUT late {MAY_HAVE_HAPPENED}")), format!("TIMEOUT late {ROLLED_BACK}"));
+        assert_eq!(commit_error(lost(), true).applied, Applied::Unknown);
+        assert_eq!(commit_error(lost(), false).applied, Applied::No);
+        assert_eq!(commit_error(RequestError::Overloaded("full".into()), true).applied, Applied::No);
     }
 }

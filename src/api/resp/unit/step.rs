@@ -1,22 +1,22 @@
 //! Turns one command into a step: its work, its keys and its guarantees.
 
-use bytes::Bytes;
-
 use super::lease::{NEEDS_VERSION_7, cluster_version, has_multi_key_units};
 use super::order::{self, Leeway, Order, has_policy};
 use super::runner::Isolation;
 use super::script::{Invocation, add_plan_keys};
 use crate::api::backend::Backend;
-use crate::api::resp::arguments::word;
-use crate::api::resp::dispatch::{self, Prepared, Resolved};
+use crate::api::resp::access::DEFERRED;
+use crate::api::resp::dispatch::{self, Resolved};
 use crate::api::resp::error::Refusal;
 use crate::api::resp::flags::{ISOLATED, MOVABLE, WRITE};
 use crate::api::resp::frame::Frame;
 use crate::api::resp::guarantees::Guarantees;
+use crate::api::resp::outcome::ErrorReply;
 use crate::api::resp::plan::{Plan, RequestOptions, Scope};
 use crate::api::resp::pubsub;
-use crate::api::resp::scripts::{CacheCommand, parse_id};
+use crate::api::resp::scripts::CacheCommand;
 use crate::api::resp::session::{Client, Server, Session};
+use crate::api::resp::task::Task;
 use crate::data::id::Namespace;
 use crate::data::op::Key;
 use crate::ring::record::RECORD_VERSION;
@@ -50,37 +50,45 @@ pub(super) struct Step {
 }
 
 impl Step {
-    /// Runs a command's handler and returns its step. The handler of a scripting command only checks the arguments.
+    /// Builds a command's task and returns its step.
     pub fn prepare<B: Backend>(
         resolved: &Resolved,
         guarantees: Guarantees,
         session: &mut Session,
         server: &Server,
         backend: &B,
-    ) -> Result<Self, Refusal> {
+    ) -> Result<Self, ErrorReply> {
         let (name, arguments) = (resolved.name(), resolved.arguments());
-        let Prepared { plan, terms } = dispatch::plan(resolved, session, server, backend)?;
+        let (task, terms) = dispatch::task(resolved, session, server, backend)?;
         let (namespace, mut keys) = (session.client.namespace(), Vec::new());
-        add_plan_keys(&plan, namespace, &mut keys);
-        keys.sort_unstable();
-        keys.dedup();
-        let work = match name {
-            "watch" => Work::Watch,
-            "script" => cache_command(arguments).map_or(Work::Plan(plan), Work::Cache),
-            _ if resolved.command.group == "scripting" => {
+        if let Task::Plan(plan) | Task::Blocking(_, plan) | Task::Watch(plan) = &task {
+            add_plan_keys(plan, namespace, &mut keys);
+            keys.sort_unstable();
+            keys.dedup();
+        }
+        let work = match task {
+            Task::Plan(plan) | Task::Blocking(_, plan) if resolved.command.has(ISOLATED) => {
+                match keys_to_hold(resolved, &keys, namespace, backend) {
+                    held if held.is_empty() => Work::Plan(plan),
+                    held => Work::Isolated(plan, held),
+                }
+            }
+            Task::Plan(plan @ Plan::Walk(_)) => Work::Scan(plan, session.client.scope()),
+            Task::Plan(plan) | Task::Blocking(_, plan) | Task::Info { plan, .. } => Work::Plan(plan),
+            Task::Wait { known, .. } => Work::Plan(Plan::Now(Frame::unsigned(known as u64))),
+            Task::Script => {
                 let invocation = Invocation::new(name, arguments, terms, session, server)?;
                 keys.clone_from(&invocation.declared);
                 Work::Script(Box::new(invocation))
             }
-            _ if resolved.command.has(ISOLATED) => match keys_to_hold(resolved, &keys, namespace, backend) {
-                held if held.is_empty() => Work::Plan(plan),
-                held => Work::Isolated(plan, held),
-            },
-            _ if resolved.command.group == "pubsub" => {
-                pubsub::request::Request::of(name, arguments).map_or(Work::Plan(plan), Work::Publish)
+            Task::Cache(command) => Work::Cache(command),
+            Task::Watch(_) => Work::Watch,
+            Task::Publish(request) => Work::Publish(request),
+            Task::Deferred(_) => return Err(DEFERRED.into()),
+            Task::Subscribe(..) | Task::Flush(_) => {
+                let name = name.to_ascii_uppercase();
+                return Err(format!("ERR {name} is not allowed in a transaction or script: send it on its own").into());
             }
-            _ if matches!(plan, Plan::Walk(_)) => Work::Scan(plan, session.client.scope()),
-            _ => Work::Plan(plan),
         };
         let needs_version_7 = matches!(work, Work::Watch) || matches!(work, Work::Script(_)) && keys.len() > 1;
         if needs_version_7 && !has_multi_key_units(backend) {
@@ -127,9 +135,9 @@ impl Step {
     }
 
     /// Decides the order of a command that is not part of a serial transaction.
-    pub fn decide_order<B: Backend>(&mut self, backend: &B) -> Result<(), Refusal> {
+    pub fn decide_order<B: Backend>(&mut self, backend: &B) -> Result<(), ErrorReply> {
         self.order = order::decide(&self.keys, |key| has_policy(backend, key), &self.guarantees, self.leeway)?;
-        self.unless_serial.take().filter(|_| self.order != Order::Serial).map_or(Ok(()), Err)
+        self.unless_serial.take().filter(|_| self.order != Order::Serial).map_or(Ok(()), |text| Err(text.into()))
     }
 
     /// Returns the isolation that the command needs, unless a transaction provides one.
@@ -145,7 +153,7 @@ impl Step {
 
 /// Returns the guarantees of a command that inherits from its connection or transaction. An inherited `MAXAGE` or
 /// `SERIAL no` concerns only reads.
-pub(super) fn guarantees_of(
+pub(in crate::api::resp) fn guarantees_of(
     resolved: &Resolved,
     mut inherited: Guarantees,
     client: &Client,
@@ -189,14 +197,4 @@ fn keys_to_hold<B: Backend>(resolved: &Resolved, keys: &[Key], namespace: Namesp
     let is_released = matches!(resolved.command.group, "string" | "set" | "generic");
     let has_turn = keys.len() == 1 && (!is_released || cluster_version(backend) >= RECORD_VERSION);
     if has_turn { keys.to_vec() } else { Vec::new() }
-}
-
-/// Returns the work of a valid `SCRIPT` command, or `None` if its handler has already produced the reply.
-fn cache_command(arguments: &[Bytes]) -> Option<CacheCommand> {
-    match word(&arguments[1]).as_str() {
-        "LOAD" => arguments.get(2).cloned().map(CacheCommand::Load),
-        "EXISTS" => Some(CacheCommand::Exists(arguments[2..].iter().map(|text| parse_id(text)).collect())),
-        "FLUSH" => Some(CacheCommand::Flush),
-        _ => None,
-    }
 }

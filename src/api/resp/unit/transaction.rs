@@ -7,10 +7,10 @@ use super::step::{Step, Work, guarantees_of, may_have_guarantees};
 use super::{Body, Unit};
 use crate::api::backend::Backend;
 use crate::api::resp::dispatch::{self, Resolved};
-use crate::api::resp::error::Refusal;
-use crate::api::resp::flags::{ENDS_MULTI, ISOLATED, SERIAL_ONLY};
+use crate::api::resp::flags::{ENDS_MULTI, ISOLATED, POPS, SERIAL_ONLY};
 use crate::api::resp::frame::Frame;
 use crate::api::resp::guarantees::{Guarantees, Overrides};
+use crate::api::resp::outcome::{Code, ErrorReply};
 use crate::api::resp::plan::Plan;
 use crate::api::resp::session::{Server, Session};
 use crate::api::resp::watches::Watched;
@@ -66,7 +66,7 @@ impl Transaction {
         let command = resolved.command;
         let is_ours = matches!(command.name, "multi" | "exec")
             || command.group == "scripting"
-            || command.has(SERIAL_ONLY | ISOLATED);
+            || command.has(SERIAL_ONLY | ISOLATED | POPS);
         if command.has(ENDS_MULTI) && !is_ours {
             *self = Self::default();
             return false;
@@ -82,25 +82,25 @@ impl Transaction {
         session: &mut Session,
         server: &Server,
         backend: &B,
-    ) -> Result<Dispatched, Refusal> {
+    ) -> Result<Dispatched, ErrorReply> {
         match resolved.command.name {
             "multi" => {
-                dispatch::plan(&resolved, session, server, backend)?;
+                dispatch::task(&resolved, session, server, backend)?;
                 self.overrides = resolved.overrides;
                 Ok(Dispatched::Reply(Frame::OK))
             }
             "exec" => {
                 let transaction = std::mem::take(self);
                 let watches =
-                    session.in_transaction.then(|| session.client.state.guarantees.watches().take()).flatten();
-                dispatch::plan(&resolved, session, server, backend).inspect_err(|_| self.note_refusal(session))?;
+                    if session.in_transaction { session.client.state.guarantees.watches().take() } else { Ok(None) };
+                dispatch::task(&resolved, session, server, backend).inspect_err(|_| self.note_refusal(session))?;
                 let selected = session.client.namespace();
                 let unit = match (transaction.abort_error, watches) {
-                    (Some(error), _) => return Err(error.into()),
-                    (None, None) => return Ok(Dispatched::Reply(Frame::NullArray)),
-                    (None, Some(watches)) => transaction.into_unit(&resolved, watches, session, server, backend),
+                    (Some(error), _) | (None, Err(error)) => return Err(error.into()),
+                    (None, Ok(None)) => return Ok(Dispatched::Reply(Frame::NullArray)),
+                    (None, Ok(Some(watches))) => transaction.into_unit(&resolved, watches, session, server, backend),
                 };
-                unit.map(Dispatched::Unit).inspect_err(|_| session.client.select(selected)).map_err(discarded)
+                unit.map(Dispatched::Unit).inspect_err(|_| session.client.select(selected))
             }
             _ if session.in_transaction => {
                 self.queue(resolved, bytes, session, server).inspect_err(|_| self.note_refusal(session))?;
@@ -110,7 +110,13 @@ impl Transaction {
         }
     }
 
-    fn queue(&mut self, resolved: Resolved, bytes: usize, session: &Session, server: &Server) -> Result<(), Refusal> {
+    fn queue(
+        &mut self,
+        resolved: Resolved,
+        bytes: usize,
+        session: &Session,
+        server: &Server,
+    ) -> Result<(), ErrorReply> {
         resolved.check(session, server)?;
         if matches!(resolved.name(), "watch" | "tw.session") {
             return Err(format!("ERR {} inside MULTI is not allowed", resolved.name().to_ascii_uppercase()).into());
@@ -137,7 +143,7 @@ impl Transaction {
         session: &mut Session,
         server: &Server,
         backend: &B,
-    ) -> Result<Box<Unit>, Refusal> {
+    ) -> Result<Box<Unit>, ErrorReply> {
         // Each queued command already has its own consistency.
         if exec.terms.consistency != session.consistency {
             return Err(CONSISTENCY_OF_EXEC.into());
@@ -146,12 +152,13 @@ impl Transaction {
         let mut guarantees = connection.chosen();
         guarantees.serial = guarantees.serial.filter(|is_serial| *is_serial);
         let options = [self.overrides.as_deref(), exec.overrides.as_deref()];
-        let guarantees = options.into_iter().try_fold(guarantees, |before, given| before.with(given, connection))?;
+        let guarantees = options.into_iter().try_fold(guarantees, |before, given| before.with(given, connection));
+        let guarantees = guarantees.map_err(discarded)?;
         let returned_token =
             guarantees.session.clone().filter(|_| options.into_iter().flatten().any(Overrides::has_token));
         let selected = session.client.namespace();
         let steps = self.plan_steps(&guarantees, session, server, backend)?;
-        let (mut exec, keys, order) = Exec::new(steps, watches, guarantees, exec.terms, backend)?;
+        let (mut exec, keys, order) = Exec::new(steps, watches, guarantees, exec.terms, backend).map_err(discarded)?;
         if keys.len() > 1 && order != Order::Serial && !server.settings.units.multi_key_transactions {
             return Err(SEVERAL_KEYS.into());
         }
@@ -169,18 +176,20 @@ impl Transaction {
         session: &mut Session,
         server: &Server,
         backend: &B,
-    ) -> Result<Vec<Step>, Refusal> {
+    ) -> Result<Vec<Step>, ErrorReply> {
         let selected = session.client.namespace();
         let mut steps = Vec::with_capacity(self.queued.len());
         let (mut uses_selected, mut has_switched) = (false, false);
         for resolved in &self.queued {
-            let guarantees = guarantees_of(resolved, inherited.clone(), &session.client)?;
+            let guarantees = guarantees_of(resolved, inherited.clone(), &session.client).map_err(discarded)?;
             let step = match Step::prepare(resolved, guarantees, session, server, backend) {
                 Ok(step) => step,
                 // Some rights can be checked only on a plan, and the user's rights may have changed. A command with
                 // guarantees may be the one that makes the transaction serial, so the others must not run without it.
-                Err(refusal) if refusal.starts_with("NOPERM") || resolved.overrides.is_some() => return Err(refusal),
-                Err(refusal) => Step::refused(refusal, resolved.terms),
+                Err(error) if error.code == Code::Denied || resolved.overrides.is_some() => {
+                    return Err(discarded(error));
+                }
+                Err(error) => Step::refused(error.text, resolved.terms),
             };
             uses_selected |= !step.keys.is_empty() && !has_switched;
             has_switched |= session.client.namespace() != selected;
@@ -194,11 +203,11 @@ impl Transaction {
     }
 }
 
-/// Returns the reply to an `EXEC` that runs nothing because of `refusal`.
-fn discarded(refusal: Refusal) -> Refusal {
-    match refusal.split(' ').next() {
-        Some("EXECABORT" | "CROSSSLOT") => refusal,
-        _ => format!("EXECABORT Transaction discarded because of: {refusal}").into(),
+/// Returns the reply to an `EXEC` that runs nothing because of `cause`.
+fn discarded(cause: impl Into<ErrorReply>) -> ErrorReply {
+    match cause.into() {
+        cause if cause.code == Code::CrossSlot => cause,
+        cause => format!("EXECABORT Transaction discarded because of: {}", cause.text).into(),
     }
 }
 
@@ -208,7 +217,7 @@ pub(in crate::api::resp) fn single<B: Backend>(
     session: &mut Session,
     server: &Server,
     backend: &B,
-) -> Result<Dispatched, Refusal> {
+) -> Result<Dispatched, ErrorReply> {
     let guarantees = guarantees_of(resolved, session.client.state.guarantees.chosen(), &session.client)?;
     let given = resolved.overrides.as_deref();
     let returned_token = guarantees.session.clone().filter(|_| given.is_some_and(Overrides::has_token));

@@ -8,10 +8,10 @@ use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use super::lease::KEYS_AT_ONCE;
 use super::runner::Runner;
 use crate::api::backend::Backend;
-use crate::api::resp::error;
 use crate::api::resp::execute::{self, send_action};
 use crate::api::resp::frame::Frame;
 use crate::api::resp::guarantees::Guarantees;
+use crate::api::resp::outcome::Answer;
 use crate::api::resp::plan::{RequestOptions, unexpected};
 use crate::api::resp::watches::PlainWatch;
 use crate::data::consistency::Level;
@@ -26,40 +26,41 @@ const STRAGGLER_WAIT: Duration = Duration::from_millis(250);
 
 impl<B: Backend> Runner<B> {
     /// Records for each key whether it exists, and its serial position or else its baseline.
-    pub(super) async fn watch(&mut self, keys: Vec<Key>, is_serial: bool, terms: RequestOptions) -> Frame {
+    pub(super) async fn watch(&mut self, keys: Vec<Key>, is_serial: bool, terms: RequestOptions) -> Answer {
         let routed = &self.routed(Guarantees { serial: is_serial.then_some(true), ..Guarantees::default() });
         let hung_up = &self.budget.hung_up.clone();
         let reads = stream::iter(keys).map(|key| async move {
             let mut since = None;
             if !is_serial {
-                let copies = copies_to_meet(&routed.backend, terms.consistency.read);
+                let copies = copies_to_meet(&routed.sender.backend, terms.consistency.read);
                 let contexts =
-                    ask_owners(&routed.backend, &key, |node| Action::Context { node }, copies, terms).await?;
+                    ask_owners(&routed.sender.backend, &key, |node| Action::Context { node }, copies, terms).await?;
                 since = Some(baseline(&contexts, copies));
             }
             let request = execute::request(routed, key.clone(), Op::Exists, &terms, 0);
-            Ok((key, since, routed.submit_with_terms(request, hung_up).await))
+            Ok::<_, RequestError>((key, since, routed.sender.send(request, hung_up).await))
         });
         let mut reads = reads.buffer_unordered(KEYS_AT_ONCE);
         while let Some(read) = reads.next().await {
-            let (key, since, (Response { result, receipt }, position)) = match read {
-                Ok(read) => read,
-                Err(error) => return error::frame(&error),
-            };
+            let (key, since, (Response { result, receipt }, position)) = read?;
             self.keep_receipt(receipt, 1, false);
             let mut watches = self.client.state.guarantees.watches();
             match (result, since, position) {
                 (Ok(Reply::Bool(existed)), Some(since), _) => watches.record_plain(PlainWatch { key, since, existed }),
                 (Ok(Reply::Bool(existed)), _, Some(position)) => watches.record(Watch { key, position, existed }),
-                (Ok(other), ..) => return unexpected(&other),
-                (Err(error), ..) => return error::frame(&error),
+                (Ok(other), ..) => return Ok(unexpected(&other)),
+                (Err(error), ..) => return Err(error.into()),
             }
         }
-        Frame::OK
+        Ok(Frame::OK)
     }
 
-    /// Fails with the reply of `EXEC` if a watched key has been written or has expired. The unit holds the keys' turns.
-    pub(super) async fn check_watches(&mut self, watches: Vec<PlainWatch>, terms: RequestOptions) -> Result<(), Frame> {
+    /// Returns true if a watched key has been written or has expired. The unit holds the keys' turns.
+    pub(super) async fn has_changes(
+        &mut self,
+        watches: Vec<PlainWatch>,
+        terms: RequestOptions,
+    ) -> Result<bool, RequestError> {
         let routed = &self.routed(Guarantees::default());
         let checks = stream::iter(watches).map(|PlainWatch { key, since, existed }| async move {
             // An expiry has no dot.
@@ -67,17 +68,17 @@ impl<B: Backend> Runner<B> {
             if existed && routed.submit(request, &Arc::default()).await.result? != Reply::Bool(true) {
                 return Ok(true);
             }
-            let copies = copies_to_meet(&routed.backend, terms.consistency.write);
+            let copies = copies_to_meet(&routed.sender.backend, terms.consistency.write);
             let ask = |node| Action::Changed { node, since: since.clone() };
-            Ok(ask_owners(&routed.backend, &key, ask, copies, terms).await?.contains(&Reply::Bool(true)))
+            Ok(ask_owners(&routed.sender.backend, &key, ask, copies, terms).await?.contains(&Reply::Bool(true)))
         });
         let mut checks = checks.buffer_unordered(KEYS_AT_ONCE);
         while let Some(has_changed) = checks.next().await {
-            if has_changed.map_err(|error: RequestError| error::frame(&error))? {
-                return Err(Frame::NullArray);
+            if has_changed != Ok(false) {
+                return has_changed;
             }
         }
-        Ok(())
+        Ok(false)
     }
 }
 

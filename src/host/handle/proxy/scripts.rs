@@ -11,6 +11,7 @@ use crate::data::id::NodeId;
 use crate::host::clock;
 use crate::host::locks::lock;
 use crate::net::link::Link;
+use crate::ring::record::OUTCOMES_VERSION;
 use crate::wire::frame::Class;
 use crate::wire::proxy::{ProxyMessage, ScriptMessage};
 use crate::wire::unit::ScriptId;
@@ -49,9 +50,18 @@ impl ScriptChannel {
         tokio::time::timeout(limit, self.inbox.recv()).await.ok().flatten()
     }
 
+    /// Returns true if the other node knows [`ScriptMessage::Failed`].
+    pub fn has_typed_errors(&self) -> bool {
+        has_typed_errors(&self.link)
+    }
+
     pub fn is_congested(&self) -> bool {
         self.link.end().is_none() && self.link.waiting(Class::Foreground).0 > BACKLOG_BYTES_MAX
     }
+}
+
+fn has_typed_errors(link: &Link) -> bool {
+    link.protocol().version() >= OUTCOMES_VERSION
 }
 
 impl Drop for ScriptChannel {
@@ -74,10 +84,11 @@ impl Handle {
         *lock(&self.inner.proxy.scripts.host) = Some(host);
     }
 
-    /// Offers a script to `owner`. Returns the channel, and the round-trip time to expect.
+    /// Offers a script to `owner`. Returns the channel, and the round-trip time to expect. An owner of an earlier release
+    /// gets no offer, because its reply would not tell the script's own errors from failures of the cluster.
     pub(crate) fn offer_script(&self, owner: NodeId, id: ScriptId) -> Option<(ScriptChannel, Duration)> {
         let peers = &self.inner.shared.peers;
-        let link = peers.control_link(owner).filter(|_| self.outage().is_none())?;
+        let link = peers.control_link(owner).filter(|link| has_typed_errors(link) && self.outage().is_none())?;
         let channel = self.inner.proxy.scripts.open(link, clock::random_u64())?;
         channel.send(ScriptMessage::Offer(id)).then(|| (channel, Duration::from_micros(peers.longest_round_trip_us())))
     }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::needs::{Handling, OwnRows, Placement, PreRead};
 use super::walk::{Walk, WalkLimits};
-use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_sizes};
+use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_count, check_sizes};
 use crate::data::extended::Access;
 use crate::data::failure::{Failure, Invalid};
 use crate::data::list::{self, End, ListOp};
@@ -46,7 +46,8 @@ impl DataType for ListOp {
             Self::Positions { rank: 0, .. } => malformed(),
             Self::Import { first, .. } if i64::try_from(*first).is_err() => malformed(),
             Self::Push { values, .. } | Self::Import { values, .. } => {
-                check_sizes(values.iter().map(Bytes::len), options)
+                check_sizes(values.iter().map(Bytes::len), options)?;
+                check_count(values.iter(), options)
             }
             Self::Set { value, .. } | Self::Insert { value, .. } => check_sizes([value.len()], options),
             _ => Ok(()),

@@ -132,6 +132,11 @@ impl Selection {
         (self.length, self.met, self.pass) = (length, 0, passes(&self.op, length)[self.pass_number]);
     }
 
+    /// Returns the number of elements that the current pass will pick, as far as the list's length alone shows it.
+    pub(super) fn certain_picks(&self) -> u64 {
+        if self.is_search() { 0 } else { self.pass.take.min(self.length.saturating_sub(self.pass.skip)) }
+    }
+
     /// Starts the current pass at the other end if that is cheaper. The length must be exact.
     pub(super) fn shorten_pass(&mut self) {
         if !self.is_search() && !matches!(self.op, ListOp::Page { .. }) {

@@ -135,6 +135,9 @@ impl ListWalk {
         }
         if !self.has_begun {
             self.selection.begin_pass(length);
+            if is_exact && self.selection.certain_picks() > ELEMENTS_MAX as u64 {
+                return Err(self.too_large());
+            }
             if is_exact && self.selection.pass.skip > self.spare() && self.turns < TURNS_MAX {
                 self.selection.shorten_pass();
             }
@@ -164,7 +167,11 @@ impl ListWalk {
         if is_bounded || picked.len() <= ELEMENTS_MAX && *bytes <= self.limits.reply_bytes {
             return Ok(());
         }
-        Err(RequestError::CollectionTooLarge { entries: ELEMENTS_MAX as u64, bytes: self.limits.reply_bytes as u64 })
+        Err(self.too_large())
+    }
+
+    fn too_large(&self) -> RequestError {
+        RequestError::CollectionTooLarge { entries: ELEMENTS_MAX as u64, bytes: self.limits.reply_bytes as u64 }
     }
 
     /// Ends the walk. `last` holds the rows of its last read phase.

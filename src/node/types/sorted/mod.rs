@@ -14,7 +14,7 @@ use super::hash::write_fields;
 use super::needs::{Handling, OwnRows, Placement, PreRead};
 use super::set::pick;
 use super::walk::{Walk, WalkLimits};
-use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_sizes, page};
+use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_count, check_sizes, distinct, page};
 use crate::data::decimal::Decimal;
 use crate::data::failure::{Failure, Invalid};
 use crate::data::object::Object;
@@ -61,7 +61,12 @@ impl DataType for SortedOp {
             let (size, limit) = (size as u64, MEMBER_BYTES_MAX as u64);
             return Err(Failure::Invalid(Invalid::MemberTooLarge { size, limit }).into());
         }
-        Ok(())
+        match self {
+            Self::Add { members, rule: ScoreRule::ALWAYS, .. } => {
+                check_count(distinct(members.iter().map(|(member, _)| member)), options)
+            }
+            _ => Ok(()),
+        }
     }
 
     fn scope(&self, _: Reach) -> Scope {

@@ -1,0 +1,129 @@
+//! Makes sure that the elements of a pop either reach its client or return to their key.
+//!
+//! The owners store the reply to every pop under its operation ID, so the node can repeat a pop whose outcome is unknown.
+//! If the client cannot wait for that, it gets the error of the unknown outcome and never null. A task then continues, and
+//! puts back whatever the pop has taken.
+//!
+//! The node repeats the pop instead of cancelling it. An owner may have taken an element just before it was cut off, and the
+//! repeated pop then takes that same element at another owner.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::api::backend::Backend;
+use crate::api::resp::pop::Source;
+use crate::api::resp::sender::Sender;
+use crate::data::op::{Outcome, Reply, Request, RequestError, Response};
+use crate::host::clock;
+use crate::host::telemetry::key_text;
+use crate::net::task;
+
+/// The pause after a failed request.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// How long a node tries to recover elements for which no client waits. This is the default `op_id_window`.
+const RECOVERY_US: u64 = 600_000_000;
+/// The most pops of one node whose elements are neither delivered nor back in their keys.
+pub(super) const POPS_MAX: u32 = 100_000;
+
+/// A pop whose elements the node is responsible for.
+pub(super) struct OpenPop<B> {
+    sender: Sender<B>,
+    request: Request,
+    source: Source,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl<B: Backend> OpenPop<B> {
+    /// Prepares a first attempt whose operation ID the node has chosen. `pops` has a permit for each of [`POPS_MAX`].
+    pub fn new(
+        sender: Sender<B>,
+        request: Request,
+        source: Source,
+        pops: &Arc<Semaphore>,
+    ) -> Result<Self, RequestError> {
+        let full = |_| RequestError::Overloaded(format!("{POPS_MAX} pops are in flight or have an unknown outcome"));
+        let permit = pops.clone().try_acquire_owned().map_err(full)?;
+        Ok(Self { sender, request: Request { remember: true, ..request }, source, _permit: permit })
+    }
+
+    /// Returns the request to send first.
+    pub fn first_attempt(&self) -> Request {
+        self.request.clone()
+    }
+
+    /// Returns the response for the client, given the one to the first attempt. If the outcome of that attempt is unknown,
+    /// this repeats the pop until `patience` ends. The pop is returned too if it has succeeded.
+    pub async fn settle(mut self, first: Response, patience: impl Future<Output = ()>) -> (Response, Option<Self>) {
+        match &first.result {
+            Ok(_) => return (first, Some(self)),
+            Err(error) if error.outcome() == Outcome::NotApplied => return (first, None),
+            Err(_) => self.request.fresh = false,
+        }
+        let repeated = tokio::select! {
+            biased;
+            () = patience => None,
+            response = self.insist(&self.request) => Some(response),
+        };
+        if let Some(response) = repeated.filter(|response| response.result.is_ok()) {
+            return (response, Some(self));
+        }
+        task::spawn(self.recover());
+        (first, None)
+    }
+
+    /// Learns the outcome of a pop whose client has got an error, and puts its elements back.
+    async fn recover(mut self) {
+        self.leave_client();
+        match self.insist(&self.request).await.result {
+            Ok(popped) => self.put_back(&popped).await,
+            Err(error) => self.report(Err(error)),
+        }
+    }
+
+    /// Puts elements back that have not reached the client. This needs none of the user's rights, which may have ended.
+    pub async fn put_back(mut self, popped: &Reply) {
+        self.leave_client();
+        let writes = self.source.undo(popped);
+        if writes.is_empty() {
+            return;
+        }
+        for op in writes {
+            let request =
+                Request { op, op_id: Some(self.sender.backend.op_id()), fresh: false, ..self.request.clone() };
+            if let Err(error) = self.insist(&request).await.result {
+                return self.report(Err(error));
+            }
+        }
+        self.report(Ok(()));
+    }
+
+    /// Makes the further requests independent of the client's session and receipt.
+    fn leave_client(&mut self) {
+        (self.sender.guarantees.session, self.sender.findings) = (None, Arc::default());
+    }
+
+    /// Repeats a request until it has a definite result, for at most [`RECOVERY_US`].
+    async fn insist(&self, request: &Request) -> Response {
+        let (until_us, mut pause) = (clock::mono_us() + RECOVERY_US, RETRY_PAUSE);
+        loop {
+            let (response, _) = self.sender.send(request.clone(), &Arc::default()).await;
+            if !response.result.as_ref().is_err_and(RequestError::retryable) || clock::mono_us() >= until_us {
+                return response;
+            }
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(RETRY_PAUSE * 4);
+        }
+    }
+
+    fn report(&self, restored: Result<(), RequestError>) {
+        if let Some(wakeups) = self.sender.backend.as_handle().map(|node| node.wakeups()) {
+            (if restored.is_ok() { &wakeups.restored } else { &wakeups.lost }).fetch_add(1, Ordering::Relaxed);
+        }
+        if let Err(error) = restored {
+            tracing::error!(key = key_text(&self.request.key.bytes), %error, "a pop was neither delivered nor put back");
+        }
+    }
+}

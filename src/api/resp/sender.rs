@@ -1,0 +1,71 @@
+//! Sends a request with the guarantees of its command, and collects the proofs that come back.
+
+use std::sync::{Arc, Mutex};
+
+use crate::api::backend::Backend;
+use crate::api::resp::guarantees::{Evidence, Guarantees};
+use crate::api::resp::outcome::ErrorReply;
+use crate::data::op::{Request, RequestError, Response};
+use crate::data::terms::{Proof, Terms, TermsError};
+use crate::host::locks::lock_anyway as lock;
+use crate::host::reply::HungUp;
+
+/// The proofs of all requests of a command, transaction or script.
+#[derive(Default)]
+pub(super) struct Findings {
+    pub evidence: Evidence,
+    /// The errors that stand for a [`TermsError`] in a released [`Response`], each with that cause.
+    causes: Vec<(ErrorReply, TermsError)>,
+}
+
+impl Findings {
+    /// Gives the error of the latest command its exact cause, such as `BEHIND`. The error of a command that was partly
+    /// applied is another one, and stays.
+    pub fn explain(&mut self, error: ErrorReply) -> ErrorReply {
+        let cause = self.causes.drain(..).find(|(nearest, _)| *nearest == error);
+        cause.map_or(error, |(_, cause)| cause.into())
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct Sender<B> {
+    pub backend: B,
+    pub guarantees: Guarantees,
+    pub findings: Arc<Mutex<Findings>>,
+}
+
+impl<B: Backend> Sender<B> {
+    /// Submits a request that is not part of a serial unit. Also returns the request's position, if it has one.
+    pub async fn send(&self, request: Request, hung_up: &Arc<HungUp>) -> (Response, Option<u64>) {
+        let Guarantees { serial, max_age_ms, ref session, ref if_equal } = self.guarantees;
+        // The token is read only now, so that it includes the earlier commands of the pipeline on this key.
+        let sent = session.as_ref().map(|token| token.get());
+        let terms = Terms { serial, max_age_ms, session: sent.clone(), if_equal: if_equal.clone(), step: None };
+        let (mut response, proof) = match self.backend.as_handle() {
+            Some(node) => node.submit_terms(request, terms, hung_up).await,
+            None if terms == Terms::default() => (self.backend.submit(request, hung_up).await, None),
+            None => (refused(TermsError::NotFinalized.into()), None),
+        };
+        let Some(Proof { position, age_ms, session: received, error: cause, .. }) = proof else {
+            return (response, None);
+        };
+        if let (Some(token), Some(sent), Some(received)) = (session, sent, received)
+            && let Err(error) = token.advance(&sent, received)
+        {
+            response.result = Err(RequestError::from(error).in_part());
+        }
+        let Findings { evidence, causes } = &mut *lock(&self.findings);
+        *evidence = Evidence { position: evidence.position.max(position), age_ms: evidence.age_ms.max(age_ms) };
+        if let (Err(error), Some(cause)) = (&response.result, cause)
+            && !causes.iter().any(|(_, known)| *known == cause)
+        {
+            causes.push((error.clone().into(), cause));
+        }
+        (response, position)
+    }
+}
+
+/// Returns the response to a request that was not sent.
+pub(super) fn refused(error: RequestError) -> Response {
+    Response { result: Err(error), receipt: Default::default() }
+}

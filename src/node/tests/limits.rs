@@ -1,0 +1,53 @@
+//! A request that must exceed a limit is refused before it reads its key or builds its write.
+
+use bytes::Bytes;
+
+use super::Cluster;
+use crate::data::list::{End, ListOp};
+use crate::data::op::{Op, Reply, RequestError};
+use crate::data::sorted::{ScoreRule, SortedOp};
+use crate::data::terms::Terms;
+
+const TOO_MANY: u32 = 120_000;
+
+fn push(values: Vec<Bytes>) -> Op {
+    ListOp::Push { end: End::Right, values, if_exists: false }.into_op()
+}
+
+fn is_refused(cluster: &mut Cluster, op: Op, terms: Terms) -> bool {
+    matches!(cluster.run_with(1, "k", op, terms).0.result, Err(RequestError::CollectionTooLarge { .. }))
+}
+
+#[test]
+fn an_addition_of_too_many_entries_is_refused_at_admission() {
+    let names: Vec<Bytes> = (0..TOO_MANY).map(|number| number.to_string().into()).collect();
+    let scored = names.iter().map(|name| (name.clone(), 1.0)).collect();
+    let additions = [
+        push(names.clone()),
+        Op::HashSet { fields: names.iter().map(|name| (name.clone(), Bytes::new())).collect(), absent_only: false },
+        SortedOp::Add { members: scored, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op(),
+        Op::SetAdd { members: names },
+    ];
+    let mut cluster = Cluster::new();
+    for op in additions {
+        for serial in [None, Some(true)] {
+            cluster.take_reads();
+            assert!(is_refused(&mut cluster, op.clone(), Terms { serial, ..Terms::default() }));
+            assert_eq!((cluster.take_reads(), cluster.count("forwards_total")), (0, 0));
+        }
+    }
+    let repeated = Op::SetAdd { members: vec!["a".into(); TOO_MANY as usize] };
+    assert_eq!(cluster.run(0, "k", repeated), Reply::Integer(1), "a repeated member is one entry");
+}
+
+#[test]
+fn a_removal_of_too_many_elements_is_refused_from_the_length_of_the_list() {
+    let mut cluster = Cluster::of(&["z"; 3], 1);
+    (0..3).for_each(|_| drop(cluster.run(0, "k", push(vec!["x".into(); 34_000]))));
+    for op in [ListOp::Pop { end: End::Left, count: TOO_MANY.into() }, ListOp::Trim { start: 0, stop: 0 }] {
+        cluster.take_reads();
+        assert!(is_refused(&mut cluster, op.into_op(), Terms::default()));
+        let reads = cluster.take_reads();
+        assert!(reads < 20_000, "{reads} entries were read");
+    }
+}

@@ -1,0 +1,139 @@
+//! Serial commands after an owner has restarted, on its own disk or on an old copy.
+
+use super::serial::{increment, serial};
+use super::*;
+use crate::data::id::Partition;
+use crate::node::backup::restore_batch;
+use crate::wire::counters::{SERIAL_STOPPED, SERIAL_VOTES_WAITING};
+
+impl Cluster {
+    /// Starts a node again as after a crash, or after a long stop.
+    fn restart(&mut self, node: usize) {
+        let mark = |view: View, other: usize| view.with_up(self.nodes[other].0, self.are_linked(node, other));
+        let view = Arc::new((0..self.nodes.len()).fold(self.view.clone(), mark));
+        let (id, shard, store) = &mut self.nodes[node];
+        let options = ShardOptions { tail_lost: true, ..ShardOptions::new(*id) };
+        let mut turn = Turn::new(store as &dyn Storage);
+        *shard = Shard::start(options, view, Incarnation(id.0 ^ self.events), self.now, &mut turn).unwrap();
+        store.commit(&turn.into_batch(), false).unwrap();
+    }
+
+    fn copy_disk(&self, node: usize) -> Counting {
+        let (copy, mut batch) = (Counting::default(), Batch::default());
+        for space in [Space::Rows, Space::Log, Space::Meta] {
+            let mut visit = |key: &[u8], value: &[u8]| {
+                batch.put(space, key.to_vec(), value.to_vec());
+                true
+            };
+            self.nodes[node].2.scan(space, &[], &[u8::MAX; 9], &mut visit).unwrap();
+        }
+        copy.commit(&batch, false).unwrap();
+        copy
+    }
+
+    /// Returns the partitions that a node reports as stopped, and those in which its vote waits.
+    fn obstacles(&self, node: usize) -> [u64; 2] {
+        [SERIAL_STOPPED, SERIAL_VOTES_WAITING].map(|name| self.nodes[node].1.status().stats.get(name))
+    }
+}
+
+#[test]
+fn a_majority_serves_after_any_of_its_owners_have_restarted() {
+    for (dead, restarted) in [(2, &[0][..]), (2, &[1]), (2, &[0, 1]), (0, &[1]), (0, &[2, 2]), (1, &[0, 2])] {
+        let mut cluster = Cluster::new();
+        assert_eq!(cluster.serially(0, increment()), Ok(Reply::Integer(1)));
+        cluster.isolate(Some(dead));
+        assert_eq!(cluster.serially(restarted[0], increment()), Ok(Reply::Integer(2)));
+        restarted.iter().for_each(|node| cluster.restart(*node));
+        cluster.wait(2);
+        assert_eq!(cluster.serially((dead + 1) % 3, increment()), Ok(Reply::Integer(3)), "{dead} {restarted:?}");
+        assert_eq!(cluster.serially((dead + 2) % 3, Op::Get), Ok(text("3")));
+        assert_eq!([cluster.obstacles(restarted[0]), cluster.obstacles(dead)], [[0, 0], [1, 0]]);
+    }
+}
+
+#[test]
+fn a_restarted_owner_serves_although_no_view_shows_the_absent_one_as_down() {
+    let mut cluster = Cluster::new();
+    cluster.serially(0, increment()).unwrap();
+    cluster.cut = BTreeSet::from([(0, 2), (2, 0), (1, 2), (2, 1)]);
+    cluster.restart(1);
+    cluster.wait(2);
+    assert_eq!(cluster.serially(0, increment()), Ok(Reply::Integer(2)));
+}
+
+#[test]
+fn a_restarted_owner_supplies_a_write_that_only_its_vote_holds() {
+    let mut cluster = Cluster { delay_us: 20_000, ..Cluster::of(&["a", "b", "c"], 1) };
+    cluster.serially(0, Op::Get).unwrap();
+    cluster.cut = BTreeSet::from([(0, 2)]);
+    let request = cluster.request("k", increment(), Consistency::default());
+    let ticket = cluster.submit(0, request, serial());
+    while cluster.nodes[1].1.undecided_writes(Partition(0)) == 0 {
+        cluster.tick(1);
+    }
+    cluster.cut.insert((0, 1));
+    assert_eq!(cluster.answer(ticket).0.result, Ok(Reply::Integer(1)));
+    cluster.restart(1);
+    cluster.isolate(Some(0));
+    assert_eq!(cluster.serially(2, increment()), Ok(Reply::Integer(2)));
+}
+
+#[test]
+fn an_old_disk_copies_the_vote_of_an_owner_that_answers_late() {
+    let mut cluster = Cluster::new();
+    cluster.serially(0, increment()).unwrap();
+    let old = cluster.copy_disk(1);
+    cluster.cut = BTreeSet::from([(0, 2), (2, 0)]);
+    assert_eq!(cluster.serially(0, increment()), Ok(Reply::Integer(2)));
+    cluster.cut.extend([(0, 1), (1, 0)]);
+    cluster.nodes[1].2 = old;
+    cluster.restart(1);
+    let request = cluster.request("k", Op::Get, Consistency::default());
+    let (early, _) = cluster.call(2, Request { timeout_us: 1_000_000, ..request }, serial());
+    assert!(early.result.is_err(), "{early:?}");
+    cluster.cut.remove(&(0, 1));
+    cluster.cut.remove(&(1, 0));
+    cluster.wait(3);
+    cluster.isolate(Some(0));
+    assert_eq!(cluster.serially(2, Op::Get), Ok(text("2")));
+}
+
+#[test]
+fn an_old_disk_that_another_owner_exposes_waits_for_all_owners() {
+    let mut cluster = Cluster::new();
+    let old = cluster.copy_disk(0);
+    cluster.serially(0, increment()).unwrap();
+    cluster.cut = BTreeSet::from([(0, 1), (1, 0), (2, 1)]);
+    assert_eq!(cluster.serially(0, increment()), Ok(Reply::Integer(2)));
+    cluster.isolate(Some(2));
+    cluster.cut.clear();
+    cluster.nodes[0].2 = old;
+    for _ in 0..2 {
+        cluster.restart(0);
+        cluster.wait(3);
+        assert!(cluster.serially(1, Op::Get).is_err());
+        assert_eq!(cluster.obstacles(0), [1, 1]);
+    }
+    cluster.isolate(None);
+    assert_eq!(cluster.serially(0, increment()), Ok(Reply::Integer(3)));
+    assert_eq!(cluster.obstacles(0), [0, 0]);
+}
+
+#[test]
+fn a_restored_backup_waits_for_all_owners() {
+    let mut cluster = Cluster::new();
+    cluster.serially(0, increment()).unwrap();
+    let checkpoints = [cluster.copy_disk(0), cluster.copy_disk(1)];
+    cluster.serially(0, increment()).unwrap();
+    cluster.isolate(Some(2));
+    for (node, store) in checkpoints.into_iter().enumerate() {
+        store.commit(&restore_batch(&store, Record::first((*cluster.view.layout).clone())).unwrap(), true).unwrap();
+        cluster.nodes[node].2 = store;
+        cluster.restart(node);
+    }
+    cluster.wait(3);
+    assert!(cluster.serially(0, increment()).is_err());
+    cluster.isolate(None);
+    assert_eq!(cluster.serially(0, increment()), Ok(Reply::Integer(3)));
+}

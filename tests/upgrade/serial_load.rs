@@ -1,0 +1,130 @@
+//! A checked load of serial commands and lists, from one Redis client on each node.
+//!
+//! In each round a client draws a number from a serial counter, and pushes it to a serial list and to a plain one. It
+//! sends each write with an operation ID until a node answers, and then once more to the next node, which may run the
+//! other release. That node must repeat the first reply. Every write thus takes effect exactly once.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use tokio::task::JoinHandle;
+
+use crate::cluster::{Cluster, NAMES, WAIT_MAX, until};
+use crate::resp::Resp;
+
+/// The prefix of the keys that need a serial policy.
+pub const PREFIX: &str = "serial:";
+const COUNTER: &str = "serial:counter";
+const SERIAL_LIST: &str = "serial:jobs";
+/// The prefix of each client's own plain list.
+const PLAIN_LIST: &str = "jobs:";
+/// The error codes of a write that a fault has stopped.
+const FAILURES: [&str; 6] = ["NOREPLICAS", "TIMEOUT", "DISCONNECTED", "OVERLOADED", "STOPPING", "OUTOFSERVICE"];
+
+struct Writer {
+    /// The index of the node that gets each write first.
+    home: usize,
+    addresses: [String; NAMES.len()],
+}
+
+impl Writer {
+    /// Returns the numbers that the client has drawn.
+    async fn run(self, rounds: Arc<AtomicU64>, stop: Arc<AtomicBool>) -> Vec<u64> {
+        let mut numbers = Vec::new();
+        while !stop.load(Ordering::Relaxed) {
+            let number = self.write(&format!("INCR {COUNTER}")).await;
+            numbers.push(number);
+            self.write(&format!("RPUSH {SERIAL_LIST} {number}")).await;
+            self.write(&format!("RPUSH {PLAIN_LIST}{} {number}", self.home)).await;
+            rounds.fetch_add(1, Ordering::Relaxed);
+            // Leave CPU time for the nodes' background work.
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+        numbers
+    }
+
+    /// Sends a write until two nodes have answered it, and returns its reply.
+    async fn write(&self, command: &str) -> u64 {
+        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
+        let id = uuid::Builder::from_unix_timestamp_millis(now_ms, &rand::random()).into_uuid();
+        let line = format!("TW.WITH OWNERS yes TIMEOUT 10000 -- TW.ID {id} -- {command}");
+        let (at, first) = self.send(&line, self.home).await;
+        let (_, second) = self.send(&line, at + 1).await;
+        assert_eq!(first, second, "the replies to `{line}`");
+        first
+    }
+
+    /// Tries the nodes in turn, starting at the index `first`. Returns the index of the one that answered, and its reply.
+    async fn send(&self, line: &str, first: usize) -> (usize, u64) {
+        let (began, mut at) = (Instant::now(), first % NAMES.len());
+        loop {
+            if let Ok(mut resp) = Resp::connect(&self.addresses[at]).await
+                && let Ok(reply) = resp.try_call(line).await
+                && !FAILURES.contains(&&reply[..])
+            {
+                return (at, reply.parse().unwrap_or_else(|_| panic!("`{line}` at {}: {reply}", NAMES[at])));
+            }
+            assert!(began.elapsed() < WAIT_MAX, "no node answers `{line}`");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            at = (at + 1) % NAMES.len();
+        }
+    }
+}
+
+/// The running load.
+pub struct SerialLoad {
+    /// For each client, the number of rounds that it has finished, and its task.
+    writers: Vec<(Arc<AtomicU64>, JoinHandle<Vec<u64>>)>,
+    stop: Arc<AtomicBool>,
+}
+
+impl SerialLoad {
+    pub fn start(cluster: &Cluster) -> Self {
+        let stop = Arc::new(AtomicBool::new(false));
+        let start = |home| {
+            let writer = Writer { home, addresses: NAMES.map(|name| cluster.address(name)) };
+            let rounds = Arc::<AtomicU64>::default();
+            (rounds.clone(), tokio::spawn(writer.run(rounds, stop.clone())))
+        };
+        Self { writers: (0..NAMES.len()).map(start).collect(), stop }
+    }
+
+    /// Waits until each client has begun and finished another round.
+    pub async fn until_served(&self) {
+        let goals: Vec<u64> = self.writers.iter().map(|(rounds, _)| rounds.load(Ordering::Relaxed) + 2).collect();
+        for ((rounds, task), goal) in self.writers.iter().zip(goals) {
+            let is_served = async || (task.is_finished() || rounds.load(Ordering::Relaxed) >= goal).then_some(());
+            until("a serial client is served", is_served).await;
+            assert!(!task.is_finished(), "a serial client has panicked");
+        }
+    }
+
+    /// Stops the load, and checks that each number was drawn once, and is once in each list, in its client's order.
+    pub async fn stop_and_check(self, cluster: &Cluster) {
+        self.stop.store(true, Ordering::Relaxed);
+        let mut drawn = Vec::new();
+        for (_, task) in self.writers {
+            drawn.push(task.await.expect("the client has not panicked"));
+        }
+        let count = drawn.concat().len();
+        println!("the serial clients drew {count} numbers");
+        assert_eq!(BTreeSet::from_iter(drawn.concat()), (1..=count as u64).collect(), "the drawn numbers");
+        let mut resp = cluster.resp("n1").await;
+        resp.expect(&[("TW.CONSISTENCY READ all OWNERS yes TIMEOUT 10000", "OK")]).await;
+        resp.expect(&[(&format!("GET {COUNTER}"), &count.to_string())]).await;
+        let mut read = async |key: &str| -> Vec<u64> {
+            let elements = resp.call(&format!("LRANGE {key} 0 -1")).await;
+            elements.split(' ').map(|element| element.parse().expect(element)).collect()
+        };
+        let shared = read(SERIAL_LIST).await;
+        assert_eq!(shared.len(), count, "the length of {SERIAL_LIST}");
+        for (home, numbers) in drawn.into_iter().enumerate() {
+            assert!(numbers.is_sorted(), "the counter went back: {numbers:?}");
+            let own: Vec<u64> = shared.iter().copied().filter(|number| numbers.contains(number)).collect();
+            assert_eq!(own, numbers, "the elements of client {home} in {SERIAL_LIST}");
+            assert_eq!(read(&format!("{PLAIN_LIST}{home}")).await, numbers, "the plain list of client {home}");
+        }
+    }
+}
