@@ -213,6 +213,10 @@ async fn commands_that_return_no_value_need_either_right_to_the_key() {
         ("WATCH in:v", "+OK"),
     ] {
         assert_eq!(producer.line(line).await, expected, "{line}");
+        if !line.starts_with("WATCH") {
+            let serial = format!("TW.WITH SERIAL yes -- {}", line.replace(" in:v in:z", " in:l"));
+            assert_eq!(producer.line(&serial).await, expected, "{serial}");
+        }
         assert_refused(&mut producer, &line.replace("in:", "other:")).await;
         assert_refused(&mut writer, line).await;
     }

@@ -127,6 +127,8 @@ fn exec_runs_only_if_no_watched_key_has_changed() {
         assert_eq!(resp.transaction(&["SET {w}out 1"]), if ran { "[+OK]" } else { "(nil)" }, "{changes:?}, {then}");
     }
     other.check(&[("WATCH {w}k {v}k", "-CROSSSLOT"), ("WATCH {w}k", "+OK")]);
+    assert_starts(&other.transaction(&["SET {w}k 1"]), "-EXECABORT");
+    other.check(&[("WATCH {w}k", "+OK")]);
     assert_starts(&other.transaction(&["SET {v}k 1"]), "-CROSSSLOT");
     other.check(&[("WATCH {w}k", "+OK"), ("DEL {w}k", ":1"), ("MULTI", "+OK"), ("DISCARD", "+OK")]);
     assert_eq!(other.transaction(&["GET {v}k"]), "[(nil)]");
@@ -209,10 +211,11 @@ fn a_policy_makes_unmodified_clients_serial() {
     until("the user exists", || resp.line("AUTH ada secret") == "+OK");
     assert_starts(&resp.ask(&["EVAL", "return 1", "2", "safe:{s}a", "safe:{s}hidden"]), "-NOPERM");
     assert_starts(&resp.ask(&["EVAL", "redis.call('DEL', KEYS[2])", "2", "safe:{s}a", "safe:{s}b"]), "-NOPERM");
-    for refused in ["WATCH safe:{s}a safe:{s}c", "SET safe:{s}c 1 IFEQ guess", "MSETNX safe:{s}a 1 safe:{s}b 1"] {
+    for refused in ["WATCH safe:{s}a safe:{s}hidden", "SET safe:{s}c 1 IFEQ guess", "MSETNX safe:{s}a 1 safe:{s}b 1"] {
         resp.check(&[(refused, "-NOPERM")]);
     }
-    resp.check(&[("MGET safe:{s}a safe:{s}b", "[1, 2]")]);
+    resp.check(&[("MGET safe:{s}a safe:{s}b", "[1, 2]"), ("UNWATCH", "+OK"), ("WATCH safe:{s}c", "+OK")]);
+    assert_eq!(resp.transaction(&["SET safe:{s}c abc", "STRLEN safe:{s}c"]), "[+OK, :3]");
 }
 
 #[test]

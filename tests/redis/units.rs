@@ -231,6 +231,7 @@ fn units_need_the_finalized_cluster_version() {
     ] {
         assert!(reply.starts_with("-ERR") && reply.contains("tidewater upgrade finalize"), "{reply}");
     }
+    assert_starts(&resp.transaction(&["INCR l"]), "-EXECABORT");
     assert_eq!(resp.transaction(&["GET k", "INCR l"]), "[(nil), :1]");
 }
 

@@ -153,7 +153,9 @@ async fn submit<B: Backend>(
     number: u64,
     budget: &Budget,
 ) -> Response {
-    if let Some(response) = refusal(&key, &op, terms, budget) {
+    // A first read was checked with its command, whose rights may differ from the request's: `STRLEN` sends a `GET`.
+    let is_checked = number == 0 && op.is_read();
+    if !is_checked && let Some(response) = refusal(&key, &op, terms, budget) {
         return response;
     }
     let takes = matches!(op, Op::SetPick { remove: true, .. });

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use crate::data::consistency::Consistency;
 
+/// The version of Redis whose commands the server follows.
+pub(super) const REDIS_VERSION: &str = "7.2.4";
+
 /// Settings of the RESP server.
 #[derive(Clone, Debug)]
 pub struct RespOptions {

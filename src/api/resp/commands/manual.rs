@@ -69,7 +69,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("select copy move", "Any number out of range gets the same error."),
     ("randomkey", "Not uniform."),
     ("object", "Only `ENCODING` and `REFCOUNT`, with one fixed answer per type."),
-    ("select", "[Databases 1 to 15](redis-compatibility.md#databases) need cluster version 6."),
+    ("select", "A cluster has [16 databases](redis-compatibility.md#databases)."),
     (
         "flushdb flushall",
         "Needs `resp.allow_flush`. [Deletes key by key](redis-compatibility.md#databases), also with `ASYNC`.",

@@ -16,7 +16,7 @@ use crate::api::resp::glob::Matcher;
 use crate::data::acl::DEFAULT_USER;
 
 /// The Redis version reported to clients, which use it to detect features.
-pub const REDIS_VERSION: &str = "7.2.4";
+pub const REDIS_VERSION: &str = crate::api::resp::options::REDIS_VERSION;
 
 pub(super) const TASKS: &[task::Entry] = &[(&["wait"], wait_task)];
 

@@ -1,4 +1,5 @@
-//! Pins the messages and stored forms of serial commands, forwarded scripts and lists, as commit 6b03212 encodes them.
+//! Pins the messages and stored forms of serial commands, forwarded scripts and lists, as commit 6b03212 encodes them, and
+//! the messages that cluster version 8 adds.
 //!
 //! The numbers and texts within a sample differ, so that swapped fields change the bytes.
 
@@ -9,10 +10,11 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::data::clock::Hlc;
+use crate::data::clock::{Hlc, Stamp};
 use crate::data::consistency::{Consistency, Receipt};
 use crate::data::context::Context;
-use crate::data::id::{Dot, Incarnation, Namespace, NodeId, Partition};
+use crate::data::failure::{Applied, Code};
+use crate::data::id::{Dot, Incarnation, Namespace, NodeId, OpId, Partition};
 use crate::data::list::{End, ListOp};
 use crate::data::mutation::{Delta, Mutation};
 use crate::data::op::{Key, Op, Reply, Request, Response, ScanRequest};
@@ -22,7 +24,7 @@ use crate::data::token::{KeyGroup, SessionToken};
 use crate::node::replies::StoredReply;
 use crate::wire::carriers::stretch::{Change, Outline, Stretch};
 use crate::wire::codec;
-use crate::wire::levels::{Bounds, LevelBody, Probe, ProbeReply};
+use crate::wire::levels::{Bounds, LevelBody, Probe, ProbeReply, RecentReply};
 use crate::wire::message::Body;
 use crate::wire::proxy::{Delegation, ProxyMessage, ScriptCall, ScriptMessage, ScriptOutcome};
 use crate::wire::serial::{
@@ -31,6 +33,7 @@ use crate::wire::serial::{
 use crate::wire::unit::Claim;
 
 const GOLDEN: &str = include_str!("../../../../tests/compat/version-7/commands.txt");
+const GOLDEN_8: &str = include_str!("../../../../tests/compat/version-8/commands.txt");
 const DOT: Dot = Dot { incarnation: Incarnation(21), counter: 22 };
 const BALLOT: Ballot = Ballot { number: 23, node: NodeId(24), nonce: 25 };
 const ROUND: Round = Round { ballot: BALLOT, number: 26 };
@@ -71,6 +74,17 @@ fn vote() -> Vote {
     Vote { promised: Some(Ballot { number: 44, ..BALLOT }), accepted: Some(proposal()) }
 }
 
+fn script_outcome() -> Box<ScriptOutcome> {
+    Box::new(ScriptOutcome {
+        reply: "r".into(),
+        receipt: Some((Receipt::default(), 2)),
+        mutation: true,
+        position: Some(3),
+        age_ms: Some(4),
+        session: session(),
+    })
+}
+
 fn scripts() -> Vec<ProxyMessage> {
     let call = ScriptCall {
         source: Some("s".into()),
@@ -86,14 +100,6 @@ fn scripts() -> Vec<ProxyMessage> {
         max_age_ms: Some(5),
         session: session(),
     };
-    let outcome = ScriptOutcome {
-        reply: "r".into(),
-        receipt: Some((Receipt::default(), 2)),
-        mutation: true,
-        position: Some(3),
-        age_ms: Some(4),
-        session: session(),
-    };
     let messages = [
         ScriptMessage::Offer([1; 20]),
         ScriptMessage::Accepted { has_source: true },
@@ -102,7 +108,7 @@ fn scripts() -> Vec<ProxyMessage> {
         ScriptMessage::Waiting { has_client_left: true },
         ScriptMessage::Running,
         ScriptMessage::Part("p".into()),
-        ScriptMessage::Done(Box::new(outcome)),
+        ScriptMessage::Done(script_outcome()),
         ScriptMessage::Abandon,
     ];
     messages.map(ProxyMessage::Script).into()
@@ -212,6 +218,30 @@ fn serial_commands_scripts_and_lists_keep_their_encodings() {
     let _ = writeln!(actual, "stored-vote {:x}", codec::encode(&vote()));
     let _ = writeln!(actual, "session-token {}", session().unwrap());
     assert!(actual == GOLDEN, "an encoding has changed; this build writes:\n{actual}");
+}
+
+#[test]
+fn the_messages_of_version_8_keep_their_encodings() {
+    let mut actual = String::new();
+    let failures = [
+        (Code::Script, Applied::No),
+        (Code::NoReplicas, Applied::InPart),
+        (Code::Timeout, Applied::Unknown),
+        (Code::Behind, Applied::No),
+    ];
+    let failed = |(code, applied)| ProxyMessage::Script(ScriptMessage::Failed(script_outcome(), code, applied));
+    pin(&mut actual, "script", failures.map(failed).into());
+    let command = Forwarded { ticket: 7, task: Task::Settle, timeout_us: 8, expires_ms: 9, path: vec![NodeId(10)] };
+    pin(&mut actual, "serial", vec![SerialBody::DatedForward { command, sender_ms: 11 }]);
+    let (op_id, copy) =
+        (OpId::new(12, [13; 10]), (Stamp { hlc: Hlc(14), incarnation: Incarnation(15) }, Bytes::from("r")));
+    let replies = [
+        RecentReply::Keep { op_id, copy: copy.clone() },
+        RecentReply::Ask { ticket: 7, op_id },
+        RecentReply::Found { ticket: 7, copy: Some(copy) },
+    ];
+    pin(&mut actual, "level", replies.map(LevelBody::RecentReply).into());
+    assert!(actual == GOLDEN_8, "an encoding has changed; this build writes:\n{actual}");
 }
 
 /// A stored reply expires within a day, so no sample store can show that a node still reads it.

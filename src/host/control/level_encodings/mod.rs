@@ -15,7 +15,7 @@ use crate::wire::levels::{LevelBody, LevelMessage};
 use crate::wire::peer_frame::PeerFrame;
 use crate::wire::serial::SerialBody;
 
-const GOLDEN: &str = include_str!("../../../tests/compat/version-7/levels.txt");
+const GOLDEN: &str = include_str!("../../../../tests/compat/version-7/levels.txt");
 
 #[test]
 fn policies_terms_and_proofs_keep_their_encodings() {
