@@ -101,18 +101,18 @@ pub(crate) struct ReplyRow {
 impl ReplyRow {
     /// Returns the row for `request`, unless that has no operation ID. `if_equal` is the argument of `SET ... IFEQ`.
     pub fn of(request: &Request, if_equal: Option<&Bytes>, view: &View) -> Option<Self> {
-        let Request { key, op, op_id, .. } = request;
-        let name = |slot: u16, suffix: &[u8]| {
-            let tag = format!("{{{}}}", SLOT_TAGS[usize::from(slot)]);
-            Some(Key { namespace: REPLIES, bytes: [tag.as_bytes(), &op_id.as_ref()?.0, suffix].concat().into() })
-        };
         if view.version() < OUTCOMES_VERSION {
-            return Some(Self { key: name(slot(&key.bytes), &key_hash(key).to_be_bytes())?, fingerprint: None });
+            return Self::of_version_7(request);
         }
         // Replicas recognize an ID anywhere in its partition, so a write to any key there must find this row.
-        let first_slot = *slots_of(view.partition_of(&key.bytes), view.layout.partitions).start();
-        let fingerprint = Some(hash64(&codec::encode(&(key, common_to_attempts(op), if_equal))));
-        Some(Self { key: name(first_slot, &[])?, fingerprint })
+        let first_slot = *slots_of(view.partition_of(&request.key.bytes), view.layout.partitions).start();
+        let fingerprint = Some(hash64(&codec::encode(&(&request.key, common_to_attempts(&request.op), if_equal))));
+        Some(Self { key: row_key(first_slot, request.op_id?, &[]), fingerprint })
+    }
+
+    /// Returns the row that an attempt before `upgrade finalize` has used.
+    pub fn of_version_7(Request { key, op_id, .. }: &Request) -> Option<Self> {
+        Some(Self { key: row_key(slot(&key.bytes), (*op_id)?, &key_hash(key).to_be_bytes()), fingerprint: None })
     }
 
     /// Returns the write that stores `reply` for as long as `request` may be retried.
@@ -144,6 +144,11 @@ impl ReplyRow {
         let Ok(Reply::Value(Some(value))) = result else { return None };
         StoredReply::decode(value, self.fingerprint)
     }
+}
+
+fn row_key(slot: u16, op_id: OpId, suffix: &[u8]) -> Key {
+    let tag = format!("{{{}}}", SLOT_TAGS[usize::from(slot)]);
+    Key { namespace: REPLIES, bytes: [tag.as_bytes(), &op_id.0, suffix].concat().into() }
 }
 
 /// Returns the time at which the stored reply to `request` expires.

@@ -117,16 +117,10 @@ fn an_operation_id_covers_one_command() {
             (&with(&id, "SET {id}a ada NX EX 900"), "+OK"),
             ("MGET {id}a {id}b", "[ada, (nil)]"),
         ]);
-        // The retry of a command that computes its writes is recognized although its sources have changed.
-        let id = op_id();
-        resp.check(&[
-            ("SADD {id}s a", ":1"),
-            (&with(&id, "SUNIONSTORE {id}union {id}s {id}t"), ":1"),
-            ("SADD {id}t b", ":1"),
-        ]);
-        assert_starts(&resp.line(&with(&id, "SUNIONSTORE {id}union {id}s {id}t")), ":");
-        resp.check(&[("SMEMBERS {id}union", "[a]"), (&with(&id, "SDIFFSTORE {id}union {id}t {id}s"), ":1")]);
-        resp.check(&[("SMEMBERS {id}union", "[b]")]);
+        // A retry must not report a result that it has computed from other sources, and has not stored.
+        let store = with(&op_id(), "SUNIONSTORE {id}union {id}s {id}t");
+        resp.check(&[("SADD {id}s a", ":1"), (&store, ":1"), (&store, ":1"), ("SADD {id}t b", ":1")]);
+        resp.check(&[(&store, "-ERR this operation ID was used"), ("SMEMBERS {id}union", "[a]")]);
     }
 }
 

@@ -9,7 +9,6 @@ use crate::api::resp::client_state::Session;
 use crate::api::resp::commands::{self, Command, strings, tidewater, transactions};
 use crate::api::resp::context::{Call, Server};
 use crate::api::resp::error::{self, Refusal};
-use crate::api::resp::execute::scope_op_id;
 use crate::api::resp::flags::{BLOCKING, MOVABLE, READ, SERIAL_ONLY, WRITE};
 use crate::api::resp::guarantees::{Guarantees, Overrides};
 use crate::api::resp::namespace;
@@ -20,7 +19,6 @@ use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::task::Task;
 use crate::data::consistency::Consistency;
 use crate::data::op::RequestError;
-use crate::ring::record::OUTCOMES_VERSION;
 
 const IF_EQUAL_NEEDS_SERIAL: &str = "ERR IFEQ needs TW.WITH SERIAL yes or a serial policy for the key, because two \
     nodes could otherwise both find the value equal";
@@ -207,7 +205,7 @@ fn plan(
     server: &Server,
     facts: &dyn NodeInfo,
 ) -> Result<Prepared, ErrorReply> {
-    let Resolved { command, place, ref arguments, offset, mut terms, oversize, .. } = *resolved;
+    let Resolved { command, place, ref arguments, offset, terms, oversize, .. } = *resolved;
     session.client.command.store(place, Ordering::Relaxed);
     let restricted = access::check_command(command, &arguments[offset..], session, server)?;
     if session.in_transaction && !command.has(commands::ENDS_MULTI) {
@@ -225,9 +223,6 @@ fn plan(
     access::audit(command, arguments, &session.client);
     plan.check(server.options.key_size_max, server.options.value_size_max)?;
     let namespace = session.client.namespace();
-    if is_named && server.node().is_some_and(|node| node.view().version() >= OUTCOMES_VERSION) {
-        scope_op_id(&mut terms, &plan, &(namespace, command.name, &arguments[1..]));
-    }
     Ok(Prepared { plan: namespace::apply(command.name, plan, namespace), terms })
 }
 

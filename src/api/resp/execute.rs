@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use serde::Serialize;
 
 use crate::api::backend::Backend;
 use crate::api::resp::budget::{self, Budget};
@@ -12,11 +11,11 @@ use crate::api::resp::outcome::{self, ErrorReply, Outcome};
 use crate::api::resp::plan::{Many, Part, Plan, RequestOptions};
 use crate::api::resp::{key_scan, paged_read};
 use crate::data::consistency::Receipt;
-use crate::data::failure::{Failure, Invalid};
+use crate::data::failure::{Applied, Code, Failure, Invalid};
 use crate::data::id::{OpId, hash64, mix64};
 use crate::data::op::{self, Key, Op, Reply, Request, RequestError, Response};
 use crate::host::submit;
-use crate::wire::{codec, unit};
+use crate::wire::unit;
 
 /// Maximum number of concurrent requests of one command.
 pub(super) const PARTS_AT_ONCE: usize = 256;
@@ -44,12 +43,10 @@ pub(super) async fn run<B: Backend>(backend: B, mut plan: Plan, terms: RequestOp
     let mut receipt: Option<(Receipt, usize)> = None;
     let (mut mutation, mut has_changed, mut number) = (false, false, 0);
     let is_computed = terms.op_id.is_some() && computes_writes(&plan);
-    let result_of = |response: Response| match response.result {
-        // An earlier attempt has made this step, from other data (see `scope_op_id`).
-        Err(error) if is_computed && Failure::of(&error) == Failure::Invalid(Invalid::IdReused) => {
-            Ok(Reply::Integer(0))
-        }
-        result => result,
+    // The owners refuse an ID that another write has used, and a retry computes another write if its sources have changed.
+    let is_outdated = |response: &Response| {
+        is_computed
+            && response.result.as_ref().is_err_and(|error| Failure::of(error) == Failure::Invalid(Invalid::IdReused))
     };
     let answer = loop {
         plan = match plan {
@@ -58,7 +55,10 @@ pub(super) async fn run<B: Backend>(backend: B, mut plan: Plan, terms: RequestOp
                 mutation |= !op.is_read();
                 let mut response = submit(&backend, (key, op), &terms, number, &budget).await;
                 keep_weaker(&mut receipt, std::mem::take(&mut response.receipt));
-                break shape.answer(with_command_outcome(result_of(response), has_changed));
+                if is_outdated(&response) {
+                    break Err(outdated_retry());
+                }
+                break shape.answer(with_command_outcome(response.result, has_changed));
             }
             Plan::Many(many) => {
                 let Many { parts, join, .. } = *many;
@@ -69,10 +69,14 @@ pub(super) async fn run<B: Backend>(backend: B, mut plan: Plan, terms: RequestOp
                 number += parts.len().max(1) as u64;
                 let mut results: Vec<Option<Part>> = Vec::new();
                 results.resize_with(parts.len(), || None);
-                for (at, mut response) in submit_all(&backend, parts, &terms, first, &budget).await {
+                let responses = submit_all(&backend, parts, &terms, first, &budget).await;
+                if responses.iter().any(|(_, response)| is_outdated(response)) {
+                    break Err(outdated_retry());
+                }
+                for (at, mut response) in responses {
                     has_changed |= mutates[at] && may_have_changed(&response);
                     keep_weaker(&mut receipt, std::mem::take(&mut response.receipt));
-                    results[at] = Some(result_of(response));
+                    results[at] = Some(response.result);
                 }
                 if budget.is_spent() {
                     break budget.memory_error().map_or_else(|| Ok(budget::too_large()), |error| Err(error.into()));
@@ -118,14 +122,11 @@ fn computes_writes(plan: &Plan) -> bool {
     matches!(plan, Plan::Many(many) if many.parts.iter().all(|(_, op)| op.is_read()))
 }
 
-/// Ties the client's operation ID to the text of its `command`, if that command computes its writes.
-///
-/// The owners refuse an ID that another write has used, but the retry of a `SUNIONSTORE` writes other members if a source
-/// has changed. With an ID that only this command can have, such a refusal shows an earlier attempt.
-pub(super) fn scope_op_id(terms: &mut RequestOptions, plan: &Plan, command: &impl Serialize) {
-    if computes_writes(plan) {
-        terms.op_id = terms.op_id.map(|id| derived(id, hash64(&codec::encode(command))));
-    }
+/// Returns the error for a command whose operation ID has already served for other data.
+fn outdated_retry() -> ErrorReply {
+    let text = "ERR this operation ID was used for another write, or the command's sources have changed since an attempt \
+                that may be incomplete: send the command with a new ID";
+    ErrorReply { code: Code::Command, applied: Applied::InPart, text: text.into() }
 }
 
 /// Returns true if this write changed data or may have changed it.

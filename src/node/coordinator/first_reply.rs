@@ -26,6 +26,8 @@ use crate::wire::message::{Body, Role, Rows, Scope, Ticket};
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Keeping {
     Row,
+    /// The row of a first attempt that preceded `upgrade finalize`. It is only read.
+    RowOfVersion7,
     Memory,
 }
 
@@ -211,7 +213,7 @@ impl Coordinator {
         let owners = cx.view.owners(partition).filter(|_| !running.has_one_possible_reply());
         recall.awaited.extend(owners.chain(recall.witnesses.iter()).filter(|node| *node != me && cx.view.is_up(*node)));
         match recall.keeping {
-            Keeping::Row => self.ask_for_row(cx, ticket, &running, &mut recall)?,
+            Keeping::Row | Keeping::RowOfVersion7 => self.ask_for_row(cx, ticket, &running, &mut recall)?,
             Keeping::Memory => self.ask_memories(cx, ticket, partition, op_id, &mut recall),
         }
         running.asked_us = cx.now.mono_us;
@@ -226,7 +228,11 @@ impl Coordinator {
         running: &InFlightRequest,
         recall: &mut Recall,
     ) -> Result<(), StoreError> {
-        let Some(ReplyRow { key, fingerprint }) = ReplyRow::of(&running.request, None, cx.view) else { return Ok(()) };
+        let row = match recall.keeping {
+            Keeping::RowOfVersion7 => ReplyRow::of_version_7(&running.request),
+            _ => ReplyRow::of(&running.request, None, cx.view),
+        };
+        let Some(ReplyRow { key, fingerprint }) = row else { return Ok(()) };
         recall.fingerprint = fingerprint;
         recall.found.add_hints(&cx.hints.of_key(cx.turn, running.partition, &key)?);
         if cx.view.is_owner(running.partition, cx.options.me) {
@@ -259,9 +265,14 @@ impl Coordinator {
         cx: &mut CoordinatorContext,
         ticket: Ticket,
         mut running: Box<InFlightRequest>,
-        recall: Box<Recall>,
+        mut recall: Box<Recall>,
     ) -> Result<(), StoreError> {
         if !recall.awaited.iter().any(|node| recall.found.is_missing() || recall.witnesses.contains(node)) {
+            let has_other_row = recall.fingerprint.is_some() && !running.has_one_possible_reply();
+            if has_other_row && recall.found.is_missing() {
+                recall.keeping = Keeping::RowOfVersion7;
+                return self.recall_reply(cx, running, recall);
+            }
             return self.finish_recall(cx, running, *recall);
         }
         running.stage = Stage::Recalling(recall);

@@ -414,6 +414,8 @@ impl Replica {
                 match deadline.at_ms {
                     // The watermark may have been promised while all clocks were ahead.
                     Some(at_ms) if at_ms >= floor_ms || deadline.stamp.hlc >= cut.floor => NoteAction::Later(at_ms),
+                    // A serial command has replaced the time of the expiry, so the watermark must first pass the present.
+                    Some(0) if due_ms == 0 && mark.is_none() => NoteAction::Later(now.wall_ms),
                     Some(_) if life != Generation(0) => NoteAction::Close(key, life, CloseMode::Drop),
                     // For generation 0, "never expires" is the same as having no expiry row.
                     None if life == Generation(0) => {

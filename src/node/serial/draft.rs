@@ -124,7 +124,10 @@ impl Draft {
         if let Some((row, op_id)) = row.as_ref().zip(request.op_id) {
             let mut first = row.read(&self.execute(cx, Request::new(row.key.clone(), Op::Get))?);
             if first.is_none() && cx.replica.known_op(cx.turn, self.partition, op_id)?.is_some() {
-                first = Some(StoredReply { result: Err(reply_lost()), unchanged: true, place: None });
+                if let Some(old) = ReplyRow::of_version_7(request) {
+                    first = old.read(&self.execute(cx, Request::new(old.key.clone(), Op::Get))?);
+                }
+                first.get_or_insert(StoredReply { result: Err(reply_lost()), unchanged: true, place: None });
             }
             if let Some(first) = first {
                 cx.stats.add("duplicates_total", 1);

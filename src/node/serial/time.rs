@@ -24,11 +24,11 @@ pub(super) fn serial_time_ms(cx: &SerialContext, chosen_ms: u64) -> u64 {
 
 /// Returns the time of the clock from which the expiry in `task` was computed, for a command that arrives at `wall_ms`.
 ///
-/// The Rust client computes expiries by its own clock, which dates the operation ID of its first attempt. Any other ID
-/// may be much older than the command.
+/// The Rust client computes expiries by its own clock, which also dates the operation ID, and repeats both in a retry. An
+/// ID from `TW.ID` or HTTP may be much older than the command, whose expiry the frontend computes for each attempt.
 pub(super) fn sender_time_ms(task: &Task, wall_ms: u64) -> u64 {
     match task {
-        Task::Single(call) if call.request.fresh && !call.request.op.is_read() => {
+        Task::Single(call) if !call.request.alike && !call.request.op.is_read() => {
             call.request.op_id.map_or(wall_ms, |op_id| op_id.wall_ms())
         }
         _ => wall_ms,

@@ -259,6 +259,13 @@ impl Cluster {
         self.wait(3);
     }
 
+    /// Gives every node a view with this cluster version.
+    fn set_version(&mut self, version: u16) {
+        self.view =
+            View::of_record(&Record { version, epoch: 1, ..Record::first((*self.view.layout).clone()) }).all_up();
+        self.isolate(None);
+    }
+
     /// Lets a millisecond pass, and returns a first attempt with a new operation ID.
     fn request(&mut self, key: &str, op: Op, consistency: Consistency) -> Request {
         self.tick(1);

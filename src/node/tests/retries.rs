@@ -201,3 +201,19 @@ fn an_owner_that_has_only_the_id_of_a_write_does_not_vouch_for_it() {
         assert_eq!(cluster.run(2, "k", Op::Get), super::text("v"));
     }
 }
+
+#[test]
+fn a_retry_after_the_finalization_gets_the_reply_from_before_it() {
+    for serial in [None, Some(true)] {
+        let (mut cluster, terms) = (Cluster::new(), Terms { serial, ..Terms::default() });
+        cluster.set_version(7);
+        let values = vec!["a".into(), "b".into()];
+        cluster.run(0, "k", ListOp::Push { end: End::Right, values, if_exists: false }.into_op());
+        let pop = named(&mut cluster, ListOp::Pop { end: End::Left, count: 1 }.into_op());
+        for version in [7, 8] {
+            cluster.set_version(version);
+            let popped = cluster.call(1, pop.clone(), terms.clone()).0.result;
+            assert_eq!(popped, Ok(Reply::Members(vec!["a".into()])), "version {version}, {terms:?}");
+        }
+    }
+}

@@ -53,9 +53,9 @@ fn a_lease_has_its_length_while_only_some_clocks_have_stepped_back() {
         cluster.ahead_ms = Some((fast, 1_500));
         let entry_ms = cluster.now.wall_ms + if fast == 1 { 1_500 } else { 0 };
         let request = cluster.request("k", expiry_writes(entry_ms + 1_000)[write].clone(), Consistency::default());
-        // The ID of a possible retry says nothing about the time of its TTL.
+        // An ID from `TW.ID` says nothing about the time of its TTL.
         let op_id = Some(OpId::new(if is_fresh { entry_ms } else { entry_ms - 30_000 }, [1; 10]));
-        let request = Request { op_id, fresh: is_fresh, ..request };
+        let request = Request { op_id, fresh: is_fresh, alike: !is_fresh, ..request };
         cluster.call(1, request.clone(), serial()).0.result.unwrap();
         cluster.assert_lease_lasts_a_second(1, &format!("{request:?} with node {fast} ahead"));
     }
@@ -63,6 +63,10 @@ fn a_lease_has_its_length_while_only_some_clocks_have_stepped_back() {
 
 #[test]
 fn a_lease_has_its_length_if_only_the_clock_of_a_rust_client_has_stepped_back() {
+    [true, false].into_iter().for_each(lock_with_a_slow_clock);
+}
+
+fn lock_with_a_slow_clock(fresh: bool) {
     let mut cluster = Cluster::new();
     let client_ms = cluster.now.wall_ms - 4_500;
     let lock = Op::Set {
@@ -72,7 +76,11 @@ fn a_lease_has_its_length_if_only_the_clock_of_a_rust_client_has_stepped_back() 
         old: false,
     };
     let request = cluster.request("k", lock, Consistency::default());
-    cluster.call(0, Request { op_id: Some(OpId::new(client_ms, [1; 10])), ..request }, serial()).0.result.unwrap();
+    cluster
+        .call(0, Request { op_id: Some(OpId::new(client_ms, [1; 10])), fresh, ..request }, serial())
+        .0
+        .result
+        .unwrap();
     cluster.assert_lease_lasts_a_second(0, "a client's lock");
 }
 

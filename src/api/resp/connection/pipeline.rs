@@ -132,9 +132,10 @@ impl Pipeline {
     /// Records a command's result.
     #[inline]
     pub fn record_result(&mut self, role: Role, answer: &Answer) {
-        self.running_writes -= usize::from(role == Role::RunningWrite);
-        let is_write = matches!(role, Role::Write | Role::RunningWrite);
-        if is_write && !answer.as_ref().is_err_and(|error| error.applied == Applied::No) {
+        // A write that never started has no effect, like the null of an `EXEC` after a failed `WATCH`.
+        let has_run = role == Role::RunningWrite;
+        self.running_writes -= usize::from(has_run);
+        if has_run && !answer.as_ref().is_err_and(|error| error.applied == Applied::No) {
             (self.has_written, self.stop) = (true, None);
         }
     }
@@ -183,4 +184,19 @@ impl Pipeline {
 /// Returns `error` with a first word on which no library resends. The word still tells the client that it may try again.
 pub(super) fn without_invitation(error: ErrorReply) -> ErrorReply {
     if error.code == Code::NoReplicas { error.prefixed("TIMEOUT") } else { error }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::resp::frame::Frame;
+
+    #[test]
+    fn an_exec_that_runs_nothing_does_not_let_later_writes_run() {
+        let mut pipeline = Pipeline::default();
+        pipeline.record_invitation(0, &ErrorReply::new(Code::NoReplicas, "NOREPLICAS"), 0);
+        pipeline.record_queued(1, Role::Write, None);
+        pipeline.record_result(Role::Write, &Ok(Frame::NullArray));
+        assert!(pipeline.refusal(2, Role::Write).is_some());
+    }
 }
