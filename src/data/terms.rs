@@ -23,6 +23,34 @@ pub(crate) struct Terms {
     pub step: Option<UnitStep>,
 }
 
+impl Terms {
+    /// Returns the terms for a request that carries them only if they ask for something.
+    #[inline]
+    pub fn unless_default(self) -> Option<Box<Self>> {
+        (self != Self::default()).then(|| Box::new(self))
+    }
+
+    /// Returns true if the terms limit how stale the data may be.
+    pub fn is_bounded(&self) -> bool {
+        self.session.is_some() || self.max_age_ms.is_some()
+    }
+
+    pub fn action(&self) -> Option<&UnitAction> {
+        self.step.as_ref().map(|step| &step.action)
+    }
+
+    /// Returns true for a step of an open serial unit. The unit blocks its partition, so the step must not wait behind
+    /// the requests that wait for the unit.
+    pub fn continues_unit(&self) -> bool {
+        self.action().is_some_and(|action| !matches!(action, UnitAction::Begin(_)))
+    }
+
+    /// Returns whether the request is serial, or `None` if the key's policy decides.
+    pub fn is_serial(&self) -> Option<bool> {
+        self.action().map(|_| true).or(self.serial)
+    }
+}
+
 /// One step of a serial transaction or script (a unit). The keys of all its requests must share a slot.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct UnitStep {

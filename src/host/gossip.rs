@@ -13,11 +13,12 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::data::id::NodeId;
 use crate::host::clock;
 use crate::host::handle::Handle;
-use crate::host::inbox::LaneInput;
+use crate::host::inbox::Arrival;
 use crate::host::peers::{PeerMember, Peers};
 use crate::host::shared::LaneShared;
 use crate::host::stall_detector::HEARTBEAT_US;
 use crate::node::clock_sync::{self, Clocks};
+use crate::node::event::News;
 use crate::node::membership::{Membership, MembershipEvent};
 use crate::ring::view::View;
 
@@ -140,12 +141,12 @@ pub async fn run(
             Ok(Some(GossipInput::LinkUp(node))) => {
                 membership.link_up(now_us, node);
                 publish_link(&handle, node, true);
-                handle.tell_lanes(|| LaneInput::LinkUp(node));
+                handle.tell_lanes(|| Arrival::News(News::LinkUp(node)));
             }
             Ok(Some(GossipInput::LinkDown(node))) => {
                 membership.link_down(now_us, node);
                 publish_link(&handle, node, false);
-                handle.tell_lanes(|| LaneInput::LinkDown(node));
+                handle.tell_lanes(|| Arrival::News(News::LinkDown(node)));
             }
             Ok(Some(GossipInput::Leave(done))) => {
                 membership.leave(now_us);

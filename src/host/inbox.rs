@@ -8,17 +8,15 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Request, ScanRequest};
-use crate::host::clock;
-use crate::host::reply::{ReplyTo, ScanReplyTo};
+use crate::host::reply::{Requester, ScanReplyTo};
 use crate::host::request_metrics::RequestMetrics;
+use crate::node::event::News;
 use crate::node::shard::ShardStatus;
-use crate::ring::view::View;
-use crate::wire::control::HandoverMessage;
-use crate::wire::levels::LevelMessage;
-use crate::wire::message::PeerMessage;
-use crate::wire::peer_frame::ReadContext;
+use crate::wire::shard_message::Message;
 use crate::wire::status::KeyStatus;
 use crate::wire::trace::TracedTicket;
+
+pub use super::released::LaneInput;
 
 /// The most inputs that may wait for a lane. Control notifications are exempt.
 const QUEUE_MAX: usize = 64 << 10;
@@ -27,12 +25,12 @@ const QUEUE_MAX: usize = 64 << 10;
 const FILL_POLLS_MAX: usize = 4;
 const FILL_INPUTS: usize = 64;
 
-/// An input for a lane. The `bytes` fields estimate its memory use; they are 0 for small requests, which are limited
-/// only by count.
-pub enum LaneInput {
+/// An input for a lane.
+pub(super) enum Arrival {
+    /// `bytes` estimates the request's memory. It is 0 for a small request, which is limited only by count.
     Request {
         request: Request,
-        reply: ReplyTo,
+        requester: Requester,
         bytes: usize,
     },
     /// A client with requests in flight has disconnected.
@@ -40,17 +38,11 @@ pub enum LaneInput {
     Scan {
         scan: ScanRequest,
         reply: ScanReplyTo,
+        arrived_us: u64,
     },
-    Messages {
-        from: NodeId,
-        messages: Vec<PeerMessage>,
-        bytes: usize,
-    },
-    View(Arc<View>),
-    LinkUp(NodeId),
-    LinkDown(NodeId),
+    Messages(PeerMessages),
+    News(News),
     Status(oneshot::Sender<ShardStatus>),
-    Scrub,
     Explain {
         key: Key,
         reply: oneshot::Sender<KeyStatus>,
@@ -58,39 +50,25 @@ pub enum LaneInput {
     Stop,
 }
 
-impl LaneInput {
-    fn bytes(&self) -> usize {
-        match self {
-            LaneInput::Request { bytes, .. } | LaneInput::Messages { bytes, .. } => *bytes,
-            _ => 0,
-        }
-    }
-}
-
-/// Extra data from version 6 frames for a [`LaneInput::Messages`]. That variant is public, so it cannot gain fields.
-#[derive(Default)]
-pub(super) struct Attachment {
-    /// The revision of the cluster record under which the peer's shard sent the messages.
+/// Messages that one peer has produced in one epoch.
+pub(super) struct PeerMessages {
+    pub from: NodeId,
     pub epoch: u64,
-    pub handover: Option<Box<HandoverMessage>>,
-    pub levels: Option<Box<[LevelMessage]>>,
+    pub messages: Vec<Message>,
     /// The messages that belong to sampled traces.
     pub traced: Option<Arc<[TracedTicket]>>,
-    pub contexts: Vec<ReadContext>,
+    /// The estimated memory of the messages.
+    pub bytes: usize,
+    /// The monotonic time at which the messages were decoded.
+    pub arrived_us: u64,
 }
 
-/// An input in the channel.
-struct Queued {
-    input: LaneInput,
-    /// The monotonic time of arrival of peer messages and scans; 0 for other inputs. A request carries its own.
-    arrived_us: u64,
-    attachment: Attachment,
-}
-
-impl Queued {
-    fn new(input: LaneInput, attachment: Attachment) -> Self {
-        let can_expire = matches!(input, LaneInput::Messages { .. } | LaneInput::Scan { .. });
-        Self { input, arrived_us: if can_expire { clock::mono_us() } else { 0 }, attachment }
+impl Arrival {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Request { bytes, .. } | Self::Messages(PeerMessages { bytes, .. }) => *bytes,
+            _ => 0,
+        }
     }
 }
 
@@ -102,7 +80,7 @@ struct Waiting {
 }
 
 impl Waiting {
-    fn put_in(&self, input: &LaneInput) -> usize {
+    fn put_in(&self, input: &Arrival) -> usize {
         let bytes = input.bytes();
         if bytes > 0 {
             self.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -110,7 +88,7 @@ impl Waiting {
         self.inputs.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn take_out(&self, input: LaneInput) -> LaneInput {
+    fn take_out(&self, input: Arrival) -> Arrival {
         let bytes = input.bytes();
         if bytes > 0 {
             self.bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -124,16 +102,13 @@ impl Waiting {
 pub fn queue() -> (LaneSender, Inbox) {
     let (sender, inputs) = mpsc::unbounded_channel();
     let waiting = Arc::new(Waiting::default());
-    (
-        LaneSender { inputs: sender, waiting: waiting.clone(), requests: Arc::default() },
-        Inbox { inputs, waiting, last_arrived_us: 0, last_attachment: Attachment::default() },
-    )
+    (LaneSender { inputs: sender, waiting: waiting.clone(), requests: Arc::default() }, Inbox { inputs, waiting })
 }
 
 /// The sending end of a lane's inbox.
 #[derive(Clone)]
 pub struct LaneSender {
-    inputs: mpsc::UnboundedSender<Queued>,
+    inputs: mpsc::UnboundedSender<Arrival>,
     waiting: Arc<Waiting>,
     pub requests: Arc<RequestMetrics>,
 }
@@ -141,27 +116,22 @@ pub struct LaneSender {
 impl LaneSender {
     /// Queues an input, or returns it if the inbox is full or the lane has stopped.
     #[allow(clippy::result_large_err, reason = "the error returns the input to the caller")]
-    pub fn try_send(&self, input: LaneInput) -> Result<(), LaneInput> {
-        self.try_send_with(input, Attachment::default())
-    }
-
-    #[allow(clippy::result_large_err, reason = "the error returns the input to the caller")]
-    pub(super) fn try_send_with(&self, input: LaneInput, attachment: Attachment) -> Result<(), LaneInput> {
+    pub(super) fn offer(&self, input: Arrival) -> Result<(), Arrival> {
         // Count the input before sending it, or the receiver could decrement first.
         if self.waiting.put_in(&input) >= QUEUE_MAX {
             return Err(self.waiting.take_out(input));
         }
-        self.inputs.send(Queued::new(input, attachment)).map_err(|error| self.waiting.take_out(error.0.input))
+        self.inputs.send(input).map_err(|error| self.waiting.take_out(error.0))
     }
 
     /// Queues a control notification, such as a membership change, even if the inbox is full.
     ///
     /// These notifications are small and rare. They cannot pile up: once a lane has been stuck for 30 seconds, the
     /// store is marked as failed and the notifications stop.
-    pub fn tell(&self, news: LaneInput) {
+    pub(super) fn notify(&self, news: Arrival) {
         self.waiting.put_in(&news);
         // A stopped lane needs no notifications.
-        let _ = self.inputs.send(Queued::new(news, Attachment::default()));
+        let _ = self.inputs.send(news);
     }
 
     /// The approximate memory held by queued peer messages and large requests.
@@ -172,10 +142,8 @@ impl LaneSender {
 
 /// The receiving end of a lane's inbox.
 pub struct Inbox {
-    inputs: mpsc::UnboundedReceiver<Queued>,
+    inputs: mpsc::UnboundedReceiver<Arrival>,
     waiting: Arc<Waiting>,
-    last_arrived_us: u64,
-    last_attachment: Attachment,
 }
 
 impl Inbox {
@@ -196,30 +164,13 @@ impl Inbox {
         }
     }
 
-    pub async fn recv(&mut self) -> Option<LaneInput> {
-        let queued = self.inputs.recv().await?;
-        Some(self.open(queued))
+    pub(super) async fn take(&mut self) -> Option<Arrival> {
+        let input = self.inputs.recv().await?;
+        Some(self.waiting.take_out(input))
     }
 
-    pub fn try_recv(&mut self) -> Result<LaneInput, TryRecvError> {
-        let queued = self.inputs.try_recv()?;
-        Ok(self.open(queued))
-    }
-
-    fn open(&mut self, queued: Queued) -> LaneInput {
-        self.last_arrived_us = queued.arrived_us;
-        self.last_attachment = queued.attachment;
-        self.waiting.take_out(queued.input)
-    }
-
-    /// The monotonic time at which the most recently received input was queued, if it was a scan or peer messages.
-    pub(super) fn last_arrived_us(&self) -> u64 {
-        self.last_arrived_us
-    }
-
-    /// Takes the attachment of the most recently received input.
-    pub(super) fn take_attachment(&mut self) -> Attachment {
-        std::mem::take(&mut self.last_attachment)
+    pub(super) fn try_take(&mut self) -> Result<Arrival, TryRecvError> {
+        self.inputs.try_recv().map(|input| self.waiting.take_out(input))
     }
 }
 

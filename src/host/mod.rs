@@ -35,9 +35,9 @@ pub mod options;
 pub mod paged_delete;
 pub mod peers;
 pub mod quic_dispatch;
+mod released;
 pub mod reply;
 pub mod request_metrics;
-mod request_terms;
 mod scheduler;
 pub mod shared;
 pub mod stall_detector;
@@ -109,7 +109,7 @@ use disk_monitor::DiskMonitor;
 use faults::Faults;
 use gossip::{GossipInput, Timekeeper};
 use handle::Handle;
-use inbox::LaneInput;
+use inbox::Arrival;
 use incarnation::Evidence;
 use lane::Lane;
 use options::{HostSettings, NodeConfig, TlsConfig};
@@ -357,7 +357,7 @@ impl Host {
         let ended = async {
             control.stop().await;
             users.stop().await;
-            handle.tell_lanes(|| LaneInput::Stop);
+            handle.tell_lanes(|| Arrival::Stop);
             for lane in lanes {
                 drop(lane.await);
             }

@@ -38,7 +38,8 @@ pub trait StepExecutor: Sync {
 
 impl StepExecutor for Handle {
     async fn step(&self, request: Request) -> Response {
-        self.submit_step(request).await
+        // The client retries on another node after its timeout, so no step starts once that has passed.
+        self.submit_from(request, None, Default::default(), false).await.0
     }
 
     fn step_id(&self) -> OpId {

@@ -8,30 +8,28 @@ use bytes::Bytes;
 
 use crate::data::id::NodeId;
 use crate::host::access::quic as access;
+use crate::host::clock;
 use crate::host::faults;
 use crate::host::gossip::{GossipInput, GossipSender};
 use crate::host::handle::{Handle, WeakHandle};
-use crate::host::inbox::{Attachment, LaneInput, LaneSender};
+use crate::host::inbox::{Arrival, PeerMessages};
 use crate::host::peers::Inbound;
 use crate::host::reply::{ScanReplyTo, send_to_client};
-use crate::host::request_terms::RequestTerms;
 #[doc(hidden)]
 pub use crate::host::shared::TrafficCounts;
 use crate::net::link::{CloseCode, Link};
 use crate::net::tls::Role;
+use crate::node::event::News;
 use crate::wire::admin::AdminFrame;
 use crate::wire::client::{ClientMessage, ClientMessageV7, ServerMessage};
 use crate::wire::codec;
 use crate::wire::frame::Class;
-use crate::wire::levels::LevelMessage;
-use crate::wire::message::PeerMessage;
-use crate::wire::peer_frame::PeerFrame;
+use crate::wire::peer_frame::{Parcel, PeerFrame};
+use crate::wire::shard_message::Message;
 use crate::wire::trace::TracedTicket;
 
 /// The approximate memory a decoded message needs beyond its encoded size.
 const MESSAGE_BYTES: usize = 512;
-
-type Traced = Option<Arc<[TracedTicket]>>;
 
 /// Routes a node's incoming QUIC traffic. Frames that arrive before the node is ready or after it has stopped are
 /// dropped.
@@ -70,38 +68,38 @@ impl QuicDispatcher {
         drop(self.gossip.try_send(input));
     }
 
-    /// Queues a peer's messages for a lane, or drops them if its inbox is full.
-    fn deliver(&self, handle: &Handle, lane: &LaneSender, from: NodeId, parcel: Parcel, attachment: Attachment) {
-        let Parcel { messages, bytes } = parcel;
-        let levels = attachment.levels.as_ref().map_or(0, |levels| levels.len());
-        let count = (messages.len() + levels) as u64 + u64::from(attachment.handover.is_some());
-        if count > 0
-            && !(handle.has_room(lane, bytes)
-                && lane.try_send_with(LaneInput::Messages { from, messages, bytes }, attachment).is_ok())
-        {
-            // Anti-entropy repairs dropped writes, and the senders' requests time out.
-            self.traffic.dropped.fetch_add(count, Ordering::Relaxed);
+    /// Moves the sorted messages to their lanes' inboxes, or drops them where one is full. If they are from a traced
+    /// frame, each lane gets the frame's whole list of `traced` tickets.
+    fn deliver(&self, handle: &Handle, from: NodeId, sorted: &mut Sorted, traced: Option<Arc<[TracedTicket]>>) {
+        let shares = handle.lanes().iter().zip(&mut sorted.by_lane).filter(|(_, share)| !share.messages.is_empty());
+        for (lane, share) in shares {
+            let Share { messages, bytes } = std::mem::take(share);
+            let (count, epoch, arrived_us) = (messages.len() as u64, sorted.epoch, clock::mono_us());
+            let messages = PeerMessages { from, epoch, messages, traced: traced.clone(), bytes, arrived_us };
+            if !(handle.has_room(lane, bytes) && lane.offer(Arrival::Messages(messages)).is_ok()) {
+                // Anti-entropy repairs dropped writes, and the senders' requests time out.
+                self.traffic.dropped.fetch_add(count, Ordering::Relaxed);
+            }
         }
     }
 
-    /// Moves the messages in `by_lane` to their lanes' inboxes. All were sent under revision `epoch` of the cluster
-    /// record. If they are from a traced frame, each lane gets the frame's whole list of `traced` tickets.
-    fn deliver_all(&self, handle: &Handle, from: NodeId, epoch: u64, by_lane: &mut [Parcel], traced: Traced) {
-        for (lane, parcel) in handle.lanes().iter().zip(by_lane) {
-            let attachment = Attachment { epoch, traced: traced.clone(), ..Attachment::default() };
-            self.deliver(handle, lane, from, std::mem::take(parcel), attachment);
+    /// Adds the messages of a frame of `frame_bytes` to those that are `sorted` already.
+    fn take_parcel(&self, handle: &Handle, from: NodeId, parcel: Parcel, frame_bytes: usize, sorted: &mut Sorted) {
+        let Parcel { epoch, mut messages, traced } = parcel;
+        if messages.iter().any(Message::is_page) {
+            handle.control().count_page(frame_bytes);
         }
-    }
-
-    /// Queues the messages of a [`PeerFrame::Levels`] of `frame_bytes` for the lanes of their partitions.
-    fn deliver_levels(&self, handle: &Handle, from: NodeId, epoch: u64, all: Vec<LevelMessage>, frame_bytes: usize) {
-        let (lanes, each_bytes) = (handle.lanes(), frame_bytes / all.len().max(1) + MESSAGE_BYTES);
-        let mut by_lane = vec![Vec::new(); lanes.len()];
-        all.into_iter().for_each(|message| by_lane[usize::from(message.partition.0) % lanes.len()].push(message));
-        for (lane, levels) in lanes.iter().zip(by_lane) {
-            let parcel = Parcel { messages: Vec::new(), bytes: levels.len() * each_bytes };
-            let attachment = Attachment { epoch, levels: Some(levels.into()), ..Attachment::default() };
-            self.deliver(handle, lane, from, parcel, attachment);
+        if handle.is_starting() {
+            messages = handle.refuse_while_starting(from, messages);
+        }
+        if epoch != sorted.epoch || !traced.is_empty() {
+            // The messages of earlier frames must reach the lanes first.
+            self.deliver(handle, from, sorted, None);
+            sorted.epoch = epoch;
+        }
+        sorted.add(messages, frame_bytes);
+        if !traced.is_empty() {
+            self.deliver(handle, from, sorted, Some(traced.into()));
         }
     }
 
@@ -120,7 +118,7 @@ impl QuicDispatcher {
             let ClientMessageV7::Request { ticket, request, terms } =
                 codec::decode_v7(frame, self.frame_bytes_max).map_err(|error| error.to_string())?;
             if access::admit_terms(handle.access(), link, ticket, &request, &terms) {
-                handle.submit_native(request, Some(RequestTerms::new(terms.into())), link.clone(), ticket);
+                handle.submit_native(request, Some(Box::new(terms.into())), link.clone(), ticket);
             }
         } else if link.peer().role() == Role::Client {
             let message = codec::decode(frame, self.frame_bytes_max).map_err(|error| error.to_string())?;
@@ -152,7 +150,7 @@ impl QuicDispatcher {
                 let (handle, link) = (handle.clone(), link.clone());
                 self.runtime.spawn(async move {
                     for lane in handle.lanes().iter().filter(|_| scrub) {
-                        lane.tell(LaneInput::Scrub);
+                        lane.notify(Arrival::News(News::Scrub));
                     }
                     let status = Box::new(handle.status().await);
                     send_to_client(&link, &ServerMessage::Status { ticket, status });
@@ -188,50 +186,13 @@ impl QuicDispatcher {
 impl Inbound for QuicDispatcher {
     fn on_frames(&self, from: NodeId, _: Class, frames: Vec<Bytes>) {
         let Some(handle) = self.handle() else { return };
-        let lanes = handle.lanes();
-        let mut by_lane: Vec<Parcel> = (0..lanes.len()).map(|_| Parcel::default()).collect();
-        let mut parcels_epoch = 0;
-        let admitted = |all| if handle.is_starting() { handle.refuse_while_starting(from, all) } else { all };
+        let mut sorted = Sorted::new(handle.lanes().len());
         for frame in frames {
-            let decoded = PeerFrame::decode_shared(&frame, self.frame_bytes_max);
-            if decoded.as_ref().is_ok_and(PeerFrame::is_bulk) {
-                handle.control().count_page(frame.len());
-            }
-            match decoded {
-                Ok(data @ (PeerFrame::Data { epoch, .. } | PeerFrame::WithAcks { epoch, .. })) => {
-                    if epoch != parcels_epoch {
-                        self.deliver_all(&handle, from, parcels_epoch, &mut by_lane, None);
-                        parcels_epoch = epoch;
-                    }
-                    Parcel::sort(admitted(data.into_messages()), frame.len(), &mut by_lane);
-                }
-                Ok(PeerFrame::Traced { epoch, messages, traced }) => {
-                    // The messages of earlier frames must reach the lanes first.
-                    self.deliver_all(&handle, from, parcels_epoch, &mut by_lane, None);
-                    Parcel::sort(admitted(messages), frame.len(), &mut by_lane);
-                    self.deliver_all(&handle, from, epoch, &mut by_lane, Some(traced.into()));
-                }
-                Ok(PeerFrame::WithContexts { epoch, messages, contexts }) => {
-                    self.deliver_all(&handle, from, parcels_epoch, &mut by_lane, None);
-                    Parcel::sort(admitted(messages), frame.len(), &mut by_lane);
-                    for (lane, parcel) in lanes.iter().zip(&mut by_lane).filter(|(_, it)| !it.messages.is_empty()) {
-                        let attachment = Attachment { epoch, contexts: contexts.clone(), ..Attachment::default() };
-                        self.deliver(&handle, lane, from, std::mem::take(parcel), attachment);
-                    }
-                }
-                Ok(PeerFrame::Handover { epoch, message }) => {
-                    let lane = &lanes[message.partition.0 as usize % lanes.len()];
-                    let parcel = Parcel { messages: Vec::new(), bytes: frame.len() + MESSAGE_BYTES };
-                    let attachment = Attachment { epoch, handover: Some(message), ..Attachment::default() };
-                    self.deliver(&handle, lane, from, parcel, attachment);
-                }
-                Ok(PeerFrame::Levels { epoch, messages }) => {
-                    self.deliver_all(&handle, from, parcels_epoch, &mut by_lane, None);
-                    self.deliver_levels(&handle, from, epoch, messages, frame.len());
-                }
+            match PeerFrame::decode_shared(&frame, self.frame_bytes_max) {
                 Ok(PeerFrame::Control(message)) => handle.control().receive(from, message),
                 Ok(PeerFrame::Relay(message)) => handle.receive_relayed(from, message),
                 Ok(PeerFrame::Users(message)) => handle.access().receive(from, message),
+                Ok(other) => self.take_parcel(&handle, from, other.into_parcel(), frame.len(), &mut sorted),
                 Err(error) => {
                     if let Some(refused) = self.refuse() {
                         tracing::warn!(?from, refused, %error, "cannot decode a peer's frame");
@@ -239,7 +200,7 @@ impl Inbound for QuicDispatcher {
                 }
             }
         }
-        self.deliver_all(&handle, from, parcels_epoch, &mut by_lane, None);
+        self.deliver(&handle, from, &mut sorted, None);
     }
 
     fn on_datagram(&self, from: NodeId, datagram: Bytes) {
@@ -279,28 +240,37 @@ impl Inbound for QuicDispatcher {
     }
 }
 
-/// The messages for one lane from one network read.
+/// The messages of one epoch from one network read, by lane.
+struct Sorted {
+    epoch: u64,
+    by_lane: Vec<Share>,
+}
+
 #[derive(Default)]
-struct Parcel {
-    messages: Vec<PeerMessage>,
+struct Share {
+    messages: Vec<Message>,
     bytes: usize,
 }
 
-impl Parcel {
-    /// Distributes the messages of one frame to their lanes' parcels and accounts for their memory.
-    fn sort(messages: Vec<PeerMessage>, frame_bytes: usize, by_lane: &mut [Parcel]) {
-        if let [only] = by_lane
+impl Sorted {
+    fn new(lanes: usize) -> Self {
+        Self { epoch: 0, by_lane: (0..lanes).map(|_| Share::default()).collect() }
+    }
+
+    /// Distributes the messages of one frame to their lanes and accounts for their memory.
+    fn add(&mut self, messages: Vec<Message>, frame_bytes: usize) {
+        if let [only] = &mut self.by_lane[..]
             && only.messages.is_empty()
         {
-            *only = Parcel { bytes: frame_bytes + messages.len() * MESSAGE_BYTES, messages };
+            *only = Share { bytes: frame_bytes + messages.len() * MESSAGE_BYTES, messages };
             return;
         }
         // Peers usually have the same number of lanes and each lane builds its own frames, so a frame rarely splits.
-        let each_bytes = frame_bytes / messages.len().max(1) + MESSAGE_BYTES;
+        let (each_bytes, lanes) = (frame_bytes / messages.len().max(1) + MESSAGE_BYTES, self.by_lane.len());
         for message in messages {
-            let parcel = &mut by_lane[message.partition.0 as usize % by_lane.len()];
-            parcel.messages.push(message);
-            parcel.bytes += each_bytes;
+            let share = &mut self.by_lane[usize::from(message.partition().0) % lanes];
+            share.messages.push(message);
+            share.bytes += each_bytes;
         }
     }
 }
@@ -313,22 +283,26 @@ mod tests {
     use super::*;
     use crate::data::context::Context;
     use crate::data::id::Partition;
-    use crate::wire::message::Body;
+    use crate::wire::message::{Body, PeerMessage};
 
     #[test]
     fn messages_are_routed_by_partition_and_charged_their_frame_size() {
-        let message =
-            |partition| PeerMessage { partition: Partition(partition), body: Body::Pull { have: Context::default() } };
+        let message = |partition| {
+            Message::from(PeerMessage {
+                partition: Partition(partition),
+                body: Body::Pull { have: Context::default() },
+            })
+        };
         for lanes in [1, 2] {
-            let mut by_lane: Vec<Parcel> = (0..lanes).map(|_| Parcel::default()).collect();
-            Parcel::sort(vec![message(0), message(1), message(2), message(4)], 4_000, &mut by_lane);
-            Parcel::sort(vec![message(4)], 100, &mut by_lane);
-            Parcel::sort(Vec::new(), 1, &mut by_lane);
+            let mut sorted = Sorted::new(lanes);
+            sorted.add(vec![message(0), message(1), message(2), message(4)], 4_000);
+            sorted.add(vec![message(4)], 100);
+            sorted.add(Vec::new(), 1);
             let partitions =
-                |parcel: &Parcel| -> Vec<u16> { parcel.messages.iter().map(|message| message.partition.0).collect() };
-            let bytes: usize = by_lane.iter().map(|parcel| parcel.bytes).sum();
+                |share: &Share| -> Vec<u16> { share.messages.iter().map(|message| message.partition().0).collect() };
+            let bytes: usize = sorted.by_lane.iter().map(|share| share.bytes).sum();
             assert_eq!(bytes, 4_100 + 5 * MESSAGE_BYTES);
-            match &by_lane[..] {
+            match &sorted.by_lane[..] {
                 [all] => assert_eq!(partitions(all), [0, 1, 2, 4, 4]),
                 [even, odd] => {
                     assert_eq!((partitions(even), partitions(odd)), (vec![0, 2, 4, 4], vec![1]));

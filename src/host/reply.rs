@@ -8,11 +8,10 @@ use tokio::sync::oneshot;
 
 use super::handle::Handle;
 use super::request_metrics::InFlight;
-use super::request_terms::RequestTerms;
 use super::telemetry::Phases;
 use super::{clock, submit};
 use crate::data::op::{self, Request, RequestError, Response, ScanPage};
-use crate::data::terms::Proof;
+use crate::data::terms::{Proof, Terms, UnitAction};
 use crate::net::link::{Link, SendError};
 use crate::node::coordinator::AWAITED_US;
 use crate::wire::client::{ServerMessage, ServerMessageV7};
@@ -131,6 +130,38 @@ impl Answered for Awaited {
     }
 }
 
+/// Delivers one response, with its proof, through a oneshot channel.
+pub(super) struct AwaitedReply {
+    pub answer: oneshot::Sender<(Response, Option<Proof>)>,
+    pub hung_up: Arc<HungUp>,
+    pub proof: Option<Proof>,
+}
+
+impl AwaitedReply {
+    pub fn send(self, response: Response) {
+        // The caller may have stopped waiting.
+        drop(self.answer.send((response, self.proof)));
+    }
+}
+
+impl Answered for AwaitedReply {
+    fn answer(self: Box<Self>, response: Response) {
+        self.send(response);
+    }
+
+    fn hung_up_us(&self) -> Option<u64> {
+        self.hung_up.at_us()
+    }
+
+    fn is_gone(&self) -> bool {
+        self.answer.is_closed()
+    }
+
+    fn record_proof(&mut self, proof: Proof) {
+        self.proof = Some(proof);
+    }
+}
+
 /// The destination of a response.
 pub enum ReplyTo {
     Door {
@@ -159,40 +190,74 @@ pub enum ScanReplyTo {
     Native { link: Link, ticket: u64 },
 }
 
-impl ReplyTo {
+/// The sender of a request: where its response goes, and what it asks for beyond the request itself.
+pub(super) struct Requester {
+    pub reply: ReplyTo,
+    /// A native client that sends terms, even the default ones, gets a proof with its response.
+    pub terms: Option<Box<Terms>>,
+}
+
+impl Requester {
     /// Delivers the response and records it in the request metrics. `now_us` is monotonic time.
-    pub fn answer(self, response: Response, now_us: u64) {
-        match self {
-            ReplyTo::Door { reply, under_way, .. } => {
+    pub fn answer(self, response: Response, proof: Option<Box<Proof>>, now_us: u64) {
+        match self.reply {
+            ReplyTo::Door { mut reply, under_way, .. } => {
                 under_way.end(&response.result, now_us);
+                proof.into_iter().for_each(|proof| reply.record_proof(*proof));
                 reply.answer(response);
             }
             ReplyTo::Native { link, ticket, mut under_way } => {
-                let terms = under_way.terms.take();
+                let proof = self.terms.map(|_| proof.unwrap_or_default());
                 if let Some(observation) = &mut under_way.native {
-                    observation.finish(&response, terms.as_ref().map(|terms| &terms.proof), &link, now_us);
+                    observation.finish(&response, proof.as_deref(), &link, now_us);
                 }
                 under_way.end(&response.result, now_us);
-                let is_too_large = response.result.as_ref().is_ok_and(|reply| reply_bytes(reply) > ANSWER_BYTES_MAX);
-                let response = if is_too_large { response.too_large(ANSWER_BYTES_MAX as u64) } else { response };
-                if let Some(terms) = terms {
-                    return send_with_proof(&link, ticket, response, terms.proof);
-                }
-                let message = ServerMessage::Response { ticket, response };
-                if let Err(SendError::Unframeable(FrameError::TooLarge { max, .. })) =
-                    try_send_to_client(&link, &codec::encode(&message))
-                    && let ServerMessage::Response { response, .. } = message
-                {
-                    send_to_client(
-                        &link,
-                        &ServerMessage::Response { ticket, response: response.too_large(max as u64) },
-                    );
-                }
+                send_response(&link, ticket, response, proof);
             }
             ReplyTo::Delete { request, handle, reply } => {
-                submit::answer_delete(handle, *request, *reply, response, now_us)
+                let requester = Self { reply: *reply, terms: self.terms };
+                submit::answer_delete(handle, *request, requester, (response, proof), now_us);
             }
         }
+    }
+
+    /// Answers a request that has not started.
+    pub fn refuse(self, error: RequestError, now_us: u64) {
+        self.answer(Response { result: Err(error), receipt: Default::default() }, None, now_us);
+    }
+
+    /// Returns true if the request should not run any more. A read is cancelled once its response cannot be delivered,
+    /// and a mutation once its client has [disconnected after waiting](ReplyTo::is_given_up) and so may retry elsewhere.
+    pub fn is_cancelled(&self, is_read: bool) -> bool {
+        let is_unwanted = match &self.reply {
+            ReplyTo::Door { reply, .. } if is_read => reply.is_gone(),
+            ReplyTo::Native { link, .. } if is_read => link.end().is_some(),
+            reply => reply.is_given_up(),
+        };
+        // An abort frees its partition for other clients.
+        is_unwanted && self.action() != Some(&UnitAction::Abort)
+    }
+
+    /// Returns true if `request` may write. The commit of a serial unit does, although its operation is a read.
+    pub fn may_write(&self, request: &Request) -> bool {
+        !request.op.is_read() || self.action() == Some(&UnitAction::Commit)
+    }
+
+    /// See [`Terms::continues_unit`].
+    #[inline]
+    pub fn continues_unit(&self) -> bool {
+        self.terms.as_deref().is_some_and(Terms::continues_unit)
+    }
+
+    fn action(&self) -> Option<&UnitAction> {
+        self.terms.as_ref()?.action()
+    }
+}
+
+impl ReplyTo {
+    /// Delivers the response and records it in the request metrics. `now_us` is monotonic time.
+    pub fn answer(self, response: Response, now_us: u64) {
+        Requester { reply: self, terms: None }.answer(response, None, now_us);
     }
 
     /// Returns true if the client does not retry on another node while it waits for this response.
@@ -217,18 +282,6 @@ impl ReplyTo {
         }
     }
 
-    /// Returns true if the request should not run any more. A read is cancelled once its response cannot be delivered,
-    /// and a mutation once its client has [disconnected after waiting](Self::is_given_up) and so may retry elsewhere.
-    pub(super) fn is_cancelled(&self, is_read: bool) -> bool {
-        let is_unwanted = match self {
-            ReplyTo::Door { reply, .. } if is_read => reply.is_gone(),
-            ReplyTo::Native { link, .. } if is_read => link.end().is_some(),
-            _ => self.is_given_up(),
-        };
-        // An abort frees its partition for other clients.
-        is_unwanted && !self.terms().is_some_and(RequestTerms::aborts)
-    }
-
     /// Returns true if the node may replace the request's operation ID before the request starts, because the frontend
     /// generated it; see [`Answered::owns_op_id`].
     pub(super) fn owns_op_id(&self) -> bool {
@@ -246,33 +299,6 @@ impl ReplyTo {
         match self {
             ReplyTo::Door { under_way, .. } | ReplyTo::Native { under_way, .. } => under_way.since_us,
             ReplyTo::Delete { reply, .. } => reply.arrived_us(),
-        }
-    }
-
-    #[inline]
-    pub(super) fn terms(&self) -> Option<&RequestTerms> {
-        match self {
-            ReplyTo::Door { under_way, .. } | ReplyTo::Native { under_way, .. } => under_way.terms.as_deref(),
-            ReplyTo::Delete { reply, .. } => reply.terms(),
-        }
-    }
-
-    /// See [`RequestTerms::continues_unit`].
-    #[inline]
-    pub(super) fn continues_unit(&self) -> bool {
-        self.terms().is_some_and(RequestTerms::continues_unit)
-    }
-
-    /// See [`Answered::record_proof`].
-    pub(super) fn record_proof(&mut self, proof: Proof) {
-        match self {
-            ReplyTo::Door { reply, .. } => reply.record_proof(proof),
-            ReplyTo::Native { under_way, .. } => {
-                if let Some(terms) = &mut under_way.terms {
-                    terms.proof = proof;
-                }
-            }
-            ReplyTo::Delete { reply, .. } => reply.record_proof(proof),
         }
     }
 
@@ -344,13 +370,24 @@ pub fn send_to_client(link: &Link, message: &ServerMessage) {
     let _ = try_send_to_client(link, &codec::encode(message));
 }
 
-/// Sends the response to a native client's request that has terms.
-fn send_with_proof(link: &Link, ticket: u64, response: Response, proof: Proof) {
-    let message = ServerMessageV7::Response { ticket, response, proof };
-    if let Err(SendError::Unframeable(FrameError::TooLarge { max, .. })) =
-        try_send_to_client(link, &codec::encode_v7(&message))
-    {
-        let ServerMessageV7::Response { response, .. } = message;
+/// Sends a response to a native client, or the error that it is too large.
+fn send_response(link: &Link, ticket: u64, mut response: Response, proof: Option<Box<Proof>>) {
+    if response.result.as_ref().is_ok_and(|reply| reply_bytes(reply) > ANSWER_BYTES_MAX) {
+        response = response.too_large(ANSWER_BYTES_MAX as u64);
+    }
+    let (frame, response) = match proof {
+        Some(proof) => {
+            let message = ServerMessageV7::Response { ticket, response, proof: *proof };
+            let (frame, ServerMessageV7::Response { response, .. }) = (codec::encode_v7(&message), message);
+            (frame, response)
+        }
+        None => {
+            let message = ServerMessage::Response { ticket, response };
+            let (frame, ServerMessage::Response { response, .. }) = (codec::encode(&message), message) else { return };
+            (frame, response)
+        }
+    };
+    if let Err(SendError::Unframeable(FrameError::TooLarge { max, .. })) = try_send_to_client(link, &frame) {
         send_to_client(link, &ServerMessage::Response { ticket, response: response.too_large(max as u64) });
     }
 }

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use crate::data::op::{Reply, RequestError, WORDS};
 use crate::host::admission::INITIAL_LIMIT;
-use crate::host::request_terms::RequestTerms;
 use crate::host::telemetry::NativeObservation;
 use crate::wire::status::{RequestStatus, TOOK_US};
 
@@ -30,7 +29,7 @@ impl RequestMetrics {
     /// Counts a request that arrived at the monotonic time `since_us` as in flight until the returned guard is dropped.
     pub fn begin(self: &Arc<Self>, since_us: u64) -> InFlight {
         self.under_way.fetch_add(1, Ordering::Relaxed);
-        InFlight { requests: self.clone(), since_us, native: None, terms: None }
+        InFlight { requests: self.clone(), since_us, native: None }
     }
 
     pub fn under_way(&self) -> usize {
@@ -90,8 +89,6 @@ pub struct InFlight {
     pub(super) since_us: u64,
     /// Set for the request of a native client, which has no frontend to observe it.
     pub(super) native: Option<Box<NativeObservation>>,
-    /// Set if the request has terms, or if its native client wants a proof.
-    pub(super) terms: Option<Box<RequestTerms>>,
 }
 
 impl InFlight {

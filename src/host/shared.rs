@@ -42,10 +42,10 @@ pub struct LaneShared {
 }
 
 impl LaneShared {
-    /// Commits a batch so that it survives a process crash and, with `sync`, a power cut.
-    pub(super) async fn commit(&self, lane: usize, batch: Batch, sync: bool) -> Result<(), StoreError> {
+    /// Commits a batch so that it survives a process crash.
+    pub(super) async fn commit(&self, lane: usize, batch: Batch) -> Result<(), StoreError> {
         let store = &self.store;
-        if batch.is_empty() && !sync {
+        if batch.is_empty() {
             // A batch served from memory must still fail if the store has failed in another lane.
             return store.ensure_open();
         }
@@ -56,15 +56,9 @@ impl LaneShared {
             run_blocking_watched(store, &self.came_back, CHECK_INTERVAL, "writing to the store", progress, commit)
                 .await?;
         }
-        if sync {
-            // Sync separately from the write, so that other lanes' commits do not wait for the fsync.
-            self.sync().await?;
-        }
         self.commits.fetch_add(1, Ordering::Relaxed);
         self.commit_inputs.fetch_add(steps, Ordering::Relaxed);
-        if !sync {
-            self.unsynced.store(true, Ordering::Relaxed);
-        }
+        self.unsynced.store(true, Ordering::Relaxed);
         Ok(())
     }
 

@@ -11,8 +11,7 @@ use super::clock;
 use super::handle::Handle;
 use super::locks::lock;
 use super::paged_delete::{self, StepExecutor};
-use super::reply::{HungUp, ReplyTo};
-use super::request_terms::RequestTerms;
+use super::reply::{HungUp, Requester};
 use crate::data::acl::{Action, Denial};
 use crate::data::failure::Failure;
 use crate::data::id::OpId;
@@ -82,7 +81,7 @@ impl StepExecutor for StepsWithTerms<'_> {
     async fn step(&self, request: Request) -> Response {
         let mut terms = self.terms.clone();
         terms.session = lock(&self.proof).as_ref().and_then(|proof| proof.session.clone()).or(terms.session);
-        let terms = RequestTerms::unless_default(terms);
+        let terms = terms.unless_default();
         let (response, proof) = self.handle.submit_from(request, terms, self.hung_up.clone(), self.sole).await;
         let combined = self.take_proof().into_iter().chain(proof).reduce(Proof::and);
         *lock(&self.proof) = combined;
@@ -102,19 +101,25 @@ impl StepExecutor for StepsWithTerms<'_> {
     }
 }
 
-/// Passes the `response` to a delete on to `reply`. If the key was too large, a new task first deletes it page by page.
-pub(super) fn answer_delete(handle: Handle, delete: Request, mut reply: ReplyTo, response: Response, now_us: u64) {
+/// Passes the `response` to a delete on to its `requester`. If the key was too large, a new task first deletes it page by
+/// page.
+pub(super) fn answer_delete(
+    handle: Handle,
+    delete: Request,
+    requester: Requester,
+    (response, proof): (Response, Option<Box<Proof>>),
+    now_us: u64,
+) {
     if !needs_pages(&response) {
-        return reply.answer(response, now_us);
+        return requester.answer(response, proof, now_us);
     }
-    let until_us = reply.until_us(delete.timeout_us);
+    let until_us = requester.reply.until_us(delete.timeout_us);
     tokio::spawn(async move {
-        let terms = reply.terms().map(|terms| terms.asked.clone()).unwrap_or_default();
+        let terms = requester.terms.as_deref().cloned().unwrap_or_default();
         let steps =
             StepsWithTerms { handle: &handle, terms, hung_up: &Arc::default(), sole: false, proof: Mutex::default() };
         let response = paged_delete::delete(&steps, delete, until_us).await;
-        reply.record_proof(steps.take_proof().unwrap_or_default());
-        reply.answer(response, clock::mono_us());
+        requester.answer(response, steps.take_proof().map(Box::new), clock::mono_us());
     });
 }
 

@@ -164,6 +164,7 @@ injected_bugs! {
     SnapshotOmitsMeta = 90, "snapshot_omits_meta": "indexes and operation IDs move with the rows of a snapshot";
     CachesKeptAfterIngest = 91, "caches_kept_after_ingest": "the caches forget a partition whose rows were ingested";
     ParkedReplyEarly = 92, "parked_reply_early": "a parked reply follows an fsync that began after its commit";
+    DurableRepliesEarly = 183, "durable_replies_early": "the reply to a durable write waits for its coordinator's fsync";
     FloorIgnored = 93, "floor_ignored": "every kind of background work progresses under any load";
     StepUnbounded = 94, "step_unbounded": "a request waits for at most one short slice of background work";
     SameWhileUnsure = 130, "same_while_unsure": "a replica with rows outside its causal context compares rows on reads";

@@ -1,66 +1,17 @@
-//! The inputs, outputs and settings of a shard: the contract between the pure `node` layer and the code that does I/O.
-//!
-//! The host (or the simulator) passes a batch of inputs to the shard, which buffers its writes in one overlay of the
-//! store. The host commits the overlay once and only then sends the contents of the [`Outbox`]. This order guarantees
-//! that no message or reply describes an uncommitted write.
+//! The settings and counters of a shard. Its input is an `event::Event`, and its output is `effects::Effects`.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
-use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+pub use super::released::{Input, Outbox};
 use crate::data::consistency::Consistency;
 use crate::data::id::{NodeId, StoreId};
-use crate::data::op::{Reply, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::view::View;
-use crate::wire::message::{PeerMessage, Ticket};
 
 /// The ID that the host assigns to a client request in order to match the shard's reply to it.
 pub type RequestTicket = u64;
-
-/// An event for a shard to process.
-#[derive(Clone, Debug)]
-pub enum Input {
-    /// A client request for one key.
-    Request {
-        ticket: RequestTicket,
-        request: Request,
-        /// True if the caller never resends this operation ID to another node. The coordinator may then assume that no
-        /// other copy of the request exists, however long it was queued, unless the request itself is marked as a
-        /// retry.
-        sole: bool,
-    },
-    /// The clients of these requests have disconnected. They may retry on another node with a new operation ID and then
-    /// issue later writes.
-    Left(BTreeSet<RequestTicket>),
-    /// A client request for one page of a partition's keys.
-    Scan { ticket: RequestTicket, scan: ScanRequest },
-    /// A message from a peer.
-    Message { from: NodeId, message: PeerMessage },
-    /// A member went up or down, or the cluster layout changed.
-    View(Arc<View>),
-    /// An operator asked for a scrub: a comparison of all stored rows with the other owners.
-    Scrub,
-    /// A connection to this peer was established. Messages sent while there was none were lost.
-    LinkUp(NodeId),
-    /// The connection to this peer broke. Requests in flight to the peer will not be answered.
-    LinkDown(NodeId),
-}
-
-/// The messages and replies that the host sends after it has committed the batch's writes.
-#[derive(Default, Debug)]
-pub struct Outbox {
-    /// If true, the commit must be fsynced before any message or reply in this outbox is sent.
-    pub sync: bool,
-    pub sends: Vec<(NodeId, Traffic, PeerMessage)>,
-    pub replies: Vec<(RequestTicket, Response)>,
-    pub pages: Vec<(RequestTicket, Result<ScanPage, RequestError>)>,
-    /// Results of the reads with which a key scan looks up the type of keys that the owners disagree on, as (scan
-    /// ticket, the key's index in the page, result). The shard consumes these itself at the end of the batch.
-    pub kinds: Vec<(Ticket, usize, Result<Reply, RequestError>)>,
-}
 
 /// The priority class of an outgoing peer message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

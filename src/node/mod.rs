@@ -2,7 +2,7 @@
 //! a storage handle; this layer opens no clock, socket or file, so the simulator runs the same code as a real node.
 //!
 //! ```text
-//! Input ──> shard ──┬── coordinator    runs a request: route, read, decide, replicate, reply
+//! lane ───> shard ──┬── coordinator    runs a request: route, read, decide, replicate, reply
 //!                   ├── serial         orders linearizable commands by a vote among the owners
 //!                   ├── freshness      proves how stale this replica can be at most
 //!                   ├── session        compares session tokens with replicas, and extends them
@@ -24,8 +24,8 @@
 //!             └── clock_sync           corrects a wall clock that is far from the cluster's median
 //! ```
 //!
-//! A shard works in batches ([`io`]). It handles inputs one by one over an overlay of the store, the host commits the
-//! overlay once, and only then does the host send the shard's messages and replies.
+//! A shard works in batches, which its `lane` drives. It handles each `Event` over an overlay of the store, the host
+//! commits the overlay once, and only then does the host carry out the batch's `Effects`.
 //!
 //! This layer assumes that commits are atomic, that the store reports its errors and that the layout is right about
 //! ownership. It tolerates wrong clocks, wrong liveness information, and messages that are lost, reordered, duplicated
@@ -38,14 +38,18 @@ pub mod clock_sync;
 pub mod conditions;
 pub(crate) mod control;
 pub mod coordinator;
+pub(crate) mod effects;
+pub(crate) mod event;
 pub mod fence;
 pub(crate) mod freshness;
 pub mod gc_watermark;
 pub mod hints;
 pub mod injected_bugs;
 pub mod io;
+pub(crate) mod lane;
 pub mod membership;
 pub mod read_repair;
+mod released;
 pub mod replica;
 pub(crate) mod replies;
 pub mod scan;

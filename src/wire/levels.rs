@@ -77,21 +77,3 @@ pub(crate) struct ProbeReply {
     /// The dots that the prober must have, besides the context whose digest it sent.
     pub contexts: Vec<(Partition, Option<Context>)>,
 }
-
-impl LevelMessage {
-    /// Returns true if the message passes on a client's request, which a link must not deliver twice.
-    pub fn is_forward(&self) -> bool {
-        match &self.body {
-            LevelBody::Serial(body) => body.is_forward(),
-            body => matches!(body, LevelBody::Forward { .. }),
-        }
-    }
-
-    /// Returns the error reply to send instead of this reply when it exceeds `bytes_max`, if there is one.
-    pub fn too_large(&self, bytes_max: usize) -> Option<Self> {
-        let LevelBody::ForwardReply { ticket, response, proof } = &self.body else { return None };
-        let response = Box::new(response.too_large(bytes_max as u64));
-        let body = LevelBody::ForwardReply { ticket: *ticket, response, proof: proof.clone() };
-        Some(Self { partition: self.partition, body })
-    }
-}

@@ -286,7 +286,7 @@ pub enum Refusal {
 
 impl Refusal {
     /// Converts the refusal to the error for a forwarded request or a scan that `node` rejected.
-    fn error(&self, node: &str) -> RequestError {
+    pub(crate) fn error(&self, node: &str) -> RequestError {
         match self {
             Refusal::StoreFailed { cause } => {
                 RequestError::StoreFailed { node: node.to_owned(), cause: cause.clone(), mutation: false }

@@ -26,6 +26,7 @@ mod plain_acks;
 pub(crate) mod proxy;
 pub(crate) mod relay;
 pub(crate) mod serial;
+pub(crate) mod shard_message;
 pub(crate) mod snapshot;
 pub mod status;
 pub(crate) mod trace;

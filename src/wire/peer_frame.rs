@@ -9,16 +9,16 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::codec::{self, DecodeError};
-use super::control::{ControlMessage, HandoverBody, HandoverMessage};
+use super::control::{ControlMessage, HandoverMessage};
 use super::levels::LevelMessage;
-use super::message::{PeerMessage, Ticket};
+use super::message::{Body, PeerMessage, Ticket};
 use super::plain_acks::PlainAcks;
 use super::relay::RelayMessage;
-use super::snapshot::SnapshotBody;
+use super::shard_message::Message;
 use super::trace::TracedTicket;
 use super::users::UsersMessage;
 use crate::data::shared_bytes;
-use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::ring::record::{OUTCOMES_VERSION, SNAPSHOTS_VERSION};
 
 /// One frame from a peer. Like all messages, it is encoded by position: a later release may only append variants.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -58,6 +58,34 @@ pub(crate) enum PeerFrame {
         epoch: u64,
         messages: Vec<LevelMessage>,
     },
+    /// Like `Levels`, when some of the messages belong to sampled traces. Needs cluster version 8.
+    TracedLevels {
+        epoch: u64,
+        messages: Vec<LevelMessage>,
+        traced: Vec<TracedTicket>,
+    },
+}
+
+/// The messages of one shard that share a frame.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub(crate) struct Parcel {
+    /// The revision of the cluster record that the shard used.
+    pub epoch: u64,
+    pub messages: Vec<Message>,
+    /// The messages that belong to sampled traces.
+    pub traced: Vec<TracedTicket>,
+}
+
+impl Parcel {
+    /// Returns true if one frame can carry `message` after the parcel's messages.
+    #[inline]
+    pub fn takes(&self, epoch: u64, message: &Message) -> bool {
+        epoch == self.epoch
+            && matches!(
+                (self.messages.first(), message),
+                (Some(Message::Data { .. }), Message::Data { .. }) | (Some(Message::Level(_)), Message::Level(_))
+            )
+    }
 }
 
 /// The digest of the causal context under which a coordinator read its own rows for the read with this ticket.
@@ -68,8 +96,33 @@ pub(crate) struct ReadContext {
 }
 
 impl PeerFrame {
-    /// Returns the shortest frame for a shard's messages that a cluster at this version can read.
-    pub(crate) fn data(epoch: u64, mut messages: Vec<PeerMessage>, cluster_version: u16) -> Self {
+    /// Returns the shortest frame that a cluster at this version can read. The parcel's messages must agree with
+    /// [`Parcel::takes`].
+    pub(crate) fn of(Parcel { epoch, messages: all, traced }: Parcel, cluster_version: u16) -> Self {
+        let (mut messages, mut levels, mut contexts) = (Vec::with_capacity(all.len()), Vec::new(), Vec::new());
+        for message in all {
+            match message {
+                Message::Data { message, context } => {
+                    if let (Body::Read { ticket, .. }, Some(digest)) = (&message.body, context) {
+                        contexts.push(ReadContext { ticket: *ticket, digest });
+                    }
+                    messages.push(message);
+                }
+                Message::Level(message) => levels.push(message),
+                Message::Handover(message) => return Self::Handover { epoch, message },
+            }
+        }
+        if !levels.is_empty() {
+            debug_assert!(messages.is_empty(), "a frame holds one kind of message");
+            return match traced.is_empty() || cluster_version < OUTCOMES_VERSION {
+                true => Self::Levels { epoch, messages: levels },
+                false => Self::TracedLevels { epoch, messages: levels, traced },
+            };
+        } else if !traced.is_empty() {
+            return Self::Traced { epoch, messages, traced };
+        } else if !contexts.is_empty() {
+            return Self::WithContexts { epoch, messages, contexts };
+        }
         let mut acks = PlainAcks::default();
         if cluster_version >= SNAPSHOTS_VERSION {
             messages.retain(|message| !acks.add(message));
@@ -77,20 +130,33 @@ impl PeerFrame {
         if acks.is_empty() { Self::Data { epoch, messages } } else { Self::WithAcks { epoch, messages, acks } }
     }
 
-    /// Returns the messages between shards that the frame carries.
-    pub(crate) fn into_messages(self) -> Vec<PeerMessage> {
-        match self {
-            Self::Data { messages, .. } | Self::Traced { messages, .. } | Self::WithContexts { messages, .. } => {
-                messages
-            }
-            Self::WithAcks { mut messages, acks, .. } => {
+    /// Returns the messages between shards that the frame carries. Other frames give an empty parcel.
+    pub(crate) fn into_parcel(self) -> Parcel {
+        let data = |messages: Vec<PeerMessage>| messages.into_iter().map(Message::from).collect();
+        let levels = |messages: Vec<LevelMessage>| messages.into_iter().map(Message::Level).collect();
+        let (epoch, messages, traced) = match self {
+            Self::Data { epoch, messages } => (epoch, data(messages), Vec::new()),
+            Self::Traced { epoch, messages, traced } => (epoch, data(messages), traced),
+            Self::WithAcks { epoch, mut messages, acks } => {
                 acks.append_to(&mut messages);
-                messages
+                (epoch, data(messages), Vec::new())
             }
-            Self::Handover { .. } | Self::Control(_) | Self::Relay(_) | Self::Users(_) | Self::Levels { .. } => {
-                Vec::new()
+            Self::WithContexts { epoch, messages, contexts } => {
+                // The contexts are in the order of their reads.
+                let mut contexts = contexts.into_iter().peekable();
+                let attach = |message: PeerMessage| {
+                    let is_own =
+                        |one: &ReadContext| matches!(message.body, Body::Read { ticket, .. } if ticket == one.ticket);
+                    Message::Data { context: contexts.next_if(is_own).map(|context| context.digest), message }
+                };
+                (epoch, messages.into_iter().map(attach).collect(), Vec::new())
             }
-        }
+            Self::Levels { epoch, messages } => (epoch, levels(messages), Vec::new()),
+            Self::TracedLevels { epoch, messages, traced } => (epoch, levels(messages), traced),
+            Self::Handover { epoch, message } => (epoch, vec![Message::Handover(message)], Vec::new()),
+            Self::Control(_) | Self::Relay(_) | Self::Users(_) => return Parcel::default(),
+        };
+        Parcel { epoch, messages, traced }
     }
 
     pub(crate) fn encode(&self) -> Bytes {
@@ -120,22 +186,6 @@ impl PeerFrame {
     pub(crate) fn decode_shared(bytes: &Bytes, limit: usize) -> Result<Self, DecodeError> {
         shared_bytes::within(bytes, || Self::decode(bytes, limit))
     }
-
-    /// Returns true if the frame carries a page of rows, log entries or operation IDs.
-    pub(crate) fn is_bulk(&self) -> bool {
-        match self {
-            Self::Data { messages, .. }
-            | Self::Traced { messages, .. }
-            | Self::WithContexts { messages, .. }
-            | Self::WithAcks { messages, .. } => messages.iter().any(|message| message.body.is_page()),
-            Self::Handover { message, .. } => match &message.body {
-                HandoverBody::State(state) => !state.operations.is_empty(),
-                HandoverBody::Snapshot(body) => matches!(body, SnapshotBody::Chunk(_)),
-                HandoverBody::Ask { .. } | HandoverBody::Compare(_) => false,
-            },
-            Self::Control(_) | Self::Relay(_) | Self::Users(_) | Self::Levels { .. } => false,
-        }
-    }
 }
 
 #[cfg(test)]
@@ -149,9 +199,13 @@ mod tests {
     use crate::data::op::Key;
     use crate::data::path::{Component, Path};
     use crate::data::row::{Generation, Put};
-    use crate::wire::message::{Body, Counted, Kept, Refusal, Role};
+    use crate::wire::message::{Counted, Kept, Refusal, Role, Scope};
 
     const STAMP: Stamp = Stamp { hlc: Hlc(5), incarnation: Incarnation(1) };
+
+    fn parcel(messages: &[PeerMessage]) -> Parcel {
+        Parcel { epoch: 9, messages: messages.iter().cloned().map(Message::from).collect(), traced: Vec::new() }
+    }
 
     #[test]
     fn only_plain_acknowledgements_are_shortened_and_all_arrive_unchanged() {
@@ -171,11 +225,22 @@ mod tests {
         let ack =
             |(result, ticket)| PeerMessage { partition: Partition(3), body: Body::ReplicateAck { ticket, result } };
         let mut messages: Vec<PeerMessage> = results.into_iter().zip(0..).map(ack).collect();
-        assert_eq!(PeerFrame::data(9, messages.clone(), 6), PeerFrame::Data { epoch: 9, messages: messages.clone() });
-        let frame = PeerFrame::data(9, messages.clone(), 7);
+        assert_eq!(PeerFrame::of(parcel(&messages), 6), PeerFrame::Data { epoch: 9, messages: messages.clone() });
+        let frame = PeerFrame::of(parcel(&messages), 7);
         assert!(matches!(&frame, PeerFrame::WithAcks { messages: others, .. } if *others == messages[2..]));
         messages.rotate_left(2);
-        assert_eq!(PeerFrame::decode(&frame.encode_for(7), usize::MAX).unwrap().into_messages(), messages);
+        assert_eq!(PeerFrame::decode(&frame.encode_for(7), usize::MAX).unwrap().into_parcel(), parcel(&messages));
+    }
+
+    #[test]
+    fn each_read_keeps_its_own_context() {
+        let read = |(ticket, context)| {
+            let body = Body::Read { ticket, key: Key::new("k"), scope: Scope::Text, digest: Some(1), op_id: None };
+            Message::Data { message: PeerMessage { partition: Partition(3), body }, context }
+        };
+        let messages = [(5, None), (4, Some(40)), (6, None), (2, Some(20))].map(read).into();
+        let parcel = Parcel { epoch: 9, messages, traced: Vec::new() };
+        assert_eq!(PeerFrame::of(parcel.clone(), 7).into_parcel(), parcel);
     }
 
     #[test]

@@ -132,6 +132,15 @@ pub(crate) struct Forwarded {
     pub path: Vec<NodeId>,
 }
 
+impl Forwarded {
+    pub fn request(&self) -> Option<&Request> {
+        match &self.task {
+            Task::Single(call) | Task::Step(call, _) => Some(&call.request),
+            Task::Settle => None,
+        }
+    }
+}
+
 /// A message about the serial commands of one partition.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum SerialBody {
@@ -174,8 +183,15 @@ pub(crate) enum SerialBody {
 }
 
 impl SerialBody {
-    /// Returns true if the message passes on a command.
+    /// Returns the command that the message passes on.
+    pub fn forwarded(&self) -> Option<&Forwarded> {
+        match self {
+            Self::Forward(command) | Self::DatedForward { command, .. } => Some(command),
+            _ => None,
+        }
+    }
+
     pub fn is_forward(&self) -> bool {
-        matches!(self, Self::Forward(_) | Self::DatedForward { .. })
+        self.forwarded().is_some()
     }
 }

@@ -120,6 +120,7 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::SameWhileUnsure, Aim::FullSyncs, 33),
     (InjectedBug::StaleContextDigest, Aim::FullSyncs, 24),
     (InjectedBug::ParkedReplyEarly, Aim::FullSyncs, 1),
+    (InjectedBug::DurableRepliesEarly, Aim::Usual, 0),
     (InjectedBug::FloorIgnored, Aim::FullSyncs, 0),
     (InjectedBug::StepUnbounded, Aim::FullSyncs, 0),
     (InjectedBug::RoundsUnordered, Aim::Serial, 3),

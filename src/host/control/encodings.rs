@@ -229,7 +229,12 @@ fn version_7_keeps_its_encodings() {
     let _ = writeln!(actual, "with-contexts {:x}", frame.encode_for(7));
     let kept = Kept { fsynced: false, newer: None, strays: None, counted: Some(Counted::nothing(Incarnation(3))) };
     let ack = PeerMessage { partition: Partition(2), body: Body::ReplicateAck { ticket: 7, result: Ok(kept) } };
-    let _ = writeln!(actual, "with-acks {:x}", PeerFrame::data(9, vec![ack], 7).encode_for(7));
+    let _ = writeln!(
+        actual,
+        "with-acks {:x}",
+        PeerFrame::of(crate::wire::peer_frame::Parcel { epoch: 9, messages: vec![ack.into()], traced: Vec::new() }, 7)
+            .encode_for(7)
+    );
     let contexts = vec![(Partition(2), "c".into())];
     let claim = DotClaim { epoch: 9, incarnation: Incarnation(3), last_counters: vec![4], contexts };
     let request = AdminFrame::Request { ticket: 7, request: AdminRequest::ConfirmDots(claim) };

@@ -18,12 +18,12 @@ use crate::data::consistency::Receipt;
 use crate::data::failure::{Failure, Feature};
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation, Op, Request, RequestError, Response, ScanPage, ScanRequest};
+use crate::data::terms::Terms;
 use crate::host::access::Access;
 use crate::host::control::ControlPort;
-use crate::host::inbox::{LaneInput, LaneSender};
+use crate::host::inbox::{Arrival, LaneSender};
 use crate::host::peers::layouts::OUTVOTED_TEXT;
-use crate::host::reply::{HungUp, Reply, ReplyTo, ScanReplyTo};
-use crate::host::request_terms::RequestTerms;
+use crate::host::reply::{HungUp, Reply, ReplyTo, Requester, ScanReplyTo};
 use crate::host::scheduler::Scheduler;
 use crate::host::shared::LaneShared;
 use crate::host::stall_detector::Absence;
@@ -31,6 +31,7 @@ use crate::host::telemetry::{NativeObservation, Telemetry};
 use crate::host::wakeups::Wakeups;
 use crate::host::{admission, clock};
 use crate::net::link::Link;
+use crate::node::event::News;
 use crate::node::shard::ShardStatus;
 use crate::ring::record::RECORD_VERSION;
 use crate::ring::view::View;
@@ -38,6 +39,7 @@ use crate::wire::fault::{FaultOrder, FaultStatus};
 use crate::wire::frame::Class;
 use crate::wire::message::{PeerMessage, Refusal};
 use crate::wire::peer_frame::PeerFrame;
+use crate::wire::shard_message::Message;
 use crate::wire::status::KeyStatus;
 use crate::wire::unit::Envelope;
 
@@ -168,33 +170,26 @@ impl Handle {
         self.submit_from(request, None, hung_up.clone(), true).await.0
     }
 
-    /// Like [`Handle::submit`], for a client that retries on another node after its timeout. The request is not started
-    /// once that timeout has passed.
-    pub(super) async fn submit_step(&self, request: Request) -> Response {
-        self.submit_from(request, None, Arc::default(), false).await.0
-    }
-
     /// Runs a request and passes the response to `reply`; a refusal is passed before this call returns. If `reply` is
     /// dropped without a response, the outcome is as [`Handle::lost`] describes.
     pub fn submit_with(&self, request: Request, reply: Reply) {
         self.enter_with(request, None, reply, true);
     }
 
-    fn enter_with(&self, request: Request, terms: Option<Box<RequestTerms>>, reply: Reply, sole: bool) {
+    fn enter_with(&self, request: Request, terms: Option<Box<Terms>>, reply: Reply, sole: bool) {
         let lane = self.lane_of(&request.key);
         let is_urgent = terms.as_ref().is_some_and(|terms| terms.continues_unit());
         let refusal = if is_urgent { self.outage() } else { self.refusal(lane) };
         let now_us = clock::mono_us();
-        let mut under_way = lane.requests.begin(now_us);
-        under_way.terms = terms;
-        let reply = ReplyTo::Door { reply, under_way, sole };
+        let requester =
+            Requester { reply: ReplyTo::Door { reply, under_way: lane.requests.begin(now_us), sole }, terms };
         if sole
             && self.has_departed()
             && let Some(link) = self.proxy_link(self.view().partition_of(&request.key.bytes))
         {
-            return self.proxy_request(&link, request, reply);
+            return self.proxy_request(&link, request, requester);
         }
-        self.enter(lane, request, refusal, now_us, reply);
+        self.enter(lane, request, refusal, now_us, requester);
     }
 
     /// Returns how many commands one pipelining connection should have in flight now; at least 1. The window shrinks as
@@ -210,7 +205,7 @@ impl Handle {
         for (lane, pending) in self.inner.lanes.iter().zip(&self.inner.shared.left) {
             // One pending notification covers all clients that disconnect before the lane handles it.
             if !pending.swap(true, Ordering::SeqCst) {
-                lane.tell(LaneInput::Left);
+                lane.notify(Arrival::Left);
             }
         }
     }
@@ -232,19 +227,12 @@ impl Handle {
     }
 
     /// Like [`Handle::submit_to`]. The response to a request with terms includes its proof.
-    pub(super) fn submit_native(
-        &self,
-        mut request: Request,
-        terms: Option<Box<RequestTerms>>,
-        link: Link,
-        ticket: u64,
-    ) {
+    pub(super) fn submit_native(&self, mut request: Request, terms: Option<Box<Terms>>, link: Link, ticket: u64) {
         let lane = self.lane_of(&request.key);
         let expired = self.deduct_transit(&mut request, link.transit_delay_us(ticket));
         let refusal = expired.or_else(|| self.refusal(lane)).or_else(|| self.slow_reader_error(&link));
         let now_us = clock::mono_us();
         let mut under_way = lane.requests.begin(now_us);
-        under_way.terms = terms;
         under_way.native = Some(NativeObservation::begin(self.telemetry(), &request, now_us));
         let reply = ReplyTo::Native { link, ticket, under_way };
         let reply = match request.op {
@@ -254,7 +242,7 @@ impl Handle {
             }
             _ => reply,
         };
-        self.enter(lane, request, refusal, now_us, reply);
+        self.enter(lane, request, refusal, now_us, Requester { reply, terms });
     }
 
     /// Subtracts a request's delay in transit from its timeout. Returns an error if no time is left, because the client
@@ -281,22 +269,30 @@ impl Handle {
         })
     }
 
-    fn enter(&self, lane: &LaneSender, request: Request, refusal: Option<RequestError>, now_us: u64, reply: ReplyTo) {
+    fn enter(
+        &self,
+        lane: &LaneSender,
+        request: Request,
+        refusal: Option<RequestError>,
+        now_us: u64,
+        requester: Requester,
+    ) {
         if refusal.is_none() && !self.knows_record() {
-            return reply.answer(self.refused(self.record_unknown()), now_us);
+            return requester.refuse(self.record_unknown(), now_us);
         }
-        let refusal = refusal.or_else(|| self.envelope_error(&request.op, &reply));
+        let refusal = refusal.or_else(|| self.envelope_error(&request.op, &requester.reply));
         let refusal = refusal.or_else(|| self.check_namespace(request.key.namespace).err());
-        let payload_bytes = request.op.payload_bytes() + reply.terms().map_or(0, RequestTerms::payload_bytes);
+        let compared = requester.terms.as_ref().and_then(|terms| terms.if_equal.as_ref());
+        let payload_bytes = request.op.payload_bytes() + compared.map_or(0, |value| value.len());
         let bytes = if payload_bytes < SMALL_BYTES { 0 } else { payload_bytes };
         // Client requests may use only half of the allowance, so that peer messages always have room.
         let has_room = || bytes == 0 || self.has_room_within(self.inner.waiting_bytes_max / 2, lane, bytes);
         let too_much = || RequestError::Overloaded(format!("{}: too much data is waiting for the disk", self.name()));
         if let Some(error) = refusal.or_else(|| (!has_room()).then(too_much)) {
-            return reply.answer(self.refused(error), now_us);
+            return requester.refuse(error, now_us);
         }
-        if let Err(LaneInput::Request { reply, .. }) = lane.try_send(LaneInput::Request { request, reply, bytes }) {
-            reply.answer(self.refused(RequestError::Overloaded("the lane's queue is full".into())), now_us);
+        if let Err(Arrival::Request { requester, .. }) = lane.offer(Arrival::Request { request, requester, bytes }) {
+            requester.refuse(RequestError::Overloaded("the lane's queue is full".into()), now_us);
         }
     }
 
@@ -337,7 +333,9 @@ impl Handle {
         if let Some(error) = self.refusal(lane) {
             return reply.answer(Err(error));
         }
-        if let Err(LaneInput::Scan { reply, .. }) = lane.try_send(LaneInput::Scan { scan, reply }) {
+        if let Err(Arrival::Scan { reply, .. }) =
+            lane.offer(Arrival::Scan { scan, reply, arrived_us: clock::mono_us() })
+        {
             reply.answer(Err(RequestError::Overloaded("the lane's queue is full".into())));
         }
     }
@@ -388,8 +386,8 @@ impl Handle {
     }
 
     /// Sends an input to every lane, even to one whose inbox is full.
-    pub(super) fn tell_lanes(&self, input: impl Fn() -> LaneInput) {
-        self.inner.lanes.iter().for_each(|lane| lane.tell(input()));
+    pub(super) fn tell_lanes(&self, input: impl Fn() -> Arrival) {
+        self.inner.lanes.iter().for_each(|lane| lane.notify(input()));
     }
 
     pub(super) fn control(&self) -> &ControlPort {
@@ -417,7 +415,7 @@ impl Handle {
         self.inner.has_policies.store(view.has_policies(), Ordering::SeqCst);
         let takes_requests = view.takes_requests(self.inner.me);
         self.inner.takes_requests.fetch_and(takes_requests, Ordering::SeqCst);
-        self.tell_lanes(|| LaneInput::View(view.clone()));
+        self.tell_lanes(|| Arrival::News(News::View(view.clone())));
         self.inner.takes_requests.store(takes_requests, Ordering::SeqCst);
         if view.epoch() > 0 {
             self.trust_record();
@@ -440,7 +438,7 @@ impl Handle {
 
     /// Handles peer messages that arrive before the lanes start. Messages that expect a reply are refused at once. The
     /// rest, mostly anti-entropy reports that peers would not resend soon, are returned to be queued.
-    pub(super) fn refuse_while_starting(&self, from: NodeId, messages: Vec<PeerMessage>) -> Vec<PeerMessage> {
+    pub(super) fn refuse_while_starting(&self, from: NodeId, messages: Vec<Message>) -> Vec<Message> {
         let (refusals, rest) = split_refusals(self.name(), messages);
         if !refusals.is_empty() {
             let frame = PeerFrame::Data { epoch: self.view().epoch(), messages: refusals };
@@ -507,7 +505,7 @@ impl Handle {
             return Err(error);
         }
         let (reply, answer) = oneshot::channel();
-        if lane.try_send(LaneInput::Explain { key, reply }).is_err() {
+        if lane.offer(Arrival::Explain { key, reply }).is_err() {
             return Err(RequestError::Overloaded("the lane's queue is full".into()));
         }
         answer.await.map_err(|_| self.failure().unwrap_or_else(|| self.stopping()))
@@ -527,10 +525,10 @@ impl Handle {
 
 /// Builds a "node is starting" refusal from the node `name` for each message that expects a reply. Returns those
 /// refusals, and the messages that expect no reply.
-fn split_refusals(name: &str, messages: Vec<PeerMessage>) -> (Vec<PeerMessage>, Vec<PeerMessage>) {
+fn split_refusals(name: &str, messages: Vec<Message>) -> (Vec<PeerMessage>, Vec<Message>) {
     let (mut refusals, mut rest) = (Vec::new(), Vec::new());
     for message in messages {
-        match message.clone().refused(name, Refusal::Busy { cause: STARTING.into() }) {
+        match message.data().and_then(|data| data.clone().refused(name, Refusal::Busy { cause: STARTING.into() })) {
             Some(refusal) => refusals.push(refusal),
             None => rest.push(message),
         }
@@ -590,8 +588,8 @@ mod tests {
         let asked = PeerMessage { partition: Partition(3), body: Body::Scan { ticket: 7, scan } };
         let report =
             PeerMessage { partition: Partition(4), body: Body::Report { seen: Context::default(), answer: true } };
-        let (refusals, rest) = split_refusals("n1", vec![asked, report.clone()]);
-        assert_eq!(rest, [report]);
+        let (refusals, rest) = split_refusals("n1", vec![asked.into(), report.clone().into()]);
+        assert_eq!(rest, [report.into()]);
         let [PeerMessage { partition: Partition(3), body: Body::ScanReply { ticket: 7, page: Err(error) } }] =
             &refusals[..]
         else {

@@ -11,7 +11,7 @@ use super::Handle;
 use crate::data::acl::DEFAULT_USER;
 use crate::data::id::NodeId;
 use crate::host::clock;
-use crate::host::inbox::{LaneInput, LaneSender};
+use crate::host::inbox::{Arrival, LaneSender};
 use crate::node::shard::ShardStatus;
 use crate::ring::record::{LATEST_VERSION, Phase};
 use crate::wire::counters::{COUNTERS, DEFAULT_USER_OPEN, PACKET_LOSS, UNSUPPORTED_COMMANDS};
@@ -31,7 +31,7 @@ impl Handle {
     async fn query_lanes(&self) -> LaneTotals {
         let ask = |lane: &LaneSender| {
             let (reply, answer) = oneshot::channel();
-            lane.try_send(LaneInput::Status(reply)).is_ok().then_some(answer)
+            lane.offer(Arrival::Status(reply)).is_ok().then_some(answer)
         };
         let answers: Vec<_> = self.inner.lanes.iter().map(ask).collect();
         let latest = Instant::from_std(clock::instant_in(STATUS_WAIT.as_micros() as u64));

@@ -7,11 +7,9 @@ use tokio::sync::oneshot;
 
 use super::Handle;
 use crate::data::op::{Key, Request, RequestError, Response};
-use crate::data::terms::{Proof, Terms};
-use crate::host::reply::{Answered, Awaited, HungUp, Reply};
-use crate::host::request_terms::RequestTerms;
-use crate::host::telemetry::{Phases, scoped_reply};
-use crate::wire::trace::TraceContext;
+use crate::data::terms::{Proof, Terms, UnitAction};
+use crate::host::reply::{AwaitedReply, HungUp};
+use crate::host::telemetry::scoped_reply;
 
 impl Handle {
     pub(crate) fn has_policies(&self) -> bool {
@@ -23,11 +21,6 @@ impl Handle {
         self.has_policies() && self.view().is_serial(key)
     }
 
-    /// Like [`Handle::submit_with`], with terms. `reply` receives any proof through [`Answered::record_proof`].
-    pub(crate) fn submit_terms_with(&self, request: Request, terms: Terms, reply: Reply) {
-        self.enter_with(request, RequestTerms::unless_default(terms), reply, true);
-    }
-
     /// Like [`Handle::submit_for`], with terms. A request with the default terms has a proof if its key has a policy.
     pub(crate) async fn submit_terms(
         &self,
@@ -35,30 +28,22 @@ impl Handle {
         terms: Terms,
         hung_up: &Arc<HungUp>,
     ) -> (Response, Option<Proof>) {
-        self.submit_from(request, RequestTerms::unless_default(terms), hung_up.clone(), true).await
+        self.submit_from(request, terms.unless_default(), hung_up.clone(), true).await
     }
 
     /// Submits a request at once, and returns the future of its response. `sole` is as in `ReplyTo::Door`.
     pub(in crate::host) fn submit_from(
         &self,
         request: Request,
-        terms: Option<Box<RequestTerms>>,
+        terms: Option<Box<Terms>>,
         hung_up: Arc<HungUp>,
         sole: bool,
     ) -> impl Future<Output = (Response, Option<Proof>)> + Send + '_ {
-        let mutation = !request.op.is_read() || terms.as_ref().is_some_and(|terms| terms.commits());
-        let (answer, awaited) = oneshot::channel();
-        let (mut reply, mut proof) = (scoped_reply(&request, Awaited { answer, hung_up }), None);
-        if terms.is_some() || self.has_policies() {
-            let (sender, receiver) = oneshot::channel();
-            reply = Box::new(AwaitedProof { reply, proof: Some(sender) });
-            proof = Some(receiver);
-        }
+        let commits = terms.as_ref().is_some_and(|terms| terms.action() == Some(&UnitAction::Commit));
+        let (mutation, (answer, awaited)) = (commits || !request.op.is_read(), oneshot::channel());
+        let reply = scoped_reply(&request, AwaitedReply { answer, hung_up, proof: None });
         self.enter_with(request, terms, reply, sole);
-        async move {
-            let response = awaited.await.unwrap_or_else(|_| self.lost(mutation));
-            (response, proof.and_then(|mut proof| proof.try_recv().ok()))
-        }
+        async move { awaited.await.unwrap_or_else(|_| (self.lost(mutation), None)) }
     }
 
     /// Lets the node serve keys, because its lanes have the cluster record.
@@ -77,41 +62,5 @@ impl Handle {
              members yet; the request was not executed",
             self.name()
         ))
-    }
-}
-
-/// Wraps `reply`, and also delivers the proof through a oneshot channel.
-struct AwaitedProof {
-    reply: Reply,
-    proof: Option<oneshot::Sender<Proof>>,
-}
-
-impl Answered for AwaitedProof {
-    fn answer(self: Box<Self>, response: Response) {
-        self.reply.answer(response);
-    }
-
-    fn hung_up_us(&self) -> Option<u64> {
-        self.reply.hung_up_us()
-    }
-
-    fn is_gone(&self) -> bool {
-        self.reply.is_gone()
-    }
-
-    fn trace(&self) -> Option<TraceContext> {
-        self.reply.trace()
-    }
-
-    fn record_phases(&mut self, phases: Phases) {
-        self.reply.record_phases(phases);
-    }
-
-    fn record_proof(&mut self, proof: Proof) {
-        self.reply.record_proof(proof.clone());
-        if let Some(sender) = self.proof.take() {
-            // The caller may have stopped waiting.
-            drop(sender.send(proof));
-        }
     }
 }

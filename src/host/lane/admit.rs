@@ -5,22 +5,25 @@ use std::mem::discriminant;
 use std::sync::Arc;
 
 use super::outbound::{LARGE_CLASS, reply_payload_bytes};
-use super::{BATCH_INPUTS_MAX, BATCH_US_MAX, Lane, refuse, refuse_message};
+use super::{BATCH_INPUTS_MAX, BATCH_US_MAX, Lane};
 use crate::data::clock::Now;
 use crate::data::id::{NodeId, OpId};
 use crate::data::op::{Key, Request, RequestError, Response};
+use crate::data::terms::Terms;
 use crate::host::admission::{ClientKind, ClientQueue, ConcurrencyLimit, LargeReads, Slot};
 use crate::host::clock;
 use crate::host::fast_hash::{FastHasher, FastMap};
-use crate::host::inbox::LaneInput;
-use crate::host::reply::{ReplyTo, reply_bytes};
+use crate::host::reply::{Requester, reply_bytes};
 use crate::host::request_metrics::RequestMetrics;
-use crate::host::request_terms::RequestTerms;
-use crate::node::io::{Input, Outbox};
+use crate::node::effects::Effects;
+use crate::node::event::{ClientRequest, Event, Received};
+use crate::node::io::Traffic;
+use crate::node::lane::EXPIRED;
 use crate::node::replica::Turn;
-use crate::node::shard::{LevelRequest, Shard};
 use crate::storage::StoreError;
-use crate::wire::message::{Body, PeerMessage, Refusal, Ticket};
+use crate::wire::levels::{LevelBody, LevelMessage};
+use crate::wire::message::{Body, Refusal, Ticket};
+use crate::wire::shard_message::Message;
 use crate::wire::unit::Envelope;
 
 /// While requests are waiting to start, the shard's task checks this often whether they have expired or may start.
@@ -42,14 +45,13 @@ const REPLICA_READ_WAIT_US: u64 = 2_000_000;
 /// duplicate that the shard ignored.
 const PEER_READ_US_MAX: u64 = 30_000_000;
 
-pub(super) const EXPIRED: &str = "the request expired or was cancelled in the queue; it was not executed";
 const SHED: &str = "the node is overloaded and the request waited too long; it was not executed";
 pub(super) const TOO_MANY_LARGE_READS: &str = "too many large values are being read; the request was not executed";
 
 /// The state with which one lane (the task that runs one shard) decides whether to start, queue or refuse requests.
 pub(super) struct Admission {
     limit: ConcurrencyLimit,
-    queue: ClientQueue<ClientRequest>,
+    queue: ClientQueue<Pending>,
     large: LargeReads<LargeRead>,
     /// Reads running on behalf of peers, with the monotonic time at which each started.
     peer_reads: FastMap<(NodeId, Ticket), (RunningRead, u64)>,
@@ -61,25 +63,25 @@ pub(super) struct Admission {
     /// shard's task was stalled, and is added to `stalled_us`.
     queue_used_us: u64,
     stalled_us: u64,
-    /// The duration of the latest fsynced commit since the concurrency limit was last adjusted, or 0 if there was none.
+    /// The duration of the latest fsync since the concurrency limit was last adjusted, or 0 if there was none.
     pub(super) fsync_us: u64,
 }
 
 /// A client request that has not started.
-struct ClientRequest {
+struct Pending {
     request: Request,
-    reply: ReplyTo,
+    requester: Requester,
 }
 
 /// A read with a large expected reply that waits until fewer reply bytes are in flight.
 enum LargeRead {
-    Client(ClientRequest),
-    Peer { from: NodeId, message: PeerMessage, since_us: u64 },
+    Client(Pending),
+    Peer(Received),
 }
 
 /// A client request that the shard is running.
 pub(super) struct RunningRequest {
-    pub(super) reply: ReplyTo,
+    pub(super) requester: Requester,
     /// The monotonic time at which the batch that started the request began.
     pub(super) started_us: u64,
     /// The request's place under the shard's concurrency limit. `None` for a read with a large expected reply, which is
@@ -95,15 +97,15 @@ struct RunningRead {
     reserved_bytes: usize,
 }
 
-impl ClientRequest {
+impl Pending {
     fn is_cancelled(&self) -> bool {
-        self.reply.is_cancelled(self.request.op.is_read())
+        self.requester.is_cancelled(self.request.op.is_read())
     }
 }
 
 impl RunningRequest {
     pub(super) fn is_cancelled(&self) -> bool {
-        self.reply.is_cancelled(self.read.is_some())
+        self.requester.is_cancelled(self.read.is_some())
     }
 }
 
@@ -149,22 +151,26 @@ impl Admission {
     }
 
     /// Releases the resources of a client request finished by the batch that began at `batch_us`.
-    pub(super) fn finish(&mut self, running: RunningRequest, response: &Response, batch_us: u64) -> ReplyTo {
+    pub(super) fn finish(&mut self, running: RunningRequest, response: &Response, batch_us: u64) -> Requester {
         if let Some(slot) = running.slot {
             self.limit.release(slot, response.result.is_ok(), batch_us);
         }
         if let Some(read) = running.read {
             self.finish_read(read, response.result.as_ref().ok().map(reply_bytes));
         }
-        running.reply
+        running.requester
     }
 
     /// If `message`, sent to the peer `to`, answers a read by that peer, releases the reply bytes reserved for the
     /// read. Returns false if it answers no such read.
-    pub(super) fn finish_peer_read(&mut self, to: NodeId, message: &PeerMessage) -> bool {
-        let (Body::ForwardReply { ticket, .. } | Body::ReadReply { ticket, .. }) = &message.body else { return false };
+    pub(super) fn finish_peer_read(&mut self, to: NodeId, message: &Message) -> bool {
+        let ticket = match (message.body(), message) {
+            (Some(Body::ForwardReply { ticket, .. } | Body::ReadReply { ticket, .. }), _)
+            | (_, Message::Level(LevelMessage { body: LevelBody::ForwardReply { ticket, .. }, .. })) => ticket,
+            _ => return false,
+        };
         let Some((read, _)) = self.peer_reads.remove(&(to, *ticket)) else { return false };
-        self.finish_read(read, reply_payload_bytes(&message.body));
+        self.finish_read(read, reply_payload_bytes(message));
         true
     }
 
@@ -188,24 +194,25 @@ impl Lane {
         &mut self,
         now: Now,
         request: Request,
-        reply: ReplyTo,
+        requester: Requester,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
-        let client = ClientRequest { request, reply };
+        let client = Pending { request, requester };
+        // Both kinds skip the queue: a failed lane refuses the request, and a serial unit blocks its partition.
+        if self.core.failure().is_some() || client.requester.continues_unit() {
+            return self.start_client(now, client, 0, None, turn, out);
+        }
         let mut may_start = self.admission.queue.is_empty() && self.admission.limit.has_free_slot();
-        if let Some(terms) = client.reply.terms() {
-            if terms.continues_unit() {
-                return self.start_client(now, client, 0, None, turn, out);
-            }
+        if let Some(terms) = &client.requester.terms {
             // The shard measures a reply's age at `now`, so a read that arrived later waits for the next batch.
-            may_start &= terms.asked.max_age_ms.is_none() || client.reply.arrived_us() <= now.mono_us;
+            may_start &= terms.max_age_ms.is_none() || client.requester.reply.arrived_us() <= now.mono_us;
         }
         // A transaction or script that has begun holds its key, and shedding a command would leave it half done.
         if may_start || Envelope::continues_unit(&client.request.op) {
             return self.start_or_defer(now, client, 0, turn, out);
         }
-        let kind = if client.reply.is_sole() { ClientKind::Waiting } else { ClientKind::Retrying };
+        let kind = if client.requester.reply.is_sole() { ClientKind::Waiting } else { ClientKind::Retrying };
         let timeout_us = client.request.timeout_us;
         let queue_time_us = self.admission.queue_time_us(now.mono_us);
         self.admission.queue.push(kind, client, timeout_us, queue_time_us);
@@ -217,10 +224,10 @@ impl Lane {
     fn start_or_defer(
         &mut self,
         now: Now,
-        client: ClientRequest,
+        client: Pending,
         queued_us: u64,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         let Some(fingerprint) = request_fingerprint(&client.request) else {
             return self.start_client(now, client, queued_us, None, turn, out);
@@ -229,12 +236,13 @@ impl Lane {
             let read = RunningRead { fingerprint, reserved_bytes: 0 };
             return self.start_client(now, client, queued_us, Some(read), turn, out);
         }
-        let left_us = client.request.timeout_us.saturating_sub(queued_us.max(client.reply.waited_us(now.mono_us)));
+        let left_us =
+            client.request.timeout_us.saturating_sub(queued_us.max(client.requester.reply.waited_us(now.mono_us)));
         self.defer_large(now, LargeRead::Client(client), fingerprint, left_us, out);
         Ok(())
     }
 
-    fn defer_large(&mut self, now: Now, read: LargeRead, fingerprint: u64, left_us: u64, out: &mut Outbox) {
+    fn defer_large(&mut self, now: Now, read: LargeRead, fingerprint: u64, left_us: u64, out: &mut Effects) {
         self.admission.poll_us = 0;
         if let Some(read) = self.admission.large.push(read, fingerprint, now.mono_us.saturating_add(left_us)) {
             self.refuse_large(now, read, out);
@@ -245,21 +253,22 @@ impl Lane {
     fn start_client(
         &mut self,
         now: Now,
-        client: ClientRequest,
+        client: Pending,
         queued_us: u64,
         read: Option<RunningRead>,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
-        let waited_us = queued_us.max(client.reply.waited_us(now.mono_us));
+        let waited_us = queued_us.max(client.requester.reply.waited_us(now.mono_us));
         if client.is_cancelled() || waited_us > 0 && waited_us >= client.request.timeout_us {
             if let Some(read) = read {
                 self.admission.finish_read(read, None);
             }
-            self.refuse_client(now, client.reply, EXPIRED);
+            self.refuse_client(now, client.requester, EXPIRED);
             return Ok(());
         }
-        let ClientRequest { mut request, reply } = client;
+        let Pending { mut request, requester } = client;
+        let (reply, terms) = (&requester.reply, requester.terms.clone());
         request.timeout_us -= waited_us;
         if queued_us > 0 && request.op_id.is_some() && request.fresh && !request.remember && reply.owns_op_id() {
             // An owner treats an old operation ID as a possible retry and pays for a pre-read. This ID has not left
@@ -270,79 +279,71 @@ impl Lane {
         // Waiting for a key is not load, so it must not keep requests for other keys from starting.
         let waits_for_key = Envelope::is_in(&request.op) && !Envelope::continues_unit(&request.op);
         // Nor is waiting for a vote: one round serves all the serial commands that have reached the leader.
-        let is_serial =
-            reply.terms().and_then(RequestTerms::serial).unwrap_or_else(|| self.view.is_serial(&request.key));
+        let is_serial = terms.as_deref().and_then(Terms::is_serial);
+        let is_serial = is_serial.unwrap_or_else(|| self.core.shard.view().is_serial(&request.key));
         let slot = (!is_large && !waits_for_key && !is_serial).then(|| self.admission.limit.acquire(now.mono_us));
-        let (ticket, sole) = (self.ticket(), reply.is_sole());
-        let trace = self.observer.as_mut().and_then(|it| it.start_client(ticket, &request, &reply, now.mono_us, out));
-        let terms = reply.terms().map(|terms| Box::new(terms.asked.clone()));
-        self.additions.start(ticket, &request, terms.as_deref(), now.mono_us);
-        self.replies.insert(ticket, RunningRequest { reply, started_us: now.mono_us, slot, read });
-        self.run_timed(read, |shard| match terms {
-            Some(terms) => {
-                shard.handle_level_request(now, LevelRequest { ticket, request, terms: *terms, sole }, turn, out)
-            }
-            None => shard.handle(now, Input::Request { ticket, request, sole }, turn, out),
-        })?;
+        let call = ClientRequest { ticket: self.ticket(), request, terms, sole: reply.is_sole() };
+        let trace = self.observer.as_mut().and_then(|it| it.start_client(&call, is_serial, reply, now.mono_us, out));
+        self.additions.start(call.ticket, &call.request, call.terms.as_deref(), now.mono_us);
+        self.replies.insert(call.ticket, RunningRequest { requester, started_us: now.mono_us, slot, read });
+        self.run_timed(now, Event::Request(call), read, turn, out)?;
         self.attribute_sends(trace, out);
         Ok(())
     }
 
-    /// Hands a peer's message to the shard. The message is instead refused if it expired during the `waited_us` that it
-    /// spent in the inbox, or queued if it is a read with a large expected reply.
+    /// Hands a peer's message to the shard, or queues it if it is a read with a large expected reply.
+    #[inline]
     pub(super) fn admit_peer(
         &mut self,
         now: Now,
-        from: NodeId,
-        mut message: PeerMessage,
-        waited_us: u64,
+        mut received: Received,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
-        let Some(left_us) = deduct_wait(&mut message.body, waited_us) else {
-            self.refuse_peer(from, message, EXPIRED, out);
-            return Ok(());
-        };
-        match peer_read(&message.body) {
+        match peer_read(&received.message).filter(|_| self.core.failure().is_none()) {
             Some((_, fingerprint)) if self.admission.large.is_large(fingerprint) => {
-                let read = LargeRead::Peer { from, message, since_us: now.mono_us };
-                self.defer_large(now, read, fingerprint, left_us, out);
+                let timeout_us = received.message.timeout_us().map_or(REPLICA_READ_WAIT_US, |timeout_us| *timeout_us);
+                let left_us = timeout_us.saturating_sub(now.mono_us.saturating_sub(received.arrived_us));
+                self.defer_large(now, LargeRead::Peer(received), fingerprint, left_us, out);
                 Ok(())
             }
-            Some(_) => self.start_peer_read(now, from, message, 0, turn, out),
-            None => self.shard.handle(now, Input::Message { from, message }, turn, out),
+            Some(_) => self.start_peer_read(now, received, 0, turn, out),
+            None => self.core.handle(now, Event::Peer(received), turn, out),
         }
     }
 
     fn start_peer_read(
         &mut self,
         now: Now,
-        from: NodeId,
-        message: PeerMessage,
+        received: Received,
         reserved_bytes: usize,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
-        let read = peer_read(&message.body).map(|(ticket, fingerprint)| {
+        let read = peer_read(&received.message).map(|(ticket, fingerprint)| {
             let read = RunningRead { fingerprint, reserved_bytes };
-            if let Some((duplicate, _)) = self.admission.peer_reads.insert((from, ticket), (read, now.mono_us)) {
+            if let Some((duplicate, _)) = self.admission.peer_reads.insert((received.from, ticket), (read, now.mono_us))
+            {
                 self.admission.finish_read(duplicate, None);
             }
             read
         });
-        self.run_timed(read, |shard| shard.handle(now, Input::Message { from, message }, turn, out))
+        self.run_timed(now, Event::Peer(received), read, turn, out)
     }
 
-    /// Runs one input in the shard. If the input is a `read` with no reply bytes reserved and it takes long, further
-    /// reads of the same kind on that key are presumed to have large replies.
+    /// Runs one event. If the event is a `read` with no reply bytes reserved and it takes long, further reads of the same
+    /// kind on that key are presumed to have large replies.
     #[inline]
     fn run_timed(
         &mut self,
+        now: Now,
+        event: Event,
         read: Option<RunningRead>,
-        run: impl FnOnce(&mut Shard) -> Result<(), StoreError>,
+        turn: &mut Turn,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         let timed = read.filter(|read| read.reserved_bytes == 0).map(|read| (read.fingerprint, clock::mono_us()));
-        run(&mut self.shard)?;
+        self.core.handle(now, event, turn, out)?;
         if let Some((fingerprint, since_us)) = timed
             && clock::mono_us() - since_us >= SLOW_READ_US
         {
@@ -354,7 +355,7 @@ impl Lane {
     /// Refuses the queued requests that have waited too long and starts those that the limits now allow. This uses
     /// about half of the shard's batch at most, so that neither queued requests nor newly arrived inputs can starve the
     /// other.
-    pub(super) fn admit_waiting(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    pub(super) fn admit_waiting(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
         if self.admission.limit.is_due(now.mono_us) {
             self.adjust_limit(now.mono_us);
         }
@@ -383,12 +384,12 @@ impl Lane {
         self.taken >= BATCH_INPUTS_MAX / 2 || clock::mono_us().saturating_sub(self.began_us) >= BATCH_US_MAX / 2
     }
 
-    fn start_large_reads(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    fn start_large_reads(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
         loop {
             let peers = &self.shared.peers;
             let has_room = |read: &LargeRead| match read {
-                LargeRead::Client(client) => client.reply.unread_bytes() <= LINK_BYTES_MAX,
-                LargeRead::Peer { from, .. } => peers.queued_bytes(*from, LARGE_CLASS) <= LINK_BYTES_MAX,
+                LargeRead::Client(client) => client.requester.reply.unread_bytes() <= LINK_BYTES_MAX,
+                LargeRead::Peer(received) => peers.queued_bytes(received.from, LARGE_CLASS) <= LINK_BYTES_MAX,
             };
             let Some((read, reserved_bytes)) = self.admission.large.pop(has_room) else { return Ok(()) };
             self.taken += 1;
@@ -398,11 +399,7 @@ impl Lane {
                     let read = read.map(|fingerprint| RunningRead { fingerprint, reserved_bytes });
                     self.start_client(now, client, 0, read, turn, out)?;
                 }
-                LargeRead::Peer { from, mut message, since_us } => {
-                    // `drop_abandoned` has just removed the reads with no time left.
-                    deduct_wait(&mut message.body, now.mono_us.saturating_sub(since_us));
-                    self.start_peer_read(now, from, message, reserved_bytes, turn, out)?;
-                }
+                LargeRead::Peer(received) => self.start_peer_read(now, received, reserved_bytes, turn, out)?,
             }
             if self.is_half_full() {
                 self.admission.poll_us = 0;
@@ -414,7 +411,7 @@ impl Lane {
     /// Frees the concurrency-limit slots of requests that are blocked by a transaction or script, so that requests for
     /// other keys can start. The latency of the blocked requests is not measured, because it does not reflect load.
     pub(super) fn release_waiting_slots(&mut self) {
-        for ticket in self.shard.take_waiting_requests() {
+        for ticket in self.core.shard.take_waiting_requests() {
             if let Some(slot) = self.replies.get_mut(&ticket).and_then(|running| running.slot.take()) {
                 self.admission.limit.release(slot, false, self.began_us);
             }
@@ -441,10 +438,10 @@ impl Lane {
 
     /// Refuses the waiting requests that have waited too long, and the large reads that were cancelled. Other
     /// cancelled requests are refused when they reach the head of the queue.
-    fn drop_abandoned(&mut self, now: Now, out: &mut Outbox) {
+    fn drop_abandoned(&mut self, now: Now, out: &mut Effects) {
         let queue_time_us = self.admission.queue_time_us(now.mono_us);
         for client in self.admission.queue.shed(queue_time_us) {
-            self.refuse_client(now, client.reply, SHED);
+            self.refuse_client(now, client.requester, SHED);
         }
         let is_cancelled = |read: &LargeRead| matches!(read, LargeRead::Client(client) if client.is_cancelled());
         for read in self.admission.large.remove(now.mono_us, is_cancelled) {
@@ -452,65 +449,48 @@ impl Lane {
         }
     }
 
-    /// Refuses every waiting request, because the store has failed with `cause` or, if `None`, the node is stopping.
-    pub(super) fn refuse_waiting(&mut self, cause: Option<&str>, out: &mut Outbox) {
-        let name = &self.shared.name;
+    /// Answers every waiting client with `error`, and every waiting peer with `refusal`.
+    pub(super) fn refuse_waiting(&mut self, error: &RequestError, refusal: Refusal, out: &mut Effects) {
         let queued = self.admission.queue.remove(|_| true).into_iter().map(LargeRead::Client);
         for waiting in queued.chain(self.admission.large.remove(0, |_| true)) {
-            match (waiting, cause) {
-                (LargeRead::Client(ClientRequest { request, reply }), Some(cause)) => {
-                    refuse(name, cause, LaneInput::Request { request, reply, bytes: 0 }, out);
-                }
-                (LargeRead::Client(client), None) => {
-                    let result = Err(RequestError::Stopping { node: name.clone() });
-                    client.reply.answer(Response { result, receipt: Default::default() }, clock::mono_us());
-                }
-                (LargeRead::Peer { from, message, .. }, Some(cause)) => {
-                    refuse_message(name, Refusal::StoreFailed { cause: cause.into() }, from, message, out);
-                }
-                (LargeRead::Peer { from, message, .. }, None) => {
-                    self.refuse_peer(from, message, "the node is shutting down", out);
-                }
+            match waiting {
+                LargeRead::Client(client) => client.requester.refuse(error.clone(), clock::mono_us()),
+                LargeRead::Peer(received) => self.refuse_peer(received, refusal.clone(), out),
             }
         }
     }
 
-    fn refuse_large(&self, now: Now, read: LargeRead, out: &mut Outbox) {
+    fn refuse_large(&self, now: Now, read: LargeRead, out: &mut Effects) {
         match read {
-            LargeRead::Client(client) => self.refuse_client(now, client.reply, TOO_MANY_LARGE_READS),
-            LargeRead::Peer { from, message, .. } => self.refuse_peer(from, message, TOO_MANY_LARGE_READS, out),
+            LargeRead::Client(client) => self.refuse_client(now, client.requester, TOO_MANY_LARGE_READS),
+            LargeRead::Peer(received) => {
+                self.refuse_peer(received, Refusal::Busy { cause: TOO_MANY_LARGE_READS.into() }, out)
+            }
         }
     }
 
-    pub(super) fn refuse_client(&self, now: Now, reply: ReplyTo, cause: &str) {
-        let result = Err(RequestError::Overloaded(format!("{}: {cause}", self.shared.name)));
-        reply.answer(Response { result, receipt: Default::default() }, now.mono_us);
+    fn refuse_client(&self, now: Now, requester: Requester, cause: &str) {
+        requester.refuse(RequestError::Overloaded(format!("{}: {cause}", self.shared.name)), now.mono_us);
     }
 
-    pub(super) fn refuse_peer(&self, from: NodeId, message: PeerMessage, cause: &str, out: &mut Outbox) {
-        refuse_message(&self.shared.name, Refusal::Busy { cause: cause.into() }, from, message, out);
+    fn refuse_peer(&self, Received { from, message, .. }: Received, refusal: Refusal, out: &mut Effects) {
+        if let Some(reply) = message.refused(&self.shared.name, refusal) {
+            out.send(from, Traffic::Foreground, reply);
+        }
     }
 }
 
-/// Subtracts `waited_us` from the timeout that a peer's request carries. Returns how much longer the message may wait,
-/// or `None` if it has expired.
-fn deduct_wait(body: &mut Body, waited_us: u64) -> Option<u64> {
-    let timeout_us = match body {
-        Body::Forward { request, .. } => &mut request.timeout_us,
-        Body::Scan { scan, .. } => &mut scan.timeout_us,
-        _ => return Some(REPLICA_READ_WAIT_US),
-    };
-    *timeout_us = timeout_us.saturating_sub(waited_us);
-    (waited_us == 0 || *timeout_us > 0).then_some(*timeout_us)
-}
-
-/// If `body` is a peer's read whose reply carries the value, returns its ticket (request ID) and a hash of its key and
+/// If `message` is a peer's read whose reply carries the value, returns its ticket (request ID) and a hash of its key and
 /// kind of read. Returns `None` for a replica read with a digest: it is normally answered without the value, and its
 /// coordinator has already reserved the reply bytes.
-fn peer_read(body: &Body) -> Option<(Ticket, u64)> {
-    match body {
-        Body::Forward { ticket, request } => Some((*ticket, request_fingerprint(request)?)),
-        Body::Read { ticket, key, scope, digest: None, .. } => {
+#[inline]
+fn peer_read(message: &Message) -> Option<(Ticket, u64)> {
+    match (message.body(), message) {
+        (Some(Body::Forward { ticket, .. }), _)
+        | (_, Message::Level(LevelMessage { body: LevelBody::Forward { ticket, .. }, .. })) => {
+            Some((*ticket, request_fingerprint(message.forwarded()?)?))
+        }
+        (Some(Body::Read { ticket, key, scope, digest: None, .. }), _) => {
             Some((*ticket, fingerprint(key, (true, discriminant(scope)))))
         }
         _ => None,
@@ -533,18 +513,13 @@ fn fingerprint(key: &Key, kind: impl Hash) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data::id::Partition;
     use crate::data::op::Op;
+    use crate::wire::message::PeerMessage;
 
-    fn forward(key: &'static str, op: Op) -> Body {
-        Body::Forward { ticket: 7, request: Request::new(Key::new(key), op) }
-    }
-
-    #[test]
-    fn time_in_the_inbox_counts_against_a_forwarded_request() {
-        let mut body = forward("k", Op::Delete);
-        assert_eq!(deduct_wait(&mut body, 500_000), Some(1_500_000));
-        assert!(matches!(&body, Body::Forward { request, .. } if request.timeout_us == 1_500_000));
-        assert_eq!(deduct_wait(&mut body, 1_500_000), None);
+    fn forward(key: &'static str, op: Op) -> Message {
+        let body = Body::Forward { ticket: 7, request: Request::new(Key::new(key), op) };
+        PeerMessage { partition: Partition(0), body }.into()
     }
 
     #[test]

@@ -1,8 +1,9 @@
-//! A lane: the task that runs one shard. Each batch drains the inbox, runs the shard, commits once and then sends.
+//! The task that drives one `node::lane`. Each batch drains the inbox, runs the shard, commits once and then sends.
 //!
 //! A lane runs on the network's threads, so an input is usually handled on the thread that read it. The lane yields
 //! before each batch to let other ready tasks enqueue their inputs, which makes batches large under load and short
-//! otherwise. Calls that can block for long (an fsync, a write stall, a disk read) move to a blocking thread.
+//! otherwise. Calls that can block for long (a write stall, a disk read) move to a blocking thread. An fsync runs
+//! beside the batches, and only the output that relies on it waits.
 //!
 //! Background work runs between those batches, in short slices that the node's budget allows (`background`).
 //!
@@ -14,12 +15,13 @@ mod additions;
 mod admit;
 mod background;
 mod key_queues;
-mod levels;
 mod observer;
 mod outbound;
 mod prefetch;
+mod traced;
 mod worker;
 
+use std::collections::{BTreeSet, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -30,30 +32,33 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, Sleep};
 
 use crate::data::clock::Now;
-use crate::data::id::NodeId;
-use crate::data::op::{RequestError, Response, ScanRequest};
+use crate::data::id::{Incarnation, NodeId};
+use crate::data::op::{RequestError, ScanRequest};
 use crate::host::blocking::end_process;
 use crate::host::clock;
 use crate::host::control::ControlPort;
 use crate::host::fast_hash::FastMap;
-use crate::host::inbox::{Attachment, Inbox, LaneInput, LaneSender, queue};
+use crate::host::inbox::{Arrival, Inbox, LaneSender, PeerMessages, queue};
 use crate::host::reply::ScanReplyTo;
 use crate::host::scheduler::Scheduler;
 use crate::host::shared::LaneShared;
 use crate::host::telemetry::{BatchTime, Telemetry};
 use crate::host::wakeups::Wakeups;
 use crate::node::conditions::NodeCondition;
-use crate::node::io::{Input, Outbox, Traffic};
+use crate::node::effects::Effects;
+use crate::node::event::{Event, Received};
+use crate::node::lane::{self, EXPIRED, Placed};
 use crate::node::replica::Turn;
-use crate::node::scheduler::{Deferred, Work};
-use crate::node::shard::{LevelInput, Shard};
+use crate::node::scheduler::Work;
+use crate::node::shard::Shard;
 use crate::ring::view::View;
 use crate::storage::{Batch, Storage, StoreError};
-use crate::wire::message::{PeerMessage, Refusal};
+use crate::wire::message::Refusal;
+use crate::wire::shard_message::Message;
 use crate::wire::trace::TracedTicket;
 
 use additions::Additions;
-use admit::{Admission, EXPIRED, RunningRequest};
+use admit::{Admission, RunningRequest};
 use background::Background;
 use observer::{Cause, Observer};
 use prefetch::{Prefetch, Waiting};
@@ -112,20 +117,11 @@ impl Drop for AbortOnPanic {
     reason = "the value is never stored, and a box would cost an allocation per input"
 )]
 enum Wake {
-    Input(LaneInput),
+    Input(Arrival),
     /// A foreground batch is due without a new input.
     Timer,
     /// A slice of background work is due.
     Slice,
-}
-
-/// The result of a batch before it is committed.
-struct PreparedBatch {
-    batch: Result<Batch, StoreError>,
-    out: Outbox,
-    /// An input that was dequeued but not handled because the store failed.
-    unhandled: Option<LaneInput>,
-    stop: bool,
 }
 
 /// Messages from one peer that have not been handled yet.
@@ -133,7 +129,7 @@ struct Incoming {
     from: NodeId,
     /// The revision of the cluster record under which the peer's shard sent the messages.
     epoch: u64,
-    messages: std::vec::IntoIter<PeerMessage>,
+    messages: std::vec::IntoIter<Message>,
     /// The average memory held by one of the messages, in bytes.
     bytes_each: usize,
     /// The monotonic time at which the messages entered the inbox.
@@ -144,7 +140,7 @@ struct Incoming {
 /// The task state of one lane: its shard, its inbox and the clients that await a response.
 pub struct Lane {
     number: usize,
-    shard: Shard,
+    core: lane::Lane,
     shared: Arc<LaneShared>,
     /// `None` if the lane runs outside a [`Host`](super::Host).
     control: Option<Arc<ControlPort>>,
@@ -159,14 +155,8 @@ pub struct Lane {
     replies: FastMap<u64, RunningRequest>,
     scans: FastMap<u64, ScanReplyTo>,
     next: u64,
-    failed: Option<String>,
-    view: Arc<View>,
-    /// Refusals generated locally for messages that could not be sent. They are the first inputs of the next batch.
-    unsent: Vec<Input>,
-    /// The level messages with which the next batch begins.
-    next_levels: Vec<LevelInput>,
-    /// The messages of a frame that did not fit in the previous batch.
-    rest: Option<Incoming>,
+    /// The messages of frames that did not fit in the previous batch.
+    rest: VecDeque<Incoming>,
     /// The number of inputs in the current batch.
     taken: usize,
     /// The monotonic time at which the current batch began.
@@ -175,13 +165,13 @@ pub struct Lane {
 
 impl Lane {
     /// Creates a lane and the sender for its inbox. Inputs queue up until the lane is started. Must be called inside a
-    /// tokio runtime.
-    pub fn new(number: usize, shard: Shard, view: Arc<View>, shared: Arc<LaneShared>) -> (LaneSender, Self) {
+    /// tokio runtime. The lane follows the view of its shard.
+    pub fn new(number: usize, shard: Shard, _view: Arc<View>, shared: Arc<LaneShared>) -> (LaneSender, Self) {
         let (sender, inputs) = queue();
         let lane = Self {
             number,
-            background: Background::new(shard.options().settle_us),
-            shard,
+            background: Background::new(),
+            core: lane::Lane::new(shard, shared.name.clone()),
             shared,
             control: None,
             observer: None,
@@ -193,13 +183,9 @@ impl Lane {
             replies: FastMap::default(),
             scans: FastMap::default(),
             next: 0,
-            failed: None,
-            unsent: Vec::new(),
-            next_levels: Vec::new(),
-            rest: None,
+            rest: VecDeque::new(),
             taken: 0,
             began_us: 0,
-            view,
         };
         (sender, lane)
     }
@@ -243,7 +229,7 @@ impl Lane {
             let first = match wake {
                 Wake::Input(input) => Some(Some(input)),
                 Wake::Timer => Some(None),
-                Wake::Slice => self.inputs.try_recv().ok().map(Some),
+                Wake::Slice => self.inputs.try_take().ok().map(Some),
             };
             if let Some(first) = first
                 && self.run_batch(first).await
@@ -256,7 +242,7 @@ impl Lane {
                 self.run_slice(work).await;
             }
         }
-        self.stop();
+        self.stop().await;
     }
 
     /// Waits until there is something to do. Returns `None` when all senders are gone.
@@ -264,22 +250,18 @@ impl Lane {
         while let Ok(done) = self.background.done.try_recv() {
             self.take_done(done);
         }
-        if self.rest.is_some() {
+        self.await_syncs_while(lane::Lane::is_blocked).await;
+        if !self.rest.is_empty() {
             return Some(Wake::Timer);
         }
-        match self.inputs.try_recv() {
+        match self.inputs.try_take() {
             Ok(input) => return Some(Wake::Input(input)),
             Err(TryRecvError::Disconnected) => return None,
             Err(TryRecvError::Empty) => {}
         }
         loop {
             let now_us = clock::mono_us();
-            let due_us = match self.failed {
-                Some(_) => u64::MAX,
-                None if !self.unsent.is_empty() || !self.next_levels.is_empty() => 0,
-                None => self.shard.deadlines_due_us().min(self.admission.poll_timeout()),
-            };
-            let due_us = due_us.min(self.prefetch.parked.due_us());
+            let due_us = self.core.due_us().min(self.admission.poll_timeout()).min(self.prefetch.parked.due_us());
             if due_us <= now_us {
                 return Some(Wake::Timer);
             }
@@ -290,68 +272,103 @@ impl Lane {
             self.timer.set(due_us.min(slice_us).min(now_us + IDLE_MS * 1_000), now_us);
             tokio::select! {
                 biased;
-                input = self.inputs.recv() => return input.map(Wake::Input),
                 Some(done) = self.background.done.recv() => self.take_done(done),
+                input = self.inputs.take() => return input.map(Wake::Input),
                 () = self.timer.fired() => {}
             }
         }
     }
 
     /// Runs one foreground batch. Returns true if the lane was asked to stop.
-    async fn run_batch(&mut self, first: Option<LaneInput>) -> bool {
-        let PreparedBatch { batch, mut out, unhandled, stop } = self.prepare_batch(first);
-        let prepared_us = clock::mono_us();
-        self.admission.record_batch(prepared_us - self.began_us);
-        let has_commit = out.sync || batch.as_ref().is_ok_and(|batch| !batch.is_empty());
-        if self.failed.is_none() {
-            let result = self.commit(batch, out.sync).await;
-            if out.sync {
-                self.admission.fsync_us = clock::mono_us() - prepared_us;
+    async fn run_batch(&mut self, mut input: Option<Arrival>) -> bool {
+        let mut stop = false;
+        let (batch, mut out) = self.prepare(|lane, now, turn, out| {
+            // Messages and responses are large, so growing these lists would copy much. The last batch predicts their size.
+            let expected = lane.taken.min(BATCH_INPUTS_MAX / 8);
+            out.sends.reserve_exact(expected);
+            out.replies.reserve_exact(expected / 2);
+            (lane.taken, lane.began_us) = (0, now.mono_us);
+            lane.core.resume(now, turn, out)?;
+            lane.admit_waiting(now, turn, out)?;
+            lane.resume_due(now, turn, out)?;
+            for _ in 0..lane.rest.len() {
+                lane.rest.pop_front().into_iter().try_for_each(|rest| lane.handle_messages(now, rest, turn, out))?;
             }
-            if let Err(error) = result {
-                self.fail(error, &mut out);
-                if let Some(input) = unhandled {
-                    refuse(&self.shared.name, self.failed.as_deref().unwrap_or_default(), input, &mut out);
+            // If a frame is left over, the batch is already full.
+            if input.is_none() && lane.rest.is_empty() {
+                input = lane.inputs.try_take().ok();
+            }
+            while !stop && let Some(next) = &input {
+                stop = matches!(next, Arrival::Stop);
+                lane.resume_before(now, next, turn, out)?;
+                input.take().into_iter().try_for_each(|next| lane.handle_input(now, next, turn, out))?;
+                if !stop && !lane.inputs.is_empty() && !lane.is_batch_full(turn) {
+                    input = lane.inputs.try_take().ok();
                 }
             }
-            self.after_commit();
-        }
+            lane.core.expire(now, turn, out)
+        });
+        let prepared_us = clock::mono_us();
+        self.admission.record_batch(prepared_us - self.began_us);
+        let has_commit = batch.as_ref().is_ok_and(|batch| !batch.is_empty());
+        let result = self.commit(batch).await;
+        self.conclude(result, &mut out);
         if let Some(observer) = &mut self.observer {
             let committed_us = if has_commit { clock::mono_us() } else { prepared_us };
             observer.record_batch(BatchTime { began_us: self.began_us, prepared_us, committed_us });
         }
-        self.flush_outbox(out);
+        self.flush(out);
         self.release_waiting_slots();
+        // An input is left only if the store has failed, so its batch is a refusal.
+        if let Some(input) = input {
+            let (_, out) = self.prepare(|lane, now, turn, out| lane.handle_input(now, input, turn, out));
+            self.flush(out);
+        }
         stop
     }
 
-    async fn commit(&mut self, batch: Result<Batch, StoreError>, sync: bool) -> Result<(), StoreError> {
-        self.shared.commit(self.number, batch?, sync).await
+    /// Returns the writes and the output of `run` as one batch.
+    #[inline]
+    fn prepare(
+        &mut self,
+        run: impl FnOnce(&mut Self, Now, &mut Turn, &mut Effects) -> Result<(), StoreError>,
+    ) -> (Result<Batch, StoreError>, Effects) {
+        let shared = self.shared.clone();
+        let _call = shared.lane_calls[self.number].enter();
+        let (mut turn, now) = (Turn::new(&*shared.store as &dyn Storage), clock::now());
+        let mut out = self.core.begin(now, !shared.disk.low.load(Ordering::Relaxed));
+        let result = run(self, now, &mut turn, &mut out).map(|()| self.core.end(&mut turn, &mut out));
+        (result.map(|()| turn.into_batch()), out)
     }
 
-    /// Acts on the changes in the shard's state, after a batch has been committed or has failed.
-    fn after_commit(&mut self) {
-        if self.failed.is_none() {
-            self.start_jobs();
-            // Progress may rely on a write that is not fsynced yet. A parked output then carries it.
-            if let Some(control) = self.control.as_ref().filter(|_| self.background.parked.is_empty()) {
-                control.set_progress(self.number, self.shard.progress());
+    async fn commit(&mut self, batch: Result<Batch, StoreError>) -> Result<(), StoreError> {
+        if self.core.failure().is_some() { Ok(()) } else { self.shared.commit(self.number, batch?).await }
+    }
+
+    /// Acts on the `result` of a batch's commit, and leaves in `out` what may be sent now.
+    fn conclude(&mut self, result: Result<(), StoreError>, out: &mut Effects) {
+        match result {
+            Ok(()) => {
+                self.core.committed(out);
+                self.start_sync();
+                self.start_jobs();
             }
+            Err(error) => *out = self.fail(error),
         }
-        for alarm in self.shard.take_alarms() {
+        for alarm in self.core.shard.take_alarms() {
             tracing::error!("ALARM: {alarm}");
         }
-        for (plight, begins) in self.shard.take_turns() {
+        for (plight, begins) in self.core.shard.take_turns() {
             self.log_condition(plight, begins);
         }
-        if let Some(cause) = self.shard.fenced_out() {
+        if let Some(cause) = self.core.shard.fenced_out() {
             // The disk monitor then announces this node's departure, so peers stop sending it requests.
             self.shared.store.fence(cause);
         }
-        if self.shard.take_data_loss_flag() {
+        if self.core.shard.take_data_loss_flag() {
             tracing::error!("the store has lost writes of its own incarnation; switching to a new incarnation");
             self.shared.amnesia.store(true, Ordering::Relaxed);
-            self.shard.reincarnate(crate::data::id::Incarnation(clock::random_u64()));
+            self.core.shard.reincarnate(Incarnation(clock::random_u64()));
         }
     }
 
@@ -359,79 +376,11 @@ impl Lane {
         if !self.shared.plights.lock().expect("no code panics under the lock").is_news(plight, begins) {
             return;
         }
-        let text = plight.text(begins, &self.view);
+        let text = plight.text(begins, self.core.shard.view());
         match plight.is_bad() && begins {
             true => tracing::warn!("{text}"),
             false => tracing::info!("{text}"),
         }
-    }
-
-    /// Feeds queued inputs to the shard and collects the resulting writes and messages.
-    fn prepare_batch(&mut self, first: Option<LaneInput>) -> PreparedBatch {
-        let shared = self.shared.clone();
-        let _call = shared.lane_calls[self.number].enter();
-        let store: &dyn Storage = &*shared.store;
-        let mut turn = Turn::new(store);
-        // Messages and responses are large, so growing these lists would copy much. The last batch predicts their size.
-        let expected = self.taken.min(BATCH_INPUTS_MAX / 8);
-        let mut out = Outbox {
-            sends: Vec::with_capacity(expected),
-            replies: Vec::with_capacity(expected / 2),
-            ..Outbox::default()
-        };
-        let mut stop = false;
-        let mut result = Ok(());
-        let now = clock::now();
-        (self.taken, self.began_us) = (0, now.mono_us);
-        self.shard.begin(now);
-        for refusal in std::mem::take(&mut self.unsent) {
-            if self.failed.is_none() && result.is_ok() {
-                result = self.shard.handle(now, refusal, &mut turn, &mut out);
-            }
-        }
-        if !self.next_levels.is_empty() && self.failed.is_none() {
-            for input in std::mem::take(&mut self.next_levels) {
-                result = result.and_then(|()| self.shard.handle_level_message(now, input, &mut turn, &mut out));
-            }
-        }
-        if self.failed.is_none() && result.is_ok() {
-            result = self.admit_waiting(now, &mut turn, &mut out);
-        }
-        result = result.and_then(|()| self.resume_due(now, &mut turn, &mut out));
-        if result.is_ok()
-            && let Some(incoming) = self.rest.take()
-        {
-            result = self.handle_messages(now, incoming, &mut turn, &mut out);
-        }
-        // Handle inputs that arrived during the yield before timers, so that a reply already here is not timed out.
-        let mut input = match self.rest {
-            // The batch is already full, and another frame would overwrite the remainder of this one.
-            Some(_) => first,
-            None => first.or_else(|| self.inputs.try_recv().ok()),
-        };
-        while result.is_ok()
-            && !stop
-            && let Some(next) = input.take()
-        {
-            result = self.resume_before(now, &next, &mut turn, &mut out);
-            match next {
-                LaneInput::Stop => stop = true,
-                other => result = result.and_then(|()| self.handle_input(now, other, &mut turn, &mut out)),
-            }
-            if !self.inputs.is_empty() && !self.is_batch_full(&turn) {
-                input = self.inputs.try_recv().ok();
-            }
-        }
-        if self.failed.is_none() {
-            result = result.and_then(|()| {
-                if self.shard.deadlines_due_us() <= now.mono_us {
-                    self.shard.handle_deadlines(now, &mut turn, &mut out)?;
-                }
-                self.shard.finish(&mut turn, &mut out);
-                Ok(())
-            });
-        }
-        PreparedBatch { batch: result.map(|()| turn.into_batch()), out, unhandled: input, stop }
     }
 
     /// Returns true if the current batch has reached one of its limits.
@@ -447,55 +396,58 @@ impl Lane {
         now: Now,
         mut incoming: Incoming,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
-        let low = self.shared.disk.low.load(Ordering::Relaxed);
-        let (from, waited_us) = (incoming.from, now.mono_us.saturating_sub(incoming.arrived_us));
+        let Incoming { from, epoch, bytes_each, arrived_us, .. } = incoming;
         // A parked message keeps its whole frame in memory, so the first one is charged for all.
-        let mut frame_bytes = incoming.bytes_each * incoming.messages.len();
+        let mut frame_bytes = bytes_each * incoming.messages.len();
         while let Some(message) = incoming.messages.next() {
-            if let Some(work) = Shard::work_of(&message.body).filter(|_| self.failed.is_none()) {
-                let input = Deferred::Message { from, epoch: incoming.epoch, message };
-                self.defer(work, input, incoming.bytes_each, incoming.arrived_us);
-                continue;
+            if matches!(message, Message::Handover(_)) {
+                self.background.charge_bytes(Work::Transfer, bytes_each);
             }
-            self.taken += 1;
-            if let Some(miss) = self.find_message_miss(from, &message) {
-                let single =
-                    Incoming { messages: vec![message].into_iter(), traced: incoming.traced.clone(), ..incoming };
-                self.park(miss, Waiting::Message(single), std::mem::take(&mut frame_bytes).max(incoming.bytes_each));
-                continue;
-            }
-            let (traced, times) = (incoming.traced.as_deref(), (incoming.arrived_us, now.mono_us));
-            let trace = self.observer.as_mut().and_then(|it| it.receive(from, &message.body, traced, times, out));
-            if let Some(cause) = &self.failed {
-                let refusal = Refusal::StoreFailed { cause: cause.clone() };
-                refuse_message(&self.shared.name, refusal, from, message, out);
-            } else if !self.shard.admits(from, incoming.epoch, Some(&message.body)) {
-                self.greet(from);
-            } else if low && message.body.grows() {
-                self.refuse_peer(from, message, DISK_LOW, out);
-            } else {
-                let result = self.admit_peer(now, from, message, waited_us, turn, out);
-                self.attribute_sends(trace, out);
-                if result.is_err() {
-                    // The next batch refuses the remaining messages, so their sender need not wait for a timeout.
-                    // A message that was parked has none, and must not displace those of another frame.
-                    self.rest.get_or_insert(incoming);
-                    return result;
+            let received = match self.core.receive(Received { from, epoch, arrived_us, message }, bytes_each) {
+                Placed::Foreground(received) => received,
+                Placed::Backlog => continue,
+                Placed::Dropped => {
+                    self.shared.traffic.dropped.fetch_add(1, Ordering::Relaxed);
+                    continue;
                 }
+            };
+            self.taken += 1;
+            if let Some(miss) = self.find_message_miss(&received.message) {
+                let input = Waiting::Message(received, incoming.traced.clone());
+                self.park(miss, input, std::mem::take(&mut frame_bytes).max(bytes_each));
+                continue;
             }
-            if incoming.messages.len() > 0 && self.is_batch_full(turn) {
-                self.rest = Some(incoming);
-                break;
+            let result = self.start_message(now, received, incoming.traced.as_deref(), turn, out);
+            // After an error, the next batch refuses the remaining messages, so their sender need not wait for a timeout.
+            if incoming.messages.len() > 0 && (result.is_err() || self.is_batch_full(turn)) {
+                self.rest.push_back(incoming);
+                return result;
             }
+            result?;
         }
+        Ok(())
+    }
+
+    #[inline]
+    fn start_message(
+        &mut self,
+        now: Now,
+        received: Received,
+        traced: Option<&[TracedTicket]>,
+        turn: &mut Turn,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
+        let cause = self.observer.as_mut().and_then(|observer| observer.receive(&received, traced, now.mono_us, out));
+        self.admit_peer(now, received, turn, out)?;
+        self.attribute_sends(cause, out);
         Ok(())
     }
 
     /// Assigns the messages that the shard has just queued to the traced request that caused them, if there is one.
     #[inline]
-    fn attribute_sends(&mut self, cause: Option<Cause>, out: &Outbox) {
+    fn attribute_sends(&mut self, cause: Option<Cause>, out: &Effects) {
         if let Some(cause) = cause
             && let Some(observer) = &mut self.observer
         {
@@ -503,94 +455,44 @@ impl Lane {
         }
     }
 
-    /// Asks the control task to compare cluster records with a peer whose message the shard rejected, e.g. as outdated.
-    fn greet(&self, peer: NodeId) {
-        if let Some(control) = &self.control {
-            control.greet(peer);
-        }
-    }
-
-    fn handle_input(
-        &mut self,
-        now: Now,
-        input: LaneInput,
-        turn: &mut Turn,
-        out: &mut Outbox,
-    ) -> Result<(), StoreError> {
+    fn handle_input(&mut self, now: Now, input: Arrival, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
         self.taken += 1;
-        // Report status even after a failure: the operator needs to know which hints the store holds.
-        if let LaneInput::Status(reply) = input {
-            drop(reply.send(self.shard.status()));
-            return Ok(());
-        }
-        if let Some(cause) = &self.failed {
-            refuse(&self.shared.name, cause, input, out);
-            return Ok(());
-        }
         match input {
-            LaneInput::Request { request, reply, bytes } => {
-                if let Some(miss) =
-                    self.find_miss(Some(&request.key), |shard| shard.replica().request_extents(&request))
-                    && !reply.continues_unit()
-                {
-                    self.park(miss, Waiting::Request(request, reply), bytes);
-                    return Ok(());
+            Arrival::Request { request, requester, bytes } => {
+                match self.find_miss(Some(&request.key), |shard| shard.replica().request_extents(&request)) {
+                    Some(miss) if !requester.continues_unit() => {
+                        self.park(miss, Waiting::Request(request, requester), bytes)
+                    }
+                    _ => self.admit_client(now, request, requester, turn, out)?,
                 }
-                if self.shared.disk.low.load(Ordering::Relaxed) && request.op.asks_for_room() {
-                    self.refuse_client(now, reply, DISK_LOW);
-                    return Ok(());
-                }
-                self.admit_client(now, request, reply, turn, out)
             }
-            LaneInput::Left => {
+            Arrival::Left => {
                 // Clear the flag before scanning, so that a later disconnection sends a new notification.
                 self.shared.left[self.number].swap(false, Ordering::SeqCst);
                 let left = self.replies.iter().filter(|(_, running)| running.is_cancelled()).map(|(ticket, _)| *ticket);
-                let left = Input::Left(left.collect());
-                self.shard.handle(now, left, turn, out)
+                self.core.handle(now, Event::Left(left.collect()), turn, out)?;
             }
-            LaneInput::Scan { scan, reply } => {
-                let arrived_us = self.inputs.last_arrived_us();
-                if let Some(miss) = self.find_miss(None, |shard| shard.scan_extents(&scan)) {
-                    self.park(miss, Waiting::Scan(scan, reply, arrived_us), 0);
-                    return Ok(());
+            Arrival::Scan { scan, reply, arrived_us } => {
+                match self.find_miss(None, |shard| shard.scan_extents(&scan)) {
+                    Some(miss) => self.park(miss, Waiting::Scan(scan, reply, arrived_us), 0),
+                    None => self.start_scan(now, scan, reply, arrived_us, turn, out)?,
                 }
-                self.start_scan(now, scan, reply, arrived_us, turn, out)
             }
-            LaneInput::Messages { from, messages, bytes } => {
-                let Attachment { epoch, handover, levels, traced, contexts } = self.inputs.take_attachment();
-                if let Some(levels) = levels {
-                    return self.handle_level_messages(now, (from, epoch), levels, turn, out);
-                }
-                self.shard.receive_contexts(from, contexts);
-                let arrived_us = self.inputs.last_arrived_us();
-                if let Some(message) = handover {
-                    self.background.charge_bytes(Work::Transfer, bytes);
-                    self.defer(
-                        Work::Transfer,
-                        Deferred::Handover { from, epoch, message: *message },
-                        bytes,
-                        arrived_us,
-                    );
-                }
+            Arrival::Messages(PeerMessages { from, epoch, messages, traced, bytes, arrived_us }) => {
                 let (bytes_each, messages) = (bytes / messages.len().max(1), messages.into_iter());
-                self.handle_messages(now, Incoming { from, epoch, messages, bytes_each, arrived_us, traced }, turn, out)
+                let incoming = Incoming { from, epoch, messages, bytes_each, arrived_us, traced };
+                self.handle_messages(now, incoming, turn, out)?;
             }
-            LaneInput::View(view) => {
-                self.background.backlog.forget_replaced_stores(&self.view, &view);
-                self.view = view.clone();
-                self.shard.handle(now, Input::View(view), turn, out)
+            Arrival::News(news) => self.core.handle(now, Event::News(news), turn, out)?,
+            // Report status even after a failure: the operator needs to know which hints the store holds.
+            Arrival::Status(reply) => drop(reply.send(self.core.shard.status())),
+            Arrival::Explain { key, reply } if self.core.failure().is_none() => {
+                drop(reply.send(self.core.shard.explain(now, &key, turn)?));
             }
-            LaneInput::LinkUp(node) => self.shard.handle(now, Input::LinkUp(node), turn, out),
-            LaneInput::LinkDown(node) => self.shard.handle(now, Input::LinkDown(node), turn, out),
-            LaneInput::Scrub => self.shard.handle(now, Input::Scrub, turn, out),
-            LaneInput::Explain { key, reply } => {
-                drop(reply.send(self.shard.explain(now, &key, turn)?));
-                Ok(())
-            }
-            // Both are handled by the code above.
-            LaneInput::Status(_) | LaneInput::Stop => Ok(()),
+            // Dropping the sender signals the failure to the caller.
+            Arrival::Explain { .. } | Arrival::Stop => {}
         }
+        Ok(())
     }
 
     fn start_scan(
@@ -600,7 +502,7 @@ impl Lane {
         reply: ScanReplyTo,
         arrived_us: u64,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         let waited_us = reply.waited_us(arrived_us, now.mono_us);
         if reply.is_gone() || waited_us > 0 && waited_us >= scan.timeout_us {
@@ -610,95 +512,47 @@ impl Lane {
         scan.timeout_us -= waited_us;
         let ticket = self.ticket();
         self.scans.insert(ticket, reply);
-        self.shard.handle(now, Input::Scan { ticket, scan }, turn, out)
+        self.core.handle(now, Event::Scan { ticket, scan }, turn, out)
     }
 
-    /// Handles a store failure: discards the batch's output and fails every request in flight.
-    fn fail(&mut self, error: StoreError, out: &mut Outbox) {
+    /// Handles a store failure, and returns the errors for all requests in flight.
+    fn fail(&mut self, error: StoreError) -> Effects {
         let cause = error.to_string();
         self.shared.store.fence(cause.clone());
         tracing::error!(%cause, "the store failed and is fenced: this node no longer serves data");
-        *out = Outbox::default();
-        self.shard.take_handover_sends();
-        self.shard.take_level_outbox();
-        let name = self.shared.name.clone();
-        let now = clock::now();
-        self.shard.fail_all(now, out, |mutation| RequestError::StoreFailed {
-            node: name.clone(),
-            cause: cause.clone(),
-            mutation,
-        });
-        self.failed = Some(cause.clone());
-        self.refuse_waiting(Some(&cause), out);
-        let answered_scans: Vec<u64> = out.pages.iter().map(|(ticket, _)| *ticket).collect();
-        for (_, scan) in self.scans.extract_if(|ticket, _| !answered_scans.contains(ticket)) {
-            scan.answer(Err(RequestError::StoreFailed { node: name.clone(), cause: cause.clone(), mutation: false }));
-        }
-        // The remaining requests were answered in the discarded batch, so their outcome is unknown.
-        let answered: Vec<u64> = out.replies.iter().map(|(ticket, _)| *ticket).collect();
-        for (ticket, running) in std::mem::take(&mut self.replies) {
-            if answered.contains(&ticket) {
-                self.replies.insert(ticket, running);
-            } else {
-                let result =
-                    Err(RequestError::StoreFailed { node: name.clone(), cause: cause.clone(), mutation: true });
-                running.reply.answer(Response { result, receipt: Default::default() }, now.mono_us);
-            }
-        }
+        let mut out = self.core.fail(clock::now(), cause.clone());
+        let node = self.shared.name.clone();
+        let error = |mutation| RequestError::StoreFailed { node: node.clone(), cause: cause.clone(), mutation };
+        self.refuse_waiting(&error(false), Refusal::StoreFailed { cause: cause.clone() }, &mut out);
+        // The other requests were answered in the output that is now discarded, so their outcome is unknown.
+        let replies = out.replies.iter().map(|reply| reply.ticket);
+        let answered: BTreeSet<u64> = replies.chain(out.pages.iter().map(|(ticket, _)| *ticket)).collect();
+        let is_open = |ticket: &&u64| !answered.contains(ticket);
+        out.pages.extend(self.scans.keys().filter(is_open).map(|ticket| (*ticket, Err(error(false)))));
+        self.replies.keys().filter(is_open).for_each(|ticket| out.refuse(*ticket, error(true)));
+        out
     }
 
-    fn stop(&mut self) {
-        if self.shard.may_lack_its_tail() {
+    async fn stop(&mut self) {
+        self.await_syncs_while(lane::Lane::awaits_sync).await;
+        if self.core.shard.may_lack_its_tail() {
             // The next start must also assume that recent writes are missing.
             self.shared.amnesia.store(true, Ordering::Relaxed);
         }
-        let mut out = Outbox::default();
-        let name = self.shared.name.clone();
-        self.shard.fail_all(clock::now(), &mut out, |mutation| {
-            if mutation {
-                RequestError::Disconnected { node: name.clone(), mutation: true }
-            } else {
-                RequestError::Stopping { node: name.clone() }
-            }
-        });
-        self.refuse_waiting(None, &mut out);
-        self.flush_outbox(out);
+        let node = self.shared.name.clone();
+        let error = |mutation| match mutation {
+            true => RequestError::Disconnected { node: node.clone(), mutation },
+            false => RequestError::Stopping { node: node.clone() },
+        };
+        let mut out = self.core.abandon(clock::now(), error);
+        self.refuse_waiting(&error(false), Refusal::Busy { cause: "the node is shutting down".into() }, &mut out);
+        self.flush(out);
     }
 
     fn ticket(&mut self) -> u64 {
         self.next += 1;
         self.next
     }
-}
-
-const DISK_LOW: &str = "the disk is nearly full: free some space";
-
-/// Refuses an input on behalf of a lane whose store has failed.
-fn refuse(name: &str, cause: &str, input: LaneInput, out: &mut Outbox) {
-    let error = |mutation| RequestError::StoreFailed { node: name.to_string(), cause: cause.to_string(), mutation };
-    match input {
-        LaneInput::Request { reply, .. } => {
-            reply.answer(Response { result: Err(error(false)), receipt: Default::default() }, clock::mono_us());
-        }
-        LaneInput::Scan { reply, .. } => reply.answer(Err(error(false))),
-        LaneInput::Messages { from, messages, .. } => {
-            for message in messages {
-                refuse_message(name, Refusal::StoreFailed { cause: cause.to_string() }, from, message, out);
-            }
-        }
-        // Dropping the sender signals the failure to the caller.
-        LaneInput::Status(_) | LaneInput::Explain { .. } => {}
-        LaneInput::Left
-        | LaneInput::Scrub
-        | LaneInput::View(_)
-        | LaneInput::LinkUp(_)
-        | LaneInput::LinkDown(_)
-        | LaneInput::Stop => {}
-    }
-}
-
-fn refuse_message(name: &str, refusal: Refusal, from: NodeId, message: PeerMessage, out: &mut Outbox) {
-    out.sends.extend(message.refused(name, refusal).map(|answer| (from, Traffic::Foreground, answer)));
 }
 
 #[doc(hidden)]

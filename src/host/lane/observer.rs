@@ -1,22 +1,29 @@
 //! A lane's part in telemetry: it samples keys, times slow requests, and records the spans of traced requests.
 //!
-//! The shard knows nothing of traces, so the lane assigns an outgoing message to a traced request in three cases:
+//! The shard knows nothing of traces, so the lane assigns an outgoing message to a traced request in four cases:
 //! 1. The shard queued the message for the request's key while it handled that request or a reply to it.
 //! 2. The message has the ticket of such a message, as a hedged read or a write to a fallback node does.
 //! 3. The message has the request's operation ID.
+//! 4. The message forwards a serial command on the request's key, or asks for a vote in its partition. Several commands
+//!    share one round of votes, which belongs to the oldest traced one.
 //!
 //! Each such message gets a span on this node that ends with the reply, and carries that span's context to the peer.
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
 
-use crate::data::id::{NodeId, OpId};
-use crate::data::op::{Key, Request, RequestError, Response};
+use super::traced::{Asked, Outcome};
+use crate::data::id::{NodeId, OpId, Partition};
+use crate::data::op::{Key, Request, Response};
 use crate::host::clock;
 use crate::host::reply::ReplyTo;
 use crate::host::telemetry::{BatchHistory, BatchTime, Span, SpanKind, Telemetry, op_name};
-use crate::node::io::{Outbox, RequestTicket};
-use crate::wire::message::{Body, PeerMessage, Refusal, Role, Rows, Ticket};
+use crate::node::effects::{Effects, Outgoing};
+use crate::node::event::{ClientRequest, Received};
+use crate::node::io::RequestTicket;
+use crate::wire::message::{Body, Role, Ticket};
+use crate::wire::shard_message::Message;
 use crate::wire::trace::{TraceContext, TracedTicket};
 
 /// The most requests, and the most messages to peers, that one lane traces at a time.
@@ -41,8 +48,10 @@ struct Served {
     span: Span,
     /// The monotonic time at which the request's first batch began.
     started_us: u64,
-    key: Key,
+    key: Option<Key>,
     op_id: Option<OpId>,
+    /// The partition of a serial command that this lane leads or forwards.
+    serial: Option<Partition>,
 }
 
 /// A traced message that awaits a peer's reply.
@@ -51,7 +60,7 @@ struct Call {
     origin: Origin,
 }
 
-/// The traced request on whose behalf the shard handles an input, and the length of the outbox before that input.
+/// The traced request on whose behalf the shard handles an input, and the number of queued messages before that input.
 #[derive(Clone, Copy)]
 pub(super) struct Cause {
     origin: Origin,
@@ -88,18 +97,18 @@ impl Observer {
     #[inline]
     pub(super) fn start_client(
         &mut self,
-        ticket: RequestTicket,
-        request: &Request,
+        ClientRequest { ticket, request, .. }: &ClientRequest,
+        is_serial: bool,
         reply: &ReplyTo,
         batch_us: u64,
-        out: &Outbox,
+        out: &Effects,
     ) -> Option<Cause> {
-        self.telemetry.sample_key(ticket, &request.key, batch_us);
+        self.telemetry.sample_key(*ticket, &request.key, batch_us);
         if !self.telemetry.is_tracing() {
             return None;
         }
         let span = Span::start("coordinate".into(), SpanKind::Internal, Some(reply.trace()?), reply.arrived_us());
-        self.coordinate(Origin::Client(ticket), span, request, batch_us, out)
+        self.coordinate(Origin::Client(*ticket), span, (request, is_serial), batch_us, out)
     }
 
     /// Observes the response to a client's request, whose first batch began at `started_us`.
@@ -114,7 +123,8 @@ impl Observer {
     ) {
         let arrived_us = reply.arrived_us();
         if now_us.saturating_sub(arrived_us) >= self.telemetry.slow_log().threshold_us() / TIMED_DIVISOR {
-            reply.record_phases(self.batches.phases(arrived_us, started_us, now_us));
+            let is_durable = response.receipt.acks.iter().any(|ack| ack.fsynced);
+            reply.record_phases(self.batches.phases(arrived_us, started_us, now_us, is_durable));
         }
         if !self.served.is_empty() {
             self.end_served(Origin::Client(ticket), Outcome::Response(response), now_us);
@@ -126,31 +136,30 @@ impl Observer {
     #[inline]
     pub(super) fn receive(
         &mut self,
-        from: NodeId,
-        body: &Body,
+        &Received { from, arrived_us, ref message, .. }: &Received,
         traced: Option<&[TracedTicket]>,
-        (arrived_us, batch_us): (u64, u64),
-        out: &Outbox,
+        batch_us: u64,
+        out: &Effects,
     ) -> Option<Cause> {
         if traced.is_none() && self.calls.is_empty() {
             return None;
         }
-        if let Some((ticket, outcome)) = Outcome::of(body) {
+        if let Some((ticket, outcome)) = Outcome::of(message) {
             let Call { span, origin } = self.calls.remove(&(from, ticket))?;
             self.telemetry.export(span, outcome.error(), arrived_us);
             return Some(Cause { origin, sends: out.sends.len() });
         }
-        let asked = Asked::of(body).filter(|_| self.telemetry.is_tracing())?;
+        let asked = Asked::of(message).filter(|_| self.telemetry.is_tracing())?;
         let parent = traced?.iter().find(|traced| traced.ticket == asked.ticket)?.parent;
         let origin = Origin::Peer(from, asked.ticket);
-        let mut span = Span::start(asked.served_as.into(), SpanKind::Server, Some(parent), arrived_us);
-        if let Body::Forward { request, .. } = body {
-            return self.coordinate(origin, span, request, batch_us, out);
+        let mut span = Span::start(asked.names.1.into(), SpanKind::Server, Some(parent), arrived_us);
+        if let Some(request) = asked.forwarded {
+            return self.coordinate(origin, span, (request, asked.is_serial), batch_us, out);
         }
-        if let Body::Replicate { role: Role::StandInFor(owner), .. } = body {
+        if let Some(Body::Replicate { role: Role::StandInFor(owner), .. }) = message.body() {
             span.set("tidewater.hint_for", self.telemetry.view().name_of(*owner));
         }
-        self.serve(origin, Served { span, started_us: batch_us, key: asked.key.clone(), op_id: None });
+        self.serve(origin, Served { span, started_us: batch_us, key: asked.key.cloned(), op_id: None, serial: None });
         None
     }
 
@@ -158,14 +167,16 @@ impl Observer {
         &mut self,
         origin: Origin,
         mut span: Span,
-        request: &Request,
+        (request, is_serial): (&Request, bool),
         batch_us: u64,
-        out: &Outbox,
+        out: &Effects,
     ) -> Option<Cause> {
         span.set("tidewater.operation", op_name(&request.op));
-        span.set("tidewater.partition", u64::from(self.telemetry.view().partition_of(&request.key.bytes).0));
+        let partition = self.telemetry.view().partition_of(&request.key.bytes);
+        span.set("tidewater.partition", u64::from(partition.0));
         self.telemetry.describe_key(&mut span, &request.key.bytes);
-        let served = Served { span, started_us: batch_us, key: request.key.clone(), op_id: request.op_id };
+        let (key, serial) = (Some(request.key.clone()), is_serial.then_some(partition));
+        let served = Served { span, started_us: batch_us, key, op_id: request.op_id, serial };
         self.serve(origin, served).then_some(Cause { origin, sends: out.sends.len() })
     }
 
@@ -181,11 +192,11 @@ impl Observer {
     }
 
     /// Assigns to a traced request the messages that the shard has queued for it since `cause` was taken.
-    pub(super) fn attribute(&mut self, cause: Cause, out: &Outbox) {
+    pub(super) fn attribute(&mut self, cause: Cause, out: &Effects) {
         let Some(served) = self.served.get(&cause.origin) else { return };
-        for asked in out.sends.iter().skip(cause.sends).filter_map(|(_, _, message)| Asked::of(&message.body)) {
+        for asked in out.sends.iter().skip(cause.sends).filter_map(|send| Asked::of(&send.message)) {
             // Finishing one write can start the next one that waits for the same key.
-            if *asked.key == served.key && asked.op_id.is_none_or(|op_id| Some(op_id) == served.op_id) {
+            if asked.key == served.key.as_ref() && asked.op_id.is_none_or(|op_id| Some(op_id) == served.op_id) {
                 self.tickets.insert(asked.ticket, cause.origin);
             }
         }
@@ -193,15 +204,15 @@ impl Observer {
 
     /// Observes the messages of a frame for `to`, and returns the trace contexts that the frame should carry.
     #[inline]
-    pub(super) fn send(&mut self, to: NodeId, messages: &[PeerMessage]) -> Option<Vec<TracedTicket>> {
+    pub(super) fn send(&mut self, to: NodeId, messages: &[Message]) -> Option<Vec<TracedTicket>> {
         if self.served.is_empty() { None } else { Some(self.trace_frame(to, messages)).filter(|it| !it.is_empty()) }
     }
 
-    fn trace_frame(&mut self, to: NodeId, messages: &[PeerMessage]) -> Vec<TracedTicket> {
+    fn trace_frame(&mut self, to: NodeId, messages: &[Message]) -> Vec<TracedTicket> {
         let now_us = clock::mono_us();
         let mut traced = Vec::new();
         for message in messages {
-            if let Some(asked) = Asked::of(&message.body)
+            if let Some(asked) = Asked::of(message)
                 && let Some(parent) = self.call(to, &asked, now_us)
             {
                 traced.push(TracedTicket { ticket: asked.ticket, parent });
@@ -215,37 +226,49 @@ impl Observer {
         if let Some(call) = self.calls.get(&(to, asked.ticket)) {
             return Some(call.span.context());
         }
-        let origin = *self.tickets.get(&asked.ticket).or_else(|| self.op_ids.get(&asked.op_id?))?;
+        let origin = self.tickets.get(&asked.ticket).or_else(|| self.op_ids.get(&asked.op_id?));
+        let origin = *origin.or_else(|| self.serial_origin(asked))?;
         let parent = self.served.get(&origin)?.span.context();
         if self.calls.len() >= OPEN_MAX {
             self.telemetry.count_dropped_span();
             return None;
         }
         let view = self.telemetry.view();
-        let mut span = Span::start(asked.sent_as.into(), SpanKind::Client, Some(parent), now_us);
+        let mut span = Span::start(asked.names.0.into(), SpanKind::Client, Some(parent), now_us);
         span.set("tidewater.peer", view.name_of(to));
         let context = span.context();
         self.calls.insert((to, asked.ticket), Call { span, origin });
         Some(context)
     }
 
-    /// Returns the peers' traced requests that `out` answers. The caller passes them to [`Observer::finish_peers`]
+    /// Returns the oldest traced serial command for which `asked` may have been sent.
+    fn serial_origin(&self, asked: &Asked<'_>) -> Option<&Origin> {
+        let is_for = |served: &Served| {
+            asked.is_serial
+                && served.serial == Some(asked.partition)
+                && asked.key.is_none_or(|key| served.key.as_ref() == Some(key) && served.op_id == asked.op_id)
+        };
+        let commands = self.served.iter().filter(|(_, served)| is_for(served));
+        commands.min_by_key(|(_, served)| served.started_us).map(|(origin, _)| origin)
+    }
+
+    /// Returns the replies to peers' traced requests among `sends`. The caller passes them to [`Observer::finish_peers`]
     /// after it has sent the batch's frames, because a forwarded request may send its writes in that same batch.
     #[inline]
-    pub(super) fn answered_peers(&self, out: &Outbox) -> Option<Vec<(NodeId, Body)>> {
+    pub(super) fn answered_peers(&self, sends: &[Outgoing]) -> Option<Vec<(NodeId, Message)>> {
         if self.served.is_empty() {
             return None;
         }
-        let is_traced = |to: NodeId, body: &Body| {
-            Outcome::of(body).is_some_and(|(ticket, _)| self.served.contains_key(&Origin::Peer(to, ticket)))
+        let is_traced = |send: &&Outgoing| {
+            Outcome::of(&send.message)
+                .is_some_and(|(ticket, _)| self.served.contains_key(&Origin::Peer(send.to, ticket)))
         };
-        let answers = out.sends.iter().filter(|(to, _, message)| is_traced(*to, &message.body));
-        Some(answers.map(|(to, _, message)| (*to, message.body.clone())).collect())
+        Some(sends.iter().filter(is_traced).map(|send| (send.to, send.message.clone())).collect())
     }
 
-    pub(super) fn finish_peers(&mut self, answers: &[(NodeId, Body)]) {
-        for (to, body) in answers {
-            if let Some((ticket, outcome)) = Outcome::of(body) {
+    pub(super) fn finish_peers(&mut self, answers: &[(NodeId, Message)]) {
+        for (to, message) in answers {
+            if let Some((ticket, outcome)) = Outcome::of(message) {
                 self.end_served(Origin::Peer(*to, ticket), outcome, clock::mono_us());
             }
         }
@@ -257,12 +280,16 @@ impl Observer {
             self.op_ids.remove(&op_id);
         }
         self.tickets.retain(|_, owner| *owner != origin);
-        span.set_phases(self.batches.phases(span.start_us(), started_us, now_us));
+        let is_durable = match outcome {
+            Outcome::Response(response) => response.receipt.acks.iter().any(|ack| ack.fsynced),
+            outcome => matches!(outcome, Outcome::Stored { fsynced: true } | Outcome::Voted),
+        };
+        span.set_phases(self.batches.phases(span.start_us(), started_us, now_us, is_durable));
         match outcome {
             Outcome::Response(response) => span.set_receipt(&response.receipt, &self.telemetry.view()),
             Outcome::Stored { fsynced } => span.set("tidewater.fsynced", fsynced),
             Outcome::Read { rows } => span.set("tidewater.rows", rows),
-            Outcome::Failed(_) => {}
+            Outcome::Voted | Outcome::Failed(_) => {}
         }
         self.telemetry.export(span, outcome.error(), now_us);
     }
@@ -276,6 +303,11 @@ impl Observer {
         }
     }
 
+    /// Records the monotonic times of an fsync, before the output that waited for it is sent.
+    pub(super) fn record_fsync(&mut self, time_us: Range<u64>) {
+        self.batches.fsync_us = time_us;
+    }
+
     /// Ends the spans of messages and requests that were never answered.
     fn sweep(&mut self, now_us: u64) {
         const NO_REPLY: &str = "NOREPLY";
@@ -287,82 +319,5 @@ impl Observer {
         for origin in lost.map(|(origin, _)| *origin).collect::<Vec<_>>() {
             self.end_served(origin, Outcome::Failed(NO_REPLY), now_us);
         }
-    }
-}
-
-/// A coordinator's message to a peer on behalf of a client.
-struct Asked<'a> {
-    ticket: Ticket,
-    key: &'a Key,
-    op_id: Option<OpId>,
-    /// The names of the sender's span and of the receiver's.
-    sent_as: &'static str,
-    served_as: &'static str,
-}
-
-impl<'a> Asked<'a> {
-    fn of(body: &'a Body) -> Option<Self> {
-        let (ticket, key, op_id, sent_as, served_as) = match body {
-            // A hinted handoff has the operation ID of the original write, but no client waits for it.
-            Body::Replicate { role: Role::OwnerOfHint, .. } => return None,
-            Body::Replicate { ticket, delta, .. } => (ticket, &delta.key, delta.op_id, "replicate", "replica write"),
-            Body::Repair { ticket: Some(ticket), key, .. } => (ticket, key, None, "replicate", "replica write"),
-            Body::Read { ticket, key, op_id, .. } => (ticket, key, *op_id, "read", "replica read"),
-            Body::Forward { ticket, request } => (ticket, &request.key, request.op_id, "forward", "coordinate"),
-            _ => return None,
-        };
-        Some(Self { ticket: *ticket, key, op_id, sent_as, served_as })
-    }
-}
-
-/// How a traced request ended.
-#[derive(Clone, Copy)]
-enum Outcome<'a> {
-    Response(&'a Response),
-    Stored { fsynced: bool },
-    Read { rows: &'static str },
-    Failed(&'static str),
-}
-
-impl<'a> Outcome<'a> {
-    /// Returns the ticket and outcome if `body` is the reply to an [`Asked`] message.
-    fn of(body: &'a Body) -> Option<(Ticket, Self)> {
-        Some(match body {
-            Body::ForwardReply { ticket, response } => (*ticket, Self::Response(response)),
-            Body::ReplicateAck { ticket, result: Ok(kept) } => (*ticket, Self::Stored { fsynced: kept.fsynced }),
-            Body::ReadReply { ticket, result: Ok(reading) } => {
-                let rows = match reading.rows {
-                    Rows::Same => "digest matches",
-                    Rows::Held { .. } => "sent",
-                    Rows::Hinted { .. } => "hints sent",
-                };
-                (*ticket, Self::Read { rows })
-            }
-            Body::ReplicateAck { ticket, result: Err(refusal) } | Body::ReadReply { ticket, result: Err(refusal) } => {
-                (*ticket, Self::Failed(refusal_code(refusal)))
-            }
-            _ => return None,
-        })
-    }
-
-    fn error(self) -> Option<&'static str> {
-        match self {
-            Self::Response(response) => response.result.as_ref().err().map(RequestError::word),
-            Self::Failed(code) => Some(code),
-            Self::Stored { .. } | Self::Read { .. } => None,
-        }
-    }
-}
-
-fn refusal_code(refusal: &Refusal) -> &'static str {
-    match refusal {
-        Refusal::NotOwner { .. } => "NOTOWNER",
-        Refusal::ClockAhead { .. } => "CLOCKAHEAD",
-        Refusal::HintsFull => "HINTSFULL",
-        Refusal::Syncing => "SYNCING",
-        Refusal::Ended(_) => "EXPIRED",
-        Refusal::StoreFailed { .. } => "STOREFAILED",
-        Refusal::Busy { .. } => "OVERLOADED",
-        Refusal::TooLarge { .. } => "TOOLARGE",
     }
 }

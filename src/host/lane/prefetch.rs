@@ -4,22 +4,26 @@
 //! cannot change a result. Later inputs for the same key wait behind a parked one.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use super::Lane;
 use super::background::Done;
 use super::key_queues::KeyQueues;
-use super::{Incoming, Lane};
 use crate::data::clock::Now;
-use crate::data::id::NodeId;
 use crate::data::op::{Key, Request, ScanRequest};
 use crate::data::path::key_hash;
 use crate::host::clock;
-use crate::host::inbox::LaneInput;
-use crate::host::reply::{ReplyTo, ScanReplyTo};
-use crate::node::io::Outbox;
+use crate::host::inbox::Arrival;
+use crate::host::reply::{Requester, ScanReplyTo};
+use crate::node::effects::Effects;
+use crate::node::event::{News, Received};
 use crate::node::replica::Turn;
 use crate::node::shard::Shard;
 use crate::storage::{Extent, Storage, StoreError};
-use crate::wire::message::{Body, PeerMessage};
+use crate::wire::message::Body;
+use crate::wire::serial::{SerialBody, Task};
+use crate::wire::shard_message::Message;
+use crate::wire::trace::TracedTicket;
 
 /// The most loads that one lane runs at once.
 const LOADS_MAX: usize = 32;
@@ -35,10 +39,11 @@ const BURST_US: u64 = 5_000;
 
 /// A parked input.
 pub(super) enum Waiting {
-    Request(Request, ReplyTo),
+    Request(Request, Requester),
     /// A key scan, and the monotonic time of its arrival.
     Scan(ScanRequest, ScanReplyTo, u64),
-    Message(Incoming),
+    /// A peer's message, and the traces of its frame.
+    Message(Received, Option<Arc<[TracedTicket]>>),
 }
 
 /// The reason to park an input.
@@ -76,15 +81,13 @@ pub(super) struct Prefetch {
     loads: BTreeMap<u64, Vec<Extent>>,
     running: usize,
     sampler: Sampler,
-    /// True while a released input runs, which must not be parked again.
-    is_resuming: bool,
 }
 
 impl Prefetch {
     pub(super) fn new() -> Self {
         // A node starts with empty caches.
         let sampler = Sampler { checks_left: CHECKS_AFTER_WAIT, next_us: 0 };
-        Self { parked: KeyQueues::new(), loads: BTreeMap::new(), running: 0, sampler, is_resuming: false }
+        Self { parked: KeyQueues::new(), loads: BTreeMap::new(), running: 0, sampler }
     }
 }
 
@@ -96,15 +99,15 @@ impl Lane {
         key: Option<&Key>,
         predict: impl FnOnce(&mut Shard) -> Vec<Extent>,
     ) -> Option<Miss> {
-        let Prefetch { parked, sampler, is_resuming, .. } = &mut self.prefetch;
+        let Prefetch { parked, sampler, .. } = &mut self.prefetch;
         let is_checked = sampler.is_due(self.began_us);
-        if *is_resuming || !is_checked && parked.is_empty() {
+        if !is_checked && parked.is_empty() || self.core.failure().is_some() {
             return None;
         }
         let mut extents = Vec::new();
         if is_checked {
             let began_us = clock::mono_us();
-            extents = predict(&mut self.shard);
+            extents = predict(&mut self.core.shard);
             let cached = extents.iter().take_while(|extent| self.shared.store.is_cached(extent)).count();
             extents.drain(..cached);
             sampler.charge(began_us, clock::mono_us() - began_us + if extents.is_empty() { 0 } else { HANDOFF_US });
@@ -115,19 +118,32 @@ impl Lane {
 
     /// Like [`Lane::find_miss`], for a peer's message.
     #[inline]
-    pub(super) fn find_message_miss(&mut self, from: NodeId, message: &PeerMessage) -> Option<Miss> {
-        let PeerMessage { partition, body } = message;
-        let key = match body {
+    pub(super) fn find_message_miss(&mut self, message: &Message) -> Option<Miss> {
+        let Message::Data { message: data, context } = message else {
+            // The step of a serial unit must not wait, because the unit blocks its partition.
+            let request = match message.serial().and_then(SerialBody::forwarded) {
+                Some(command) => {
+                    if let Task::Single(call) = &command.task {
+                        &call.request
+                    } else {
+                        return None;
+                    }
+                }
+                None => message.forwarded()?,
+            };
+            return self.find_miss(Some(&request.key), |shard| shard.replica().request_extents(request));
+        };
+        let key = match &data.body {
             Body::Forward { request, .. } => Some(&request.key),
             Body::Read { key, .. } | Body::Repair { key, .. } => Some(key),
             Body::Replicate { delta, .. } => Some(&delta.key),
             Body::Scan { .. } => None,
             _ => return None,
         };
-        self.find_miss(key, |shard| match body {
-            Body::Read { ticket, .. } if shard.can_confirm(from, *partition, *ticket) => Vec::new(),
+        self.find_miss(key, |shard| match &data.body {
+            Body::Read { .. } if shard.can_confirm(data.partition, *context) => Vec::new(),
             Body::Scan { scan, .. } => shard.scan_extents(scan),
-            _ => shard.replica().message_extents(body),
+            body => shard.replica().message_extents(body),
         })
     }
 
@@ -138,7 +154,7 @@ impl Lane {
         if extents.is_empty() {
             self.prefetch.parked.mark_loaded(number);
         } else {
-            self.shard.count_prefetch();
+            self.core.shard.count_prefetch();
             self.prefetch.loads.insert(number, extents);
             self.start_load();
         }
@@ -168,7 +184,7 @@ impl Lane {
     }
 
     /// Runs the parked inputs that are due, within about half of the batch.
-    pub(super) fn resume_due(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    pub(super) fn resume_due(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
         while self.resume_one(now, now.mono_us, turn, out)? {
             if self.is_half_full() && !self.prefetch.parked.is_over_limit() {
                 break;
@@ -183,32 +199,26 @@ impl Lane {
     pub(super) fn resume_before(
         &mut self,
         now: Now,
-        next: &LaneInput,
+        next: &Arrival,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
-        if matches!(next, LaneInput::View(_) | LaneInput::LinkDown(_) | LaneInput::Stop) {
+        if matches!(next, Arrival::News(News::View(_) | News::LinkDown(_)) | Arrival::Stop) {
             while self.resume_one(now, u64::MAX, turn, out)? {}
         }
         Ok(())
     }
 
     /// Runs one parked input that is due at `due_us`. Returns false if there is none.
-    fn resume_one(&mut self, now: Now, due_us: u64, turn: &mut Turn, out: &mut Outbox) -> Result<bool, StoreError> {
+    fn resume_one(&mut self, now: Now, due_us: u64, turn: &mut Turn, out: &mut Effects) -> Result<bool, StoreError> {
         let Some((number, input)) = self.prefetch.parked.pop(due_us) else { return Ok(false) };
         self.prefetch.loads.remove(&number);
-        self.prefetch.is_resuming = true;
+        self.taken += 1;
         let result = match input {
-            Waiting::Request(request, reply) => {
-                self.handle_input(now, LaneInput::Request { request, reply, bytes: 0 }, turn, out)
-            }
-            Waiting::Scan(scan, reply, _) if self.failed.is_some() => {
-                self.handle_input(now, LaneInput::Scan { scan, reply }, turn, out)
-            }
+            Waiting::Request(request, requester) => self.admit_client(now, request, requester, turn, out),
             Waiting::Scan(scan, reply, arrived_us) => self.start_scan(now, scan, reply, arrived_us, turn, out),
-            Waiting::Message(incoming) => self.handle_messages(now, incoming, turn, out),
+            Waiting::Message(received, traced) => self.start_message(now, received, traced.as_deref(), turn, out),
         };
-        self.prefetch.is_resuming = false;
         result.map(|()| true)
     }
 }

@@ -11,7 +11,7 @@ use super::{Access, Phases, lock};
 use crate::data::consistency::Receipt;
 use crate::data::op::{Request, Response};
 use crate::data::terms::Proof;
-use crate::host::reply::{Answered, Awaited, Reply};
+use crate::host::reply::{Answered, AwaitedReply, Reply};
 use crate::wire::trace::TraceContext;
 
 tokio::task_local! {
@@ -78,7 +78,7 @@ pub(crate) fn in_current_scope<F: Future>(future: F) -> impl Future<Output = F::
 }
 
 /// Returns the reply handle for `request`, joined to the calling future's scope if it has one.
-pub(in crate::host) fn scoped_reply(request: &Request, awaited: Awaited) -> Reply {
+pub(in crate::host) fn scoped_reply(request: &Request, awaited: AwaitedReply) -> Reply {
     let Ok(Some(scope)) = CURRENT.try_with(Clone::clone) else { return Box::new(awaited) };
     if let Some(summary) = &scope.summary {
         let (mut summary, is_write) = (lock(summary), !request.op.is_read());
@@ -87,14 +87,12 @@ pub(in crate::host) fn scoped_reply(request: &Request, awaited: Awaited) -> Repl
             summary.access = Some(Access::new(&request.consistency, is_write));
         }
     }
-    Box::new(ScopedReply { awaited, scope, code: None })
+    Box::new(ScopedReply { awaited, scope })
 }
 
 struct ScopedReply {
-    awaited: Awaited,
+    awaited: AwaitedReply,
     scope: Arc<Scope>,
-    /// The error code from the request's proof.
-    code: Option<&'static str>,
 }
 
 impl Answered for ScopedReply {
@@ -111,13 +109,12 @@ impl Answered for ScopedReply {
                 }
                 Err(_) if summary.failure.as_ref().is_some_and(|earlier| earlier.is_outage) => {}
                 Err(error) => {
-                    let code = self.code.unwrap_or(error.word());
+                    let code = self.awaited.proof.as_ref().and_then(Proof::error_code).unwrap_or(error.word());
                     summary.failure = Some(Failure { code, is_outage: error.retryable(), receipt });
                 }
             }
         }
-        // The caller may have stopped waiting.
-        drop(self.awaited.answer.send(response));
+        self.awaited.send(response);
     }
 
     fn hung_up_us(&self) -> Option<u64> {
@@ -133,7 +130,7 @@ impl Answered for ScopedReply {
     }
 
     fn record_proof(&mut self, proof: Proof) {
-        self.code = proof.error_code();
+        self.awaited.record_proof(proof);
     }
 
     fn record_phases(&mut self, phases: Phases) {

@@ -3,6 +3,7 @@
 //! A lane times its batches, not its requests, so the phases cost nothing until a slow or traced request needs them.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 /// A lane forgets batches shorter than this. If one started a request, its time counts as `Phases::replicas_us`.
 const NOTABLE_US: u64 = 200;
@@ -42,6 +43,8 @@ pub(in crate::host) struct BatchHistory {
     latest: BatchTime,
     /// Earlier batches of at least [`NOTABLE_US`], oldest first.
     notable: VecDeque<BatchTime>,
+    /// The monotonic times of the latest fsync, which ran beside the batches.
+    pub fsync_us: Range<u64>,
 }
 
 impl BatchHistory {
@@ -57,8 +60,8 @@ impl BatchHistory {
     }
 
     /// Returns the phases of a request that the latest batch has finished. The request arrived at `arrived_us`, and the
-    /// batch that began at `started_us` started it.
-    pub(in crate::host) fn phases(&self, arrived_us: u64, started_us: u64, now_us: u64) -> Phases {
+    /// batch that began at `started_us` started it. If the request `is_durable`, the latest fsync counts as its commit.
+    pub(in crate::host) fn phases(&self, arrived_us: u64, started_us: u64, now_us: u64, is_durable: bool) -> Phases {
         let at = self.notable.partition_point(|batch| batch.began_us < started_us);
         let first = self.notable.get(at).filter(|batch| batch.began_us == started_us);
         let (mut execute_us, mut commit_us) = (0, 0);
@@ -69,6 +72,10 @@ impl BatchHistory {
         }
         let queue_us = started_us.saturating_sub(arrived_us);
         let mut replicas_us = now_us.saturating_sub(arrived_us + queue_us + execute_us + commit_us);
+        if is_durable {
+            let fsync_us = self.fsync_us.end.saturating_sub(self.fsync_us.start.max(started_us)).min(replicas_us);
+            (commit_us, replicas_us) = (commit_us + fsync_us, replicas_us - fsync_us);
+        }
         if started_us == self.latest.began_us {
             // One batch did everything, so the remainder was spent sending its output.
             execute_us += std::mem::take(&mut replicas_us);
@@ -94,7 +101,7 @@ mod tests {
             history.record(time);
         }
         let expected = Phases { queue_us: 700, execute_us: 120, commit_us: 5_000, replicas_us: 43_900 };
-        assert_eq!(history.phases(300, 1_000, 50_020), expected);
+        assert_eq!(history.phases(300, 1_000, 50_020, false), expected);
         assert_eq!(expected.total_us(), 50_020 - 300);
     }
 
@@ -103,7 +110,7 @@ mod tests {
         let mut history = BatchHistory::default();
         history.record(batch(1_000, 500, 300));
         let expected = Phases { queue_us: 0, execute_us: 110, commit_us: 300, replicas_us: 0 };
-        assert_eq!(history.phases(1_400, 1_000, 1_810), expected);
+        assert_eq!(history.phases(1_400, 1_000, 1_810, false), expected);
     }
 
     #[test]

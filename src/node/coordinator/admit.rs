@@ -6,7 +6,7 @@ use super::bounds::Bounded;
 use super::node_set::NodeSet;
 use super::request::{CounterReset, InFlightRequest, Paging, Probe, Provisional, Stage, Timestamping};
 use super::unit_lock::UnitRole;
-use super::{Coordinator, CoordinatorContext, Origin, expiry, not_in_layout};
+use super::{Coordinator, Origin, RequestContext, expiry, not_in_layout};
 use crate::data::consistency::Receipt;
 use crate::data::id::{NodeId, OpId};
 use crate::data::op::{Request, RequestError};
@@ -51,21 +51,11 @@ impl ForwardDedup {
 }
 
 impl Coordinator {
-    /// Starts a request. The request is either answered in this batch or left in flight.
-    pub fn handle_request(
-        &mut self,
-        cx: &mut CoordinatorContext,
-        origin: Origin,
-        request: Request,
-    ) -> Result<(), StoreError> {
-        self.start(cx, origin, request, None, None)
-    }
-
     /// Starts a request that may have a session token or a maximum age. `undecided` is the position of a serial write to
     /// its key that this node has accepted and not applied.
     pub(crate) fn start(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         origin: Origin,
         request: Request,
         bounds: Option<Bounds>,
@@ -154,7 +144,7 @@ impl Coordinator {
         self.begin(cx, running)
     }
 
-    fn admit(&self, cx: &CoordinatorContext, running: &InFlightRequest) -> Result<(), RequestError> {
+    fn admit(&self, cx: &RequestContext, running: &InFlightRequest) -> Result<(), RequestError> {
         let (options, request) = (cx.options, &running.request);
         if !cx.view.takes_requests(options.me) {
             return Err(not_in_layout(cx.view, options.me));
@@ -177,7 +167,7 @@ impl Coordinator {
     /// Fails a request whose sender has stopped waiting for it, and that has written nothing.
     pub(super) fn reject_expired(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         running: Box<InFlightRequest>,
     ) -> Result<(), StoreError> {
         let error = if running.is_forwarded() {

@@ -5,7 +5,7 @@
 
 use super::read_phase::ReadPhase;
 use super::request::{InFlightRequest, Payload, Stage};
-use super::{Coordinator, CoordinatorContext, Origin, push_answer};
+use super::{Coordinator, Origin, RequestContext, push_answer};
 use crate::data::clock::Hlc;
 use crate::data::consistency::Level;
 use crate::data::id::{Dot, Incarnation, NodeId, Partition};
@@ -18,8 +18,8 @@ use crate::node::freshness::WATCH_US;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::session::{self, Demand, Holders};
 use crate::storage::StoreError;
-use crate::wire::levels::{Bounds, LevelBody, LevelMessage};
-use crate::wire::message::{Body, LogRow};
+use crate::wire::levels::{Bounds, LevelBody};
+use crate::wire::message::LogRow;
 
 /// The age that an owner aims for while the floors of session tokens depend on it.
 const FLOOR_AGE_MS: u64 = 400;
@@ -67,7 +67,7 @@ impl InFlightRequest {
     }
 
     /// Refuses a valid token that this node cannot serve, although another node may.
-    pub(super) fn check_bounds(&mut self, cx: &CoordinatorContext) -> Result<(), RequestError> {
+    pub(super) fn check_bounds(&mut self, cx: &RequestContext) -> Result<(), RequestError> {
         let Some(token) = self.bounded.as_ref().and_then(|bounded| bounded.bounds.session.as_ref()) else {
             return Ok(());
         };
@@ -92,11 +92,7 @@ impl InFlightRequest {
     }
 
     /// Records for the session what a read phase has seen. `reads` is `None` if it has read only a cached string.
-    pub(super) fn note_read(
-        &mut self,
-        cx: &mut CoordinatorContext,
-        reads: Option<&ReadPhase>,
-    ) -> Result<(), StoreError> {
+    pub(super) fn note_read(&mut self, cx: &mut RequestContext, reads: Option<&ReadPhase>) -> Result<(), StoreError> {
         let Some(Bounded { bounds: Bounds { session: Some(_), .. }, read, .. }) = self.bounded.as_deref_mut() else {
             return Ok(());
         };
@@ -123,7 +119,7 @@ impl InFlightRequest {
     }
 
     /// Records for the session what a round of replication sends. Each round contains all that is left of earlier ones.
-    pub(super) fn note_written(&mut self, cx: &CoordinatorContext, payload: &Payload) {
+    pub(super) fn note_written(&mut self, cx: &RequestContext, payload: &Payload) {
         let Some(bounded) = &mut self.bounded else { return };
         if cx.options.planted == InjectedBug::TokenOmitsLaterRounds && !bounded.written.is_empty() {
             return;
@@ -144,7 +140,7 @@ fn effective_dots(delta: &Delta) -> impl Iterator<Item = Dot> {
     delta.mutations.iter().filter(|mutation| !mutation.effects.is_empty()).map(|mutation| mutation.dot)
 }
 
-pub(super) fn holders<'a>(cx: &'a CoordinatorContext) -> Holders<'a> {
+pub(super) fn holders<'a>(cx: &'a RequestContext) -> Holders<'a> {
     Holders { me: cx.options.me, view: cx.view, replica: cx.replica, reports: cx.exchange }
 }
 
@@ -166,7 +162,7 @@ impl ReadPhase {
 
     /// Once no owner is expected to supply the session's dots, chooses all nodes that may hold them as hints, and
     /// records them as asked. Any node that is not an owner may have coordinated a write.
-    pub(super) fn choose_hint_holders(&mut self, cx: &CoordinatorContext, partition: Partition) -> Vec<NodeId> {
+    pub(super) fn choose_hint_holders(&mut self, cx: &RequestContext, partition: Partition) -> Vec<NodeId> {
         let lacks_dots = self.demand.as_ref().is_some_and(|demand| self.lacks_dots(demand));
         if !lacks_dots || self.expected().next().is_some() {
             return Vec::new();
@@ -183,7 +179,7 @@ impl Coordinator {
     /// Prepares a read phase: chooses the read level for a maximum age, and compares the token with the local replica.
     pub(super) fn apply_bounds(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         running: &mut InFlightRequest,
     ) -> Result<Coverage, StoreError> {
         let InFlightRequest { bounded: Some(bounded), request, partition, .. } = running else {
@@ -240,14 +236,8 @@ impl Coordinator {
         Ok(Coverage::Remote(Box::new(Demand { owners, dots })))
     }
 
-    /// Sends a read that the owner answers only once it has no undecided serial write to the key.
-    pub(super) fn send_decided_read(&mut self, cx: &CoordinatorContext, to: NodeId, partition: Partition, read: Body) {
-        let body = LevelBody::DecidedRead(Box::new(read));
-        self.level_sends.push((to, cx.view.epoch(), LevelMessage { partition, body }));
-    }
-
     /// Starts the request's read phase after `wait_ms`.
-    pub(super) fn delay(&mut self, cx: &CoordinatorContext, mut running: Box<InFlightRequest>, wait_ms: u64) {
+    pub(super) fn delay(&mut self, cx: &RequestContext, mut running: Box<InFlightRequest>, wait_ms: u64) {
         running.stage = Stage::AwaitingClock;
         running.wake_us = running.deadline_us.min(cx.now.mono_us + wait_ms * 1_000);
         let ticket = self.ticket();
@@ -257,7 +247,7 @@ impl Coordinator {
     /// Fails a request whose token the replies do not satisfy.
     pub(super) fn fail_behind(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         reads: &ReadPhase,
     ) -> Result<(), StoreError> {
@@ -282,7 +272,7 @@ impl Coordinator {
     /// Returns the proof for a request that this node has coordinated.
     pub(super) fn prove(
         &self,
-        cx: &CoordinatorContext,
+        cx: &RequestContext,
         running: &InFlightRequest,
         Bounded { bounds: Bounds { mut session, .. }, age_ms, read, written, error, .. }: Bounded,
         failure: Option<&RequestError>,
@@ -303,7 +293,7 @@ impl Coordinator {
     /// Sends the response to a request with bounds, together with its proof.
     pub(super) fn push_proven(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         origin: Origin,
         partition: Partition,
         response: Response,
@@ -313,10 +303,10 @@ impl Coordinator {
         proof.error.take_if(|error| response.result != Err(error.clone().into()));
         if let Origin::Peer { node, ticket } = origin {
             let body = LevelBody::ForwardReply { ticket, response: Box::new(response), proof: Box::new(proof) };
-            return self.level_sends.push((node, cx.view.epoch(), LevelMessage { partition, body }));
+            return cx.out.send_level(node, partition, body);
         }
         if let Origin::Door { ticket, .. } = origin {
-            self.proofs.push((ticket, proof));
+            return cx.out.answer(ticket, response, Some(proof));
         }
         push_answer(cx.out, origin, partition, response);
     }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::merge::ReplicaRows;
 use super::request::{InFlightRequest, Stage};
-use super::{Coordinator, CoordinatorContext};
+use super::{Coordinator, RequestContext};
 use crate::data::id::{Dot, NodeId, OpId};
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
@@ -43,7 +43,7 @@ impl Coordinator {
     /// owns the key.
     pub(super) fn dedup_and_answer(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         mut object: Object,
         owner: bool,
@@ -119,9 +119,9 @@ impl Coordinator {
         Ok(())
     }
 
-    pub fn handle_tallied(
+    pub(crate) fn take_tallied(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         from: NodeId,
         ticket: Ticket,
         dots: Option<Vec<(OpId, Dot)>>,
@@ -150,7 +150,7 @@ impl Coordinator {
     /// the query or its link broke.
     pub(super) fn skip_dedup_owner(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         ticket: Ticket,
         running: Box<InFlightRequest>,
         mut dedup: Box<CounterDedup>,
@@ -162,7 +162,7 @@ impl Coordinator {
 
     fn continue_dedup(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         ticket: Ticket,
         mut running: Box<InFlightRequest>,
         dedup: Box<CounterDedup>,
@@ -179,7 +179,7 @@ impl Coordinator {
     /// many increments could not be checked.
     pub(super) fn finish_dedup(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         dedup: CounterDedup,
     ) -> Result<(), StoreError> {

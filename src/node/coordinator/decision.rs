@@ -4,7 +4,7 @@
 //! `shard::undecided` applies the same rule to the messages of other coordinators.
 
 use super::request::{InFlightRequest, Stage};
-use super::{Coordinator, CoordinatorContext};
+use super::{Coordinator, RequestContext};
 use crate::data::consistency::Level;
 use crate::data::id::{Incarnation, Partition};
 use crate::data::op::{Key, RequestError};
@@ -29,7 +29,7 @@ impl Coordinator {
     /// time, and the local replica counts like one that is catching up.
     pub(super) fn pass_decision(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
     ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
         let (Some(position), partition) = (running.undecided, running.partition) else { return Ok(Some(running)) };

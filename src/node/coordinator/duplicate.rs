@@ -6,7 +6,7 @@ use super::errors::{hints_full, refused};
 use super::read::with_expiry;
 use super::request::{ExistingState, InFlightRequest, Payload};
 use super::write::is_syncing;
-use super::{Coordinator, CoordinatorContext, ROUNDS_MAX};
+use super::{Coordinator, ROUNDS_MAX, RequestContext};
 use crate::data::clock::Hlc;
 use crate::data::mutation::{Delta, Effect, Mutation};
 use crate::data::object::Object;
@@ -28,7 +28,7 @@ impl Coordinator {
     #[allow(clippy::too_many_arguments)]
     pub(super) fn answer_duplicate(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         object: Object,
         owner: bool,

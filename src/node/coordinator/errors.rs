@@ -2,7 +2,7 @@
 
 use super::node_set::NodeMap;
 use super::request::InFlightRequest;
-use super::{Coordinator, CoordinatorContext};
+use super::{Coordinator, RequestContext};
 use crate::data::consistency::Ack;
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Outcome, RequestError};
@@ -12,7 +12,7 @@ use crate::wire::message::Refusal;
 impl Coordinator {
     pub(super) fn unavailable(
         &self,
-        cx: &CoordinatorContext,
+        cx: &RequestContext,
         partition: Partition,
         needed: u8,
         expected_acks: &NodeMap<Ack>,
@@ -50,7 +50,7 @@ pub(super) fn hints_full() -> RequestError {
 }
 
 pub(super) fn timeout(
-    cx: &CoordinatorContext,
+    cx: &RequestContext,
     running: &InFlightRequest,
     needed: u8,
     acks: &NodeMap<Ack>,
@@ -60,7 +60,7 @@ pub(super) fn timeout(
     RequestError::Timeout { needed, got: acks.len() as u8, missing, mutation }
 }
 
-pub(super) fn refused(cx: &CoordinatorContext, from: NodeId, refusal: Refusal) -> RequestError {
+pub(super) fn refused(cx: &RequestContext, from: NodeId, refusal: Refusal) -> RequestError {
     let name = cx.view.name_of(from);
     let missing_because = |reason: &str| {
         let missing = vec![format!("{name} ({reason})")];
@@ -82,7 +82,7 @@ pub(super) fn refused(cx: &CoordinatorContext, from: NodeId, refusal: Refusal) -
 }
 
 /// Returns the error for a key with more entries than one request may delete or replace; nothing was written.
-pub(super) fn too_many_entries(cx: &CoordinatorContext) -> RequestError {
+pub(super) fn too_many_entries(cx: &RequestContext) -> RequestError {
     RequestError::CollectionTooLarge { entries: cx.options.entries_max as u64, bytes: 0 }
 }
 

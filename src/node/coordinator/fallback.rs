@@ -6,7 +6,7 @@ use super::node_set::NodeMap;
 use super::quorum::{Quorum, StandIns};
 use super::request::{InFlightRequest, Payload, Replicating, Stage};
 use super::write::is_too_large;
-use super::{Coordinator, CoordinatorContext, ack, rebuild, write_quorum};
+use super::{Coordinator, RequestContext, ack, rebuild, write_quorum};
 use crate::data::clock::Hlc;
 use crate::data::consistency::{Ack, Level};
 use crate::data::id::{NodeId, Partition};
@@ -17,7 +17,7 @@ use crate::wire::message::{Body, Role, Ticket};
 
 /// Pairs each owner that is down with a fallback node. If the coordinator is not an owner, it is the first candidate,
 /// because it stores the write in any case.
-pub(super) fn fallbacks_for_down_owners(cx: &CoordinatorContext, partition: Partition, quorum: &Quorum) -> StandIns {
+pub(super) fn fallbacks_for_down_owners(cx: &RequestContext, partition: Partition, quorum: &Quorum) -> StandIns {
     let me = cx.options.me;
     let is_away = |node| node != me && !cx.view.is_up(node);
     let first = (!cx.view.write_owners(partition).any(|owner| owner == me)).then_some(me);
@@ -28,7 +28,7 @@ pub(super) fn fallbacks_for_down_owners(cx: &CoordinatorContext, partition: Part
 /// Returns true if the fallback node `node` is redundant, and so free to replace another owner. The quorum counts one
 /// acknowledgement per owner, but two arrive if a node that was replaced as slow answers after all. The owner's own
 /// acknowledgement is then preferred, followed by one from a fallback node in the owner's zone.
-fn is_surplus(cx: &CoordinatorContext, acks: &NodeMap<Ack>, node: NodeId) -> bool {
+fn is_surplus(cx: &RequestContext, acks: &NodeMap<Ack>, node: NodeId) -> bool {
     let Some(place) = acks.get(node).and_then(|ack| ack.stand_in_for) else { return false };
     let fillers = acks.values().filter(|ack| ack.stand_in_for.unwrap_or(ack.node) == place);
     let keeper = fillers.min_by_key(|ack| (ack.node != place, ack.zone != cx.view.zone_of(place), ack.node));
@@ -40,7 +40,7 @@ impl Coordinator {
     /// returns `None` when the quorum needs no hint or no hint can be built from those rows.
     fn hint_for(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         running: &InFlightRequest,
         replicating: &Replicating,
     ) -> Result<Option<Arc<Delta>>, StoreError> {
@@ -75,11 +75,7 @@ impl Coordinator {
     }
 
     /// Checks, before anything is written, that the nodes that are up can satisfy the write level.
-    pub(super) fn check_reachable(
-        &self,
-        cx: &CoordinatorContext,
-        running: &InFlightRequest,
-    ) -> Result<(), RequestError> {
+    pub(super) fn check_reachable(&self, cx: &RequestContext, running: &InFlightRequest) -> Result<(), RequestError> {
         let partition = running.partition;
         let me = cx.options.me;
         let consistency = &running.request.consistency;
@@ -109,7 +105,7 @@ impl Coordinator {
     /// ones.
     pub(super) fn fallback_candidates(
         &self,
-        cx: &CoordinatorContext,
+        cx: &RequestContext,
         partition: Partition,
         is_free: impl Fn(NodeId) -> bool,
     ) -> Vec<(NodeId, u16)> {
@@ -123,7 +119,7 @@ impl Coordinator {
     /// Asks a fallback node to keep the write for each of `owners` that has no fallback node yet.
     pub(super) fn ask_fallbacks(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         ticket: Ticket,
         running: &InFlightRequest,
         replicating: &mut Replicating,
@@ -160,7 +156,7 @@ impl Coordinator {
             let is_kept = matches!(replicating.payload, Payload::Delta(_))
                 || cx.hints.keep(cx.turn, partition, [owner].into_iter(), &delta, cx.options.hint_bytes_max)?;
             if is_kept {
-                cx.out.sync |= sync;
+                cx.out.sync_if(sync);
                 replicating.acks.insert(me, ack(cx, me, Some(owner), sync));
             }
         }
@@ -180,7 +176,7 @@ impl Coordinator {
     /// reuses it for an owner that still lacks a fallback node. Does nothing once the quorum is met.
     pub(super) fn reuse_surplus_fallbacks(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         ticket: Ticket,
         running: &InFlightRequest,
         replicating: &mut Replicating,
@@ -204,7 +200,7 @@ impl Coordinator {
     /// nodes that are unresponsive.
     pub(super) fn replace_slow_nodes(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         ticket: Ticket,
         mut running: Box<InFlightRequest>,
         mut replicating: Box<Replicating>,
@@ -233,7 +229,7 @@ impl Coordinator {
     /// Asks fallback nodes at once for owners that are already unresponsive, if the quorum cannot be met without them.
     pub(super) fn replace_unresponsive_owners(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         ticket: Ticket,
         running: &InFlightRequest,
         replicating: &mut Replicating,

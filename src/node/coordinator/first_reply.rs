@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::node_set::NodeSet;
 use super::request::{InFlightRequest, Stage};
-use super::{Coordinator, CoordinatorContext};
+use super::{Coordinator, RequestContext};
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
 use crate::data::mutation::Delta;
@@ -19,7 +19,7 @@ use crate::node::replies::{NewestReply, ReplyRow, StoredReply, id_reused, reply_
 use crate::node::types::needs::Handling;
 use crate::ring::record::{OUTCOMES_VERSION, SNAPSHOTS_VERSION};
 use crate::storage::StoreError;
-use crate::wire::levels::{LevelBody, LevelMessage, RecentReply};
+use crate::wire::levels::{LevelBody, RecentReply};
 use crate::wire::message::{Body, Role, Rows, Scope, Ticket};
 
 /// The place in which the replicas keep the reply to a write.
@@ -69,7 +69,7 @@ impl Recall {
 impl InFlightRequest {
     /// Returns where the reply to this write is kept, if it is. The leader of serial commands stores their replies itself.
     #[inline]
-    pub(super) fn reply_keeping(&self, cx: &CoordinatorContext) -> Option<Keeping> {
+    pub(super) fn reply_keeping(&self, cx: &RequestContext) -> Option<Keeping> {
         let (request, version) = (&self.request, cx.view.version());
         let is_only_attempt = self.is_sole() && request.fresh;
         let (keeping, since) = if self.has_one_possible_reply() {
@@ -110,7 +110,7 @@ impl Coordinator {
     /// counts the earlier rounds of the write.
     pub(super) fn keep_reply(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         running: &mut InFlightRequest,
         keeping: Keeping,
         reply: &Reply,
@@ -143,7 +143,7 @@ impl Coordinator {
     /// Sends the request's reply to a node that gets the write, if the reply is kept.
     pub(super) fn send_first_reply(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         running: &InFlightRequest,
         to: NodeId,
         role: Role,
@@ -153,18 +153,16 @@ impl Coordinator {
                 let body = Body::Replicate { ticket: self.ticket(), delta: delta.clone(), role, sync: false };
                 self.send(cx, to, running.partition, body);
             }
-            Some(FirstReply::Recent(message)) => self.send_recent(cx, to, running.partition, (**message).clone()),
+            Some(FirstReply::Recent(message)) => {
+                cx.out.send_level(to, running.partition, LevelBody::RecentReply((**message).clone()))
+            }
             Some(FirstReply::Wanted(_)) | None => {}
         }
     }
 
-    fn send_recent(&mut self, cx: &CoordinatorContext, to: NodeId, partition: Partition, message: RecentReply) {
-        self.level_sends.push((to, cx.view.epoch(), LevelMessage { partition, body: LevelBody::RecentReply(message) }));
-    }
-
     pub(crate) fn handle_recent_reply(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         from: NodeId,
         partition: Partition,
         message: RecentReply,
@@ -173,7 +171,7 @@ impl Coordinator {
             RecentReply::Keep { op_id, copy } => self.recent_replies.insert(op_id, copy, cx.now.mono_us),
             RecentReply::Ask { ticket, op_id } => {
                 let copy = self.recent_replies.get(op_id);
-                self.send_recent(cx, from, partition, RecentReply::Found { ticket, copy });
+                cx.out.send_level(from, partition, LevelBody::RecentReply(RecentReply::Found { ticket, copy }));
             }
             RecentReply::Found { ticket, copy } => return self.hear_recent(cx, from, ticket, copy),
         }
@@ -182,7 +180,7 @@ impl Coordinator {
 
     fn hear_recent(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         from: NodeId,
         ticket: Ticket,
         copy: Option<(Stamp, Bytes)>,
@@ -203,7 +201,7 @@ impl Coordinator {
     /// Asks the owners, and the fallback nodes of the pre-read, for the first reply.
     pub(super) fn recall_reply(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         mut recall: Box<Recall>,
     ) -> Result<(), StoreError> {
@@ -223,7 +221,7 @@ impl Coordinator {
 
     fn ask_for_row(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         ticket: Ticket,
         running: &InFlightRequest,
         recall: &mut Recall,
@@ -247,7 +245,7 @@ impl Coordinator {
 
     fn ask_memories(
         &mut self,
-        cx: &CoordinatorContext,
+        cx: &mut RequestContext,
         ticket: Ticket,
         partition: Partition,
         op_id: OpId,
@@ -255,14 +253,14 @@ impl Coordinator {
     ) {
         recall.found.add(self.recent_replies.get(op_id));
         for node in recall.awaited.iter() {
-            self.send_recent(cx, node, partition, RecentReply::Ask { ticket, op_id });
+            cx.out.send_level(node, partition, LevelBody::RecentReply(RecentReply::Ask { ticket, op_id }));
         }
     }
 
     /// Ends the search, unless a node whose answer matters has yet to give it.
     pub(super) fn continue_recall(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         ticket: Ticket,
         mut running: Box<InFlightRequest>,
         mut recall: Box<Recall>,
@@ -283,7 +281,7 @@ impl Coordinator {
     /// Answers a duplicate with the first attempt's reply, or reports that no reachable node has that reply.
     pub(super) fn finish_recall(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         running: Box<InFlightRequest>,
         Recall { reconstructed, fingerprint, found, .. }: Recall,
     ) -> Result<(), StoreError> {

@@ -5,7 +5,7 @@ use super::bounds::holders;
 use super::errors::in_doubt;
 use super::node_set::NodeSet;
 use super::request::{InFlightRequest, Stage};
-use super::{Coordinator, CoordinatorContext, expiry, push_answer};
+use super::{Coordinator, RequestContext, expiry, push_answer};
 use crate::data::consistency::Level;
 use crate::data::id::NodeId;
 use crate::data::op::{Outcome, Request, RequestError, Response};
@@ -13,7 +13,7 @@ use crate::data::path::Component;
 use crate::data::terms::Proof;
 use crate::node::injected_bugs::InjectedBug;
 use crate::storage::StoreError;
-use crate::wire::levels::{LevelBody, LevelMessage};
+use crate::wire::levels::LevelBody;
 use crate::wire::message::{Body, Ticket};
 
 /// The minimum time to wait for an owner's reply before the request goes to the next owner.
@@ -26,7 +26,7 @@ impl Coordinator {
     /// Returns the node to which a client's request goes after those in `tried`, or `None` if this node coordinates it.
     pub(super) fn route(
         &self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         running: &InFlightRequest,
         tried: &NodeSet,
     ) -> Result<Option<NodeId>, StoreError> {
@@ -51,7 +51,7 @@ impl Coordinator {
 
     pub(super) fn forward(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         to: NodeId,
         tried: NodeSet,
@@ -68,7 +68,7 @@ impl Coordinator {
         let ticket = expiry::ticket(self.ticket(), cx.now.wall_ms + wait_us / 1_000);
         if let Some(bounded) = &running.bounded {
             let body = LevelBody::Forward { ticket, request: Box::new(request), bounds: bounded.bounds.clone() };
-            self.level_sends.push((to, cx.view.epoch(), LevelMessage { partition: running.partition, body }));
+            cx.out.send_level(to, running.partition, body);
         } else {
             self.send(cx, to, running.partition, Body::Forward { ticket, request });
         }
@@ -84,7 +84,7 @@ impl Coordinator {
     /// or coordinates the request on this node.
     pub(super) fn forward_on(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         silent: bool,
     ) -> Result<(), StoreError> {
@@ -116,7 +116,7 @@ impl Coordinator {
 
     /// Returns the first untried owner that is reachable, for a request that needs one coordinator per key. A
     /// `LocalQuorum` removal must not wait for another zone, so it has one coordinator per key and zone.
-    fn first_owner(&self, cx: &CoordinatorContext, running: &InFlightRequest, tried: &NodeSet) -> Option<NodeId> {
+    fn first_owner(&self, cx: &RequestContext, running: &InFlightRequest, tried: &NodeSet) -> Option<NodeId> {
         let me = cx.options.me;
         let responds = |node| cx.view.is_up(node) && !self.peers.is_silent_for(node, cx.now.mono_us, UNRESPONSIVE_US);
         let stays_near = running.needs.is_plain_removal() && running.request.consistency.write == Level::LocalQuorum;
@@ -127,7 +127,7 @@ impl Coordinator {
 
     /// Returns the first untried owner that is up, preferring a responsive one. A `LocalQuorum` request, and one with
     /// a session token or a maximum age, prefers an owner in this zone.
-    fn any_owner(&self, cx: &mut CoordinatorContext, running: &InFlightRequest, tried: &NodeSet) -> Option<NodeId> {
+    fn any_owner(&self, cx: &mut RequestContext, running: &InFlightRequest, tried: &NodeSet) -> Option<NodeId> {
         let owners = cx.view.owners(running.partition);
         let mut up = owners.filter(|node| cx.view.is_up(*node) && !tried.contains(*node));
         let (consistency, needs) = (&running.request.consistency, running.needs);
@@ -152,20 +152,10 @@ impl Coordinator {
         other.or((!is_unreachable).then_some(first))
     }
 
-    pub fn handle_forward_reply(
-        &mut self,
-        cx: &mut CoordinatorContext,
-        from: NodeId,
-        ticket: Ticket,
-        response: Response,
-    ) -> Result<(), StoreError> {
-        self.handle_proven_reply(cx, from, ticket, response, None)
-    }
-
     /// Handles the reply to a forwarded request. It has a proof if the request has bounds, unless the owner is failing.
-    pub(crate) fn handle_proven_reply(
+    pub(crate) fn take_forward_reply(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         from: NodeId,
         ticket: Ticket,
         response: Response,
@@ -226,7 +216,7 @@ fn removes_what_one_owner_has(running: &InFlightRequest) -> bool {
 /// Such a request may re-create an expired key with a new expiry. The client that re-creates the key must also be the
 /// one whose reply shows an empty key (`docs/design/ttl.md`). These additions therefore go to the first reachable
 /// owner, which already coordinates every TTL change. `LocalQuorum` is exempt: it must not wait for another zone.
-fn adds_to_key_with_ttl(cx: &mut CoordinatorContext, running: &InFlightRequest) -> Result<bool, StoreError> {
+fn adds_to_key_with_ttl(cx: &mut RequestContext, running: &InFlightRequest) -> Result<bool, StoreError> {
     let Request { key, consistency, .. } = &running.request;
     Ok(running.needs.is_relocatable()
         && !running.needs.replaces()

@@ -11,26 +11,26 @@ use super::quorum::Quorum;
 use super::read_phase::{LocalRead, OverdueTimes, ReadPhase, Reread, is_owner};
 use super::request::{InFlightRequest, ProbeState, Stage};
 use super::restart::Restart;
-use super::{Coordinator, CoordinatorContext, ENTRIES_BYTES_MAX, ack, owners};
+use super::{Coordinator, ENTRIES_BYTES_MAX, RequestContext, ack, owners};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::id::{NodeId, Partition};
 use crate::data::object::Object;
 use crate::data::op::{Key, Reply, Request, RequestError};
 use crate::data::row::Row;
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::Traffic;
 use crate::node::replica::read;
 use crate::node::types::facts::Reach;
 use crate::node::types::needs::Handling;
 use crate::ring::record::{OUTCOMES_VERSION, SNAPSHOTS_VERSION};
 use crate::storage::StoreError;
-use crate::wire::message::{Body, Reading, Refusal, Rows, Scope, Ticket};
+use crate::wire::levels::LevelBody;
+use crate::wire::message::PeerMessage;
+use crate::wire::message::{Body, Reading, Refusal, Rows, Ticket};
+use crate::wire::shard_message::Message;
 
 impl Coordinator {
-    pub(super) fn begin(
-        &mut self,
-        cx: &mut CoordinatorContext,
-        running: Box<InFlightRequest>,
-    ) -> Result<(), StoreError> {
+    pub(super) fn begin(&mut self, cx: &mut RequestContext, running: Box<InFlightRequest>) -> Result<(), StoreError> {
         let Some(running) = self.pass_unit_lock(cx, running)? else { return Ok(()) };
         let Some(mut running) = self.pass_decision(cx, running)? else { return Ok(()) };
         let coverage = if running.bounded.is_some() { self.apply_bounds(cx, &mut running)? } else { Coverage::Local };
@@ -209,7 +209,7 @@ impl Coordinator {
 
     /// Returns the read quorum. If no owner in the client's zone responds, `LocalQuorum` uses this node's zone instead.
     /// `failed` holds the nodes that have already failed this read.
-    fn quorum_read(&self, cx: &CoordinatorContext, running: &InFlightRequest, failed: &NodeSet) -> Quorum {
+    fn quorum_read(&self, cx: &RequestContext, running: &InFlightRequest, failed: &NodeSet) -> Quorum {
         let Request { consistency, .. } = &running.request;
         let at = |zone| Quorum::read(consistency, owners(cx.view, running.partition), zone);
         let (zone, mine) = (running.zone(cx), cx.view.zone_of(cx.options.me));
@@ -223,12 +223,7 @@ impl Coordinator {
 
     /// Recomputes the quorum of a `LocalQuorum` read that was forwarded from another zone: if that zone's owners have
     /// stopped responding, this node's zone is used instead. Returns `None` for other requests.
-    pub(super) fn nearer(
-        &self,
-        cx: &CoordinatorContext,
-        running: &InFlightRequest,
-        failed: &NodeSet,
-    ) -> Option<Quorum> {
+    pub(super) fn nearer(&self, cx: &RequestContext, running: &InFlightRequest, failed: &NodeSet) -> Option<Quorum> {
         let is_local = running.needs.is_read() && running.request.consistency.read == Level::LocalQuorum;
         let is_from_afar = || running.zone(cx) != cx.view.zone_of(cx.options.me);
         (is_local && is_from_afar()).then(|| self.quorum_read(cx, running, failed))
@@ -236,7 +231,7 @@ impl Coordinator {
 
     /// Returns true if the write can skip all reads: it is a plain `SET` that needs neither the stored value nor a
     /// search for an earlier attempt of the same request.
-    fn is_blind(&self, cx: &mut CoordinatorContext, running: &InFlightRequest) -> Result<bool, StoreError> {
+    fn is_blind(&self, cx: &mut RequestContext, running: &InFlightRequest) -> Result<bool, StoreError> {
         let Request { key, op_id, fresh, .. } = &running.request;
         if !fresh || !running.needs.replaces() || running.needs.has_pre_read() {
             return Ok(false);
@@ -254,7 +249,7 @@ impl Coordinator {
     /// or fails the request. Nodes that were asked earlier reply under the same `ticket`.
     pub(super) fn ask(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         ticket: Ticket,
         mut running: Box<InFlightRequest>,
         mut reads: Box<ReadPhase>,
@@ -296,7 +291,7 @@ impl Coordinator {
                 reads.silent.insert(node);
                 cx.stats.add("silent_asked_total", 1);
             }
-            self.send_read(cx, node, ticket, &running, &reads.scope, digest);
+            self.send_read(cx, node, ticket, &running, &reads, digest);
         }
         if reads.is_enough() {
             return self.decide(cx, running, reads);
@@ -316,37 +311,33 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Asks `to` for the rows in `scope`, unless they match `digest`.
+    /// Asks `to` for the rows that the request reads, unless they match `digest`.
     pub(super) fn send_read(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         to: NodeId,
         ticket: Ticket,
         running: &InFlightRequest,
-        scope: &Scope,
+        reads: &ReadPhase,
         digest: Option<u128>,
     ) {
         // Even a write that was never sent before asks for its operation ID: its pre-read may be answered after the
         // forwarding node has had the write applied elsewhere, and a removal would then see entries that must stay.
         let op_id = running.request.op_id.filter(|_| !running.needs.is_read());
-        let body = Body::Read { ticket, key: running.request.key.clone(), scope: scope.clone(), digest, op_id };
+        let body = Body::Read { ticket, key: running.request.key.clone(), scope: reads.scope.clone(), digest, op_id };
         if running.needs_majority_writes() && cx.view.version() < OUTCOMES_VERSION {
-            return self.send_decided_read(cx, to, running.partition, body);
+            return cx.out.send_level(to, running.partition, LevelBody::DecidedRead(Box::new(body)));
         }
-        self.send(cx, to, running.partition, body);
-    }
-
-    /// Returns the digest of the causal context by which other owners may confirm the read with this ticket.
-    pub(crate) fn read_context(&self, ticket: Ticket) -> Option<u128> {
-        let Stage::Reading(reads) = &self.running.get(&ticket)?.stage else { return None };
-        reads.local.as_ref()?.context
+        let context = reads.local.as_ref().and_then(|local| local.context).filter(|_| digest.is_some());
+        let message = PeerMessage { partition: running.partition, body };
+        cx.out.send(to, Traffic::Foreground, Message::Data { message, context });
     }
 
     /// Chooses further owners to read from, responsive and nearby ones first, and records them as asked. Also returns
     /// true if the replies that are then expected satisfy the quorum.
     fn choose_owners(
         &self,
-        cx: &CoordinatorContext,
+        cx: &RequestContext,
         running: &InFlightRequest,
         reads: &mut ReadPhase,
     ) -> (SmallVec<[NodeId; 4]>, bool) {
@@ -392,12 +383,7 @@ impl Coordinator {
 
     /// Chooses a fallback node for each owner that is not expected to reply, if the quorum needs them, and records them
     /// as asked. If this node is not an owner, it is the first candidate, because it has already read its own hints.
-    fn choose_fallbacks(
-        &self,
-        cx: &CoordinatorContext,
-        running: &InFlightRequest,
-        reads: &mut ReadPhase,
-    ) -> Vec<NodeId> {
+    fn choose_fallbacks(&self, cx: &RequestContext, running: &InFlightRequest, reads: &mut ReadPhase) -> Vec<NodeId> {
         let me = cx.options.me;
         let expected_acks = reads.with_replies_from(cx, reads.expected());
         // Writes go to the first fallback nodes in the preference list, so a longer search for hints would find none.
@@ -426,7 +412,7 @@ impl Coordinator {
 
     /// Stops expecting read replies from nodes that are unresponsive or too slow. Returns true if there were any such
     /// nodes.
-    pub(super) fn mark_overdue(&self, cx: &CoordinatorContext, reads: &mut ReadPhase) -> bool {
+    pub(super) fn mark_overdue(&self, cx: &RequestContext, reads: &mut ReadPhase) -> bool {
         let (now_us, times) = (cx.now.mono_us, reads.overdue_at);
         let is_overdue =
             |node: &NodeId| now_us >= times.all_nodes_us || self.peers.is_silent_for(*node, now_us, times.silence_us);
@@ -439,7 +425,7 @@ impl Coordinator {
     /// their digest matches. Those owners may know that the dot was removed, so they must be read again in full.
     pub(super) fn needs_full_reread(
         &self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         partition: Partition,
         reads: &ReadPhase,
     ) -> Result<bool, StoreError> {
@@ -457,7 +443,7 @@ impl Coordinator {
     /// Reads the owners that replied with a matching digest again, this time with their rows and causal context.
     pub(super) fn send_full_reread(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         mut reads: Box<ReadPhase>,
     ) {
@@ -470,7 +456,7 @@ impl Coordinator {
         reads.reread = Reread::Sent { waiting: reads.same.clone() };
         let ticket = self.ticket();
         for node in reads.same.iter() {
-            self.send_read(cx, node, ticket, &running, &reads.scope, None);
+            self.send_read(cx, node, ticket, &running, &reads, None);
         }
         running.asked_us = cx.now.mono_us;
         // Wait longer than a hedge delay: these owners have just replied, and a removed value must not be returned.
@@ -480,9 +466,9 @@ impl Coordinator {
         self.park(ticket, running);
     }
 
-    pub fn handle_read_reply(
+    pub(crate) fn take_read_reply(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         from: NodeId,
         ticket: Ticket,
         result: Result<Reading, Refusal>,
@@ -566,7 +552,7 @@ impl Coordinator {
     /// further nodes, or keeps waiting.
     pub(super) fn ask_or_wait(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         ticket: Ticket,
         mut running: Box<InFlightRequest>,
         reads: Box<ReadPhase>,
@@ -591,7 +577,7 @@ impl Coordinator {
     /// fallback nodes without hints), sets an early timer to check whether the missing nodes are still responsive.
     pub(super) fn wait_on(
         &mut self,
-        cx: &CoordinatorContext,
+        cx: &RequestContext,
         ticket: Ticket,
         mut running: Box<InFlightRequest>,
         reads: Box<ReadPhase>,
@@ -613,24 +599,20 @@ fn reads_one_owner(request: &Request, quorum: &Quorum) -> bool {
 }
 
 /// Returns true if the local replica has lost no data, but knows that another owner may have writes which it lacks.
-fn is_lagging(cx: &mut CoordinatorContext, partition: Partition) -> Result<bool, StoreError> {
+fn is_lagging(cx: &mut RequestContext, partition: Partition) -> Result<bool, StoreError> {
     let peers = cx.view.owners(partition).filter(|owner| *owner != cx.options.me);
     let state = cx.replica.state(cx.turn, partition)?;
     Ok(!state.novice && !state.tail_lost && (state.behind || cx.exchange.is_lagging(partition, &state.seen, peers)))
 }
 
 /// Returns true if the local replica holds more entries of the key than one request may delete or replace.
-pub(super) fn has_too_many_entries(cx: &mut CoordinatorContext, key: &Key) -> Result<bool, StoreError> {
+pub(super) fn has_too_many_entries(cx: &mut RequestContext, key: &Key) -> Result<bool, StoreError> {
     Ok(!cx.replica.is_plain_text(cx.turn, key)?
         && cx.replica.has_more_entries(cx.turn, key, cx.options.entries_max, ENTRIES_BYTES_MAX)?)
 }
 
 /// Returns the other owners that are up and that the read phase has not asked yet.
-pub(super) fn unasked_owners(
-    cx: &CoordinatorContext,
-    partition: Partition,
-    reads: &ReadPhase,
-) -> SmallVec<[NodeId; 8]> {
+pub(super) fn unasked_owners(cx: &RequestContext, partition: Partition, reads: &ReadPhase) -> SmallVec<[NodeId; 8]> {
     let is_free = |node: &NodeId| *node != cx.options.me && cx.view.is_up(*node) && !reads.asked.contains(*node);
     cx.view.owners(partition).filter(is_free).collect()
 }

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use super::request::{InFlightRequest, ProbeState, Stage};
-use super::{Coordinator, CoordinatorContext};
+use super::{Coordinator, RequestContext};
 use crate::storage::StoreError;
 
 impl Coordinator {
@@ -14,7 +14,7 @@ impl Coordinator {
     /// returns `None`.
     pub(super) fn lock_key(
         &mut self,
-        cx: &CoordinatorContext,
+        cx: &RequestContext,
         mut running: Box<InFlightRequest>,
     ) -> Option<Box<InFlightRequest>> {
         if !self.busy.contains_key(&running.request.key) {
@@ -42,7 +42,7 @@ impl Coordinator {
     /// Releases the request's key lock and starts the requests that wait for the lock.
     pub(super) fn release_key(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         running: &mut InFlightRequest,
     ) -> Result<(), StoreError> {
         if !std::mem::take(&mut running.holds_key_lock) {

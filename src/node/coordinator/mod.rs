@@ -63,18 +63,17 @@ use crate::data::consistency::Ack;
 use crate::data::id::{Dot, NodeId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::op::{Key, Reply, RequestError, Response};
-use crate::data::terms::Proof;
 use crate::node::anti_entropy::AntiEntropy;
+use crate::node::effects::Effects;
 use crate::node::freshness::Freshness;
 use crate::node::hints::Hints;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::io::{Outbox, RequestTicket, ShardOptions, Stats, Traffic};
+use crate::node::io::{RequestTicket, ShardOptions, Stats, Traffic};
 use crate::node::read_repair::RepairQueue;
 use crate::node::replica::{Replica, Turn};
 use crate::node::replies::RecentReplies;
 use crate::ring::view::View;
 use crate::storage::StoreError;
-use crate::wire::levels::LevelMessage;
 use crate::wire::message::{Body, PeerMessage, Ticket};
 use admit::ForwardDedup;
 pub(crate) use admit::check_op_id;
@@ -87,6 +86,7 @@ use request::{InFlightRequest, Stage};
 pub(crate) use unit_lock::LEASE_US;
 use unit_lock::UnitLocks;
 
+pub use super::released::CoordinatorContext;
 #[doc(hidden)]
 pub use CoordinatorContext as Desk;
 
@@ -116,7 +116,7 @@ const ENTRIES_BYTES_MAX: usize = 16 << 20;
 pub const HEARS_US: u64 = 100_000;
 
 /// The shard state that the coordinator borrows while it handles one batch of inputs.
-pub struct CoordinatorContext<'a, 'b> {
+pub(crate) struct RequestContext<'a, 'b> {
     pub now: Now,
     pub view: &'a Arc<View>,
     pub options: &'a ShardOptions,
@@ -125,11 +125,11 @@ pub struct CoordinatorContext<'a, 'b> {
     pub repairs: &'a mut RepairQueue,
     pub exchange: &'a AntiEntropy,
     pub turn: &'a mut Turn<'b>,
-    pub out: &'a mut Outbox,
+    pub out: &'a mut Effects,
     pub stats: &'a mut Stats,
 }
 
-impl CoordinatorContext<'_, '_> {
+impl RequestContext<'_, '_> {
     /// Returns the reference time for deciding which values of a partition have expired.
     fn as_of(&mut self, partition: Partition) -> Result<AsOf, StoreError> {
         self.replica.as_of(self.turn, self.now, partition)
@@ -179,9 +179,6 @@ pub struct Coordinator {
     /// A limit on the entries of a session token besides its size, with which tests make tokens fold early.
     pub(super) session_entries_max: usize,
     pub(super) level_counts: LevelCounts,
-    /// The current batch's output that [`Outbox`] has no field for. Each message has its recipient and its epoch.
-    pub(super) level_sends: Vec<(NodeId, u64, LevelMessage)>,
-    pub(super) proofs: Vec<(RequestTicket, Proof)>,
 }
 
 impl Coordinator {
@@ -204,8 +201,6 @@ impl Coordinator {
             freshness: Freshness::new(first),
             session_entries_max: usize::MAX,
             level_counts: LevelCounts::default(),
-            level_sends: Vec::new(),
-            proofs: Vec::new(),
         }
     }
 
@@ -246,7 +241,13 @@ impl Coordinator {
 
     /// Fails every request in flight, because the store failed or the node is stopping. `error` receives true if the
     /// request may have written data.
-    pub fn fail_all(&mut self, view: &View, out: &mut Outbox, now: Now, error: impl Fn(bool) -> RequestError) {
+    pub(crate) fn fail_requests(
+        &mut self,
+        view: &View,
+        out: &mut Effects,
+        now: Now,
+        error: impl Fn(bool) -> RequestError,
+    ) {
         for (_, mut running) in std::mem::take(&mut self.running) {
             let started =
                 matches!(running.stage, Stage::Replicating(_) | Stage::Recalling(_) | Stage::Forwarded { .. });
@@ -281,7 +282,7 @@ impl Coordinator {
 
     fn finish(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         result: Result<Reply, RequestError>,
     ) -> Result<(), StoreError> {
@@ -302,17 +303,17 @@ impl Coordinator {
         Ok(())
     }
 
-    fn send(&self, cx: &mut CoordinatorContext, to: NodeId, partition: Partition, body: Body) {
-        cx.out.sends.push((to, Traffic::Foreground, PeerMessage { partition, body }));
+    fn send(&self, cx: &mut RequestContext, to: NodeId, partition: Partition, body: Body) {
+        cx.out.send(to, Traffic::Foreground, PeerMessage { partition, body });
     }
 }
 
-fn push_answer(out: &mut Outbox, origin: Origin, partition: Partition, response: Response) {
+fn push_answer(out: &mut Effects, origin: Origin, partition: Partition, response: Response) {
     match origin {
-        Origin::Door { ticket, .. } => out.replies.push((ticket, response)),
+        Origin::Door { ticket, .. } => out.answer(ticket, response, None),
         Origin::Peer { node, ticket } => {
             let body = Body::ForwardReply { ticket, response: Box::new(response) };
-            out.sends.push((node, Traffic::Foreground, PeerMessage { partition, body }));
+            out.send(node, Traffic::Foreground, PeerMessage { partition, body });
         }
         Origin::Scan { ticket, place } => {
             // An owner has listed the key. A scan has no receipt, so it must not omit the key on a fallback node's
@@ -337,7 +338,7 @@ fn owners(view: &View, partition: Partition) -> quorum::Owners {
 }
 
 /// Returns the quorum of a write. During a change of the cluster layout it covers both the old and the new owners.
-fn write_quorum(cx: &CoordinatorContext, running: &InFlightRequest) -> quorum::Quorum {
+fn write_quorum(cx: &RequestContext, running: &InFlightRequest) -> quorum::Quorum {
     let (view, partition) = (cx.view, running.partition);
     let quorum = quorum::Quorum::write(&running.request.consistency, owners(view, partition), running.zone(cx));
     if !view.counts_co_owners() || cx.options.planted == InjectedBug::CoOwnersNotCounted {
@@ -352,7 +353,7 @@ fn missing(view: &View, partition: Partition, acks: &[Ack]) -> Vec<NodeId> {
         .collect()
 }
 
-fn ack(cx: &CoordinatorContext, node: NodeId, stand_in_for: Option<NodeId>, fsynced: bool) -> Ack {
+fn ack(cx: &RequestContext, node: NodeId, stand_in_for: Option<NodeId>, fsynced: bool) -> Ack {
     Ack { node, zone: cx.view.zone_of(node), stand_in_for, fsynced }
 }
 

@@ -4,7 +4,7 @@ use super::read::with_expiry;
 use super::read_phase::ReadPhase;
 use super::request::{InFlightRequest, Paging, Stage};
 use super::restart::Restart;
-use super::{Coordinator, CoordinatorContext};
+use super::{Coordinator, RequestContext};
 use crate::data::id::Incarnation;
 use crate::data::object::Object;
 use crate::data::op::Key;
@@ -37,7 +37,7 @@ pub(super) struct PhaseLoop {
 
 /// Returns the rows that a request reads next. If the operation needs a walk, first starts it in `paging`.
 pub(super) fn scope(
-    cx: &mut CoordinatorContext,
+    cx: &mut RequestContext,
     operation: Operation,
     key: &Key,
     paging: &mut Paging,
@@ -63,7 +63,7 @@ impl Coordinator {
     /// Compares the owners' replies for one stretch of a sorted set, then answers or starts the next read phase.
     pub(super) fn compare_windows(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         reads: ReadPhase,
     ) -> Result<(), StoreError> {
@@ -88,7 +88,7 @@ impl Coordinator {
     /// needs (`rows` itself if there is no walk). Returns `None` if the request has failed or needs another read phase.
     pub(super) fn walk(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         rows: Object,
     ) -> Result<Option<Walked>, StoreError> {
@@ -113,7 +113,7 @@ impl Coordinator {
     }
 
     /// Starts the next read phase of a walk, at once or after yielding to the shard's other work.
-    fn read_on(&mut self, cx: &mut CoordinatorContext, mut running: Box<InFlightRequest>) -> Result<(), StoreError> {
+    fn read_on(&mut self, cx: &mut RequestContext, mut running: Box<InFlightRequest>) -> Result<(), StoreError> {
         for nodes in [&mut running.receipt.disagreed, &mut running.receipt.repaired] {
             nodes.sort_unstable();
             nodes.dedup();
@@ -139,7 +139,7 @@ impl Coordinator {
     }
 
     /// Runs a request's read phases until it finishes or waits, or passes it back to the loop that is doing so.
-    fn run_phases(&mut self, cx: &mut CoordinatorContext, mut running: Box<InFlightRequest>) -> Result<(), StoreError> {
+    fn run_phases(&mut self, cx: &mut RequestContext, mut running: Box<InFlightRequest>) -> Result<(), StoreError> {
         if running.paging.phase_loop.is_some() && running.paging.phase_loop == self.phase_loop.current {
             self.phase_loop.next = Some(running);
             return Ok(());

@@ -8,7 +8,7 @@ use super::merge::ReplicaRows;
 use super::read_phase::{LocalRead, ReadPhase};
 use super::request::{InFlightRequest, ProbeState};
 use super::restart::Restart;
-use super::{Coordinator, CoordinatorContext, merge};
+use super::{Coordinator, RequestContext, merge};
 use crate::data::clock::AsOf;
 use crate::data::consistency::Level;
 use crate::data::context::Context;
@@ -47,7 +47,7 @@ fn next_reach(running: &mut InFlightRequest, object: &mut Object, is_short: bool
 impl Coordinator {
     pub(super) fn decide(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         reads: Box<ReadPhase>,
     ) -> Result<(), StoreError> {
@@ -239,7 +239,7 @@ impl Coordinator {
     /// Fails a request that only fallback nodes answered, and whose result would claim that data is absent.
     pub(super) fn fail_without_owner(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         running: Box<InFlightRequest>,
     ) -> Result<(), StoreError> {
         let error = self.unavailable(cx, running.partition, 1, &Default::default());
@@ -250,7 +250,7 @@ impl Coordinator {
     /// owns the key.
     pub(super) fn answer(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         running: Box<InFlightRequest>,
         object: Object,
         owner: bool,
@@ -280,7 +280,7 @@ impl Coordinator {
     /// because it cannot see whether the owners have received the rows in the meantime.
     pub(super) fn schedule_read_repair(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         running: &mut InFlightRequest,
         owner: bool,
         held: &[(NodeId, ReplicaRows)],
@@ -312,7 +312,7 @@ impl Coordinator {
     /// read of the other replicas. It fails with `error` only if that read has already been made.
     pub(super) fn refuse_type(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         running: Box<InFlightRequest>,
         error: RequestError,
     ) -> Result<(), StoreError> {
@@ -327,7 +327,7 @@ impl Coordinator {
     /// live ones. In that case the probe is repeated for all rows.
     fn finish_probe(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         running: Box<InFlightRequest>,
         object: Object,
         as_of: AsOf,
@@ -352,7 +352,7 @@ impl Coordinator {
     /// them.
     pub(super) fn others(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         running: &InFlightRequest,
         object: &Object,
         owner: bool,

@@ -3,7 +3,7 @@
 use super::merge::ReplicaRows;
 use super::node_set::{NodeMap, NodeSet};
 use super::quorum::Quorum;
-use super::{CoordinatorContext, ack};
+use super::{RequestContext, ack};
 use crate::data::consistency::Ack;
 use crate::data::id::NodeId;
 use crate::data::mutation::Delta;
@@ -178,11 +178,7 @@ impl ReadPhase {
 
     /// Returns the replies that would count toward the quorum if `nodes` replied too. That includes last-resort
     /// replies, from owners that are catching up and from fallback nodes without hints.
-    pub(super) fn with_replies_from(
-        &self,
-        cx: &CoordinatorContext,
-        nodes: impl Iterator<Item = NodeId>,
-    ) -> NodeMap<Ack> {
+    pub(super) fn with_replies_from(&self, cx: &RequestContext, nodes: impl Iterator<Item = NodeId>) -> NodeMap<Ack> {
         let mut replies = self.acks.clone();
         replies.extend(nodes.map(|node| (node, self.ack_of(cx, node))));
         let owners = replies.values().filter(|ack| is_owner(ack)).count() + self.bootstrapping.len();
@@ -195,7 +191,7 @@ impl ReadPhase {
         replies
     }
 
-    pub(super) fn ack_of(&self, cx: &CoordinatorContext, node: NodeId) -> Ack {
+    pub(super) fn ack_of(&self, cx: &RequestContext, node: NodeId) -> Ack {
         ack(cx, node, self.asked.get(node).copied().flatten(), false)
     }
 

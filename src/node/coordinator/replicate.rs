@@ -11,7 +11,7 @@ use super::node_set::{NodeMap, NodeSet};
 use super::relocate::Move;
 use super::request::{ExistingState, InFlightRequest, Payload, Replicating, Stage};
 use super::write::is_syncing;
-use super::{Coordinator, CoordinatorContext, ROUNDS_MAX, ack, relocate, write_quorum};
+use super::{Coordinator, ROUNDS_MAX, RequestContext, ack, relocate, write_quorum};
 use crate::data::clock::Hlc;
 use crate::data::consistency::Level;
 use crate::data::id::{NodeId, Partition};
@@ -37,7 +37,7 @@ const EXTRA_WAIT_US: u64 = 25_000;
 impl Coordinator {
     pub(super) fn replicate(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         payload: Payload,
         reply: Reply,
@@ -53,7 +53,7 @@ impl Coordinator {
         let partition = running.partition;
         let consistency = running.request.consistency;
         let sync = consistency.durable.is_some();
-        cx.out.sync |= sync;
+        cx.out.sync_if(sync);
         let quorum = write_quorum(cx, &running);
         running.receipt.needed = quorum.needed();
         let owner = cx.view.is_owner(partition, me);
@@ -121,7 +121,7 @@ impl Coordinator {
     /// Sends the write to an owner.
     fn send_payload(
         &self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         ticket: Ticket,
         partition: Partition,
         key: &Key,
@@ -144,9 +144,9 @@ impl Coordinator {
         self.send(cx, to, partition, body);
     }
 
-    pub fn handle_ack(
+    pub(crate) fn take_write_ack(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         from: NodeId,
         ticket: Ticket,
         mut result: Result<Kept, Refusal>,
@@ -239,7 +239,7 @@ impl Coordinator {
     /// Continues a write after an acknowledgement, a refusal or a broken link: completes it, fails it or keeps waiting.
     pub(super) fn count_acks(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         ticket: Ticket,
         mut running: Box<InFlightRequest>,
         replicating: Box<Replicating>,
@@ -259,7 +259,7 @@ impl Coordinator {
     /// request began after that write, so it must win.
     pub(super) fn retimestamp(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         replicating: Box<Replicating>,
         above: Hlc,
@@ -289,7 +289,7 @@ impl Coordinator {
     /// that the owners held when the new value arrived, so that the client reads exactly the value that it set.
     pub(super) fn acknowledged(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         ticket: Ticket,
         mut running: Box<InFlightRequest>,
         mut replicating: Box<Replicating>,
@@ -375,11 +375,7 @@ impl Coordinator {
 
     /// Fails a write whose value is stored, but which can no longer safely remove the increments that the value
     /// replaces: the client may have been answered by another node and have incremented again.
-    fn fail_counter_reset(
-        &mut self,
-        cx: &mut CoordinatorContext,
-        running: Box<InFlightRequest>,
-    ) -> Result<(), StoreError> {
+    fn fail_counter_reset(&mut self, cx: &mut RequestContext, running: Box<InFlightRequest>) -> Result<(), StoreError> {
         let missing = vec!["the reset of earlier increments".to_string()];
         self.finish(cx, running, Err(RequestError::Timeout { needed: 0, got: 0, missing, mutation: true }))
     }
@@ -389,7 +385,7 @@ impl Coordinator {
     /// anchor: an entry that shows the target generation to be live.
     fn check_placement(
         &self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         running: &InFlightRequest,
         replicating: &Replicating,
         strays: &PlacementReport,
@@ -423,7 +419,7 @@ impl Coordinator {
     /// after an owner reported a TTL or a deletion that this node had missed. The new timestamp is later than `above`.
     fn relocate_write(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         running: &mut InFlightRequest,
         replicating: &mut Replicating,
         Move { joins, ended, ends }: Move,
@@ -501,7 +497,7 @@ impl Coordinator {
 
     pub(super) fn written(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         replicating: Box<Replicating>,
     ) -> Result<(), StoreError> {
@@ -516,7 +512,7 @@ impl Coordinator {
     /// Fails a write whose quorum is not met and for which no acknowledgement is outstanding.
     pub(super) fn fail_quorum(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         replicating: Box<Replicating>,
     ) -> Result<(), StoreError> {
@@ -534,7 +530,7 @@ impl Coordinator {
 /// serving reads. Returns false if this node must not count toward the quorum: a running full sync will deliver the
 /// write instead, the write may have adopted the wrong expiry, or it lost to a newer write.
 fn store_as_co_owner(
-    cx: &mut CoordinatorContext,
+    cx: &mut RequestContext,
     running: &InFlightRequest,
     payload: &Payload,
 ) -> Result<bool, StoreError> {

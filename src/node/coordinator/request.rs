@@ -12,7 +12,7 @@ use super::quorum::Quorum;
 use super::read_phase::ReadPhase;
 use super::replicate::is_timestamped;
 use super::unit_lock::UnitRole;
-use super::{AWAITED_US, CoordinatorContext, OP_ID_AHEAD_MS, Origin};
+use super::{AWAITED_US, OP_ID_AHEAD_MS, Origin, RequestContext};
 use crate::data::clock::Hlc;
 use crate::data::consistency::{Ack, Receipt};
 use crate::data::id::{Dot, NodeId, OpId, Partition};
@@ -166,7 +166,7 @@ impl InFlightRequest {
     /// Returns true if the sender certainly still waits for this attempt. After a longer wait the client may have
     /// retried at another node and then written a newer value; re-timestamping this write would bring the old value
     /// back.
-    pub fn is_waited_for(&self, cx: &CoordinatorContext) -> bool {
+    pub fn is_waited_for(&self, cx: &RequestContext) -> bool {
         let waited_us = cx.now.mono_us.saturating_sub(self.started_us);
         let is_early = waited_us < AWAITED_US.min(self.request.timeout_us / 4);
         (self.is_sole() || is_early) && !self.has_expired(cx) || cx.options.planted == InjectedBug::StampedAgainLate
@@ -178,24 +178,24 @@ impl InFlightRequest {
     }
 
     /// Microseconds until the sender of this request stops waiting for the answer.
-    pub fn remaining_us(&self, cx: &CoordinatorContext) -> u64 {
+    pub fn remaining_us(&self, cx: &RequestContext) -> u64 {
         self.deadline_us.min(self.abandoned_us).saturating_sub(cx.now.mono_us)
     }
 
     /// Returns true if the sender no longer waits for this request. An expired request must create no write and take no
     /// new timestamp: the client may already have written a newer value, which that write would replace.
-    pub fn has_expired(&self, cx: &CoordinatorContext) -> bool {
+    pub fn has_expired(&self, cx: &RequestContext) -> bool {
         self.remaining_us(cx) == 0 && cx.options.planted != InjectedBug::ExpiredRequestsRun
     }
 
     /// How long to wait for an unresponsive node before a fallback node takes its place. The wait is normally at most a
     /// third of the remaining time, which leaves time for both a pre-read and a write.
-    pub fn fallback_after_us(&self, cx: &CoordinatorContext) -> u64 {
+    pub fn fallback_after_us(&self, cx: &RequestContext) -> u64 {
         (self.remaining_us(cx) / 3).max(SILENT_US).min(cx.options.stand_in_after_us)
     }
 
     /// The zone that counts as local for `LocalQuorum`: the zone of the node that received the request from the client.
-    pub fn zone(&self, cx: &CoordinatorContext) -> u16 {
+    pub fn zone(&self, cx: &RequestContext) -> u16 {
         match self.origin {
             Origin::Peer { node, .. } => cx.view.zone_of(node),
             _ => cx.view.zone_of(cx.options.me),
@@ -204,7 +204,7 @@ impl InFlightRequest {
 
     /// Returns true if no attempt of this increment can have been added to another node's counter total, or forgotten
     /// by this node. Even a retry can then go into this node's total, without a separate row for deduplication.
-    pub fn counts_alone(&self, cx: &CoordinatorContext) -> bool {
+    pub fn counts_alone(&self, cx: &RequestContext) -> bool {
         // This node may have counted an ID from before its start and forgotten it. An ID from a clock that is too far
         // ahead cannot prove that it is newer.
         let begins = |op_id: OpId| {
@@ -232,7 +232,7 @@ impl InFlightRequest {
     }
 
     /// Returns true if the client may already have a reply from another node, and may have issued a later write.
-    pub fn client_may_have_moved_on(&self, cx: &CoordinatorContext) -> bool {
+    pub fn client_may_have_moved_on(&self, cx: &RequestContext) -> bool {
         self.timestamping.retry_read_is_quorum || !self.is_waited_for(cx)
     }
 }

@@ -1,7 +1,7 @@
 //! Every reason for which a request repeats its read phase, and the state that each reason changes.
 
 use super::request::{InFlightRequest, ProbeState, Stage};
-use super::{Coordinator, CoordinatorContext};
+use super::{Coordinator, RequestContext};
 use crate::data::clock::Hlc;
 use crate::data::id::Partition;
 use crate::node::types::facts::Reach;
@@ -42,7 +42,7 @@ impl Coordinator {
     /// Restarts the read phases of the partitions whose owners have changed.
     pub(crate) fn restart_reads(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         has_new_owners: impl Fn(Partition) -> bool,
     ) -> Result<(), StoreError> {
         let reading = self.running.iter().filter(|(_, running)| matches!(running.stage, Stage::Reading(_)));
@@ -58,7 +58,7 @@ impl Coordinator {
     /// Starts the read phase of a request again.
     pub(super) fn restart(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         reason: Restart,
     ) -> Result<(), StoreError> {

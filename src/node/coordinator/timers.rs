@@ -5,7 +5,7 @@ use super::node_set::NodeMap;
 use super::peer_latency::SILENT_US;
 use super::request::{InFlightRequest, Stage};
 use super::restart::Restart;
-use super::{Coordinator, CoordinatorContext, HEARS_US, gather};
+use super::{Coordinator, HEARS_US, RequestContext, gather};
 use crate::data::id::NodeId;
 use crate::data::op::RequestError;
 use crate::node::injected_bugs::InjectedBug;
@@ -16,7 +16,7 @@ use crate::wire::message::Ticket;
 const STALL_US: u64 = 100_000;
 
 impl Coordinator {
-    pub fn handle_timeout(&mut self, cx: &mut CoordinatorContext) -> Result<(), StoreError> {
+    pub(crate) fn handle_deadlines(&mut self, cx: &mut RequestContext) -> Result<(), StoreError> {
         while let Some((at_us, ticket)) = self.wakes.first().copied() {
             if at_us > cx.now.mono_us {
                 break;
@@ -61,7 +61,7 @@ impl Coordinator {
 
     fn wake(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         ticket: Ticket,
         mut running: Box<InFlightRequest>,
     ) -> Result<(), StoreError> {
@@ -118,7 +118,7 @@ impl Coordinator {
                 // Keep the ticket, so that replies in flight still match.
                 for node in gather::unasked_owners(cx, running.partition, &reads) {
                     reads.asked.insert(node, None);
-                    self.send_read(cx, node, ticket, &running, &reads.scope, reads.local_digest());
+                    self.send_read(cx, node, ticket, &running, &reads, reads.local_digest());
                 }
                 let again_us = if looks_again { cx.now.mono_us + SILENT_US } else { u64::MAX };
                 running.wake_us = running.deadline_us.min(again_us).min(reads.next_check_us(cx.now.mono_us));
@@ -152,7 +152,7 @@ impl Coordinator {
     /// answered instead.
     fn time_out(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         ticket: Ticket,
         mut running: Box<InFlightRequest>,
     ) -> Result<(), StoreError> {
@@ -178,7 +178,7 @@ impl Coordinator {
         self.finish(cx, running, Err(error))
     }
 
-    pub fn handle_link_down(&mut self, cx: &mut CoordinatorContext, node: NodeId) -> Result<(), StoreError> {
+    pub(crate) fn lose_link(&mut self, cx: &mut RequestContext, node: NodeId) -> Result<(), StoreError> {
         let concerned: Vec<Ticket> = self
             .running
             .iter()

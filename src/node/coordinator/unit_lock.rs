@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::request::{InFlightRequest, Stage};
-use super::{Coordinator, CoordinatorContext, Origin, unit_watch};
+use super::{Coordinator, Origin, RequestContext, unit_watch};
 use crate::data::id::Partition;
 use crate::data::object::Object;
 use crate::data::op::{Key, Reply, RequestError};
@@ -215,7 +215,7 @@ impl Coordinator {
     /// its key, refused because its lease is lost, or answered because it only concerns the lock or the script cache.
     pub(super) fn pass_unit_lock(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
     ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
         if running.unit.has_started {
@@ -290,7 +290,7 @@ impl Coordinator {
     /// Changes the claim of a unit that holds the key. Returns false if the unit must wait for the key.
     fn change_claim(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         running: &InFlightRequest,
         unit: u64,
         claim: Claim,
@@ -311,7 +311,7 @@ impl Coordinator {
         Ok(true)
     }
 
-    fn wait_for_key(&mut self, cx: &CoordinatorContext, mut running: Box<InFlightRequest>) {
+    fn wait_for_key(&mut self, cx: &RequestContext, mut running: Box<InFlightRequest>) {
         let (ticket, key) = (self.ticket(), &running.request.key);
         let lock = self.units.keys.entry(key.clone()).or_insert_with(|| {
             let same_partition = self.running.values().filter(|other| other.partition == running.partition);
@@ -342,7 +342,7 @@ impl Coordinator {
     /// of a forwarded request receives a "still waiting" error, and may send the request again.
     pub(super) fn stop_waiting(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         place: (u64, Ticket),
         running: Box<InFlightRequest>,
     ) -> Result<(), StoreError> {
@@ -374,7 +374,7 @@ impl Coordinator {
     }
 
     /// Examines the locks that are due: ends expired leases, and starts the waiting requests that may now run.
-    pub(super) fn advance_unit_locks(&mut self, cx: &mut CoordinatorContext) -> Result<(), StoreError> {
+    pub(super) fn advance_unit_locks(&mut self, cx: &mut RequestContext) -> Result<(), StoreError> {
         while let Some((_, key)) = self.units.due.first().filter(|(at_us, _)| *at_us <= cx.now.mono_us).cloned() {
             self.units.schedule(&key, None);
             self.advance_unit_lock(cx, &key)?;
@@ -384,7 +384,7 @@ impl Coordinator {
 
     /// Ends an expired lease on `key`, starts the next waiting request if possible, and schedules the next check. If
     /// running requests block progress, the next check is scheduled when one of them finishes.
-    fn advance_unit_lock(&mut self, cx: &mut CoordinatorContext, key: &Key) -> Result<(), StoreError> {
+    fn advance_unit_lock(&mut self, cx: &mut RequestContext, key: &Key) -> Result<(), StoreError> {
         let now_us = cx.now.mono_us;
         let margin_us = self.units.expiry_margin_us();
         let Some(lock) = self.units.keys.get_mut(key) else { return Ok(()) };
@@ -436,7 +436,7 @@ impl Coordinator {
     }
 
     /// Starts a command that has waited, or tells a unit that it has got the key.
-    fn resume(&mut self, cx: &mut CoordinatorContext, mut next: Box<InFlightRequest>) -> Result<(), StoreError> {
+    fn resume(&mut self, cx: &mut RequestContext, mut next: Box<InFlightRequest>) -> Result<(), StoreError> {
         next.stage = Stage::Starting;
         if !next.is_command() {
             cx.stats.add("units_total", 1);
@@ -458,7 +458,7 @@ const DONE: Reply = Reply::Bool(true);
 /// the counter would be left without an expiry, and on a busy key nearly every expiry falls inside some transaction or
 /// script. A transaction or script therefore waits for an imminent expiry to pass before it begins.
 fn expires_within(
-    cx: &mut CoordinatorContext,
+    cx: &mut RequestContext,
     partition: Partition,
     key: &Key,
     margin_us: u64,

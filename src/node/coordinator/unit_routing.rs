@@ -6,7 +6,7 @@
 
 use super::request::{InFlightRequest, Stage};
 use super::unit_lock::{is_still_waiting, waited_too_long};
-use super::{Coordinator, CoordinatorContext};
+use super::{Coordinator, RequestContext};
 use crate::data::op::{RequestError, Response};
 use crate::storage::StoreError;
 use crate::wire::unit::{Action, Hold};
@@ -32,7 +32,7 @@ impl Coordinator {
     /// middle of that transaction or script. For any other `response`, returns the request.
     pub(super) fn keep_waiting(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         response: &Response,
     ) -> Result<Option<Box<InFlightRequest>>, StoreError> {

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::CoordinatorContext;
+use super::RequestContext;
 use crate::data::context::Context;
 use crate::data::id::Partition;
 use crate::data::op::{Key, Reply};
@@ -40,13 +40,13 @@ fn decode(encoded: &[u8]) -> Context {
 }
 
 /// Answers `Action::Context`.
-pub(super) fn context(cx: &mut CoordinatorContext, partition: Partition) -> Result<Reply, StoreError> {
+pub(super) fn context(cx: &mut RequestContext, partition: Partition) -> Result<Reply, StoreError> {
     Ok(Reply::Value(Some(codec::encode_v7(&cx.replica.state(cx.turn, partition)?.seen))))
 }
 
 /// Answers `Action::Changed`. The answer is also true if the log cannot tell.
 pub(super) fn has_changed(
-    cx: &mut CoordinatorContext,
+    cx: &mut RequestContext,
     partition: Partition,
     key: &Key,
     baseline: &[u8],

@@ -7,7 +7,7 @@ use super::errors::{hints_full, too_many_entries};
 use super::read::with_expiry;
 use super::request::{ExistingState, InFlightRequest, Payload, ProbeState};
 use super::restart::Restart;
-use super::{Coordinator, CoordinatorContext, merge};
+use super::{Coordinator, RequestContext, merge};
 use crate::data::clock::Hlc;
 use crate::data::extended::Access;
 use crate::data::id::{Dot, Partition};
@@ -38,7 +38,7 @@ impl Coordinator {
     /// if this node owns the key.
     pub(super) fn mutate(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
         mut object: Object,
         mut others: Object,
@@ -233,7 +233,7 @@ impl Coordinator {
     /// `None` if there is none, or if none is needed: the key has no pending TTL, or `object` already has a live entry.
     fn find_anchor(
         &self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         request: &Request,
         object: &Object,
     ) -> Result<Option<Entry>, StoreError> {
@@ -263,7 +263,7 @@ impl Coordinator {
     /// owner. Returns false if the hint store is full.
     pub(super) fn store_locally(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         running: &InFlightRequest,
         delta: &Delta,
         owner: bool,
@@ -297,7 +297,7 @@ impl Coordinator {
     /// capacity for `note`.
     pub(super) fn existing(
         &mut self,
-        cx: &mut CoordinatorContext,
+        cx: &mut RequestContext,
         running: &InFlightRequest,
         object: Object,
         owner: bool,
@@ -322,7 +322,7 @@ impl Coordinator {
 
 /// Returns true if a full sync in progress will deliver one of `dots`, so this owner must not apply them now.
 pub(super) fn is_syncing(
-    cx: &mut CoordinatorContext,
+    cx: &mut RequestContext,
     partition: Partition,
     dots: impl Iterator<Item = Dot>,
 ) -> Result<bool, StoreError> {

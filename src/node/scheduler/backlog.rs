@@ -3,52 +3,24 @@
 use std::collections::VecDeque;
 
 use super::{PerWork, Work};
-use crate::data::id::NodeId;
+use crate::node::event::Event;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::shard::Outcome;
 use crate::ring::view::View;
-use crate::wire::control::HandoverMessage;
-use crate::wire::message::PeerMessage;
 
 /// A slice of background work takes no further step once it has run for this long.
 pub(crate) const SLICE_US: u64 = 500;
 /// The limit on the memory of the waiting messages. Further ones are dropped, and their senders repeat them.
 const BYTES_MAX: usize = 64 << 20;
 
-/// An input that waits for its slice. `epoch` is that of the sending shard.
-pub(crate) enum Deferred {
-    Message {
-        from: NodeId,
-        epoch: u64,
-        message: PeerMessage,
-    },
-    Handover {
-        from: NodeId,
-        epoch: u64,
-        message: HandoverMessage,
-    },
-    /// The result of a job of the lane's worker thread. It is never dropped.
-    Outcome(Outcome),
-}
-
-impl Deferred {
-    fn sender(&self) -> Option<NodeId> {
-        match self {
-            Deferred::Message { from, .. } | Deferred::Handover { from, .. } => Some(*from),
-            Deferred::Outcome(_) => None,
-        }
-    }
-}
-
 /// The next step of a slice.
 pub(crate) enum Step {
-    Handle(Box<Deferred>),
+    Handle(Box<Event>),
     /// Run the shard's own step for this kind of work.
     Own,
 }
 
 struct Waiting {
-    input: Box<Deferred>,
+    input: Box<Event>,
     bytes: usize,
     since_us: u64,
 }
@@ -76,8 +48,9 @@ impl Backlog {
         }
     }
 
-    /// Queues an input of about `bytes` bytes that arrived at `since_us`. Returns false if it was dropped instead.
-    pub(crate) fn push(&mut self, work: Work, input: Deferred, bytes: usize, since_us: u64) -> bool {
+    /// Queues an input of about `bytes` bytes that arrived at `since_us`. Returns false if it was dropped instead,
+    /// which happens only to messages.
+    pub(crate) fn push(&mut self, work: Work, input: Event, bytes: usize, since_us: u64) -> bool {
         if self.bytes >= BYTES_MAX && input.sender().is_some() {
             return false;
         }
@@ -130,12 +103,13 @@ impl Backlog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::id::Partition;
-    use crate::wire::message::Body;
+    use crate::data::id::{NodeId, Partition};
+    use crate::node::event::Received;
+    use crate::wire::message::{Body, PeerMessage};
 
-    fn message() -> Deferred {
+    fn message() -> Event {
         let message = PeerMessage { partition: Partition(0), body: Body::SyncPull { after: None } };
-        Deferred::Message { from: NodeId(1), epoch: 0, message }
+        Event::Peer(Received { from: NodeId(1), epoch: 0, arrived_us: 0, message: message.into() })
     }
 
     #[test]

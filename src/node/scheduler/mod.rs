@@ -7,16 +7,14 @@
 //! worker threads: snapshots, backup, compaction <───────────────────────────────── time to rest ──────────────┘
 //! ```
 //!
-//! A node has one [`Budget`]. Each lane has one [`Backlog`], and one [`Parked`] for the output that waits for an fsync.
-//! The caller measures all durations. See `docs/design/scheduler.md`.
+//! A node has one [`Budget`]. Each lane has one [`Backlog`]. The caller measures all durations.
+//! See `docs/design/scheduler.md`.
 
 mod backlog;
 mod budget;
-mod parked;
 
-pub(crate) use backlog::{Backlog, Deferred, SLICE_US, Step};
+pub(crate) use backlog::{Backlog, SLICE_US, Step};
 pub(crate) use budget::{Budget, REST_US_MAX};
-pub(crate) use parked::{Output, Parked};
 
 /// A kind of background work.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -5,8 +5,8 @@ use super::{Serial, SerialContext};
 use crate::data::op::{Condition, Op, Request, RequestError};
 use crate::data::terms::{Terms, TermsError, UnitAction, UnitStep};
 use crate::node::coordinator::{check_op_id, not_in_layout};
+use crate::node::event::ClientRequest;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::shard::LevelRequest;
 use crate::node::types::check_sizes;
 use crate::ring::view::View;
 use crate::storage::StoreError;
@@ -34,8 +34,9 @@ pub(crate) fn applies(request: &Request, terms: &Terms, view: &View) -> Result<b
 
 impl Serial {
     /// Starts a request for which [`applies`] is true.
-    pub fn handle_request(&mut self, cx: &mut SerialContext, call: LevelRequest) -> Result<(), StoreError> {
-        let LevelRequest { ticket, request, terms, sole } = call;
+    pub fn handle_request(&mut self, cx: &mut SerialContext, call: ClientRequest) -> Result<(), StoreError> {
+        let ClientRequest { ticket, request, terms, sole } = call;
+        let terms = terms.map(|terms| *terms).unwrap_or_default();
         let checked = check(cx, &request, &terms);
         let Terms { session, max_age_ms, if_equal, step, .. } = terms;
         cx.stats.add(if request.op.is_read() { "reads_total" } else { "writes_total" }, is_command(&step).into());

@@ -9,10 +9,10 @@ use crate::data::op::{Outcome, Request, RequestError, Response};
 use crate::data::terms::{Proof, UnitAction, UnitStep};
 use crate::data::token::SessionToken;
 use crate::node::coordinator::quorum::Quorum;
-use crate::node::io::{Outbox, RequestTicket};
+use crate::node::effects::Effects;
+use crate::node::io::RequestTicket;
 use crate::node::session::after_serial;
-use crate::node::shard::LevelOutbox;
-use crate::wire::levels::{LevelBody, LevelMessage};
+use crate::wire::levels::LevelBody;
 use crate::wire::message::Ticket;
 use crate::wire::serial::{Answer, SerialBody, Task};
 
@@ -174,32 +174,32 @@ impl Command {
     pub fn pass_back(mut self, cx: &mut SerialContext, answer: Answer) {
         // A token must never name a position that may not be chosen.
         let is_final = !matches!(&self.task, Task::Step(_, step) if step.action != UnitAction::Commit);
-        if let (Origin::Client { ticket, session, reports_age }, Some(place)) = (&mut self.origin, answer.place) {
+        let mut proof = None;
+        if let (Origin::Client { session, reports_age, .. }, Some(place)) = (&mut self.origin, answer.place) {
             let extend = |token| if is_final { after_serial(token, cx.view, self.partition, place) } else { token };
-            let proof = Proof {
+            proof = Some(Proof {
                 position: Some(place.position),
                 time_ms: Some(place.time_ms),
                 age_ms: reports_age.then_some(0),
                 session: session.take().map(extend),
                 error: None,
-            };
-            cx.levels.proofs.push((*ticket, proof));
+            });
         }
-        self.deliver(cx.view.epoch(), cx.out, cx.levels, answer);
+        self.deliver(cx.out, answer, proof);
     }
 
     /// Fails the command with exactly this error, without using the shard's state.
-    pub fn abandon(self, epoch: u64, out: &mut Outbox, levels: &mut LevelOutbox, error: RequestError) {
+    pub fn abandon(self, out: &mut Effects, error: RequestError) {
         let response = Response { result: Err(error), receipt: Receipt::default() };
-        self.deliver(epoch, out, levels, Answer { response, place: None });
+        self.deliver(out, Answer { response, place: None }, None);
     }
 
-    fn deliver(self, epoch: u64, out: &mut Outbox, levels: &mut LevelOutbox, answer: Answer) {
+    fn deliver(self, out: &mut Effects, answer: Answer, proof: Option<Proof>) {
         match self.origin {
-            Origin::Client { ticket, .. } => out.replies.push((ticket, answer.response)),
+            Origin::Client { ticket, .. } => out.answer(ticket, answer.response, proof),
             Origin::Peer { node, ticket } => {
                 let body = LevelBody::Serial(SerialBody::Answer { ticket, answer: Box::new(answer) });
-                levels.sends.push((node, epoch, LevelMessage { partition: self.partition, body }));
+                out.send_level(node, self.partition, body);
             }
             Origin::Voter => {}
         }

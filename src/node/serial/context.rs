@@ -5,14 +5,14 @@ use crate::data::context::Context;
 use crate::data::id::{Incarnation, NodeId, Partition};
 use crate::data::op::RequestError;
 use crate::node::anti_entropy::AntiEntropy;
+use crate::node::effects::Effects;
 use crate::node::fence::Fences;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::io::{Outbox, ShardOptions, Stats};
+use crate::node::io::{ShardOptions, Stats};
 use crate::node::replica::{Replica, Turn};
-use crate::node::shard::LevelOutbox;
 use crate::ring::view::View;
 use crate::storage::StoreError;
-use crate::wire::levels::{LevelBody, LevelMessage};
+use crate::wire::levels::LevelBody;
 use crate::wire::serial::SerialBody;
 
 /// The shard state that [`Serial`](super::Serial) borrows while it handles one input.
@@ -24,15 +24,14 @@ pub(crate) struct SerialContext<'a, 'b> {
     pub exchange: &'a mut AntiEntropy,
     pub fences: &'a Fences,
     pub turn: &'a mut Turn<'b>,
-    pub out: &'a mut Outbox,
-    pub levels: &'a mut LevelOutbox,
+    pub out: &'a mut Effects,
     pub stats: &'a mut Stats,
     pub has_queued_pulls: bool,
 }
 
 impl SerialContext<'_, '_> {
     pub(super) fn send(&mut self, to: NodeId, partition: Partition, body: SerialBody) {
-        self.levels.sends.push((to, self.view.epoch(), LevelMessage { partition, body: LevelBody::Serial(body) }));
+        self.out.send_level(to, partition, LevelBody::Serial(body));
     }
 
     pub(super) fn has_bug(&self, bug: InjectedBug) -> bool {

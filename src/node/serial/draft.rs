@@ -15,9 +15,10 @@ use crate::data::object::Object;
 use crate::data::op::{Key, Op, Reply, Request, RequestError, Response};
 use crate::data::path::Path;
 use crate::data::row::{Deadline, Generation, Put, Row};
-use crate::node::coordinator::{Coordinator, CoordinatorContext, Origin, check_op_id};
+use crate::node::coordinator::{Coordinator, Origin, RequestContext, check_op_id};
+use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::io::{Outbox, Stats};
+use crate::node::io::Stats;
 use crate::node::replica::gc::agreed;
 use crate::node::replica::{Replica, Turn};
 use crate::node::replies::{ReplyRow, StoredReply, reply_lost};
@@ -185,9 +186,9 @@ impl Draft {
 
     fn execute(&mut self, cx: &SerialContext, request: Request) -> Result<Result<Reply, RequestError>, StoreError> {
         let request = Request { consistency: Consistency::ONE, fresh: true, alike: false, ..request };
-        let mut out = Outbox::default();
+        let mut out = Effects::default();
         self.with_fork(cx, |draft, turn, now| {
-            let mut solo = CoordinatorContext {
+            let mut solo = RequestContext {
                 now,
                 view: &draft.view,
                 options: cx.options,
@@ -199,10 +200,10 @@ impl Draft {
                 out: &mut out,
                 stats: &mut draft.stats,
             };
-            Coordinator::new(0).handle_request(&mut solo, Origin::Door { ticket: 0, sole: true }, request)
+            Coordinator::new(0).start(&mut solo, Origin::Door { ticket: 0, sole: true }, request, None, None)
         })?;
         let unfinished = || Err(RequestError::Protocol("a serial command waited for another node".into()));
-        Ok(out.replies.pop().map_or_else(unfinished, |(_, response)| response.result))
+        Ok(out.replies.pop().map_or_else(unfinished, |reply| reply.response.result))
     }
 
     /// Makes sure that all later commands agree with the way in which a command has judged the expiry of `key`.

@@ -35,13 +35,13 @@ mod voter;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::io::{Outbox, RequestTicket, ShardOptions};
 use super::replica::{Replica, Turn};
-use super::shard::LevelOutbox;
 use crate::data::clock::Hlc;
 use crate::data::id::{Incarnation, NodeId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::op::{Key, RequestError};
+use crate::node::effects::Effects;
+use crate::node::io::{RequestTicket, ShardOptions};
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
@@ -316,17 +316,11 @@ impl Serial {
     }
 
     /// Fails every command. `error` receives true if the command may have written data.
-    pub fn fail_all(
-        &mut self,
-        epoch: u64,
-        out: &mut Outbox,
-        levels: &mut LevelOutbox,
-        error: impl Fn(bool) -> RequestError,
-    ) {
+    pub fn fail_all(&mut self, out: &mut Effects, error: impl Fn(bool) -> RequestError) {
         let leaders = self.registers.values_mut().filter_map(|register| register.leader.take());
         for command in leaders.flat_map(|mut leader| leader.take_commands()).chain(self.router.take_commands()) {
             let error = error(command.is_in_doubt);
-            command.abandon(epoch, out, levels, error);
+            command.abandon(out, error);
         }
     }
 }

@@ -9,6 +9,7 @@ use crate::data::consistency::Ack;
 use crate::data::id::{NodeId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::op::RequestError;
+use crate::node::effects::Fsync;
 use crate::node::replies::REPLIES;
 use crate::storage::StoreError;
 use crate::wire::serial::{Consent, Proposal, Question, Round, SerialBody};
@@ -48,6 +49,11 @@ impl Poll {
         let (partition, began_us) = (seat.voter.partition, cx.now.mono_us);
         let mut poll =
             Self { partition, round, question, consents, recovering: BTreeSet::new(), began_us, repeat_at_us: 0 };
+        // A sole voter applies its proposal before the fsync. A plain read must not pass the rows to another node, since a
+        // power cut could give their positions to other writes.
+        if poll.proposal().is_some() && poll.has_majority(cx) && cx.view.peers_of(cx.options.me).next().is_some() {
+            cx.out.fsync = Fsync::BeforeAll;
+        }
         poll.ask(cx, seat.peers);
         Ok(poll)
     }

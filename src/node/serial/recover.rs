@@ -140,7 +140,7 @@ impl Serial {
     /// Stops all voters until they have heard from all other owners, even across a restart.
     pub(super) fn distrust_all(&mut self, cx: &mut SerialContext) {
         self.plan_inquiries(cx.options, cx.view, Trust::Lost, cx.turn);
-        cx.out.sync |= !self.registers.is_empty();
+        cx.out.sync_if(!self.registers.is_empty());
     }
 
     /// Counts the shard's partitions for which this node sees no majority that can vote, and those in which its own vote

@@ -117,7 +117,7 @@ impl Voter {
         self.settle_at_us
     }
 
-    /// Raises this vote to `vote` wherever that is higher, and fsyncs it before the batch's messages leave.
+    /// Raises this vote to `vote` wherever that is higher, and has it fsynced before any serial message leaves.
     pub fn raise(&mut self, cx: &mut SerialContext, vote: Vote) {
         let round = |vote: &Vote| vote.accepted.as_ref().map(|proposal| proposal.round);
         self.vote.promised = self.vote.promised.max(vote.promised);
@@ -125,7 +125,7 @@ impl Voter {
             (self.vote.accepted, self.settle_at_us) = (vote.accepted, cx.now.mono_us + SETTLE_US);
         }
         self.store(cx.turn);
-        cx.out.sync |= !cx.has_bug(InjectedBug::SerialVotesNotSynced);
+        cx.out.sync_if(!cx.has_bug(InjectedBug::SerialVotesNotSynced));
     }
 
     /// Returns the accepted writes that the replica does not have.

@@ -9,8 +9,8 @@ use crate::data::id::{Dot, NodeId, Partition};
 use crate::data::row::Row;
 use crate::node::anti_entropy::FullSync;
 use crate::node::conditions::NodeCondition;
+use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::io::Outbox;
 use crate::node::replica::sync::size as row_bytes;
 use crate::node::replica::{PartitionState, RECENT_US, Turn};
 use crate::ring::record::SNAPSHOTS_VERSION;
@@ -62,7 +62,7 @@ impl Shard {
 
     /// Runs the parts of the anti-entropy round that are due: normally one, but up to a whole round after a peer
     /// returns or the timer fires late.
-    pub(super) fn run_due_rounds(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    pub(super) fn run_due_rounds(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
         let pause_us = (self.options.exchange_interval_us / u64::from(ROUND_PARTS)).max(1);
         let late = (now.mono_us - self.round_at_us) / pause_us;
         let due = u64::from(std::mem::take(&mut self.parts_due)).max(1 + late).min(u64::from(ROUND_PARTS));
@@ -77,7 +77,7 @@ impl Shard {
 
     /// Runs one part of the anti-entropy round: reports its partitions, schedules their log trimming and starts due
     /// pulls. The first and last parts also do the once-per-round work.
-    fn run_round_part(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    fn run_round_part(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
         let (part, lanes) = (self.part, self.options.lanes);
         self.part = (part + 1) % ROUND_PARTS;
         let is_in = |partition: Partition| partition.0 / lanes % ROUND_PARTS == part;
@@ -159,7 +159,7 @@ impl Shard {
         digest: u128,
         answer: bool,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         if !self.view.is_holder(partition, self.options.me) {
             return Ok(());
@@ -206,7 +206,7 @@ impl Shard {
 
     /// Does the maintenance that runs once per anti-entropy round: checks the clock, updates the degraded conditions,
     /// starts garbage collection and retries hints.
-    fn run_maintenance(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    fn run_maintenance(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
         if self.replica.clock.begins_anew(now, self.options.clock_ahead_max_ms) {
             // The clock was set back, and both of these hold timestamps from before the step.
             self.gc_rounds.begin_anew();
@@ -261,7 +261,7 @@ impl Shard {
 
     /// Sends the read repairs that are due: the current local version of each row that an owner lacked during a read
     /// and has not reported since.
-    pub(super) fn send_read_repairs(&mut self, now: Now, turn: &Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    pub(super) fn send_read_repairs(&mut self, now: Now, turn: &Turn, out: &mut Effects) -> Result<(), StoreError> {
         for _ in 0..REPAIRS_AT_ONCE {
             let Some(missing) = self.read_repairs.next(now.mono_us) else { break };
             let partition = self.replica.partition_of(&missing.key);
@@ -315,7 +315,7 @@ impl Shard {
     }
 
     /// Sends queued log pulls until the concurrency limit is reached.
-    pub(super) fn pull_next(&mut self, now: Now, turn: &Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    pub(super) fn pull_next(&mut self, now: Now, turn: &Turn, out: &mut Effects) -> Result<(), StoreError> {
         while let Some((partition, from)) = self.anti_entropy.next_pull(now.mono_us) {
             let have = self.replica.state(turn, partition)?.seen.clone();
             // Skip the pull if the missing dots have arrived meanwhile. Do pull if the peer's report is withdrawn: two
@@ -344,7 +344,7 @@ impl Shard {
         more: bool,
         trimmed: bool,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         // A duplicate reply must not restart a running full sync.
         let begins_sync = trimmed && self.anti_entropy.promised(partition).is_none();
@@ -395,7 +395,7 @@ impl Shard {
         rows: Vec<(bytes::Bytes, Row)>,
         next: Option<bytes::Bytes>,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         if !self.anti_entropy.answers_pull(partition, from, now.mono_us) {
             return Ok(());
@@ -465,7 +465,7 @@ impl Shard {
     }
 
     /// Requests every full-sync page that the rate limit allows by now.
-    pub(super) fn request_sync_pages(&mut self, now: Now, out: &mut Outbox) {
+    pub(super) fn request_sync_pages(&mut self, now: Now, out: &mut Effects) {
         while let Some((from, partition, after)) = self.anti_entropy.next_page(now.mono_us) {
             background(out, from, partition, Body::SyncPull { after });
         }

@@ -6,8 +6,9 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::node::coordinator::Origin;
+use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::io::{Outbox, Traffic};
+use crate::node::io::Traffic;
 use crate::node::replica::packed::digest;
 use crate::node::replica::sync::RowPage;
 use crate::node::replica::{Replica, Turn};
@@ -35,8 +36,9 @@ impl Shard {
         now: Now,
         from: NodeId,
         message: PeerMessage,
+        context: Option<u128>,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         let PeerMessage { partition, body } = message;
         self.coordinator.heard(from, now.mono_us);
@@ -61,11 +63,27 @@ impl Shard {
             let name = self.view.name_of(self.options.me);
             let refusal = Refusal::Busy { cause: "the sender is fenced".to_string() };
             let refused = PeerMessage { partition, body }.refused(name, refusal);
-            out.sends.extend(refused.map(|message| (from, Traffic::Foreground, message)));
+            refused.into_iter().for_each(|message| out.send(from, Traffic::Foreground, message));
             return Ok(());
         }
         let Some(body) = self.pass_message(now, from, partition, body) else { return Ok(()) };
+        if let Body::Read { ticket, digest: Some(_), op_id: None, .. } = body
+            && self.can_confirm(partition, context)
+        {
+            self.stats.add("reads_confirmed_by_context_total", 1);
+            let novice = self.replica.loaded(partition).is_none_or(|state| state.novice || state.tail_lost);
+            let result = Ok(Reading { rows: Rows::Same, op_known: None, novice, mixed: false });
+            reply(out, from, partition, Body::ReadReply { ticket, result });
+            return Ok(());
+        }
         self.dispatch(now, from, partition, body, turn, out)
+    }
+
+    /// Returns true if a coordinator has read its rows under this replica's causal context, whose digest is `context`.
+    pub(crate) fn can_confirm(&mut self, partition: Partition, context: Option<u128>) -> bool {
+        context.is_some()
+            && self.view.is_holder(partition, self.options.me)
+            && context == self.replica.context_digest(partition)
     }
 
     /// Passes an accepted peer message to the component that handles it.
@@ -76,25 +94,23 @@ impl Shard {
         partition: Partition,
         body: Body,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         match body {
             Body::Replicate { ticket, delta, role, sync } => {
                 let result = self.replicate(now, partition, &delta, role, turn)?;
-                out.sync |= sync && result.is_ok() && self.options.planted != InjectedBug::FsyncClaimed;
+                out.sync_if(sync && result.is_ok() && self.options.planted != InjectedBug::FsyncClaimed);
                 let result = result.map(|kept| Kept { fsynced: sync, ..kept });
                 reply(out, from, partition, Body::ReplicateAck { ticket, result });
             }
             Body::ReplicateAck { ticket, result } => self.handle_replicate_ack(now, from, ticket, result, turn, out)?,
-            Body::Read { ticket, digest: Some(_), op_id: None, .. }
-                if self.confirm_read(from, partition, ticket, out) => {}
             Body::Read { ticket, key, scope, digest, op_id } => {
                 let result = Ok(self.serve_read(partition, key, scope, digest, op_id, turn)?);
                 reply(out, from, partition, Body::ReadReply { ticket, result });
             }
             Body::ReadReply { ticket, result } => {
                 let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
-                coordinator.handle_read_reply(&mut cx, from, ticket, result)?;
+                coordinator.take_read_reply(&mut cx, from, ticket, result)?;
             }
             Body::AskTallied { ticket, op_ids } => {
                 let mut dots = Vec::new();
@@ -106,14 +122,14 @@ impl Shard {
             }
             Body::Tallied { ticket, dots } => {
                 let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
-                coordinator.handle_tallied(&mut cx, from, ticket, dots)?;
+                coordinator.take_tallied(&mut cx, from, ticket, dots)?;
             }
             Body::Forward { ticket, request } => {
                 self.coordinate(now, Origin::Peer { node: from, ticket }, request, None, turn, out)?;
             }
             Body::ForwardReply { ticket, response } => {
                 let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
-                coordinator.handle_forward_reply(&mut cx, from, ticket, *response)?;
+                coordinator.take_forward_reply(&mut cx, from, ticket, *response, None)?;
             }
             Body::Repair { ticket, key, rows, entries, note, sync } => {
                 let repair = Repair { awaited: ticket.is_some(), key, rows, entries, note, sync };
@@ -274,7 +290,7 @@ impl Shard {
         ticket: Ticket,
         result: Result<Kept, Refusal>,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         if let Some(delivery) = self.deliveries.remove(ticket) {
             // During a backup the hint stays, because the owner's checkpoint may be older than this delivery.
@@ -295,7 +311,7 @@ impl Shard {
             return Ok(());
         }
         let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
-        coordinator.handle_ack(&mut cx, from, ticket, result)
+        coordinator.take_write_ack(&mut cx, from, ticket, result)
     }
 
     /// Answers a coordinator's read. An owner returns its rows, or `Rows::Same` if they match the coordinator's digest
@@ -343,7 +359,7 @@ impl Shard {
         partition: Partition,
         repair: Repair,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<Result<Kept, Refusal>, StoreError> {
         let Repair { awaited, key, rows, entries, note, sync } = repair;
         let noted = note.iter().flat_map(|note| &note.mutations).map(|mutation| mutation.dot);
@@ -364,7 +380,7 @@ impl Shard {
                 self.replica.apply_delta(turn, now, note, false)?;
             }
             self.stats.add("repairs_taken_total", 1);
-            out.sync |= sync;
+            out.sync_if(sync);
             let counted = self.replica.counts_left(turn, &key, op_id)?;
             Ok(Kept { fsynced: sync, newer: None, strays: None, counted })
         };

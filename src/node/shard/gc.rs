@@ -4,10 +4,10 @@
 use crate::data::clock::{Hlc, Now};
 use crate::data::id::{NodeId, Partition, StoreId};
 use crate::data::op::RequestError;
+use crate::node::effects::Effects;
 use crate::node::fence::Fences;
 use crate::node::gc_watermark::GcBounds;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::io::Outbox;
 use crate::node::replica::Turn;
 use crate::node::replica::gc::Position;
 use crate::storage::StoreError;
@@ -20,7 +20,7 @@ pub(super) const GC_ROUND_STARTS_MAX: usize = 64;
 
 impl Shard {
     /// Starts a GC round for each partition that has garbage due, and advances the rounds in progress.
-    pub(super) fn start_gc_rounds(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    pub(super) fn start_gc_rounds(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
         let view = self.view.clone();
         let me = self.options.me;
         // Persist the store IDs of the initial view too, which arrived without a view change.
@@ -65,7 +65,7 @@ impl Shard {
         now: Now,
         only: Option<Partition>,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         let view = self.view.clone();
         let members: Vec<NodeId> = view.layout.members.iter().map(|member| member.id).collect();
@@ -92,7 +92,7 @@ impl Shard {
         now: Now,
         questions: Vec<(Partition, NodeId, Ticket, Question)>,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<Vec<(Partition, Ticket, Answer)>, StoreError> {
         let mut own = Vec::new();
         for (partition, node, number, question) in questions {
@@ -117,7 +117,7 @@ impl Shard {
         partition: Partition,
         question: Question,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<Answer, StoreError> {
         let keeps = self.hints.has_any(partition) && self.options.planted != InjectedBug::HintsHoldNothing;
         // A round must know every node that has data of the partition. It waits while that set is changing.
@@ -128,7 +128,7 @@ impl Shard {
             Question::Floor { without, .. } if !self.fence(now, &without, turn, out)? || keeps => Answer::Floor(None),
             Question::Floor { upto, .. } => {
                 // The promise must survive a power cut.
-                out.sync = true;
+                out.sync_if(true);
                 Answer::Floor(Some(self.replica.promise(turn, now, partition, upto)?))
             }
             Question::Away { members } => {
@@ -154,7 +154,7 @@ impl Shard {
         now: Now,
         without: &[Fence],
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<bool, StoreError> {
         if self.options.planted == InjectedBug::FencesNotAgreed {
             return Ok(true);
@@ -166,7 +166,7 @@ impl Shard {
                 None => return Ok(false),
                 Some(false) => {}
                 Some(true) => {
-                    out.sync = true;
+                    out.sync_if(true);
                     // Another shard of this node recorded the fence first and has raised the alarm.
                     if already_recorded {
                         continue;
@@ -185,7 +185,7 @@ impl Shard {
     /// Sends a peer the list of fenced stores (data directories excluded because their node was down too long), which
     /// the peer forgets if it loses its disk. The list is sent once per partition of this shard, because the peer may
     /// divide its partitions among shards differently.
-    pub(super) fn send_fences(&mut self, peer: NodeId, out: &mut Outbox) {
+    pub(super) fn send_fences(&mut self, peer: NodeId, out: &mut Effects) {
         let fences = self.fences.all();
         if fences.is_empty() {
             return;
@@ -198,12 +198,12 @@ impl Shard {
 
     /// Handles the news that peer `by` has fenced this node (excluded it for being down too long): raises an alarm,
     /// fails all in-flight requests and refuses new ones.
-    pub(super) fn fence_out(&mut self, now: Now, by: NodeId, out: &mut Outbox) {
+    pub(super) fn fence_out(&mut self, now: Now, by: NodeId, out: &mut Effects) {
         self.fenced_out = true;
         let name = self.view.name_of(self.options.me).to_string();
         let by = self.view.name_of(by);
         self.alarms.push(format!("{by} has fenced this node: {FENCED_OUT}"));
-        self.fail_all(now, out, |mutation| RequestError::StoreFailed {
+        self.fail_requests(now, out, |mutation| RequestError::StoreFailed {
             node: name.clone(),
             cause: FENCED_OUT.to_string(),
             mutation,

@@ -8,8 +8,8 @@ use crate::data::clock::Now;
 use crate::data::id::{NodeId, Partition};
 use crate::data::mutation::Delta;
 use crate::node::backup::HintLease;
+use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::io::Outbox;
 use crate::node::replica::{Turn, upper_bound};
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Role, Ticket};
@@ -142,7 +142,7 @@ impl Shard {
     /// Hints whose intended owner is excluded from the cluster or no longer owns the partition are always eligible.
     /// When hint storage is nearly full all hints are, because even a live owner may refuse writes (for example with a
     /// full disk).
-    fn offload_next(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    fn offload_next(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
         let offloads = &self.offloads;
         self.deliveries.offloading.retain(|(owner, partition), _| {
             let from = page_start(*owner, *partition);
@@ -179,7 +179,7 @@ impl Shard {
         owner: NodeId,
         partition: Partition,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<usize, StoreError> {
         let view = self.view.clone();
         let others = || view.owners(partition).filter(|node| *node != owner && !self.fences.is_fenced(&view, *node));
@@ -239,13 +239,13 @@ impl Shard {
         partition: Partition,
         delta: &Delta,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<bool, StoreError> {
         if self.conflicts_with_full_sync(turn, partition, delta.mutations.iter().map(|mutation| mutation.dot))? {
             return Ok(false);
         }
         self.replica.apply_delta(turn, now, delta, false)?;
-        out.sync = true;
+        out.sync_if(true);
         Ok(true)
     }
 
@@ -275,7 +275,7 @@ impl Shard {
 
     /// Sends one page of hints to its intended owner. If no page can be sent now, sends eligible hints to their
     /// partitions' other owners instead (see [`Shard::offload_next`]).
-    pub(super) fn step_handoff(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    pub(super) fn step_handoff(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
         let may_deliver = |(owner, partition): &(NodeId, Partition)| {
             self.view.is_up(*owner)
                 && self.deliveries.may_send(*owner, *partition)
@@ -317,7 +317,7 @@ impl Shard {
         owner: NodeId,
         partition: Partition,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         let (page, _) = self.read_hints(now, owner, partition, turn)?;
         if owner == self.options.me {

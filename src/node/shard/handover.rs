@@ -15,8 +15,8 @@ use crate::data::clock::Now;
 use crate::data::context::Context;
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::RequestError;
+use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::io::Outbox;
 use crate::node::replica::{OPERATION_BYTES, Turn, operation_digests};
 use crate::ring::record::{Phase, SNAPSHOTS_VERSION};
 use crate::ring::view::View;
@@ -67,7 +67,6 @@ pub(super) struct Handover {
     is_done: bool,
     /// The monotonic time at which the shard next advances its layout-change work; `None` if there is no work.
     pub step_at_us: Option<u64>,
-    pub sends: Vec<(NodeId, HandoverMessage)>,
 }
 
 /// The state of the exchange with one other old or new owner of a partition that is being moved.
@@ -84,7 +83,7 @@ struct Peer {
 
 impl Shard {
     /// Returns this shard's epoch: the revision of the cluster record (the agreed layout and its change phase) that it
-    /// works with. The host attaches it to the messages of each batch.
+    /// works with.
     pub(crate) fn epoch(&self) -> u64 {
         self.view.epoch()
     }
@@ -116,12 +115,6 @@ impl Shard {
         }
     }
 
-    /// Returns the current batch's messages about moving partitions to new owners. Like the outbox, they are sent after
-    /// the commit.
-    pub(crate) fn take_handover_sends(&mut self) -> Vec<(NodeId, HandoverMessage)> {
-        std::mem::take(&mut self.handover.sends)
-    }
-
     /// Adapts the shard to a new revision of the cluster record, such as the next phase of a layout change. The new
     /// view is already installed; `before` is the previous one.
     pub(super) fn change_epoch(
@@ -129,14 +122,14 @@ impl Shard {
         now: Now,
         before: &View,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         let (view, me) = (self.view.clone(), self.options.me);
         if before.epoch() < view.settled() || !view.is_active(me) {
             // The cluster did not wait for these requests, so their quorums may belong to a layout that is gone.
             let missing = vec!["the current layout".to_string()];
             let error = |mutation| RequestError::Timeout { needed: 0, got: 0, missing: missing.clone(), mutation };
-            self.fail_all(now, out, error);
+            self.fail_requests(now, out, error);
             // This node may have counted itself as in sync with owners that are not the real ones.
             self.replica.restart_bootstrap();
         }
@@ -165,8 +158,7 @@ impl Shard {
 
     /// Determines the partitions on which this shard must catch up in the current phase of a layout change.
     pub(super) fn plan_handover(&mut self, now: Now, turn: &Turn) -> Result<(), StoreError> {
-        let sends = std::mem::take(&mut self.handover.sends);
-        self.handover = Handover { sends, ..Handover::default() };
+        self.handover = Handover::default();
         if self.view.epoch() == 0 {
             return Ok(());
         }
@@ -245,7 +237,7 @@ impl Shard {
 
     /// Advances this shard's part of a layout change, if a step is due: ends completed catch-ups, deletes old copies
     /// whose writes the owners have confirmed, asks peers for their partition state and updates the progress.
-    pub(super) fn step_handover(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    pub(super) fn step_handover(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
         self.find_old_copies(now);
         self.finish_catch_ups(out);
         self.finish_releases(turn)?;
@@ -270,7 +262,7 @@ impl Shard {
             && (self.view.phase() != Some(Phase::Release) || !has_copies && !must_give_up_hints)
     }
 
-    fn finish_catch_ups(&mut self, out: &mut Outbox) {
+    fn finish_catch_ups(&mut self, out: &mut Effects) {
         let (replica, is_final) = (&mut self.replica, self.view.phase() == Some(Phase::CatchUp));
         self.handover.incoming.retain(|partition, sources| {
             let Some(state) = replica.loaded(*partition) else { return true };
@@ -279,7 +271,7 @@ impl Shard {
                 !state.unsure && sources.values().all(|source| source.operations_from.is_none() && is_covered(source));
             if is_complete && is_final {
                 replica.mark_in_sync(*partition, true);
-                out.sync = true;
+                out.sync_if(true);
             }
             !is_complete
         });
@@ -304,8 +296,8 @@ impl Shard {
 
     /// Asks the other old and new owners of each partition being moved for their state of it, if their answers are
     /// missing or insufficient. At most `QUESTIONS_MAX` requests are in flight.
-    fn ask_holders(&mut self, now: Now, turn: &Turn, out: &mut Outbox) -> Result<(), StoreError> {
-        let Handover { incoming, outgoing, questions, sends, .. } = &mut self.handover;
+    fn ask_holders(&mut self, now: Now, turn: &Turn, out: &mut Effects) -> Result<(), StoreError> {
+        let Handover { incoming, outgoing, questions, .. } = &mut self.handover;
         questions.retain(|_, (.., expires_us)| *expires_us > now.mono_us);
         let incoming = incoming.iter_mut().map(|(partition, peers)| (*partition, peers, false));
         for (partition, peers, is_release) in incoming.chain(outgoing.iter_mut().map(|(at, peers)| (*at, peers, true)))
@@ -337,7 +329,7 @@ impl Shard {
                     }
                     operations_from => HandoverBody::Ask { durable, operations_from },
                 };
-                sends.push((*node, HandoverMessage { partition, ticket, body }));
+                out.send_handover(*node, partition, ticket, body);
                 if has_page {
                     // Preparing the question has read a page, which is enough for one step. Each answer and each later
                     // step asks another.
@@ -349,31 +341,31 @@ impl Shard {
     }
 
     /// Handles a peer's question or answer about a partition that is changing owners. An error means that the store
-    /// failed, as in [`Shard::handle`].
-    pub(crate) fn handle_handover(
+    /// failed, as in [`Shard::handle_event`].
+    pub(super) fn handle_handover(
         &mut self,
         now: Now,
         from: NodeId,
         HandoverMessage { partition, ticket, body }: HandoverMessage,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
-        if self.fenced_out || partition.0 >= self.view.layout.partitions || self.fences.refuses(&self.view, from) {
+        if partition.0 >= self.view.layout.partitions || self.fences.refuses(&self.view, from) {
             return Ok(());
         }
         match body {
             HandoverBody::Ask { durable, operations_from } => {
-                out.sync |= durable;
+                out.sync_if(durable);
                 let state = self.replica.handover_state(turn, partition, operations_from, self.options.page_bytes)?;
                 let body = HandoverBody::State(Box::new(state));
-                self.handover.sends.push((from, HandoverMessage { partition, ticket, body }));
+                out.send_handover(from, partition, ticket, body);
             }
             HandoverBody::Compare(digests) => {
                 let state = self.replica.differing_operations(turn, partition, &digests, self.options.page_bytes)?;
                 let body = HandoverBody::State(Box::new(state));
-                self.handover.sends.push((from, HandoverMessage { partition, ticket, body }));
+                out.send_handover(from, partition, ticket, body);
             }
-            HandoverBody::Snapshot(body) => self.handle_snapshot(now, from, partition, ticket, body, turn),
+            HandoverBody::Snapshot(body) => self.handle_snapshot(now, (from, partition, ticket), body, turn, out),
             HandoverBody::State(state) => {
                 let asked = self.handover.questions.remove(&ticket);
                 if asked.is_some_and(|(about, node, _)| (about, node) == (partition, from)) {
@@ -394,7 +386,7 @@ impl Shard {
         partition: Partition,
         theirs: HandoverState,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         self.limit_rate(now, theirs.operations.len() * OPERATION_BYTES);
         if let Some(waiting) = self.handover.outgoing.get_mut(&partition) {

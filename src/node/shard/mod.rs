@@ -10,7 +10,6 @@
 //! | `dispatch` | handles messages from peers |
 //! | `levels`, `serial` | pass on the requests and messages of the levels that do not just count replicas |
 //! | `undecided` | delays the messages and scans that must not miss an undecided serial write |
-//! | `read_contexts` | confirms reads by the digest of the causal context |
 //! | `view` | reacts to peers going down, returning or losing their disk |
 //! | `status` | reports statistics, alarms and per-key diagnostics |
 //! | `anti_entropy` | sends reports, pulls logs, runs full syncs and read repair, trims the log |
@@ -33,7 +32,6 @@ mod key_listing;
 mod levels;
 mod operation_sync;
 mod outage;
-mod read_contexts;
 mod scans;
 mod scrub;
 mod scrub_schedule;
@@ -50,31 +48,34 @@ use std::sync::Arc;
 use crate::data::clock::Now;
 use crate::data::context::Context;
 use crate::data::id::{Incarnation, NodeId, Partition, mix64};
-use crate::data::op::{RequestError, Response};
+use crate::data::op::RequestError;
 use crate::ring::view::View;
-use crate::storage::{Storage, StoreError};
+use crate::storage::StoreError;
 use crate::wire::message::{Body, PeerMessage, Refusal, Ticket};
+use crate::wire::shard_message::Message;
 
 use super::anti_entropy::AntiEntropy;
 use super::backup::HintLease;
 use super::conditions::{NodeCondition, ShardConditions};
-use super::coordinator::{Coordinator, CoordinatorContext, Origin};
+use super::coordinator::{Coordinator, RequestContext};
+use super::event::{Event, News, Received};
 use super::fence::Fences;
 use super::gc_watermark::{GcBounds, GcRounds};
 use super::hints::Hints;
 use super::injected_bugs::InjectedBug;
-use super::io::{Input, Outbox, ShardOptions, Stats, Traffic};
 use super::read_repair::RepairQueue;
+pub use super::released::run_turn;
 use super::replica::gc::Position;
 use super::replica::object_cache::Objects;
 use super::replica::{Replica, Turn};
 use super::scrub::Scrub;
 use super::serial::Serial;
+use crate::node::effects::Effects;
+use crate::node::io::{ShardOptions, Stats, Traffic};
 use anti_entropy::ROUND_PARTS;
 use handoff::{Deliveries, Offload};
 use handover::Handover;
 pub(crate) use handover::Progress;
-pub(crate) use levels::{LevelInput, LevelOutbox, LevelRequest};
 use operation_sync::OperationSync;
 use scans::PendingScan;
 use snapshots::Snapshots;
@@ -92,14 +93,15 @@ pub(crate) const FENCED_OUT: &str = "the node exceeded the maximum downtime (hor
 /// The deterministic state machine for one subset of a node's partitions.
 ///
 /// The caller drives it in batches: [`Shard::begin`], [`Shard::handle`] for each input, [`Shard::handle_timeout`],
-/// [`Shard::finish`], one storage commit, and only then the sends and replies in the [`Outbox`].
+/// [`Shard::finish`], one storage commit, and only then the sends and replies.
 pub struct Shard {
     options: ShardOptions,
     view: Arc<View>,
     replica: Replica,
     coordinator: Coordinator,
     serial: Serial,
-    levels: LevelOutbox,
+    /// False while this node's disk is nearly full.
+    pub(super) has_room: bool,
     held: undecided::HeldInputs,
     hints: Hints,
     /// While a backup holds this lease, the shard neither sends nor deletes hints.
@@ -115,7 +117,6 @@ pub struct Shard {
     collecting: Option<(Partition, GcBounds, Position)>,
     collect_at_us: u64,
     read_repairs: RepairQueue,
-    received_contexts: read_contexts::ReceivedContexts,
     /// Partitions with rows left by an unfinished full sync, whose dots are being added to the causal context. The
     /// value is the last row key processed.
     adopting: BTreeMap<Partition, Option<bytes::Bytes>>,
@@ -202,7 +203,7 @@ impl Shard {
         let mut shard = Self {
             coordinator: Coordinator::new(tickets),
             serial: Serial::load(&options, &view, tickets, turn)?,
-            levels: LevelOutbox::default(),
+            has_room: true,
             held: Default::default(),
             replica,
             hints,
@@ -215,7 +216,6 @@ impl Shard {
             collecting: None,
             collect_at_us: u64::MAX,
             read_repairs: RepairQueue::default(),
-            received_contexts: None,
             adopting: BTreeMap::new(),
             adopt_at_us: u64::MAX,
             scrub: Scrub::default(),
@@ -268,45 +268,52 @@ impl Shard {
         self.coordinator.take_waiting_requests()
     }
 
-    /// Processes one input. An error means that the store failed: the caller must discard the batch and stop using the
+    /// Processes one event. An error means that the store failed: the caller must discard the batch and stop using the
     /// store.
-    pub fn handle(&mut self, now: Now, input: Input, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    #[inline]
+    pub(super) fn handle_event(
+        &mut self,
+        now: Now,
+        event: Event,
+        turn: &mut Turn,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
         if self.fenced_out {
-            self.refuse(input, out);
+            if let Event::News(News::View(view)) = &event {
+                (self.view, out.epoch) = (view.clone(), view.epoch());
+            }
+            refuse(event, self.view.name_of(self.options.me), Refusal::StoreFailed { cause: FENCED_OUT.into() }, out);
             return Ok(());
         }
-        match input {
-            Input::Request { ticket, request, sole } if self.view.is_serial(&request.key) => self.handle_level_request(
-                now,
-                LevelRequest { ticket, request, terms: Default::default(), sole },
-                turn,
-                out,
-            ),
-            Input::Request { ticket, request, sole } => {
-                self.coordinate(now, Origin::Door { ticket, sole }, request, None, turn, out)
-            }
-            Input::Left(tickets) => {
+        match event {
+            Event::Request(request) => self.handle_request(now, request, turn, out),
+            Event::Left(tickets) => {
                 self.coordinator.handle_left(&tickets);
                 self.serial.handle_left(&tickets);
                 Ok(())
             }
-            Input::Scan { ticket, scan } => match self.pass_scan(now, ticket, scan) {
+            Event::Scan { ticket, scan } => match self.pass_scan(now, ticket, scan) {
                 Some(scan) => self.handle_scan(now, ticket, scan, turn, out),
                 None => Ok(()),
             },
-            Input::Message { from, message } => self.handle_message(now, from, message, turn, out),
-            Input::View(view) => self.handle_view(now, view, turn, out),
-            Input::Scrub => {
+            Event::Peer(Received { from, epoch, message, .. }) => match message {
+                Message::Data { message, context } => self.handle_message(now, from, message, context, turn, out),
+                Message::Level(message) => self.handle_level_message(now, (from, epoch), message, turn, out),
+                Message::Handover(message) => self.handle_handover(now, from, *message, turn, out),
+            },
+            Event::Job(outcome) => self.handle_outcome(now, *outcome, turn, out),
+            Event::News(News::View(view)) => self.handle_view(now, view, turn, out),
+            Event::News(News::Scrub) => {
                 self.begin_scrub(now);
                 Ok(())
             }
-            Input::LinkUp(node) => {
+            Event::News(News::LinkUp(node)) => {
                 self.handle_peer_up(now, node, out);
                 Ok(())
             }
-            Input::LinkDown(node) => {
+            Event::News(News::LinkDown(node)) => {
                 let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
-                coordinator.handle_link_down(&mut cx, node)?;
+                coordinator.lose_link(&mut cx, node)?;
                 self.serial.handle_link_down(node);
                 self.anti_entropy.peer_left(node);
                 self.abandon_snapshots_with(now, node);
@@ -316,30 +323,8 @@ impl Shard {
         }
     }
 
-    /// Answers an input with an error because this node is fenced: it was down too long, and its data no longer belongs
-    /// to the cluster.
-    fn refuse(&mut self, input: Input, out: &mut Outbox) {
-        let node = self.view.name_of(self.options.me).to_string();
-        let cause = FENCED_OUT.to_string();
-        match input {
-            Input::Request { ticket, .. } => {
-                let result = Err(RequestError::StoreFailed { node, cause, mutation: false });
-                out.replies.push((ticket, Response { result, receipt: Default::default() }));
-            }
-            Input::Scan { ticket, .. } => {
-                out.pages.push((ticket, Err(RequestError::StoreFailed { node, cause, mutation: false })));
-            }
-            Input::Message { from, message } => {
-                let refused = message.refused(&node, Refusal::StoreFailed { cause });
-                out.sends.extend(refused.map(|message| (from, Traffic::Foreground, message)));
-            }
-            Input::View(view) => self.view = view,
-            Input::Left(_) | Input::Scrub | Input::LinkUp(_) | Input::LinkDown(_) => {}
-        }
-    }
-
-    /// Runs all timer-driven work that is due: request deadlines, anti-entropy, scrubbing and garbage collection.
-    pub fn handle_timeout(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    /// Runs all timer-driven work that is due, for a host without a scheduler.
+    pub(super) fn run_timers(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
         self.handle_deadlines(now, turn, out)?;
         self.run_due_steps(now, turn, out)
     }
@@ -349,20 +334,19 @@ impl Shard {
         self.steps_due_us().into_iter().fold(self.deadlines_due_us(), u64::min)
     }
 
-    /// Runs the timers of requests and scans. A host with a scheduler calls this and [`Shard::step`] instead of
-    /// [`Shard::handle_timeout`].
-    pub(crate) fn handle_deadlines(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    /// Runs the timers of requests and scans.
+    pub(super) fn handle_deadlines(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
         if self.fenced_out {
             return Ok(());
         }
         let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
-        coordinator.handle_timeout(&mut cx)?;
+        coordinator.handle_deadlines(&mut cx)?;
         if self.serial.due_us() <= now.mono_us {
             self.with_serial(now, turn, out, Serial::handle_timeout)?;
         }
         self.release_decided(now, turn, out)?;
         if self.coordinator.freshness.due_us() <= now.mono_us {
-            self.send_probes(now);
+            self.send_probes(now, out);
         }
         self.handle_scan_timeouts(now, turn, out)
     }
@@ -376,6 +360,10 @@ impl Shard {
 
     pub(crate) fn options(&self) -> &ShardOptions {
         &self.options
+    }
+
+    pub(crate) fn view(&self) -> &Arc<View> {
+        &self.view
     }
 
     pub(crate) fn replica(&self) -> &Replica {
@@ -398,7 +386,7 @@ impl Shard {
     }
 
     /// Ends a batch. Call it once after the batch's last input and before the commit.
-    pub fn finish(&mut self, turn: &mut Turn, out: &mut Outbox) {
+    pub(super) fn end_batch(&mut self, turn: &mut Turn, out: &mut Effects) {
         self.apply_scan_lookups(out);
         self.key_lister.finish(turn);
         self.save_scrub(turn);
@@ -407,9 +395,9 @@ impl Shard {
 
     /// Fails every in-flight request and scan, because the store failed or the node is stopping. The argument of
     /// `error` is true if the request may already have modified data.
-    pub fn fail_all(&mut self, now: Now, out: &mut Outbox, error: impl Fn(bool) -> RequestError) {
-        self.coordinator.fail_all(&self.view, out, now, &error);
-        self.serial.fail_all(self.view.epoch(), out, &mut self.levels, &error);
+    pub(super) fn fail_requests(&mut self, now: Now, out: &mut Effects, error: impl Fn(bool) -> RequestError) {
+        self.coordinator.fail_requests(&self.view, out, now, &error);
+        self.serial.fail_all(out, &error);
         self.held.fail_all(out, &error(false));
         self.fail_scans(out, error);
     }
@@ -446,9 +434,9 @@ impl Shard {
         &'a mut self,
         now: Now,
         turn: &'a mut Turn<'b>,
-        out: &'a mut Outbox,
-    ) -> (&'a mut Coordinator, CoordinatorContext<'a, 'b>) {
-        let cx = CoordinatorContext {
+        out: &'a mut Effects,
+    ) -> (&'a mut Coordinator, RequestContext<'a, 'b>) {
+        let cx = RequestContext {
             now,
             view: &self.view,
             options: &self.options,
@@ -465,36 +453,27 @@ impl Shard {
 }
 
 /// Queues a latency-sensitive message that a client request is waiting for.
-fn reply(out: &mut Outbox, to: NodeId, partition: Partition, body: Body) {
-    out.sends.push((to, Traffic::Foreground, PeerMessage { partition, body }));
+fn reply(out: &mut Effects, to: NodeId, partition: Partition, body: Body) {
+    out.send(to, Traffic::Foreground, PeerMessage { partition, body });
 }
 
 /// Queues a low-priority message, such as anti-entropy or hinted handoff traffic.
-fn background(out: &mut Outbox, to: NodeId, partition: Partition, body: Body) {
-    out.sends.push((to, Traffic::Background, PeerMessage { partition, body }));
+fn background(out: &mut Effects, to: NodeId, partition: Partition, body: Body) {
+    out.send(to, Traffic::Background, PeerMessage { partition, body });
 }
 
-/// Runs one complete batch: handles the inputs and due timers, commits, and returns the messages and replies to send.
-/// Intended for tests and simple hosts.
-pub fn run_turn(
-    shard: &mut Shard,
-    now: Now,
-    store: &dyn Storage,
-    inputs: impl IntoIterator<Item = Input>,
-) -> Result<Outbox, StoreError> {
-    let mut turn = Turn::new(store);
-    let mut out = Outbox::default();
-    shard.begin(now);
-    for input in inputs {
-        shard.handle(now, input, &mut turn, &mut out)?;
+/// Answers an event with the refusal of the node called `name`, if its sender waits for an answer.
+pub(super) fn refuse(event: Event, name: &str, refusal: Refusal, out: &mut Effects) {
+    match event {
+        Event::Request(request) => out.refuse(request.ticket, refusal.error(name)),
+        Event::Scan { ticket, .. } => out.pages.push((ticket, Err(refusal.error(name)))),
+        Event::Peer(Received { from, message, .. }) => {
+            if let Some(reply) = message.refused(name, refusal) {
+                out.send(from, Traffic::Foreground, reply);
+            }
+        }
+        Event::Left(_) | Event::News(_) | Event::Job(_) => {}
     }
-    shard.handle_timeout(now, &mut turn, &mut out)?;
-    shard.finish(&mut turn, &mut out);
-    let batch = turn.into_batch();
-    if !batch.is_empty() || out.sync {
-        store.commit(&batch, out.sync)?;
-    }
-    Ok(out)
 }
 
 #[cfg(test)]

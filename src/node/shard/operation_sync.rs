@@ -10,10 +10,11 @@ use std::collections::BTreeMap;
 use super::Shard;
 use crate::data::clock::Now;
 use crate::data::id::{NodeId, OpId, Partition};
+use crate::node::effects::Effects;
 use crate::node::replica::{OPERATION_BYTES, Turn, operation_digests};
 use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
 use crate::storage::StoreError;
-use crate::wire::control::{HandoverBody, HandoverMessage, HandoverState};
+use crate::wire::control::{HandoverBody, HandoverState};
 use crate::wire::message::Ticket;
 
 /// A request for a page of operation IDs is sent again if it gets no answer within this time.
@@ -115,7 +116,7 @@ impl Shard {
     }
 
     /// Requests one page of operation IDs, if one is due.
-    pub(super) fn request_operations(&mut self, now: Now, turn: &Turn) -> Result<(), StoreError> {
+    pub(super) fn request_operations(&mut self, now: Now, turn: &Turn, out: &mut Effects) -> Result<(), StoreError> {
         let source = self.next_operation_source(now);
         self.operation_sync.step_at_us = source.map(|_| now.mono_us);
         let Some((partition, gap, peer)) = source else { return Ok(()) };
@@ -133,7 +134,7 @@ impl Shard {
             }
             operations_from => HandoverBody::Ask { durable: false, operations_from },
         };
-        self.handover.sends.push((peer, HandoverMessage { partition, ticket, body }));
+        out.send_handover(peer, partition, ticket, body);
         Ok(())
     }
 

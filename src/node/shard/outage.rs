@@ -12,9 +12,10 @@ use super::{Shard, background};
 use crate::data::clock::{Hlc, Now};
 use crate::data::context::Context;
 use crate::data::id::{NodeId, Partition};
+use crate::node::effects::Effects;
 use crate::node::gc_watermark::GcRounds;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::io::{Outbox, ShardOptions};
+use crate::node::io::ShardOptions;
 use crate::node::replica::Turn;
 use crate::node::replica::expired::Sweep;
 use crate::ring::view::View;
@@ -75,7 +76,7 @@ impl Shard {
         &mut self,
         now: Now,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         let (view, me) = (self.view.clone(), self.options.me);
         let is_absent = |node: NodeId| !view.is_up(node) && !self.fences.is_fenced(&view, node);
@@ -122,7 +123,7 @@ impl Shard {
         now: Now,
         partition: Partition,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         if self.outage.rounds.number(partition).is_none() {
             return Ok(());

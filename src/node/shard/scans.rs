@@ -8,8 +8,9 @@ use crate::data::id::NodeId;
 use crate::data::op::{Key, Op, Request, RequestError, ScanPage, ScanRequest};
 use crate::data::types::Type;
 use crate::node::coordinator::Origin;
+use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::io::{Outbox, RequestTicket};
+use crate::node::io::RequestTicket;
 use crate::node::replica::Turn;
 use crate::node::scan::{Merged, PageCollector, merge};
 use crate::storage::{Extent, StoreError};
@@ -54,7 +55,7 @@ impl Shard {
         ticket: RequestTicket,
         scan: ScanRequest,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         let partition = scan.partition;
         if partition.0 >= self.view.layout.partitions {
@@ -104,7 +105,7 @@ impl Shard {
         mut scanning: PendingScan,
         must_end: bool,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         let Stage::Collecting(mut collector) = scanning.stage else {
             self.scans.insert(asked, scanning);
@@ -163,7 +164,7 @@ impl Shard {
             let consistency = Consistency { read: Level::Count(owners), ..Consistency::default() };
             let request = Request { consistency, timeout_us, ..Request::new(key, Op::Kind) };
             let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
-            coordinator.handle_request(&mut cx, Origin::Scan { ticket: asked, place }, request)?;
+            coordinator.start(&mut cx, Origin::Scan { ticket: asked, place }, request, None, None)?;
         }
         Ok(())
     }
@@ -176,7 +177,7 @@ impl Shard {
         asked: Ticket,
         page: Result<ToldPage, RequestError>,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         let Some(mut scanning) = self.scans.remove(&asked) else { return Ok(()) };
         if let Stage::Collecting(collector) = &mut scanning.stage
@@ -193,7 +194,7 @@ impl Shard {
         now: Now,
         node: NodeId,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         let awaits = |scanning: &PendingScan| match &scanning.stage {
             Stage::Collecting(collector) => collector.awaits(node),
@@ -214,7 +215,7 @@ impl Shard {
         &mut self,
         now: Now,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         let due: Vec<Ticket> =
             self.scans.iter().filter(|(_, scanning)| scanning.due_us <= now.mono_us).map(|(asked, _)| *asked).collect();
@@ -243,7 +244,7 @@ impl Shard {
     }
 
     /// Applies the results of the per-key type lookups to their scans, and replies to each scan that is now complete.
-    pub(super) fn apply_scan_lookups(&mut self, out: &mut Outbox) {
+    pub(super) fn apply_scan_lookups(&mut self, out: &mut Effects) {
         for (asked, place, result) in std::mem::take(&mut out.kinds) {
             let Some(mut scanning) = self.scans.remove(&asked) else { continue };
             let Stage::Reading { merged, waiting, .. } = &mut scanning.stage else { continue };
@@ -263,7 +264,7 @@ impl Shard {
     }
 
     /// Fails every in-flight scan, because the store failed or the node is stopping.
-    pub(super) fn fail_scans(&mut self, out: &mut Outbox, error: impl Fn(bool) -> RequestError) {
+    pub(super) fn fail_scans(&mut self, out: &mut Effects, error: impl Fn(bool) -> RequestError) {
         let failed = std::mem::take(&mut self.scans).into_values();
         out.pages.extend(failed.map(|scanning| (scanning.ticket, Err(error(false)))));
     }
@@ -295,7 +296,7 @@ impl Shard {
 }
 
 /// Replies to the client with the merged page, leaving out keys that turned out not to exist.
-fn end(scanning: PendingScan, out: &mut Outbox) {
+fn end(scanning: PendingScan, out: &mut Effects) {
     if let Stage::Reading { merged, .. } = scanning.stage {
         let keys = merged.keys.into_iter().filter_map(|(key, kind)| Some((key, kind?))).collect();
         out.pages.push((scanning.ticket, Ok(ScanPage { keys, next: merged.next })));

@@ -2,7 +2,7 @@
 
 use crate::data::clock::Now;
 use crate::data::id::{NodeId, Partition};
-use crate::node::io::Outbox;
+use crate::node::effects::Effects;
 use crate::node::replica::Turn;
 use crate::node::scrub::{Finding, RowRange};
 use crate::storage::{SinglePass, Space, Storage, StoreError};
@@ -21,7 +21,7 @@ impl Shard {
     }
 
     /// Computes the digest of the scrub's next row range, if one is due, and asks the other owners for theirs.
-    pub(super) fn scrub(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    pub(super) fn scrub(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
         if now.mono_us >= self.scrub_at_us {
             self.schedule_scrub(now, now.mono_us + self.options.scrub_interval_us);
             self.begin_scrub(now);

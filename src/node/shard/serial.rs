@@ -1,30 +1,19 @@
 //! Lends the shard's state to `node::serial`.
 
-use super::{LevelRequest, Shard};
+use super::Shard;
 use crate::data::clock::Now;
-use crate::node::io::Outbox;
+use crate::node::effects::Effects;
 use crate::node::replica::Turn;
 use crate::node::serial::{Serial, SerialContext};
 use crate::storage::StoreError;
 
 impl Shard {
-    /// Starts a client's serial command.
-    pub(super) fn start_serial(
-        &mut self,
-        now: Now,
-        call: LevelRequest,
-        turn: &mut Turn,
-        out: &mut Outbox,
-    ) -> Result<(), StoreError> {
-        self.with_serial(now, turn, out, |serial, cx| serial.handle_request(cx, call))
-    }
-
     /// Calls `run`, and then starts the pulls that it has queued.
     pub(super) fn with_serial(
         &mut self,
         now: Now,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
         run: impl FnOnce(&mut Serial, &mut SerialContext) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let mut cx = SerialContext {
@@ -36,7 +25,6 @@ impl Shard {
             fences: &self.fences,
             turn,
             out,
-            levels: &mut self.levels,
             stats: &mut self.stats,
             has_queued_pulls: false,
         };

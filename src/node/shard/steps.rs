@@ -5,11 +5,12 @@
 
 use super::{SHARD_TICKET, Shard};
 use crate::data::clock::Now;
-use crate::node::io::Outbox;
+use crate::node::effects::Effects;
 use crate::node::replica::Turn;
 use crate::node::scheduler::{PerWork, Work};
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Role};
+use crate::wire::shard_message::Message;
 
 /// One of the shard's recurring background tasks.
 #[derive(Clone, Copy)]
@@ -58,7 +59,13 @@ impl Task {
 impl Shard {
     /// Returns the class of background work under which a peer's message is scheduled. Returns `None` if the message
     /// must be handled at once, because a request waits for it or because queueing it would cost more than handling it.
-    pub(crate) fn work_of(body: &Body) -> Option<Work> {
+    #[inline]
+    pub(crate) fn work_of(message: &Message) -> Option<Work> {
+        let body = match message {
+            Message::Data { message, .. } => &message.body,
+            Message::Level(_) => return None,
+            Message::Handover(_) => return Some(Work::Transfer),
+        };
         match body {
             Body::Pull { .. }
             | Body::PullReply { .. }
@@ -84,14 +91,14 @@ impl Shard {
     }
 
     /// Runs the step of this kind of work that has been due for the longest time, if one is due. An error means that
-    /// the store failed, as in [`Shard::handle`].
-    pub(crate) fn step(&mut self, now: Now, work: Work, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    /// the store failed, as in [`Shard::handle_event`].
+    pub(crate) fn step(&mut self, now: Now, work: Work, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
         let task = Task::ALL.into_iter().filter(|task| task.work() == work).min_by_key(|task| self.due_us(*task));
         task.map_or(Ok(()), |task| self.run_if_due(now, task, turn, out))
     }
 
     /// Runs one step of every task that is due, for a host without a scheduler.
-    pub(super) fn run_due_steps(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    pub(super) fn run_due_steps(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
         Task::ALL.into_iter().try_for_each(|task| self.run_if_due(now, task, turn, out))
     }
 
@@ -114,7 +121,7 @@ impl Shard {
         due_us.unwrap_or(u64::MAX)
     }
 
-    fn run_if_due(&mut self, now: Now, task: Task, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    fn run_if_due(&mut self, now: Now, task: Task, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
         if now.mono_us < self.due_us(task) {
             return Ok(());
         }
@@ -132,9 +139,9 @@ impl Shard {
             Task::ReadRepair => self.send_read_repairs(now, turn, out),
             Task::Hints => self.step_handoff(now, turn, out),
             Task::Handover => self.step_handover(now, turn, out),
-            Task::Operations => self.request_operations(now, turn),
+            Task::Operations => self.request_operations(now, turn, out),
             Task::Snapshots => {
-                self.step_snapshots(now);
+                self.step_snapshots(now, out);
                 self.pull_next(now, turn, out)
             }
         }

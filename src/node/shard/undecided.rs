@@ -8,7 +8,8 @@ use super::Shard;
 use crate::data::clock::Now;
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, RequestError, ScanRequest};
-use crate::node::io::{Outbox, RequestTicket};
+use crate::node::effects::Effects;
+use crate::node::io::RequestTicket;
 use crate::node::replica::Turn;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Role};
@@ -47,7 +48,7 @@ impl HeldInputs {
     }
 
     /// Drops all messages, and fails the scans.
-    pub fn fail_all(&mut self, out: &mut Outbox, error: &RequestError) {
+    pub fn fail_all(&mut self, out: &mut Effects, error: &RequestError) {
         for held in std::mem::take(self).inputs {
             if let HeldInput::Scan { ticket, .. } = held.input {
                 out.pages.push((ticket, Err(error.clone())));
@@ -139,7 +140,7 @@ impl Shard {
     }
 
     /// Continues the messages, scans and requests whose serial writes have been applied or replaced.
-    pub(super) fn release_decided(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Result<(), StoreError> {
+    pub(super) fn release_decided(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
         let (serial, replica) = (&self.serial, &self.replica);
         self.coordinator.resume_decided(now.mono_us, |partition, key, position| {
             serial.is_undecided(replica, partition, Some(key), position)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::data::clock::Now;
 use crate::data::id::{NodeId, StoreId};
-use crate::node::io::Outbox;
+use crate::node::effects::Effects;
 use crate::node::replica::Turn;
 use crate::ring::view::View;
 use crate::storage::StoreError;
@@ -21,9 +21,10 @@ impl Shard {
         now: Now,
         view: Arc<View>,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         let before = std::mem::replace(&mut self.view, view);
+        out.epoch = self.view.epoch();
         self.replica.cluster_version = self.view.version();
         self.coordinator.view_number += 1;
         self.outage = Outage::new(&self.options);
@@ -54,7 +55,7 @@ impl Shard {
                     self.anti_entropy.peer_left(peer);
                     self.abandon_snapshots_with(now, peer);
                     let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
-                    coordinator.handle_link_down(&mut cx, peer)?;
+                    coordinator.lose_link(&mut cx, peer)?;
                 }
                 _ => {}
             }
@@ -91,7 +92,7 @@ impl Shard {
 
     /// Handles a peer that came up or whose link was restored. Sends it the list of stores excluded for being down too
     /// long, schedules its hints, and starts a whole anti-entropy round that pulls missing dots from it without delay.
-    pub(super) fn handle_peer_up(&mut self, now: Now, peer: NodeId, out: &mut Outbox) {
+    pub(super) fn handle_peer_up(&mut self, now: Now, peer: NodeId, out: &mut Effects) {
         if !self.view.is_up(peer) {
             return;
         }

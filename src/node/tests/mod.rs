@@ -19,9 +19,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::io::{Input, Outbox, RequestTicket, ShardOptions, Traffic};
+use super::effects::{ClientReply, Effects, Outgoing};
+use super::event::{ClientRequest, Event, News, Received};
+use super::io::{RequestTicket, ShardOptions, Traffic};
 use super::replica::{Turn, score_index};
-use super::shard::{LevelInput, LevelRequest, Shard};
+use super::shard::Shard;
 use crate::data::clock::Now;
 use crate::data::consistency::Consistency;
 use crate::data::id::{Incarnation, NodeId, OpId};
@@ -31,6 +33,7 @@ use crate::ring::record::tests::layout;
 use crate::ring::record::{LATEST_VERSION, Record};
 use crate::ring::view::View;
 use crate::storage::{self, Batch, MemoryStore, Space, Storage, StoreError, Visitor};
+use crate::wire::shard_message::Message;
 
 /// A store that counts the entries that are read from it.
 #[derive(Default)]
@@ -81,14 +84,6 @@ impl Storage for Counting {
     }
 }
 
-/// Anything that starts a batch.
-enum Event {
-    Timers,
-    Input(Input),
-    Request(LevelRequest),
-    Message(LevelInput),
-}
-
 /// Nodes with one shard each, in the order of preference of the key `k`. The first three own that key.
 struct Cluster {
     nodes: Vec<(NodeId, Shard, Counting)>,
@@ -108,8 +103,8 @@ struct Cluster {
     ahead_ms: Option<(usize, u64)>,
     /// The time that a message takes between zones. Within a zone it arrives at once.
     delay_us: u64,
-    /// The pending events with their nodes, by due time and then in order of creation.
-    queue: BTreeMap<(u64, u64), (usize, Event)>,
+    /// The pending batches with their nodes, by due time and then in order of creation. One without an event runs timers.
+    queue: BTreeMap<(u64, u64), (usize, Option<Event>)>,
     events: u64,
     /// True if requests ask the owners to store their operation IDs.
     remember: bool,
@@ -179,14 +174,14 @@ impl Cluster {
         one == other || self.isolated.is_none_or(|node| node != one && node != other)
     }
 
-    fn schedule(&mut self, at_us: u64, node: usize, event: Event) {
+    fn schedule(&mut self, at_us: u64, node: usize, event: Option<Event>) {
         self.events += 1;
         self.queue.insert((at_us, self.events), (node, event));
     }
 
     /// Delivers an event, and all messages that follow without a delay.
-    fn deliver(&mut self, node: usize, event: Event) {
-        self.schedule(self.now.mono_us, node, event);
+    fn deliver(&mut self, node: usize, event: impl Into<Option<Event>>) {
+        self.schedule(self.now.mono_us, node, event.into());
         while let Some(due) = self.queue.first_entry().filter(|first| first.key().0 <= self.now.mono_us) {
             let (node, event) = due.remove();
             match self.stalled.filter(|(stalled, until_us)| *stalled == node && self.now.mono_us < *until_us) {
@@ -196,37 +191,30 @@ impl Cluster {
         }
     }
 
-    fn run_batch(&mut self, node: usize, event: Event) -> Result<(), StoreError> {
+    fn run_batch(&mut self, node: usize, event: Option<Event>) -> Result<(), StoreError> {
         let ahead_ms = self.ahead_ms.filter(|(fast, _)| *fast == node).map_or(0, |(_, ms)| ms);
         let now = Now { wall_ms: self.now.wall_ms + ahead_ms, ..self.now };
         let (from, shard, store) = &mut self.nodes[node];
-        let (from, mut turn, mut out) = (*from, Turn::new(store as &dyn Storage), Outbox::default());
+        let (from, mut turn, mut out) = (*from, Turn::new(store as &dyn Storage), Effects::new(shard.epoch()));
         shard.begin(now);
+        shard.has_room = !self.full.contains(&node);
         match event {
-            Event::Timers => {}
-            Event::Input(Input::Message { message, .. }) if self.full.contains(&node) && message.body.grows() => {}
-            Event::Input(input) => shard.handle(now, input, &mut turn, &mut out)?,
-            Event::Request(request) => shard.handle_level_request(now, request, &mut turn, &mut out)?,
-            Event::Message(message) => {
-                let message = LevelInput { has_room: !self.full.contains(&node), ..message };
-                shard.handle_level_message(now, message, &mut turn, &mut out)?
-            }
+            Some(Event::Peer(received)) if !shard.has_room && received.message.grows() => {}
+            Some(event) => shard.handle_event(now, event, &mut turn, &mut out)?,
+            None => {}
         }
-        shard.handle_timeout(now, &mut turn, &mut out)?;
-        shard.finish(&mut turn, &mut out);
-        store.commit(&turn.into_batch(), out.sync)?;
-        let levels = shard.take_level_outbox();
-        let mut proofs = BTreeMap::from_iter(levels.proofs);
-        for (ticket, response) in out.replies {
-            self.answers.insert(ticket, (response, proofs.remove(&ticket).unwrap_or_default()));
+        shard.run_timers(now, &mut turn, &mut out)?;
+        shard.end_batch(&mut turn, &mut out);
+        store.commit(&turn.into_batch(), out.needs_sync())?;
+        for ClientReply { ticket, response, proof } in out.replies {
+            self.answers.insert(ticket, (response, *proof.unwrap_or_default()));
         }
         self.pages.extend(out.pages.into_iter().map(|(_, page)| page.unwrap()));
-        out.sends.retain(|(_, traffic, _)| self.repairs || *traffic == Traffic::Foreground);
-        for (to, _, message) in out.sends {
-            self.send(node, to, Event::Input(Input::Message { from, message }));
-        }
-        for (to, epoch, message) in levels.sends {
-            self.send(node, to, Event::Message(LevelInput { from, epoch, message, has_room: true }));
+        for Outgoing { to, epoch, traffic, message } in out.sends {
+            // No worker thread runs here, so owners catch up without snapshots.
+            if (self.repairs || traffic == Traffic::Foreground) && !matches!(message, Message::Handover(_)) {
+                self.send(node, to, Event::Peer(Received { from, epoch, arrived_us: 0, message }));
+            }
         }
         Ok(())
     }
@@ -235,13 +223,13 @@ impl Cluster {
         let is_far = self.view.zone_of(self.nodes[node].0) != self.view.zone_of(to);
         let to = self.nodes.iter().position(|(id, ..)| *id == to).unwrap();
         if self.are_linked(node, to) && !self.cut.contains(&(node, to)) {
-            self.schedule(self.now.mono_us + if is_far { self.delay_us } else { 0 }, to, event);
+            self.schedule(self.now.mono_us + if is_far { self.delay_us } else { 0 }, to, Some(event));
         }
     }
 
     fn tick(&mut self, ms: u64) {
         self.now = Now { wall_ms: self.now.wall_ms + ms, mono_us: self.now.mono_us + ms * 1_000 };
-        (0..self.nodes.len()).for_each(|node| self.deliver(node, Event::Timers));
+        (0..self.nodes.len()).for_each(|node| self.deliver(node, None));
     }
 
     fn wait(&mut self, seconds: u64) {
@@ -254,7 +242,7 @@ impl Cluster {
         for node in 0..self.nodes.len() {
             let mark = |view: View, other: usize| view.with_up(self.nodes[other].0, self.are_linked(node, other));
             let view = (0..self.nodes.len()).fold(self.view.clone(), mark);
-            self.deliver(node, Event::Input(Input::View(Arc::new(view))));
+            self.deliver(node, Event::News(News::View(Arc::new(view))));
         }
         self.wait(3);
     }
@@ -277,11 +265,7 @@ impl Cluster {
     fn submit(&mut self, node: usize, request: Request, terms: Terms) -> RequestTicket {
         self.requests += 1;
         let (ticket, sole) = (self.requests, true);
-        let event = match terms == Terms::default() {
-            true => Event::Input(Input::Request { ticket, request, sole }),
-            false => Event::Request(LevelRequest { ticket, request, terms, sole }),
-        };
-        self.deliver(node, event);
+        self.deliver(node, Event::Request(ClientRequest { ticket, request, terms: terms.unless_default(), sole }));
         ticket
     }
 

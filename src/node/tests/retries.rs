@@ -10,7 +10,6 @@ use crate::data::mutation::Mutation;
 use crate::data::op::{Condition, Key, Kind, Op, Reply, Request, ScanRequest, SetExpiry};
 use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
 use crate::data::terms::Terms;
-use crate::node::io::Input;
 use crate::node::replies::id_reused;
 
 fn increment() -> Op {
@@ -178,7 +177,7 @@ fn a_stored_reply_is_not_listed_and_ends_with_its_operation_id() {
     assert_eq!(cluster.rows(1), 2);
     assert!(!cluster.nodes[1].1.replica().loaded(Partition(0)).unwrap().ends, "writes need no expiry checks");
     let scan = ScanRequest { partition: Partition(0), after: None, limit: 10, timeout_us: 1_000_000, majority: true };
-    cluster.deliver(1, Event::Input(Input::Scan { ticket: 0, scan: scan.in_every_namespace() }));
+    cluster.deliver(1, Event::Scan { ticket: 0, scan: scan.in_every_namespace() });
     assert_eq!(cluster.pages[0].keys, [(Key::new("k"), Kind::String)]);
     (0..900).for_each(|_| cluster.tick(1_000));
     assert_eq!(cluster.rows(1), 1);

@@ -35,7 +35,7 @@ impl Cluster {
     /// Makes the two connected nodes see node 0 as down, without letting time pass.
     fn mark_leader_down(&mut self) {
         let view = Arc::new(self.view.clone().with_up(self.nodes[0].0, false));
-        [1, 2].into_iter().for_each(|node| self.deliver(node, Event::Input(Input::View(view.clone()))));
+        [1, 2].into_iter().for_each(|node| self.deliver(node, Event::News(News::View(view.clone()))));
     }
 }
 
@@ -87,7 +87,7 @@ fn a_scan_lists_the_key() {
         cluster.mark_leader_down();
         let scan =
             ScanRequest { partition: Partition(0), after: None, limit: 10, timeout_us: 2_000_000, majority: true };
-        cluster.deliver(node, Event::Input(Input::Scan { ticket: 0, scan }));
+        cluster.deliver(node, Event::Scan { ticket: 0, scan });
         (0..200).for_each(|_| cluster.tick(10));
         assert_eq!(cluster.pages[0].keys.len(), 1);
     }

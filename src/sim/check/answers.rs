@@ -16,11 +16,14 @@ use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{Dot, Incarnation, NodeId, Partition};
 use crate::data::path::{Component, key_prefix, row_key};
 use crate::data::row::{Register, Row};
+use crate::node::effects::Effects;
+use crate::node::event::{Event, Received};
 use crate::node::io::{Input, Outbox};
 use crate::node::replica::inspect;
 use crate::storage::{Space, Storage, StoreError};
 use crate::wire::codec;
 use crate::wire::message::{Answer, Body, Kept, PeerMessage, Question, Role, Ticket};
+use crate::wire::shard_message::Message;
 
 /// The lowest possible timestamp.
 const FIRST: Stamp = Stamp { hlc: Hlc(0), incarnation: Incarnation(0) };
@@ -45,9 +48,13 @@ struct Newer {
 impl Facts {
     /// Reads the disk state that the replies to these inputs must reflect. Call it before the shard processes them.
     pub fn gather(disk: &dyn Storage, inputs: &[Input]) -> Result<Self, StoreError> {
+        Self::before(disk, &Vec::from_iter(inputs.iter().map(|input| input.clone().into_event(0, 0))))
+    }
+
+    pub(crate) fn before(disk: &dyn Storage, inputs: &[Event]) -> Result<Self, StoreError> {
         let mut facts = Self::default();
         for input in inputs {
-            let Input::Message { from, message } = input else { continue };
+            let Event::Peer(Received { from, message: Message::Data { message, .. }, .. }) = input else { continue };
             match &message.body {
                 Body::Ask { question: Question::Floor { .. } | Question::Hints { .. }, .. } => {
                     facts.hints.insert(message.partition, hints(disk, message.partition)?);
@@ -78,15 +85,22 @@ impl Facts {
         Ok(facts)
     }
 
-    /// Exempts the batch from rule 2, because it has further inputs that may change rows.
-    pub(crate) fn forget_rows(&mut self) {
-        self.newer.clear();
-    }
-
     /// Checks the replies in `out` against the disk state that was recorded before the batch. Call it after the commit.
     pub fn judge(&self, disk: &dyn Storage, out: &Outbox) -> Result<(), String> {
+        self.judge_sends(disk, out.sends.iter().map(|(to, _, message)| (to, message)))
+    }
+
+    pub(crate) fn judge_effects(&self, disk: &dyn Storage, out: &Effects) -> Result<(), String> {
+        self.judge_sends(disk, out.sends.iter().filter_map(|send| Some((&send.to, send.message.data()?))))
+    }
+
+    fn judge_sends<'a>(
+        &self,
+        disk: &dyn Storage,
+        sends: impl Iterator<Item = (&'a NodeId, &'a PeerMessage)>,
+    ) -> Result<(), String> {
         let unread = |error: StoreError| format!("cannot read a working disk: {error}");
-        for (to, _, PeerMessage { partition, body }) in &out.sends {
+        for (to, PeerMessage { partition, body }) in sends {
             match body {
                 Body::Answered { answer: answer @ (Answer::Floor(Some(_)) | Answer::Hints(false)), .. } => {
                     let kept = hints(disk, *partition).map_err(unread)?;
@@ -112,19 +126,21 @@ impl Facts {
 }
 
 /// Returns true if the input may change rows of this partition.
-fn may_change_rows(input: &Input, partition: Partition) -> bool {
+fn may_change_rows(input: &Event, partition: Partition) -> bool {
     match input {
-        Input::Message { message, .. } if message.partition == partition => matches!(
-            message.body,
-            Body::Replicate { .. }
-                | Body::Repair { .. }
-                | Body::PullReply { .. }
-                | Body::SyncPage { .. }
-                | Body::ReadReply { .. }
-                | Body::ReplicateAck { .. }
-                | Body::Forward { .. }
-        ),
-        Input::Request { .. } => true,
+        Event::Peer(Received { message: Message::Data { message, .. }, .. }) if message.partition == partition => {
+            matches!(
+                message.body,
+                Body::Replicate { .. }
+                    | Body::Repair { .. }
+                    | Body::PullReply { .. }
+                    | Body::SyncPage { .. }
+                    | Body::ReadReply { .. }
+                    | Body::ReplicateAck { .. }
+                    | Body::Forward { .. }
+            )
+        }
+        Event::Request(_) | Event::Peer(Received { message: Message::Level(_), .. }) => true,
         _ => false,
     }
 }

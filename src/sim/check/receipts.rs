@@ -55,7 +55,9 @@ pub fn check(world: &World, at: usize, call: &Call, response: &Response) -> Resu
         if !world.ghost.ever_held(node, op_id, ack.stand_in_for) && !has_seen() {
             return Err(format!("node {node} never held {op_id} of {call:?}, but {receipt:?} says it did"));
         }
-        if ack.fsynced && !world.ghost.was_durable(node, op_id) && !has_seen() {
+        // Another node may have received the write as a row, without its ID. The node that made it cannot have.
+        let is_maker = world.ghost.minted(op_id).all(|(_, maker)| maker == node) && !world.ghost.had_no_effect(op_id);
+        if ack.fsynced && !world.ghost.was_durable(node, op_id) && (is_maker || !has_seen()) {
             return Err(format!("node {node} had not synced {op_id}, but {receipt:?} says it had"));
         }
     }

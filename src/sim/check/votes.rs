@@ -65,6 +65,9 @@ pub(crate) struct Votes {
     pub watermarks: BTreeMap<Partition, (Hlc, u64)>,
     polls: BTreeMap<(Partition, Round), Poll>,
     stored: BTreeMap<(usize, Partition), Stored>,
+    /// The votes that `stored` has replaced, from the latest fsynced one on. A message leaves only after its own fsync, by
+    /// which time its sender may have committed a later vote.
+    replaced: BTreeMap<(usize, Partition), Vec<Stored>>,
     /// The highest round of another leader for which each node has voted.
     cast: BTreeMap<(usize, Partition), Round>,
 }
@@ -89,6 +92,7 @@ impl Votes {
     pub fn lose_disk(&mut self, at: usize) {
         self.recovering.extend(self.polls.keys().map(|(partition, _)| (at, *partition)));
         self.stored.retain(|(node, _), _| *node != at);
+        self.replaced.retain(|(node, _), _| *node != at);
     }
 
     /// Checks a message that node `at` has produced in `epoch` (rules 1 and 4).
@@ -122,7 +126,8 @@ impl Votes {
         let stored = self.stored.get(&(at, partition)).copied().unwrap_or_default();
         // A later epoch in the same batch may have deleted the vote.
         let Some(shard) = node.shard(partition).filter(|shard| shard.epoch() == epoch) else { return Ok(()) };
-        if !stored.includes(round, poll) || node.disk.commits().1 < stored.commit {
+        let mut votes = self.replaced.get(&(at, partition)).into_iter().flatten().chain([&stored]);
+        if !votes.any(|vote| vote.includes(round, poll) && vote.commit <= node.disk.commits().1) {
             return Err(format!(
                 "node {at} votes for {round:?} of {partition:?} before it has fsynced that: {stored:?}"
             ));
@@ -179,7 +184,10 @@ impl Votes {
         let (accepted, time_ms) = vote.accepted.map_or((None, 0), |proposal| (Some(proposal.round), proposal.time_ms));
         let stored = self.stored.entry((at, partition)).or_default();
         if (stored.promised, stored.accepted) != (vote.promised, accepted) {
-            *stored = Stored { promised: vote.promised, accepted, time_ms, commit: world.nodes[at].disk.commits().0 };
+            let ((commit, durable), replaced) =
+                (world.nodes[at].disk.commits(), self.replaced.entry((at, partition)).or_default());
+            replaced.push(std::mem::replace(stored, Stored { promised: vote.promised, accepted, time_ms, commit }));
+            replaced.drain(..replaced.iter().rposition(|vote| vote.commit <= durable).unwrap_or(0));
         }
         let Some(&round) = self.cast.get(&(at, partition)).filter(|_| is_trusted) else { return Ok(()) };
         // The vote survives only at its leader, and binds nobody once that leader has forgotten it or has left.

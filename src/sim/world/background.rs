@@ -2,20 +2,18 @@
 //! fsyncs, worker-thread jobs and the installation of snapshots. Steps and jobs take random amounts of time.
 
 use super::World;
-use super::control::NewMessage;
 use super::events::Event;
-use super::lanes::Lane;
-use crate::data::clock::Now;
-use crate::data::id::{NodeId, Partition};
+use crate::data::id::Partition;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::io::{Input, Outbox};
-use crate::node::replica::{Turn, inspect};
-use crate::node::scheduler::{Deferred, Output, REST_US_MAX, SLICE_US, Step, Work};
+use crate::node::scheduler::{REST_US_MAX, SLICE_US, Step, Work};
 use crate::sim::check::answers::Facts;
-use crate::sim::check::{floors, rows};
-use crate::storage::{Batch, Op, Storage, StoreError, Tables};
-use crate::wire::control::{HandoverBody, HandoverMessage};
-use crate::wire::snapshot::SnapshotBody;
+use crate::sim::check::rows;
+use crate::storage::{Batch, Op, Storage, Tables};
+
+/// The longest time until a job ends, until an fsync reaches the disk, and from then until the lane learns of it.
+const SLOW_US: u64 = 100_000;
+/// The longest wait of a reply for the running fsync and for its own, with one more step for a node that was paused.
+pub(super) const PARKED_US_MAX: u64 = 6 * SLOW_US;
 
 /// The rate, in parts per million, at which a node crashes at each point between the steps of installing a snapshot.
 const INSTALL_CRASH_PPM: u32 = 60_000;
@@ -31,26 +29,16 @@ pub(super) enum Background {
 }
 
 impl World {
-    /// Queues an input to be handled in a later time slice of the lane's background work.
-    pub(super) fn defer(&mut self, at: usize, lane: usize, work: Work, input: Deferred) {
-        let now_us = self.now_of(at).mono_us;
-        self.nodes[at].lanes[lane].backlog.push(work, input, 0, now_us);
-        self.want_turn(at, lane);
-    }
-
     /// Returns the monotonic time from which the lane's next slice of background work may run, and the kind of work.
     pub(super) fn next_slice(&self, at: usize, lane: usize) -> Option<(u64, Work)> {
-        let (node, held) = (&self.nodes[at], &self.nodes[at].lanes[lane]);
-        held.backlog.next_slice(held.shard.steps_due_us(), node.budget.ready_us())
+        self.nodes[at].lanes[lane].core.next_slice(self.nodes[at].budget.ready_us())
     }
 
     /// Runs one time slice of background work. Each step is its own batch, so the checkers see the state between steps.
     pub(super) fn run_slice(&mut self, at: usize, lane: usize, work: Work) {
         let (now_us, mut elapsed_us) = (self.now_of(at).mono_us, 0);
         while self.is_working(at) {
-            let held = &mut self.nodes[at].lanes[lane];
-            let is_own_due = held.shard.steps_due_us()[work as usize] <= now_us;
-            let Some(step) = held.backlog.next_step(work, now_us, elapsed_us, is_own_due) else { break };
+            let Some(step) = self.nodes[at].lanes[lane].core.next_step(now_us, work, elapsed_us) else { break };
             if elapsed_us >= SLICE_US {
                 return self.violate("scheduler", format!("node {at} continues a slice after {elapsed_us} µs"));
             }
@@ -71,74 +59,22 @@ impl World {
         rest_us.min(REST_US_MAX)
     }
 
+    /// Runs and commits one step of background work.
     fn run_step(&mut self, at: usize, lane: usize, work: Work, step: Step) {
-        let Step::Handle(input) = step else {
-            return self.run_background(at, lane, Facts::default(), |held, now, turn, out| {
-                held.shard.step(now, work, turn, out)
-            });
-        };
-        match *input {
-            Deferred::Message { from, epoch, message } if self.admits(at, from, epoch, &message) => {
-                let mut full_syncs = std::mem::take(&mut self.full_syncs);
-                full_syncs.receives(self, at, &message);
-                self.full_syncs = full_syncs;
-                let mut inputs = self.refuse_without_room(at, vec![Input::Message { from, message }]);
-                let facts = self.gather_facts(at, &inputs);
-                if let Some(input) = inputs.pop() {
-                    self.run_background(at, lane, facts, |held, now, turn, out| {
-                        held.shard.handle(now, input, turn, out)
-                    });
-                }
-            }
-            Deferred::Handover { from, epoch, message }
-                if self.nodes[at].lanes[lane].shard.admits(from, epoch, None) =>
-            {
-                if matches!(message.body, HandoverBody::Snapshot(SnapshotBody::Ask(None))) {
-                    let seen = floors::read(self, at, |disk| inspect(disk, message.partition)).seen;
-                    self.snapshots.asked(at, message.ticket, &seen);
-                }
-                let is_chunk = matches!(message.body, HandoverBody::Snapshot(SnapshotBody::Chunk(_)));
-                if !is_chunk || self.nodes[at].low_until <= self.now_us {
-                    self.run_background(at, lane, Facts::default(), |held, now, turn, out| {
-                        held.shard.handle_handover(now, from, message, turn, out)
-                    });
-                }
-            }
-            Deferred::Outcome(outcome) => self.run_background(at, lane, Facts::default(), |held, now, turn, out| {
-                held.shard.handle_outcome(now, outcome, turn, out)
-            }),
-            Deferred::Message { .. } | Deferred::Handover { .. } => {}
+        self.begin_batch(at, lane);
+        let inputs = if let Step::Handle(input) = &step { std::slice::from_ref(&**input) } else { &[] };
+        let (facts, _) = self.check_inputs((at, lane), inputs);
+        let prepared =
+            match self.prepare(at, lane, facts, |core, now, turn, out| core.run_step(now, (work, step), turn, out)) {
+                Ok(prepared) => prepared,
+                Err(error) => return self.fail(at, &error),
+            };
+        let tables = self.nodes[at].lanes[lane].core.shard.take_tables();
+        let sync = tables.is_some() && prepared.out.needs_sync();
+        let Some(out) = self.commit(at, lane, prepared, sync) else { return };
+        if tables.is_none_or(|tables| self.install_tables(at, lane, tables).is_some()) {
+            self.conclude(at, lane, out);
         }
-    }
-
-    /// Runs and commits one step of background work. Sends its output, or holds it back until an fsync it needs ends.
-    fn run_background(
-        &mut self,
-        at: usize,
-        lane: usize,
-        facts: Facts,
-        run: impl FnOnce(&mut Lane, Now, &mut Turn, &mut Outbox) -> Result<(), StoreError>,
-    ) {
-        let prepared = match self.prepare(at, lane, facts, run) {
-            Ok(prepared) => prepared,
-            Err(error) => return self.fail(at, &error),
-        };
-        let (tables, needs_sync) = (self.nodes[at].lanes[lane].shard.take_tables(), prepared.out.sync);
-        let Some(mut out) = self.commit(at, lane, prepared, needs_sync && tables.is_some()) else { return };
-        if tables.is_some_and(|tables| self.install_tables(at, lane, tables).is_none()) {
-            return;
-        }
-        let relies_on = if needs_sync { self.nodes[at].disk.commits().0 } else { 0 };
-        let held = &mut self.nodes[at].lanes[lane];
-        let (sends, handovers) = (std::mem::take(&mut out.sends), held.shard.take_handover_sends());
-        let output = Output { sends, handovers, progress: held.shard.progress() };
-        if let Some(output) = held.parked.offer((output, relies_on), needs_sync) {
-            self.send_output(at, lane, output);
-        }
-        self.start_sync(at, lane);
-        self.flush_levels(at, lane);
-        self.flush_outbox(at, out);
-        self.after_commit(at, lane);
     }
 
     /// Ingests tables and finishes their installation. Returns `None` if the node has failed or crashed instead.
@@ -176,7 +112,7 @@ impl World {
     fn adopt_snapshots(&mut self, at: usize, lane: usize) -> Option<()> {
         let before = self.knowledge(at);
         let prepared =
-            self.prepare(at, lane, Facts::default(), |held, now, turn, _| held.shard.finish_installation(now, turn));
+            self.prepare(at, lane, Facts::default(), |core, now, turn, _| core.shard.finish_installation(now, turn));
         let prepared = prepared.map_err(|error| self.fail(at, &error)).ok()?;
         self.commit(at, lane, prepared, false)?;
         let after = self.knowledge(at);
@@ -190,36 +126,8 @@ impl World {
         Some(())
     }
 
-    /// Sends the output of a background step, unless the shard's epoch (revision of the cluster record) has changed
-    /// since the step. Reports a violation if commit number `relies_on` is not durable yet.
-    fn send_output(&mut self, at: usize, lane: usize, (output, relies_on): (Output, u64)) {
-        if self.nodes[at].disk.commits().1 < relies_on {
-            return self.violate("scheduler", format!("node {at} sends {:?} before its fsync", output.sends));
-        }
-        let Output { sends, handovers, progress } = output;
-        let epoch = self.nodes[at].lanes[lane].shard.epoch();
-        if progress.epoch == epoch {
-            self.nodes[at].lanes[lane].progress = progress;
-            self.flush_outbox(at, Outbox { sends, ..Outbox::default() });
-            self.send_handovers(at, epoch, handovers);
-        }
-    }
-
-    pub(super) fn send_handovers(&mut self, at: usize, epoch: u64, handovers: Vec<(NodeId, HandoverMessage)>) {
-        for (to, message) in handovers {
-            if let (HandoverBody::Snapshot(SnapshotBody::Chunk(chunk)), Some(to)) = (&message.body, self.number_of(to))
-            {
-                self.ghost.saw_snapshot(to, message.partition, at);
-                if let Err(message) = self.snapshots.sent(at, message.ticket, chunk) {
-                    self.violate("snapshots", message);
-                }
-            }
-            self.send_new(at, to, NewMessage::Handover(epoch, message));
-        }
-    }
-
-    fn start_sync(&mut self, at: usize, lane: usize) {
-        if self.nodes[at].lanes[lane].parked.begin_sync() {
+    pub(super) fn start_sync(&mut self, at: usize, lane: usize) {
+        if self.nodes[at].lanes[lane].core.begin_sync() {
             self.after_random(at, lane, 0, Background::SyncBegins);
         }
     }
@@ -228,14 +136,14 @@ impl World {
     pub(super) fn start_jobs(&mut self, at: usize, lane: usize) {
         let held = &mut self.nodes[at].lanes[lane];
         let was_idle = held.jobs.is_empty();
-        held.jobs.extend(held.shard.take_jobs());
+        held.jobs.extend(held.core.shard.take_jobs());
         if was_idle && !held.jobs.is_empty() {
             self.after_random(at, lane, 0, Background::Job);
         }
     }
 
     fn after_random(&mut self, node: usize, lane: usize, least_us: u64, what: Background) {
-        let longest_us = if self.lanes.chance(20_000) { 100_000 } else { 2_000 };
+        let longest_us = if self.lanes.chance(20_000) { SLOW_US } else { 2_000 };
         let wait_us = least_us + self.lanes.between(1, longest_us);
         self.after(wait_us, Event::Background { node, lane, process: self.nodes[node].process, what });
     }
@@ -254,7 +162,9 @@ impl World {
                     self.after_random(at, lane, rest_us, Background::Job);
                 }
                 if let Some(outcome) = outcome {
-                    self.defer(at, lane, Work::Transfer, Deferred::Outcome(outcome));
+                    let now_us = self.now_of(at).mono_us;
+                    self.nodes[at].lanes[lane].core.receive_outcome(outcome, now_us);
+                    self.want_turn(at, lane);
                 }
             }
             Background::SyncBegins => match self.nodes[at].disk.sync() {
@@ -265,8 +175,12 @@ impl World {
                 Err(error) => self.fail(at, &error),
             },
             Background::SyncEnds => {
-                held.parked.end_sync().into_iter().for_each(|output| self.send_output(at, lane, output));
+                let out = held.core.synced();
+                if !held.core.awaits_sync() && held.commit_to_sync > self.nodes[at].disk.commits().1 {
+                    return self.violate("scheduler", format!("node {at} sends {:?} before its fsync", out.sends));
+                }
                 self.start_sync(at, lane);
+                self.flush((at, lane), out);
             }
         }
     }

@@ -69,7 +69,7 @@ impl World {
                 let lease = HintLease::default();
                 lease.grant(self.now_of(at).mono_us + lease_us);
                 for lane in self.nodes[at].lanes.iter_mut().filter(|_| self.planted != InjectedBug::HintLeaseIgnored) {
-                    lane.shard.obey_hint_lease(lease.clone());
+                    lane.core.shard.obey_hint_lease(lease.clone());
                 }
                 leases.push((at, self.nodes[at].process, lease));
             }
@@ -126,7 +126,7 @@ impl World {
         let survivor = Some(*random.pick(&members)).filter(|_| is_accepted);
         if !is_accepted {
             self.queue.retain(|_, event| {
-                !matches!(event, Event::Deliver { .. } | Event::DeliverNew { .. } | Event::DeliverLevel(_))
+                !matches!(event, Event::Deliver(_) | Event::DeliverControl { .. })
             });
         }
         let mut restored = Vec::new();

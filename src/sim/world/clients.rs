@@ -6,7 +6,7 @@ use super::{Client, SLACK_US, TRIES_MAX, WALL_START_MS, World};
 use crate::data::consistency::Consistency;
 use crate::data::id::OpId;
 use crate::data::op::{Key, Op, Outcome, Request, Response};
-use crate::node::io::Input;
+use crate::node::event::{ClientRequest, Event as Input};
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::sim::check::{availability, layouts};
 use crate::sim::history::{Call, End};
@@ -28,10 +28,10 @@ pub(super) struct Attempt {
 
 impl World {
     /// Records the requests among the inputs that node `at` handles now, and returns their tickets.
-    pub(super) fn note_admitted(&mut self, at: usize, inputs: &[Input]) -> Vec<u64> {
+    pub(super) fn note_admitted(&mut self, at: usize, inputs: &[&Input]) -> Vec<u64> {
         let mut tickets = Vec::new();
         for input in inputs {
-            let Input::Request { ticket, request, sole } = input else { continue };
+            let Input::Request(ClientRequest { ticket, request, sole, .. }) = input else { continue };
             // A Redis client has no deadline of its own: it waits until the node replies.
             let deadline_us = if *sole { u64::MAX } else { self.now_us + request.timeout_us };
             let partition = self.partition_of(&request.key);
@@ -196,7 +196,8 @@ impl World {
         let at_us = self.nodes[node].paused_until.max(self.now_us + wait);
         let slow_us = if self.nodes[node].slow_until > self.now_us { 100_000 } else { 0 };
         self.nodes[node].pending_requests.insert(ticket, at_us + timeout_us + SLACK_US + slow_us);
-        let input = Input::Request { ticket, request, sole };
+        let terms = self.levels.terms(ticket).cloned().map(Box::new);
+        let input = Input::Request(ClientRequest { ticket, request, terms, sole });
         self.after(wait, Event::Input { to: node, process, input });
         self.after(timeout_us + 100_000, Event::GiveUp { ticket });
     }

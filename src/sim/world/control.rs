@@ -1,4 +1,4 @@
-//! Runs each node's control plane as the host does, and carries the messages of protocol version 6.
+//! Runs each node's control plane as the host does, and carries its messages.
 //!
 //! Only the `moves` scenarios have control planes. In all others the layout is fixed.
 
@@ -8,9 +8,8 @@ use super::World;
 use super::events::Event;
 use crate::data::id::{Dot, NodeId, Partition, StoreId, hash64};
 use crate::node::control::{Control, ControlOutbox, ControlState, TICK_US};
+use crate::node::event::{Event as Input, News};
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::io::Input;
-use crate::node::scheduler::{Deferred, Work};
 use crate::ring::record::{FIRST_VERSION, Record};
 use crate::ring::view::View;
 use crate::sim::check::layouts;
@@ -18,8 +17,7 @@ use crate::sim::level_load;
 use crate::sim::random::Random;
 use crate::storage::Storage;
 use crate::wire::codec;
-use crate::wire::control::{ControlBody, ControlMessage, HandoverMessage, Vote};
-use crate::wire::message::PeerMessage;
+use crate::wire::control::{ControlBody, ControlMessage, Vote};
 
 /// The state of a run whose layout changes.
 pub(crate) struct Moves {
@@ -66,15 +64,6 @@ impl Moves {
     pub(crate) fn at(&self, at_us: u64) -> &Decided {
         self.epochs.values().rev().find(|decided| decided.at_us <= at_us).expect("epoch 0 begins at time 0")
     }
-}
-
-/// A message that protocol version 6 or a later one added.
-#[derive(Clone, Debug)]
-pub(super) enum NewMessage {
-    Control(ControlMessage),
-    /// A message about a partition that is changing owners or is sent as a snapshot. The number is the revision of the
-    /// sender's cluster record.
-    Handover(u64, HandoverMessage),
 }
 
 impl World {
@@ -175,7 +164,7 @@ impl World {
                 moves.votes.insert(at, (message.epoch, (**vote).clone(), self.now_us));
                 proposer = self.number_of(to);
             }
-            self.send_new(at, to, NewMessage::Control(message));
+            self.send_control(at, to, message);
         }
         if state.is_retired {
             self.replace_retired(at);
@@ -206,12 +195,12 @@ impl World {
         }
         if std::mem::replace(&mut self.nodes[at].placement, view).epoch() != record.epoch {
             self.trace.line(|| format!("{:>10} {at} installs epoch {}", self.now_us, record.epoch));
-            self.push_input(at, Input::View(self.view_of(at)));
+            self.push_input(at, Input::News(News::View(self.view_of(at))));
         }
     }
 
     /// Sends a message about a layout change over the same unreliable network as all other messages.
-    pub(super) fn send_new(&mut self, from: usize, to: NodeId, message: NewMessage) {
+    fn send_control(&mut self, from: usize, to: NodeId, message: ControlMessage) {
         let Some(to) = self.number_of(to) else { return };
         if self.cut[from][to] > self.now_us || self.net.chance(self.weather.loss_ppm) {
             return;
@@ -219,45 +208,25 @@ impl World {
         let process = self.nodes[to].process;
         for copy in 0..1 + u64::from(self.net.chance(self.weather.double_ppm)) {
             let wait = self.delay() + copy * self.net.below(2_000_000);
-            self.after(wait, Event::DeliverNew { to, process, from, message: Box::new(message.clone()) });
+            self.after(wait, Event::DeliverControl { to, process, from, message: Box::new(message.clone()) });
         }
     }
 
-    pub(super) fn deliver_new(&mut self, from: usize, to: usize, message: NewMessage) {
+    /// Returns the times until which node `at` receives no messages about the record, and none about moving partitions.
+    pub(super) fn deaf_until_us(&self, at: usize) -> (u64, u64) {
+        self.moves.as_ref().and_then(|moves| moves.deaf_until_us.get(&at)).copied().unwrap_or_default()
+    }
+
+    pub(super) fn deliver_control(&mut self, from: usize, to: usize, message: ControlMessage) {
+        if self.now_us < self.deaf_until_us(to).0 {
+            return;
+        }
+        self.trace.mark(&[self.now_us, 6, to as u64, from as u64, hash64(&codec::encode(&message))]);
+        if !matches!(message.body, ControlBody::Record(_) | ControlBody::Accept { .. } | ControlBody::Voted(_)) {
+            self.trace.line(|| format!("{:>10} {from} -> {to} {message:?}", self.now_us));
+        }
         let sender = self.nodes[from].id;
-        let deaf = self.moves.as_ref().and_then(|moves| moves.deaf_until_us.get(&to)).copied().unwrap_or_default();
-        match message {
-            NewMessage::Control(_) if self.now_us < deaf.0 => {}
-            NewMessage::Handover(..) if self.now_us < deaf.1 => {}
-            NewMessage::Control(message) => {
-                self.trace.mark(&[self.now_us, 6, to as u64, from as u64, hash64(&codec::encode(&message))]);
-                if !matches!(message.body, ControlBody::Record(_) | ControlBody::Accept { .. } | ControlBody::Voted(_))
-                {
-                    self.trace.line(|| format!("{:>10} {from} -> {to} {message:?}", self.now_us));
-                }
-                self.with_control(to, |control, now_us, out| control.handle(now_us, sender, message, out));
-            }
-            NewMessage::Handover(epoch, message) => {
-                self.trace.line(|| format!("{:>10} {from} -> {to} {message:?}", self.now_us));
-                let Some(lane) = self.nodes[to].lane_of(message.partition) else { return };
-                self.defer(to, lane, Work::Transfer, Deferred::Handover { from: sender, epoch, message });
-            }
-        }
-    }
-
-    /// Returns true if the shard of node `at` accepts a message that `from` sent under revision `epoch` of the cluster
-    /// record. Otherwise node `at` contacts the sender, so that whichever of them has the older record is updated.
-    pub(super) fn admits(&mut self, at: usize, from: NodeId, epoch: u64, message: &PeerMessage) -> bool {
-        let Some(shard) = self.nodes[at].shard(message.partition) else { return false };
-        if !shard.admits(from, epoch, Some(&message.body)) {
-            self.count("sim_messages_of_other_epochs", 1);
-            self.with_control(at, |control, _, out| control.greet(from, out));
-            return false;
-        }
-        if let Err(message) = layouts::admitted(self, at, shard.epoch(), from) {
-            self.violate("layouts", message);
-        }
-        true
+        self.with_control(to, |control, now_us, out| control.handle(now_us, sender, message, out));
     }
 
     /// If node `at` was declared dead or has lost its cluster record, it can still answer alone by its old layout. This

@@ -4,33 +4,29 @@
 use std::collections::BTreeMap;
 
 use super::background::Background;
-use super::control::NewMessage;
-use super::level_network::LevelPacket;
-use crate::data::id::StoreId;
+use super::network::Packet;
+use crate::data::id::NodeId;
 use crate::data::op::Response;
-use crate::node::io::Input;
-use crate::wire::message::PeerMessage;
+use crate::node::event::Event as Input;
+use crate::wire::control::ControlMessage;
 
 pub(super) enum Event {
-    Deliver {
+    Deliver(Box<Packet>),
+    DeliverControl {
         to: usize,
         process: u64,
         from: usize,
-        store: StoreId,
-        /// The revision of the cluster record that the sending shard had.
-        epoch: u64,
-        message: PeerMessage,
+        message: Box<ControlMessage>,
     },
-    DeliverNew {
-        to: usize,
-        process: u64,
-        from: usize,
-        message: Box<NewMessage>,
-    },
-    DeliverLevel(Box<LevelPacket>),
     ControlTick {
         node: usize,
         process: u64,
+    },
+    /// A shard asks its control plane to compare cluster records with a peer.
+    Greet {
+        node: usize,
+        process: u64,
+        peer: NodeId,
     },
     /// The operator's next action is due.
     Operate,

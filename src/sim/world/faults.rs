@@ -3,7 +3,7 @@
 use super::events::Event;
 use super::{HOUR_MS, World};
 use crate::node::coordinator::HEARS_US;
-use crate::node::io::Input;
+use crate::node::event::{Event as Input, News};
 use crate::node::shard::Shard;
 use crate::sim::disk::Broken;
 use crate::sim::plan::{Fault, Kind, NetworkConditions};
@@ -114,7 +114,7 @@ impl World {
                 for (to, of) in [(node, two), (other, one)] {
                     if node != other {
                         let process = self.nodes[to].process;
-                        self.after(1, Event::Input { to, process, input: Input::LinkDown(of) });
+                        self.after(1, Event::Input { to, process, input: Input::News(News::LinkDown(of)) });
                     }
                 }
             }

@@ -2,52 +2,41 @@
 //! shard and its own batches.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
 use super::Node;
 use crate::data::clock::Hlc;
 use crate::data::id::{Incarnation, NodeId, Partition, StoreId};
-use crate::node::io::Input;
-use crate::node::scheduler::{Backlog, Output, Parked};
-use crate::node::shard::{Job, LevelInput, Progress, Shard, ShardStatus};
-use crate::ring::view::View;
+use crate::node::event::Event;
+use crate::node::lane;
+use crate::node::shard::{Job, Progress, Shard, ShardStatus};
 use crate::storage::Staging;
 
-pub struct Lane {
-    pub shard: Shard,
+pub(super) struct Lane {
+    pub core: lane::Lane,
     /// The writer ID under which this shard allocates dots: the node's at first, and a new one if it detects data loss.
-    pub(super) incarnation: Incarnation,
-    pub(super) inbox: VecDeque<Input>,
-    pub(super) level_inbox: Vec<LevelInput>,
-    /// The latest view that the shard has handled.
-    pub(super) view: Arc<View>,
-    pub(super) backlog: Backlog,
-    /// Output of background work that waits for an fsync, each with the number of the commit that must become durable.
-    pub(super) parked: Parked<(Output, u64)>,
+    pub incarnation: Incarnation,
+    pub inbox: VecDeque<Event>,
+    /// The number of the latest commit that has asked for an fsync.
+    pub commit_to_sync: u64,
     /// The jobs queued for the worker thread. `staging` holds the data from which those jobs build tables.
-    pub(super) jobs: VecDeque<Job>,
-    pub(super) staging: Box<dyn Staging>,
+    pub jobs: VecDeque<Job>,
+    pub staging: Box<dyn Staging>,
     /// The shard's progress through a layout change, as the node's control plane knows it.
-    pub(super) progress: Progress,
-    pub(super) turn_due: bool,
-    pub(super) wake_at: u64,
+    pub progress: Progress,
+    pub turn_due: bool,
+    pub wake_at: u64,
     /// The partition and start time of the last GC round that was checked, so that each round is checked once.
-    pub(super) cut: Option<(Partition, Hlc)>,
+    pub cut: Option<(Partition, Hlc)>,
 }
 
 impl Lane {
-    pub(super) fn new(shard: Shard, incarnation: Incarnation, view: Arc<View>, staging: Box<dyn Staging>) -> Self {
-        let (mut backlog, mut parked) = (Backlog::new(shard.options().settle_us), Parked::default());
-        (backlog.planted, parked.planted) = (shard.options().planted, shard.options().planted);
+    pub fn new(core: lane::Lane, incarnation: Incarnation, staging: Box<dyn Staging>) -> Self {
         Self {
-            progress: shard.progress(),
-            shard,
+            progress: core.shard.progress(),
+            core,
             incarnation,
             inbox: VecDeque::new(),
-            level_inbox: Vec::new(),
-            view,
-            backlog,
-            parked,
+            commit_to_sync: 0,
             jobs: VecDeque::new(),
             staging,
             turn_due: false,
@@ -64,12 +53,12 @@ impl Node {
     }
 
     pub fn shards(&self) -> impl Iterator<Item = &Shard> {
-        self.lanes.iter().map(|lane| &lane.shard)
+        self.lanes.iter().map(|lane| &lane.core.shard)
     }
 
     /// Returns the shard that serves a partition, or `None` if the node is not running.
     pub fn shard(&self, partition: Partition) -> Option<&Shard> {
-        self.lane_of(partition).map(|lane| &self.lanes[lane].shard)
+        self.lane_of(partition).map(|lane| &self.lanes[lane].core.shard)
     }
 
     pub fn statuses(&self) -> impl Iterator<Item = ShardStatus> {

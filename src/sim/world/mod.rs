@@ -1,6 +1,6 @@
 //! The simulated world: nodes with their disks and clocks, the network, the clients, and one event queue.
 //!
-//! Each node runs real [`Shard`]s. Events replace the host's threads and sockets: inputs queue up, a batch handles
+//! Each node runs real lanes (`node::lane`). Events replace the host's threads and sockets: inputs queue up, a batch handles
 //! them, the batch is committed, and only then are its messages sent.
 
 mod background;
@@ -13,8 +13,8 @@ mod events;
 mod faults;
 mod incarnations;
 mod lanes;
+mod leaders;
 pub(crate) mod level_clients;
-mod level_network;
 mod network;
 mod nodes;
 mod operator;
@@ -38,20 +38,19 @@ use super::oracle::Oracle;
 use super::plan::{NetworkConditions, Plan};
 use super::random::Random;
 use super::trace::Trace;
-use crate::data::id::{Incarnation, NodeId, Partition, StoreId, hash64};
+use crate::data::id::{Incarnation, NodeId, Partition, StoreId};
 use crate::data::op::{Key, Op};
 use crate::data::row::{Register, Row};
 use crate::node::control::Control;
+use crate::node::event::{Event as Input, News};
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::io::Input;
-use crate::node::scheduler::{Budget, Deferred};
-use crate::node::shard::Shard;
+use crate::node::scheduler::Budget;
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::{FIRST_VERSION, LATEST_VERSION, RECORD_VERSION, Record};
 use crate::ring::view::View;
 use crate::storage::Storage;
 use crate::wire::codec;
-use crate::wire::message::{Body, Ticket};
+use crate::wire::message::Ticket;
 pub(crate) use backup::resizes;
 use clients::Attempt;
 pub(crate) use control::Moves;
@@ -331,7 +330,7 @@ impl World {
     pub fn scrub(&mut self) {
         for to in 0..self.nodes.len() {
             let process = self.nodes[to].process;
-            self.after(0, Event::Input { to, process, input: Input::Scrub });
+            self.after(0, Event::Input { to, process, input: Input::News(News::Scrub) });
         }
     }
 
@@ -432,39 +431,20 @@ impl World {
 
     fn handle(&mut self, event: Event) {
         match event {
-            Event::Deliver { to, process, from, store, epoch, message } => {
-                let emptied = self.nodes[from].store != store;
-                let sender = self.nodes[from].id;
-                // Messages from a fenced store are lost with its connection, which closes before the node rejoins.
-                if emptied && self.nodes[to].has_fenced(sender, store) {
-                    return;
-                }
-                let node = &mut self.nodes[to];
-                // A real connection ends with its process. To be stricter, a few messages still reach the next process,
-                // except forwarded requests: executing one again would be a violation that no real node could cause.
-                let forward = matches!(message.body, Body::Forward { .. });
-                if !node.is_running() || node.process != process && (forward || !self.net.chance(50_000)) {
-                    return;
-                }
-                let digest = hash64(&codec::encode(&message));
-                self.trace.mark(&[self.now_us, 1, to as u64, from as u64, digest]);
-                self.trace.line(|| format!("{:>10} {from} -> {to} {message:?}", self.now_us));
-                let work = Shard::work_of(&message.body).filter(|_| !self.nodes[to].failed);
-                if let Some((work, lane)) = work.zip(self.nodes[to].lane_of(message.partition)) {
-                    self.defer(to, lane, work, Deferred::Message { from: sender, epoch, message });
-                } else if self.admits(to, sender, epoch, &message) {
-                    self.push_input(to, Input::Message { from: sender, message });
-                }
-            }
-            Event::DeliverNew { to, process, from, message } => {
+            Event::Deliver(packet) => self.deliver(*packet),
+            Event::DeliverControl { to, process, from, message } => {
                 if self.nodes[to].is_running() && self.nodes[to].process == process {
-                    self.deliver_new(from, to, *message);
+                    self.deliver_control(from, to, *message);
                 }
             }
-            Event::DeliverLevel(packet) => self.deliver_level(*packet),
             Event::ControlTick { node, process } => {
                 if self.nodes[node].is_running() && self.nodes[node].process == process {
                     self.tick_control(node);
+                }
+            }
+            Event::Greet { node, process, peer } => {
+                if self.nodes[node].process == process {
+                    self.with_control(node, |control, _, out| control.greet(peer, out));
                 }
             }
             Event::Operate => self.operate(),

@@ -3,53 +3,98 @@
 
 use super::World;
 use super::events::Event;
-use crate::node::io::Input;
+use crate::data::id::{StoreId, hash64};
+use crate::node::effects::Outgoing;
+use crate::node::event::{Event as Input, News, Received};
+use crate::node::lane::Placed;
 use crate::node::shard::Shard;
-use crate::wire::message::{Body, PeerMessage, Refusal};
+use crate::wire::codec;
+use crate::wire::message::Body;
+use crate::wire::shard_message::Message;
+
+/// A message between two shards, on its way.
+#[derive(Clone)]
+pub(super) struct Packet {
+    from: usize,
+    /// The sender's store and epoch, and the receiver's process, when the message was sent.
+    store: StoreId,
+    epoch: u64,
+    process: u64,
+    to: usize,
+    message: Message,
+}
 
 impl World {
-    pub(super) fn send(&mut self, from: usize, to: usize, message: PeerMessage) {
+    /// Sends a message of the shard number `lane` of node `from`.
+    pub(super) fn send(&mut self, (from, lane): (usize, usize), Outgoing { to: id, epoch, message, .. }: Outgoing) {
+        let Some(to) = self.number_of(id) else { return };
         if from == to {
-            self.violate("network", format!("node {from} sends to itself: {message:?}"));
-            return;
+            return self.violate("network", format!("node {from} sends to itself: {message:?}"));
         }
-        self.check_sent(from, &message);
-        self.send_context(from, &message);
-        if self.cut[from][to] > self.now_us {
-            self.count("sim_messages_cut", 1);
+        self.check_sent((from, to), epoch, &message);
+        if message.serial().is_some_and(|body| self.ambush(from, to, body)) {
             return;
         }
         let weather = self.weather;
+        if self.cut[from][to] > self.now_us {
+            return self.count("sim_messages_cut", 1);
+        }
         if self.net.chance(weather.loss_ppm) {
-            self.count("sim_messages_lost", 1);
-            return;
+            return self.count("sim_messages_lost", 1);
         }
         if weather.full_ppm > 0 && self.net.chance(weather.full_ppm) {
-            self.count("sim_messages_not_taken", 1);
-            let refusal = Refusal::Busy { cause: "the queue is full".to_string() };
-            if let Some(message) = message.refused(&format!("n{to}"), refusal) {
-                let of = self.nodes[to].id;
-                self.push_input(from, Input::Message { from: of, message });
-            }
-            return;
+            let now_us = self.now_of(from).mono_us;
+            self.nodes[from].lanes[lane].core.refuse_unsent(now_us, id, message, "the queue is full".into());
+            self.want_turn(from, lane);
+            return self.count("sim_messages_not_taken", 1);
         }
-        let (process, store) = (self.nodes[to].process, self.nodes[from].store);
-        let epoch = self.nodes[from].shard(message.partition).map_or(0, Shard::epoch);
+        let packet =
+            Packet { from, store: self.nodes[from].store, epoch, process: self.nodes[to].process, to, message };
         // A real connection never duplicates, so this is stricter than reality. Forwarded requests are exempt: a
         // duplicate could execute a request that the client was informed had been refused.
-        let may_double = !matches!(message.body, Body::Forward { .. });
-        if self.net.chance(weather.double_ppm) && may_double {
+        if self.net.chance(weather.double_ppm) && !packet.message.is_forward() {
             self.count("sim_messages_doubled", 1);
-            match message.body {
-                Body::Pull { .. } => self.nodes[from].pulls_doubled += 1,
-                Body::PullReply { .. } => self.nodes[to].pulls_doubled += 1,
+            match packet.message.body() {
+                Some(Body::Pull { .. }) => self.nodes[from].pulls_doubled += 1,
+                Some(Body::PullReply { .. }) => self.nodes[to].pulls_doubled += 1,
                 _ => {}
             }
             let wait = self.delay() + self.net.below(2_000_000);
-            self.after(wait, Event::Deliver { to, process, from, store, epoch, message: message.clone() });
+            self.after(wait, Event::Deliver(Box::new(packet.clone())));
         }
         let wait = self.delay();
-        self.after(wait, Event::Deliver { to, process, from, store, epoch, message });
+        self.after(wait, Event::Deliver(Box::new(packet)));
+    }
+
+    /// Passes a message to its lane.
+    pub(super) fn deliver(&mut self, Packet { from, store, epoch, process, to, message }: Packet) {
+        let (sender, node) = (self.nodes[from].id, &self.nodes[to]);
+        let Some(lane) = node.lane_of(message.partition()) else { return };
+        let is_handover = matches!(message, Message::Handover(_));
+        // Messages from a fenced store are lost with its connection, which closes before the node rejoins.
+        let is_fenced = self.nodes[from].store != store && node.has_fenced(sender, store);
+        // A real connection ends with its process. To be stricter, a few messages still reach the next process, except
+        // forwarded requests: executing one again would be a violation that no real node could cause.
+        if is_fenced
+            || is_handover && self.now_us < self.deaf_until_us(to).1
+            || node.process != process && (message.is_forward() || is_handover || !self.net.chance(50_000))
+        {
+            return;
+        }
+        self.trace.mark(&[self.now_us, 1, to as u64, from as u64, hash64(&codec::encode(&message))]);
+        self.trace.line(|| format!("{:>10} {from} -> {to} in epoch {epoch} {message:?}", self.now_us));
+        let node = &mut self.nodes[to];
+        let (held, mut arrived_us) = (&mut node.lanes[lane], self.now_us + node.mono_offset_us);
+        if Shard::work_of(&message).is_none() {
+            // A paused process reads its sockets only when it continues.
+            arrived_us += node.paused_until.saturating_sub(self.now_us);
+        }
+        if let Placed::Foreground(received) =
+            held.core.receive(Received { from: sender, epoch, arrived_us, message }, 0)
+        {
+            held.inbox.push_back(Input::Peer(received));
+        }
+        self.want_turn(to, lane);
     }
 
     pub(super) fn delay(&mut self) -> u64 {
@@ -81,11 +126,11 @@ impl World {
         self.nodes[at].stores[of] = store;
         self.trace.line(|| format!("{:>10} {at} believes {of} is {}", self.now_us, if up { "up" } else { "down" }));
         let view = self.view_of(at);
-        self.push_input(at, Input::View(view));
+        self.push_input(at, Input::News(News::View(view)));
         if up && self.chaos.chance(500_000) {
             let process = self.nodes[at].process;
             let wait = self.chaos.below(500_000);
-            self.after(wait, Event::Input { to: at, process, input: Input::LinkUp(self.nodes[of].id) });
+            self.after(wait, Event::Input { to: at, process, input: Input::News(News::LinkUp(self.nodes[of].id)) });
         }
     }
 }

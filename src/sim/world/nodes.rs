@@ -5,8 +5,11 @@ use super::lanes::Lane;
 use super::{COLLECT_REST_US, World};
 use crate::data::clock::Now;
 use crate::data::id::{Partition, StoreId};
-use crate::data::op::{RequestError, Response};
-use crate::node::io::{Input, Outbox, ShardOptions};
+use crate::data::op::RequestError;
+use crate::node::effects::{ClientReply, Effects};
+use crate::node::event::{Event as Input, News};
+use crate::node::io::ShardOptions;
+use crate::node::lane;
 use crate::node::replica::Turn;
 use crate::node::scheduler::Budget;
 use crate::node::serial::distrust_votes;
@@ -15,7 +18,6 @@ use crate::sim::check::{receipts, rows};
 use crate::sim::disk::Broken;
 use crate::sim::oracle::Knowledge;
 use crate::storage::{Batch, Storage, StoreError};
-use crate::wire::message::Refusal;
 
 /// Size of the object cache. It is small, so that evictions are frequent.
 const OBJECTS_BYTES: u64 = 8 << 10;
@@ -73,7 +75,7 @@ impl World {
                 shard.limit_session_entries(entries);
             }
             let batch = turn.into_batch();
-            node.lanes.push(Lane::new(shard, incarnation, view.clone(), node.disk.staging()));
+            node.lanes.push(Lane::new(lane::Lane::new(shard, format!("n{at}")), incarnation, node.disk.staging()));
             if !batch.is_empty() {
                 node.disk.commit(&batch, false).expect("a node starts on a disk that works");
                 self.note_commit(at, incarnation, &batch, false);
@@ -104,25 +106,33 @@ impl World {
         Now { mono_us: self.now_us + self.nodes[at].mono_offset_us, wall_ms: self.wall_ms(at) }
     }
 
+    /// Queues a client's request for its lane, or news for all lanes.
     pub(super) fn push_input(&mut self, to: usize, input: Input) {
-        if let Input::Request { ticket, .. } = &input {
-            self.arrived.insert(*ticket);
-            if self.nodes[to].control.as_ref().is_some_and(|control| !control.knows_record()) {
-                return self.refuse(to, input, Some("the node does not know the cluster record yet"));
-            }
-        }
         let partition = match &input {
-            Input::Request { request, .. } => Some(self.base.partition_of(&request.key.bytes)),
-            Input::Scan { scan, .. } => Some(scan.partition),
-            Input::Message { message, .. } => Some(message.partition),
-            Input::Left(_) | Input::View(_) | Input::Scrub | Input::LinkUp(_) | Input::LinkDown(_) => None,
+            Input::Request(call) => {
+                self.arrived.insert(call.ticket);
+                if self.nodes[to].control.as_ref().is_some_and(|control| !control.knows_record()) {
+                    let mut out = Effects::default();
+                    out.refuse(
+                        call.ticket,
+                        RequestError::Overloaded("the node does not know the cluster record yet".into()),
+                    );
+                    return self.flush((to, 0), out);
+                }
+                self.base.partition_of(&call.request.key.bytes)
+            }
+            Input::Scan { scan, .. } => scan.partition,
+            Input::News(news) => {
+                for lane in 0..self.nodes[to].lanes.len() {
+                    self.nodes[to].lanes[lane].inbox.push_back(Input::News(news.clone()));
+                    self.want_turn(to, lane);
+                }
+                return;
+            }
+            Input::Peer(_) | Input::Left(_) | Input::Job(_) => unreachable!("these inputs have their own events"),
         };
-        let lanes = match partition {
-            Some(partition) => Vec::from_iter(self.nodes[to].lane_of(partition)),
-            None => (0..self.nodes[to].lanes.len()).collect(),
-        };
-        for lane in lanes {
-            self.nodes[to].lanes[lane].inbox.push_back(input.clone());
+        if let Some(lane) = self.nodes[to].lane_of(partition) {
+            self.nodes[to].lanes[lane].inbox.push_back(input);
             self.want_turn(to, lane);
         }
     }
@@ -142,89 +152,59 @@ impl World {
     pub(super) fn fail(&mut self, at: usize, error: &StoreError) {
         self.count("stores_failed", 1);
         self.trace.line(|| format!("{:>10} {at} fails: {error}", self.now_us));
-        let now = self.now_of(at);
-        let cause = error.to_string();
-        let failed = |mutation| RequestError::StoreFailed { node: format!("n{at}"), cause: cause.clone(), mutation };
-        let mut out = Outbox::default();
-        for lane in 0..self.nodes[at].lanes.len() {
-            let shard = &mut self.nodes[at].lanes[lane].shard;
-            shard.take_level_outbox();
-            shard.fail_all(now, &mut out, failed);
-            self.flush_levels(at, lane);
-        }
+        let (now, cause) = (self.now_of(at), error.to_string());
         self.nodes[at].failed = true;
-        let answered: Vec<u64> = out.replies.iter().map(|(ticket, _)| *ticket).collect();
-        let others = self.nodes[at].pending_requests.keys().filter(|ticket| !answered.contains(ticket));
-        let response = || Response { result: Err(failed(true)), receipt: Default::default() };
-        let others: Vec<(u64, Response)> = others.map(|ticket| (*ticket, response())).collect();
-        // Fail the requests that the node has started. Those still queued or in flight are refused when they are
-        // processed.
-        let waiting: Vec<u64> = self.nodes[at]
-            .lanes
-            .iter()
-            .flat_map(|lane| &lane.inbox)
-            .filter_map(|input| match input {
-                Input::Request { ticket, .. } => Some(*ticket),
-                _ => None,
-            })
-            .collect();
-        let arrived = |ticket: &u64| self.arrived.contains(ticket) && !waiting.contains(ticket);
-        out.replies.extend(others.into_iter().filter(|(ticket, _)| arrived(ticket)));
-        self.flush_outbox(at, out);
         for lane in 0..self.nodes[at].lanes.len() {
+            let out = self.nodes[at].lanes[lane].core.fail(now, cause.clone());
+            self.flush((at, lane), out);
             self.want_turn(at, lane);
         }
+        // The other requests that the node has started were answered in output that is now discarded.
+        let inputs = self.nodes[at].lanes.iter().flat_map(|lane| &lane.inbox);
+        let is_waiting =
+            |ticket: u64| inputs.clone().any(|input| matches!(input, Input::Request(call) if call.ticket == ticket));
+        let mut out = Effects::default();
+        for ticket in self.nodes[at].pending_requests.keys().filter(|it| self.arrived.contains(it) && !is_waiting(**it))
+        {
+            out.refuse(
+                *ticket,
+                RequestError::StoreFailed { node: format!("n{at}"), cause: cause.clone(), mutation: true },
+            );
+        }
+        self.flush((at, 0), out);
     }
 
-    /// Refuses an input because the store has failed or, if `busy` is set, for that reason.
-    pub(super) fn refuse(&mut self, at: usize, input: Input, busy: Option<&str>) {
-        let name = format!("n{at}");
-        let failed = || RequestError::StoreFailed { node: name.clone(), cause: "fenced".into(), mutation: false };
-        match input {
-            Input::Request { ticket, .. } => {
-                let error = busy.map_or_else(failed, |busy| RequestError::Overloaded(busy.to_string()));
-                let response = Response { result: Err(error), receipt: Default::default() };
-                self.flush_outbox(at, Outbox { replies: vec![(ticket, response)], ..Outbox::default() });
-            }
-            Input::Message { from, message } => {
-                let refusal = match busy {
-                    Some(busy) => Refusal::Busy { cause: busy.to_string() },
-                    None => Refusal::StoreFailed { cause: "fenced".to_string() },
-                };
-                if let (Some(answer), Some(to)) = (message.refused(&name, refusal), self.number_of(from)) {
-                    self.send(at, to, answer);
-                }
-            }
-            _ => {}
-        }
-    }
-
-    pub(super) fn flush_outbox(&mut self, at: usize, out: Outbox) {
-        for (to, _, message) in out.sends {
-            let Some(to) = self.number_of(to) else { continue };
-            self.send(at, to, message);
-        }
+    /// Carries out the effects of the shard number `lane` of node `at`.
+    pub(super) fn flush(&mut self, (at, lane): (usize, usize), out: Effects) {
+        out.sends.into_iter().for_each(|send| self.send((at, lane), send));
         for (ticket, answer) in out.pages {
             self.take_page(at, ticket, answer);
         }
-        for (ticket, response) in out.replies {
-            if self.nodes[at].pending_requests.remove(&ticket).is_none() {
-                self.violate(
-                    "deadlines",
-                    format!("node {at} answered {ticket:x}, which is unknown or already answered"),
-                );
-                return;
-            }
-            self.trace.mark(&[self.now_us, 3, at as u64, ticket, u64::from(response.result.is_ok())]);
-            self.trace.line(|| format!("{:>10} {at} answers call {} {response:?}", self.now_us, ticket >> 8));
-            let call = &self.history.calls[(ticket >> 8) as usize];
-            if let Err(message) = receipts::check(self, at, call, &response) {
-                self.violate("receipts", message);
-            }
-            self.note_reply(at, ticket, &response);
-            let wait = self.net.between(50, 500);
-            self.after(wait, Event::Answer { ticket, response });
+        out.replies.into_iter().for_each(|reply| self.answer(at, reply));
+        if let Some(progress) = out.progress {
+            self.nodes[at].lanes[lane].progress = progress;
         }
+        // The control plane runs beside the lanes, so it cannot stop the node in the middle of a batch.
+        for peer in out.greets {
+            self.after(0, Event::Greet { node: at, process: self.nodes[at].process, peer });
+        }
+    }
+
+    fn answer(&mut self, at: usize, ClientReply { ticket, response, proof }: ClientReply) {
+        self.levels.proofs.extend(proof.map(|proof| (ticket, *proof)));
+        if self.nodes[at].pending_requests.remove(&ticket).is_none() {
+            self.violate("deadlines", format!("node {at} answered {ticket:x}, which is unknown or already answered"));
+            return;
+        }
+        self.trace.mark(&[self.now_us, 3, at as u64, ticket, u64::from(response.result.is_ok())]);
+        self.trace.line(|| format!("{:>10} {at} answers call {} {response:?}", self.now_us, ticket >> 8));
+        let call = &self.history.calls[(ticket >> 8) as usize];
+        if let Err(message) = receipts::check(self, at, call, &response) {
+            self.violate("receipts", message);
+        }
+        self.note_reply(at, ticket, &response);
+        let wait = self.net.between(50, 500);
+        self.after(wait, Event::Answer { ticket, response });
     }
 
     pub(super) fn check_deadlines(&mut self, at: usize) {
@@ -271,7 +251,7 @@ impl World {
             if self.chaos.chance(500_000) {
                 let process = self.nodes[other].process;
                 let wait = self.chaos.between(100, 500_000);
-                self.after(wait, Event::Input { to: other, process, input: Input::LinkDown(id) });
+                self.after(wait, Event::Input { to: other, process, input: Input::News(News::LinkDown(id)) });
             }
         }
     }

@@ -3,13 +3,19 @@
 use super::World;
 use crate::data::context::Context;
 use crate::data::id::{Incarnation, Partition};
-use crate::node::io::Outbox;
+use crate::node::effects::Effects;
+use crate::node::event::{Event as Input, Received};
+use crate::node::lane::Obstacle;
 use crate::node::replica::inspect;
 use crate::sim::check::answers::Facts;
 use crate::sim::check::{floors, layouts, rows};
+use crate::sim::disk::Broken;
 use crate::sim::oracle::Knowledge;
 use crate::storage::{Batch, Op, Space};
+use crate::wire::control::HandoverBody;
 use crate::wire::message::{Body, PeerMessage, Role};
+use crate::wire::shard_message::Message;
+use crate::wire::snapshot::SnapshotBody;
 
 /// Minimum simulated time between two comparisons of one partition's replicas.
 const COMPARE_US: u64 = 20_000;
@@ -22,12 +28,12 @@ impl World {
         incarnation: Incarnation,
         facts: &Facts,
         batch: &Batch,
-        out: &Outbox,
+        out: &Effects,
     ) {
         if self.damaged {
             return;
         }
-        if let Err(message) = floors::read(self, at, |disk| Ok(facts.judge(disk, out))) {
+        if let Err(message) = floors::read(self, at, |disk| Ok(facts.judge_effects(disk, out))) {
             self.violate("answers", message);
         }
         if let Err(message) =
@@ -64,7 +70,7 @@ impl World {
     /// Returns the causal context of each partition that shard number `lane` of node `at` stores but no longer owns,
     /// and so may delete in its next batch.
     pub(super) fn old_copies(&self, at: usize, lane: usize) -> Vec<(Partition, Context)> {
-        let (node, shard) = (&self.nodes[at], &self.nodes[at].lanes[lane].shard);
+        let (node, shard) = (&self.nodes[at], &self.nodes[at].lanes[lane].core.shard);
         let partitions = (0..self.plan.partitions).map(Partition).filter(|_| self.moves.is_some());
         let old = partitions.filter(|partition| !node.placement.is_holder(*partition, node.id));
         old.filter_map(|partition| Some((partition, shard.seen(partition).filter(|seen| !seen.is_empty())?.clone())))
@@ -75,7 +81,7 @@ impl World {
     /// shard's batch has deleted was safe to delete.
     pub(super) fn check_releases(&mut self, at: usize, lane: usize, old_copies: Vec<(Partition, Context)>) {
         for (partition, seen) in old_copies {
-            let shard = &self.nodes[at].lanes[lane].shard;
+            let shard = &self.nodes[at].lanes[lane].core.shard;
             if !shard.seen(partition).is_some_and(Context::is_empty) {
                 continue;
             }
@@ -95,7 +101,7 @@ impl World {
     /// that epoch, the node must have lost its record. The check then fails if the node counts as in sync for one of
     /// its partitions although it has no data for it and another owner does.
     pub(super) fn check_epoch_jump(&mut self, at: usize, lane: usize, before: u64) {
-        let (node, shard) = (&self.nodes[at], &self.nodes[at].lanes[lane].shard);
+        let (node, shard) = (&self.nodes[at], &self.nodes[at].lanes[lane].core.shard);
         let Some(view) = self.moves.as_ref().map(|moves| &moves.epochs[&shard.epoch()].view) else { return };
         if before >= view.settled() {
             return;
@@ -118,7 +124,7 @@ impl World {
 
     fn check_gc_round(&mut self, at: usize, lane: usize) {
         let held = &mut self.nodes[at].lanes[lane];
-        let Some((partition, cut)) = held.shard.collecting() else { return };
+        let Some((partition, cut)) = held.core.shard.collecting() else { return };
         if held.cut == Some((partition, cut.began)) {
             return;
         }
@@ -145,8 +151,75 @@ impl World {
         }
     }
 
-    /// Checks a message that a node is sending, and records the start of each GC round.
-    pub(super) fn check_sent(&mut self, from: usize, message: &PeerMessage) {
+    /// Shows the checkers the inputs that a lane is about to pass to its shard. Returns the disk state against which the
+    /// replies will be checked, and the tickets of the client requests.
+    pub(super) fn check_inputs(&mut self, (at, lane): (usize, usize), inputs: &[Input]) -> (Facts, Vec<u64>) {
+        let core = &self.nodes[at].lanes[lane].core;
+        let obstacles: Vec<Option<Obstacle>> = inputs.iter().map(|input| core.obstacle(input)).collect();
+        let (epoch, mut passing) = (core.shard.epoch(), Vec::new());
+        for (input, obstacle) in inputs.iter().zip(obstacles) {
+            match obstacle {
+                Some(Obstacle::Outdated) => self.count("sim_messages_of_other_epochs", 1),
+                Some(Obstacle::Refused(_)) => self.count("sim_inputs_refused", 1),
+                None => passing.push(input),
+            }
+        }
+        for input in &passing {
+            if let Input::Peer(received) = input {
+                self.check_received(at, epoch, received);
+            }
+        }
+        let (admitted, disk) = (self.note_admitted(at, &passing), &self.nodes[at].disk);
+        let broken = disk.set_broken(Broken::Nothing);
+        // A new view among the inputs may let pass a message that the current one would not.
+        let facts = Facts::before(disk, inputs).expect("injected errors are disabled");
+        disk.set_broken(broken);
+        (facts, admitted)
+    }
+
+    fn check_received(&mut self, at: usize, epoch: u64, Received { from, message, .. }: &Received) {
+        if let Err(message) = layouts::admitted(self, at, epoch, *from) {
+            self.violate("layouts", message);
+        }
+        self.check_context(at, *from, message);
+        match message {
+            Message::Data { message: data @ PeerMessage { partition, body: Body::SyncPage { seen, .. } }, .. } => {
+                let mut full_syncs = std::mem::take(&mut self.full_syncs);
+                full_syncs.receives(self, at, data);
+                self.full_syncs = full_syncs;
+                self.ghost.saw_page(at, *partition, seen);
+            }
+            Message::Handover(message) if matches!(message.body, HandoverBody::Snapshot(SnapshotBody::Ask(None))) => {
+                let seen = floors::read(self, at, |disk| inspect(disk, message.partition)).seen;
+                self.snapshots.asked(at, message.ticket, &seen);
+            }
+            _ => {}
+        }
+    }
+
+    /// Checks a message that a node has produced in `epoch`, and is sending.
+    pub(super) fn check_sent(&mut self, (from, to): (usize, usize), epoch: u64, message: &Message) {
+        self.note_context(from, message);
+        match message {
+            Message::Data { message, .. } => self.check_sent_data(from, message),
+            Message::Level(_) => {
+                if let Some(body) = message.serial() {
+                    self.check_votes(|votes, world| votes.sent(world, from, epoch, message.partition(), body));
+                }
+            }
+            Message::Handover(message) => {
+                if let HandoverBody::Snapshot(SnapshotBody::Chunk(chunk)) = &message.body {
+                    self.ghost.saw_snapshot(to, message.partition, from);
+                    if let Err(message) = self.snapshots.sent(from, message.ticket, chunk) {
+                        self.violate("snapshots", message);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Also records the start of each GC round.
+    fn check_sent_data(&mut self, from: usize, message: &PeerMessage) {
         let PeerMessage { partition, body } = message;
         if let Body::Ask { number, .. } = body
             && self.nodes[from].shard(*partition).is_some_and(|shard| shard.is_gc_round(*partition, *number))

@@ -7,7 +7,7 @@ use super::events::Event;
 use crate::data::id::Partition;
 use crate::data::op::{RequestError, ScanPage, ScanRequest};
 use crate::data::path::key_hash;
-use crate::node::io::Input;
+use crate::node::event::Event as Input;
 use crate::sim::check::scans;
 use crate::sim::random::Random;
 

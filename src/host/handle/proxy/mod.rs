@@ -18,8 +18,7 @@ use crate::data::op::{Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::data::terms::{Proof, Terms};
 use crate::host::clock;
 use crate::host::locks::lock;
-use crate::host::reply::{Answered, ReplyTo};
-use crate::host::request_terms::RequestTerms;
+use crate::host::reply::{Answered, Requester};
 use crate::net::link::{Link, SendError};
 use crate::ring::departures::Departures;
 use crate::ring::record::SNAPSHOTS_VERSION;
@@ -140,37 +139,32 @@ impl Handle {
         links.find(|link| link.protocol().version() >= SNAPSHOTS_VERSION)
     }
 
-    pub(super) fn proxy_request(&self, link: &Link, request: Request, mut reply: ReplyTo) {
+    pub(super) fn proxy_request(&self, link: &Link, request: Request, requester: Requester) {
         let timeout_us = request.timeout_us;
-        let mutation = !request.op.is_read() || reply.terms().is_some_and(RequestTerms::commits);
+        let mutation = requester.may_write(&request);
         let deadline_ms = clock::wall_ms() + timeout_us / 1_000 + SKEW_MS;
         let lost = self.refused(RequestError::Disconnected { node: link.peer().name().into(), mutation });
         let (link, ticket) = (link.clone(), clock::random_u64());
-        let message = match reply.terms() {
-            Some(terms) => {
-                ProxyMessage::RequestWithTerms { request, deadline_ms, terms: Box::new(terms.asked.clone()) }
-            }
+        let message = match requester.terms.clone() {
+            Some(terms) => ProxyMessage::RequestWithTerms { request, deadline_ms, terms },
             None => ProxyMessage::Request { request, deadline_ms },
         };
         let mut answer = match self.ask_member(&link, ticket, message, timeout_us) {
             Ok(answer) => answer,
-            Err(error) => return reply.answer(self.refused(error), clock::mono_us()),
+            Err(error) => return requester.refuse(error, clock::mono_us()),
         };
         self.inner.proxy.runtime.spawn(async move {
             let mut is_cancelled = false;
-            let response = loop {
+            let (response, proof) = loop {
                 match tokio::time::timeout(CANCEL_CHECK, &mut answer).await {
-                    Ok(Ok(Some(ProxyMessage::Response(response)))) => break response,
-                    Ok(Ok(Some(ProxyMessage::ResponseWithProof(response, proof)))) => {
-                        reply.record_proof(*proof);
-                        break response;
-                    }
-                    Ok(_) => break lost,
-                    Err(_) if is_cancelled || !reply.is_given_up() => {}
+                    Ok(Ok(Some(ProxyMessage::Response(response)))) => break (response, None),
+                    Ok(Ok(Some(ProxyMessage::ResponseWithProof(response, proof)))) => break (response, Some(proof)),
+                    Ok(_) => break (lost, None),
+                    Err(_) if is_cancelled || !requester.reply.is_given_up() => {}
                     Err(_) => is_cancelled = send(&link, ticket, ProxyMessage::Cancel).is_ok(),
                 }
             };
-            reply.answer(response, clock::mono_us());
+            requester.answer(response, proof, clock::mono_us());
         });
     }
 
@@ -255,7 +249,7 @@ impl Handle {
         let reply = Box::new(ProxyReply { link, ticket, until_us, wanted, proof: None });
         match refusal {
             Some(error) => reply.answer(self.refused(error)),
-            None => self.submit_terms_with(request, terms, reply),
+            None => self.enter_with(request, terms.unless_default(), reply, true),
         }
     }
 

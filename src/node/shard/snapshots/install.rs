@@ -4,8 +4,8 @@ use super::jobs::Job;
 use super::receive::Stage;
 use crate::data::clock::Now;
 use crate::data::id::Partition;
+use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::io::Outbox;
 use crate::node::replica::Turn;
 use crate::node::replica::snapshot::{Head, OWN_BYTES_MAX, OwnWrites};
 use crate::node::shard::Shard;
@@ -69,7 +69,7 @@ impl Shard {
         group: &[(Partition, Ticket)],
         tables: Result<Tables, StoreError>,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         self.snapshots.is_building = false;
         self.schedule_snapshots(now);
@@ -91,7 +91,7 @@ impl Shard {
                 for (partition, _, own) in &partitions {
                     self.replica.begin_installation(turn, *partition, own)?;
                 }
-                out.sync |= self.options.planted != InjectedBug::MarkerNotSynced;
+                out.sync_if(self.options.planted != InjectedBug::MarkerNotSynced);
                 self.snapshots.installation = Some(Installation { tables: Some(tables), partitions });
             }
             Ok(_) => {}
@@ -103,14 +103,14 @@ impl Shard {
     }
 
     /// Returns the tables to ingest, if the current batch has begun a snapshot installation. Before the shard handles
-    /// anything else, the host must commit that batch (with an fsync if [`Outbox::sync`] is set), ingest the tables,
+    /// anything else, the host must commit that batch (with an fsync if [`Effects::sync`] is set), ingest the tables,
     /// and call [`Shard::finish_installation`] in a new batch.
     pub(crate) fn take_tables(&mut self) -> Option<Tables> {
         self.snapshots.installation.as_mut()?.tables.take()
     }
 
     /// Adopts the snapshots whose tables the host has ingested. An error means that the store failed, as in
-    /// [`Shard::handle`].
+    /// [`Shard::handle_event`].
     pub(crate) fn finish_installation(&mut self, now: Now, turn: &mut Turn) -> Result<(), StoreError> {
         self.key_lister.clear();
         let Some(Installation { partitions, .. }) = self.snapshots.installation.take() else { return Ok(()) };

@@ -22,10 +22,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Shard;
 use crate::data::clock::Now;
 use crate::data::id::{NodeId, Partition};
-use crate::node::io::Outbox;
+use crate::node::effects::Effects;
 use crate::node::replica::Turn;
 use crate::storage::StoreError;
-use crate::wire::control::{HandoverBody, HandoverMessage};
 use crate::wire::message::Ticket;
 use crate::wire::snapshot::SnapshotBody;
 use crate::wire::status::SyncStatus;
@@ -80,8 +79,8 @@ impl Snapshots {
 }
 
 impl Shard {
-    /// Returns the jobs that the current batch has created. The host runs them in order, and passes each outcome to
-    /// [`Shard::handle_outcome`].
+    /// Returns the jobs that the current batch has created. The host runs them in order, and returns each outcome as
+    /// an event.
     pub(crate) fn take_jobs(&mut self) -> Vec<Job> {
         std::mem::take(&mut self.snapshots.jobs)
     }
@@ -90,32 +89,32 @@ impl Shard {
     pub(super) fn handle_snapshot(
         &mut self,
         now: Now,
-        from: NodeId,
-        partition: Partition,
-        ticket: Ticket,
+        (from, partition, ticket): (NodeId, Partition, Ticket),
         body: SnapshotBody,
         turn: &Turn,
+        out: &mut Effects,
     ) {
         match body {
-            SnapshotBody::Ask(cursor) => self.serve_chunk(now, from, partition, ticket, cursor, turn),
+            SnapshotBody::Ask(cursor) => self.serve_chunk(now, (from, partition, ticket), cursor, turn, out),
             SnapshotBody::Chunk(chunk) => self.take_chunk(now, from, partition, ticket, *chunk),
             SnapshotBody::Declined => self.take_refusal(now, from, partition, ticket),
         }
     }
 
-    /// Handles the outcome of a job. An error means that the store failed, as in [`Shard::handle`].
+    /// Handles the outcome of a job. An error means that the store failed, as in [`Shard::handle_event`].
     ///
     /// Afterwards, the host must end the batch if [`Shard::take_tables`] returns tables.
-    pub(crate) fn handle_outcome(
+    pub(super) fn handle_outcome(
         &mut self,
         now: Now,
         outcome: Outcome,
         turn: &mut Turn,
-        out: &mut Outbox,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         match outcome {
-            _ if self.fenced_out => {}
-            Outcome::Read { to, partition, ticket, body } => self.send_chunk(to, partition, ticket, body?, turn)?,
+            Outcome::Read { to, partition, ticket, body } => {
+                self.send_chunk(to, partition, ticket, body?, turn, out)?
+            }
             Outcome::Staged { partition, ticket, rows } => self.take_staged(now, partition, ticket, rows),
             Outcome::Built { group, tables } => self.begin_installation(now, &group, tables, turn, out)?,
         }
@@ -135,9 +134,5 @@ impl Shard {
         for partition in over.map(|(partition, _)| *partition).collect::<Vec<_>>() {
             self.end_transfer(now, partition);
         }
-    }
-
-    fn send_snapshot_message(&mut self, to: NodeId, partition: Partition, ticket: Ticket, body: SnapshotBody) {
-        self.handover.sends.push((to, HandoverMessage { partition, ticket, body: HandoverBody::Snapshot(body) }));
     }
 }

@@ -3,10 +3,12 @@
 use super::jobs::Job;
 use crate::data::clock::Now;
 use crate::data::id::{NodeId, Partition};
+use crate::node::effects::Effects;
 use crate::node::replica::snapshot::Head;
 use crate::node::shard::Shard;
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::storage::StoreError;
+use crate::wire::control::HandoverBody;
 use crate::wire::message::Ticket;
 use crate::wire::snapshot::{Chunk, Cursor, SnapshotBody};
 
@@ -84,7 +86,7 @@ impl Shard {
     }
 
     /// Starts queued transfers, sends the chunk requests that are due, and queues the next job that builds tables.
-    pub(in crate::node::shard) fn step_snapshots(&mut self, now: Now) {
+    pub(in crate::node::shard) fn step_snapshots(&mut self, now: Now, out: &mut Effects) {
         self.start_transfers(now);
         let (mut asked, mut failed) = (Vec::new(), Vec::new());
         for (partition, incoming) in &mut self.snapshots.incoming {
@@ -99,7 +101,7 @@ impl Shard {
             }
         }
         for (to, partition, ticket, cursor) in asked {
-            self.send_snapshot_message(to, partition, ticket, SnapshotBody::Ask(cursor));
+            out.send_handover(to, partition, ticket, HandoverBody::Snapshot(SnapshotBody::Ask(cursor)));
         }
         let due_us = |incoming: &Incoming| match incoming.stage {
             Stage::Asking { at_us, .. } => Some(at_us.max(self.transfer_at_us)),

@@ -3,11 +3,13 @@
 use super::jobs::{Job, Read};
 use crate::data::clock::Now;
 use crate::data::id::{NodeId, Partition};
+use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Turn;
 use crate::node::replica::snapshot::Head;
 use crate::node::shard::Shard;
 use crate::storage::{SharedStorage, StoreError};
+use crate::wire::control::HandoverBody;
 use crate::wire::message::Ticket;
 use crate::wire::snapshot::{Cursor, SnapshotBody};
 
@@ -33,11 +35,10 @@ impl Shard {
     pub(super) fn serve_chunk(
         &mut self,
         now: Now,
-        to: NodeId,
-        partition: Partition,
-        ticket: Ticket,
+        (to, partition, ticket): (NodeId, Partition, Ticket),
         from: Option<Cursor>,
         turn: &Turn,
+        out: &mut Effects,
     ) {
         let (planted, pinned) = (self.options.planted, &mut self.snapshots.pinned);
         let pins_again = planted == InjectedBug::ResumedOnNewSnapshot;
@@ -53,7 +54,7 @@ impl Shard {
         let is_asked =
             |one: &&mut Pinned| one.partition == partition && from.as_ref().is_none_or(|at| at.snapshot == one.id);
         let Some(pinned) = pinned.get_mut(&(to, ticket)).filter(is_asked) else {
-            return self.send_snapshot_message(to, partition, ticket, SnapshotBody::Declined);
+            return out.send_handover(to, partition, ticket, HandoverBody::Snapshot(SnapshotBody::Declined));
         };
         pinned.used_us = now.mono_us;
         if !std::mem::replace(&mut pinned.is_reading, true) {
@@ -71,6 +72,7 @@ impl Shard {
         ticket: Ticket,
         mut body: SnapshotBody,
         turn: &Turn,
+        out: &mut Effects,
     ) -> Result<(), StoreError> {
         let Some(pinned) = self.snapshots.pinned.get_mut(&(to, ticket)) else { return Ok(()) };
         pinned.is_reading = false;
@@ -83,7 +85,7 @@ impl Shard {
         {
             chunk.head = Head::read(turn.store(), partition, InjectedBug::None)?.map(|head| head.encode());
         }
-        self.send_snapshot_message(to, partition, ticket, body);
+        out.send_handover(to, partition, ticket, HandoverBody::Snapshot(body));
         Ok(())
     }
 

@@ -1,0 +1,99 @@
+//! The one output of a shard: everything that a batch tells other nodes, clients and the control plane.
+//!
+//! None of it may leave before the batch is committed, and some of it must also wait for an fsync (`lane::parked`).
+
+use super::io::{RequestTicket, Traffic};
+use super::shard::Progress;
+use crate::data::id::{NodeId, Partition};
+use crate::data::op::{Reply, RequestError, Response, ScanPage};
+use crate::data::terms::Proof;
+use crate::wire::control::{HandoverBody, HandoverMessage};
+use crate::wire::levels::{LevelBody, LevelMessage};
+use crate::wire::message::Ticket;
+use crate::wire::shard_message::Message;
+
+/// The output that must wait until a batch is fsynced.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) enum Fsync {
+    #[default]
+    NotNeeded,
+    /// Votes, durable acknowledgements and background messages wait.
+    BeforeClaims,
+    /// Plain reads and writes wait too.
+    BeforeAll,
+}
+
+/// A message for a peer.
+#[derive(Debug)]
+pub(crate) struct Outgoing {
+    pub to: NodeId,
+    /// The revision of the cluster record under which the shard produced the message.
+    pub epoch: u64,
+    pub traffic: Traffic,
+    pub message: Message,
+}
+
+/// The response to a client's request.
+#[derive(Debug)]
+pub(crate) struct ClientReply {
+    pub ticket: RequestTicket,
+    pub response: Response,
+    /// Set if the request has terms, or if a policy made it serial.
+    pub proof: Option<Box<Proof>>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Effects {
+    /// The shard's current epoch, with which further messages are labelled.
+    pub epoch: u64,
+    pub fsync: Fsync,
+    pub sends: Vec<Outgoing>,
+    pub replies: Vec<ClientReply>,
+    pub pages: Vec<(RequestTicket, Result<ScanPage, RequestError>)>,
+    /// The results of the reads with which a key scan looks up the types of keys, as (scan ticket, the key's index in the
+    /// page, result). The shard consumes these itself at the end of the batch.
+    pub kinds: Vec<(Ticket, usize, Result<Reply, RequestError>)>,
+    /// The peers with which the control plane should compare cluster records.
+    pub greets: Vec<NodeId>,
+    pub progress: Option<Progress>,
+}
+
+impl Effects {
+    pub fn new(epoch: u64) -> Self {
+        Self { epoch, ..Self::default() }
+    }
+
+    /// Asks for an fsync of the batch if `is_needed`, because its output claims that a write is durable.
+    pub fn sync_if(&mut self, is_needed: bool) {
+        if is_needed {
+            self.fsync = self.fsync.max(Fsync::BeforeClaims);
+        }
+    }
+
+    pub fn needs_sync(&self) -> bool {
+        self.fsync != Fsync::NotNeeded
+    }
+
+    #[inline]
+    pub fn send(&mut self, to: NodeId, traffic: Traffic, message: impl Into<Message>) {
+        self.sends.push(Outgoing { to, epoch: self.epoch, traffic, message: message.into() });
+    }
+
+    pub fn send_level(&mut self, to: NodeId, partition: Partition, body: LevelBody) {
+        self.send(to, Traffic::Foreground, Message::Level(LevelMessage { partition, body }));
+    }
+
+    pub fn send_handover(&mut self, to: NodeId, partition: Partition, ticket: Ticket, body: HandoverBody) {
+        self.send(to, Traffic::Background, Message::Handover(Box::new(HandoverMessage { partition, ticket, body })));
+    }
+
+    #[inline]
+    pub fn answer(&mut self, ticket: RequestTicket, response: Response, proof: Option<Proof>) {
+        self.replies.push(ClientReply { ticket, response, proof: proof.map(Box::new) });
+    }
+
+    /// Answers a request that has not started.
+    pub fn refuse(&mut self, ticket: RequestTicket, error: RequestError) {
+        self.answer(ticket, Response { result: Err(error), receipt: Default::default() }, None);
+    }
+}

@@ -1,0 +1,70 @@
+//! The one input of a shard.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::io::RequestTicket;
+use super::shard::Outcome;
+use crate::data::id::NodeId;
+use crate::data::op::{Request, ScanRequest};
+use crate::data::terms::Terms;
+use crate::ring::view::View;
+use crate::wire::shard_message::Message;
+
+/// Something that a shard must react to.
+pub(crate) enum Event {
+    Request(ClientRequest),
+    /// The clients of these requests have disconnected. They may retry on another node with a new operation ID and then
+    /// issue later writes.
+    Left(BTreeSet<RequestTicket>),
+    /// A client asks for one page of a partition's keys.
+    Scan {
+        ticket: RequestTicket,
+        scan: ScanRequest,
+    },
+    Peer(Received),
+    News(News),
+    /// The lane's worker thread has finished a job.
+    Job(Box<Outcome>),
+}
+
+/// An event that concerns every shard of a node.
+#[derive(Clone, Debug)]
+pub(crate) enum News {
+    /// A member went up or down, or the cluster record changed.
+    View(Arc<View>),
+    /// An operator asked for a scrub.
+    Scrub,
+    /// A connection to this peer was established. Messages sent while there was none were lost.
+    LinkUp(NodeId),
+    /// The connection to this peer broke, so the requests in flight to it will not be answered.
+    LinkDown(NodeId),
+}
+
+/// A client's request for one key.
+#[derive(Clone, Debug)]
+pub(crate) struct ClientRequest {
+    pub ticket: RequestTicket,
+    pub request: Request,
+    pub terms: Option<Box<Terms>>,
+    /// True if the client never resends this operation ID to another node. The coordinator may then assume that no other
+    /// copy of the request exists, however long it was queued, unless the request itself is marked as a retry.
+    pub sole: bool,
+}
+
+/// A message from a peer.
+#[derive(Clone, Debug)]
+pub(crate) struct Received {
+    pub from: NodeId,
+    /// The revision of the cluster record under which the peer's shard produced the message.
+    pub epoch: u64,
+    /// The monotonic time at which the message reached this node.
+    pub arrived_us: u64,
+    pub message: Message,
+}
+
+impl Event {
+    pub fn sender(&self) -> Option<NodeId> {
+        if let Self::Peer(received) = self { Some(received.from) } else { None }
+    }
+}

@@ -1,0 +1,150 @@
+//! One type for everything that a shard sends to the shard of another node. `peer_frame` chooses the frame for each kind.
+
+use serde::Serialize;
+
+use super::control::{HandoverBody, HandoverMessage};
+use super::levels::{LevelBody, LevelMessage};
+use super::message::{Body, PeerMessage, Refusal};
+use super::serial::SerialBody;
+use super::snapshot::SnapshotBody;
+use crate::data::id::Partition;
+use crate::data::op::{Request, Response};
+
+/// A message between two shards. Its own encoding is never sent; the simulator hashes it.
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub(crate) enum Message {
+    Data {
+        message: PeerMessage,
+        /// For a read, the digest of the causal context under which the coordinator read its own rows. It is only a
+        /// shortcut: an owner that gets none, or has another context, compares the rows.
+        context: Option<u128>,
+    },
+    Level(LevelMessage),
+    Handover(Box<HandoverMessage>),
+}
+
+impl From<PeerMessage> for Message {
+    #[inline]
+    fn from(message: PeerMessage) -> Self {
+        Self::Data { message, context: None }
+    }
+}
+
+impl Message {
+    #[inline]
+    pub fn partition(&self) -> Partition {
+        match self {
+            Self::Data { message, .. } => message.partition,
+            Self::Level(message) => message.partition,
+            Self::Handover(message) => message.partition,
+        }
+    }
+
+    #[inline]
+    pub fn data(&self) -> Option<&PeerMessage> {
+        if let Self::Data { message, .. } = self { Some(message) } else { None }
+    }
+
+    #[inline]
+    pub fn body(&self) -> Option<&Body> {
+        self.data().map(|message| &message.body)
+    }
+
+    pub fn serial(&self) -> Option<&SerialBody> {
+        if let Self::Level(LevelMessage { body: LevelBody::Serial(body), .. }) = self { Some(body) } else { None }
+    }
+
+    /// Returns true if the message passes on a client's request, which a link must not deliver twice.
+    pub fn is_forward(&self) -> bool {
+        self.forwarded().is_some() || self.serial().is_some_and(SerialBody::is_forward)
+    }
+
+    /// Returns the request that the message passes on to a coordinator.
+    #[inline]
+    pub fn forwarded(&self) -> Option<&Request> {
+        match self {
+            Self::Data { message: PeerMessage { body: Body::Forward { request, .. }, .. }, .. } => Some(request),
+            Self::Level(LevelMessage { body: LevelBody::Forward { request, .. }, .. }) => Some(request),
+            _ => None,
+        }
+    }
+
+    /// Returns the time that the sender has left for a forwarded request or a scan.
+    #[inline]
+    pub fn timeout_us(&mut self) -> Option<&mut u64> {
+        match self {
+            Self::Data { message, .. } => match &mut message.body {
+                Body::Forward { request, .. } => Some(&mut request.timeout_us),
+                Body::Scan { scan, .. } => Some(&mut scan.timeout_us),
+                _ => None,
+            },
+            Self::Level(LevelMessage { body: LevelBody::Forward { request, .. }, .. }) => Some(&mut request.timeout_us),
+            _ => None,
+        }
+    }
+
+    /// Returns the response to a forwarded request, if the message carries one.
+    #[inline]
+    pub fn response(&self) -> Option<&Response> {
+        match self {
+            Self::Data { message: PeerMessage { body: Body::ForwardReply { response, .. }, .. }, .. }
+            | Self::Level(LevelMessage { body: LevelBody::ForwardReply { response, .. }, .. }) => Some(response),
+            Self::Level(LevelMessage { body: LevelBody::Serial(SerialBody::Answer { answer, .. }), .. }) => {
+                Some(&answer.response)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns true if the message is a page of rows, log entries or operation IDs.
+    pub fn is_page(&self) -> bool {
+        match self {
+            Self::Data { message, .. } => message.body.is_page(),
+            Self::Level(_) => false,
+            Self::Handover(message) => match &message.body {
+                HandoverBody::State(state) => !state.operations.is_empty(),
+                HandoverBody::Snapshot(body) => matches!(body, SnapshotBody::Chunk(_)),
+                HandoverBody::Ask { .. } | HandoverBody::Compare(_) => false,
+            },
+        }
+    }
+
+    /// Returns true if a node with a nearly full disk refuses the message. Serial commands have their own rule, because
+    /// an undecided proposal would also block reads and removals.
+    pub fn grows(&self) -> bool {
+        match self {
+            Self::Data { message, .. } => message.body.grows(),
+            Self::Level(_) => self.forwarded().is_some_and(|request| request.op.asks_for_room()),
+            Self::Handover(message) => matches!(message.body, HandoverBody::Snapshot(SnapshotBody::Chunk(_))),
+        }
+    }
+
+    /// Returns the reply with which the node called `name` rejects this message, or `None` if the sender expects none.
+    pub fn refused(self, name: &str, refusal: Refusal) -> Option<Self> {
+        match self {
+            Self::Data { message, .. } => message.refused(name, refusal).map(Self::from),
+            Self::Level(LevelMessage { partition, body: LevelBody::DecidedRead(body) }) => {
+                PeerMessage { partition, body: *body }.refused(name, refusal).map(Self::from)
+            }
+            Self::Level(LevelMessage { partition, body: LevelBody::Forward { ticket, .. } }) => {
+                let response = Box::new(Response { result: Err(refusal.error(name)), receipt: Default::default() });
+                let body = LevelBody::ForwardReply { ticket, response, proof: Box::default() };
+                Some(Self::Level(LevelMessage { partition, body }))
+            }
+            Self::Level(_) | Self::Handover(_) => None,
+        }
+    }
+
+    /// Replaces a reply by the error that it exceeds `bytes_max`. Returns false for a message without such a substitute.
+    pub fn shorten(&mut self, bytes_max: usize) -> bool {
+        let response = match self {
+            Self::Data { message, .. } => return message.too_large(bytes_max).map(|error| *message = error).is_some(),
+            Self::Level(LevelMessage { body: LevelBody::ForwardReply { response, .. }, .. }) => &mut **response,
+            Self::Level(LevelMessage { body: LevelBody::Serial(SerialBody::Answer { answer, .. }), .. }) => {
+                &mut answer.response
+            }
+            _ => return false,
+        };
+        std::mem::replace(response, response.too_large(bytes_max as u64)).result.is_ok()
+    }
+}
