@@ -46,6 +46,7 @@ jobs:
           - test-monitoring
           - test-backup
           - fuzz
+          - sim-soak
     env:
       # Ubuntu has Chromium only as a snap, and the runner comes with Chrome.
       CHROMIUM: google-chrome

@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 use std::fmt::Write;
+use std::ops::Deref;
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -19,9 +20,10 @@ use crate::net::entropy;
 use crate::sim::check::Violation;
 use crate::sim::plan::{Aim, Plan};
 use crate::sim::random::Random;
-use crate::sim::shrink::{Shrunk, shrink};
-use crate::sim::summary::{FaultCount, Summary, rare};
-use crate::sim::{self, Lines, SimOptions, Verdict};
+use crate::sim::shrink::{Shrunk, shrink_scenario};
+use crate::sim::summary::{FaultCount, SEEDS_THAT_MEET_ALL, Summary, rare};
+use crate::sim::swarm::{self, Meetings};
+use crate::sim::{Lines, Scenario, SimOptions, Verdict};
 use crate::wire::counters::meaning;
 
 /// The maximum number of failures printed in detail.
@@ -29,14 +31,50 @@ const REPORTED_MAX: usize = 20;
 /// The maximum number of failing seeds listed per checker.
 const LISTED_MAX: usize = 12;
 
+/// The source of the seeds' plans.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Plans {
+    OfAim,
+    Swarm,
+}
+
+/// The released arguments, with those that they have no field for.
+struct Run {
+    args: SimArgs,
+    plans: Plans,
+}
+
+impl Deref for Run {
+    type Target = SimArgs;
+
+    fn deref(&self) -> &SimArgs {
+        &self.args
+    }
+}
+
+impl Run {
+    fn scenario(&self, seed: u64) -> Scenario {
+        let hurt_us = options(self, Lines::None).hurt_us;
+        match self.plans {
+            Plans::OfAim => Scenario::of_aim(seed, Plan::draw(&Random::new(seed), hurt_us, self.aim), self.aim),
+            Plans::Swarm => swarm::draw(seed, hurt_us),
+        }
+    }
+}
+
 pub async fn run(args: SimArgs) -> Result<ExitCode, CliError> {
+    run_plans(args, Plans::OfAim).await
+}
+
+pub(super) async fn run_plans(args: SimArgs, plans: Plans) -> Result<ExitCode, CliError> {
+    let args = Run { args, plans };
     // The simulation is CPU-bound for minutes, so it must not run on the async worker threads.
     tokio::task::spawn_blocking(move || simulate(&args))
         .await
         .map_err(|error| CliError::failed(format!("the simulation ended early: {error}")))?
 }
 
-fn simulate(args: &SimArgs) -> Result<ExitCode, CliError> {
+fn simulate(args: &Run) -> Result<ExitCode, CliError> {
     match (args.seed, args.shrink) {
         (Some(seed), true) => smaller(args, seed),
         (Some(seed), false) => one(args, seed),
@@ -44,7 +82,7 @@ fn simulate(args: &SimArgs) -> Result<ExitCode, CliError> {
     }
 }
 
-fn options(args: &SimArgs, lines: Lines) -> SimOptions {
+fn options(args: &Run, lines: Lines) -> SimOptions {
     SimOptions {
         hurt_us: u64::try_from(args.hurt.as_micros()).unwrap_or(u64::MAX),
         lines,
@@ -56,9 +94,9 @@ fn options(args: &SimArgs, lines: Lines) -> SimOptions {
 
 // --- one seed
 
-fn one(args: &SimArgs, seed: u64) -> Result<ExitCode, CliError> {
+fn one(args: &Run, seed: u64) -> Result<ExitCode, CliError> {
     let lines = if args.trace { Lines::All } else { Lines::None };
-    let verdict = sim::run(seed, &options(args, lines));
+    let verdict = args.scenario(seed).run(seed, &options(args, lines));
     match args.output {
         Output::Json => print(&format!("{}\n", verdict_json(&verdict)))?,
         Output::Text => {
@@ -87,10 +125,11 @@ fn one(args: &SimArgs, seed: u64) -> Result<ExitCode, CliError> {
 }
 
 /// The shell command that replays `seed` with the current options, followed by the flags in `more`.
-fn command(args: &SimArgs, seed: u64, more: &str) -> String {
+fn command(args: &Run, seed: u64, more: &str) -> String {
     let hurt = if args.hurt == SimArgs::HURT { String::new() } else { format!(" --hurt {}ms", args.hurt.as_millis()) };
     let plant = args.plant.map(|planted| format!(" --plant {}", planted.name())).unwrap_or_default();
     let aim = if args.aim == Aim::Usual { String::new() } else { format!(" --aim {}", args.aim.name()) };
+    let aim = if args.plans == Plans::Swarm { " --swarm".into() } else { aim };
     format!("tidewater sim --seed {seed}{aim}{hurt}{plant}{more}")
 }
 
@@ -125,12 +164,12 @@ fn seconds(us: u64) -> String {
 
 // --- shrinking
 
-fn smaller(args: &SimArgs, seed: u64) -> Result<ExitCode, CliError> {
+fn smaller(args: &Run, seed: u64) -> Result<ExitCode, CliError> {
     let options = options(args, Lines::All);
-    let plan = Plan::draw(&Random::new(seed), options.hurt_us, options.aim);
-    let whole = plan.clone();
+    let scenario = args.scenario(seed);
+    let whole = scenario.plan.clone();
     let progress = Progress::new("shrinking", "smaller scenarios", None, args.output == Output::Json);
-    let found = shrink(seed, plan, &options, args.tries, |best: &Shrunk| {
+    let found = shrink_scenario(seed, scenario, &options, args.tries, |best: &Shrunk| {
         progress.advance(0);
         progress.say(&format!("{} tried: {}", render::count(best.tried), size(&best.plan)));
     });
@@ -177,7 +216,7 @@ fn size(plan: &Plan) -> String {
 
 // --- a range of seeds
 
-fn range(args: &SimArgs) -> Result<ExitCode, CliError> {
+fn range(args: &Run) -> Result<ExitCode, CliError> {
     let seeds = args.seeds.clone();
     let count = seeds.end - seeds.start;
     let jobs = match args.jobs {
@@ -187,7 +226,7 @@ fn range(args: &SimArgs) -> Result<ExitCode, CliError> {
     let progress = Progress::new("simulating", "seeds", Some(count), args.output == Output::Json);
     let begun = entropy::instant();
     let left: Mutex<VecDeque<u64>> = Mutex::new(seeds.clone().collect());
-    let summary = Mutex::new(Summary::default());
+    let results = Mutex::new((Summary::default(), Meetings::default()));
     let options = options(args, Lines::None);
     std::thread::scope(|scope| {
         for _ in 0..jobs {
@@ -195,7 +234,7 @@ fn range(args: &SimArgs) -> Result<ExitCode, CliError> {
                 loop {
                     let seed = left.lock().expect("no panic is possible under the lock").pop_front();
                     let Some(seed) = seed else { break };
-                    let verdict = sim::run(seed, &options);
+                    let verdict = args.scenario(seed).run(seed, &options);
                     if let Some(violation) = &verdict.violation {
                         if args.first {
                             left.lock().expect("no panic is possible under the lock").clear();
@@ -203,25 +242,35 @@ fn range(args: &SimArgs) -> Result<ExitCode, CliError> {
                         progress.say(&format!("seed {seed} broke '{}': {}", violation.checker, violation.message));
                     }
                     progress.advance(0);
-                    summary.lock().expect("no panic is possible under the lock").add(verdict);
+                    let (summary, meetings) = &mut *results.lock().expect("no panic is possible under the lock");
+                    meetings.add(&verdict.coverage);
+                    summary.add(verdict);
                 }
             });
         }
     });
     progress.finish();
-    let summary = summary.into_inner().expect("no panic is possible under the lock");
+    let (summary, meetings) = results.into_inner().expect("no panic is possible under the lock");
     let took = entropy::instant() - begun;
-    emit(args.output, || summary_text(args, &summary, took), || summary_json(args, &summary, took))?;
-    Ok(exit_code(summary.failed_count() == 0 && unmet(args, &summary).is_empty()))
+    let mut unmet = unmet(args, &summary);
+    if args.plans == Plans::Swarm && summary.seeds >= SEEDS_THAT_MEET_ALL {
+        let pairs = meetings.never_met().into_iter();
+        unmet.extend(pairs.map(|(one, other)| (format!("{one} with {other}"), "this pair of features")));
+    }
+    emit(args.output, || summary_text(args, &summary, &unmet, took), || summary_json(&summary, &unmet, took))?;
+    Ok(exit_code(summary.failed_count() == 0 && unmet.is_empty()))
 }
+
+/// Something that a run should have covered, and its description.
+type Unmet = (String, &'static str);
 
 /// The faults and rare code paths that the run should have covered but did not. A run focused with `--aim` is not
 /// expected to cover them all.
-fn unmet(args: &SimArgs, summary: &Summary) -> Vec<(String, &'static str)> {
+fn unmet(args: &Run, summary: &Summary) -> Vec<Unmet> {
     if args.aim == Aim::Usual { summary.unmet() } else { Vec::new() }
 }
 
-fn summary_text(args: &SimArgs, summary: &Summary, took: Duration) -> String {
+fn summary_text(args: &Run, summary: &Summary, unmet: &[Unmet], took: Duration) -> String {
     let mut out = String::new();
     let simulated_s = summary.simulated_us / 1_000_000;
     let _ = writeln!(
@@ -250,7 +299,7 @@ fn summary_text(args: &SimArgs, summary: &Summary, took: Duration) -> String {
         rows.push(vec![name.clone(), render::count(*count), meaning(name).unwrap_or_default().to_owned()]);
     }
     out.push_str(&columns(&rows));
-    for (name, what) in unmet(args, summary) {
+    for (name, what) in unmet {
         let _ = writeln!(out, "\nNOT COVERED in {} seeds: {name} ({what})", render::count(summary.seeds));
     }
     for (checker, seeds) in &summary.failed {
@@ -264,13 +313,13 @@ fn summary_text(args: &SimArgs, summary: &Summary, took: Duration) -> String {
             let _ = writeln!(out, "  replay: {}", command(args, *seed, " --trace"));
         }
     }
-    if summary.failed_count() == 0 && unmet(args, summary).is_empty() {
+    if summary.failed_count() == 0 && unmet.is_empty() {
         out.push_str("\nall invariants held\n");
     }
     out
 }
 
-fn summary_json(args: &SimArgs, summary: &Summary, took: Duration) -> Value {
+fn summary_json(summary: &Summary, unmet: &[Unmet], took: Duration) -> Value {
     let faults: Value = summary
         .faults
         .iter()
@@ -288,7 +337,7 @@ fn summary_json(args: &SimArgs, summary: &Summary, took: Duration) -> Value {
         "level_after_max_us": summary.level_after_max_us,
         "faults": faults,
         "coverage": summary.coverage,
-        "unmet": unmet(args, summary).into_iter().map(|(name, _)| name).collect::<Vec<_>>(),
+        "unmet": unmet.iter().map(|(name, _)| name).collect::<Vec<_>>(),
         "failed": summary.failed,
         "failures": summary.failures.values().map(verdict_json).collect::<Vec<_>>(),
     })

@@ -30,6 +30,7 @@ pub mod plan;
 pub mod random;
 pub mod shrink;
 pub mod summary;
+pub mod swarm;
 pub mod trace;
 mod typed_load;
 pub mod world;
@@ -45,7 +46,7 @@ pub mod roll_call {
 }
 
 use std::collections::BTreeMap;
-use std::panic::catch_unwind;
+use std::panic::{UnwindSafe, catch_unwind};
 
 use crate::node::injected_bugs::InjectedBug;
 use check::{Violation, convergence};
@@ -123,7 +124,49 @@ pub fn run(seed: u64, options: &SimOptions) -> Verdict {
 /// Runs a given plan. The seed determines the rest: message delays, client operations and IDs. A panic in a node is
 /// reported as a violation.
 pub fn run_plan(seed: u64, plan: Plan, options: &SimOptions) -> Verdict {
-    catch_unwind(|| run_world(seed, plan, options)).unwrap_or_else(|panic| {
+    Scenario::of_aim(seed, plan, options.aim).run(seed, options)
+}
+
+/// A plan, and what the operator does during it.
+#[derive(Clone, Debug)]
+pub(crate) struct Scenario {
+    pub plan: Plan,
+    pub layouts: Layouts,
+    /// True if the operator makes a backup, loses every disk and restores the cluster.
+    pub has_restore: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Layouts {
+    Fixed,
+    Changing,
+    /// The operator changes the layout once, and then wipes members.
+    ChangingOnce,
+}
+
+impl Scenario {
+    pub fn of_aim(seed: u64, plan: Plan, aim: Aim) -> Self {
+        let layouts = match aim {
+            Aim::Moves
+            | Aim::UnitMoves
+            | Aim::SortedSetMoves
+            | Aim::SerialMoves
+            | Aim::SessionMoves
+            | Aim::ListMoves => Layouts::Changing,
+            Aim::Backups if world::resizes(seed, &plan) => Layouts::Changing,
+            Aim::LostRecords => Layouts::ChangingOnce,
+            _ => Layouts::Fixed,
+        };
+        Self { plan, layouts, has_restore: aim == Aim::Backups }
+    }
+
+    pub fn run(self, seed: u64, options: &SimOptions) -> Verdict {
+        report_panic(seed, || run_world(seed, self, options))
+    }
+}
+
+fn report_panic(seed: u64, run: impl FnOnce() -> Verdict + UnwindSafe) -> Verdict {
+    catch_unwind(run).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no panic message");
         let violation = Violation { checker: "panic", at_us: 0, message: text.to_string() };
@@ -140,22 +183,12 @@ pub fn run_plan(seed: u64, plan: Plan, options: &SimOptions) -> Verdict {
     })
 }
 
-fn run_world(seed: u64, plan: Plan, options: &SimOptions) -> Verdict {
+fn run_world(seed: u64, Scenario { plan, layouts, has_restore }: Scenario, options: &SimOptions) -> Verdict {
     let trace = Trace::new(options.lines != Lines::None, options.lines == Lines::All);
     let hurt_us = plan.hurt_us;
-    let has_restore = options.aim == Aim::Backups;
-    let has_moves = matches!(
-        options.aim,
-        Aim::Moves
-            | Aim::UnitMoves
-            | Aim::SortedSetMoves
-            | Aim::LostRecords
-            | Aim::SerialMoves
-            | Aim::SessionMoves
-            | Aim::ListMoves
-    ) || has_restore && world::resizes(seed, &plan);
-    let mut world = World::start_all(seed, plan, trace, options.planted, has_moves);
-    world.moves.iter_mut().for_each(|moves| moves.changes_once = options.aim == Aim::LostRecords);
+    let mut world = World::start_all(seed, plan, trace, options.planted, layouts != Layouts::Fixed);
+    world.moves.iter_mut().for_each(|moves| moves.changes_once = layouts == Layouts::ChangingOnce);
+    world.coverage.extend(swarm::workloads_of(&world.plan).map(|name| (name, 1)));
     let restore = if has_restore { world.run_with_restore(seed) } else { None };
     world.run_until(hurt_us);
     let level_after_us = heal(&mut world, options);

@@ -6,7 +6,7 @@
 //! 2002); the other settings are reduced one at a time.
 
 use super::plan::{NetworkConditions, Plan};
-use super::{SimOptions, Verdict, run_plan};
+use super::{Scenario, SimOptions, Verdict};
 
 /// The smallest failing plan found so far, with its verdict.
 pub struct Shrunk {
@@ -23,9 +23,21 @@ pub fn shrink(
     plan: Plan,
     options: &SimOptions,
     tries_max: u64,
+    progress: impl FnMut(&Shrunk),
+) -> Option<Shrunk> {
+    shrink_scenario(seed, Scenario::of_aim(seed, plan, options.aim), options, tries_max, progress)
+}
+
+/// Like [`shrink`]. The operator does the same in every candidate.
+pub(crate) fn shrink_scenario(
+    seed: u64,
+    Scenario { plan, layouts, has_restore }: Scenario,
+    options: &SimOptions,
+    tries_max: u64,
     mut progress: impl FnMut(&Shrunk),
 ) -> Option<Shrunk> {
-    let verdict = run_plan(seed, plan.clone(), options);
+    let run = |plan: &Plan| Scenario { plan: plan.clone(), layouts, has_restore }.run(seed, options);
+    let verdict = run(&plan);
     let checker = verdict.violation.as_ref()?.checker;
     let mut best = Shrunk { plan, verdict, tried: 1 };
     let mut attempt = |best: &mut Shrunk, plan: Plan| {
@@ -33,7 +45,7 @@ pub fn shrink(
             return false;
         }
         best.tried += 1;
-        let verdict = run_plan(seed, plan.clone(), options);
+        let verdict = run(&plan);
         let fails = verdict.violation.as_ref().is_some_and(|violation| violation.checker == checker);
         if fails {
             (best.plan, best.verdict) = (plan, verdict);

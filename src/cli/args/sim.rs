@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Arg, ArgAction, Args};
 
 use super::{Output, duration};
 use crate::node::injected_bugs::InjectedBug;
@@ -14,13 +14,14 @@ use crate::sim::plan::Aim;
 Examples:
   tidewater sim                            the seeds 0 to 99, on all cores
   tidewater sim --seeds 0..10000 --jobs 2
+  tidewater sim --swarm --seeds 0..10000   every feature with every other
   tidewater sim --seed 4711                one seed: its verdict, and the hash of its trace
   tidewater sim --seed 4711 --trace        the same, with one line per event
   tidewater sim --seed 4711 --shrink       search for a smaller scenario that fails in the same way
 
 A seed determines the cluster, its clients and every fault, and produces the same trace on every
 machine. Exit code 1: an invariant was violated, or a range of at least 1,000 seeds never covered
-some fault or rare code path.")]
+some fault, rare code path or, with --swarm, pair of features.")]
 pub struct SimArgs {
     /// Run only this seed
     #[arg(long, value_name = "SEED", conflicts_with_all = ["seeds", "jobs"])]
@@ -63,6 +64,11 @@ pub struct SimArgs {
 impl SimArgs {
     /// The default of `--hurt`, the duration of fault injection.
     pub const HURT: Duration = Duration::from_secs(8);
+}
+
+pub(super) fn swarm_flag() -> Arg {
+    let help = "Let each seed switch every workload, fault, layout changes and backups on or off independently";
+    Arg::new("swarm").long("swarm").action(ArgAction::SetTrue).conflicts_with("aim").help(help)
 }
 
 fn planted(name: &str) -> Result<InjectedBug, String> {

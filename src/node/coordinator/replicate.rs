@@ -98,7 +98,9 @@ impl Coordinator {
             }
         }
         let others = cx.view.write_owners(partition).filter(|node| *node != me);
-        let (others, away): (SmallVec<[NodeId; 4]>, SmallVec<_>) = others.partition(|node| cx.view.is_up(*node));
+        let (others, mut away): (SmallVec<[NodeId; 4]>, SmallVec<_>) = others.partition(|node| cx.view.is_up(*node));
+        // An owner whose full sync will deliver the write cannot store it now, so it needs a fallback node like any other.
+        away.extend((owner && !keeps).then_some(me));
         for node in others {
             self.send_payload(cx, ticket, partition, &running.request.key, &replicating, node);
             replicating.pending.insert(node, None);

@@ -254,10 +254,11 @@ impl Shard {
         let (epoch, bug) = (self.view.epoch(), self.options.planted);
         let has_older =
             self.coordinator.has_requests_before(epoch) || self.scans.values().any(|scan| scan.epoch < epoch);
-        // A copy without a live holder must wait for the change that removes the evicted members.
+        // A copy or hint without a live holder has no recipient until a later change removes the evicted members.
         let has_copies = self.handover.outgoing.keys().any(|partition| self.has_live_holder(*partition));
         let is_departing = self.view.layout.member(self.options.me).is_none();
-        let must_give_up_hints = is_departing && self.hints.count > 0 && bug != InjectedBug::DepartingKeepsHints;
+        let has_hints = self.hints.owed().any(|(_, partition)| self.has_live_holder(partition));
+        let must_give_up_hints = is_departing && has_hints && bug != InjectedBug::DepartingKeepsHints;
         (!has_older || bug == InjectedBug::BarrierIgnoresRequests)
             && (self.view.phase() != Some(Phase::Release) || !has_copies && !must_give_up_hints)
     }

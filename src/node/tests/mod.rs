@@ -4,6 +4,7 @@ mod first_owner;
 mod freshness;
 mod limits;
 mod lists;
+mod progress;
 mod replacements;
 mod retries;
 mod serial;

@@ -6,7 +6,7 @@ use crate::sim::random::Random;
 use crate::sim::typed_load;
 
 /// The key letters (see `sim::load`) of a run with transactions and scripts. A repeated letter is drawn more often.
-pub(super) const UNIT_KINDS: &[u8] = b"qqqnncdtsrhixzwg";
+pub(in crate::sim) const UNIT_KINDS: &[u8] = b"qqqnncdtsrhixzwg";
 
 impl Plan {
     /// Turns the plan into a test of write ordering: message loss is the only fault, clocks are far apart, and all
@@ -156,7 +156,7 @@ impl Plan {
     /// Turns the plan into a test of layout changes. Its nodes are the machines from which the simulated operator
     /// builds layouts (`world::operator`). A change waits for every member, so most runs keep only some of their
     /// faults.
-    pub(super) fn of_moves(mut self, draw: &mut Random) -> Self {
+    pub(in crate::sim) fn of_moves(mut self, draw: &mut Random) -> Self {
         let (nodes, kept_ppm) = (draw.between(4, 6) as usize, *draw.pick(&[0, 200_000, 400_000, 1_000_000]));
         self.faults.retain(|_| draw.chance(kept_ppm));
         for fault in &mut self.faults {

@@ -61,7 +61,7 @@ impl Plan {
     }
 
     /// Returns a short plan with brief faults of every kind, so that the cluster often recovers from one.
-    fn with_dense_faults(self, draw: &mut Random) -> Self {
+    pub(in crate::sim) fn with_dense_faults(self, draw: &mut Random) -> Self {
         let (hurt_us, delay_max_us) = (self.hurt_us.min(8_000_000), *draw.pick(&[600, 2_000, 10_000]));
         let kinds = [&Kind::ALL[..], &[Kind::Cut, Kind::Isolate, Kind::Wipe, Kind::ClockStep]].concat();
         let mut plan = Self { hurt_us, ..self }.aimed(draw, delay_max_us, &kinds);

@@ -6,7 +6,7 @@ mod levels;
 
 use super::load::KINDS;
 use super::random::Random;
-use families::UNIT_KINDS;
+pub(super) use families::UNIT_KINDS;
 
 /// Defines an enum, its `ALL` and its `name` from one list, so that they cannot disagree.
 macro_rules! named_enum {
@@ -58,8 +58,8 @@ impl Kind {
 }
 
 named_enum! {
-    /// A family of simulator plans. The default family covers everything, some of it rarely; each other family
-    /// concentrates on one mechanism.
+    /// A family of simulator plans. The default family has plain requests under every fault; each other family
+    /// concentrates on one mechanism. [`swarm`](super::swarm) combines them.
     #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
     pub enum Aim {
         /// Any combination of faults and operations.

@@ -125,9 +125,7 @@ impl World {
         let is_accepted = record.origin == old.origin;
         let survivor = Some(*random.pick(&members)).filter(|_| is_accepted);
         if !is_accepted {
-            self.queue.retain(|_, event| {
-                !matches!(event, Event::Deliver(_) | Event::DeliverControl { .. })
-            });
+            self.queue.retain(|_, event| !matches!(event, Event::Deliver(_) | Event::DeliverControl { .. }));
         }
         let mut restored = Vec::new();
         for at in all.clone() {

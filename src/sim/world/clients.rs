@@ -2,6 +2,7 @@
 //! history.
 
 use super::events::Event;
+use super::units::{COUNTER, LIMITER};
 use super::{Client, SLACK_US, TRIES_MAX, WALL_START_MS, World};
 use crate::data::consistency::Consistency;
 use crate::data::id::OpId;
@@ -11,6 +12,7 @@ use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::sim::check::{availability, layouts};
 use crate::sim::history::{Call, End};
 use crate::sim::load;
+use crate::sim::plan::UNIT_KINDS;
 
 /// The timeout of the final requests, which are sent after all faults have ended.
 const FINAL_TIMEOUT_US: u64 = 500_000;
@@ -90,6 +92,19 @@ impl World {
         self.attempts.range(first..=first | 0xff).map(|(_, attempt)| attempt.deadline_us).max()
     }
 
+    /// Returns the letters of the keys that a client uses. If a plan mixes transactions with workloads that they cannot
+    /// contain, every second client runs the transactions.
+    pub(super) fn kinds_of(&self, client: usize) -> Vec<u8> {
+        let all = self.plan.kinds.iter().copied();
+        if !self.plan.kinds.contains(&COUNTER) || all.clone().all(|kind| UNIT_KINDS.contains(&kind)) {
+            return all.collect();
+        }
+        match client % 2 {
+            0 => all.filter(|kind| UNIT_KINDS.contains(kind)).collect(),
+            _ => all.filter(|kind| ![COUNTER, LIMITER].contains(kind)).collect(),
+        }
+    }
+
     pub(super) fn begin_call(&mut self, client: usize) {
         let follow_up = self.clients[client].follow_up.take().or_else(|| self.draw_among_units(client));
         let step = self.draw_among_levels(client);
@@ -102,7 +117,8 @@ impl World {
         let (key, op, read) = match follow_up {
             Some((key, op)) => (key, op, Vec::new()),
             None => {
-                load::draw(&mut self.load, self.plan.kinds, self.plan.keys, number, wall_ms, &self.clients[client].read)
+                let kinds = self.kinds_of(client);
+                load::draw(&mut self.load, &kinds, self.plan.keys, number, wall_ms, &self.clients[client].read)
             }
         };
         let mut random = [0; 10];

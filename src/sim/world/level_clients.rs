@@ -133,7 +133,8 @@ impl Levels {
 impl World {
     /// Returns a client's next request in a run with levels. Returns `None` in other runs, and once the workload is over.
     pub(super) fn draw_among_levels(&mut self, client: usize) -> Option<Step> {
-        if !level_load::has_levels(&self.plan) {
+        let kinds = self.kinds_of(client);
+        if !kinds.iter().any(u8::is_ascii_uppercase) {
             return None;
         }
         let mut held = self.levels.clients.remove(&client).unwrap_or_default();
@@ -152,7 +153,7 @@ impl World {
         }
         let watched = previous.answer.as_ref().filter(|_| !held.script.is_empty());
         if held.script.is_empty() && !self.healed && self.now_us < self.plan.hurt_us {
-            held.script = self.draw_script(&held).into();
+            held.script = self.draw_script(&held, &kinds).into();
         }
         let step = held.script.pop_front()?;
         let mut terms = step.terms.clone();
@@ -179,11 +180,11 @@ impl World {
         Some(step)
     }
 
-    fn draw_script(&mut self, client: &LevelClient) -> Vec<Step> {
+    fn draw_script(&mut self, client: &LevelClient, kinds: &[u8]) -> Vec<Step> {
         self.levels.has_policies = self.levels.has_policies || self.all_have_policies();
         let (number, wall_ms, plan) = (self.history.calls.len(), self.true_ms(), &self.plan);
         let (random, has_policies) = (&mut self.levels.load, self.levels.has_policies);
-        let kind = *random.pick(plan.kinds);
+        let kind = *random.pick(kinds);
         if kind.is_ascii_uppercase() {
             return Script { random, plan, number, wall_ms, read: &client.read, has_policies }.draw(kind);
         }

@@ -87,7 +87,8 @@ impl World {
         if self.plan.kinds == TURN_KINDS {
             return self.draw_among_turns(client);
         }
-        if !self.plan.kinds.contains(&COUNTER) {
+        let kinds = self.kinds_of(client);
+        if !kinds.contains(&COUNTER) {
             return None;
         }
         if let Some(step) = self.continue_unit(client) {
@@ -96,7 +97,7 @@ impl World {
         if self.healed || self.now_us >= self.plan.hurt_us {
             return None;
         }
-        let kind = *self.load.pick(self.plan.kinds);
+        let kind = *self.load.pick(&kinds);
         let key = Key::new(format!("{}{}", kind as char, self.load.skewed(self.plan.keys)));
         let is_scripted = [COUNTER, LIMITER].contains(&kind);
         if self.load.chance(300_000) {

@@ -1,0 +1,60 @@
+//! Requests and layout changes end, although an owner is in a full sync or is gone for good.
+
+use super::*;
+use crate::data::consistency::Level;
+use crate::data::id::Partition;
+use crate::ring::record::{Change, Phase};
+use crate::wire::message::{Body, PeerMessage};
+
+const PARTITION: Partition = Partition(0);
+
+impl Cluster {
+    fn receive(&mut self, node: usize, sender: usize, body: Body) {
+        let (from, message) = (self.nodes[sender].0, PeerMessage { partition: PARTITION, body }.into());
+        self.deliver(node, Event::Peer(Received { from, epoch: 1, arrived_us: 0, message }));
+    }
+}
+
+#[test]
+fn an_owner_in_a_full_sync_asks_a_fallback_node_to_stand_in_for_it() {
+    let mut cluster = Cluster::of(&["z"; 4], 1);
+    (cluster.repairs, cluster.remember, cluster.cut) = (false, true, [(1, 0), (1, 3)].into());
+    let first = cluster.request("k", Op::SetAdd { members: vec!["m".into()] }, Consistency::default());
+    cluster.call(1, first.clone(), Terms::default()).0.result.unwrap();
+    cluster.cut.clear();
+    let seen = cluster.nodes[1].1.seen(PARTITION).unwrap().clone();
+    let is_syncing = (0..100).any(|_| {
+        cluster.receive(0, 1, Body::Report { seen: seen.clone(), answer: false });
+        cluster.tick(100);
+        let (dead, rows, next) = (Vec::new(), Vec::new(), Some(Bytes::from_static(&[0, 0, 0])));
+        cluster.receive(0, 1, Body::SyncPage { seen: seen.clone(), dead, after: None, rows, next });
+        cluster.nodes[0].1.is_syncing(PARTITION)
+    });
+    assert!(is_syncing);
+
+    let consistency = Consistency { write: Level::All, ..Consistency::default() };
+    let (Response { result, receipt }, _) =
+        cluster.call(0, Request { fresh: false, consistency, ..first }, Terms::default());
+    assert_eq!((result, receipt.duplicate), (Ok(Reply::Integer(1)), true));
+    assert!(receipt.acks.iter().any(|ack| ack.stand_in_for == Some(cluster.nodes[0].0)), "{receipt:?}");
+}
+
+#[test]
+fn a_departing_member_waits_with_its_hints_only_for_owners_that_are_not_evicted() {
+    for evicted_count in [0, 2, 3] {
+        let mut cluster = Cluster::of(&["z"; 4], 1);
+        cluster.isolate(Some(3));
+        let write = cluster.request("k", put("v"), Consistency { write: Level::Any, ..Consistency::ONE });
+        cluster.call(3, write, Terms::default()).0.result.unwrap();
+
+        let (departing, other) = (cluster.nodes[3].0, (*cluster.view.layout).clone());
+        let mut layout = other.clone();
+        layout.members.retain(|member| member.id != departing);
+        let evicted = cluster.nodes[..evicted_count].iter().map(|(id, ..)| *id).collect();
+        let change = Some(Change { phase: Phase::Release, other });
+        let record = Record { version: LATEST_VERSION, epoch: 2, change, evicted, ..Record::first(layout) };
+        cluster.deliver(3, Event::News(News::View(Arc::new(View::of_record(&record).with_up(departing, true)))));
+        cluster.wait(1);
+        assert_eq!(cluster.nodes[3].1.progress().is_done, evicted_count == 3, "{evicted_count} owners are evicted");
+    }
+}

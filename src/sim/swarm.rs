@@ -1,0 +1,126 @@
+//! The swarm plan: each seed switches every workload, kind of fault, layout changes and backups on or off independently.
+//!
+//! A feature that is off in most runs cannot hide the faults of another, and over a batch every pair of features meets
+//! (Groce and others, "Swarm Testing", 2012). The aims supply the cluster, its settings and the shapes of the faults.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::plan::{Aim, Fault, Kind, Plan};
+use super::random::Random;
+use super::{Layouts, Scenario, SimOptions, Verdict};
+
+/// Each workload, with the letters of its keys (`load`, `typed_load`, `level_load`).
+const WORKLOADS: [(&str, &[u8]); 13] = [
+    ("counters", b"cdt"),
+    ("strings", b"r"),
+    ("sets", b"s"),
+    ("hashes", b"hiu"),
+    ("siblings", b"m"),
+    ("flags", b"f"),
+    ("changing_types", b"x"),
+    ("sorted_sets", b"zwpgy"),
+    ("transactions", b"qn"),
+    ("serial", b"SLNCMPWU"),
+    ("sessions", b"VG"),
+    ("max_age", b"AB"),
+    ("lists", b"QQDRX"),
+];
+
+/// The aims whose plans take any workload and any further fault. The checkers of the others rely on their exact plans.
+const BASES: [Aim; 8] =
+    [Aim::Usual, Aim::Usual, Aim::FullSyncs, Aim::Hints, Aim::Removals, Aim::Retries, Aim::Stalls, Aim::Absences];
+
+/// The shares of the seeds, in parts per million, that run one aim as it is, and that have each feature.
+const AIMED_PPM: u32 = 250_000;
+const WORKLOAD_PPM: u32 = 250_000;
+const FAULT_PPM: u32 = 300_000;
+const MOVES_PPM: u32 = 250_000;
+const BACKUP_PPM: u32 = 120_000;
+
+/// Draws a swarm plan from the seed and runs it. The aim in `options` is not used.
+pub fn run(seed: u64, options: &SimOptions) -> Verdict {
+    draw(seed, options.hurt_us).run(seed, options)
+}
+
+pub(crate) fn draw(seed: u64, hurt_us: u64) -> Scenario {
+    let random = Random::new(seed);
+    let draw = &mut random.fork("swarm");
+    if draw.chance(AIMED_PPM) {
+        let aim = *draw.pick(&Aim::ALL);
+        return Scenario::of_aim(seed, Plan::draw(&random, hurt_us, aim), aim);
+    }
+    let mut kinds = draw.pick(&WORKLOADS).1.to_vec();
+    kinds.extend(WORKLOADS.iter().filter(|_| draw.chance(WORKLOAD_PPM)).flat_map(|(_, letters)| *letters));
+    let (has_moves, has_restore) = (draw.chance(MOVES_PPM), draw.chance(BACKUP_PPM));
+    let mut plan = Plan::draw(&random, hurt_us, *draw.pick(&BASES));
+    if kinds.iter().any(u8::is_ascii_uppercase) {
+        plan = plan.with_dense_faults(draw);
+    }
+    if has_moves {
+        plan = plan.of_moves(draw);
+    }
+    plan.nodes = plan.nodes.max(if has_restore { 4 } else { 0 });
+    // A released `Plan` borrows its letters forever, which costs a few bytes per seed.
+    plan.kinds = kinds.leak();
+    switch_faults(&mut plan, draw);
+    Scenario { plan, layouts: if has_moves { Layouts::Changing } else { Layouts::Fixed }, has_restore }
+}
+
+/// Removes the kinds of fault that are off, and adds one fault of each kind that is on.
+fn switch_faults(plan: &mut Plan, draw: &mut Random) {
+    let on: Vec<Kind> = Kind::ALL.into_iter().filter(|_| draw.chance(FAULT_PPM)).collect();
+    plan.faults.retain(|fault| on.contains(&fault.kind));
+    for kind in on {
+        let [node, other] = [0; 2].map(|_: usize| draw.below(plan.nodes as u64) as usize);
+        let (at_us, for_us) = (draw.below(plan.hurt_us), draw.between(50_000, 2_000_000));
+        plan.faults.push(Fault { at_us, kind, node, other, for_us, draw: draw.draw() });
+    }
+    plan.faults.sort_by_key(|fault| fault.at_us);
+}
+
+/// Returns the coverage counters that show which workloads a plan has.
+pub(super) fn workloads_of(plan: &Plan) -> impl Iterator<Item = String> {
+    let is_on = |letters: &[u8]| plan.kinds.contains(&letters[0]);
+    WORKLOADS.iter().filter(move |(_, letters)| is_on(letters)).map(|(name, _)| format!("workload_{name}"))
+}
+
+/// The pairs of features that have occurred in the same run.
+#[derive(Default)]
+pub(crate) struct Meetings(BTreeSet<(usize, usize)>);
+
+impl Meetings {
+    /// Returns the coverage counter of each feature.
+    fn features() -> Vec<String> {
+        let workloads = WORKLOADS.iter().map(|(name, _)| format!("workload_{name}"));
+        let faults = Kind::ALL.iter().map(|kind| format!("fault_{}", kind.name()));
+        workloads.chain(faults).chain(["sim_phase_switch", "sim_backups_made"].map(String::from)).collect()
+    }
+
+    pub fn add(&mut self, coverage: &BTreeMap<String, u64>) {
+        let features = Self::features();
+        let on: Vec<usize> = (0..features.len()).filter(|at| coverage.get(&features[*at]) > Some(&0)).collect();
+        self.0.extend(on.iter().flat_map(|one| on.iter().map(move |other| (*one, *other))));
+    }
+
+    pub fn never_met(&self) -> Vec<(String, String)> {
+        let features = Self::features();
+        let pairs = (0..features.len()).flat_map(|other| (0..other).map(move |one| (one, other)));
+        pairs.filter(|pair| !self.0.contains(pair)).map(|(a, b)| (features[a].clone(), features[b].clone())).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_pairs_of_one_run_have_met() {
+        let mut meetings = Meetings::default();
+        let all = meetings.never_met().len();
+        for names in [["workload_sets", "fault_kill"], ["workload_lists", "fault_kill"]] {
+            meetings.add(&names.map(|name| (name.to_string(), 1)).into());
+        }
+        assert_eq!(meetings.never_met().len(), all - 2);
+        assert!(meetings.never_met().contains(&("workload_sets".into(), "workload_lists".into())));
+    }
+}
