@@ -264,7 +264,8 @@ fn the_engine_runs_on_no_released_adapter_type() {
         for (at, line) in source.code().filter(|(_, line)| !may_name(source, line)) {
             let names_input = line.contains("io::") && contains_word(line, "Input");
             let words = ["Outbox", "LaneInput", "CoordinatorContext", "Desk", "run_turn"];
-            for word in words.into_iter().filter(|word| contains_word(line, word)).chain(names_input.then_some("Input")) {
+            for word in words.into_iter().filter(|word| contains_word(line, word)).chain(names_input.then_some("Input"))
+            {
                 violations.push(format!(
                     "src/{}:{at}: {word} is a released adapter; use Event, Effects, Arrival or RequestContext",
                     source.name

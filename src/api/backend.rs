@@ -8,10 +8,14 @@ use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanPag
 use crate::host::access::Access;
 use crate::host::clock;
 use crate::host::handle::Handle;
+use crate::host::member::Member;
 use crate::host::paged_delete::StepExecutor;
 use crate::host::reply::{HungUp, Reply};
 use crate::host::stall_detector::Absence;
+use crate::node::injected_bugs::InjectedBug;
 use crate::ring::layout::Layout;
+use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::ring::view::View;
 use crate::wire::status::NodeStatus;
 
 /// The node operations that the RESP and HTTP frontends need. Cheap to clone: each connection holds a clone.
@@ -78,6 +82,13 @@ pub trait Backend: Clone + Send + Sync + 'static {
         None
     }
 
+    /// Returns the node if it is a member of a real or simulated cluster.
+    #[doc(hidden)]
+    #[expect(private_interfaces, reason = "only this crate has members")]
+    fn member(&self) -> Option<&dyn Member> {
+        self.as_handle().map(Handle::as_member)
+    }
+
     /// Returns the node's access rules. A mock has only the user `default`, with every right.
     #[doc(hidden)]
     fn access(&self) -> Access {
@@ -87,7 +98,7 @@ pub trait Backend: Clone + Send + Sync + 'static {
     /// See [`StepExecutor::stores_replies`].
     #[doc(hidden)]
     fn stores_replies(&self) -> bool {
-        self.as_handle().is_some_and(StepExecutor::stores_replies)
+        self.member().is_some_and(|node| node.view().version() >= SNAPSHOTS_VERSION)
     }
 
     /// Returns this node's ID.
@@ -162,14 +173,11 @@ impl Backend for Handle {
     }
 
     fn layout(&self) -> (Arc<Layout>, Vec<bool>) {
-        let view = self.view();
-        let up = view.layout.members.iter().map(|member| view.is_up(member.id)).collect();
-        (view.layout.clone(), up)
+        layout_of(&self.view())
     }
 
     fn owners(&self, partition: Partition) -> Vec<usize> {
-        let view = self.view();
-        view.owners(partition).filter_map(|owner| view.layout.index_of(owner)).collect()
+        owners_in(&self.view(), partition)
     }
 
     async fn status(&self) -> NodeStatus {
@@ -211,6 +219,21 @@ impl Backend for Handle {
     fn random_u64(&self) -> u64 {
         clock::random_u64()
     }
+}
+
+/// Returns true if the simulator has injected this bug into the backend's node.
+pub(super) fn has_bug(backend: &impl Backend, bug: InjectedBug) -> bool {
+    backend.member().is_some_and(|node| node.injected_bug() == bug)
+}
+
+/// See [`Backend::layout`].
+pub(super) fn layout_of(view: &View) -> (Arc<Layout>, Vec<bool>) {
+    (view.layout.clone(), view.layout.members.iter().map(|member| view.is_up(member.id)).collect())
+}
+
+/// See [`Backend::owners`].
+pub(super) fn owners_in(view: &View, partition: Partition) -> Vec<usize> {
+    view.owners(partition).filter_map(|owner| view.layout.index_of(owner)).collect()
 }
 
 // Names used by the first release.

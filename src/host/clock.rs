@@ -1,5 +1,6 @@
 //! A node's only source of time and randomness. All other code receives both as arguments or asks this module.
 
+use std::cell::Cell;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -7,9 +8,21 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use crate::data::clock::Now;
 pub use crate::net::entropy::{random_bytes, random_u64};
 
+thread_local! {
+    static SIMULATED: Cell<Option<Now>> = const { Cell::new(None) };
+}
+
+/// Makes [`mono_us`] and [`wall_ms`] return `now` on this thread, or the real time again.
+pub(super) fn simulate(now: Option<Now>) {
+    SIMULATED.set(now);
+}
+
 /// Monotonic microseconds since the first call in this process.
 pub fn mono_us() -> u64 {
     static START: OnceLock<Instant> = OnceLock::new();
+    if let Some(now) = SIMULATED.get() {
+        return now.mono_us;
+    }
     let elapsed = START.get_or_init(Instant::now).elapsed();
     u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX)
 }
@@ -82,6 +95,9 @@ pub(super) fn error_us() -> Option<i64> {
 /// Unix time in milliseconds as agreed by a majority of members, or by this machine's clock if there is no such
 /// agreement. May jump in either direction.
 pub fn wall_ms() -> u64 {
+    if let Some(now) = SIMULATED.get() {
+        return now.wall_ms;
+    }
     match CLUSTER_OFFSET_US.load(Ordering::Relaxed) {
         UNSET => machine_wall_ms(),
         offset_us => boot_us().saturating_add_signed(offset_us) / 1_000,

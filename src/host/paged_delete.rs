@@ -39,7 +39,7 @@ pub trait StepExecutor: Sync {
 impl StepExecutor for Handle {
     async fn step(&self, request: Request) -> Response {
         // The client retries on another node after its timeout, so no step starts once that has passed.
-        self.submit_from(request, None, Default::default(), false).await.0
+        self.as_member().submit_from(request, None, Default::default(), false).await.0
     }
 
     fn step_id(&self) -> OpId {

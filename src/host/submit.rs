@@ -82,7 +82,8 @@ impl StepExecutor for StepsWithTerms<'_> {
         let mut terms = self.terms.clone();
         terms.session = lock(&self.proof).as_ref().and_then(|proof| proof.session.clone()).or(terms.session);
         let terms = terms.unless_default();
-        let (response, proof) = self.handle.submit_from(request, terms, self.hung_up.clone(), self.sole).await;
+        let (response, proof) =
+            self.handle.as_member().submit_from(request, terms, self.hung_up.clone(), self.sole).await;
         let combined = self.take_proof().into_iter().chain(proof).reduce(Proof::and);
         *lock(&self.proof) = combined;
         response

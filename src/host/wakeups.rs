@@ -124,7 +124,7 @@ impl Wakeups {
     }
 
     /// Wakes the oldest waiter of each key.
-    pub(super) fn wake(&self, hashes: &[u64]) {
+    pub(crate) fn wake(&self, hashes: &[u64]) {
         let table = lock(&self.table);
         hashes.iter().for_each(|hash| table.wake(*hash));
     }

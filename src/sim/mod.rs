@@ -30,7 +30,7 @@ pub mod plan;
 pub mod random;
 pub mod shrink;
 pub mod summary;
-pub mod swarm;
+pub(crate) mod swarm;
 pub mod trace;
 mod typed_load;
 pub mod world;
@@ -53,6 +53,7 @@ use check::{Violation, convergence};
 use plan::{Aim, Plan};
 use random::Random;
 use trace::Trace;
+use world::frontends::Frontends;
 use world::{Node, World};
 
 /// Time limit for a scrub of all partitions, including the repeated comparisons of a mismatch.
@@ -134,7 +135,11 @@ pub(crate) struct Scenario {
     pub layouts: Layouts,
     /// True if the operator makes a backup, loses every disk and restores the cluster.
     pub has_restore: bool,
+    /// Creates the frontends from the seed, if Redis clients take part.
+    pub frontends: Option<NewFrontends>,
 }
+
+pub(crate) type NewFrontends = fn(u64) -> Box<dyn Frontends>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Layouts {
@@ -157,7 +162,7 @@ impl Scenario {
             Aim::LostRecords => Layouts::ChangingOnce,
             _ => Layouts::Fixed,
         };
-        Self { plan, layouts, has_restore: aim == Aim::Backups }
+        Self { plan, layouts, has_restore: aim == Aim::Backups, frontends: None }
     }
 
     pub fn run(self, seed: u64, options: &SimOptions) -> Verdict {
@@ -183,12 +188,16 @@ fn report_panic(seed: u64, run: impl FnOnce() -> Verdict + UnwindSafe) -> Verdic
     })
 }
 
-fn run_world(seed: u64, Scenario { plan, layouts, has_restore }: Scenario, options: &SimOptions) -> Verdict {
+fn run_world(seed: u64, Scenario { plan, layouts, has_restore, frontends }: Scenario, options: &SimOptions) -> Verdict {
     let trace = Trace::new(options.lines != Lines::None, options.lines == Lines::All);
     let hurt_us = plan.hurt_us;
     let mut world = World::start_all(seed, plan, trace, options.planted, layouts != Layouts::Fixed);
     world.moves.iter_mut().for_each(|moves| moves.changes_once = layouts == Layouts::ChangingOnce);
     world.coverage.extend(swarm::workloads_of(&world.plan).map(|name| (name, 1)));
+    if let Some(create) = frontends {
+        world.count("workload_redis", 1);
+        world.attach(create(seed));
+    }
     let restore = if has_restore { world.run_with_restore(seed) } else { None };
     world.run_until(hurt_us);
     let level_after_us = heal(&mut world, options);
@@ -214,7 +223,9 @@ fn heal(world: &mut World, options: &SimOptions) -> u64 {
         return 0;
     }
     world.heal();
+    world.await_frontends();
     let level_after_us = settle(world, options);
+    world.check_frontends();
     if world.violation.is_none()
         && let Err((checker, message)) = check::told(world)
     {

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::plan::{Aim, Fault, Kind, Plan};
 use super::random::Random;
-use super::{Layouts, Scenario, SimOptions, Verdict};
+use super::{Layouts, NewFrontends, Scenario};
 
 /// Each workload, with the letters of its keys (`load`, `typed_load`, `level_load`).
 const WORKLOADS: [(&str, &[u8]); 13] = [
@@ -33,16 +33,13 @@ const BASES: [Aim; 8] =
 /// The shares of the seeds, in parts per million, that run one aim as it is, and that have each feature.
 const AIMED_PPM: u32 = 250_000;
 const WORKLOAD_PPM: u32 = 250_000;
+const REDIS_PPM: u32 = 400_000;
 const FAULT_PPM: u32 = 300_000;
 const MOVES_PPM: u32 = 250_000;
 const BACKUP_PPM: u32 = 120_000;
 
-/// Draws a swarm plan from the seed and runs it. The aim in `options` is not used.
-pub fn run(seed: u64, options: &SimOptions) -> Verdict {
-    draw(seed, options.hurt_us).run(seed, options)
-}
-
-pub(crate) fn draw(seed: u64, hurt_us: u64) -> Scenario {
+/// Draws the scenario of a seed. `frontends` serves the workload of Redis clients.
+pub(crate) fn draw(seed: u64, hurt_us: u64, frontends: NewFrontends) -> Scenario {
     let random = Random::new(seed);
     let draw = &mut random.fork("swarm");
     if draw.chance(AIMED_PPM) {
@@ -51,6 +48,9 @@ pub(crate) fn draw(seed: u64, hurt_us: u64) -> Scenario {
     }
     let mut kinds = draw.pick(&WORKLOADS).1.to_vec();
     kinds.extend(WORKLOADS.iter().filter(|_| draw.chance(WORKLOAD_PPM)).flat_map(|(_, letters)| *letters));
+    let frontends = draw.chance(REDIS_PPM).then_some(frontends);
+    // Redis clients send serial commands, so the run must have their cluster version and stay within their limits.
+    kinds.extend(frontends.map(|_| b'S'));
     let (has_moves, has_restore) = (draw.chance(MOVES_PPM), draw.chance(BACKUP_PPM));
     let mut plan = Plan::draw(&random, hurt_us, *draw.pick(&BASES));
     if kinds.iter().any(u8::is_ascii_uppercase) {
@@ -63,7 +63,7 @@ pub(crate) fn draw(seed: u64, hurt_us: u64) -> Scenario {
     // A released `Plan` borrows its letters forever, which costs a few bytes per seed.
     plan.kinds = kinds.leak();
     switch_faults(&mut plan, draw);
-    Scenario { plan, layouts: if has_moves { Layouts::Changing } else { Layouts::Fixed }, has_restore }
+    Scenario { plan, layouts: if has_moves { Layouts::Changing } else { Layouts::Fixed }, has_restore, frontends }
 }
 
 /// Removes the kinds of fault that are off, and adds one fault of each kind that is on.
@@ -93,7 +93,10 @@ impl Meetings {
     fn features() -> Vec<String> {
         let workloads = WORKLOADS.iter().map(|(name, _)| format!("workload_{name}"));
         let faults = Kind::ALL.iter().map(|kind| format!("fault_{}", kind.name()));
-        workloads.chain(faults).chain(["sim_phase_switch", "sim_backups_made"].map(String::from)).collect()
+        workloads
+            .chain(faults)
+            .chain(["workload_redis", "sim_phase_switch", "sim_backups_made"].map(String::from))
+            .collect()
     }
 
     pub fn add(&mut self, coverage: &BTreeMap<String, u64>) {

@@ -220,6 +220,8 @@ async fn commands_that_return_no_value_need_either_right_to_the_key() {
         assert_refused(&mut producer, &line.replace("in:", "other:")).await;
         assert_refused(&mut writer, line).await;
     }
+    // The refused WATCH above would make the transaction fail.
+    assert_eq!(producer.line("UNWATCH").await, "+OK");
     for (line, expected) in [("MULTI", "+OK"), ("LLEN in:l", "+QUEUED"), ("EXISTS in:l in:v", "+QUEUED")] {
         assert_eq!(producer.line(line).await, expected, "{line}");
     }

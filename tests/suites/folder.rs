@@ -163,7 +163,7 @@ fn a_layout_of_a_thousand_members_is_kept_whole() {
 #[test]
 fn an_unknown_format_is_refused_before_other_fields_are_read() {
     let temp = tempfile::tempdir().unwrap();
-    for format in [1, FORMAT + 3] {
+    for format in [1, 1_000] {
         fs::write(temp.path().join("tidewater.toml"), format!("format = {format}\nowner = \"n1\"\n")).unwrap();
         let error = refused(temp.path());
         assert!(matches!(error, FolderError::UnknownFormat { found, .. } if found == format), "{error}");

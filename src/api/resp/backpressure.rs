@@ -5,7 +5,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use tokio::time::Sleep;
+use crate::host::runtime;
+use crate::host::runtime::Sleep;
 
 use crate::api::resp::memory::{Account, Threshold};
 
@@ -176,7 +177,7 @@ impl Backpressure {
 
 /// Starts `timer` if it is not running, and clears it when it has expired.
 pub(super) fn poll_timer(timer: &mut Option<Pin<Box<Sleep>>>, period: Duration, context: &mut Context<'_>) -> Poll<()> {
-    ready!(timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(period))).as_mut().poll(context));
+    ready!(timer.get_or_insert_with(|| Box::pin(runtime::sleep(period))).as_mut().poll(context));
     *timer = None;
     Poll::Ready(())
 }

@@ -16,6 +16,7 @@ use crate::data::consistency::{Consistency, Receipt};
 use crate::data::id::Namespace;
 use crate::host::access::{Caller, Origin, Protocol};
 use crate::host::locks::lock_anyway as lock;
+use crate::host::runtime;
 
 /// The details of one connection that `CLIENT LIST` reports.
 pub struct Client {
@@ -193,7 +194,7 @@ impl Default for ScriptTurns {
 impl ScriptTurns {
     /// Waits, for at most `limit`, until the connection may run another script.
     pub(super) async fn take(&self, limit: Duration) -> Result<SemaphorePermit<'_>, ErrorReply> {
-        let turn = tokio::time::timeout(limit, self.0.acquire()).await.ok().and_then(Result::ok);
+        let turn = runtime::timeout(limit, self.0.acquire()).await.ok().and_then(Result::ok);
         turn.ok_or_else(|| ErrorReply::overloaded("earlier scripts of this connection are still running"))
     }
 }

@@ -21,6 +21,7 @@ use crate::data::consistency::Level;
 use crate::data::failure::Failure;
 use crate::data::id::Namespace;
 use crate::data::op::{Key, Op, Outcome, RequestError};
+use crate::host::runtime;
 use crate::host::submit;
 
 const PARTITIONS_AT_ONCE: usize = 16;
@@ -108,7 +109,7 @@ impl<B: Backend> Flush<'_, B> {
                 Err(RequestError::Overloaded(_)) if retries < RETRIES_MAX => {}
                 result => return result,
             }
-            tokio::time::sleep(FIRST_PAUSE * (1 << retries)).await;
+            runtime::sleep(FIRST_PAUSE * (1 << retries)).await;
             retries += 1;
         }
         Err(RequestError::given_up())

@@ -12,12 +12,12 @@ use std::task::{Context, Poll, ready};
 
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::time::Sleep;
 
 use crate::api::resp::backpressure::poll_timer;
 use crate::api::resp::client_state::Client;
 use crate::api::resp::context::Server;
 use crate::api::resp::memory::{Account, Threshold};
+use crate::host::runtime::Sleep;
 
 /// The maximum bytes of unparsed input buffered for one client that keeps sending without reading its replies.
 const CONNECTION_BYTES_MAX: usize = 64 << 20;

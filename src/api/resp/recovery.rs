@@ -13,13 +13,14 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::api::backend::Backend;
+use crate::api::backend::{Backend, has_bug};
 use crate::api::resp::pop::Source;
 use crate::api::resp::sender::Sender;
 use crate::data::op::{Outcome, Reply, Request, RequestError, Response};
 use crate::host::clock;
+use crate::host::runtime;
 use crate::host::telemetry::key_text;
-use crate::net::task;
+use crate::node::injected_bugs::InjectedBug;
 
 /// The pause after a failed request.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -60,6 +61,9 @@ impl<B: Backend> OpenPop<B> {
         match &first.result {
             Ok(_) => return (first, Some(self)),
             Err(error) if error.outcome() == Outcome::NotApplied => return (first, None),
+            Err(_) if has_bug(&self.sender.backend, InjectedBug::DoubtfulPopsAreEmpty) => {
+                return (Response { result: Ok(Reply::Members(Vec::new())), ..first }, None);
+            }
             Err(_) => self.request.fresh = false,
         }
         let repeated = tokio::select! {
@@ -70,7 +74,7 @@ impl<B: Backend> OpenPop<B> {
         if let Some(response) = repeated.filter(|response| response.result.is_ok()) {
             return (response, Some(self));
         }
-        task::spawn(self.recover());
+        runtime::spawn(self.recover());
         (first, None)
     }
 
@@ -113,13 +117,13 @@ impl<B: Backend> OpenPop<B> {
             if !response.result.as_ref().is_err_and(RequestError::retryable) || clock::mono_us() >= until_us {
                 return response;
             }
-            tokio::time::sleep(pause).await;
+            runtime::sleep(pause).await;
             pause = (pause * 2).min(RETRY_PAUSE * 4);
         }
     }
 
     fn report(&self, restored: Result<(), RequestError>) {
-        if let Some(wakeups) = self.sender.backend.as_handle().map(|node| node.wakeups()) {
+        if let Some(wakeups) = self.sender.backend.member().map(|node| node.wakeups()) {
             (if restored.is_ok() { &wakeups.restored } else { &wakeups.lost }).fetch_add(1, Ordering::Relaxed);
         }
         if let Err(error) = restored {

@@ -20,6 +20,7 @@ use crate::api::resp::outcome::{Answer, ErrorReply};
 use crate::api::resp::plan::RequestOptions;
 use crate::data::op::{Key, Reply};
 use crate::host::locks::lock_anyway as lock;
+use crate::host::runtime;
 use crate::node::script_cache::ScriptCache;
 use crate::wire::unit::{Action, ScriptId};
 
@@ -77,8 +78,7 @@ impl Scripts {
 
     /// Waits, for at most the request timeout, until another script may run.
     pub(super) async fn thread(&self, terms: RequestOptions) -> Result<OwnedSemaphorePermit, ErrorReply> {
-        let permit =
-            tokio::time::timeout(Duration::from_micros(terms.timeout_us), self.threads.clone().acquire_owned());
+        let permit = runtime::timeout(Duration::from_micros(terms.timeout_us), self.threads.clone().acquire_owned());
         permit.await.ok().and_then(Result::ok).ok_or_else(|| {
             ErrorReply::overloaded(&format!("{RUNNING_MAX} scripts are running on this node; retry after a pause"))
         })

@@ -41,7 +41,7 @@ impl<B: Backend> Sender<B> {
         // The token is read only now, so that it includes the earlier commands of the pipeline on this key.
         let sent = session.as_ref().map(|token| token.get());
         let terms = Terms { serial, max_age_ms, session: sent.clone(), if_equal: if_equal.clone(), step: None };
-        let (mut response, proof) = match self.backend.as_handle() {
+        let (mut response, proof) = match self.backend.member() {
             Some(node) => node.submit_terms(request, terms, hung_up).await,
             None if terms == Terms::default() => (self.backend.submit(request, hung_up).await, None),
             None => (refused(TermsError::NotFinalized.into()), None),

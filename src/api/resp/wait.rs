@@ -15,6 +15,7 @@ use crate::data::context::Context;
 use crate::data::id::{NodeId, Partition};
 use crate::host::handle::Handle;
 use crate::host::reply::HungUp;
+use crate::host::runtime;
 use crate::ring::slot;
 
 /// The most written slots that are tracked per connection. If it writes to more, `WAIT` checks every partition.
@@ -87,7 +88,7 @@ impl Wait {
         // An owner that is stalled must not use up the whole timeout before the others are counted.
         let rounds = self.poll_owners(node, round_timeout.min(timeout / 2), hung_up);
         // After the timeout, the reply is the best count so far.
-        let _ = tokio::time::timeout(timeout, rounds).await;
+        let _ = runtime::timeout(timeout, rounds).await;
         self.known
     }
 
@@ -121,7 +122,7 @@ impl Wait {
                 closed_min = if is_open { closed_min } else { closed_min.min(copies.holders.len()) };
                 is_open
             });
-            tokio::time::sleep(pause).await;
+            runtime::sleep(pause).await;
             pause = PAUSE_MAX.min(pause * 2);
         }
     }

@@ -3,11 +3,11 @@
 pub(crate) mod census;
 mod http;
 mod machine;
+mod member;
 mod namespaces;
 pub(crate) mod proxy;
 pub(crate) mod relay;
 mod status;
-mod terms;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, Weak};
@@ -167,7 +167,7 @@ impl Handle {
 
     /// Like [`Handle::submit`], for a client that reports its disconnection through `hung_up` and [`Handle::left`].
     pub async fn submit_for(&self, request: Request, hung_up: &Arc<HungUp>) -> Response {
-        self.submit_from(request, None, hung_up.clone(), true).await.0
+        self.as_member().submit_from(request, None, hung_up.clone(), true).await.0
     }
 
     /// Runs a request and passes the response to `reply`; a refusal is passed before this call returns. If `reply` is

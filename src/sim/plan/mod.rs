@@ -59,7 +59,7 @@ impl Kind {
 
 named_enum! {
     /// A family of simulator plans. The default family has plain requests under every fault; each other family
-    /// concentrates on one mechanism. [`swarm`](super::swarm) combines them.
+    /// concentrates on one mechanism. The swarm plan combines them.
     #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
     pub enum Aim {
         /// Any combination of faults and operations.

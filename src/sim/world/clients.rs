@@ -2,6 +2,7 @@
 //! history.
 
 use super::events::Event;
+use super::frontends::is_frontend_ticket;
 use super::units::{COUNTER, LIMITER};
 use super::{Client, SLACK_US, TRIES_MAX, WALL_START_MS, World};
 use crate::data::consistency::Consistency;
@@ -34,6 +35,10 @@ impl World {
         let mut tickets = Vec::new();
         for input in inputs {
             let Input::Request(ClientRequest { ticket, request, sole, .. }) = input else { continue };
+            if is_frontend_ticket(*ticket) {
+                self.excuse_if_stale(at, self.partition_of(&request.key));
+                continue;
+            }
             // A Redis client has no deadline of its own: it waits until the node replies.
             let deadline_us = if *sole { u64::MAX } else { self.now_us + request.timeout_us };
             let partition = self.partition_of(&request.key);

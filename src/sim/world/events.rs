@@ -97,6 +97,8 @@ pub(super) enum Event {
     Client {
         client: usize,
     },
+    /// A frontend or one of its clients has something to do.
+    Frontends,
     /// The next key-scan request is due.
     Scan,
     Try {

@@ -11,6 +11,7 @@ mod control;
 mod disasters;
 mod events;
 mod faults;
+pub(crate) mod frontends;
 mod incarnations;
 mod lanes;
 mod leaders;
@@ -163,6 +164,7 @@ pub struct World {
     identity: Random,
     lanes: Random,
     scans: Scans,
+    frontends: frontends::Link,
 }
 
 #[derive(Default)]
@@ -263,6 +265,7 @@ impl World {
             load: random.fork("load"),
             lanes: random.fork("lanes"),
             scans: Scans::new(random.fork("scans")),
+            frontends: Default::default(),
             identity,
             plan,
         };
@@ -532,6 +535,7 @@ impl World {
                 self.after(1_000, Event::Notice { at: to, of: from, forced: None });
             }
             Event::Client { client } => self.begin_call(client),
+            Event::Frontends => self.run_frontends(),
             Event::Scan => self.begin_scan(),
             Event::Try { call } => self.send_try(call),
             Event::Answer { ticket, response } => self.take_answer(ticket, response),

@@ -1,6 +1,7 @@
 //! The life cycle of a simulated node: starting, store failures, crashes and data loss.
 
 use super::events::Event;
+use super::frontends::is_frontend_ticket;
 use super::lanes::Lane;
 use super::{COLLECT_REST_US, World};
 use crate::data::clock::Now;
@@ -190,13 +191,18 @@ impl World {
         }
     }
 
-    fn answer(&mut self, at: usize, ClientReply { ticket, response, proof }: ClientReply) {
-        self.levels.proofs.extend(proof.map(|proof| (ticket, *proof)));
+    fn answer(&mut self, at: usize, reply: ClientReply) {
+        let ticket = reply.ticket;
         if self.nodes[at].pending_requests.remove(&ticket).is_none() {
             self.violate("deadlines", format!("node {at} answered {ticket:x}, which is unknown or already answered"));
             return;
         }
-        self.trace.mark(&[self.now_us, 3, at as u64, ticket, u64::from(response.result.is_ok())]);
+        self.trace.mark(&[self.now_us, 3, at as u64, ticket, u64::from(reply.response.result.is_ok())]);
+        if is_frontend_ticket(ticket) {
+            return self.answer_frontend(at, reply);
+        }
+        let ClientReply { response, proof, .. } = reply;
+        self.levels.proofs.extend(proof.map(|proof| (ticket, *proof)));
         self.trace.line(|| format!("{:>10} {at} answers call {} {response:?}", self.now_us, ticket >> 8));
         let call = &self.history.calls[(ticket >> 8) as usize];
         if let Err(message) = receipts::check(self, at, call, &response) {
@@ -245,6 +251,7 @@ impl World {
         self.trace.mark(&[self.now_us, 4, at as u64]);
         self.trace.line(|| format!("{:>10} {at} stops", self.now_us));
         self.nodes[at].pending_requests.clear();
+        self.wake_frontends(self.now_us);
         self.announce_liveness(at);
         let id = self.nodes[at].id;
         for other in (0..self.nodes.len()).filter(|other| *other != at) {

@@ -156,9 +156,9 @@ impl Call {
 
     /// Returns true if the request or a policy makes the operations on this key serial.
     pub fn is_serial(&self, key: &Bytes) -> bool {
-        self.terms
-            .serial
-            .unwrap_or_else(|| self.api.node.is_serial(&Key { namespace: self.namespace, bytes: key.clone() }))
+        self.terms.serial.unwrap_or_else(|| {
+            self.api.node.as_member().is_serial(&Key { namespace: self.namespace, bytes: key.clone() })
+        })
     }
 
     /// Runs one operation on a key. `number` is its position in a batch, or 0.

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::oneshot::{self, error::TryRecvError};
-use tokio::time::sleep;
 
+use crate::api::backend::Backend;
 use crate::api::resp::budget::Budget;
 use crate::api::resp::client_state::Session;
 use crate::api::resp::context::{AWAITED_KEYS_MAX, Server};
@@ -26,8 +26,9 @@ use crate::data::consistency::Receipt;
 use crate::data::op::{Key, Op, Reply, Request, Response};
 use crate::data::path::key_hash;
 use crate::host::clock;
-use crate::host::handle::Handle;
 use crate::host::locks::lock_anyway as lock;
+use crate::host::member::Member;
+use crate::host::runtime::sleep;
 use crate::host::wakeups::Place;
 
 /// The most keys of one blocking command.
@@ -50,13 +51,14 @@ enum Attempt {
 }
 
 /// A blocking command that its handler has accepted.
-pub(in crate::api::resp) struct Waiter {
+pub(in crate::api::resp) struct Waiter<B> {
     resolved: Resolved,
     take: Take,
     /// A copy of the connection's session, which cannot change while the connection waits.
     session: Session,
     server: Arc<Server>,
-    sender: Sender<Handle>,
+    sender: Sender<B>,
+    node: Arc<dyn Member>,
     /// The receipt and the serial position of the latest request.
     receipt: Option<(Receipt, usize)>,
     position: Option<u64>,
@@ -67,19 +69,20 @@ pub(in crate::api::resp) struct Waiter {
     /// True once the command has slept. As in Redis, a key of another type then counts as empty.
     has_waited: bool,
     /// The pop that has succeeded, with its elements.
-    taken: Option<(OpenPop<Handle>, Reply)>,
+    taken: Option<(OpenPop<B>, Reply)>,
     has_written: bool,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Waiter {
+impl<B: Backend> Waiter<B> {
     /// Returns the waiter, and the channel on which the connection must confirm that it has written the reply.
     pub fn new(
         resolved: Resolved,
         take: Take,
         session: &Session,
         server: Arc<Server>,
-        node: Handle,
+        backend: B,
+        node: Arc<dyn Member>,
     ) -> Result<(Self, oneshot::Sender<()>), ErrorReply> {
         if take.sources.len() > KEYS_MAX {
             return Err(format!("ERR a blocking command can wait for at most {KEYS_MAX} keys").into());
@@ -93,7 +96,8 @@ impl Waiter {
         let guarantees = guarantees_of(&resolved, state.guarantees.chosen(), &session.client)?;
         let (confirm, delivered) = oneshot::channel();
         let waiter = Self {
-            sender: Sender { backend: node, guarantees, findings: Arc::default() },
+            sender: Sender { backend, guarantees, findings: Arc::default() },
+            node,
             receipt: None,
             position: None,
             session: Session { authenticated: true, ..Session::new(session.client.clone(), &server.options) },
@@ -134,7 +138,7 @@ impl Waiter {
 
     /// Returns true if the command may make serial requests.
     pub fn is_serial(&self) -> bool {
-        self.sender.guarantees.serial == Some(true) || self.keys().iter().any(|key| self.sender.backend.is_serial(key))
+        self.sender.guarantees.serial == Some(true) || self.keys().iter().any(|key| self.node.is_serial(key))
     }
 
     fn keys(&self) -> Vec<Key> {
@@ -153,7 +157,7 @@ impl Waiter {
     }
 
     async fn wait(&mut self, ticket: u64, budget: &Budget) -> Answer {
-        let (node, keys) = (self.sender.backend.clone(), self.keys());
+        let (node, keys) = (self.node.clone(), self.keys());
         let mut place = node.wakeups().join(keys.iter().map(key_hash).collect());
         let mut timeout = pin!(sleep(self.take.timeout.unwrap_or(Duration::MAX)));
         let mut pause = POLL_INTERVAL;
@@ -181,7 +185,7 @@ impl Waiter {
             if pause == POLL_INTERVAL {
                 place.poll();
             }
-            dispatch::task(&self.resolved, &mut self.session, &self.server, &node)?;
+            dispatch::task(&self.resolved, &mut self.session, &self.server, &self.sender.backend)?;
         }
     }
 
@@ -233,7 +237,7 @@ impl Waiter {
     }
 
     async fn probe(&mut self, key: &Key) -> Result<Reply, ErrorReply> {
-        self.sender.backend.wakeups().polls.fetch_add(1, Ordering::Relaxed);
+        self.node.wakeups().polls.fetch_add(1, Ordering::Relaxed);
         let (response, _) = self.sender.send(self.request(key, self.take.pop.probe()), &Arc::default()).await;
         self.record(response)
     }
@@ -245,6 +249,7 @@ impl Waiter {
         let (time_left, delivered, unblocked) = (self.time_left(), &mut self.delivered, &mut self.unblocked);
         let patience = async {
             tokio::select! {
+                biased;
                 _ = delivered => {}
                 _ = unblocked => {}
                 () = sleep(time_left.min(DOUBT_MAX)) => {}

@@ -81,7 +81,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             self.observer.begin(resolved);
             return Ok((Action::Reply(reply), terms));
         }
-        let waits = resolved.command.has(BLOCKING) && !self.session.in_transaction && backend.as_handle().is_some();
+        let waits = resolved.command.has(BLOCKING) && !self.session.in_transaction && backend.member().is_some();
         if !waits && self.transaction.handles(&resolved, &self.session, backend) {
             self.observer.begin(resolved.clone());
             return self.prepare_unit(resolved, bytes, backend);
@@ -116,9 +116,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Ok(match task {
             Task::Plan(Plan::Now(reply)) => Action::Reply(reply),
             Task::Plan(plan) => Action::Run(Runnable::Plan(plan)),
-            Task::Blocking(take, plan) => match backend.as_handle() {
+            Task::Blocking(take, plan) => match backend.member() {
                 Some(node) => {
-                    let (job, wait) = self.blocking_job(resolved.clone(), *take, node.clone())?;
+                    let (job, wait) = self.blocking_job(resolved.clone(), *take, backend, node.shared())?;
                     Action::Run(Runnable::Blocking(job, wait, redirect::slot_of(&plan)))
                 }
                 None => Action::Run(Runnable::Plan(plan)),

@@ -15,6 +15,7 @@ use crate::api::resp::{failover, redirect};
 use crate::host::clock;
 use crate::host::reply::reply_bytes;
 use crate::host::telemetry::Phases;
+use crate::node::injected_bugs::InjectedBug;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Queues a reply that needed no request.
@@ -41,6 +42,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     #[inline]
     fn record_result(&mut self, ticket: u64, answer: &Answer, style: &ReplyStyle) {
+        if self.injected_bug == InjectedBug::PipelinesGoOn {
+            return;
+        }
         self.pipeline.record_result(style.role, answer);
         if let Err(error) = answer
             && !style.silent

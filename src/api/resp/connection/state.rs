@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use bytes::BytesMut;
 use tokio::sync::oneshot;
-use tokio::time::Sleep;
 
 use super::pacing::Pacing;
 use super::pipeline::{Pipeline, Role};
@@ -30,7 +29,9 @@ use crate::api::resp::read_ahead::ReadAhead;
 use crate::api::resp::unit::transaction::Transaction;
 use crate::api::resp::wait::RecentWrites;
 use crate::data::op::{Key, Op};
+use crate::host::runtime::Sleep;
 use crate::host::telemetry::Scope;
+use crate::node::injected_bugs::InjectedBug;
 
 /// Size of unsent output above which no more commands are started and no more replies are encoded.
 pub(super) const OUT_BYTES_HIGH: usize = 1 << 20;
@@ -149,6 +150,7 @@ pub(super) struct Connection<S> {
     pub backpressure: Backpressure,
     pub pacing: Pacing,
     pub pipeline: Pipeline,
+    pub injected_bug: InjectedBug,
     /// Total size of the responses that wait in the queue to be encoded.
     pub reply_bytes: usize,
     /// Largest length of `out` since it was allocated, which is the memory that it occupies.
@@ -207,6 +209,7 @@ impl<S> Connection<S> {
             backpressure,
             pacing: Pacing::new(),
             pipeline: Pipeline::default(),
+            injected_bug: backend.member().map_or(InjectedBug::None, |node| node.injected_bug()),
             reply_bytes: 0,
             out_peak: 0,
             deferred: BTreeMap::new(),

@@ -13,6 +13,7 @@ use super::state::{Connection, READ_BYTES_MAX, READ_BYTES_MIN};
 use crate::api::backend::Backend;
 use crate::api::resp::read_ahead::Filled;
 use crate::host::clock;
+use crate::host::runtime;
 
 /// How long a client's FIN can trail its last data after a partition: one round trip plus a delayed ACK.
 const FIN_DELAY_MAX: Duration = Duration::from_millis(100);
@@ -38,7 +39,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Reads more input. Returns true if the stream ends or fails before `wait` elapses and before the buffer is full.
     pub(super) async fn reaches_eof(&mut self, wait: Duration) -> bool {
-        tokio::time::timeout(wait, unconstrained(poll_fn(|context| self.poll_eof(context)))).await.unwrap_or(false)
+        runtime::timeout(wait, unconstrained(poll_fn(|context| self.poll_eof(context)))).await.unwrap_or(false)
     }
 
     /// Finds out whether the pipeline whose writes are stopped has ended, before the client can see and answer its replies.
@@ -53,7 +54,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             true => unconstrained(poll_fn(|context| Poll::Ready(self.poll_read(context)))).await,
             false => {
                 let read = unconstrained(poll_fn(|context| self.poll_read(context)));
-                tokio::time::timeout(pause, read).await.map_or(Poll::Pending, Poll::Ready)
+                runtime::timeout(pause, read).await.map_or(Poll::Pending, Poll::Ready)
             }
         };
         match &read {
@@ -106,7 +107,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return Poll::Pending;
         }
         let wait = self.server.options.stranger_wait;
-        let auth_deadline = self.auth_deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(wait)));
+        let auth_deadline = self.auth_deadline.get_or_insert_with(|| Box::pin(runtime::sleep(wait)));
         ready!(auth_deadline.as_mut().poll(context));
         tracing::debug!(peer = self.session.client.peer, "closing a RESP connection that did not authenticate in time");
         Poll::Ready(())

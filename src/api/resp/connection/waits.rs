@@ -1,5 +1,6 @@
 //! The connection's side of a blocking command: it notices that the client has left, and confirms written replies.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
@@ -7,17 +8,18 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 
 use super::state::{Connection, Job, ReplyStyle, Wait};
+use crate::api::backend::Backend;
 use crate::api::resp::blocking::Waiter;
 use crate::api::resp::dispatch::Resolved;
 use crate::api::resp::flags::ISOLATED;
+use crate::api::resp::frame::Frame;
 use crate::api::resp::memory::Threshold;
 use crate::api::resp::outcome::{ErrorReply, Outcome};
 use crate::api::resp::pop::Take;
 use crate::api::resp::unit::transaction::single;
-use crate::data::op::RequestError;
-use crate::host::handle::Handle;
+use crate::host::member::Member;
+use crate::host::runtime;
 use crate::host::telemetry::in_current_scope;
-use crate::net::task;
 
 /// The most input that may follow a command while it blocks. The connection must read all input to see its end.
 const BACKLOG_BYTES_MAX: usize = 16 << 20;
@@ -25,25 +27,27 @@ const BACKLOG: &str = "too much input is pipelined behind this blocking command;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Returns the job of a blocking command that its handler has accepted, and the state to keep while the job runs.
-    pub(super) fn blocking_job(
+    pub(super) fn blocking_job<B: Backend>(
         &mut self,
         resolved: Resolved,
         take: Take,
-        node: Handle,
+        backend: &B,
+        node: Arc<dyn Member>,
     ) -> Result<(Job, Wait), ErrorReply> {
         if resolved.command.has(ISOLATED) {
             // A move that can never run, such as a serial one across slots, must fail before it waits.
-            single(&resolved, &mut self.session, &self.server, &node)?;
+            single(&resolved, &mut self.session, &self.server, backend)?;
         }
-        let (waiter, confirm) = Waiter::new(resolved, take, &self.session, self.server.clone(), node.clone())?;
+        let (waiter, confirm) =
+            Waiter::new(resolved, take, &self.session, self.server.clone(), backend.clone(), node.clone())?;
         let wait = Wait { confirm: Some(confirm), is_serial: waiter.is_serial() };
         let job: Job = Box::new(move |ticket, budget| {
             let (reply, done) = oneshot::channel();
-            task::spawn(in_current_scope(waiter.run(ticket, budget, reply)));
+            runtime::spawn(in_current_scope(waiter.run(ticket, budget, reply)));
             Box::pin(async move {
                 done.await.unwrap_or_else(|_| {
-                    let error = RequestError::Disconnected { node: node.name().into(), mutation: true };
-                    Outcome { answer: Err(error.into()), receipt: None, mutation: true }
+                    let answer = node.lost(true).result.map(|_| Frame::NullArray).map_err(ErrorReply::from);
+                    Outcome { answer, receipt: None, mutation: true }
                 })
             })
         });

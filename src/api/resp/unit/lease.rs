@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::sync::oneshot;
 
@@ -14,6 +15,7 @@ use crate::data::op::{Key, Request, RequestError, Response};
 use crate::host::clock::mono_us;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::reply::HungUp;
+use crate::host::runtime;
 use crate::node::coordinator::LEASE_US;
 use crate::node::coordinator::unit_turns::Turns;
 use crate::node::injected_bugs::InjectedBug;
@@ -28,7 +30,7 @@ pub(super) const NEEDS_VERSION_7: &str = "ERR WATCH, and scripts with several ke
     version 7; run `tidewater upgrade finalize`";
 
 pub(super) fn cluster_version<B: Backend>(backend: &B) -> u16 {
-    backend.as_handle().map_or(RECORD_VERSION, |node| node.view().version())
+    backend.member().map_or(RECORD_VERSION, |node| node.view().version())
 }
 
 /// Returns true if the cluster version lets a unit hold several keys.
@@ -59,7 +61,7 @@ impl Lease {
         }
         let shared = Arc::new(Shared { turns: Mutex::new(turns), reaching: Default::default(), terms });
         let (renewing, released) = oneshot::channel();
-        tokio::spawn(shared.clone().keep(backend.clone(), released));
+        runtime::spawn(shared.clone().keep(backend.clone(), released));
         shared.acquire(backend, hung_up).await?;
         Ok(Self { route: LeaseRoute { shared, grows, dispensable: Arc::default() }, _renewing: renewing })
     }
@@ -79,7 +81,7 @@ impl LeaseRoute {
     /// Gives up the turn of `key`. Returns false if the unit did not have it.
     pub fn forfeit<B: Backend>(&self, backend: &B, key: &Key) -> bool {
         let Some(hold) = lock(&self.shared.turns).forfeit(key) else { return false };
-        tokio::spawn(self.shared.send(backend, vec![(key.clone(), Action::End(hold))]).count());
+        runtime::spawn(self.shared.send(backend, vec![(key.clone(), Action::End(hold))]).count().map(drop));
         true
     }
 
@@ -139,10 +141,10 @@ impl Shared {
     /// Renews the turns until `released` closes, and then releases them. The replies need no check: the next command under
     /// a lost turn is refused, and a turn that was not released expires.
     async fn keep<B: Backend>(self: Arc<Self>, backend: B, mut released: oneshot::Receiver<()>) {
-        while tokio::time::timeout(RENEW_INTERVAL, &mut released).await.is_err() {
+        while runtime::timeout(RENEW_INTERVAL, &mut released).await.is_err() {
             // An unresponsive owner must not delay the next renewals at the others.
             let renewals = self.send(&backend, lock(&self.turns).for_holds(Action::Renew));
-            tokio::spawn(tokio::time::timeout(Duration::from_micros(LEASE_US), renewals.count()));
+            runtime::spawn(runtime::timeout(Duration::from_micros(LEASE_US), renewals.count()).map(drop));
         }
         // The next unit waits at the lowest key, and should find the others free.
         let releases = lock(&self.turns).for_holds(Action::End).into_iter().rev().collect();

@@ -32,9 +32,12 @@ use super::guarantees::{Evidence, SharedToken};
 use super::outcome::{Answer, ErrorReply, Outcome};
 use super::plan::Plan;
 use super::queue::Touched;
+use tokio::sync::oneshot;
+
 use crate::api::backend::Backend;
 use crate::data::id::hash64;
 use crate::data::op::Key;
+use crate::host::runtime;
 pub(super) use confinement::may_compute_keys;
 use exec::Exec;
 use order::{Order, common_slot};
@@ -111,7 +114,8 @@ impl Unit {
         if is_one_command {
             return running;
         }
-        let task = tokio::spawn(running);
+        let (ended, task) = oneshot::channel();
+        runtime::spawn(async move { drop(ended.send(running.await)) });
         Box::pin(async move {
             task.await.unwrap_or_else(|_| {
                 let error = ErrorReply::incomplete("the node stopped the transaction or script; any part may have run");

@@ -44,7 +44,7 @@ pub(super) fn common_slot<'a>(keys: impl IntoIterator<Item = &'a Key>) -> Option
 }
 
 pub(super) fn has_policy<B: Backend>(backend: &B, key: &Key) -> bool {
-    backend.as_handle().is_some_and(|node| node.is_serial(key))
+    backend.member().is_some_and(|node| node.is_serial(key))
 }
 
 /// Returns the order of work on `keys`.

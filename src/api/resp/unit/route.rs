@@ -17,6 +17,7 @@ use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation, Outcome, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::host::clock::mono_us;
 use crate::host::reply::{HungUp, Reply};
+use crate::host::runtime;
 use crate::host::stall_detector::Absence;
 use crate::ring::layout::Layout;
 use crate::wire::status::NodeStatus;
@@ -92,7 +93,7 @@ impl<B: Backend> Routed<B> {
         let first = self.submit_once(pop.first_attempt(), hung_up).await;
         let patience = async {
             if let left_us @ 1.. = until_us.saturating_sub(mono_us()) {
-                tokio::time::sleep(Duration::from_micros(left_us)).await;
+                runtime::sleep(Duration::from_micros(left_us)).await;
             }
         };
         pop.settle(first, patience).await.0
@@ -109,7 +110,7 @@ impl<B: Backend> Backend for Routed<B> {
 
     fn submit_with(&self, request: Request, reply: Reply) {
         let routed = self.clone();
-        tokio::spawn(async move { reply.answer(routed.submit(request, &Arc::default()).await) });
+        runtime::spawn(async move { reply.answer(routed.submit(request, &Arc::default()).await) });
     }
 
     fn stores_replies(&self) -> bool {

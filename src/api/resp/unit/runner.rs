@@ -197,7 +197,7 @@ impl<B: Backend> Runner<B> {
                 self.lease = Some(lease);
             }
             Isolation::Serial(scope) => {
-                let unit = match Box::pin(SerialUnit::begin(self.backend.as_handle(), scope, terms)).await {
+                let unit = match Box::pin(SerialUnit::begin(&self.backend, scope, terms)).await {
                     Ok(unit) => unit,
                     Err(ending) => return self.record_ending(ending).map(|()| false),
                 };

@@ -27,6 +27,7 @@ use crate::api::resp::task::Task;
 use crate::api::resp::{namespace, parser, pubsub};
 use crate::data::id::Namespace;
 use crate::data::op::Key;
+use crate::host::runtime;
 use crate::wire::proxy::ScriptCall;
 use crate::wire::relay::Publication;
 use crate::wire::unit::{Action, ScriptId};
@@ -377,13 +378,14 @@ impl<B: Backend> Runner<B> {
             caller.blocking_send((arguments, answer)).ok()?;
             reply.blocking_recv().ok()
         };
-        let mut thread = tokio::task::spawn_blocking(move || (lua::run(&job, call), permit).0);
-        let mut time_limit = pin!(tokio::time::sleep(Duration::from_millis(server.settings.units.script_timeout_ms)));
+        let mut thread = runtime::Thread::spawn(move || (lua::run(&job, call), permit).0);
+        let mut time_limit = pin!(runtime::sleep(Duration::from_millis(server.settings.units.script_timeout_ms)));
         let mut progress = Progress::default();
         let result = loop {
+            thread.keep_in_step(|| !calls.is_empty());
             let (arguments, answer) = tokio::select! {
                 biased;
-                ended = &mut thread => break ended.map_err(|_| self.interrupt(&progress, INTERPRETER_FAILED.into()))?,
+                ended = &mut thread.output => break ended.map_err(|_| self.interrupt(&progress, INTERPRETER_FAILED.into()))?,
                 () = &mut time_limit => break Err(Failure::Stopped),
                 Some(call) = calls.recv() => call,
             };

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
+use crate::api::backend::Backend;
 use crate::api::resp::guarantees::SharedToken;
 use crate::api::resp::outcome::ErrorReply;
 use crate::api::resp::plan::RequestOptions;
@@ -17,7 +18,9 @@ use crate::data::consistency::{Consistency, Receipt};
 use crate::data::op::{Key, Op, Outcome, Reply, Request, RequestError, Response};
 use crate::data::terms::{Proof, Terms, TermsError, UnitAction, UnitStep, Watch};
 use crate::host::clock;
-use crate::host::handle::Handle;
+use crate::host::member::Member;
+use crate::host::runtime;
+use crate::node::injected_bugs::InjectedBug;
 use crate::node::session;
 use crate::wire::serial::Place;
 
@@ -57,7 +60,7 @@ impl Ending {
 /// Sends the steps of one unit.
 #[derive(Clone)]
 struct Steps {
-    node: Handle,
+    node: Arc<dyn Member>,
     unit: u64,
     key: Key,
     options: RequestOptions,
@@ -85,11 +88,12 @@ impl Steps {
     async fn keep_open(self, committing: oneshot::Receiver<()>) {
         let renew = async {
             loop {
-                tokio::time::sleep(RENEW_INTERVAL).await;
+                runtime::sleep(RENEW_INTERVAL).await;
                 self.control(UnitAction::Renew, self.options.consistency).await;
             }
         };
         let commits = tokio::select! {
+            biased;
             signal = committing => signal.is_ok(),
             _ = renew => false,
         };
@@ -152,18 +156,18 @@ pub(super) struct SerialUnit {
 
 impl SerialUnit {
     /// Opens a unit, after the partition's earlier serial commands.
-    pub async fn begin(node: Option<&Handle>, scope: SerialScope, options: RequestOptions) -> Result<Self, Ending> {
+    pub async fn begin<B: Backend>(backend: &B, scope: SerialScope, options: RequestOptions) -> Result<Self, Ending> {
         let SerialScope { key, watches, session } = scope;
-        let Some(node) = node else { return Err(Ending::failed(TermsError::NotFinalized)) };
+        let Some(node) = backend.member() else { return Err(Ending::failed(TermsError::NotFinalized)) };
         if let Some(token) = &session {
             session::check(&token.get(), &node.view(), clock::wall_ms(), u64::MAX).map_err(Ending::failed)?;
         }
-        let steps = Steps { node: node.clone(), unit: clock::random_u64(), key, options };
+        let steps = Steps { node: node.shared(), unit: backend.random_u64(), key, options };
         // The guard comes first, so that the unit is also aborted if the reply is lost or the caller is cancelled.
         let (committing, signal) = oneshot::channel();
         let (opened, is_open) = oneshot::channel::<()>();
         let guard = steps.clone();
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             match is_open.await {
                 Ok(()) => guard.keep_open(signal).await,
                 Err(_) => guard.abort().await,
@@ -200,7 +204,8 @@ impl SerialUnit {
             steps.control(UnitAction::Commit, written.unwrap_or(steps.options.consistency)).await;
         let mutation = written.is_some();
         if let Err(error) = result {
-            return Ending { receipt, requests, mutation, ..Ending::failed(commit_error(error, mutation)) };
+            let has_writes = mutation && steps.node.injected_bug() != InjectedBug::UnknownCommitsRolledBack;
+            return Ending { receipt, requests, mutation, ..Ending::failed(commit_error(error, has_writes)) };
         }
         // The renewing task ends only with the runtime.
         let _ = committing.send(());

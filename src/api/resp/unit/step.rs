@@ -171,7 +171,7 @@ pub(super) fn may_have_guarantees<B: Backend>(resolved: &Resolved, client: &Clie
     if resolved.overrides.is_some() || client.state.guarantees.is_used() {
         return resolved.uses_keys();
     }
-    backend.as_handle().is_some_and(|node| node.has_policies()) && may_have_policy(resolved, client, backend)
+    backend.member().is_some_and(|node| node.has_policies()) && may_have_policy(resolved, client, backend)
 }
 
 #[inline(never)]

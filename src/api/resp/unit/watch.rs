@@ -18,6 +18,7 @@ use crate::data::consistency::Level;
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Op, Reply, RequestError, Response};
 use crate::data::terms::{TermsError, Watch};
+use crate::host::runtime;
 use crate::node::coordinator::unit_watch::baseline;
 use crate::wire::unit::Action;
 
@@ -96,7 +97,7 @@ async fn ask_owners<B: Backend>(
     enough: usize,
     terms: RequestOptions,
 ) -> Result<Vec<Reply>, RequestError> {
-    let view = backend.as_handle().ok_or(TermsError::NotFinalized)?.view();
+    let view = backend.member().ok_or(TermsError::NotFinalized)?.view();
     let (mut asked, mut missing) = (FuturesUnordered::new(), Vec::new());
     for owner in view.owners(view.partition_of(&key.bytes)) {
         missing.push(view.name_of(owner).to_string());
@@ -105,7 +106,7 @@ async fn ask_owners<B: Backend>(
     let (mut replies, mut failure) = (Vec::new(), RequestError::Unavailable { needed: 1, reachable: 0, missing });
     while replies.len() < enough || replies.windows(2).any(|pair| pair[0] != pair[1]) {
         let limit = if replies.len() > view.owner_count() / 2 { STRAGGLER_WAIT } else { Duration::MAX };
-        let Ok(Some(response)) = tokio::time::timeout(limit, asked.next()).await else { break };
+        let Ok(Some(response)) = runtime::timeout(limit, asked.next()).await else { break };
         match response.result {
             Ok(reply) => replies.push(reply),
             Err(error) => failure = error,

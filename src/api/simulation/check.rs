@@ -1,0 +1,130 @@
+//! Checks the replies of the Redis frontend as a client reads them.
+//!
+//! 1. A write is applied at most once. An acknowledged one is applied, and one with a definite error is not.
+//! 2. A serial transaction or script is applied whole or not at all, and serial increments under `WATCH` lose no update.
+//! 3. A command at a strict quorum on a key with one client gives the true count.
+//! 4. Each acknowledged job is popped or present, unless a pop had an unknown outcome or ran at two coordinators. No serial
+//!    job appears twice.
+//!
+//! Rules that need an acknowledged plain write are not checked in a run in which a disk has lost writes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::client::Effect;
+use crate::data::id::OpId;
+use crate::sim::world::World;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Mode {
+    Plain,
+    Serial,
+}
+
+/// The replies of all clients, and the final state.
+#[derive(Default)]
+pub(super) struct Record {
+    numbers: u64,
+    modes: BTreeMap<Mode, Keys>,
+    pub wrong_counts: Vec<String>,
+    /// The operation IDs of the removals that the frontends have sent.
+    pub operations: Vec<OpId>,
+}
+
+/// The history of the keys of one mode. A write is identified by its ledger and its number.
+#[derive(Default)]
+pub(super) struct Keys {
+    pub writes: BTreeMap<(usize, u64), Effect>,
+    /// How often the final state has each write.
+    pub counts: BTreeMap<(usize, u64), u64>,
+    /// The transactions and scripts that write the first two ledgers.
+    pub units: Vec<u64>,
+    /// The transactions that add one to the counter and write the first ledger.
+    pub increments: Vec<u64>,
+    pub counter: u64,
+    pub jobs: BTreeMap<u64, Effect>,
+    /// The jobs that pops have returned, and those in the final lists.
+    pub received: Vec<u64>,
+    pub unknown_pops: usize,
+}
+
+impl Record {
+    pub fn next_number(&mut self) -> u64 {
+        self.numbers += 1;
+        self.numbers
+    }
+
+    pub fn of(&mut self, mode: Mode) -> &mut Keys {
+        self.modes.entry(mode).or_default()
+    }
+
+    pub fn check(&self, world: &World) -> Result<(), String> {
+        let has_all_writes = world.ghost.losses.is_empty();
+        if let Some(wrong) = self.wrong_counts.first().filter(|_| has_all_writes) {
+            return Err(wrong.clone());
+        }
+        let ran_twice = |op_id: &&OpId| world.ghost.minted(**op_id).next().is_some() && !world.ghost.is_single(**op_id);
+        let repeated_pops = self.operations.iter().filter(ran_twice).count();
+        self.modes.iter().try_for_each(|(mode, keys)| {
+            let result = match mode {
+                Mode::Plain => {
+                    keys.check_writes(has_all_writes).and(keys.check_jobs(has_all_writes.then_some(repeated_pops)))
+                }
+                Mode::Serial => keys.check_writes(true).and(keys.check_jobs(Some(0))).and(keys.check_order()),
+            };
+            result.map_err(|message| format!("{mode:?}: {message}"))
+        })
+    }
+}
+
+impl Keys {
+    fn count(&self, ledger: usize, id: u64) -> u64 {
+        self.counts.get(&(ledger, id)).copied().unwrap_or(0)
+    }
+
+    fn check_writes(&self, has_all_writes: bool) -> Result<(), String> {
+        for (&(ledger, id), effect) in &self.writes {
+            let allowed = match effect {
+                Effect::Applied => u64::from(has_all_writes)..=1,
+                Effect::NotApplied => 0..=0,
+                Effect::Unknown => 0..=1,
+            };
+            if !allowed.contains(&self.count(ledger, id)) {
+                return Err(format!(
+                    "write {id} to ledger {ledger} is {effect:?}, and counts {} times",
+                    self.count(ledger, id)
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// `excused` is the number of jobs that may be missing besides those of unknown pops, or `None` if any may.
+    fn check_jobs(&self, excused: Option<usize>) -> Result<(), String> {
+        if let Some(job) =
+            self.received.iter().find(|job| self.jobs.get(job).is_none_or(|it| *it == Effect::NotApplied))
+        {
+            return Err(format!("job {job} exists, although its push was refused"));
+        }
+        let is_missing = |(job, effect): &(&u64, &Effect)| **effect == Effect::Applied && !self.received.contains(job);
+        let missing: Vec<u64> = self.jobs.iter().filter(is_missing).map(|(job, _)| *job).collect();
+        match excused.is_some_and(|excused| missing.len() > excused + self.unknown_pops) {
+            true => Err(format!("the jobs {missing:?} are lost, with {} unknown pops", self.unknown_pops)),
+            false => Ok(()),
+        }
+    }
+
+    fn check_order(&self) -> Result<(), String> {
+        if let Some(id) = self.units.iter().find(|id| self.count(0, **id) != self.count(1, **id)) {
+            return Err(format!("half of unit {id} is applied"));
+        }
+        let increments: u64 = self.increments.iter().map(|id| self.count(0, *id)).sum();
+        if increments != self.counter {
+            return Err(format!("{increments} increments under WATCH have left the counter at {}", self.counter));
+        }
+        let mut seen = BTreeSet::new();
+        self.received
+            .iter()
+            .find(|job| !seen.insert(**job))
+            .map_or(Ok(()), |job| Err(format!("job {job} appears twice")))
+    }
+}

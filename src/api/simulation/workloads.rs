@@ -1,0 +1,201 @@
+//! The commands of the simulated Redis clients. A client is either plain or serial, and each kind has its own keys.
+//!
+//! Every write carries a number that no other write has, so the final state shows how often it was applied.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use super::check::{Mode, Record};
+use super::client::{Client, Effect, Value};
+use crate::host::locks::lock_anyway as lock;
+use crate::host::runtime::sleep;
+
+/// The hashes in which writes count themselves. The first two share a slot with each other and with the counter.
+const LEDGERS: [&str; 4] = ["{a}first", "{a}second", "{b}third", "{c}fourth"];
+const COUNTER: &str = "{a}counter";
+const QUEUE: &str = "{q}ready";
+const MOVED: &str = "{q}moved";
+
+/// An error that a script returns after its writes, and that looks like a refusal.
+const OWN_ERROR: &str = "OVERLOADED by the script";
+const SCRIPT: &str = "redis.call('HINCRBY', KEYS[1], ARGV[1], 1) redis.call('HINCRBY', KEYS[2], ARGV[1], 1) \
+    if ARGV[2] then return redis.error_reply(ARGV[2]) end";
+
+struct Workload {
+    client: Client,
+    mode: Mode,
+    record: Arc<Mutex<Record>>,
+}
+
+/// Sends random commands until the workload is over.
+pub(super) async fn run(mut client: Client, record: Arc<Mutex<Record>>) {
+    let mode = *client.random.pick(&[Mode::Plain, Mode::Serial]);
+    let (timeout_ms, owners) = (*client.random.pick(&[300, 2_000]), *client.random.pick(&["yes", "no"]));
+    let serial = if mode == Mode::Serial { "yes" } else { "auto" };
+    client.consistency = format!("TIMEOUT {timeout_ms} OWNERS {owners} SERIAL {serial}");
+    let mut workload = Workload { client, mode, record };
+    while workload.client.takes_load() {
+        workload.client.connect().await;
+        match workload.client.random.below(12) {
+            0 => workload.pipeline().await,
+            1 => workload.transaction().await,
+            2 => workload.script().await,
+            3 => workload.watch().await,
+            4 | 5 => workload.collection().await,
+            6 | 7 => workload.push().await,
+            8..=10 => workload.pop().await,
+            _ => workload.client.disconnect(),
+        }
+        sleep(Duration::from_micros(workload.client.random.below(80_000))).await;
+    }
+}
+
+/// Reads all keys of both modes from every owner.
+pub(super) async fn read_final_state(mut client: Client, record: Arc<Mutex<Record>>) {
+    client.consistency = "READ all OWNERS yes".into();
+    for mode in [Mode::Plain, Mode::Serial] {
+        let ledgers = LEDGERS.map(|ledger| format!("HGETALL {}", key(mode, ledger)));
+        let others = [QUEUE, MOVED].map(|list| format!("LRANGE {} 0 -1", key(mode, list)));
+        let commands = [&ledgers[..], &others, &[format!("GET {}", key(mode, COUNTER))]].concat();
+        let replies = loop {
+            client.connect().await;
+            let replies = client.pipeline(&commands).await;
+            // A cluster whose upgrade was never finalized has no lists.
+            if replies.iter().all(|reply| reply.effect() == Effect::Applied || reply.is_error("ERR")) {
+                break replies;
+            }
+            client.disconnect();
+            sleep(Duration::from_millis(200)).await;
+        };
+        let record = &mut *lock(&record);
+        let (state, (ledgers, others)) = (record.of(mode), replies.split_at(LEDGERS.len()));
+        for (ledger, texts) in ledgers.iter().map(Value::texts).enumerate() {
+            state.counts.extend(texts.chunks(2).map(|pair| ((ledger, number(&pair[0])), number(&pair[1]))));
+        }
+        state.received.extend(others[..2].iter().flat_map(Value::texts).map(|job| number(&job)));
+        state.counter = others[2].texts().first().map_or(0, |text| number(text));
+    }
+}
+
+fn key(mode: Mode, name: &str) -> String {
+    format!("j:{mode:?}:{name}")
+}
+
+fn number(text: &str) -> u64 {
+    text.parse().expect("the clients write only numbers")
+}
+
+impl Workload {
+    fn key(&self, name: &str) -> String {
+        key(self.mode, name)
+    }
+
+    fn next_number(&self) -> u64 {
+        lock(&self.record).next_number()
+    }
+
+    fn count(&self, ledger: usize, id: u64) -> String {
+        format!("HINCRBY {} {id} 1", self.key(LEDGERS[ledger]))
+    }
+
+    fn note_count(&self, ledger: usize, id: u64, effect: Effect) {
+        lock(&self.record).of(self.mode).writes.insert((ledger, id), effect);
+    }
+
+    /// Sends writes to several slots. Like go-redis, the client sends all of them again if the first gets `NOREPLICAS`.
+    async fn pipeline(&mut self) {
+        let (id, first) = (self.next_number(), self.client.random.between(1, 3) as usize);
+        let ledgers = [0, 1, 2].map(|step| 1 + (first + step) % 3);
+        let commands = ledgers.map(|ledger| self.count(ledger, id));
+        let mut replies = self.client.pipeline(&commands).await;
+        if replies[0].is_error("NOREPLICAS") {
+            sleep(Duration::from_millis(100)).await;
+            replies = self.client.pipeline(&commands).await;
+        }
+        ledgers.into_iter().zip(replies).for_each(|(ledger, reply)| self.note_count(ledger, id, reply.effect()));
+    }
+
+    /// Runs `commands` in a transaction, and returns the effect of each.
+    async fn exec(&mut self, commands: [String; 2]) -> [Effect; 2] {
+        let commands = [&["MULTI".into()][..], &commands, &["EXEC".into()]].concat();
+        match self.client.pipeline(&commands).await.remove(3) {
+            Value::Array(replies) => [0, 1].map(|at| replies[at].effect()),
+            Value::Null => [Effect::NotApplied; 2],
+            reply => [reply.effect(); 2],
+        }
+    }
+
+    fn note_unit(&self, id: u64, effects: [Effect; 2]) {
+        effects.into_iter().enumerate().for_each(|(ledger, effect)| self.note_count(ledger, id, effect));
+        lock(&self.record).of(self.mode).units.push(id);
+    }
+
+    async fn transaction(&mut self) {
+        let id = self.next_number();
+        let effects = self.exec([0, 1].map(|ledger| self.count(ledger, id))).await;
+        self.note_unit(id, effects);
+    }
+
+    async fn script(&mut self) {
+        let (id, [first, second]) = (self.next_number(), [0, 1].map(|ledger| self.key(LEDGERS[ledger])));
+        let ending = if self.client.random.chance(300_000) { format!(" \"{OWN_ERROR}\"") } else { String::new() };
+        let reply = self.client.ask(&format!("EVAL \"{SCRIPT}\" 2 {first} {second} {id}{ending}")).await;
+        self.note_unit(id, [if reply.is_error(OWN_ERROR) { Effect::Applied } else { reply.effect() }; 2]);
+    }
+
+    /// Adds one to the counter by a read and a write. Like an asynchronous library, the client ignores the reply to `WATCH`.
+    async fn watch(&mut self) {
+        let (id, counter) = (self.next_number(), self.key(COUNTER));
+        let read = self.client.pipeline(&[format!("WATCH {counter}"), format!("GET {counter}")]).await.remove(1);
+        if read.effect() != Effect::Applied {
+            return self.client.disconnect();
+        }
+        let next = read.texts().first().map_or(0, |text| number(text)) + 1;
+        let [_, effect] = self.exec([format!("SET {counter} {next}"), self.count(0, id)]).await;
+        self.note_count(0, id, effect);
+        lock(&self.record).of(self.mode).increments.push(id);
+    }
+
+    /// Fills a key that no other client uses, and empties it. A small `entries_max` makes the `DEL` take several pages.
+    async fn collection(&mut self) {
+        let key = self.key(&self.next_number().to_string());
+        let [fill, remove, count] = *self.client.random.pick(&[
+            ["SADD KEY a b c d e", "SREM KEY a b x", "SCARD KEY"],
+            ["HSET KEY a 1 b 1 c 1 d 1 e 1", "HDEL KEY a b x", "HLEN KEY"],
+            ["ZADD KEY 1 a 2 b 3 c 4 d 5 e", "ZREM KEY a b x", "ZCARD KEY"],
+            ["RPUSH KEY a a c d e", "LREM KEY 0 a", "LLEN KEY"],
+        ]);
+        for (command, expected) in [(fill, 5), (remove, 2), (count, 3), ("DEL KEY", 1), (count, 0)] {
+            let command = format!("TW.WITH OWNERS yes -- {}", command.replace("KEY", &key));
+            let Value::Integer(actual) = self.client.ask(&command).await else { return };
+            if actual != expected {
+                return lock(&self.record).wrong_counts.push(format!("{command} gave {actual} instead of {expected}"));
+            }
+        }
+    }
+
+    async fn push(&mut self) {
+        let job = self.next_number();
+        let reply = self.client.ask(&format!("RPUSH {} {job}", self.key(QUEUE))).await;
+        lock(&self.record).of(self.mode).jobs.insert(job, reply.effect());
+    }
+
+    async fn pop(&mut self) {
+        let (queue, moved) = (self.key(QUEUE), self.key(MOVED));
+        let commands = [
+            format!("LPOP {queue}"),
+            format!("BLPOP {queue} 0.2"),
+            format!("LMOVE {queue} {moved} LEFT RIGHT"),
+            format!("BLMOVE {queue} {moved} LEFT RIGHT 0.2"),
+        ];
+        let choice = *self.client.random.pick(&[0, 0, 1, 1, 2, 3]);
+        let reply = self.client.ask(&commands[choice]).await;
+        // A moved job must be in one of the lists, whatever the reply says.
+        if choice < 2 {
+            let record = &mut *lock(&self.record);
+            let state = record.of(self.mode);
+            state.received.extend(reply.texts().last().map(|job| number(job)));
+            state.unknown_pops += usize::from(reply.effect() == Effect::Unknown);
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! The node's side of [`Member`], and the wait for the cluster record on which policies depend.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use super::Handle;
+use crate::data::op::{Request, RequestError, Response};
+use crate::data::terms::Terms;
+use crate::host::member::Member;
+use crate::host::reply::Reply;
+use crate::host::wakeups::{Place, Wakeups};
+use crate::ring::view::View;
+
+impl Member for Handle {
+    fn shared(&self) -> Arc<dyn Member> {
+        Arc::new(self.clone())
+    }
+
+    fn view(&self) -> Arc<View> {
+        Handle::view(self)
+    }
+
+    fn has_policies(&self) -> bool {
+        self.inner.has_policies.load(Ordering::Relaxed)
+    }
+
+    fn enter_with(&self, request: Request, terms: Option<Box<Terms>>, reply: Reply, sole: bool) {
+        Handle::enter_with(self, request, terms, reply, sole);
+    }
+
+    fn lost(&self, mutation: bool) -> Response {
+        Handle::lost(self, mutation)
+    }
+
+    fn wakeups(&self) -> &Arc<Wakeups> {
+        Handle::wakeups(self)
+    }
+
+    fn announce(&self, place: &Place) {
+        Handle::announce(self, place);
+    }
+}
+
+impl Handle {
+    #[inline]
+    pub(crate) fn as_member(&self) -> &dyn Member {
+        self
+    }
+
+    /// Lets the node serve keys, because its lanes have the cluster record.
+    pub(in crate::host) fn trust_record(&self) {
+        self.inner.knows_record.store(true, Ordering::SeqCst);
+    }
+
+    pub(in crate::host) fn knows_record(&self) -> bool {
+        self.inner.knows_record.load(Ordering::SeqCst)
+    }
+
+    #[cold]
+    pub(super) fn record_unknown(&self) -> RequestError {
+        RequestError::Overloaded(format!(
+            "{}: the node started with an empty store, and has not received the cluster's policies from the other \
+             members yet; the request was not executed",
+            self.name()
+        ))
+    }
+}

@@ -1,0 +1,69 @@
+//! The part of a node that transactions, guarantees and blocking commands need. The simulator's nodes have it too.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+
+use super::reply::{AwaitedReply, HungUp, Reply};
+use super::telemetry::scoped_reply;
+use super::wakeups::{Place, Wakeups};
+use crate::data::op::{Key, Request, Response};
+use crate::data::terms::{Proof, Terms, UnitAction};
+use crate::node::injected_bugs::InjectedBug;
+use crate::ring::view::View;
+
+/// A member of a cluster, as its Redis frontend sees it.
+pub(crate) trait Member: Send + Sync {
+    fn shared(&self) -> Arc<dyn Member>;
+
+    fn view(&self) -> Arc<View>;
+
+    fn has_policies(&self) -> bool;
+
+    /// Queues a request for its lane. `sole` is as in `ReplyTo::Door`.
+    fn enter_with(&self, request: Request, terms: Option<Box<Terms>>, reply: Reply, sole: bool);
+
+    /// Returns the response to a request that a stopping lane has dropped.
+    fn lost(&self, mutation: bool) -> Response;
+
+    fn wakeups(&self) -> &Arc<Wakeups>;
+
+    /// Asks the other members to report their writes to a waiter's keys.
+    fn announce(&self, place: &Place);
+
+    fn injected_bug(&self) -> InjectedBug {
+        InjectedBug::None
+    }
+}
+
+impl dyn Member + '_ {
+    /// Returns true if a policy makes the commands on `key` serial.
+    pub(crate) fn is_serial(&self, key: &Key) -> bool {
+        self.has_policies() && self.view().is_serial(key)
+    }
+
+    /// Runs the request of a client that waits for its response. It has a proof if it has terms, or its key has a policy.
+    pub(crate) async fn submit_terms(
+        &self,
+        request: Request,
+        terms: Terms,
+        hung_up: &Arc<HungUp>,
+    ) -> (Response, Option<Proof>) {
+        self.submit_from(request, terms.unless_default(), hung_up.clone(), true).await
+    }
+
+    /// Submits a request at once, and returns the future of its response.
+    pub(super) fn submit_from(
+        &self,
+        request: Request,
+        terms: Option<Box<Terms>>,
+        hung_up: Arc<HungUp>,
+        sole: bool,
+    ) -> impl Future<Output = (Response, Option<Proof>)> + Send + '_ {
+        let commits = terms.as_ref().is_some_and(|terms| terms.action() == Some(&UnitAction::Commit));
+        let (mutation, (answer, awaited)) = (commits || !request.op.is_read(), oneshot::channel());
+        let reply = scoped_reply(&request, AwaitedReply { answer, hung_up, proof: None });
+        self.enter_with(request, terms, reply, sole);
+        async move { awaited.await.unwrap_or_else(|_| (self.lost(mutation), None)) }
+    }
+}

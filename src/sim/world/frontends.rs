@@ -1,0 +1,162 @@
+//! Connects the world to real frontends and their clients, which a higher layer runs (`api::simulation`).
+//!
+//! Their requests are not calls in the history: their own clients check the replies, as users see them.
+
+use std::sync::Arc;
+
+use super::events::Event;
+use super::{SLACK_US, World};
+use crate::data::clock::Now;
+use crate::data::op::{Request, RequestError};
+use crate::data::terms::Terms;
+use crate::node::effects::ClientReply;
+use crate::node::event::{ClientRequest, Event as Input};
+use crate::node::injected_bugs::InjectedBug;
+use crate::ring::view::View;
+
+/// The tickets of the frontends' requests start here, above those of calls and below those of scans.
+const FIRST_TICKET: u64 = 1 << 62;
+/// The time within which the clients must finish, and then read the final state, once the faults have ended.
+const FINISHED_WITHIN_US: u64 = 120_000_000;
+
+/// The frontends of all nodes, and their clients.
+pub(crate) trait Frontends {
+    /// Runs everything that can run now. Returns the simulated time of the next timer.
+    fn run(&mut self, world: &mut World) -> Option<u64>;
+
+    /// Returns true while a client or a node's frontend has work left.
+    fn is_busy(&self) -> bool;
+
+    /// Starts a client that reads the final state.
+    fn read_final_state(&mut self);
+
+    /// Compares the replies with the final state.
+    fn check(&self, world: &World) -> Result<(), String>;
+}
+
+/// What a node's frontend can know of its node.
+pub(crate) struct Process {
+    /// Differs for each start of the node.
+    pub number: u64,
+    pub now: Now,
+    pub view: Arc<View>,
+    /// The simulated time until which the process is paused.
+    pub paused_until_us: u64,
+    pub failure: Option<RequestError>,
+}
+
+#[derive(Default)]
+pub(super) struct Link {
+    frontends: Option<Box<dyn Frontends>>,
+    replies: Vec<ClientReply>,
+    tickets: u64,
+    /// The time of the earliest `Event::Frontends` in the queue.
+    due_us: Option<u64>,
+}
+
+pub(super) fn is_frontend_ticket(ticket: u64) -> bool {
+    ticket & FIRST_TICKET != 0
+}
+
+impl World {
+    pub(crate) fn attach(&mut self, frontends: Box<dyn Frontends>) {
+        self.frontends.frontends = Some(frontends);
+        self.wake_frontends(self.now_us);
+    }
+
+    /// Returns the running process of node `at`.
+    pub(crate) fn process(&self, at: usize) -> Option<Process> {
+        let node = &self.nodes[at];
+        let core = &node.lanes.first()?.core;
+        let failure = core.failure().map(|cause| RequestError::StoreFailed {
+            node: format!("n{at}"),
+            cause: cause.into(),
+            mutation: false,
+        });
+        let (now, view) = (self.now_of(at), core.shard.view().clone());
+        Some(Process { number: node.process, now, view, paused_until_us: node.paused_until, failure })
+    }
+
+    pub(crate) fn injected_bug(&self) -> InjectedBug {
+        self.planted
+    }
+
+    /// Returns true while clients should start further commands.
+    pub(crate) fn takes_load(&self) -> bool {
+        !self.healed && self.now_us < self.plan.hurt_us
+    }
+
+    /// Queues a request of the frontend of node `at`, and returns its ticket.
+    pub(crate) fn submit(&mut self, at: usize, request: Request, terms: Option<Box<Terms>>, sole: bool) -> u64 {
+        self.frontends.tickets += 1;
+        let ticket = FIRST_TICKET | self.frontends.tickets;
+        self.trace.line(|| format!("{:>10} frontend {at} submits {ticket:x} {request:?} {terms:?}", self.now_us));
+        let slow_us = if self.nodes[at].slow_until > self.now_us { 100_000 } else { 0 };
+        self.nodes[at].pending_requests.insert(ticket, self.now_us + request.timeout_us + SLACK_US + slow_us);
+        self.push_input(at, Input::Request(ClientRequest { ticket, request, terms, sole }));
+        ticket
+    }
+
+    /// Tells the shards of node `at` that the clients of these requests have disconnected.
+    pub(crate) fn cancel(&mut self, at: usize, tickets: std::collections::BTreeSet<u64>) {
+        for lane in 0..self.nodes[at].lanes.len() {
+            self.nodes[at].lanes[lane].inbox.push_back(Input::Left(tickets.clone()));
+            self.want_turn(at, lane);
+        }
+    }
+
+    pub(crate) fn take_replies(&mut self) -> Vec<ClientReply> {
+        std::mem::take(&mut self.frontends.replies)
+    }
+
+    pub(super) fn answer_frontend(&mut self, at: usize, reply: ClientReply) {
+        self.trace.line(|| {
+            format!("{:>10} {at} answers {:x} {:?} {:?}", self.now_us, reply.ticket, reply.response, reply.proof)
+        });
+        self.frontends.replies.push(reply);
+        self.wake_frontends(self.now_us + 1);
+    }
+
+    pub(super) fn wake_frontends(&mut self, at_us: u64) {
+        if self.frontends.frontends.is_some() && self.frontends.due_us.is_none_or(|due_us| at_us < due_us) {
+            self.frontends.due_us = Some(at_us);
+            self.after(at_us - self.now_us, Event::Frontends);
+        }
+    }
+
+    pub(super) fn run_frontends(&mut self) {
+        if self.frontends.due_us != Some(self.now_us) {
+            return;
+        }
+        self.frontends.due_us = None;
+        let Some(mut frontends) = self.frontends.frontends.take() else { return };
+        let due_us = frontends.run(self);
+        self.frontends.frontends = Some(frontends);
+        // A node may have refused a request at once.
+        let due_us = if self.frontends.replies.is_empty() { due_us } else { Some(0) };
+        due_us.into_iter().for_each(|due_us| self.wake_frontends(due_us.max(self.now_us + 1)));
+    }
+
+    /// Lets the frontends finish their work, after the faults have ended.
+    pub(crate) fn await_frontends(&mut self) {
+        let until_us = self.now_us + FINISHED_WITHIN_US;
+        while self.violation.is_none() && self.frontends.frontends.as_ref().is_some_and(|frontends| frontends.is_busy())
+        {
+            if self.now_us > until_us {
+                self.violate("redis", "a client or a frontend does not finish".into());
+            }
+            self.run_until(self.now_us + 100_000);
+        }
+    }
+
+    /// Reads the final state of a converged cluster through the frontends, and checks their earlier replies against it.
+    pub(crate) fn check_frontends(&mut self) {
+        self.frontends.frontends.iter_mut().for_each(|frontends| frontends.read_final_state());
+        self.wake_frontends(self.now_us);
+        self.await_frontends();
+        let frontends = self.frontends.frontends.take().filter(|_| self.violation.is_none());
+        if let Some(Err(message)) = frontends.map(|frontends| frontends.check(self)) {
+            self.violate("redis", message);
+        }
+    }
+}
