@@ -1,7 +1,9 @@
 //! Checks that an operation ID is replicated as widely as its write: in an idle cluster, every owner stores each ID
 //! that another owner stores. Otherwise the loss of one disk would let a retry be applied a second time.
 //!
-//! IDs near the end of their window are exempt, and so are clusters at version 5, which cannot transfer IDs.
+//! IDs near the end of their window are exempt, and so are clusters at version 5, which cannot transfer IDs. So is a write
+//! that no second owner acknowledged, if its coordinator has lost data: a late hint may then give one owner the ID, after
+//! the others have got the row by read repair and have compared their IDs.
 
 use super::super::plan::Kind;
 use super::super::world::World;
@@ -23,7 +25,9 @@ pub(crate) fn replicated(world: &World) -> Result<(), String> {
         let owners = view.owners(partition).filter_map(|owner| world.number_of(owner));
         let (with, without): (Vec<usize>, Vec<usize>) =
             owners.partition(|node| floors::read(world, *node, |disk| stores_operation(disk, partition, op_id)));
-        if !with.is_empty() && !without.is_empty() && !world.ghost.is_lost(op_id) {
+        let is_orphan = call.owner_acks() < 2
+            && world.ghost.minted(op_id).any(|(_, coordinator)| world.ghost.forgot_since(coordinator, call.begun_us));
+        if !with.is_empty() && !without.is_empty() && !world.ghost.is_lost(op_id) && !is_orphan {
             return Err(format!("the owners {without:?} lack the operation ID that {with:?} store for {call:?}"));
         }
     }
