@@ -208,6 +208,8 @@ injected_bugs! {
     PipelinesGoOn = 221, "pipelines_go_on": "no write of a pipeline follows an error on which libraries resend it";
     UnknownCommitsRolledBack = 222, "unknown_commits_rolled_back":
         "a serial transaction whose commit got no reply has an unknown outcome";
+    FailedWatchesIgnored = 223, "failed_watches_ignored": "no transaction commits after its WATCH has failed";
+    ScriptErrorsAreRefusals = 224, "script_errors_are_refusals": "the text of a script's own error is no failure code";
     TurnsUnordered = 210, "turns_unordered": "a unit waits for its declared keys in one fixed order";
     CyclesKept = 211, "cycles_kept": "units that wait for each other's computed keys break the cycle";
     WatchedWritesMissed = 212, "watched_writes_missed": "a write to a watched key aborts a default transaction";

@@ -493,6 +493,16 @@ impl Oracle {
         count
     }
 
+    /// Forgets the serial positions of each partition after `last`, which a restored cluster uses again.
+    pub(crate) fn rewind_serial_dots(&mut self, last: impl Fn(Partition) -> u64) {
+        let is_kept =
+            |(partition, dot): &GlobalDot| dot.incarnation != Incarnation::SERIAL || dot.counter <= last(*partition);
+        self.operation.retain(|dot, _| is_kept(dot));
+        self.stamps.retain(|dot, _| is_kept(dot));
+        self.logged.retain(|(_, dot)| is_kept(dot));
+        self.lost.retain(is_kept);
+    }
+
     /// Returns true if any node lost data in this time range.
     pub fn forgot_between(&self, from_us: u64, to_us: u64) -> bool {
         self.losses.iter().any(|(at_us, _)| (from_us..=to_us).contains(at_us))
@@ -559,6 +569,11 @@ impl Knowledge {
 
     pub fn has(&self, at: GlobalDot) -> bool {
         self.hinted.contains(&at) || self.seen.get(&at.0).is_some_and(|seen| seen.contains(at.1))
+    }
+
+    /// Returns the position up to which the disk has all serial writes of a partition.
+    pub(crate) fn serial_position(&self, partition: Partition) -> u64 {
+        self.seen.get(&partition).map_or(0, |seen| seen.upto(Incarnation::SERIAL))
     }
 
     pub(crate) fn dots(&self) -> impl Iterator<Item = GlobalDot> + '_ {

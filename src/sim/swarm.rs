@@ -50,7 +50,7 @@ pub(crate) fn draw(seed: u64, hurt_us: u64, frontends: NewFrontends) -> Scenario
     kinds.extend(WORKLOADS.iter().filter(|_| draw.chance(WORKLOAD_PPM)).flat_map(|(_, letters)| *letters));
     let frontends = draw.chance(REDIS_PPM).then_some(frontends);
     // Redis clients send serial commands, so the run must have their cluster version and stay within their limits.
-    kinds.extend(frontends.map(|_| b'S'));
+    kinds.extend(frontends.map(|_| b'W'));
     let (has_moves, has_restore) = (draw.chance(MOVES_PPM), draw.chance(BACKUP_PPM));
     let mut plan = Plan::draw(&random, hurt_us, *draw.pick(&BASES));
     if kinds.iter().any(u8::is_ascii_uppercase) {

@@ -5,8 +5,10 @@
 //! 3. A command at a strict quorum on a key with one client gives the true count.
 //! 4. Each acknowledged job is popped or present, unless a pop had an unknown outcome or ran at two coordinators. No serial
 //!    job appears twice.
+//! 5. A lock has one holder, and stays expired. No transaction commits after its `WATCH` has failed.
 //!
-//! Rules that need an acknowledged plain write are not checked in a run in which a disk has lost writes.
+//! Rules that need an acknowledged plain write are not checked in a run in which a disk has lost writes. Only a restore
+//! from a backup loses serial writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,12 +22,21 @@ pub(super) enum Mode {
     Serial,
 }
 
+/// The event that makes a wrong reply possible.
+#[derive(Clone, Copy)]
+pub(super) enum Excuse {
+    Never,
+    Restore,
+    LostWrites,
+}
+
 /// The replies of all clients, and the final state.
 #[derive(Default)]
 pub(super) struct Record {
     numbers: u64,
     modes: BTreeMap<Mode, Keys>,
-    pub wrong_counts: Vec<String>,
+    /// The replies that a client has found wrong at once.
+    pub wrong_replies: Vec<(Excuse, String)>,
     /// The operation IDs of the removals that the frontends have sent.
     pub operations: Vec<OpId>,
 }
@@ -59,8 +70,13 @@ impl Record {
 
     pub fn check(&self, world: &World) -> Result<(), String> {
         let has_all_writes = world.ghost.losses.is_empty();
-        if let Some(wrong) = self.wrong_counts.first().filter(|_| has_all_writes) {
-            return Err(wrong.clone());
+        let is_excused = |excuse: Excuse| match excuse {
+            Excuse::Never => false,
+            Excuse::Restore => world.was_restored,
+            Excuse::LostWrites => !has_all_writes,
+        };
+        if let Some((_, message)) = self.wrong_replies.iter().find(|(excuse, _)| !is_excused(*excuse)) {
+            return Err(message.clone());
         }
         let ran_twice = |op_id: &&OpId| world.ghost.minted(**op_id).next().is_some() && !world.ghost.is_single(**op_id);
         let repeated_pops = self.operations.iter().filter(ran_twice).count();
@@ -69,7 +85,12 @@ impl Record {
                 Mode::Plain => {
                     keys.check_writes(has_all_writes).and(keys.check_jobs(has_all_writes.then_some(repeated_pops)))
                 }
-                Mode::Serial => keys.check_writes(true).and(keys.check_jobs(Some(0))).and(keys.check_order()),
+                Mode::Serial if world.was_restored => keys.check_writes(false).and(keys.check_units()),
+                Mode::Serial => keys
+                    .check_writes(true)
+                    .and(keys.check_units())
+                    .and(keys.check_jobs(Some(0)))
+                    .and(keys.check_jobs_once()),
             };
             result.map_err(|message| format!("{mode:?}: {message}"))
         })
@@ -113,7 +134,7 @@ impl Keys {
         }
     }
 
-    fn check_order(&self) -> Result<(), String> {
+    fn check_units(&self) -> Result<(), String> {
         if let Some(id) = self.units.iter().find(|id| self.count(0, **id) != self.count(1, **id)) {
             return Err(format!("half of unit {id} is applied"));
         }
@@ -121,6 +142,10 @@ impl Keys {
         if increments != self.counter {
             return Err(format!("{increments} increments under WATCH have left the counter at {}", self.counter));
         }
+        Ok(())
+    }
+
+    fn check_jobs_once(&self) -> Result<(), String> {
         let mut seen = BTreeSet::new();
         self.received
             .iter()

@@ -5,7 +5,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use super::check::{Mode, Record};
+use super::check::{Excuse, Mode, Record};
 use super::client::{Client, Effect, Value};
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime::sleep;
@@ -25,6 +25,8 @@ struct Workload {
     client: Client,
     mode: Mode,
     record: Arc<Mutex<Record>>,
+    /// The locks that this client has taken, and then seen expired.
+    expired: Vec<String>,
 }
 
 /// Sends random commands until the workload is over.
@@ -33,10 +35,10 @@ pub(super) async fn run(mut client: Client, record: Arc<Mutex<Record>>) {
     let (timeout_ms, owners) = (*client.random.pick(&[300, 2_000]), *client.random.pick(&["yes", "no"]));
     let serial = if mode == Mode::Serial { "yes" } else { "auto" };
     client.consistency = format!("TIMEOUT {timeout_ms} OWNERS {owners} SERIAL {serial}");
-    let mut workload = Workload { client, mode, record };
+    let mut workload = Workload { client, mode, record, expired: Vec::new() };
     while workload.client.takes_load() {
         workload.client.connect().await;
-        match workload.client.random.below(12) {
+        match workload.client.random.below(14) {
             0 => workload.pipeline().await,
             1 => workload.transaction().await,
             2 => workload.script().await,
@@ -44,6 +46,7 @@ pub(super) async fn run(mut client: Client, record: Arc<Mutex<Record>>) {
             4 | 5 => workload.collection().await,
             6 | 7 => workload.push().await,
             8..=10 => workload.pop().await,
+            11 | 12 if mode == Mode::Serial => workload.lock().await,
             _ => workload.client.disconnect(),
         }
         sleep(Duration::from_micros(workload.client.random.below(80_000))).await;
@@ -115,14 +118,23 @@ impl Workload {
         ledgers.into_iter().zip(replies).for_each(|(ledger, reply)| self.note_count(ledger, id, reply.effect()));
     }
 
+    /// Runs `commands` in a transaction, and returns the reply to `EXEC`.
+    async fn multi(&mut self, commands: [String; 2]) -> Value {
+        let commands = [&["MULTI".into()][..], &commands, &["EXEC".into()]].concat();
+        self.client.pipeline(&commands).await.remove(3)
+    }
+
     /// Runs `commands` in a transaction, and returns the effect of each.
     async fn exec(&mut self, commands: [String; 2]) -> [Effect; 2] {
-        let commands = [&["MULTI".into()][..], &commands, &["EXEC".into()]].concat();
-        match self.client.pipeline(&commands).await.remove(3) {
+        match self.multi(commands).await {
             Value::Array(replies) => [0, 1].map(|at| replies[at].effect()),
             Value::Null => [Effect::NotApplied; 2],
             reply => [reply.effect(); 2],
         }
+    }
+
+    fn report(&self, excuse: Excuse, message: String) {
+        lock(&self.record).wrong_replies.push((excuse, message));
     }
 
     fn note_unit(&self, id: u64, effects: [Effect; 2]) {
@@ -146,17 +158,44 @@ impl Workload {
     /// Adds one to the counter by a read and a write. Like an asynchronous library, the client ignores the reply to `WATCH`.
     async fn watch(&mut self) {
         let (id, counter) = (self.next_number(), self.key(COUNTER));
-        let read = self.client.pipeline(&[format!("WATCH {counter}"), format!("GET {counter}")]).await.remove(1);
+        let replies = self.client.pipeline(&[format!("WATCH {counter}"), format!("GET {counter}")]).await;
+        let [watch, read] = [&replies[0], &replies[1]];
         if read.effect() != Effect::Applied {
             return self.client.disconnect();
         }
         let next = read.texts().first().map_or(0, |text| number(text)) + 1;
         let [_, effect] = self.exec([format!("SET {counter} {next}"), self.count(0, id)]).await;
+        if effect == Effect::Applied && watch.effect() != Effect::Applied {
+            self.report(Excuse::Never, format!("a transaction has committed after its WATCH got {watch:?}"));
+        }
         self.note_count(0, id, effect);
         lock(&self.record).of(self.mode).increments.push(id);
     }
 
-    /// Fills a key that no other client uses, and empties it. A small `entries_max` makes the `DEL` take several pages.
+    /// Takes a new lock twice at one serial time, waits for its expiry, and reads locks that have expired before.
+    async fn lock(&mut self) {
+        let key = self.key(&self.next_number().to_string());
+        let replies = self.multi(["first", "second"].map(|holder| format!("SET {key} {holder} NX PX 80"))).await;
+        let Value::Array(replies) = replies else { return };
+        if replies[1] != Value::Null {
+            self.report(Excuse::Never, format!("the lock {key} is granted twice: {replies:?}"));
+        }
+        for _ in 0..5 {
+            sleep(Duration::from_millis(25)).await;
+            if self.client.ask(&format!("GET {key}")).await == Value::Null {
+                self.expired.push(key);
+                break;
+            }
+        }
+        for key in self.expired.iter().rev().take(3) {
+            if let Value::Text(holder) = self.client.ask(&format!("GET {key}")).await {
+                self.report(Excuse::Restore, format!("the expired lock {key} has returned to {holder}"));
+            }
+        }
+    }
+
+    /// Fills a key that no other client uses, and empties it. A small `entries_max` makes the `DEL` take several pages. A
+    /// serial client sends some of these commands as plain ones.
     async fn collection(&mut self) {
         let key = self.key(&self.next_number().to_string());
         let [fill, remove, count] = *self.client.random.pick(&[
@@ -166,10 +205,11 @@ impl Workload {
             ["RPUSH KEY a a c d e", "LREM KEY 0 a", "LLEN KEY"],
         ]);
         for (command, expected) in [(fill, 5), (remove, 2), (count, 3), ("DEL KEY", 1), (count, 0)] {
-            let command = format!("TW.WITH OWNERS yes -- {}", command.replace("KEY", &key));
+            let serial = if self.mode == Mode::Serial && self.client.random.chance(600_000) { "yes" } else { "no" };
+            let command = format!("TW.WITH OWNERS yes SERIAL {serial} -- {}", command.replace("KEY", &key));
             let Value::Integer(actual) = self.client.ask(&command).await else { return };
             if actual != expected {
-                return lock(&self.record).wrong_counts.push(format!("{command} gave {actual} instead of {expected}"));
+                return self.report(Excuse::LostWrites, format!("{command} gave {actual} instead of {expected}"));
             }
         }
     }

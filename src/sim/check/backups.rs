@@ -12,6 +12,7 @@ use super::super::history::End;
 use super::super::oracle::{GlobalDot, Knowledge};
 use super::super::world::World;
 use super::floors;
+use crate::data::id::Incarnation;
 
 /// Returns the dots that a backup must contain, each with the index of its operation in the history. `held` has one
 /// element per disk: the dots that were on that disk when the backup began.
@@ -50,13 +51,13 @@ pub(crate) fn contains(world: &World, restored: &[Knowledge], due: &[(GlobalDot,
 
 /// Checks that a write of the old cluster that is missing from the backup never reaches the restored cluster.
 pub(crate) struct RestoreChecker {
-    /// The dots that the old cluster held and the backup lacks.
+    /// The dots that the old cluster held and the backup lacks, except serial positions, which are used again.
     abandoned: BTreeSet<GlobalDot>,
 }
 
 impl RestoreChecker {
     pub(crate) fn new(destroyed: &[Knowledge], restored: &[Knowledge]) -> Self {
-        let dots = destroyed.iter().flat_map(Knowledge::dots);
+        let dots = destroyed.iter().flat_map(Knowledge::dots).filter(|(_, dot)| dot.incarnation != Incarnation::SERIAL);
         Self { abandoned: dots.filter(|dot| !restored.iter().any(|disk| disk.has(*dot))).collect() }
     }
 

@@ -95,6 +95,14 @@ impl Votes {
         self.replaced.retain(|(node, _), _| *node != at);
     }
 
+    /// Records that a restore has discarded all rounds, and the positions of each partition after `last`.
+    pub fn rewind(&mut self, last: impl Fn(Partition) -> u64) {
+        let mut decided = std::mem::take(&mut self.decided);
+        decided.retain(|(partition, position), _| *position <= last(*partition));
+        let recovering = self.stored.keys().copied().collect();
+        *self = Self { decided, recovering, ..Self::default() };
+    }
+
     /// Checks a message that node `at` has produced in `epoch` (rules 1 and 4).
     pub fn sent(
         &mut self,

@@ -144,6 +144,7 @@ impl World {
         for (at, before) in all.zip(&before) {
             self.note_lost(at, before);
         }
+        self.rewind_serial_history(&restored);
         self.install_restored_record(record);
         // The procedure restarts the clients, because their causal contexts name writes that no longer exist.
         self.clients.iter_mut().for_each(|client| client.read = Default::default());
@@ -151,6 +152,22 @@ impl World {
             self.violate("backups", message);
         }
         RestoreChecker::new(&before, &restored)
+    }
+
+    /// Ends the serial history of each partition at the last position that a restored disk has. The restored cluster fills
+    /// the later positions anew, so the commands that had them now have an unknown outcome.
+    fn rewind_serial_history(&mut self, restored: &[Knowledge]) {
+        let last = |partition| restored.iter().map(|disk| disk.serial_position(partition)).max().unwrap_or(0);
+        self.levels.votes.rewind(last);
+        self.ghost.rewind_serial_dots(last);
+        let base = &self.base;
+        for (number, level) in self.levels.calls.iter_mut().filter(|(_, level)| level.is_serial) {
+            let last = last(base.partition_of(&self.history.calls[*number].request.key.bytes));
+            for answer in [&mut level.first, &mut level.answer] {
+                answer.take_if(|answer| answer.proof.position > Some(last));
+            }
+        }
+        self.was_restored = true;
     }
 
     fn replace_disk(&mut self, at: usize, disk: SimDisk) {

@@ -165,6 +165,8 @@ pub struct World {
     lanes: Random,
     scans: Scans,
     frontends: frontends::Link,
+    /// True once the cluster has been restored from a backup, which lacks the writes after it.
+    pub(crate) was_restored: bool,
 }
 
 #[derive(Default)]
@@ -266,6 +268,7 @@ impl World {
             lanes: random.fork("lanes"),
             scans: Scans::new(random.fork("scans")),
             frontends: Default::default(),
+            was_restored: false,
             identity,
             plan,
         };

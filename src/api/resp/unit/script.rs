@@ -10,7 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use super::lease::{NEEDS_VERSION_7, has_multi_key_units};
 use super::order::{self, Leeway, Order, SESSION_OUTSIDE_POLICY, common_slot, cross_slot, has_policy};
 use super::runner::{HeldMessage, Isolation, Runner};
-use crate::api::backend::Backend;
+use crate::api::backend::{Backend, has_bug};
 use crate::api::resp::arguments::is;
 use crate::api::resp::commands::scripting::{NO_SCRIPT, declared_keys};
 use crate::api::resp::dispatch::{self, Resolved};
@@ -28,6 +28,7 @@ use crate::api::resp::{namespace, parser, pubsub};
 use crate::data::id::Namespace;
 use crate::data::op::Key;
 use crate::host::runtime;
+use crate::node::injected_bugs::InjectedBug;
 use crate::wire::proxy::ScriptCall;
 use crate::wire::relay::Publication;
 use crate::wire::unit::{Action, ScriptId};
@@ -405,6 +406,9 @@ impl<B: Backend> Runner<B> {
             drop(answer.send(outcome::frame(reply)));
         };
         match result {
+            Ok(Frame::Error(text)) if has_bug(&self.backend, InjectedBug::ScriptErrorsAreRefusals) => {
+                Err(self.interrupt(&progress, ErrorReply::new(Code::Overloaded, text)))
+            }
             Ok(Frame::Error(text)) => Err(ErrorReply::of_script(text)),
             Ok(reply) => Ok(reply),
             Err(failure) => {

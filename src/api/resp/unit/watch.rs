@@ -7,7 +7,7 @@ use futures_util::stream::{self, FuturesUnordered, StreamExt};
 
 use super::lease::KEYS_AT_ONCE;
 use super::runner::Runner;
-use crate::api::backend::Backend;
+use crate::api::backend::{Backend, has_bug};
 use crate::api::resp::execute::{self, send_action};
 use crate::api::resp::frame::Frame;
 use crate::api::resp::guarantees::Guarantees;
@@ -20,6 +20,7 @@ use crate::data::op::{Key, Op, Reply, RequestError, Response};
 use crate::data::terms::{TermsError, Watch};
 use crate::host::runtime;
 use crate::node::coordinator::unit_watch::baseline;
+use crate::node::injected_bugs::InjectedBug;
 use crate::wire::unit::Action;
 
 /// Once a majority of the owners has replied, each other owner gets this long if its reply matters.
@@ -50,7 +51,12 @@ impl<B: Backend> Runner<B> {
                 (Ok(Reply::Bool(existed)), Some(since), _) => watches.record_plain(PlainWatch { key, since, existed }),
                 (Ok(Reply::Bool(existed)), _, Some(position)) => watches.record(Watch { key, position, existed }),
                 (Ok(other), ..) => return Ok(unexpected(&other)),
-                (Err(error), ..) => return Err(error.into()),
+                (Err(error), ..) => {
+                    if has_bug(&self.backend, InjectedBug::FailedWatchesIgnored) {
+                        watches.clear();
+                    }
+                    return Err(error.into());
+                }
             }
         }
         Ok(Frame::OK)
