@@ -2,14 +2,14 @@
 //!
 //! None of it may leave before the batch is committed, and some of it must also wait for an fsync (`lane::parked`).
 
+use super::handover::Progress;
 use super::io::{RequestTicket, Traffic};
-use super::shard::Progress;
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Reply, RequestError, Response, ScanPage};
 use crate::data::terms::Proof;
 use crate::wire::control::{HandoverBody, HandoverMessage};
 use crate::wire::levels::{LevelBody, LevelMessage};
-use crate::wire::message::Ticket;
+use crate::wire::message::{Body, PeerMessage, Ticket};
 use crate::wire::shard_message::Message;
 
 /// The output that must wait until a batch is fsynced.
@@ -59,6 +59,11 @@ pub(crate) struct Effects {
 }
 
 impl Effects {
+    /// Queues a low-priority message, such as anti-entropy or hinted handoff traffic.
+    pub fn send_background(&mut self, to: NodeId, partition: Partition, body: Body) {
+        self.send(to, Traffic::Background, PeerMessage { partition, body });
+    }
+
     pub fn new(epoch: u64) -> Self {
         Self { epoch, ..Self::default() }
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::io::RequestTicket;
-use super::shard::Outcome;
+use super::repair::Outcome;
 use crate::data::id::NodeId;
 use crate::data::op::{Request, ScanRequest};
 use crate::data::terms::Terms;

@@ -8,11 +8,11 @@
 //!                   ├── session        compares session tokens with replicas, and extends them
 //!                   ├── types          the rules of each data type: what an operation reads, replies and writes
 //!                   ├── replica        rows, causal contexts and the replication log
-//!                   ├── hints          writes stored for unreachable owners
-//!                   ├── anti_entropy   finds and pulls writes that this replica missed
-//!                   ├── read_repair    delayed repairs of rows that a read found missing
+//!                   ├── hints          stores writes for unreachable owners, and delivers them
+//!                   ├── repair         fetches missed writes (anti_entropy), and sends those that a read found missing
+//!                   ├── handover       catches up on new partitions and deletes old copies in a layout change
 //!                   ├── scan           merges pages of keys from several owners
-//!                   ├── gc_watermark   decides when tombstones and other garbage may be dropped
+//!                   ├── gc             drops tombstones and other garbage below an agreed watermark (gc_watermark)
 //!                   ├── fence          excludes members that were down too long
 //!                   ├── conditions     degraded states, logged when they start and end
 //!                   └── scrub          compares stored rows between owners
@@ -36,13 +36,16 @@ pub(crate) mod availability;
 pub(crate) mod backup;
 pub mod clock_sync;
 pub mod conditions;
+mod context;
 pub(crate) mod control;
 pub mod coordinator;
 pub(crate) mod effects;
 pub(crate) mod event;
 pub mod fence;
 pub(crate) mod freshness;
+mod gc;
 pub mod gc_watermark;
+pub(crate) mod handover;
 pub mod hints;
 pub mod injected_bugs;
 pub mod io;
@@ -50,6 +53,8 @@ pub(crate) mod lane;
 pub mod membership;
 pub mod read_repair;
 mod released;
+#[doc(hidden)]
+pub mod repair;
 pub mod replica;
 pub(crate) mod replies;
 pub mod scan;
@@ -78,10 +83,6 @@ pub mod planted {
 #[doc(hidden)]
 pub mod plight {
     pub use super::conditions::*;
-}
-#[doc(hidden)]
-pub mod repair {
-    pub use super::read_repair::*;
 }
 #[doc(hidden)]
 pub mod timekeeping {

@@ -13,7 +13,7 @@ use crate::host::locks::lock;
 use crate::host::options::NodeConfig;
 use crate::net::link::Link;
 use crate::node::control::ControlState;
-use crate::node::shard::Progress;
+use crate::node::handover::Progress;
 use crate::ring::layout::Layout;
 use crate::ring::record::{CommandError, Record};
 use crate::ring::view::View;

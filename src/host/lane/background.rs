@@ -8,8 +8,8 @@ use super::{Lane, worker};
 use crate::host::clock;
 use crate::host::scheduler::Scheduler;
 use crate::node::lane;
+use crate::node::repair::{Job, Outcome};
 use crate::node::scheduler::Work;
-use crate::node::shard::{Job, Outcome};
 use crate::storage::{StoreError, Tables};
 
 /// The assumed throughput of the network tasks, including encryption or decryption, in bytes per microsecond. Their CPU
@@ -99,7 +99,7 @@ impl Lane {
     async fn install(&mut self, tables: Tables) -> Result<(), StoreError> {
         self.shared.sync().await?;
         self.shared.run_blocking("ingesting tables", move |store| store.ingest(tables)).await?;
-        let (batch, _) = self.prepare(|lane, now, turn, _| lane.core.shard.finish_installation(now, turn));
+        let (batch, _) = self.prepare(|lane, now, turn, out| lane.core.shard.finish_installation(now, turn, out));
         self.commit(batch).await
     }
 

@@ -9,8 +9,8 @@ use super::AbortOnPanic;
 use super::background::Done;
 use crate::host::scheduler::Scheduler;
 use crate::host::shared::LaneShared;
+use crate::node::repair::Job;
 use crate::node::scheduler::Work;
-use crate::node::shard::Job;
 use crate::storage::Storage;
 
 /// The thread's nice value. The operating system then runs the lanes first, when the machine has no idle core.

@@ -1,6 +1,6 @@
 //! Frees the space of expired values while a member is down and garbage collection waits for it.
 //!
-//! `shard::outage` decides when a sweep is safe. The sweep visits the notes of the GC index that have fallen due, and
+//! `gc::outage` decides when a sweep is safe. The sweep visits the notes of the GC index that have fallen due, and
 //! moves each to the notes that count as garbage. One owner also removes the expired entries with ordinary mutations,
 //! which reach the absent member when it returns. Tombstones, expiry rows and counter rows stay until then.
 

@@ -124,7 +124,7 @@ pub struct Replica {
     /// here. They are kept so that a retry reports the same entries to the coordinator for removal. `None` means that
     /// the write lost to a newer value. A write that replaced nothing is not in the map.
     resets: BTreeMap<OpId, Option<Counted>>,
-    /// The partitions that may hold writes without their operation IDs (see `shard::operation_sync`). The number grows
+    /// The partitions that may hold writes without their operation IDs (see `repair::operation_sync`). The number grows
     /// with each such write.
     pub(super) id_gaps: BTreeMap<Partition, u64>,
     /// The total number of log entries in all loaded partitions.

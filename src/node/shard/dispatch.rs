@@ -10,16 +10,15 @@ use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Traffic;
 use crate::node::replica::packed::digest;
-use crate::node::replica::sync::RowPage;
 use crate::node::replica::{Replica, Turn};
+use crate::node::scrub::scrubber::read_once;
 use crate::storage::StoreError;
-use crate::wire::message::{Body, Kept, LogRow, PeerMessage, Reading, Refusal, RepairRow, Role, Rows, Scope, Ticket};
-use crate::wire::packed_log::PackedLog;
+use crate::wire::message::{Body, Kept, LogRow, PeerMessage, Reading, Refusal, RepairRow, Role, Rows, Scope};
 
-use super::{Shard, background, reply};
+use super::{Background, Shard, reply};
 
 /// The contents of a [`Body::Repair`] message.
-struct Repair {
+struct RepairRows {
     /// True if a coordinator waits for the acknowledgement, because it is completing a retried write.
     awaited: bool,
     key: Key,
@@ -58,7 +57,7 @@ impl Shard {
             self.stats.add("fenced_messages_total", 1);
             let store = self.view.store_of(from);
             if store != StoreId::default() {
-                background(out, from, partition, Body::Fenced { store });
+                out.send_background(from, partition, Body::Fenced { store });
             }
             let name = self.view.name_of(self.options.me);
             let refusal = Refusal::Busy { cause: "the sender is fenced".to_string() };
@@ -96,14 +95,21 @@ impl Shard {
         turn: &mut Turn,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
+        let (Background { repair, handoff, gc, scrubber, .. }, cx) = &mut self.split_background(now, turn, out);
         match body {
             Body::Replicate { ticket, delta, role, sync } => {
-                let result = self.replicate(now, partition, &delta, role, turn)?;
+                let result = self.replicate(now, partition, &delta, role, turn, out)?;
                 out.sync_if(sync && result.is_ok() && self.options.planted != InjectedBug::FsyncClaimed);
                 let result = result.map(|kept| Kept { fsynced: sync, ..kept });
                 reply(out, from, partition, Body::ReplicateAck { ticket, result });
             }
-            Body::ReplicateAck { ticket, result } => self.handle_replicate_ack(now, from, ticket, result, turn, out)?,
+            Body::ReplicateAck { ticket, result } if handoff.awaits(ticket) => {
+                handoff.handle_ack(cx, from, ticket, result.is_ok())?
+            }
+            Body::ReplicateAck { ticket, result } => {
+                let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+                coordinator.take_write_ack(&mut cx, from, ticket, result)?;
+            }
             Body::Read { ticket, key, scope, digest, op_id } => {
                 let result = Ok(self.serve_read(partition, key, scope, digest, op_id, turn)?);
                 reply(out, from, partition, Body::ReadReply { ticket, result });
@@ -132,80 +138,40 @@ impl Shard {
                 coordinator.take_forward_reply(&mut cx, from, ticket, *response, None)?;
             }
             Body::Repair { ticket, key, rows, entries, note, sync } => {
-                let repair = Repair { awaited: ticket.is_some(), key, rows, entries, note, sync };
+                let repair = RepairRows { awaited: ticket.is_some(), key, rows, entries, note, sync };
                 let result = self.apply_repair(now, partition, repair, turn, out)?;
                 if let Some(ticket) = ticket {
                     reply(out, from, partition, Body::ReplicateAck { ticket, result });
                 }
             }
-            Body::ReportDigest { digest, answer } => self.handle_digest(from, partition, digest, answer, turn, out)?,
-            Body::Report { seen, answer } => {
-                if self.view.is_holder(partition, self.options.me) {
-                    let state = self.replica.state(turn, partition)?;
-                    self.anti_entropy.take_report(from, partition, seen, &state.seen);
-                    if answer {
-                        self.anti_entropy.must_report(from, partition, state.version);
-                        let seen = state.seen.clone();
-                        background(out, from, partition, Body::Report { seen, answer: false });
-                    }
-                    self.pull_next(now, turn, out)?;
-                }
-            }
-            Body::Pull { have } => {
-                let page = self.replica.log_page(
-                    turn,
-                    partition,
-                    &have,
-                    self.options.page_bytes,
-                    self.options.message_bytes_max,
-                )?;
-                self.stats.add("exchange_rows_sent_total", page.entries.len() as u64);
-                let entries = PackedLog::pack(page.entries);
-                let body = Body::PullReply { entries, more: page.more, trimmed: page.trimmed };
-                background(out, from, partition, body);
-            }
+            Body::ReportDigest { digest, answer } => repair.handle_digest(cx, from, partition, digest, answer)?,
+            Body::Report { seen, answer } => repair.handle_report(cx, from, partition, seen, answer)?,
+            Body::Pull { have } => repair.serve_pull(cx, from, partition, &have)?,
             Body::PullReply { entries, more, trimmed } => {
-                if self.anti_entropy.answers_pull(partition, from, now.mono_us) {
-                    self.handle_log_page(now, from, partition, entries, more, trimmed, turn, out)?;
-                }
+                repair.handle_log_page(cx, from, partition, entries, more, trimmed)?
             }
-            Body::SyncPull { after } => {
-                let page = self.replica.row_page(turn, partition, after.as_ref(), self.row_page_bytes())?;
-                let RowPage { seen, dead, rows, next } = page;
-                let body = Body::SyncPage { seen, dead, after, rows, next };
-                background(out, from, partition, body);
-            }
+            Body::SyncPull { after } => repair.serve_sync_page(cx, from, partition, after)?,
             Body::SyncPage { seen, dead, after, rows, next } => {
-                self.handle_sync_page(now, from, partition, seen, dead, after, rows, next, turn, out)?;
+                repair.handle_sync_page(cx, from, partition, seen, dead, after, rows, next)?
             }
             Body::Ask { number, question } => {
-                let answer = self.answer_gc_question(now, partition, question, turn, out)?;
-                background(out, from, partition, Body::Answered { number, answer });
+                let answer = gc.answer_gc_question(cx, repair, partition, question)?;
+                out.send_background(from, partition, Body::Answered { number, answer });
             }
-            Body::Answered { number, answer } if !self.is_gc_round(partition, number) => {
-                self.outage.take(now.mono_us, from, partition, number, answer);
-                self.advance_outage_round(now, partition, turn, out)?;
-            }
-            Body::Answered { number, answer } => {
-                self.gc_rounds.take(now.mono_us, from, partition, number, answer);
-                self.send_gc_questions(now, Some(partition), turn, out)?;
-            }
+            Body::Answered { number, answer } => gc.handle_answer(cx, repair, from, partition, number, answer)?,
             Body::Compare { number, seen, from: first, to, standing, wall_ms } => {
                 let is_behind = self.replica.as_of(turn, now, partition)?.is_behind();
                 let mine = &self.replica.state(turn, partition)?.seen;
                 let digest = if *mine == seen && !is_behind && self.view.is_holder(partition, self.options.me) {
                     let sum =
                         |turn: &Turn| Replica::sum_between(turn, partition, first, to.as_ref(), standing, wall_ms);
-                    super::scrub::read_once(turn, partition, sum)?
+                    read_once(turn, partition, sum)?
                 } else {
                     None
                 };
-                background(out, from, partition, Body::Compared { number, digest });
+                out.send_background(from, partition, Body::Compared { number, digest });
             }
-            Body::Compared { number, digest } => {
-                let finding = self.scrub.take(from, number, digest, now.mono_us);
-                self.handle_finding(finding, turn)?;
-            }
+            Body::Compared { number, digest } => scrubber.handle_digest(cx, from, number, digest)?,
             Body::Fences { fences } => {
                 // A node that restarted with an empty disk has forgotten its fences and must refuse the same stores as
                 // its peers.
@@ -234,6 +200,7 @@ impl Shard {
         delta: &Delta,
         role: Role,
         turn: &mut Turn,
+        out: &mut Effects,
     ) -> Result<Result<Kept, Refusal>, StoreError> {
         let bound_ms = self.options.clock_ahead_max_ms;
         let plausible = self.replica.accepts_timestamp(turn, now, partition, delta.made, bound_ms)?;
@@ -260,10 +227,11 @@ impl Shard {
         if !self.view.is_holder(partition, self.options.me) {
             return Ok(Err(Refusal::NotOwner { layout: self.view.layout.version }));
         }
-        if self.awaits_copy(partition) && role == Role::Owner {
+        let (Background { repair, handover, .. }, cx) = &mut self.split_background(now, turn, out);
+        if handover.awaits_copy(cx, repair, partition) && role == Role::Owner {
             return Ok(Err(Refusal::Syncing));
         }
-        if self.conflicts_with_full_sync(turn, partition, delta.mutations.iter().map(|mutation| mutation.dot))? {
+        if repair.conflicts_with_full_sync(cx, partition, delta.mutations.iter().map(|mutation| mutation.dot))? {
             self.stats.add("syncing_refused_total", 1);
             return Ok(Err(Refusal::Syncing));
         }
@@ -279,39 +247,6 @@ impl Shard {
         let taken = self.replica.apply_delta(turn, now, delta, false)?;
         let counted = if role == Role::Owner { self.replica.replaced_entries(turn, now, delta, anew)? } else { None };
         Ok(Ok(Kept { fsynced: false, newer: taken.newer, strays, counted }))
-    }
-
-    /// Passes a write acknowledgement to whatever sent the write: the delivery of a hint to its intended owner or to
-    /// the partition's other owners, or a request that this node coordinates.
-    fn handle_replicate_ack(
-        &mut self,
-        now: Now,
-        from: NodeId,
-        ticket: Ticket,
-        result: Result<Kept, Refusal>,
-        turn: &mut Turn,
-        out: &mut Effects,
-    ) -> Result<(), StoreError> {
-        if let Some(delivery) = self.deliveries.remove(ticket) {
-            // During a backup the hint stays, because the owner's checkpoint may be older than this delivery.
-            let is_taken = result.is_ok() && !self.hint_lease.is_held(now.mono_us);
-            if is_taken {
-                self.hints.drop_one(turn, &delivery.at)?;
-                self.stats.add("hints_delivered_total", 1);
-            }
-            self.deliveries.finish(now, &delivery, is_taken);
-            return Ok(());
-        }
-        if let Some(at) = self.offload_tickets.remove(&ticket) {
-            let is_taken = result.is_ok() && !self.hint_lease.is_held(now.mono_us);
-            self.handle_offload_ack(from, at, is_taken, turn)?;
-            if is_taken && self.offloads.is_empty() {
-                self.deliveries.schedule(now);
-            }
-            return Ok(());
-        }
-        let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
-        coordinator.take_write_ack(&mut cx, from, ticket, result)
     }
 
     /// Answers a coordinator's read. An owner returns its rows, or `Rows::Same` if they match the coordinator's digest
@@ -357,16 +292,17 @@ impl Shard {
         &mut self,
         now: Now,
         partition: Partition,
-        repair: Repair,
+        repair: RepairRows,
         turn: &mut Turn,
         out: &mut Effects,
     ) -> Result<Result<Kept, Refusal>, StoreError> {
-        let Repair { awaited, key, rows, entries, note, sync } = repair;
+        let RepairRows { awaited, key, rows, entries, note, sync } = repair;
         let noted = note.iter().flat_map(|note| &note.mutations).map(|mutation| mutation.dot);
         let entered = entries.iter().flat_map(|entry| entry.dots());
         let dots: Vec<Dot> = rows.iter().flat_map(|row| row.row.dots()).chain(noted).chain(entered).collect();
         let op_id = entries.iter().find_map(|entry| entry.op_id).filter(|_| awaited);
-        let result = if self.conflicts_with_full_sync(turn, partition, dots.into_iter())? {
+        let (Background { repair, .. }, cx) = &mut self.split_background(now, turn, out);
+        let result = if repair.conflicts_with_full_sync(cx, partition, dots.into_iter())? {
             self.stats.add("syncing_refused_total", 1);
             Err(Refusal::Syncing)
         } else if !self.view.is_holder(partition, self.options.me) {

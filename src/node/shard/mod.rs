@@ -1,9 +1,7 @@
 //! A shard: the state machine for one subset of a node's partitions. Each lane (a task in `host`) runs one shard.
 //!
-//! The shard routes every input to the component that handles it and drives the periodic background work. The
-//! components (`coordinator`, `replica`, `hints`, `anti_entropy`, ...) make the decisions; the shard passes results
-//! between them, reads and writes the store and queues messages. This file holds the state, start-up, the batch cycle
-//! and the timers.
+//! The shard routes every input to the component that handles it. Each background mechanism owns its state, and borrows
+//! the rest as a `ShardContext`. This file holds the state, start-up, the batch cycle and the timers.
 //!
 //! | Submodule | Job |
 //! |---|---|
@@ -12,80 +10,52 @@
 //! | `undecided` | delays the messages and scans that must not miss an undecided serial write |
 //! | `view` | reacts to peers going down, returning or losing their disk |
 //! | `status` | reports statistics, alarms and per-key diagnostics |
-//! | `anti_entropy` | sends reports, pulls logs, runs full syncs and read repair, trims the log |
-//! | `handoff` | delivers and offloads hints |
-//! | `handover` | moves partitions to their new owners during a layout change |
-//! | `operation_sync` | fetches the operation IDs of writes that arrived as rows |
-//! | `snapshots` | sends and installs whole partitions as tables |
 //! | `steps` | divides background work into steps for the scheduler |
-//! | `gc` | agrees on GC watermarks, collects garbage and fences members |
-//! | `scrub` | compares stored rows with the other owners |
-//! | `scrub_schedule` | keeps the scrub's position across restarts |
 //! | `scans`, `key_listing` | list the keys of a partition |
 
-mod anti_entropy;
 mod dispatch;
-mod gc;
-mod handoff;
-mod handover;
 mod key_listing;
 mod levels;
-mod operation_sync;
-mod outage;
 mod scans;
-mod scrub;
-mod scrub_schedule;
 mod serial;
-mod snapshots;
 mod status;
 mod steps;
 mod undecided;
 mod view;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::data::clock::Now;
-use crate::data::context::Context;
 use crate::data::id::{Incarnation, NodeId, Partition, mix64};
 use crate::data::op::RequestError;
 use crate::ring::view::View;
-use crate::storage::StoreError;
+use crate::storage::{StoreError, Tables};
 use crate::wire::message::{Body, PeerMessage, Refusal, Ticket};
 use crate::wire::shard_message::Message;
 
-use super::anti_entropy::AntiEntropy;
 use super::backup::HintLease;
 use super::conditions::{NodeCondition, ShardConditions};
+use super::context::{ShardContext, Tickets};
 use super::coordinator::{Coordinator, RequestContext};
 use super::event::{Event, News, Received};
 use super::fence::Fences;
-use super::gc_watermark::{GcBounds, GcRounds};
+use super::gc::Gc;
+use super::handover::Handover;
 use super::hints::Hints;
+use super::hints::handoff::Handoff;
 use super::injected_bugs::InjectedBug;
-use super::read_repair::RepairQueue;
 pub use super::released::run_turn;
-use super::replica::gc::Position;
+use super::repair::{Job, Repair};
 use super::replica::object_cache::Objects;
 use super::replica::{Replica, Turn};
-use super::scrub::Scrub;
+use super::scrub::scrubber::Scrubber;
 use super::serial::Serial;
 use crate::node::effects::Effects;
 use crate::node::io::{ShardOptions, Stats, Traffic};
-use anti_entropy::ROUND_PARTS;
-use handoff::{Deliveries, Offload};
-use handover::Handover;
-pub(crate) use handover::Progress;
-use operation_sync::OperationSync;
 use scans::PendingScan;
-use snapshots::Snapshots;
-pub(crate) use snapshots::{Job, Outcome};
 pub use status::ShardStatus;
 
-/// The bit that is set in the tickets (message IDs) that the shard itself issues, and clear in its coordinator's.
-const SHARD_TICKET: Ticket = 1 << 47;
-/// Once a node's replication log exceeds this many bytes, entries that only unreachable owners lack may be trimmed.
-const LOG_BYTES_MAX: u64 = 2 << 30;
 /// The error text of a node that its peers have fenced for exceeding the maximum downtime.
 pub(crate) const FENCED_OUT: &str = "the node exceeded the maximum downtime (horizon), so its data is no longer part \
     of the cluster; stop it, empty its data directory and restart it to sync from its peers";
@@ -104,64 +74,28 @@ pub struct Shard {
     pub(super) has_room: bool,
     held: undecided::HeldInputs,
     hints: Hints,
-    /// While a backup holds this lease, the shard neither sends nor deletes hints.
-    hint_lease: HintLease,
-    anti_entropy: AntiEntropy,
-    gc_rounds: GcRounds,
-    outage: outage::Outage,
+    background: Background,
     fences: Fences,
     /// True once a peer has reported that this node is fenced (excluded for being down too long). The shard then
     /// refuses all requests.
     fenced_out: bool,
-    /// The partition being garbage-collected, the agreed bounds of that collection, and the collector's position.
-    collecting: Option<(Partition, GcBounds, Position)>,
-    collect_at_us: u64,
-    read_repairs: RepairQueue,
-    /// Partitions with rows left by an unfinished full sync, whose dots are being added to the causal context. The
-    /// value is the last row key processed.
-    adopting: BTreeMap<Partition, Option<bytes::Bytes>>,
-    adopt_at_us: u64,
-    scrub: Scrub,
-    /// The causal context sent with the current scrub comparison, kept to detect writes that arrive during it.
-    scrub_seen: Context,
     alarms: Vec<String>,
     conditions: ShardConditions,
     /// Conditions that started (`true`) or ended (`false`) and that the host has not logged yet.
     condition_changes: Vec<(NodeCondition, bool)>,
-    /// Monotonic time at which the next background scrub starts.
-    scrub_at_us: u64,
-    /// Earliest monotonic time at which the next page of any transfer may be requested. Enforces the sync rate limit.
-    transfer_at_us: u64,
-    /// This shard's share of [`LOG_BYTES_MAX`], the log size beyond which entries are not kept for unreachable owners.
-    pub(crate) log_bytes_max: u64,
-    snapshots: Snapshots,
     scans: BTreeMap<Ticket, PendingScan>,
     key_lister: key_listing::KeyLister,
-    handover: Handover,
-    operation_sync: OperationSync,
-    deliveries: Deliveries,
-    /// Hints being sent to a partition's other owners in place of the intended one, by the hint's storage key.
-    offloads: BTreeMap<Vec<u8>, Offload>,
-    /// For each message that sends a hint to another owner in place of the intended one, maps its ticket to the hint's
-    /// storage key.
-    offload_tickets: BTreeMap<Ticket, Vec<u8>>,
-    /// Per partition, a causal context that all owners had applied, and the time at which that was known. The
-    /// replication log is trimmed up to this context once `ShardOptions::log_keep_us` has passed.
-    trim_frontiers: BTreeMap<Partition, (Context, u64)>,
-    /// Partitions whose log is ready to be trimmed.
-    trims: BTreeSet<Partition>,
-    trim_at_us: u64,
-    /// The next ID for a message that the shard itself (not its coordinator) sends and expects a reply to.
-    next_ticket: Ticket,
-    /// Monotonic time at which the next part of the anti-entropy round runs.
-    round_at_us: u64,
-    /// Index of the next part of the anti-entropy round, below [`ROUND_PARTS`]. Each part covers some of the
-    /// partitions.
-    part: u16,
-    /// Minimum number of parts of the anti-entropy round to run when its timer next fires. Set to a whole round at
-    /// start-up and when a peer returns.
-    parts_due: u16,
+    tickets: Tickets,
     stats: Stats,
+}
+
+/// The mechanisms that work in the background.
+struct Background {
+    repair: Repair,
+    handoff: Handoff,
+    gc: Gc,
+    scrubber: Scrubber,
+    handover: Handover,
 }
 
 impl Shard {
@@ -187,17 +121,11 @@ impl Shard {
             replica.state(turn, partition)?.tail_lost = options.tail_lost;
         }
         let hints = Hints::load(turn, (0..partitions).map(Partition).filter(mine))?;
-        let mut anti_entropy = AntiEntropy::default();
-        for peer in view.peers_of(options.me).map(|member| member.id).filter(|peer| view.is_up(*peer)) {
-            anti_entropy.peer_returned(peer);
-        }
         // Ticket layout: the lane from bit 48 up, bit 47 to separate the shard's tickets from the coordinator's, and a
         // starting value that differs per process, so that a reply to an earlier process matches no current request.
         let begin = if options.planted == InjectedBug::TicketsUsedAgain { 0 } else { u64::MAX };
         let begin = begin & mix64(incarnation.0 ^ now.wall_ms.rotate_left(20) ^ now.mono_us) & ((1 << 40) - 1);
         let tickets = Ticket::from(options.lane) << 48 | begin;
-        let mut gc_rounds = GcRounds::new(options.me, options.settle_us, options.collect_rest_us);
-        gc_rounds.planted = options.planted;
         let mut fences = Fences::load(turn, options.horizon_us, options.lane, options.lanes)?;
         fences.observe(&view, options.me, now.mono_us);
         let mut shard = Self {
@@ -207,50 +135,29 @@ impl Shard {
             held: Default::default(),
             replica,
             hints,
-            hint_lease: HintLease::default(),
-            anti_entropy,
-            gc_rounds,
-            outage: outage::Outage::new(&options),
+            background: Background {
+                repair: Repair::new(&options, &view, now),
+                handoff: Handoff::default(),
+                gc: Gc::new(&options),
+                scrubber: Scrubber::default(),
+                handover: Handover::default(),
+            },
             fences,
             fenced_out: false,
-            collecting: None,
-            collect_at_us: u64::MAX,
-            read_repairs: RepairQueue::default(),
-            adopting: BTreeMap::new(),
-            adopt_at_us: u64::MAX,
-            scrub: Scrub::default(),
-            scrub_seen: Context::default(),
             alarms: Vec::new(),
             conditions: ShardConditions::default(),
             condition_changes: Vec::new(),
-            // Stagger the first scrub, so that nodes neither scrub at the same time nor right after starting.
-            scrub_at_us: match options.scrub_interval_us {
-                0 => u64::MAX,
-                interval_us => now.mono_us + interval_us / 2 + mix64(incarnation.0) % (interval_us / 2 + 1),
-            },
-            transfer_at_us: 0,
-            log_bytes_max: LOG_BYTES_MAX / u64::from(options.lanes),
-            snapshots: Snapshots::default(),
             scans: BTreeMap::new(),
             key_lister: key_listing::KeyLister::new(options.objects_bytes / 8),
-            handover: Handover::default(),
-            operation_sync: OperationSync::default(),
-            deliveries: Deliveries::default(),
-            offloads: BTreeMap::new(),
-            offload_tickets: BTreeMap::new(),
-            trim_frontiers: BTreeMap::new(),
-            trims: BTreeSet::new(),
-            trim_at_us: u64::MAX,
-            next_ticket: tickets | SHARD_TICKET,
-            round_at_us: now.mono_us,
-            part: 0,
-            parts_due: ROUND_PARTS,
+            tickets: Tickets::starting_at(tickets),
             stats: Stats::default(),
             view,
             options,
         };
-        shard.plan_handover(now, turn)?;
-        shard.load_scrub(now, turn)?;
+        let out = &mut Effects::default();
+        let (background, cx) = &mut shard.split_background(now, turn, out);
+        background.handover.plan(cx)?;
+        background.scrubber.load(cx)?;
         Ok(shard)
     }
 
@@ -299,25 +206,32 @@ impl Shard {
             Event::Peer(Received { from, epoch, message, .. }) => match message {
                 Message::Data { message, context } => self.handle_message(now, from, message, context, turn, out),
                 Message::Level(message) => self.handle_level_message(now, (from, epoch), message, turn, out),
-                Message::Handover(message) => self.handle_handover(now, from, *message, turn, out),
+                Message::Handover(message) => {
+                    let (Background { handover, repair, .. }, cx) = &mut self.split_background(now, turn, out);
+                    handover.handle(cx, repair, from, *message)
+                }
             },
-            Event::Job(outcome) => self.handle_outcome(now, *outcome, turn, out),
+            Event::Job(outcome) => {
+                let (Background { repair, .. }, cx) = &mut self.split_background(now, turn, out);
+                repair.handle_outcome(cx, *outcome)
+            }
             Event::News(News::View(view)) => self.handle_view(now, view, turn, out),
             Event::News(News::Scrub) => {
-                self.begin_scrub(now);
+                let (Background { scrubber, .. }, cx) = &mut self.split_background(now, turn, out);
+                scrubber.begin(cx, now.mono_us);
                 Ok(())
             }
             Event::News(News::LinkUp(node)) => {
-                self.handle_peer_up(now, node, out);
+                self.handle_peer_up(now, node, turn, out);
                 Ok(())
             }
             Event::News(News::LinkDown(node)) => {
                 let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
                 coordinator.lose_link(&mut cx, node)?;
                 self.serial.handle_link_down(node);
-                self.anti_entropy.peer_left(node);
-                self.abandon_snapshots_with(now, node);
-                self.deliveries.abandon(|delivery| delivery.owner == node);
+                let (Background { repair, handoff, .. }, cx) = &mut self.split_background(now, turn, out);
+                repair.handle_link_down(cx, node);
+                handoff.handle_link_down(node);
                 self.disconnect_scans(now, node, turn, out)
             }
         }
@@ -389,7 +303,7 @@ impl Shard {
     pub(super) fn end_batch(&mut self, turn: &mut Turn, out: &mut Effects) {
         self.apply_scan_lookups(out);
         self.key_lister.finish(turn);
-        self.save_scrub(turn);
+        self.background.scrubber.save(&self.options, &self.view, turn);
         self.replica.finish(turn);
     }
 
@@ -429,6 +343,56 @@ impl Shard {
         self.replica.reincarnate(incarnation);
     }
 
+    /// Sets the lease that a backup takes on hints. While it is held, the shard neither sends nor deletes hints.
+    pub(crate) fn obey_hint_lease(&mut self, lease: HintLease) {
+        self.background.handoff.hint_lease = lease;
+    }
+
+    /// Sets the size beyond which the log keeps no entries for unreachable owners.
+    pub(crate) fn limit_log(&mut self, bytes_max: u64) {
+        self.background.repair.log_bytes_max = bytes_max;
+    }
+
+    /// Returns the jobs that the current batch has created. The host runs them in order, and returns each outcome as
+    /// an event.
+    pub(crate) fn take_jobs(&mut self) -> Vec<Job> {
+        self.background.repair.take_jobs()
+    }
+
+    /// Returns the tables to ingest, if the current batch has begun a snapshot installation. Before the shard handles
+    /// anything else, the host must commit that batch (with an fsync if [`Effects::fsync`] asks for one), ingest the
+    /// tables, and call [`Shard::finish_installation`] in a new batch.
+    pub(crate) fn take_tables(&mut self) -> Option<Tables> {
+        self.background.repair.take_tables()
+    }
+
+    /// Adopts the snapshots whose tables the host has ingested.
+    pub(crate) fn finish_installation(
+        &mut self,
+        now: Now,
+        turn: &mut Turn,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
+        self.key_lister.clear();
+        let (Background { repair, gc, .. }, cx) = &mut self.split_background(now, turn, out);
+        repair.finish_installation(cx)?.into_iter().for_each(|partition| gc.forget_partition(cx, partition));
+        Ok(())
+    }
+
+    /// Borrows the background mechanisms together with the rest of the shard state that they work on.
+    fn split_background<'a, 'b>(
+        &'a mut self,
+        now: Now,
+        turn: &'a mut Turn<'b>,
+        out: &'a mut Effects,
+    ) -> (&'a mut Background, ShardContext<'a, 'b>) {
+        let Self { view, options, replica, hints, fences, serial, tickets, stats, alarms, background, .. } = self;
+        (
+            background,
+            ShardContext { now, view, options, replica, hints, fences, serial, tickets, turn, out, stats, alarms },
+        )
+    }
+
     /// Borrows the coordinator together with the rest of the shard state that it works on.
     fn split_coordinator<'a, 'b>(
         &'a mut self,
@@ -442,8 +406,8 @@ impl Shard {
             options: &self.options,
             replica: &mut self.replica,
             hints: &mut self.hints,
-            repairs: &mut self.read_repairs,
-            exchange: &self.anti_entropy,
+            repairs: &mut self.background.repair.read_repairs,
+            exchange: &self.background.repair.anti_entropy,
             turn,
             out,
             stats: &mut self.stats,
@@ -455,11 +419,6 @@ impl Shard {
 /// Queues a latency-sensitive message that a client request is waiting for.
 fn reply(out: &mut Effects, to: NodeId, partition: Partition, body: Body) {
     out.send(to, Traffic::Foreground, PeerMessage { partition, body });
-}
-
-/// Queues a low-priority message, such as anti-entropy or hinted handoff traffic.
-fn background(out: &mut Effects, to: NodeId, partition: Partition, body: Body) {
-    out.send(to, Traffic::Background, PeerMessage { partition, body });
 }
 
 /// Answers an event with the refusal of the node called `name`, if its sender waits for an answer.

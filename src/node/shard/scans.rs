@@ -91,8 +91,7 @@ impl Shard {
             due_us: deadline_us.min(now.mono_us + self.options.stand_in_after_us),
             stage: Stage::Collecting(PageCollector::new(owners, up)),
         };
-        let asked = self.next_ticket;
-        self.next_ticket += 1;
+        let asked = self.tickets.issue();
         self.advance_scan(now, asked, scanning, false, turn, out)
     }
 
@@ -283,8 +282,8 @@ impl Shard {
         turn: &Turn,
     ) -> Result<Result<ToldPage, RequestError>, StoreError> {
         let is_empty = self.replica.state(turn, scan.partition)?.seen == Context::default();
-        let is_filling = self.anti_entropy.promised(scan.partition).is_some()
-            || is_empty && self.anti_entropy.is_pulling(scan.partition);
+        let is_filling = self.background.repair.anti_entropy.promised(scan.partition).is_some()
+            || is_empty && self.background.repair.anti_entropy.is_pulling(scan.partition);
         if !is_filling && self.view.is_holder(scan.partition, self.options.me) {
             let novice = self.replica.is_bootstrapping(turn, scan.partition)?;
             let as_of = self.replica.as_of(turn, now, scan.partition)?;

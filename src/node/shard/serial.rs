@@ -21,7 +21,7 @@ impl Shard {
             view: &self.view,
             options: &self.options,
             replica: &mut self.replica,
-            exchange: &mut self.anti_entropy,
+            exchange: &mut self.background.repair.anti_entropy,
             fences: &self.fences,
             turn,
             out,
@@ -29,6 +29,10 @@ impl Shard {
             has_queued_pulls: false,
         };
         run(&mut self.serial, &mut cx)?;
-        if cx.has_queued_pulls { self.pull_next(now, turn, out) } else { Ok(()) }
+        if !cx.has_queued_pulls {
+            return Ok(());
+        }
+        let (background, cx) = &mut self.split_background(now, turn, out);
+        background.repair.pull_next(cx)
     }
 }

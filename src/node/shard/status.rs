@@ -4,20 +4,21 @@ use std::collections::BTreeMap;
 
 use crate::data::clock::Now;
 use crate::data::context::Context;
-use crate::data::id::{NodeId, Partition};
+use crate::data::id::{NodeId, Partition, StoreId};
 use crate::data::op::Key;
 use crate::node::conditions::NodeCondition;
 use crate::node::fence::Absence;
-use crate::node::gc_watermark::GcBlocker;
+use crate::node::gc_watermark::{GcBlocker, GcBounds};
+use crate::node::handover::Progress;
 use crate::node::io::Stats;
 use crate::node::replica::Turn;
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::counters::{LOG_BYTES, SERIAL_STOPPED, SERIAL_VOTES_WAITING};
-use crate::wire::message::Scope;
+use crate::wire::message::{Scope, Ticket};
 use crate::wire::status::{HeldStatus, KeyStatus, PROBE_PREFIX, ScrubStatus, SyncStatus};
 
-use super::Shard;
+use super::{Background, FENCED_OUT, Shard};
 
 /// Maximum number of rows that [`Shard::explain`] returns for one key. It also limits the listed dots of writes whose
 /// removal arrived before they did.
@@ -66,6 +67,7 @@ pub struct ShardStatus {
 impl Shard {
     /// Returns a snapshot of this shard's gauges and counters.
     pub fn status(&self) -> ShardStatus {
+        let Background { repair, gc, scrubber, .. } = &self.background;
         let mut status = ShardStatus {
             hints: self.hints.count,
             hint_bytes: self.hints.bytes,
@@ -73,16 +75,16 @@ impl Shard {
             hints_for: self.hints.by_owner(),
             log_entries: self.replica.log_entries,
             under_way: self.coordinator.under_way() as u64,
-            pulls: self.anti_entropy.pulls() as u64,
-            held: self.gc_rounds.oldest(self.replica.now_us).map(|held| blocker_status(held, &self.view)),
-            scrub: self.scrub.report(),
-            sync: self.anti_entropy.syncs(self.stats.get("syncs_done_total"), self.stats.get("sync_rows_total")),
+            pulls: repair.anti_entropy.pulls() as u64,
+            held: gc.rounds.oldest(self.replica.now_us).map(|held| blocker_status(held, &self.view)),
+            scrub: scrubber.scrub.report(),
+            sync: repair.anti_entropy.syncs(self.stats.get("syncs_done_total"), self.stats.get("sync_rows_total")),
             fenced_out: self.fenced_out(),
             absences: self.fences.absences(&self.view, self.options.me, self.replica.now_us).collect(),
             stats: self.stats.clone(),
             ..ShardStatus::default()
         };
-        status.sync.add(&self.snapshots.status());
+        status.sync.add(&repair.snapshots.status());
         self.coordinator.level_counts.iter().for_each(|(name, count)| status.stats.add(name, count));
         let (stopped, waiting) = self.serial.count_obstacles(&self.options, &self.view, &self.fences);
         status.stats.add(SERIAL_STOPPED, stopped);
@@ -97,11 +99,12 @@ impl Shard {
             status.garbage += state.garbage;
             status.unsure += u64::from(state.unsure);
             status.due += u64::from(self.replica.has_due(partition, self.replica.clock.last().wall_ms()));
-            let (mut behind, mut unheard) = (0, self.awaits_operations(partition));
+            let (mut behind, mut unheard) =
+                (0, repair.awaits_operations(&self.view, &self.fences, &self.replica, self.options.me, partition));
             for peer in self.view.owners(partition).filter(|peer| *peer != self.options.me) {
-                behind = behind.max(self.anti_entropy.known_missing(peer, partition, &state.seen));
+                behind = behind.max(repair.anti_entropy.known_missing(peer, partition, &state.seen));
                 let lag = status.peer_lag.entry(peer).or_insert(0);
-                match self.anti_entropy.last_said(peer, partition) {
+                match repair.anti_entropy.last_said(peer, partition) {
                     Some(theirs) => *lag += theirs.lacks(&state.seen),
                     // The peer has not reported yet, for example because this node just started. Its lag is unknown.
                     None => unheard = true,
@@ -127,8 +130,9 @@ impl Shard {
                 hints.insert(self.view.name_of(owner).to_string(), count);
             }
         }
-        let held = self.gc_rounds.held(partition, now.mono_us).map(|held| blocker_status(held, &self.view));
-        let syncing = self.anti_entropy.promised(partition).is_some() || self.snapshots.is_expected(partition);
+        let Background { repair, gc, .. } = &self.background;
+        let held = gc.rounds.held(partition, now.mono_us).map(|held| blocker_status(held, &self.view));
+        let syncing = repair.anti_entropy.promised(partition).is_some() || repair.snapshots.is_expected(partition);
         let state = self.replica.state(turn, partition)?;
         Ok(KeyStatus {
             name: self.view.name_of(self.options.me).to_string(),
@@ -153,7 +157,7 @@ impl Shard {
 
     /// Returns true if this replica is receiving a full copy of the partition from a peer.
     pub fn is_syncing(&self, partition: Partition) -> bool {
-        self.anti_entropy.promised(partition).is_some()
+        self.background.repair.anti_entropy.promised(partition).is_some()
     }
 
     /// Drains the degraded conditions that started (`true`) or ended (`false`) since the last call, for the host to
@@ -165,6 +169,32 @@ impl Shard {
     /// Drains the messages that need an operator's attention, such as scrub mismatches and fenced members.
     pub fn take_alarms(&mut self) -> Vec<String> {
         std::mem::take(&mut self.alarms)
+    }
+
+    /// Returns the reason why this node refuses all requests, if its peers have fenced it for being down too long.
+    pub fn fenced_out(&self) -> Option<&'static str> {
+        self.fenced_out.then_some(FENCED_OUT)
+    }
+
+    /// Returns true if this node has fenced the member's data directory `store`: excluded it from the cluster because
+    /// the member was down too long.
+    pub fn has_fenced(&self, node: NodeId, store: StoreId) -> bool {
+        self.fences.has_fenced(node, store)
+    }
+
+    /// Returns the partition that is being garbage-collected, if any, and the agreed bounds of that collection.
+    pub fn collecting(&self) -> Option<(Partition, &GcBounds)> {
+        self.background.gc.collecting()
+    }
+
+    pub(crate) fn is_gc_round(&self, partition: Partition, number: Ticket) -> bool {
+        self.background.gc.is_gc_round(partition, number)
+    }
+
+    /// Returns this shard's progress in the layout change. It may be reported once the current batch is committed.
+    pub(crate) fn progress(&self) -> Progress {
+        let progress = self.background.handover.progress(self.view.epoch());
+        Progress { is_done: progress.is_done && !self.fenced_out, ..progress }
     }
 }
 

@@ -3,8 +3,12 @@
 //! A task does not pause between its own steps: if it has more to do, it is due again at once, and the scheduler's time
 //! budget decides when it runs.
 
-use super::{SHARD_TICKET, Shard};
+use std::collections::BTreeSet;
+
+use super::{Background, Shard};
 use crate::data::clock::Now;
+use crate::node::conditions::NodeCondition;
+use crate::node::context::SHARD_TICKET;
 use crate::node::effects::Effects;
 use crate::node::replica::Turn;
 use crate::node::scheduler::{PerWork, Work};
@@ -103,20 +107,22 @@ impl Shard {
     }
 
     fn due_us(&self, task: Task) -> u64 {
+        let Background { repair, handoff, gc, scrubber, handover } = &self.background;
+        let pulls = &repair.anti_entropy;
         let due_us = match task {
             _ if self.fenced_out => None,
-            Task::Round => Some(self.round_at_us),
-            Task::Scrub => Some(self.scrub_at_us.min(self.scrub.poll_timeout())),
-            Task::Collect => Some(self.collect_at_us),
-            Task::Sweep => self.outage.step_at_us,
-            Task::Trim => Some(self.trim_at_us),
-            Task::Pulls => self.anti_entropy.pulls_due_us().into_iter().chain(self.anti_entropy.pages_due_us()).min(),
-            Task::LeftoverRows => Some(self.adopt_at_us),
-            Task::ReadRepair => self.read_repairs.due_us(),
-            Task::Hints => self.deliveries.due_us.map(|due_us| due_us.max(self.transfer_at_us)),
-            Task::Handover => self.handover.step_at_us,
-            Task::Operations => self.operation_sync.step_at_us.map(|due_us| due_us.max(self.transfer_at_us)),
-            Task::Snapshots => self.snapshots.step_at_us,
+            Task::Round => Some(repair.round_at_us),
+            Task::Scrub => Some(scrubber.due_us()),
+            Task::Collect => Some(gc.collect_at_us),
+            Task::Sweep => gc.outage.step_at_us,
+            Task::Trim => Some(repair.trim_at_us),
+            Task::Pulls => pulls.pulls_due_us().into_iter().chain(pulls.pages_due_us()).min(),
+            Task::LeftoverRows => Some(repair.adopt_at_us),
+            Task::ReadRepair => repair.read_repairs.due_us(),
+            Task::Hints => handoff.due_us().map(|due_us| due_us.max(repair.transfer_at_us)),
+            Task::Handover => handover.step_at_us,
+            Task::Operations => repair.operation_sync.step_at_us.map(|due_us| due_us.max(repair.transfer_at_us)),
+            Task::Snapshots => repair.snapshots.step_at_us,
         };
         due_us.unwrap_or(u64::MAX)
     }
@@ -125,33 +131,59 @@ impl Shard {
         if now.mono_us < self.due_us(task) {
             return Ok(());
         }
+        let epoch = self.view.epoch();
+        let has_older = matches!(task, Task::Handover)
+            && (self.coordinator.has_requests_before(epoch) || self.scans.values().any(|scan| scan.epoch < epoch));
+        let (Background { repair, handoff, gc, scrubber, handover }, cx) = &mut self.split_background(now, turn, out);
         match task {
-            Task::Round => self.run_due_rounds(now, turn, out),
-            Task::Scrub => self.scrub(now, turn, out),
-            Task::Collect => self.collect(now, turn),
-            Task::Sweep => self.step_sweep(now, turn),
-            Task::Trim => self.trim_logs(now, turn),
-            Task::Pulls => {
-                self.request_sync_pages(now, out);
-                self.pull_next(now, turn, out)
+            Task::Round => {
+                (0..repair.take_due_parts(now, cx.options)).try_for_each(|_| self.run_round_part(now, turn, out))
             }
-            Task::LeftoverRows => self.adopt_leftover_rows(now, turn),
-            Task::ReadRepair => self.send_read_repairs(now, turn, out),
-            Task::Hints => self.step_handoff(now, turn, out),
-            Task::Handover => self.step_handover(now, turn, out),
-            Task::Operations => self.request_operations(now, turn, out),
+            Task::Scrub => scrubber.step(cx, repair),
+            Task::Collect => gc.collect(cx),
+            Task::Sweep => gc.step_sweep(cx, repair),
+            Task::Trim => repair.trim_logs(cx),
+            Task::Pulls => {
+                repair.request_sync_pages(cx);
+                repair.pull_next(cx)
+            }
+            Task::LeftoverRows => repair.adopt_leftover_rows(cx),
+            Task::ReadRepair => repair.send_read_repairs(cx),
+            Task::Hints => handoff.step(cx, repair),
+            Task::Handover => handover.step(cx, repair, has_older),
+            Task::Operations => repair.request_operations(cx),
             Task::Snapshots => {
-                self.step_snapshots(now, out);
-                self.pull_next(now, turn, out)
+                repair.step_snapshots(cx);
+                repair.pull_next(cx)
             }
         }
     }
 
-    /// Counts transferred bytes against `sync_rate`, which delays the next request for any kind of transfer.
-    pub(super) fn limit_rate(&mut self, now: Now, bytes: usize) {
-        if let Some(wait_us) = (bytes as u64 * 1_000_000).checked_div(self.options.sync_bytes_per_second) {
-            self.transfer_at_us = self.transfer_at_us.max(now.mono_us) + wait_us;
-            self.anti_entropy.rest(now.mono_us, wait_us);
+    /// Runs one part of the anti-entropy round. The last part is followed by the maintenance of all mechanisms.
+    fn run_round_part(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
+        let (Background { repair, gc, .. }, cx) = &mut self.split_background(now, turn, out);
+        if !repair.run_round_part(cx)? {
+            return Ok(());
         }
+        // The clock was set back, and garbage collection holds timestamps from before the step.
+        if cx.replica.clock.begins_anew(now, cx.options.clock_ahead_max_ms) {
+            gc.begin_anew();
+        }
+        let mut observed: BTreeSet<NodeCondition> =
+            cx.hints.by_owner().into_keys().map(NodeCondition::HintsFor).collect();
+        observed.extend(std::mem::take(&mut cx.hints.refused).then_some(NodeCondition::HintsFull));
+        observed.extend(repair.is_log_over(cx, 1).then_some(NodeCondition::LogTooLong));
+        let is_syncing = repair.anti_entropy.takes_whole() || repair.snapshots.expects_any();
+        observed.extend(is_syncing.then_some(NodeCondition::Syncing));
+        self.condition_changes.extend(self.conditions.look(&observed));
+        // Persist the store IDs of the initial view too, which arrived without a view change.
+        self.update_fence_records(turn);
+        let (Background { repair, handoff, gc, handover, .. }, cx) = &mut self.split_background(now, turn, out);
+        gc.start_gc_rounds(cx, repair)?;
+        repair.schedule_leftover_rows(cx);
+        handover.find_old_copies(cx);
+        handoff.retry(cx);
+        repair.close_idle_snapshots(cx);
+        Ok(())
     }
 }

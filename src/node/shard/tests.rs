@@ -154,14 +154,14 @@ fn a_scrub_compares_each_row_once_across_restarts_and_bypasses_the_cache() {
     ["a", "b"].into_iter().for_each(|key| node.write(key, members(1_500)));
     node.store.bytes.set(0);
     node.run(1, [Input::Scrub]);
-    assert_eq!((node.shard.scrub.report().rows, node.store.bytes.get()), (512, 0));
+    assert_eq!((node.shard.background.scrubber.scrub.report().rows, node.store.bytes.get()), (512, 0));
     for _ in 0..5 {
         node = node.restart();
         node.run(10_000, None);
     }
-    let report = node.shard.scrub.report();
+    let report = node.shard.background.scrubber.scrub.report();
     assert_eq!((report.running, report.rows, report.partitions_done, report.skipped), (false, 3_000, 2, 0));
-    assert!(!node.restart().shard.scrub.report().running);
+    assert!(!node.restart().shard.background.scrubber.scrub.report().running);
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn a_node_that_restarts_every_hour_scrubs_once_a_day() {
     for _ in 0..3 * 24 + 3 {
         node.run(3_600_000, None);
         node.run(1, None);
-        scrubs += node.shard.scrub.report().partitions_done / 2;
+        scrubs += node.shard.background.scrubber.scrub.report().partitions_done / 2;
         node = node.restart();
     }
     assert_eq!(scrubs, 3);

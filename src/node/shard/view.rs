@@ -1,18 +1,19 @@
-//! Reacts to changes in cluster membership: a peer going down, coming back or restarting with an empty disk.
+//! Reacts to changes in cluster membership: a new epoch, or a peer going down, coming back or losing its disk.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::data::clock::Now;
 use crate::data::id::{NodeId, StoreId};
+use crate::data::op::RequestError;
 use crate::node::effects::Effects;
+use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Turn;
 use crate::ring::view::View;
 use crate::storage::StoreError;
+use crate::wire::message::Body;
 
-use super::Shard;
-use super::anti_entropy::ROUND_PARTS;
-use super::outage::Outage;
+use super::{Background, FENCED_OUT, Shard};
 
 impl Shard {
     /// Installs a new cluster view and reacts to each peer that went down, returned or replaced its disk.
@@ -27,7 +28,7 @@ impl Shard {
         out.epoch = self.view.epoch();
         self.replica.cluster_version = self.view.version();
         self.coordinator.view_number += 1;
-        self.outage = Outage::new(&self.options);
+        self.background.gc.change_view(&self.options);
         self.fences.observe(&self.view, self.options.me, now.mono_us);
         if before.epoch() != self.view.epoch() {
             self.change_epoch(now, &before, turn, out)?;
@@ -40,20 +41,15 @@ impl Shard {
             let wiped =
                 before.store_of(peer) != self.view.store_of(peer) && before.store_of(peer) != StoreId::default();
             if wiped {
-                self.anti_entropy.forget_peer(peer);
-                self.abandon_snapshots_with(now, peer);
-                // The trim frontiers were computed from the peer's old reports.
-                self.trim_frontiers.clear();
-                self.trims.clear();
+                let (Background { repair, .. }, cx) = &mut self.split_background(now, turn, out);
+                repair.forget_peer(cx, peer);
             }
             match (before.is_up(peer) && !wiped, self.view.is_up(peer)) {
-                (false, true) => {
-                    self.handle_peer_up(now, peer, out);
-                }
+                (false, true) => self.handle_peer_up(now, peer, turn, out),
                 (true, false) => {
                     self.serial.handle_link_down(peer);
-                    self.anti_entropy.peer_left(peer);
-                    self.abandon_snapshots_with(now, peer);
+                    let (Background { repair, .. }, cx) = &mut self.split_background(now, turn, out);
+                    repair.handle_link_down(cx, peer);
                     let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
                     coordinator.lose_link(&mut cx, peer)?;
                 }
@@ -70,7 +66,7 @@ impl Shard {
     pub(super) fn update_fence_records(&mut self, turn: &mut Turn) {
         let (view, me) = (self.view.clone(), self.options.me);
         self.fences.forget_former_members(turn, &view);
-        let (replica, anti_entropy) = (&self.replica, &self.anti_entropy);
+        let (replica, anti_entropy) = (&self.replica, &self.background.repair.anti_entropy);
         let knows = |peer| {
             let mut shared =
                 replica.partitions_loaded().filter(|(at, _)| view.is_holder(*at, me) && view.is_holder(*at, peer));
@@ -86,25 +82,86 @@ impl Shard {
         let unknown: Vec<NodeId> = owners.into_iter().filter(|owner| !knows(*owner)).collect();
         self.fences.gone_since(turn, unknown.into_iter(), me);
         if self.fences.learn(turn, &view, me, |peer| caught_up.contains(&peer)) {
-            view.up_members().for_each(|member| self.anti_entropy.hear_anew(member.id));
+            view.up_members().for_each(|member| self.background.repair.anti_entropy.hear_anew(member.id));
         }
     }
 
     /// Handles a peer that came up or whose link was restored. Sends it the list of stores excluded for being down too
     /// long, schedules its hints, and starts a whole anti-entropy round that pulls missing dots from it without delay.
-    pub(super) fn handle_peer_up(&mut self, now: Now, peer: NodeId, out: &mut Effects) {
+    pub(super) fn handle_peer_up(&mut self, now: Now, peer: NodeId, turn: &mut Turn, out: &mut Effects) {
         if !self.view.is_up(peer) {
             return;
         }
         self.coordinator.heard(peer, now.mono_us);
         self.serial.handle_peer_up(peer);
-        self.anti_entropy.peer_returned(peer);
-        let view = self.view.clone();
-        self.replica.may_lack(|partition| view.is_holder(partition, peer));
-        self.send_fences(peer, out);
-        self.deliveries.schedule(now);
-        // Run a whole round now instead of waiting for the timer.
-        self.round_at_us = now.mono_us;
-        self.parts_due = ROUND_PARTS;
+        let (Background { repair, handoff, gc, .. }, cx) = &mut self.split_background(now, turn, out);
+        cx.replica.may_lack(|partition| cx.view.is_holder(partition, peer));
+        repair.handle_peer_up(now, peer);
+        gc.send_fences(cx, peer);
+        handoff.handle_peer_up(now);
+    }
+
+    /// Returns this shard's epoch: the revision of the cluster record (the agreed layout and its change phase) that it
+    /// works with.
+    pub(crate) fn epoch(&self) -> u64 {
+        self.view.epoch()
+    }
+
+    /// Returns true if a message may be passed to this shard. `epoch` is the revision of the cluster record (the agreed
+    /// layout) under which `from` sent it. If `body` is `None`, the message is treated as a request, not a reply.
+    ///
+    /// Requests from an outdated epoch are ignored, because a sender that has lost its cluster record would act on an
+    /// old layout. Replies are accepted from any epoch, because they only describe the sender's stored data.
+    pub(crate) fn admits(&self, from: NodeId, epoch: u64, body: Option<&Body>) -> bool {
+        let is_reply = matches!(
+            body,
+            Some(Body::ReplicateAck { .. } | Body::ReadReply { .. } | Body::ForwardReply { .. } | Body::Tallied { .. })
+        );
+        let bug = self.options.planted;
+        (self.view.is_active(from) || bug == InjectedBug::EvictedNodesHeard)
+            && self.view.is_active(self.options.me)
+            && (is_reply || epoch >= self.view.settled() || bug == InjectedBug::StaleEpochsHeard)
+    }
+
+    /// Adapts the shard to a new revision of the cluster record, such as the next phase of a layout change. The new
+    /// view is already installed; `before` is the previous one.
+    fn change_epoch(&mut self, now: Now, before: &View, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
+        let (view, me) = (self.view.clone(), self.options.me);
+        if before.epoch() < view.settled() || !view.is_active(me) {
+            // The cluster did not wait for these requests, so their quorums may belong to a layout that is gone.
+            let missing = vec!["the current layout".to_string()];
+            let error = |mutation| RequestError::Timeout { needed: 0, got: 0, missing: missing.clone(), mutation };
+            self.fail_requests(now, out, error);
+            // This node may have counted itself as in sync with owners that are not the real ones.
+            self.replica.restart_bootstrap();
+        }
+        self.coordinator.freshness.change_epoch();
+        // Another node may have been the first owner, and have counted an earlier operation ID.
+        if self.options.planted != InjectedBug::FirstOwnerTrusted {
+            self.replica.began_ms = None;
+        }
+        let (Background { repair, gc, scrubber, handover, .. }, cx) = &mut self.split_background(now, turn, out);
+        // Garbage collection and scrubs rely on a fixed set of owners.
+        gc.begin_anew();
+        scrubber.scrub.cancel();
+        repair.change_epoch(cx, before);
+        handover.plan(cx)?;
+        self.with_serial(now, turn, out, |serial, cx| serial.change_epoch(cx, before))?;
+        let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+        coordinator.restart_reads(&mut cx, |partition| !before.owners(partition).eq(view.owners(partition)))
+    }
+
+    /// Handles the news that peer `by` has fenced this node (excluded it for being down too long): raises an alarm,
+    /// fails all in-flight requests and refuses new ones.
+    pub(super) fn fence_out(&mut self, now: Now, by: NodeId, out: &mut Effects) {
+        self.fenced_out = true;
+        let name = self.view.name_of(self.options.me).to_string();
+        let by = self.view.name_of(by);
+        self.alarms.push(format!("{by} has fenced this node: {FENCED_OUT}"));
+        self.fail_requests(now, out, |mutation| RequestError::StoreFailed {
+            node: name.clone(),
+            cause: FENCED_OUT.to_string(),
+            mutation,
+        });
     }
 }

@@ -111,8 +111,8 @@ impl World {
 
     fn adopt_snapshots(&mut self, at: usize, lane: usize) -> Option<()> {
         let before = self.knowledge(at);
-        let prepared =
-            self.prepare(at, lane, Facts::default(), |core, now, turn, _| core.shard.finish_installation(now, turn));
+        let prepared = self
+            .prepare(at, lane, Facts::default(), |core, now, turn, out| core.shard.finish_installation(now, turn, out));
         let prepared = prepared.map_err(|error| self.fail(at, &error)).ok()?;
         self.commit(at, lane, prepared, false)?;
         let after = self.knowledge(at);

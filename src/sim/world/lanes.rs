@@ -7,8 +7,10 @@ use super::Node;
 use crate::data::clock::Hlc;
 use crate::data::id::{Incarnation, NodeId, Partition, StoreId};
 use crate::node::event::Event;
+use crate::node::handover::Progress;
 use crate::node::lane;
-use crate::node::shard::{Job, Progress, Shard, ShardStatus};
+use crate::node::repair::Job;
+use crate::node::shard::{Shard, ShardStatus};
 use crate::storage::Staging;
 
 pub(super) struct Lane {

@@ -71,7 +71,7 @@ impl World {
             let (options, incarnation) = (ShardOptions { lane, ..options.clone() }, node.incarnation);
             let mut shard = Shard::start(options, view.clone(), incarnation, now, &mut turn)
                 .expect("a node starts on a disk that works");
-            shard.log_bytes_max = log_bytes_max;
+            shard.limit_log(log_bytes_max);
             if let Some(entries) = self.levels.token_entries {
                 shard.limit_session_entries(entries);
             }

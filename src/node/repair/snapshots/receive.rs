@@ -1,11 +1,10 @@
 //! The receiver's side of a snapshot transfer: chooses the senders, asks for the chunks and has them staged.
 
 use super::jobs::Job;
-use crate::data::clock::Now;
 use crate::data::id::{NodeId, Partition};
-use crate::node::effects::Effects;
+use crate::node::context::ShardContext;
+use crate::node::repair::Repair;
 use crate::node::replica::snapshot::Head;
-use crate::node::shard::Shard;
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::storage::StoreError;
 use crate::wire::control::HandoverBody;
@@ -56,84 +55,84 @@ impl Incoming {
     }
 }
 
-impl Shard {
+impl Repair {
     /// Returns true if the partition may catch up by snapshot: the cluster version supports that, the local copy is
     /// replaceable, and no transfer has failed since the partition's last full sync.
-    fn may_take_snapshot(&self, partition: Partition) -> bool {
-        self.view.version() >= SNAPSHOTS_VERSION
-            && self.replica.is_replaceable(partition)
+    fn may_take_snapshot(&self, cx: &ShardContext, partition: Partition) -> bool {
+        cx.view.version() >= SNAPSHOTS_VERSION
+            && cx.replica.is_replaceable(partition)
             && !self.snapshots.failed.contains(&partition)
     }
 
     /// Returns true if the partition waits for a snapshot and can still install it.
-    pub(in crate::node::shard) fn expects_snapshot(&self, partition: Partition) -> bool {
-        self.snapshots.is_expected(partition) && self.may_take_snapshot(partition)
+    pub fn expects_snapshot(&self, cx: &ShardContext, partition: Partition) -> bool {
+        self.snapshots.is_expected(partition) && self.may_take_snapshot(cx, partition)
     }
 
     /// Queues a snapshot transfer of the partition, because `peer` has writes that this replica lacks. Returns false if
     /// the partition must catch up from the log or by a row-by-row full sync instead.
-    pub(in crate::node::shard) fn expect_snapshot(&mut self, now: Now, peer: NodeId, partition: Partition) -> bool {
-        let may_take = self.may_take_snapshot(partition);
+    pub fn expect_snapshot(&mut self, cx: &mut ShardContext, peer: NodeId, partition: Partition) -> bool {
+        let may_take = self.may_take_snapshot(cx, partition);
         if may_take && !self.snapshots.is_expected(partition) {
             self.snapshots.wanted.insert(partition, peer);
-            self.schedule_snapshots(now);
+            self.schedule_snapshots(cx);
         }
         may_take
     }
 
-    pub(super) fn schedule_snapshots(&mut self, now: Now) {
-        self.snapshots.step_at_us = Some(self.snapshots.step_at_us.map_or(now.mono_us, |at_us| at_us.min(now.mono_us)));
+    pub(super) fn schedule_snapshots(&mut self, cx: &mut ShardContext) {
+        self.snapshots.step_at_us =
+            Some(self.snapshots.step_at_us.map_or(cx.now.mono_us, |at_us| at_us.min(cx.now.mono_us)));
     }
 
     /// Starts queued transfers, sends the chunk requests that are due, and queues the next job that builds tables.
-    pub(in crate::node::shard) fn step_snapshots(&mut self, now: Now, out: &mut Effects) {
-        self.start_transfers(now);
+    pub fn step_snapshots(&mut self, cx: &mut ShardContext) {
+        self.start_transfers(cx);
         let (mut asked, mut failed) = (Vec::new(), Vec::new());
         for (partition, incoming) in &mut self.snapshots.incoming {
             let Stage::Asking { at_us, tries } = &mut incoming.stage else { continue };
-            if now.mono_us < self.transfer_at_us.max(*at_us) {
+            if cx.now.mono_us < self.transfer_at_us.max(*at_us) {
                 continue;
             }
-            (*at_us, *tries) = (now.mono_us + ANSWER_US, *tries + 1);
+            (*at_us, *tries) = (cx.now.mono_us + ANSWER_US, *tries + 1);
             match *tries > TRIES_MAX {
                 true => failed.push(*partition),
                 false => asked.push((incoming.from, *partition, incoming.ticket, incoming.cursor.clone())),
             }
         }
         for (to, partition, ticket, cursor) in asked {
-            out.send_handover(to, partition, ticket, HandoverBody::Snapshot(SnapshotBody::Ask(cursor)));
+            cx.out.send_handover(to, partition, ticket, HandoverBody::Snapshot(SnapshotBody::Ask(cursor)));
         }
         let due_us = |incoming: &Incoming| match incoming.stage {
             Stage::Asking { at_us, .. } => Some(at_us.max(self.transfer_at_us)),
             Stage::Staging | Stage::Complete => None,
         };
         self.snapshots.step_at_us = self.snapshots.incoming.values().filter_map(due_us).min();
-        failed.into_iter().for_each(|partition| self.fail_transfer(now, partition));
-        self.build_next_group();
+        failed.into_iter().for_each(|partition| self.fail_transfer(cx, partition));
+        self.build_next_group(cx);
     }
 
     /// Starts the waiting transfers in partition order, so that each group of tables covers a range of keys of its own.
-    fn start_transfers(&mut self, now: Now) {
+    fn start_transfers(&mut self, cx: &mut ShardContext) {
         // Under a low rate limit, many streams would each wait longer than their senders keep a snapshot.
         let chunks_per_second =
-            self.options.sync_bytes_per_second.checked_sub(1).map(|rate| rate / self.options.page_bytes as u64);
+            cx.options.sync_bytes_per_second.checked_sub(1).map(|rate| rate / cx.options.page_bytes as u64);
         let streams_max = chunks_per_second.map_or(STREAMS_MAX, |chunks| STREAMS_MAX.min(chunks as usize + 1));
         let mut streams = self.snapshots.incoming.values().filter(|one| one.stage != Stage::Complete).count();
         while streams < streams_max
-            && self.has_staging_room()
+            && self.has_staging_room(cx)
             && let Some((partition, peer)) = self.snapshots.wanted.pop_first()
         {
-            if !self.may_take_snapshot(partition) {
+            if !self.may_take_snapshot(cx, partition) {
                 self.anti_entropy.queue_pull(partition, peer);
                 continue;
             }
-            let (from, ticket) = (self.choose_sender(partition).unwrap_or(peer), self.next_ticket);
-            self.next_ticket += 1;
-            let stage = Stage::Asking { at_us: now.mono_us, tries: 0 };
+            let (from, ticket) = (self.choose_sender(cx, partition).unwrap_or(peer), cx.tickets.issue());
+            let stage = Stage::Asking { at_us: cx.now.mono_us, tries: 0 };
             self.snapshots
                 .incoming
                 .insert(partition, Incoming { from, ticket, head: None, cursor: None, bytes: 0, stage });
-            self.stats.add("full_syncs_total", 1);
+            cx.stats.add("full_syncs_total", 1);
             streams += 1;
         }
     }
@@ -141,13 +140,12 @@ impl Shard {
     /// Chooses the live peer to copy the partition from. Each peer is scored by how many dots it has reported that this
     /// replica lacks. Of the peers with at least 7/8 of the top score, the one currently sending this shard the fewest
     /// snapshots wins.
-    fn choose_sender(&self, partition: Partition) -> Option<NodeId> {
-        let mine = &self.replica.loaded(partition)?.seen;
-        let is_usable = |peer: &NodeId| {
-            *peer != self.options.me && self.view.is_up(*peer) && !self.fences.is_fenced(&self.view, *peer)
-        };
+    fn choose_sender(&self, cx: &ShardContext, partition: Partition) -> Option<NodeId> {
+        let mine = &cx.replica.loaded(partition)?.seen;
+        let is_usable =
+            |peer: &NodeId| *peer != cx.options.me && cx.view.is_up(*peer) && !cx.fences.is_fenced(cx.view, *peer);
         let offer = |peer| Some((peer, mine.lacks(self.anti_entropy.seen_by(peer, partition)?)));
-        let offers: Vec<(NodeId, u64)> = self.view.holders(partition).filter(is_usable).filter_map(offer).collect();
+        let offers: Vec<(NodeId, u64)> = cx.view.holders(partition).filter(is_usable).filter_map(offer).collect();
         let most = offers.iter().map(|(_, dots)| *dots).max().filter(|most| *most > 0)?;
         let streams = self.snapshots.incoming.values().filter(|one| one.stage != Stage::Complete);
         let good = offers.into_iter().filter(|(_, dots)| *dots >= most - most / 8).map(|(peer, _)| peer);
@@ -155,7 +153,14 @@ impl Shard {
     }
 
     /// Stages a chunk if it is the one that was asked for.
-    pub(super) fn take_chunk(&mut self, now: Now, from: NodeId, partition: Partition, ticket: Ticket, chunk: Chunk) {
+    pub(super) fn take_chunk(
+        &mut self,
+        cx: &mut ShardContext,
+        from: NodeId,
+        partition: Partition,
+        ticket: Ticket,
+        chunk: Chunk,
+    ) {
         let Some(incoming) = self.awaited(from, partition, ticket).filter(|one| one.cursor == chunk.from) else {
             return;
         };
@@ -163,18 +168,18 @@ impl Shard {
             incoming.head = chunk.head.and_then(|head| Head::decode(&head));
         }
         if incoming.head.is_none() {
-            return self.fail_transfer(now, partition);
+            return self.fail_transfer(cx, partition);
         }
         let bytes = chunk.pairs.len();
         (incoming.cursor, incoming.bytes, incoming.stage) = (chunk.next, incoming.bytes + bytes, Stage::Staging);
         self.snapshots.jobs.push(Job::Stage { partition, ticket, pairs: chunk.pairs });
-        self.stats.add("sync_bytes_total", bytes as u64);
-        self.limit_rate(now, bytes);
+        cx.stats.add("sync_bytes_total", bytes as u64);
+        self.limit_rate(cx, bytes);
     }
 
-    pub(super) fn take_refusal(&mut self, now: Now, from: NodeId, partition: Partition, ticket: Ticket) {
+    pub(super) fn take_refusal(&mut self, cx: &mut ShardContext, from: NodeId, partition: Partition, ticket: Ticket) {
         if self.awaited(from, partition, ticket).is_some() {
-            self.fail_transfer(now, partition);
+            self.fail_transfer(cx, partition);
         }
     }
 
@@ -189,7 +194,7 @@ impl Shard {
     /// Continues a transfer after the worker has staged a chunk with `rows` rows.
     pub(super) fn take_staged(
         &mut self,
-        now: Now,
+        cx: &mut ShardContext,
         partition: Partition,
         ticket: Ticket,
         rows: Result<u64, StoreError>,
@@ -199,34 +204,33 @@ impl Shard {
         };
         match rows {
             Ok(rows) => {
-                let next = Stage::Asking { at_us: now.mono_us, tries: 0 };
+                let next = Stage::Asking { at_us: cx.now.mono_us, tries: 0 };
                 incoming.stage = if incoming.cursor.is_some() { next } else { Stage::Complete };
-                self.stats.add("sync_rows_total", rows);
-                self.schedule_snapshots(now);
+                cx.stats.add("sync_rows_total", rows);
+                self.schedule_snapshots(cx);
             }
             Err(error) => {
-                self.alarms
-                    .push(format!("cannot stage the snapshot of {partition:?}, so its rows are merged: {error}"));
-                self.fail_transfer(now, partition);
+                cx.alarms.push(format!("cannot stage the snapshot of {partition:?}, so its rows are merged: {error}"));
+                self.fail_transfer(cx, partition);
             }
         }
     }
 
     /// Ends a transfer that cannot succeed. The partition catches up from the log or by a row-by-row full sync instead.
-    pub(super) fn fail_transfer(&mut self, now: Now, partition: Partition) {
+    pub(super) fn fail_transfer(&mut self, cx: &mut ShardContext, partition: Partition) {
         self.snapshots.failed.insert(partition);
-        self.stats.add("snapshots_failed_total", 1);
-        self.end_transfer(now, partition);
+        cx.stats.add("snapshots_failed_total", 1);
+        self.end_transfer(cx, partition);
     }
 
     /// Forgets a transfer and its staged chunks, and queues log pulls from the partition's other old and new owners.
-    pub(super) fn end_transfer(&mut self, now: Now, partition: Partition) {
+    pub(super) fn end_transfer(&mut self, cx: &mut ShardContext, partition: Partition) {
         let Some(incoming) = self.snapshots.incoming.remove(&partition) else { return };
         self.snapshots.jobs.push(Job::Discard { ticket: incoming.ticket });
-        let (view, me) = (&self.view, self.options.me);
+        let (view, me) = (cx.view, cx.options.me);
         for peer in view.holders(partition).filter(|peer| *peer != me && view.is_holder(partition, me)) {
             self.anti_entropy.queue_pull(partition, peer);
         }
-        self.schedule_snapshots(now);
+        self.schedule_snapshots(cx);
     }
 }

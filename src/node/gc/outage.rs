@@ -7,16 +7,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::gc::GC_ROUND_STARTS_MAX;
-use super::{Shard, background};
-use crate::data::clock::{Hlc, Now};
+use super::{GC_ROUND_STARTS_MAX, Gc};
+use crate::data::clock::Hlc;
 use crate::data::context::Context;
 use crate::data::id::{NodeId, Partition};
-use crate::node::effects::Effects;
+use crate::node::context::ShardContext;
 use crate::node::gc_watermark::GcRounds;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
-use crate::node::replica::Turn;
+use crate::node::repair::Repair;
 use crate::node::replica::expired::Sweep;
 use crate::ring::view::View;
 use crate::storage::StoreError;
@@ -31,7 +30,7 @@ struct SharedDots {
 }
 
 /// One shard's state for the current outage. Every change of the cluster view starts it anew.
-pub(super) struct Outage {
+pub(crate) struct Outage {
     shared: BTreeMap<Partition, SharedDots>,
     rounds: GcRounds,
     sweep: Option<Sweep>,
@@ -70,92 +69,88 @@ fn witnesses(view: &View, partition: Partition) -> Vec<NodeId> {
     nodes
 }
 
-impl Shard {
+impl Gc {
     /// While a member is down, starts and advances a round for each partition with notes that have fallen due.
-    pub(super) fn start_outage_rounds(
-        &mut self,
-        now: Now,
-        turn: &mut Turn,
-        out: &mut Effects,
-    ) -> Result<(), StoreError> {
-        let (view, me) = (self.view.clone(), self.options.me);
-        let is_absent = |node: NodeId| !view.is_up(node) && !self.fences.is_fenced(&view, node);
+    pub fn start_outage_rounds(&mut self, cx: &mut ShardContext, repair: &Repair) -> Result<(), StoreError> {
+        let (view, me) = (cx.view, cx.options.me);
+        let is_absent = |node: NodeId| !view.is_up(node) && !cx.fences.is_fenced(view, node);
         if !view.peers_of(me).any(|member| is_absent(member.id)) {
             return Ok(());
         }
-        let loaded = self.replica.partitions_loaded().map(|(partition, _)| partition);
+        let loaded = cx.replica.partitions_loaded().map(|(partition, _)| partition);
         let owned: Vec<Partition> = loaded.filter(|partition| view.is_owner(*partition, me)).collect();
         let mut started = 0;
         for partition in owned {
-            let owners = reachable_owners(&view, partition);
-            let state = self.replica.state(turn, partition)?;
+            let owners = reachable_owners(view, partition);
+            let state = cx.replica.state(cx.turn, partition)?;
             // A node that hears too few owners may be the one that is cut off, in one direction only.
             if owners.first() == Some(&me) && owners.len() > view.owner_count() / 2 {
                 let shared = self.outage.shared.entry(partition).or_insert_with(|| {
-                    self.next_ticket += 1;
                     let waiting = owners[1..].iter().copied().collect();
-                    SharedDots { number: self.next_ticket - 1, waiting, dots: state.seen.clone() }
+                    SharedDots { number: cx.tickets.issue(), waiting, dots: state.seen.clone() }
                 });
                 for owner in &shared.waiting {
-                    background(out, *owner, partition, Body::Ask { number: shared.number, question: Question::Seen });
+                    cx.out.send_background(
+                        *owner,
+                        partition,
+                        Body::Ask { number: shared.number, question: Question::Seen },
+                    );
                 }
             }
             // One clock must never set a watermark. If it were ahead, values would expire early and for good.
-            let witnesses = witnesses(&view, partition);
+            let witnesses = witnesses(view, partition);
             if witnesses.len() > 1
-                && state.due_first_ms < now.wall_ms
+                && state.due_first_ms < cx.now.wall_ms
                 && started < GC_ROUND_STARTS_MAX
-                && self.outage.rounds.may_begin(partition, now.mono_us)
+                && self.outage.rounds.may_begin(partition, cx.now.mono_us)
             {
-                let (number, began) = (self.next_ticket, self.replica.clock.last());
-                self.next_ticket += 1;
+                let (number, began) = (cx.tickets.issue(), cx.replica.clock.last());
                 started += 1;
-                self.outage.rounds.begin(partition, number, began, now.mono_us, witnesses.into_iter(), Vec::new());
+                self.outage.rounds.begin(partition, number, began, cx.now.mono_us, witnesses.into_iter(), Vec::new());
             }
-            self.advance_outage_round(now, partition, turn, out)?;
+            self.advance_outage_round(cx, repair, partition)?;
         }
         Ok(())
     }
 
     /// Sends the due questions of a partition's round among the reachable owners, if it has one.
-    pub(super) fn advance_outage_round(
+    pub fn advance_outage_round(
         &mut self,
-        now: Now,
+        cx: &mut ShardContext,
+        repair: &Repair,
         partition: Partition,
-        turn: &mut Turn,
-        out: &mut Effects,
     ) -> Result<(), StoreError> {
         if self.outage.rounds.number(partition).is_none() {
             return Ok(());
         }
-        let (owners, wall) = (reachable_owners(&self.view, partition), Hlc::from_wall_ms(now.wall_ms));
-        let members = witnesses(&self.view, partition);
+        let (owners, wall) = (reachable_owners(cx.view, partition), Hlc::from_wall_ms(cx.now.wall_ms));
+        let members = witnesses(cx.view, partition);
         loop {
             let questions =
-                self.outage.rounds.poll(Some(partition), now.mono_us, wall, &members, |_| owners.clone(), |_| true);
-            let Some((_, number, answer)) = self.ask_gc_questions(now, questions, turn, out)?.pop() else { break };
-            self.outage.rounds.take(now.mono_us, self.options.me, partition, number, answer);
+                self.outage.rounds.poll(Some(partition), cx.now.mono_us, wall, &members, |_| owners.clone(), |_| true);
+            let Some((_, number, answer)) = self.ask_gc_questions(cx, repair, questions)?.pop() else { break };
+            self.outage.rounds.take(cx.now.mono_us, cx.options.me, partition, number, answer);
         }
-        self.outage.step_at_us.get_or_insert(now.mono_us);
+        self.outage.step_at_us.get_or_insert(cx.now.mono_us);
         Ok(())
     }
 
     /// Runs one step of the current sweep, or of the next partition whose round is complete.
-    pub(super) fn step_sweep(&mut self, now: Now, turn: &mut Turn) -> Result<(), StoreError> {
-        let (outage, replica) = (&mut self.outage, &mut self.replica);
+    pub fn step_sweep(&mut self, cx: &mut ShardContext, repair: &Repair) -> Result<(), StoreError> {
+        let (outage, replica) = (&mut self.outage, &mut *cx.replica);
         let sweep = outage.sweep.take().or_else(|| {
-            let (partition, bounds) = outage.rounds.next_cut(now.mono_us, |at| Some(&replica.loaded(at)?.seen))?;
+            let (partition, bounds) = outage.rounds.next_cut(cx.now.mono_us, |at| Some(&replica.loaded(at)?.seen))?;
             let shared = outage.shared.get(&partition).filter(|shared| shared.waiting.is_empty());
-            let forgets = self.options.planted == InjectedBug::SharedValuesSwept;
+            let forgets = cx.options.planted == InjectedBug::SharedValuesSwept;
             let shared = shared.map(|shared| if forgets { Context::default() } else { shared.dots.clone() });
             Some(Sweep::new(partition, bounds, shared))
         });
-        outage.step_at_us = sweep.is_some().then_some(now.mono_us);
+        outage.step_at_us = sweep.is_some().then_some(cx.now.mono_us);
         // The rows of a partition that is being copied are incomplete, so an expiry row may be missing.
-        let is_copied = |at| self.anti_entropy.promised(at).is_some() || self.snapshots.is_receiving(at);
+        let is_copied = |at| repair.anti_entropy.promised(at).is_some() || repair.snapshots.is_receiving(at);
         let Some(mut sweep) = sweep.filter(|sweep| !is_copied(sweep.partition)) else { return Ok(()) };
-        let is_done = replica.sweep(turn, now, &mut sweep)?;
-        self.stats.add("expired_rows_dropped_total", std::mem::take(&mut sweep.removed));
+        let is_done = replica.sweep(cx.turn, cx.now, &mut sweep)?;
+        cx.stats.add("expired_rows_dropped_total", std::mem::take(&mut sweep.removed));
         outage.sweep = (!is_done).then_some(sweep);
         Ok(())
     }

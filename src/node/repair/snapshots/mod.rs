@@ -19,11 +19,9 @@ mod send;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Shard;
-use crate::data::clock::Now;
+use super::Repair;
 use crate::data::id::{NodeId, Partition};
-use crate::node::effects::Effects;
-use crate::node::replica::Turn;
+use crate::node::context::ShardContext;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
 use crate::wire::snapshot::SnapshotBody;
@@ -35,7 +33,7 @@ use send::Pinned;
 
 /// One shard's snapshot transfers, in both directions.
 #[derive(Default)]
-pub(super) struct Snapshots {
+pub(crate) struct Snapshots {
     /// The snapshots that peers are reading, by peer and by the ticket of its transfer.
     pinned: BTreeMap<(NodeId, Ticket), Pinned>,
     /// The partitions that wait for a transfer to start, each with a peer that has writes which this replica lacks.
@@ -53,86 +51,67 @@ pub(super) struct Snapshots {
 
 impl Snapshots {
     /// Returns true if a snapshot of the partition has been asked for and is not installed yet.
-    pub(super) fn is_receiving(&self, partition: Partition) -> bool {
+    pub fn is_receiving(&self, partition: Partition) -> bool {
         self.incoming.contains_key(&partition)
     }
 
     /// Returns true if a snapshot transfer of the partition is running or queued. No log is pulled for it meanwhile.
-    pub(super) fn is_expected(&self, partition: Partition) -> bool {
+    pub fn is_expected(&self, partition: Partition) -> bool {
         self.wanted.contains_key(&partition) || self.is_receiving(partition)
     }
 
-    pub(super) fn expects_any(&self) -> bool {
+    pub fn expects_any(&self) -> bool {
         !self.wanted.is_empty() || !self.incoming.is_empty()
     }
 
     /// Forgets that a transfer of the partition has failed.
-    pub(super) fn allow_again(&mut self, partition: Partition) {
+    pub fn allow_again(&mut self, partition: Partition) {
         self.failed.remove(&partition);
     }
 
-    pub(super) fn status(&self) -> SyncStatus {
+    pub fn status(&self) -> SyncStatus {
         let under_way = self.incoming.len() as u64;
         let permille = self.incoming.values().map(Incoming::permille).sum::<u64>() / under_way.max(1);
         SyncStatus { under_way, permille, waiting: self.wanted.len() as u64, ..SyncStatus::default() }
     }
 }
 
-impl Shard {
-    /// Returns the jobs that the current batch has created. The host runs them in order, and returns each outcome as
-    /// an event.
-    pub(crate) fn take_jobs(&mut self) -> Vec<Job> {
+impl Repair {
+    pub fn take_jobs(&mut self) -> Vec<Job> {
         std::mem::take(&mut self.snapshots.jobs)
     }
 
     /// Handles a peer's message about a snapshot.
-    pub(super) fn handle_snapshot(
+    pub fn handle_snapshot(
         &mut self,
-        now: Now,
+        cx: &mut ShardContext,
         (from, partition, ticket): (NodeId, Partition, Ticket),
         body: SnapshotBody,
-        turn: &Turn,
-        out: &mut Effects,
     ) {
         match body {
-            SnapshotBody::Ask(cursor) => self.serve_chunk(now, (from, partition, ticket), cursor, turn, out),
-            SnapshotBody::Chunk(chunk) => self.take_chunk(now, from, partition, ticket, *chunk),
-            SnapshotBody::Declined => self.take_refusal(now, from, partition, ticket),
+            SnapshotBody::Ask(cursor) => self.serve_chunk(cx, (from, partition, ticket), cursor),
+            SnapshotBody::Chunk(chunk) => self.take_chunk(cx, from, partition, ticket, *chunk),
+            SnapshotBody::Declined => self.take_refusal(cx, from, partition, ticket),
         }
     }
 
-    /// Handles the outcome of a job. An error means that the store failed, as in [`Shard::handle_event`].
-    ///
-    /// Afterwards, the host must end the batch if [`Shard::take_tables`] returns tables.
-    pub(super) fn handle_outcome(
-        &mut self,
-        now: Now,
-        outcome: Outcome,
-        turn: &mut Turn,
-        out: &mut Effects,
-    ) -> Result<(), StoreError> {
+    /// Handles the outcome of a job.
+    pub fn handle_outcome(&mut self, cx: &mut ShardContext, outcome: Outcome) -> Result<(), StoreError> {
         match outcome {
-            Outcome::Read { to, partition, ticket, body } => {
-                self.send_chunk(to, partition, ticket, body?, turn, out)?
-            }
-            Outcome::Staged { partition, ticket, rows } => self.take_staged(now, partition, ticket, rows),
-            Outcome::Built { group, tables } => self.begin_installation(now, &group, tables, turn, out)?,
+            Outcome::Read { to, partition, ticket, body } => self.send_chunk(cx, to, partition, ticket, body?)?,
+            Outcome::Staged { partition, ticket, rows } => self.take_staged(cx, partition, ticket, rows),
+            Outcome::Built { group, tables } => self.begin_installation(cx, &group, tables)?,
         }
         Ok(())
     }
 
-    /// Ends all transfers to and from a peer that is down, or has lost its connection or its disk.
-    pub(super) fn abandon_snapshots_with(&mut self, now: Now, peer: NodeId) {
-        self.abandon_snapshots(now, |_, other| other == peer);
-    }
-
     /// Ends the transfers of each partition and peer for which `is_over` returns true. Anti-entropy starts them again.
-    pub(super) fn abandon_snapshots(&mut self, now: Now, is_over: impl Fn(Partition, NodeId) -> bool) {
+    pub fn abandon_snapshots(&mut self, cx: &mut ShardContext, is_over: impl Fn(Partition, NodeId) -> bool) {
         self.snapshots.pinned.retain(|(peer, _), pinned| !is_over(pinned.partition, *peer));
         self.snapshots.wanted.retain(|partition, peer| !is_over(*partition, *peer));
         let over = self.snapshots.incoming.iter().filter(|(partition, incoming)| is_over(**partition, incoming.from));
         for partition in over.map(|(partition, _)| *partition).collect::<Vec<_>>() {
-            self.end_transfer(now, partition);
+            self.end_transfer(cx, partition);
         }
     }
 }

@@ -8,13 +8,12 @@ use crate::data::clock::Now;
 use crate::data::id::{NodeId, Partition};
 use crate::data::mutation::Delta;
 use crate::node::backup::HintLease;
-use crate::node::effects::Effects;
+use crate::node::context::ShardContext;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::replica::{Turn, upper_bound};
+use crate::node::repair::Repair;
+use crate::node::replica::upper_bound;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Role, Ticket};
-
-use super::{Shard, background};
 
 /// A hint that is not acknowledged within this time is sent again.
 const HINT_RETRY_US: u64 = 3_000_000;
@@ -31,7 +30,7 @@ const OFFLOAD_BYTES_MAX: usize = 512 << 10;
 type HintPage = Vec<(Vec<u8>, Delta)>;
 
 /// A hint that was sent to its intended owner and is not acknowledged yet.
-pub(super) struct Delivery {
+struct Delivery {
     pub owner: NodeId,
     pub partition: Partition,
     /// The hint's storage key.
@@ -41,7 +40,7 @@ pub(super) struct Delivery {
 
 /// A hint that is being offloaded: sent to the partition's other owners because its intended owner cannot accept it.
 /// Anti-entropy later carries the write from those owners to the intended one.
-pub(super) struct Offload {
+struct Offload {
     /// Owners that have not acknowledged the hint yet.
     waiting: BTreeSet<NodeId>,
     pub deadline_us: u64,
@@ -49,7 +48,7 @@ pub(super) struct Offload {
 
 /// Tracks in-flight hints, which are sent in pages of one owner and one partition.
 #[derive(Default)]
-pub(super) struct Deliveries {
+struct Deliveries {
     in_flight: BTreeMap<Ticket, Delivery>,
     /// Number of unacknowledged hints in each in-flight page of hints, by intended owner and partition.
     pages: BTreeMap<(NodeId, Partition), usize>,
@@ -119,30 +118,90 @@ impl Deliveries {
     }
 }
 
-impl Shard {
-    /// Sets the lease that a backup takes on hints. While it is held, the shard neither sends nor deletes hints.
-    pub(crate) fn obey_hint_lease(&mut self, lease: HintLease) {
-        self.hint_lease = lease;
+/// One shard's deliveries and offloads of hints.
+#[derive(Default)]
+pub(crate) struct Handoff {
+    /// While a backup holds this lease, the shard neither sends nor deletes hints.
+    pub hint_lease: HintLease,
+    deliveries: Deliveries,
+    /// Hints being sent to a partition's other owners in place of the intended one, by the hint's storage key.
+    offloads: BTreeMap<Vec<u8>, Offload>,
+    /// The storage key of the hint that each message of an offload carries, by the message's ticket.
+    offload_tickets: BTreeMap<Ticket, Vec<u8>>,
+}
+
+impl Handoff {
+    pub fn due_us(&self) -> Option<u64> {
+        self.deliveries.due_us
+    }
+
+    pub fn handle_peer_up(&mut self, now: Now) {
+        self.deliveries.schedule(now);
+    }
+
+    pub fn handle_link_down(&mut self, peer: NodeId) {
+        self.deliveries.abandon(|delivery| delivery.owner == peer);
+    }
+
+    /// Returns true if the write acknowledgement with this ticket is for a hint.
+    pub fn awaits(&self, ticket: Ticket) -> bool {
+        self.deliveries.in_flight.contains_key(&ticket) || self.offload_tickets.contains_key(&ticket)
+    }
+
+    /// Lets the hints be sent again that were refused or not acknowledged in time.
+    pub fn retry(&mut self, cx: &mut ShardContext) {
+        self.deliveries.abandon_overdue(cx.now.mono_us);
+        self.offloads.retain(|_, offload| offload.deadline_us > cx.now.mono_us);
+        self.offload_tickets.retain(|_, at| self.offloads.contains_key(at));
+        self.deliveries.refused.clear();
+        if cx.hints.count > 0 {
+            self.deliveries.schedule(cx.now);
+        }
+    }
+
+    /// Handles an owner's reply to a hint. `is_stored` is false if the owner has refused it.
+    pub fn handle_ack(
+        &mut self,
+        cx: &mut ShardContext,
+        from: NodeId,
+        ticket: Ticket,
+        is_stored: bool,
+    ) -> Result<(), StoreError> {
+        // During a backup the hint stays, because the owner's checkpoint may be older than this delivery.
+        let is_taken = is_stored && !self.hint_lease.is_held(cx.now.mono_us);
+        if let Some(delivery) = self.deliveries.remove(ticket) {
+            if is_taken {
+                cx.hints.drop_one(cx.turn, &delivery.at)?;
+                cx.stats.add("hints_delivered_total", 1);
+            }
+            self.deliveries.finish(cx.now, &delivery, is_taken);
+        } else if let Some(at) = self.offload_tickets.remove(&ticket) {
+            self.handle_offload_ack(cx, from, at, is_taken)?;
+            if is_taken && self.offloads.is_empty() {
+                self.deliveries.schedule(cx.now);
+            }
+        }
+        Ok(())
     }
 
     /// Returns true if hints use more than three quarters of their size limit. The shard then frees space by sending
     /// hints to the partition's other owners instead of waiting for the intended one.
-    pub(super) fn hints_nearly_full(&self) -> bool {
-        self.hints.bytes > self.options.hint_bytes_max / 4 * 3
+    fn hints_nearly_full(&self, cx: &ShardContext) -> bool {
+        cx.hints.bytes > cx.options.hint_bytes_max / 4 * 3
     }
 
     /// Returns true if `owner` will never accept its hints for the partition: it is fenced (excluded for being down too
     /// long), or a layout change has taken the partition from it.
-    fn is_gone(&self, owner: NodeId, partition: Partition) -> bool {
-        self.fences.is_fenced(&self.view, owner)
-            || !self.view.is_holder(partition, owner) && self.options.planted != InjectedBug::OrphanHintsKept
+    fn is_gone(&self, cx: &ShardContext, owner: NodeId, partition: Partition) -> bool {
+        cx.fences.is_fenced(cx.view, owner)
+            || !cx.view.is_holder(partition, owner) && cx.options.planted != InjectedBug::OrphanHintsKept
     }
 
     /// Starts sending hints to each partition's other owners instead of the intended one, up to the in-flight limit.
     /// Hints whose intended owner is excluded from the cluster or no longer owns the partition are always eligible.
     /// When hint storage is nearly full all hints are, because even a live owner may refuse writes (for example with a
     /// full disk).
-    fn offload_next(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
+    fn offload_next(&mut self, cx: &mut ShardContext, repair: &mut Repair) -> Result<(), StoreError> {
         let offloads = &self.offloads;
         self.deliveries.offloading.retain(|(owner, partition), _| {
             let from = page_start(*owner, *partition);
@@ -150,14 +209,14 @@ impl Shard {
             offloads.range(from..to).next().is_some()
         });
         let mut bytes: usize = self.deliveries.offloading.values().sum();
-        if bytes >= OFFLOAD_BYTES_MAX || self.hint_lease.is_held(now.mono_us) {
+        if bytes >= OFFLOAD_BYTES_MAX || self.hint_lease.is_held(cx.now.mono_us) {
             return Ok(());
         }
-        let is_short = self.hints_nearly_full();
+        let is_short = self.hints_nearly_full(cx);
         let is_due = |page: &(NodeId, Partition)| {
-            (is_short || self.is_gone(page.0, page.1)) && !self.deliveries.offloading.contains_key(page)
+            (is_short || self.is_gone(cx, page.0, page.1)) && !self.deliveries.offloading.contains_key(page)
         };
-        let mut due: Vec<(NodeId, Partition)> = self.hints.owed().filter(is_due).collect();
+        let mut due: Vec<(NodeId, Partition)> = cx.hints.owed().filter(is_due).collect();
         // Go round-robin, so that a page that keeps being refused does not starve the others.
         let next = due.partition_point(|page| Some(*page) <= self.deliveries.last_offloaded);
         due.rotate_left(next);
@@ -165,7 +224,7 @@ impl Shard {
             if bytes >= OFFLOAD_BYTES_MAX {
                 break;
             }
-            bytes += self.offload_hints(now, owner, partition, turn, out)?;
+            bytes += self.offload_hints(cx, repair, owner, partition)?;
         }
         Ok(())
     }
@@ -175,20 +234,19 @@ impl Shard {
     /// Each hint is deleted once all recipients have fsynced it. Anti-entropy later carries the writes to `owner`.
     fn offload_hints(
         &mut self,
-        now: Now,
+        cx: &mut ShardContext,
+        repair: &mut Repair,
         owner: NodeId,
         partition: Partition,
-        turn: &mut Turn,
-        out: &mut Effects,
     ) -> Result<usize, StoreError> {
-        let view = self.view.clone();
-        let others = || view.owners(partition).filter(|node| *node != owner && !self.fences.is_fenced(&view, *node));
+        let view = cx.view;
+        let others = || view.owners(partition).filter(|node| *node != owner && !cx.fences.is_fenced(view, *node));
         // Require a quorum of recipients, so that no acknowledged write ends up with fewer copies. With two replicas
         // there is no quorum without the intended owner.
         let needed = view.owner_count() / 2 + 1;
-        if self.options.planted == InjectedBug::OrphanHintsDropped && !view.is_holder(partition, owner) {
-            for (at, _) in self.hints.page(turn, owner, partition, usize::MAX)? {
-                self.hints.drop_one(turn, &at)?;
+        if cx.options.planted == InjectedBug::OrphanHintsDropped && !view.is_holder(partition, owner) {
+            for (at, _) in cx.hints.page(cx.turn, owner, partition, usize::MAX)? {
+                cx.hints.drop_one(cx.turn, &at)?;
             }
             return Ok(0);
         }
@@ -200,30 +258,33 @@ impl Shard {
         }
         // A write may have been acknowledged because it had a copy in this zone. Give up that copy only if the intended
         // owner is gone.
-        let is_here = |node: &NodeId| view.zone_of(*node) == view.zone_of(self.options.me);
-        if !self.is_gone(owner, partition) && !others.iter().any(is_here) {
+        let is_here = |node: &NodeId| view.zone_of(*node) == view.zone_of(cx.options.me);
+        if !self.is_gone(cx, owner, partition) && !others.iter().any(is_here) {
             return Ok(0);
         }
-        let (page, bytes) = self.read_hints(now, owner, partition, turn)?;
+        let (page, bytes) = self.read_hints(cx, repair, owner, partition)?;
         self.deliveries.offloading.insert((owner, partition), bytes);
         self.deliveries.last_offloaded = Some((owner, partition));
         for (at, delta) in page {
-            let waiting = others.iter().copied().filter(|node| *node != self.options.me).collect();
-            let offload = Offload { waiting, deadline_us: now.mono_us + HINT_RETRY_US };
-            if others.contains(&self.options.me) && !self.apply_own_hint(now, partition, &delta, turn, out)? {
+            let waiting = others.iter().copied().filter(|node| *node != cx.options.me).collect();
+            let offload = Offload { waiting, deadline_us: cx.now.mono_us + HINT_RETRY_US };
+            if others.contains(&cx.options.me) && !self.apply_own_hint(cx, repair, partition, &delta)? {
                 continue;
             }
             let delta = Arc::new(delta);
             for to in &offload.waiting {
-                let ticket = self.next_ticket;
-                self.next_ticket += 1;
+                let ticket = cx.tickets.issue();
                 self.offload_tickets.insert(ticket, at.clone());
                 let delta = delta.clone();
-                background(out, *to, partition, Body::Replicate { ticket, delta, role: Role::OwnerOfHint, sync: true });
+                cx.out.send_background(
+                    *to,
+                    partition,
+                    Body::Replicate { ticket, delta, role: Role::OwnerOfHint, sync: true },
+                );
             }
             if offload.waiting.is_empty() {
-                self.hints.drop_one(turn, &at)?;
-                self.stats.add("hints_collapsed_total", 1);
+                cx.hints.drop_one(cx.turn, &at)?;
+                cx.stats.add("hints_collapsed_total", 1);
             } else {
                 self.offloads.insert(at, offload);
             }
@@ -235,29 +296,28 @@ impl Shard {
     /// the hint. Returns false if a running full sync will deliver the write, so that the hint must wait.
     fn apply_own_hint(
         &mut self,
-        now: Now,
+        cx: &mut ShardContext,
+        repair: &mut Repair,
         partition: Partition,
         delta: &Delta,
-        turn: &mut Turn,
-        out: &mut Effects,
     ) -> Result<bool, StoreError> {
-        if self.conflicts_with_full_sync(turn, partition, delta.mutations.iter().map(|mutation| mutation.dot))? {
+        if repair.conflicts_with_full_sync(cx, partition, delta.mutations.iter().map(|mutation| mutation.dot))? {
             return Ok(false);
         }
-        self.replica.apply_delta(turn, now, delta, false)?;
-        out.sync_if(true);
+        cx.replica.apply_delta(cx.turn, cx.now, delta, false)?;
+        cx.out.sync_if(true);
         Ok(true)
     }
 
     /// Records one owner's reply to a hint that was sent to it in place of the intended owner. `at` is the hint's
     /// storage key, and `taken` is true if `from` accepted it. Deletes the hint once every recipient has accepted it.
     /// If one refuses, the hint stays stored for a later attempt.
-    pub(super) fn handle_offload_ack(
+    fn handle_offload_ack(
         &mut self,
+        cx: &mut ShardContext,
         from: NodeId,
         at: Vec<u8>,
         taken: bool,
-        turn: &mut Turn,
     ) -> Result<(), StoreError> {
         let Some(offload) = self.offloads.get_mut(&at) else { return Ok(()) };
         if taken {
@@ -267,31 +327,31 @@ impl Shard {
             self.offloads.remove(&at);
         }
         if taken && !self.offloads.contains_key(&at) {
-            self.hints.drop_one(turn, &at)?;
-            self.stats.add("hints_collapsed_total", 1);
+            cx.hints.drop_one(cx.turn, &at)?;
+            cx.stats.add("hints_collapsed_total", 1);
         }
         Ok(())
     }
 
     /// Sends one page of hints to its intended owner. If no page can be sent now, sends eligible hints to their
-    /// partitions' other owners instead (see [`Shard::offload_next`]).
-    pub(super) fn step_handoff(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
+    /// partitions' other owners instead (see [`Self::offload_next`]).
+    pub fn step(&mut self, cx: &mut ShardContext, repair: &mut Repair) -> Result<(), StoreError> {
         let may_deliver = |(owner, partition): &(NodeId, Partition)| {
-            self.view.is_up(*owner)
+            cx.view.is_up(*owner)
                 && self.deliveries.may_send(*owner, *partition)
-                && !self.fences.is_fenced(&self.view, *owner)
-                && self.view.is_holder(*partition, *owner)
+                && !cx.fences.is_fenced(cx.view, *owner)
+                && cx.view.is_holder(*partition, *owner)
         };
         let is_later = |page: &(NodeId, Partition)| Some(*page) > self.deliveries.last_delivered;
-        let next = self.hints.owed().filter(is_later).chain(self.hints.owed()).find(may_deliver);
-        match next.filter(|_| !self.hint_lease.is_held(now.mono_us)) {
+        let next = cx.hints.owed().filter(is_later).chain(cx.hints.owed()).find(may_deliver);
+        match next.filter(|_| !self.hint_lease.is_held(cx.now.mono_us)) {
             Some((owner, partition)) => {
-                (self.deliveries.last_delivered, self.deliveries.due_us) = (next, Some(now.mono_us));
-                self.deliver_hints(now, owner, partition, turn, out)
+                (self.deliveries.last_delivered, self.deliveries.due_us) = (next, Some(cx.now.mono_us));
+                self.deliver_hints(cx, repair, owner, partition)
             }
             None => {
                 self.deliveries.due_us = None;
-                self.offload_next(now, turn, out)
+                self.offload_next(cx, repair)
             }
         }
     }
@@ -299,31 +359,30 @@ impl Shard {
     /// Reads the first page of an owner's hints in one partition, and returns it with its size in bytes.
     fn read_hints(
         &mut self,
-        now: Now,
+        cx: &mut ShardContext,
+        repair: &mut Repair,
         owner: NodeId,
         partition: Partition,
-        turn: &Turn,
     ) -> Result<(HintPage, usize), StoreError> {
-        let page = self.hints.page(turn, owner, partition, self.options.page_bytes / HINT_PAGE_DIVISOR)?;
+        let page = cx.hints.page(cx.turn, owner, partition, cx.options.page_bytes / HINT_PAGE_DIVISOR)?;
         let bytes = page.iter().map(|(at, delta)| at.len() + delta.bytes()).sum();
-        self.limit_rate(now, bytes);
+        repair.limit_rate(cx, bytes);
         Ok((page, bytes))
     }
 
     /// Sends an owner the next page of its hints in one partition.
     fn deliver_hints(
         &mut self,
-        now: Now,
+        cx: &mut ShardContext,
+        repair: &mut Repair,
         owner: NodeId,
         partition: Partition,
-        turn: &mut Turn,
-        out: &mut Effects,
     ) -> Result<(), StoreError> {
-        let (page, _) = self.read_hints(now, owner, partition, turn)?;
-        if owner == self.options.me {
+        let (page, _) = self.read_hints(cx, repair, owner, partition)?;
+        if owner == cx.options.me {
             for (at, delta) in page {
-                if self.apply_own_hint(now, partition, &delta, turn, out)? {
-                    self.hints.drop_one(turn, &at)?;
+                if self.apply_own_hint(cx, repair, partition, &delta)? {
+                    cx.hints.drop_one(cx.turn, &at)?;
                 } else {
                     self.deliveries.refused.insert((owner, partition));
                 }
@@ -331,16 +390,19 @@ impl Shard {
             return Ok(());
         }
         for (at, delta) in page {
-            let ticket = self.next_ticket;
-            self.next_ticket += 1;
-            let deadline_us = now.mono_us + HINT_RETRY_US;
-            if self.options.planted == InjectedBug::HintsDroppedEarly {
-                self.hints.drop_one(turn, &at)?;
+            let ticket = cx.tickets.issue();
+            let deadline_us = cx.now.mono_us + HINT_RETRY_US;
+            if cx.options.planted == InjectedBug::HintsDroppedEarly {
+                cx.hints.drop_one(cx.turn, &at)?;
             }
             self.deliveries.insert(ticket, Delivery { owner, partition, at, deadline_us });
             let delta = Arc::new(delta);
             // The owner fsyncs before it acknowledges: the hint may be the only durable copy.
-            background(out, owner, partition, Body::Replicate { ticket, delta, role: Role::OwnerOfHint, sync: true });
+            cx.out.send_background(
+                owner,
+                partition,
+                Body::Replicate { ticket, delta, role: Role::OwnerOfHint, sync: true },
+            );
         }
         Ok(())
     }

@@ -7,6 +7,8 @@
 //! sizes are held in memory and recomputed at start-up. A fallback node answers reads with its hints, but having no
 //! hints for a key is not evidence that the key is absent.
 
+pub(super) mod handoff;
+
 use std::collections::BTreeMap;
 
 use crate::data::id::{NodeId, Partition};

@@ -7,12 +7,13 @@
 
 use std::collections::BTreeMap;
 
-use super::Shard;
-use crate::data::clock::Now;
+use super::Repair;
 use crate::data::id::{NodeId, OpId, Partition};
-use crate::node::effects::Effects;
-use crate::node::replica::{OPERATION_BYTES, Turn, operation_digests};
+use crate::node::context::ShardContext;
+use crate::node::fence::Fences;
+use crate::node::replica::{OPERATION_BYTES, Replica, operation_digests};
 use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
+use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::control::{HandoverBody, HandoverState};
 use crate::wire::message::Ticket;
@@ -24,7 +25,7 @@ const REQUESTS_MAX: usize = 8;
 
 /// One shard's comparisons of operation IDs.
 #[derive(Default)]
-pub(super) struct OperationSync {
+pub(crate) struct OperationSync {
     comparisons: BTreeMap<Partition, BTreeMap<NodeId, Comparison>>,
     /// For each bootstrapping partition that has all rows, the number of its ID gap at that moment.
     caught_up_at: BTreeMap<Partition, u64>,
@@ -52,111 +53,128 @@ impl Comparison {
     }
 }
 
-impl Shard {
+impl Repair {
     /// Returns the peers whose operation IDs this replica must still fetch to close the ID gap with the number `gap`.
-    fn operation_sources(&self, partition: Partition, gap: u64) -> impl Iterator<Item = NodeId> {
-        let (view, me) = (&self.view, self.options.me);
+    fn operation_sources(
+        &self,
+        (view, fences, me): (&View, &Fences, NodeId),
+        partition: Partition,
+        gap: u64,
+    ) -> impl Iterator<Item = NodeId> {
         let comparisons = self.operation_sync.comparisons.get(&partition);
         view.holders(partition).filter(move |peer| {
             let comparison = comparisons.and_then(|comparisons| comparisons.get(peer));
             *peer != me
                 && view.is_holder(partition, me)
                 && view.is_active(*peer)
-                && !self.fences.is_fenced(view, *peer)
+                && !fences.is_fenced(view, *peer)
                 && comparison.is_none_or(|comparison| comparison.closed < gap)
         })
     }
 
     /// Returns true if a live peer may store operation IDs of the partition that this replica has yet to fetch.
-    pub(super) fn awaits_operations(&self, partition: Partition) -> bool {
-        let has_source = |gap: &u64| self.operation_sources(partition, *gap).any(|peer| self.view.is_up(peer));
-        self.view.version() >= RECORD_VERSION && self.replica.id_gaps.get(&partition).is_some_and(has_source)
+    pub fn awaits_operations(
+        &self,
+        view: &View,
+        fences: &Fences,
+        replica: &Replica,
+        me: NodeId,
+        partition: Partition,
+    ) -> bool {
+        let has_source =
+            |gap: &u64| self.operation_sources((view, fences, me), partition, *gap).any(|peer| view.is_up(peer));
+        view.version() >= RECORD_VERSION && replica.id_gaps.get(&partition).is_some_and(has_source)
     }
 
     /// Returns true if a replica that has caught up on a partition's rows also has their operation IDs. Later gaps do
     /// not count, or read repairs of a hot key could keep the replica bootstrapping forever.
-    pub(super) fn has_caught_up_on_operations(&mut self, partition: Partition) -> bool {
-        let latest = self.replica.id_gaps.get(&partition).filter(|_| self.view.version() >= RECORD_VERSION);
+    pub fn has_caught_up_on_operations(&mut self, cx: &mut ShardContext, partition: Partition) -> bool {
+        let latest = cx.replica.id_gaps.get(&partition).filter(|_| cx.view.version() >= RECORD_VERSION);
         let Some(latest) = latest.copied() else { return true };
         let gap = self.operation_sync.caught_up_at.remove(&partition).unwrap_or(latest);
-        let waits = self.operation_sources(partition, gap).any(|peer| self.view.is_up(peer));
+        let waits =
+            self.operation_sources((cx.view, cx.fences, cx.options.me), partition, gap).any(|peer| cx.view.is_up(peer));
         self.operation_sync.caught_up_at.extend(waits.then_some((partition, gap)));
         !waits
     }
 
     /// Closes the ID gaps that have no source left, and schedules the requests for the others. Protocol 5 has no such
     /// request, so gaps stay open until the cluster is finalized.
-    pub(super) fn review_id_gaps(&mut self, now: Now) {
-        if self.replica.id_gaps.is_empty() || self.view.version() < RECORD_VERSION {
+    pub fn review_id_gaps(&mut self, cx: &mut ShardContext) {
+        if cx.replica.id_gaps.is_empty() || cx.view.version() < RECORD_VERSION {
             return;
         }
-        let gaps = self.replica.id_gaps.iter();
-        let closed = gaps.filter(|(partition, gap)| self.operation_sources(**partition, **gap).next().is_none());
+        let gaps = cx.replica.id_gaps.iter();
+        let closed = gaps.filter(|(partition, gap)| {
+            self.operation_sources((cx.view, cx.fences, cx.options.me), **partition, **gap).next().is_none()
+        });
         for partition in closed.map(|(partition, _)| *partition).collect::<Vec<_>>() {
-            self.replica.close_id_gap(partition);
+            cx.replica.close_id_gap(partition);
             self.operation_sync.comparisons.remove(&partition);
             self.operation_sync.caught_up_at.remove(&partition);
         }
-        self.operation_sync.step_at_us.get_or_insert(now.mono_us);
+        self.operation_sync.step_at_us.get_or_insert(cx.now.mono_us);
     }
 
     /// Returns a partition, its latest ID gap and a peer from which a page of operation IDs may be requested now.
-    fn next_operation_source(&self, now: Now) -> Option<(Partition, u64, NodeId)> {
+    fn next_operation_source(&self, cx: &ShardContext) -> Option<(Partition, u64, NodeId)> {
         let mut in_flight: BTreeMap<NodeId, Vec<Partition>> = BTreeMap::new();
         for (partition, comparisons) in &self.operation_sync.comparisons {
-            for (peer, _) in comparisons.iter().filter(|(_, comparison)| now.mono_us < comparison.waits_until_us) {
+            for (peer, _) in comparisons.iter().filter(|(_, comparison)| cx.now.mono_us < comparison.waits_until_us) {
                 in_flight.entry(*peer).or_default().push(*partition);
             }
         }
-        self.replica.id_gaps.iter().find_map(|(partition, gap)| {
+        cx.replica.id_gaps.iter().find_map(|(partition, gap)| {
             let has_capacity = |asked: &Vec<Partition>| asked.len() < REQUESTS_MAX && !asked.contains(partition);
-            let is_ready = |peer: &NodeId| self.view.is_up(*peer) && in_flight.get(peer).is_none_or(has_capacity);
-            Some((*partition, *gap, self.operation_sources(*partition, *gap).find(is_ready)?))
+            let is_ready = |peer: &NodeId| cx.view.is_up(*peer) && in_flight.get(peer).is_none_or(has_capacity);
+            Some((
+                *partition,
+                *gap,
+                self.operation_sources((cx.view, cx.fences, cx.options.me), *partition, *gap).find(is_ready)?,
+            ))
         })
     }
 
     /// Requests one page of operation IDs, if one is due.
-    pub(super) fn request_operations(&mut self, now: Now, turn: &Turn, out: &mut Effects) -> Result<(), StoreError> {
-        let source = self.next_operation_source(now);
-        self.operation_sync.step_at_us = source.map(|_| now.mono_us);
+    pub fn request_operations(&mut self, cx: &mut ShardContext) -> Result<(), StoreError> {
+        let source = self.next_operation_source(cx);
+        self.operation_sync.step_at_us = source.map(|_| cx.now.mono_us);
         let Some((partition, gap, peer)) = source else { return Ok(()) };
         let comparisons = self.operation_sync.comparisons.entry(partition).or_default();
         let comparison = comparisons.entry(peer).or_insert_with(|| Comparison::new(gap));
         if comparison.next.is_none() {
             *comparison = Comparison { closed: comparison.closed, ..Comparison::new(gap) };
         }
-        comparison.waits_until_us = now.mono_us + TIMEOUT_US;
-        let ticket = *comparison.ticket.get_or_insert(self.next_ticket);
-        self.next_ticket += 1;
+        comparison.waits_until_us = cx.now.mono_us + TIMEOUT_US;
+        let ticket = *comparison.ticket.get_or_insert(cx.tickets.issue());
         let body = match comparison.next {
-            Some(from) if self.view.version() >= SNAPSHOTS_VERSION => {
-                HandoverBody::Compare(operation_digests(turn, partition, from, self.options.page_bytes)?)
+            Some(from) if cx.view.version() >= SNAPSHOTS_VERSION => {
+                HandoverBody::Compare(operation_digests(cx.turn, partition, from, cx.options.page_bytes)?)
             }
             operations_from => HandoverBody::Ask { durable: false, operations_from },
         };
-        out.send_handover(peer, partition, ticket, body);
+        cx.out.send_handover(peer, partition, ticket, body);
         Ok(())
     }
 
-    /// Stores a page of operation IDs, if it answers a request of [`Shard::request_operations`].
-    pub(super) fn handle_operations(
+    /// Stores a page of operation IDs, if it answers a request of [`Self::request_operations`].
+    pub fn handle_operations(
         &mut self,
-        now: Now,
+        cx: &mut ShardContext,
         from: NodeId,
         partition: Partition,
         ticket: Ticket,
         mut page: HandoverState,
-        turn: &mut Turn,
     ) -> Result<(), StoreError> {
         let comparison = self.operation_sync.comparisons.get_mut(&partition).and_then(|all| all.get_mut(&from));
         let Some(comparison) = comparison.filter(|comparison| comparison.ticket == Some(ticket)) else { return Ok(()) };
         let closed = if page.next_operation.is_none() { comparison.gap } else { comparison.closed };
         *comparison = Comparison { closed, next: page.next_operation, ..Comparison::new(comparison.gap) };
-        self.operation_sync.step_at_us.get_or_insert(now.mono_us);
-        self.limit_rate(now, page.operations.len() * OPERATION_BYTES);
+        self.operation_sync.step_at_us.get_or_insert(cx.now.mono_us);
+        self.limit_rate(cx, page.operations.len() * OPERATION_BYTES);
         // With the ID of a write that it lacks, the replica would acknowledge a retry without holding its effect.
-        let seen = &self.replica.state(turn, partition)?.seen;
+        let seen = &cx.replica.state(cx.turn, partition)?.seen;
         page.operations.retain(|(_, dot, _)| seen.contains(*dot));
-        self.replica.store_operations(turn, partition, &page.operations)
+        cx.replica.store_operations(cx.turn, partition, &page.operations)
     }
 }

@@ -1,13 +1,11 @@
 //! The sender's side of a snapshot transfer: pins a snapshot of the store and serves its chunks on request.
 
 use super::jobs::{Job, Read};
-use crate::data::clock::Now;
 use crate::data::id::{NodeId, Partition};
-use crate::node::effects::Effects;
+use crate::node::context::ShardContext;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::replica::Turn;
+use crate::node::repair::Repair;
 use crate::node::replica::snapshot::Head;
-use crate::node::shard::Shard;
 use crate::storage::{SharedStorage, StoreError};
 use crate::wire::control::HandoverBody;
 use crate::wire::message::Ticket;
@@ -29,36 +27,33 @@ pub(super) struct Pinned {
     is_reading: bool,
 }
 
-impl Shard {
+impl Repair {
     /// Queues a job that reads the chunk that a peer requests. A transfer's first request opens a snapshot of the
     /// store's committed state, from which the worker thread reads both the causal context and the rows.
     pub(super) fn serve_chunk(
         &mut self,
-        now: Now,
+        cx: &mut ShardContext,
         (to, partition, ticket): (NodeId, Partition, Ticket),
         from: Option<Cursor>,
-        turn: &Turn,
-        out: &mut Effects,
     ) {
-        let (planted, pinned) = (self.options.planted, &mut self.snapshots.pinned);
+        let (planted, pinned) = (cx.options.planted, &mut self.snapshots.pinned);
         let pins_again = planted == InjectedBug::ResumedOnNewSnapshot;
         if from.is_none() && !pinned.contains_key(&(to, ticket)) || pins_again {
             if pinned.len() >= PINNED_MAX {
                 return;
             }
-            let id = from.as_ref().map_or(self.next_ticket, |cursor| cursor.snapshot);
-            self.next_ticket += 1;
+            let id = from.as_ref().map_or(cx.tickets.issue(), |cursor| cursor.snapshot);
             let pin = |store| ((to, ticket), Pinned { partition, id, store, used_us: 0, is_reading: false });
-            pinned.extend(turn.store().snapshot().map(pin));
+            pinned.extend(cx.turn.store().snapshot().map(pin));
         }
         let is_asked =
             |one: &&mut Pinned| one.partition == partition && from.as_ref().is_none_or(|at| at.snapshot == one.id);
         let Some(pinned) = pinned.get_mut(&(to, ticket)).filter(is_asked) else {
-            return out.send_handover(to, partition, ticket, HandoverBody::Snapshot(SnapshotBody::Declined));
+            return cx.out.send_handover(to, partition, ticket, HandoverBody::Snapshot(SnapshotBody::Declined));
         };
-        pinned.used_us = now.mono_us;
+        pinned.used_us = cx.now.mono_us;
         if !std::mem::replace(&mut pinned.is_reading, true) {
-            let (store, id, bytes_max) = (pinned.store.clone(), pinned.id, self.options.page_bytes);
+            let (store, id, bytes_max) = (pinned.store.clone(), pinned.id, cx.options.page_bytes);
             let read = Read { to, partition, ticket, store, id, from, bytes_max, planted };
             self.snapshots.jobs.push(Job::Read(Box::new(read)));
         }
@@ -67,12 +62,11 @@ impl Shard {
     /// Sends the chunk that the worker has read, and releases the snapshot after its last one.
     pub(super) fn send_chunk(
         &mut self,
+        cx: &mut ShardContext,
         to: NodeId,
         partition: Partition,
         ticket: Ticket,
         mut body: SnapshotBody,
-        turn: &Turn,
-        out: &mut Effects,
     ) -> Result<(), StoreError> {
         let Some(pinned) = self.snapshots.pinned.get_mut(&(to, ticket)) else { return Ok(()) };
         pinned.is_reading = false;
@@ -81,15 +75,15 @@ impl Shard {
         }
         if let SnapshotBody::Chunk(chunk) = &mut body
             && chunk.head.is_some()
-            && self.options.planted == InjectedBug::SnapshotContextLate
+            && cx.options.planted == InjectedBug::SnapshotContextLate
         {
-            chunk.head = Head::read(turn.store(), partition, InjectedBug::None)?.map(|head| head.encode());
+            chunk.head = Head::read(cx.turn.store(), partition, InjectedBug::None)?.map(|head| head.encode());
         }
-        out.send_handover(to, partition, ticket, HandoverBody::Snapshot(body));
+        cx.out.send_handover(to, partition, ticket, HandoverBody::Snapshot(body));
         Ok(())
     }
 
-    pub(in crate::node::shard) fn close_idle_snapshots(&mut self, now: Now) {
-        self.snapshots.pinned.retain(|_, pinned| now.mono_us < pinned.used_us + IDLE_US);
+    pub fn close_idle_snapshots(&mut self, cx: &mut ShardContext) {
+        self.snapshots.pinned.retain(|_, pinned| cx.now.mono_us < pinned.used_us + IDLE_US);
     }
 }

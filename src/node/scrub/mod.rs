@@ -8,7 +8,10 @@
 //! A mismatch counts only after three consecutive comparisons. If all other owners agree with each other, this node
 //! drops the partition and copies it again. Otherwise no data is changed. Both cases raise an alarm.
 //!
-//! This module decides which range is next and evaluates the replies. The shard reads the rows and sends the messages.
+//! This module decides which range is next and evaluates the replies. `scrubber` reads the rows and sends the messages.
+
+mod schedule;
+pub(super) mod scrubber;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,0 +1,282 @@
+//! Garbage collection: runs the watermark rounds of `node::gc_watermark`, answers the questions of
+//! other members' rounds, drives the collector, and fences members that have been down too long.
+
+mod outage;
+
+use crate::data::clock::Hlc;
+use crate::data::id::{NodeId, Partition};
+use crate::node::context::ShardContext;
+use crate::node::fence::Fences;
+use crate::node::gc_watermark::{GcBounds, GcRounds};
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::repair::Repair;
+use crate::node::replica::gc::Position;
+use crate::storage::StoreError;
+use crate::wire::message::{Answer, Body, Fence, Question, Ticket};
+
+use crate::node::io::ShardOptions;
+use outage::Outage;
+
+/// Maximum number of partitions that start a GC round during one anti-entropy round.
+const GC_ROUND_STARTS_MAX: usize = 64;
+
+/// One shard's garbage collection.
+pub(super) struct Gc {
+    pub rounds: GcRounds,
+    pub outage: Outage,
+    /// The partition being garbage-collected, the agreed bounds of that collection, and the collector's position.
+    collecting: Option<(Partition, GcBounds, Position)>,
+    pub collect_at_us: u64,
+}
+
+impl Gc {
+    pub fn new(options: &ShardOptions) -> Self {
+        let mut rounds = GcRounds::new(options.me, options.settle_us, options.collect_rest_us);
+        rounds.planted = options.planted;
+        Self { rounds, outage: Outage::new(options), collecting: None, collect_at_us: u64::MAX }
+    }
+
+    /// Discards the state of the current outage, which rests on the members that were down.
+    pub fn change_view(&mut self, options: &ShardOptions) {
+        self.outage = Outage::new(options);
+    }
+
+    /// Discards all rounds and the running collection, because their owners or their timestamps no longer hold.
+    pub fn begin_anew(&mut self) {
+        self.rounds.begin_anew();
+        self.collecting = None;
+    }
+
+    pub fn collecting(&self) -> Option<(Partition, &GcBounds)> {
+        self.collecting.as_ref().map(|(partition, bounds, _)| (*partition, bounds))
+    }
+
+    /// Ends the collection of a partition whose copy a snapshot has replaced.
+    pub fn forget_partition(&mut self, cx: &mut ShardContext, partition: Partition) {
+        if self.collecting.take_if(|(collected, ..)| *collected == partition).is_some() {
+            self.begin_collecting(cx);
+        }
+    }
+
+    /// Handles a member's answer in one of this node's rounds.
+    pub fn handle_answer(
+        &mut self,
+        cx: &mut ShardContext,
+        repair: &Repair,
+        from: NodeId,
+        partition: Partition,
+        number: Ticket,
+        answer: Answer,
+    ) -> Result<(), StoreError> {
+        if self.is_gc_round(partition, number) {
+            self.rounds.take(cx.now.mono_us, from, partition, number, answer);
+            return self.send_gc_questions(cx, repair, Some(partition));
+        }
+        self.outage.take(cx.now.mono_us, from, partition, number, answer);
+        self.advance_outage_round(cx, repair, partition)
+    }
+
+    /// Starts a GC round for each partition that has garbage due, and advances the rounds in progress.
+    pub fn start_gc_rounds(&mut self, cx: &mut ShardContext, repair: &Repair) -> Result<(), StoreError> {
+        let view = cx.view;
+        let me = cx.options.me;
+        if view.is_changing() {
+            return Ok(());
+        }
+        let without = cx.fences.without(cx.turn, view, me, cx.now.mono_us)?;
+        let all: Vec<NodeId> = view.layout.members.iter().map(|member| member.id).collect();
+        self.rounds.leave_out(&without, &all);
+        let wall_ms = cx.replica.clock.last().wall_ms().max(cx.now.wall_ms);
+        let begin: Vec<Partition> = cx
+            .replica
+            .partitions_loaded()
+            .map(|(partition, _)| partition)
+            .filter(|partition| view.is_owner(*partition, cx.options.me))
+            .filter(|partition| cx.replica.has_due(*partition, wall_ms))
+            .filter(|partition| self.rounds.may_begin(*partition, cx.now.mono_us))
+            .filter(|partition| self.collecting.as_ref().is_none_or(|(at, ..)| at != partition))
+            .take(GC_ROUND_STARTS_MAX)
+            .collect();
+        for partition in begin {
+            let began = cx.replica.clock.tick(cx.now, Hlc(0));
+            if cx.options.planted == InjectedBug::FloorNotAsked {
+                let target = cx.replica.state(cx.turn, partition)?.seen.clone();
+                self.collecting = Some((partition, GcBounds { floor: began, began, target }, Position::default()));
+                self.collect_at_us = cx.now.mono_us;
+                break;
+            }
+            let number = cx.tickets.issue();
+            self.rounds.begin(partition, number, began, cx.now.mono_us, all.iter().copied(), without.clone());
+        }
+        self.start_outage_rounds(cx, repair)?;
+        self.send_gc_questions(cx, repair, None)
+    }
+
+    /// Sends the due questions of the GC round for partition `only`, or of all rounds if `None`. Questions to this node
+    /// are answered directly.
+    fn send_gc_questions(
+        &mut self,
+        cx: &mut ShardContext,
+        repair: &Repair,
+        only: Option<Partition>,
+    ) -> Result<(), StoreError> {
+        let view = cx.view;
+        let members: Vec<NodeId> = view.layout.members.iter().map(|member| member.id).collect();
+        loop {
+            let me = cx.options.me;
+            let owners = |partition| view.owners(partition).collect();
+            let (wall, is_up) = (Hlc::from_wall_ms(cx.now.wall_ms), |node| node == me || view.is_up(node));
+            let questions = self.rounds.poll(only, cx.now.mono_us, wall, &members, owners, is_up);
+            let own = self.ask_gc_questions(cx, repair, questions)?;
+            if own.is_empty() {
+                break;
+            }
+            for (partition, number, answer) in own {
+                self.rounds.take(cx.now.mono_us, me, partition, number, answer);
+            }
+        }
+        self.begin_collecting(cx);
+        Ok(())
+    }
+
+    /// Sends the questions of GC rounds to their recipients, and returns the answers to those addressed to this node.
+    fn ask_gc_questions(
+        &mut self,
+        cx: &mut ShardContext,
+        repair: &Repair,
+        questions: Vec<(Partition, NodeId, Ticket, Question)>,
+    ) -> Result<Vec<(Partition, Ticket, Answer)>, StoreError> {
+        let mut own = Vec::new();
+        for (partition, node, number, question) in questions {
+            if node == cx.options.me {
+                own.push((partition, number, self.answer_gc_question(cx, repair, partition, question)?));
+            } else {
+                cx.out.send_background(node, partition, Body::Ask { number, question });
+            }
+        }
+        Ok(own)
+    }
+
+    /// Returns true if `number` is the ID of the partition's current GC round among all members.
+    pub fn is_gc_round(&self, partition: Partition, number: Ticket) -> bool {
+        self.rounds.number(partition) == Some(number)
+    }
+
+    /// Answers one question of a GC round, whether the round belongs to a peer or to this node.
+    pub fn answer_gc_question(
+        &mut self,
+        cx: &mut ShardContext,
+        repair: &Repair,
+        partition: Partition,
+        question: Question,
+    ) -> Result<Answer, StoreError> {
+        let keeps = cx.hints.has_any(partition) && cx.options.planted != InjectedBug::HintsHoldNothing;
+        // A round must know every node that has data of the partition. It waits while that set is changing.
+        let has_old_copy = cx.has_old_copy(partition) && cx.options.planted != InjectedBug::OldCopiesIgnoredByGc;
+        // A snapshot that is not installed yet may hold writes that no causal context reports.
+        let keeps = keeps || has_old_copy || cx.view.is_changing() || repair.snapshots.is_receiving(partition);
+        Ok(match question {
+            Question::Floor { without, .. } if !self.fence(cx, &without)? || keeps => Answer::Floor(None),
+            Question::Floor { upto, .. } => {
+                // The promise must survive a power cut.
+                cx.out.sync_if(true);
+                Answer::Floor(Some(cx.replica.promise(cx.turn, cx.now, partition, upto)?))
+            }
+            Question::Away { members } => {
+                let settle_us = cx.options.settle_us;
+                let mut all = true;
+                for fence in members {
+                    all &= cx.fences.may_be_fenced(cx.turn, cx.view, fence, cx.now.mono_us, settle_us)?;
+                }
+                Answer::Away(all || cx.options.planted == InjectedBug::FencesNotAgreed)
+            }
+            Question::Hints { floor } => {
+                cx.replica.agree(cx.turn, partition, floor)?;
+                Answer::Hints(keeps || cx.serial.holds_writes_before(partition, floor))
+            }
+            Question::Seen => Answer::Seen(cx.replica.state(cx.turn, partition)?.seen.clone()),
+        })
+    }
+
+    /// Fences each member in `without` (refuses it until its disk is wiped), if this node agrees that it has been down
+    /// too long. Returns true if all of them are now fenced here.
+    fn fence(&mut self, cx: &mut ShardContext, without: &[Fence]) -> Result<bool, StoreError> {
+        if cx.options.planted == InjectedBug::FencesNotAgreed {
+            return Ok(true);
+        }
+        let settle_us = cx.options.settle_us;
+        for fence in without {
+            let already_recorded = Fences::is_written(cx.turn, *fence)?;
+            match cx.fences.agree(cx.turn, cx.view, *fence, cx.now.mono_us, settle_us)? {
+                None => return Ok(false),
+                Some(false) => {}
+                Some(true) => {
+                    cx.out.sync_if(true);
+                    // Another shard of this node recorded the fence first and has raised the alarm.
+                    if already_recorded {
+                        continue;
+                    }
+                    cx.stats.add("members_fenced_total", 1);
+                    let name = cx.view.name_of(fence.node);
+                    cx.alarms.push(format!(
+                        "{name} exceeded the maximum downtime (horizon) and is fenced; empty its data directory before restarting it"
+                    ));
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// Sends a peer the list of fenced stores (data directories excluded because their node was down too long), which
+    /// the peer forgets if it loses its disk. The list is sent once per partition of this shard, because the peer may
+    /// divide its partitions among shards differently.
+    pub fn send_fences(&mut self, cx: &mut ShardContext, peer: NodeId) {
+        let fences = cx.fences.all();
+        if fences.is_empty() {
+            return;
+        }
+        let (lane, lanes) = (cx.options.lane, cx.options.lanes);
+        for partition in (lane..cx.view.layout.partitions).step_by(usize::from(lanes)).map(Partition) {
+            cx.out.send_background(peer, partition, Body::Fences { fences: fences.clone() });
+        }
+    }
+
+    /// If the collector is idle, starts it on the next partition whose GC round is complete.
+    fn begin_collecting(&mut self, cx: &mut ShardContext) {
+        if self.collecting.is_some() {
+            return;
+        }
+        let replica = &cx.replica;
+        let next = self.rounds.next_cut(cx.now.mono_us, |partition| Some(&replica.loaded(partition)?.seen));
+        if let Some((partition, cut)) = next {
+            cx.stats.add("floors_total", 1);
+            self.collecting = Some((partition, cut, Position::default()));
+            self.collect_at_us = cx.now.mono_us;
+        }
+    }
+
+    /// Runs one bounded step of the garbage collector and schedules the next.
+    pub fn collect(&mut self, cx: &mut ShardContext) -> Result<(), StoreError> {
+        self.collect_at_us = u64::MAX;
+        let Some((partition, cut, mut position)) = self.collecting.take() else { return Ok(()) };
+        if !cx.view.is_owner(partition, cx.options.me) {
+            return Ok(());
+        }
+        let counts = |owner: &NodeId| !cx.fences.is_fenced(cx.view, *owner);
+        let names = cx.view.owners(partition).find(counts) == Some(cx.options.me);
+        let collected = cx.replica.collect(cx.turn, cx.now, partition, &cut, &mut position, names)?;
+        cx.stats.add("delete_rows_dropped_total", collected.delete_rows);
+        cx.stats.add("expired_rows_dropped_total", collected.expired_rows);
+        cx.stats.add("counter_rows_dropped_total", collected.counter_rows);
+        cx.stats.add("deadlines_dropped_total", collected.deadlines);
+        cx.stats.add("lives_reopened_total", collected.reopened);
+        cx.stats.add("op_ids_forgotten_total", collected.op_ids);
+        if collected.done {
+            self.begin_collecting(cx);
+        } else {
+            self.collecting = Some((partition, cut, position));
+            self.collect_at_us = cx.now.mono_us;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,337 @@
+//! One shard's part of a layout change: catches up on new partitions, and deletes old copies.
+//!
+//! Anti-entropy moves the rows. This file decides when the *holders* (a partition's old and new owners) have enough:
+//!
+//! - **Catch-up.** A new owner asks the other holders for their causal contexts, and waits until it has applied them
+//!   all.
+//! - **Release.** A node with a copy of a partition that it does not hold offers its causal context to the holders. It
+//!   deletes the copy once each holder has fsynced all of it. This rule applies in every phase, and also without a
+//!   change.
+
+use std::collections::BTreeMap;
+
+use crate::data::context::Context;
+use crate::data::id::{NodeId, OpId, Partition};
+use crate::node::context::ShardContext;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::repair::Repair;
+use crate::node::replica::{OPERATION_BYTES, operation_digests};
+use crate::ring::record::{Phase, SNAPSHOTS_VERSION};
+use crate::storage::StoreError;
+use crate::wire::control::{HandoverBody, HandoverMessage, HandoverState};
+use crate::wire::message::{Body, Ticket};
+
+/// The interval at which a shard advances its part of a layout change, while it has work left.
+const STEP_US: u64 = 20_000;
+/// During a layout change, a request for a peer's state of a partition is sent again if it gets no answer within this
+/// time.
+const QUESTION_TIMEOUT_US: u64 = 1_000_000;
+/// The pause before a new owner asks a peer for its state of a partition again, if it has not caught up with the peer's
+/// last answer.
+const ASK_AGAIN_US: u64 = 200_000;
+/// The maximum number of requests for peers' partition state that a shard has in flight during a layout change. An
+/// answer may contain a page of operation IDs.
+const QUESTIONS_MAX: usize = 16;
+
+/// One shard's progress in the current phase of a layout change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Progress {
+    pub epoch: u64,
+    /// True if the shard has finished its work for the current phase of the layout change.
+    pub is_done: bool,
+    /// The number of partitions on which the shard must catch up in this phase of the layout change. `partitions_left`
+    /// of them remain.
+    pub partitions: u32,
+    pub partitions_left: u32,
+    /// The number of partitions that this node no longer owns and whose data the shard has not deleted yet.
+    pub copies_left: u32,
+}
+
+/// One shard's unfinished work for the current phase of a layout change.
+#[derive(Default)]
+pub(super) struct Handover {
+    /// The partitions on which this node is catching up for a layout change, each with the old and new owners whose
+    /// writes it must fetch.
+    incoming: BTreeMap<Partition, BTreeMap<NodeId, Peer>>,
+    /// The partitions that this node still stores but no longer owns, each with the owners that have not yet confirmed
+    /// that they have all of this copy's writes.
+    outgoing: BTreeMap<Partition, BTreeMap<NodeId, Peer>>,
+    /// The number of partitions on which this node had to catch up when the current phase of the layout change began.
+    incoming_total: usize,
+    /// The in-flight requests for a peer's state of a partition, each with its partition, its recipient and the time at
+    /// which it expires.
+    questions: BTreeMap<Ticket, (Partition, NodeId, u64)>,
+    is_done: bool,
+    /// The monotonic time at which the shard next advances its layout-change work; `None` if there is no work.
+    pub step_at_us: Option<u64>,
+}
+
+/// The state of the exchange with one other old or new owner of a partition that is being moved.
+#[derive(Default)]
+struct Peer {
+    ask_at_us: u64,
+    /// The operation ID at which the next page of stored operation IDs to fetch from this peer starts. `None` if there
+    /// is none to fetch.
+    operations_from: Option<OpId>,
+    /// The dots to fetch from this peer: the intersection of the causal contexts in all its answers in this phase of
+    /// the layout change, so that dots it has lost are not awaited. `None` until the peer answers.
+    target: Option<Context>,
+}
+
+impl Handover {
+    pub fn progress(&self, epoch: u64) -> Progress {
+        Progress {
+            epoch,
+            is_done: self.is_done,
+            partitions: self.incoming_total as u32,
+            partitions_left: self.incoming.len() as u32,
+            copies_left: self.outgoing.len() as u32,
+        }
+    }
+
+    /// Determines the partitions on which this shard must catch up in the current phase of a layout change.
+    pub fn plan(&mut self, cx: &mut ShardContext) -> Result<(), StoreError> {
+        *self = Self::default();
+        if cx.view.epoch() == 0 {
+            return Ok(());
+        }
+        let partitions = (cx.options.lane..cx.view.layout.partitions).step_by(cx.options.lanes.into());
+        for partition in partitions.map(Partition) {
+            cx.replica.state(cx.turn, partition)?;
+            let sources = self.catch_up_sources(cx, partition);
+            self.incoming.extend(sources.map(|sources| (partition, sources)));
+        }
+        self.incoming_total = self.incoming.len();
+        self.step_at_us = Some(cx.now.mono_us);
+        Ok(())
+    }
+
+    /// Returns the partition's old and new owners from which this node must fetch writes in the current phase of a
+    /// layout change, or `None` if it need not catch up.
+    fn catch_up_sources(&self, cx: &ShardContext, partition: Partition) -> Option<BTreeMap<NodeId, Peer>> {
+        let (view, me, bug) = (cx.view, cx.options.me, cx.options.planted);
+        let new_owners = view.co_owners(partition);
+        let is_newcomer = |node: NodeId| !view.is_owner(partition, node);
+        let has_newcomer = new_owners.iter().any(|node| is_newcomer(*node));
+        let is_moving = has_newcomer || new_owners.len() != view.owner_count();
+        let (sources, needs_operations) = match view.phase()? {
+            _ if !is_moving || !new_owners.contains(&me) => return None,
+            Phase::Copy if is_newcomer(me) => (view.owner_count(), false),
+            Phase::CatchUp if bug == InjectedBug::CatchUpSkipped => return None,
+            // An owner that stays may have missed a write too. It has most operation IDs from the writes themselves.
+            Phase::CatchUp => (usize::MAX, (is_newcomer(me) || !has_newcomer) && bug != InjectedBug::OperationsLeft),
+            _ => return None,
+        };
+        let source = |node| {
+            let operations_from = (needs_operations && !is_newcomer(node)).then_some(OpId([0; 16]));
+            (node, Peer { operations_from, ..Peer::default() })
+        };
+        Some(
+            view.holders(partition)
+                .take(sources)
+                .filter(|node| *node != me && view.is_active(*node))
+                .map(source)
+                .collect(),
+        )
+    }
+
+    /// Returns true if this node is a new owner whose copy of the partition is still empty. No request depends on that
+    /// copy yet, so the node refuses writes to it: a snapshot is cheapest to install in an empty partition.
+    pub fn awaits_copy(&self, cx: &ShardContext, repair: &Repair, partition: Partition) -> bool {
+        cx.view.phase() == Some(Phase::Copy)
+            && self.incoming.contains_key(&partition)
+            && !repair.anti_entropy.is_pulling(partition)
+            && cx.replica.loaded(partition).is_none_or(|state| state.seen.is_empty())
+    }
+
+    /// Finds the partitions that this node still stores but no longer owns, and schedules their deletion for when the
+    /// owners have all of their writes.
+    pub fn find_old_copies(&mut self, cx: &mut ShardContext) {
+        let (view, me) = (cx.view, cx.options.me);
+        if view.epoch() == 0 || !view.is_active(me) {
+            return;
+        }
+        let loaded = cx.replica.partitions_loaded().map(|(partition, _)| partition);
+        for partition in loaded.filter(|partition| cx.has_old_copy(*partition)).collect::<Vec<_>>() {
+            let waits = cx.options.planted != InjectedBug::CopiesDeletedEarly;
+            let holders = view.holders(partition).filter(|node| waits && view.is_active(*node));
+            let holders = || holders.map(|node| (node, Peer::default())).collect();
+            self.outgoing.entry(partition).or_insert_with(holders);
+            self.step_at_us.get_or_insert(cx.now.mono_us);
+        }
+    }
+
+    /// Advances this shard's part of a layout change, if a step is due: ends completed catch-ups, deletes old copies
+    /// whose writes the owners have confirmed, asks peers for their partition state and updates the progress.
+    /// `has_older` is true while a request or scan of an earlier epoch runs.
+    pub fn step(&mut self, cx: &mut ShardContext, repair: &mut Repair, has_older: bool) -> Result<(), StoreError> {
+        self.find_old_copies(cx);
+        self.finish_catch_ups(cx);
+        self.finish_releases(cx)?;
+        let is_done =
+            self.incoming.is_empty() && self.has_finished_phase(cx, has_older) && cx.serial.has_moved_votes(cx.view);
+        self.is_done = is_done;
+        self.step_at_us = (!is_done || !self.outgoing.is_empty()).then_some(cx.now.mono_us + STEP_US);
+        self.ask_holders(cx, repair)
+    }
+
+    /// Returns true if all requests and scans that started before the current phase of the layout change have ended. In
+    /// the last phase, the old copies of partitions and a departing member's hints must also have been handed over.
+    fn has_finished_phase(&self, cx: &ShardContext, has_older: bool) -> bool {
+        let bug = cx.options.planted;
+        // A copy or hint without a live holder has no recipient until a later change removes the evicted members.
+        let has_copies = self.outgoing.keys().any(|partition| self.has_live_holder(cx, *partition));
+        let is_departing = cx.view.layout.member(cx.options.me).is_none();
+        let has_hints = cx.hints.owed().any(|(_, partition)| self.has_live_holder(cx, partition));
+        let must_give_up_hints = is_departing && has_hints && bug != InjectedBug::DepartingKeepsHints;
+        (!has_older || bug == InjectedBug::BarrierIgnoresRequests)
+            && (cx.view.phase() != Some(Phase::Release) || !has_copies && !must_give_up_hints)
+    }
+
+    fn finish_catch_ups(&mut self, cx: &mut ShardContext) {
+        let (replica, is_final) = (&mut *cx.replica, cx.view.phase() == Some(Phase::CatchUp));
+        self.incoming.retain(|partition, sources| {
+            let Some(state) = replica.loaded(*partition) else { return true };
+            let is_covered = |source: &Peer| source.target.as_ref().is_some_and(|target| state.seen.covers(target));
+            let is_complete =
+                !state.unsure && sources.values().all(|source| source.operations_from.is_none() && is_covered(source));
+            if is_complete && is_final {
+                replica.mark_in_sync(*partition, true);
+                cx.out.sync_if(true);
+            }
+            !is_complete
+        });
+    }
+
+    fn has_live_holder(&self, cx: &ShardContext, partition: Partition) -> bool {
+        cx.view.holders(partition).any(|node| cx.view.is_active(node))
+    }
+
+    fn finish_releases(&mut self, cx: &mut ShardContext) -> Result<(), StoreError> {
+        let outgoing = &self.outgoing;
+        // If every holder is evicted, this copy is the last one.
+        let released =
+            outgoing.iter().filter(|(partition, waiting)| waiting.is_empty() && self.has_live_holder(cx, **partition));
+        for partition in released.map(|(partition, _)| *partition).collect::<Vec<_>>() {
+            self.outgoing.remove(&partition);
+            cx.replica.discard_partition(cx.turn, partition)?;
+            cx.stats.add("partitions_released_total", 1);
+        }
+        Ok(())
+    }
+
+    /// Asks the other old and new owners of each partition being moved for their state of it, if their answers are
+    /// missing or insufficient. At most `QUESTIONS_MAX` requests are in flight.
+    fn ask_holders(&mut self, cx: &mut ShardContext, repair: &mut Repair) -> Result<(), StoreError> {
+        let Handover { incoming, outgoing, questions, .. } = self;
+        questions.retain(|_, (.., expires_us)| *expires_us > cx.now.mono_us);
+        let incoming = incoming.iter_mut().map(|(partition, peers)| (*partition, peers, false));
+        for (partition, peers, is_release) in incoming.chain(outgoing.iter_mut().map(|(at, peers)| (*at, peers, true)))
+        {
+            let Some(state) = cx.replica.loaded(partition) else { continue };
+            for (node, peer) in peers.iter_mut().filter(|(node, _)| cx.view.is_up(**node)) {
+                // While a pull is queued or running, a repeated answer would add nothing.
+                let is_fetching =
+                    || repair.anti_entropy.will_pull(partition) || repair.snapshots.is_expected(partition);
+                let is_busy = |target| state.seen.covers(target) || is_fetching();
+                let is_needed = peer.operations_from.is_some() || !peer.target.as_ref().is_some_and(is_busy);
+                if !is_needed || cx.now.mono_us < peer.ask_at_us {
+                    continue;
+                }
+                let has_page = peer.operations_from.is_some();
+                if questions.len() >= QUESTIONS_MAX || has_page && cx.now.mono_us < repair.transfer_at_us {
+                    return Ok(());
+                }
+                peer.ask_at_us = cx.now.mono_us + QUESTION_TIMEOUT_US;
+                let ticket = cx.tickets.issue();
+                questions.insert(ticket, (partition, *node, peer.ask_at_us));
+                if is_release {
+                    cx.out.send_background(*node, partition, Body::Report { seen: state.seen.clone(), answer: false });
+                }
+                let durable = is_release && cx.options.planted != InjectedBug::ReleaseNotSynced;
+                let body = match peer.operations_from {
+                    Some(from) if cx.view.version() >= SNAPSHOTS_VERSION => {
+                        HandoverBody::Compare(operation_digests(cx.turn, partition, from, cx.options.page_bytes)?)
+                    }
+                    operations_from => HandoverBody::Ask { durable, operations_from },
+                };
+                cx.out.send_handover(*node, partition, ticket, body);
+                if has_page {
+                    // Preparing the question has read a page, which is enough for one step. Each answer and each later
+                    // step asks another.
+                    return Ok(());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles a peer's question or answer about a partition that is changing owners.
+    pub fn handle(
+        &mut self,
+        cx: &mut ShardContext,
+        repair: &mut Repair,
+        from: NodeId,
+        HandoverMessage { partition, ticket, body }: HandoverMessage,
+    ) -> Result<(), StoreError> {
+        if partition.0 >= cx.view.layout.partitions || cx.fences.refuses(cx.view, from) {
+            return Ok(());
+        }
+        match body {
+            HandoverBody::Ask { durable, operations_from } => {
+                cx.out.sync_if(durable);
+                let state = cx.replica.handover_state(cx.turn, partition, operations_from, cx.options.page_bytes)?;
+                let body = HandoverBody::State(Box::new(state));
+                cx.out.send_handover(from, partition, ticket, body);
+            }
+            HandoverBody::Compare(digests) => {
+                let state = cx.replica.differing_operations(cx.turn, partition, &digests, cx.options.page_bytes)?;
+                let body = HandoverBody::State(Box::new(state));
+                cx.out.send_handover(from, partition, ticket, body);
+            }
+            HandoverBody::Snapshot(body) => repair.handle_snapshot(cx, (from, partition, ticket), body),
+            HandoverBody::State(state) => {
+                let asked = self.questions.remove(&ticket);
+                if asked.is_some_and(|(about, node, _)| (about, node) == (partition, from)) {
+                    self.take_holder_state(cx, repair, from, partition, *state)?;
+                    self.ask_holders(cx, repair)?;
+                } else {
+                    repair.handle_operations(cx, from, partition, ticket, *state)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn take_holder_state(
+        &mut self,
+        cx: &mut ShardContext,
+        repair: &mut Repair,
+        from: NodeId,
+        partition: Partition,
+        theirs: HandoverState,
+    ) -> Result<(), StoreError> {
+        repair.limit_rate(cx, theirs.operations.len() * OPERATION_BYTES);
+        if let Some(waiting) = self.outgoing.get_mut(&partition) {
+            if theirs.seen.covers(&cx.replica.state(cx.turn, partition)?.seen) {
+                waiting.remove(&from);
+            }
+            return Ok(());
+        }
+        let Some(source) = self.incoming.get_mut(&partition).and_then(|sources| sources.get_mut(&from)) else {
+            return Ok(());
+        };
+        cx.replica.take_handover_state(cx.turn, partition, &theirs)?;
+        // A holder that has lost data since its first answer can no longer supply all of it.
+        let target = source.target.take().map_or_else(|| theirs.seen.clone(), |target| target.meet(&theirs.seen));
+        source.operations_from = source.operations_from.and(theirs.next_operation);
+        source.ask_at_us = cx.now.mono_us + if source.operations_from.is_some() { 0 } else { ASK_AGAIN_US };
+        let mine = &cx.replica.state(cx.turn, partition)?.seen;
+        if !mine.covers(source.target.insert(target)) {
+            repair.anti_entropy.take_report(from, partition, theirs.seen, mine);
+            repair.anti_entropy.queue_pull(partition, from);
+            repair.pull_next(cx)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,269 @@
+//! Fetches the writes that this replica lacks, from a peer's log or by a full sync, and serves such requests of peers.
+
+use std::collections::BTreeSet;
+
+use super::Repair;
+use crate::data::context::Context;
+use crate::data::id::{Dot, NodeId, Partition};
+use crate::data::row::Row;
+use crate::node::anti_entropy::FullSync;
+use crate::node::context::ShardContext;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::PartitionState;
+use crate::node::replica::sync::{RowPage, size as row_bytes};
+use crate::storage::StoreError;
+use crate::wire::message::{Body, LogRow};
+use crate::wire::packed_log::PackedLog;
+
+/// A full-sync page holds about `page_bytes` divided by this, so that reading or merging it barely delays requests.
+const ROW_PAGE_DIVISOR: usize = 8;
+/// A bootstrapping replica that lacks this many dots asks for a snapshot, even if the log might still have them.
+const SNAPSHOT_DOTS_MIN: u64 = 256;
+/// The approximate bytes of a log entry in a page, without its key and its rows.
+const ENTRY_BYTES: usize = 48;
+
+impl Repair {
+    pub fn row_page_bytes(&self, cx: &ShardContext) -> usize {
+        cx.options.page_bytes / ROW_PAGE_DIVISOR
+    }
+
+    /// Returns true if a running full sync will deliver one of these dots, in which case the write must be refused.
+    /// [`AntiEntropy::is_to_bring`](crate::node::anti_entropy::AntiEntropy::is_to_bring) explains the race.
+    pub fn conflicts_with_full_sync(
+        &mut self,
+        cx: &mut ShardContext,
+        partition: Partition,
+        dots: impl Iterator<Item = Dot>,
+    ) -> Result<bool, StoreError> {
+        let seen = &cx.replica.state(cx.turn, partition)?.seen;
+        Ok(cx.options.planted != InjectedBug::WritesAmidSync && self.anti_entropy.is_to_bring(partition, seen, dots))
+    }
+
+    /// Finds partitions with rows left by an unfinished full sync, and schedules adding those rows' dots to the causal
+    /// context.
+    pub fn schedule_leftover_rows(&mut self, cx: &mut ShardContext) {
+        let anti_entropy = &self.anti_entropy;
+        let left = |(partition, state): &(Partition, &PartitionState)| {
+            state.unsure
+                && cx.view.is_holder(*partition, cx.options.me)
+                && !anti_entropy.is_pulling(*partition)
+                && cx.options.planted != InjectedBug::SyncRowsNotSeen
+        };
+        let left: Vec<Partition> = cx.replica.partitions_loaded().filter(left).map(|(at, _)| at).collect();
+        for partition in left {
+            self.adopting.entry(partition).or_default();
+        }
+        if !self.adopting.is_empty() {
+            self.adopt_at_us = self.adopt_at_us.min(cx.now.mono_us);
+        }
+    }
+
+    /// Adds the dots of one page of leftover full-sync rows to the causal context.
+    pub fn adopt_leftover_rows(&mut self, cx: &mut ShardContext) -> Result<(), StoreError> {
+        // A restarted full sync delivers these rows again.
+        let anti_entropy = &self.anti_entropy;
+        self.adopting.retain(|partition, _| !anti_entropy.is_pulling(*partition));
+        if let Some((partition, after)) = self.adopting.pop_first() {
+            let bytes_max = self.row_page_bytes(cx);
+            let next = cx.replica.enter_rows(cx.turn, cx.now, partition, after.as_ref(), bytes_max)?;
+            cx.stats.add("sync_rows_entered_total", 1);
+            self.adopting.extend(next.map(|next| (partition, Some(next))));
+        }
+        self.adopt_at_us = if self.adopting.is_empty() { u64::MAX } else { cx.now.mono_us };
+        Ok(())
+    }
+
+    /// Sends queued log pulls until the concurrency limit is reached.
+    pub fn pull_next(&mut self, cx: &mut ShardContext) -> Result<(), StoreError> {
+        while let Some((partition, from)) = self.anti_entropy.next_pull(cx.now.mono_us) {
+            let have = cx.replica.state(cx.turn, partition)?.seen.clone();
+            // Skip the pull if the missing dots have arrived meanwhile. Do pull if the peer's report is withdrawn: two
+            // owners whose rounds coincide could otherwise withdraw each other's reports in every round and never pull.
+            let lacking = self.anti_entropy.seen_by(from, partition).map(|theirs| have.lacks(theirs));
+            let is_useless = lacking == Some(0) || !cx.view.is_up(from) || self.snapshots.is_expected(partition);
+            if is_useless || lacking >= Some(SNAPSHOT_DOTS_MIN) && self.expect_snapshot(cx, from, partition) {
+                self.anti_entropy.end_pull(partition);
+                continue;
+            }
+            cx.stats.add("pulls_total", 1);
+            cx.out.send_background(from, partition, Body::Pull { have });
+        }
+        Ok(())
+    }
+
+    /// Applies a page of a peer's replication log, and pulls the next one. `more` is true if the peer has further
+    /// pages. If `trimmed`, the peer's log cannot supply the missing dots and a full sync starts instead.
+    pub fn handle_log_page(
+        &mut self,
+        cx: &mut ShardContext,
+        from: NodeId,
+        partition: Partition,
+        entries: PackedLog,
+        more: bool,
+        trimmed: bool,
+    ) -> Result<(), StoreError> {
+        if !self.anti_entropy.answers_pull(partition, from, cx.now.mono_us) {
+            return Ok(());
+        }
+        // A duplicate reply must not restart a running full sync.
+        let begins_sync = trimmed && self.anti_entropy.promised(partition).is_none();
+        if begins_sync && self.expect_snapshot(cx, from, partition) {
+            self.anti_entropy.end_pull(partition);
+            return self.pull_next(cx);
+        }
+        let (taken, entries) = (entries.len() as u64, entries.unpack());
+        cx.stats.add("exchange_rows_taken_total", taken);
+        if cx.options.sync_bytes_per_second > 0 {
+            self.limit_rate(cx, log_page_bytes(&entries));
+        }
+        // The reply to a late duplicate of a pull may hold writes that the running full sync is going to deliver.
+        if self.anti_entropy.promised(partition).is_none() {
+            cx.replica.apply_log_page(cx.turn, cx.now, partition, entries)?;
+        }
+        if begins_sync {
+            cx.stats.add("full_syncs_total", 1);
+            self.anti_entropy.ask_page(partition, None, cx.now.mono_us.max(self.transfer_at_us));
+            self.request_sync_pages(cx);
+        }
+        if trimmed {
+            return Ok(());
+        }
+        self.anti_entropy.record_response(partition, cx.now.mono_us);
+        match more && taken > 0 {
+            true => self.anti_entropy.pull_more(partition),
+            false => self.anti_entropy.end_pull(partition),
+        }
+        self.pull_next(cx)
+    }
+
+    /// Merges one page of a full sync, then requests the next page or, after the last one, adopts the causal context
+    /// that the sender had at the first page.
+    ///
+    /// `seen` is the sender's causal context, and `dead` lists the writes whose removal reached the sender before they
+    /// did. The page starts after row key `after` (`None` for the first page), and the following one after `next`
+    /// (`None` if this is the last).
+    #[allow(clippy::too_many_arguments)]
+    pub fn handle_sync_page(
+        &mut self,
+        cx: &mut ShardContext,
+        from: NodeId,
+        partition: Partition,
+        seen: Context,
+        dead: Vec<Dot>,
+        after: Option<bytes::Bytes>,
+        rows: Vec<(bytes::Bytes, Row)>,
+        next: Option<bytes::Bytes>,
+    ) -> Result<(), StoreError> {
+        if !self.anti_entropy.answers_pull(partition, from, cx.now.mono_us) {
+            return Ok(());
+        }
+        if !self.anti_entropy.expects_page(partition, after.as_ref()) {
+            return Ok(());
+        }
+        let first = after.is_none() || cx.options.planted == InjectedBug::SyncTrustedLate;
+        let context: Context = {
+            let mut context = seen.clone();
+            dead.iter().for_each(|dot| {
+                context.insert(*dot);
+            });
+            context
+        };
+        if first {
+            // The new sync may write rows before the position that the scan for leftover rows has reached.
+            self.adopting.remove(&partition);
+            let left = cx.replica.begin_sync(cx.turn, partition)?;
+            let left = left || self.anti_entropy.promised(partition).is_some_and(|before| before.left);
+            self.anti_entropy.begin_full_sync(partition, FullSync { seen, dead, left, after: after.clone() });
+        } else if self.anti_entropy.promised(partition).is_some_and(|sync| !seen.covers(&sync.seen))
+            && cx.options.planted != InjectedBug::SyncSourceTrusted
+        {
+            // The sender's context shrank, so it lost its disk. Its remaining pages would lack rows that the first
+            // page's context covers.
+            cx.stats.add("syncs_broken_off_total", 1);
+            self.anti_entropy.end_pull(partition);
+            return self.pull_next(cx);
+        }
+        let known = &cx.replica.state(cx.turn, partition)?.seen;
+        let is_new = |dot: &Dot| {
+            !known.contains(*dot) && self.anti_entropy.promised(partition).is_some_and(|sync| !sync.seen.contains(*dot))
+        };
+        if rows.iter().any(|(_, row)| row.dots().iter().any(is_new))
+            && cx.options.planted != InjectedBug::NewsOfSyncsLost
+        {
+            self.anti_entropy.bring_more(partition);
+        }
+        let FullSync { seen: promised, dead, left, .. } =
+            self.anti_entropy.promised(partition).cloned().unwrap_or_default();
+        cx.stats.add("sync_rows_total", rows.len() as u64);
+        let bytes: usize = rows.iter().map(|(at, row)| at.len() + row_bytes(row)).sum();
+        cx.stats.add("sync_bytes_total", bytes as u64);
+        self.limit_rate(cx, bytes);
+        let bytes_max = self.row_page_bytes(cx);
+        let next =
+            cx.replica.apply_row_page(cx.turn, cx.now, partition, &context, after.as_ref(), rows, next, bytes_max)?;
+        let dead = if cx.options.planted == InjectedBug::DeadNotSent { Vec::new() } else { dead };
+        if cx.options.planted == InjectedBug::SyncTrustedEarly {
+            cx.replica.finish_sync(cx.turn, partition, &promised, &dead, left)?;
+        }
+        match next {
+            Some(next) => {
+                self.anti_entropy.ask_page(partition, Some(next), cx.now.mono_us.max(self.transfer_at_us));
+                self.request_sync_pages(cx);
+            }
+            None => {
+                cx.replica.finish_sync(cx.turn, partition, &promised, &dead, left)?;
+                cx.stats.add("syncs_done_total", 1);
+                self.snapshots.allow_again(partition);
+                self.anti_entropy.end_pull(partition);
+                self.pull_next(cx)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Requests every full-sync page that the rate limit allows by now.
+    pub fn request_sync_pages(&mut self, cx: &mut ShardContext) {
+        while let Some((from, partition, after)) = self.anti_entropy.next_page(cx.now.mono_us) {
+            cx.out.send_background(from, partition, Body::SyncPull { after });
+        }
+    }
+
+    /// Sends a peer the next page of the log entries that its causal context `have` lacks.
+    pub fn serve_pull(
+        &mut self,
+        cx: &mut ShardContext,
+        from: NodeId,
+        partition: Partition,
+        have: &Context,
+    ) -> Result<(), StoreError> {
+        let page =
+            cx.replica.log_page(cx.turn, partition, have, cx.options.page_bytes, cx.options.message_bytes_max)?;
+        cx.stats.add("exchange_rows_sent_total", page.entries.len() as u64);
+        let entries = PackedLog::pack(page.entries);
+        cx.out.send_background(from, partition, Body::PullReply { entries, more: page.more, trimmed: page.trimmed });
+        Ok(())
+    }
+
+    /// Sends a peer the page of a full sync that starts after the row key `after`.
+    pub fn serve_sync_page(
+        &mut self,
+        cx: &mut ShardContext,
+        from: NodeId,
+        partition: Partition,
+        after: Option<bytes::Bytes>,
+    ) -> Result<(), StoreError> {
+        let bytes_max = self.row_page_bytes(cx);
+        let RowPage { seen, dead, rows, next } = cx.replica.row_page(cx.turn, partition, after.as_ref(), bytes_max)?;
+        cx.out.send_background(from, partition, Body::SyncPage { seen, dead, after, rows, next });
+        Ok(())
+    }
+}
+
+/// Returns the approximate bytes of a log page in a message. A row that several entries share counts once.
+fn log_page_bytes(entries: &[LogRow]) -> usize {
+    let mut counted = BTreeSet::new();
+    let rows = entries.iter().flat_map(|entry| entry.rows.iter().map(|(path, row)| (&entry.key, path, row)));
+    let rows = rows.filter(|(key, path, _)| counted.insert((*key, *path)));
+    let bytes = rows.map(|(key, path, row)| key.bytes.len() + path.member.len() + row.as_ref().map_or(0, row_bytes));
+    entries.len() * ENTRY_BYTES + bytes.sum::<usize>()
+}
