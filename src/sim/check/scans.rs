@@ -6,7 +6,7 @@
 
 use super::super::history::{Call, End};
 use super::super::world::{Scan, World};
-use crate::data::op::{Op, SetExpiry};
+use crate::data::op::{Key, Op, SetExpiry};
 use crate::data::path::key_hash;
 use crate::wire::carriers::op::is_carrier;
 
@@ -21,7 +21,8 @@ pub fn judge(world: &World, scan: &Scan) -> Result<(), String> {
             && page.next.is_none_or(|next| hash <= next)
     };
     let calls = || world.history.calls.iter().filter(|call| !call.op().is_read());
-    if let Some((key, _)) = page.keys.iter().find(|(key, _)| !calls().any(|call| call.request.key == *key)) {
+    let was_written = |key: &Key| world.frontend_has_written(key) || calls().any(|call| call.request.key == *key);
+    if let Some((key, _)) = page.keys.iter().find(|(key, _)| !was_written(key)) {
         return Err(format!("lists {key:?}, which was never written, in {page:?} for {request:?}"));
     }
     for call in calls().filter(is_in_page).filter(|call| is_in_every_majority(world, call, scan.begun_us)) {

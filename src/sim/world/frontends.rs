@@ -2,12 +2,13 @@
 //!
 //! Their requests are not calls in the history: their own clients check the replies, as users see them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::events::Event;
 use super::{SLACK_US, World};
 use crate::data::clock::Now;
-use crate::data::op::{Request, RequestError};
+use crate::data::op::{Key, Request, RequestError};
 use crate::data::terms::Terms;
 use crate::node::effects::ClientReply;
 use crate::node::event::{ClientRequest, Event as Input};
@@ -50,6 +51,7 @@ pub(super) struct Link {
     frontends: Option<Box<dyn Frontends>>,
     replies: Vec<ClientReply>,
     tickets: u64,
+    written: BTreeSet<Key>,
     /// The time of the earliest `Event::Frontends` in the queue.
     due_us: Option<u64>,
 }
@@ -89,6 +91,7 @@ impl World {
     /// Queues a request of the frontend of node `at`, and returns its ticket.
     pub(crate) fn submit(&mut self, at: usize, request: Request, terms: Option<Box<Terms>>, sole: bool) -> u64 {
         self.frontends.tickets += 1;
+        self.frontends.written.extend((!request.op.is_read()).then(|| request.key.clone()));
         let ticket = FIRST_TICKET | self.frontends.tickets;
         self.trace.line(|| format!("{:>10} frontend {at} submits {ticket:x} {request:?} {terms:?}", self.now_us));
         let slow_us = if self.nodes[at].slow_until > self.now_us { 100_000 } else { 0 };
@@ -98,11 +101,15 @@ impl World {
     }
 
     /// Tells the shards of node `at` that the clients of these requests have disconnected.
-    pub(crate) fn cancel(&mut self, at: usize, tickets: std::collections::BTreeSet<u64>) {
+    pub(crate) fn cancel(&mut self, at: usize, tickets: BTreeSet<u64>) {
         for lane in 0..self.nodes[at].lanes.len() {
             self.nodes[at].lanes[lane].inbox.push_back(Input::Left(tickets.clone()));
             self.want_turn(at, lane);
         }
+    }
+
+    pub(crate) fn frontend_has_written(&self, key: &Key) -> bool {
+        self.frontends.written.contains(key)
     }
 
     pub(crate) fn take_replies(&mut self) -> Vec<ClientReply> {
