@@ -9,6 +9,7 @@ use super::node_set::{NodeMap, NodeSet};
 use super::peer_latency::SILENT_US;
 use super::quorum::Quorum;
 use super::read_phase::{LocalRead, OverdueTimes, ReadPhase, Reread, is_owner};
+use super::read_plan::{Counts, Purpose, ReadPlan};
 use super::request::{InFlightRequest, ProbeState, Stage};
 use super::restart::Restart;
 use super::{Coordinator, ENTRIES_BYTES_MAX, RequestContext, ack, owners};
@@ -26,7 +27,7 @@ use crate::ring::record::{OUTCOMES_VERSION, SNAPSHOTS_VERSION};
 use crate::storage::StoreError;
 use crate::wire::levels::LevelBody;
 use crate::wire::message::PeerMessage;
-use crate::wire::message::{Body, Reading, Refusal, Rows, Ticket};
+use crate::wire::message::{Body, Reading, Refusal, Rows, Scope, Ticket};
 use crate::wire::shard_message::Message;
 
 impl Coordinator {
@@ -63,28 +64,24 @@ impl Coordinator {
         }
         let asks_beside = matches!(running.probe.state, ProbeState::Reading(_));
         let needs_rows = needs.is_read() || needs.has_pre_read();
-        // Any owner may know of an earlier attempt, whatever the consistency level.
-        let find_prior_attempt = !request.fresh && !needs.is_read();
-        let asks_others =
-            needs_rows || find_prior_attempt || asks_beside || running.probe.numeric_recheck || demand.is_some();
+        let purpose = match needs.is_read() {
+            true => Purpose::Read,
+            false if needs_rows || demand.is_some() => Purpose::PreRead,
+            false if running.probe.for_anchor && (asks_beside || running.probe.numeric_recheck) => Purpose::Anchor,
+            false if asks_beside || running.probe.numeric_recheck => Purpose::Recheck,
+            false => Purpose::Write,
+        };
+        let ReadPlan { asks_others, finds_prior_attempt, is_best_effort, meets_all_writes } =
+            ReadPlan::new(purpose, request.fresh, || {
+                let members = owners(cx.view, partition);
+                let (count, write) = (members.len(), Quorum::write(&request.consistency, members, running.zone(cx)));
+                Counts { owners: count, read: quorum.needed().into(), write: write.least().into() }
+            });
         if asks_others && !needs.is_read() && running.timestamping.start.is_none() {
             running.timestamping.start = Some(cx.replica.clock.tick(cx.now, running.timestamping.min));
         }
-        // Determine whether the pre-read intersects every write at this request's write level, and every majority
-        // write.
-        let (meets, meets_quorums) = if asks_others && !needs.is_read() {
-            let members = owners(cx.view, partition);
-            let most = members.len();
-            let write = Quorum::write(&request.consistency, members, running.zone(cx));
-            let meets = |least: usize| usize::from(quorum.needed()) + least > most;
-            (meets(write.least().into()), meets(most / 2 + 1))
-        } else {
-            (false, false)
-        };
-        let best_effort =
-            !needs_rows && demand.is_none() && (!meets || running.probe.for_anchor && !find_prior_attempt);
         running.timestamping.retry_read_is_quorum =
-            find_prior_attempt && meets && meets_quorums && cx.options.planted != InjectedBug::StampedAgainLate;
+            meets_all_writes && cx.options.planted != InjectedBug::StampedAgainLate;
         let (mut acks, mut bootstrapping) = (NodeMap::default(), NodeMap::default());
         if owner {
             let novice =
@@ -92,7 +89,7 @@ impl Coordinator {
             let own = if novice { &mut bootstrapping } else { &mut acks };
             own.insert(me, ack(cx, me, None, false));
         }
-        let alone = !asks_others || (owner && quorum.met(&acks) && !find_prior_attempt && demand.is_none());
+        let alone = !asks_others || (owner && quorum.met(&acks) && !finds_prior_attempt && demand.is_none());
         let is_get = needs.handling == Handling::ReturnsText && !asks_beside;
         let as_of = cx.as_of(partition)?;
         if is_get
@@ -163,8 +160,8 @@ impl Coordinator {
             op_known: None,
             mixed: false,
             hedged: demand.is_some(),
-            best_effort,
-            find_prior_attempt,
+            best_effort: is_best_effort,
+            find_prior_attempt: finds_prior_attempt,
             reread: if skips_digests { Reread::Sent { waiting: NodeSet::default() } } else { Reread::NotSent },
             scope,
             demand,
@@ -174,26 +171,7 @@ impl Coordinator {
             running = locked;
         }
         if owner {
-            let key = &running.request.key;
-            // A read that needs no other replica has already tried the cache above.
-            let plain = if is_get && !alone { cx.replica.plain_text(cx.turn, key).cloned() } else { None };
-            cx.replica.objects.hits += u64::from(plain.is_some());
-            let misses = cx.replica.objects.misses;
-            let rows = if plain.is_some() { Vec::new() } else { cx.replica.read(cx.turn, key, &reads.scope)? };
-            let digest = match &plain {
-                Some(rows) => Some(rows.digest()),
-                None if alone => None,
-                None => cx.replica.held_digest(cx.turn, key, &reads.scope),
-            };
-            let version = cx.replica.rows_version(cx.turn, partition)?;
-            let resets = cx.replica.state(cx.turn, partition)?.forgotten;
-            let held = ReplicaRows::new(rows, Default::default());
-            // A key that is cached here is probably cached on the other owners too, where its rows are as cheap to
-            // compare. A write's pre-read needs more than live rows: it also acts on tombstones and operation IDs.
-            let is_uncached_read = !alone && needs.is_read() && cx.replica.objects.misses != misses;
-            let by_context = is_uncached_read && cx.view.version() >= SNAPSHOTS_VERSION;
-            let context = if by_context { cx.replica.context_digest(partition) } else { None };
-            reads.local = Some(LocalRead { held, plain, digest, context, version, resets });
+            reads.local = Some(read_locally(cx, &running, &reads.scope, is_get, alone)?);
         } else {
             reads.hinted = cx.hints.of_key(cx.turn, partition, &running.request.key)?;
             reads.has_own_hints = !reads.hinted.is_empty();
@@ -589,6 +567,37 @@ impl Coordinator {
         running.stage = Stage::Reading(reads);
         self.park(ticket, running);
     }
+}
+
+/// Reads this owner's rows. `is_get` is true for a `GET`, and `alone` if no other replica will be asked.
+#[inline]
+fn read_locally(
+    cx: &mut RequestContext,
+    running: &InFlightRequest,
+    scope: &Scope,
+    is_get: bool,
+    alone: bool,
+) -> Result<LocalRead, StoreError> {
+    let (key, partition) = (&running.request.key, running.partition);
+    // A read that needs no other replica has already tried the cache above.
+    let plain = if is_get && !alone { cx.replica.plain_text(cx.turn, key).cloned() } else { None };
+    cx.replica.objects.hits += u64::from(plain.is_some());
+    let misses = cx.replica.objects.misses;
+    let rows = if plain.is_some() { Vec::new() } else { cx.replica.read(cx.turn, key, scope)? };
+    let digest = match &plain {
+        Some(rows) => Some(rows.digest()),
+        None if alone => None,
+        None => cx.replica.held_digest(cx.turn, key, scope),
+    };
+    let version = cx.replica.rows_version(cx.turn, partition)?;
+    let resets = cx.replica.state(cx.turn, partition)?.forgotten;
+    let held = ReplicaRows::new(rows, Default::default());
+    // A key that is cached here is probably cached on the other owners too, where its rows are as cheap to
+    // compare. A write's pre-read needs more than live rows: it also acts on tombstones and operation IDs.
+    let is_uncached_read = !alone && running.needs.is_read() && cx.replica.objects.misses != misses;
+    let by_context = is_uncached_read && cx.view.version() >= SNAPSHOTS_VERSION;
+    let context = if by_context { cx.replica.context_digest(partition) } else { None };
+    Ok(LocalRead { held, plain, digest, context, version, resets })
 }
 
 /// Returns true if the key has several owners and a reply from any one of them satisfies `quorum`. Always false for

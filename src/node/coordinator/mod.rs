@@ -42,7 +42,9 @@ pub mod provisional;
 pub mod quorum;
 mod ranges;
 mod read;
+mod read_decision;
 mod read_phase;
+mod read_plan;
 mod rebuild;
 mod relocate;
 mod replicate;
@@ -54,6 +56,7 @@ mod unit_routing;
 pub(crate) mod unit_turns;
 pub(crate) mod unit_watch;
 mod write;
+mod write_decision;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

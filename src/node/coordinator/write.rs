@@ -7,6 +7,7 @@ use super::errors::{hints_full, too_many_entries};
 use super::read::with_expiry;
 use super::request::{ExistingState, InFlightRequest, Payload, ProbeState};
 use super::restart::Restart;
+use super::write_decision::{Situation, WriteDecision};
 use super::{Coordinator, RequestContext, merge};
 use crate::data::clock::Hlc;
 use crate::data::extended::Access;
@@ -40,7 +41,7 @@ impl Coordinator {
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
-        mut object: Object,
+        object: Object,
         mut others: Object,
         owner: bool,
         surplus: Vec<Effect>,
@@ -51,22 +52,51 @@ impl Coordinator {
         if running.has_expired(cx) {
             return self.reject_expired(cx, running);
         }
+        match self.plan_write(cx, &mut running, &object, &mut others, owner)? {
+            WriteDecision::Refuse(error) => self.finish(cx, running, Err(error)),
+            WriteDecision::WrongType(error) => self.refuse_type(cx, running, error),
+            WriteDecision::Restart(reason) => self.restart(cx, running, reason),
+            WriteDecision::Unchanged(reply) => {
+                running.receipt.unchanged = true;
+                self.finish(cx, running, Ok(reply))
+            }
+            WriteDecision::Confirm(reply) => self.confirm(cx, running, object, owner, surplus, reply),
+            WriteDecision::Replicate(mut delta, reply) => {
+                merge::name_superseded(&mut delta, &object, &surplus);
+                match check_limits(cx, &delta, &others) {
+                    Ok(()) => self.commit(cx, running, object, owner, delta, reply),
+                    Err(error) => self.finish(cx, running, Err(error)),
+                }
+            }
+        }
+    }
+
+    /// Decides what a write does, and builds its delta. This stores no row and sends no message.
+    #[inline]
+    fn plan_write(
+        &mut self,
+        cx: &mut RequestContext,
+        running: &mut InFlightRequest,
+        object: &Object,
+        others: &mut Object,
+        owner: bool,
+    ) -> Result<WriteDecision, StoreError> {
         let (request, needs) = (&running.request, running.needs);
         debug_assert!(!needs.is_read(), "a read must not build a delta");
         let (as_of, wall_ms) = (cx.as_of(running.partition)?, cx.now.wall_ms);
-        let with_expiry = with_expiry(&object, as_of);
+        let with_expiry = with_expiry(object, as_of);
         others.end_by(as_of);
         let counts_on = owner && cx.replica.holds_its_own(cx.turn, running.partition)?;
         let promised = cx.replica.state(cx.turn, running.partition)?.promised;
         // Operation IDs below the GC watermark may be forgotten, which matters only for a retry.
         let aged_ms = if request.fresh { wall_ms } else { wall_ms.max(as_of.floor.wall_ms()) };
         if let Err(error) = check_op_id(cx.options, request, aged_ms) {
-            return self.finish(cx, running, Err(error));
+            return Ok(WriteDecision::Refuse(error));
         }
         // Live entries may be on a later page.
         let mine = running.paging.next_cursor.is_some() || needs.rows.has_live(&with_expiry, wall_ms);
-        if let Err(error) = needs.check_type(mine || request.mixes, &others, wall_ms) {
-            return self.refuse_type(cx, running, error);
+        if let Err(error) = needs.check_type(mine || request.mixes, others, wall_ms) {
+            return Ok(WriteDecision::WrongType(error));
         }
         let above = object.rows.values().filter_map(Row::stamp).map(|stamp| stamp.hlc).max();
         let mut above = above.unwrap_or(Hlc(0)).max(running.timestamping.min);
@@ -79,7 +109,7 @@ impl Coordinator {
         // promised a GC watermark meanwhile, because the timestamp must be later than the watermark.
         let overtaken = running.timestamping.start.is_some_and(|began| began <= above.max(promised));
         if overtaken && running.timestamping.rereads < REREADS_MAX && running.client_may_have_moved_on(cx) {
-            return self.restart(cx, running, Restart::NewerWrite(above));
+            return Ok(WriteDecision::Restart(Restart::NewerWrite(above)));
         }
         let reads_first = needs.placement == Placement::FromPreRead;
         let mut beside = if owner && !reads_first { self.find_anchor(cx, request, &with_expiry)? } else { None };
@@ -88,7 +118,7 @@ impl Coordinator {
         let adds = owner && adds || reads_first && needs.access == Access::Write;
         if adds && beside.is_none() && with_expiry.will_end(wall_ms) && !with_expiry.is_visible(wall_ms) {
             match &running.probe.state {
-                ProbeState::Local => return self.restart(cx, running, Restart::FindAnchor),
+                ProbeState::Local => return Ok(WriteDecision::Restart(Restart::FindAnchor)),
                 ProbeState::Done(gathered) => {
                     let mut gathered = gathered.clone();
                     gathered.end_by(as_of);
@@ -99,7 +129,7 @@ impl Coordinator {
         }
         // The probe took so long that the client may have retried elsewhere and issued a later write.
         if running.probe.for_anchor && request.fresh && !running.is_waited_for(cx) {
-            return self.restart(cx, running, Restart::TreatAsRetry);
+            return Ok(WriteDecision::Restart(Restart::TreatAsRetry));
         }
         // An owner that is or was unreachable may have put a TTL on the old value. The new value must not inherit that
         // TTL.
@@ -116,7 +146,7 @@ impl Coordinator {
         let facts = Facts {
             key: &request.key,
             object: &with_expiry,
-            others: &others,
+            others,
             beside: beside.as_ref(),
             joins: None,
             owner,
@@ -163,61 +193,61 @@ impl Coordinator {
             }
             delta.basis = Some(basis);
         }
-        let reply = match planned {
-            Ok(reply) => reply,
-            // This node may have missed a write that replaced the value.
-            Err(error) if is_numeric_error(&error) && !needs.has_pre_read() && !running.probe.numeric_recheck => {
-                return self.restart(cx, running, Restart::RecheckNumber);
-            }
-            Err(error) => return self.finish(cx, running, Err(error)),
+        let situation = Situation {
+            is_first_attempt: running.request.fresh,
+            replicas_agree: running.receipt.disagreed.is_empty(),
+            may_recheck: !needs.has_pre_read() && !running.probe.numeric_recheck,
         };
-        if delta.mutations.is_empty() {
-            // If the replicas disagreed, the observed state may exist on one replica only, and must be replicated
-            // first.
-            if running.request.fresh && running.receipt.disagreed.is_empty() {
-                running.receipt.unchanged = true;
-                return self.finish(cx, running, Ok(reply));
-            }
-            running.skip_local_apply =
-                owner && is_syncing(cx, running.partition, object.rows.values().flat_map(Row::dots))?;
-            // An earlier attempt may have produced this state on too few replicas, so replicate the state at the write
-            // level. Also record the operation ID: a later attempt in flight must not act on data that arrives after
-            // this reply.
-            let (op_id, remember) = (request.op_id, request.remember);
-            let note = cx.replica.build_delta(cx.turn, cx.now, &request.key, op_id, remember, Hlc(0), |mint| {
-                // The last, empty mutation records that the operation had no effect. The removals before it only repair
-                // replicas.
-                let surplus = Some(surplus).filter(|surplus| !surplus.is_empty());
-                let effects = surplus.into_iter().chain([Vec::new()]);
-                effects.map(|effects| Mutation { dot: mint.dot(), effects }).collect()
-            })?;
-            let Some(payload) = self.existing(cx, &running, object, owner, Some(note))? else {
-                return self.finish(cx, running, Err(hints_full()));
-            };
-            running.receipt.duplicate = !running.request.fresh;
-            self.release_key(cx, &mut running)?;
-            return self.replicate(cx, running, payload, reply, 0);
-        }
-        merge::name_superseded(&mut delta, &object, &surplus);
-        if let Err(error) = check_sizes(payload_sizes(&delta), cx.options) {
-            return self.finish(cx, running, Err(error));
-        }
-        // The value to replace has more entries than were read.
-        let entries = || others.rows.keys().filter(|path| path.component >= Component::Field).count();
-        let entries_max = cx.options.entries_max;
-        if others.rows.len() > entries_max && entries() > entries_max {
-            return self.finish(cx, running, Err(too_many_entries(cx)));
-        }
-        if is_too_large(&delta, cx.options.message_bytes_max) {
-            let bytes = cx.options.message_bytes_max as u64 / 2;
-            return self.finish(cx, running, Err(RequestError::CollectionTooLarge { entries: 0, bytes }));
-        }
+        Ok(WriteDecision::of(planned, delta, situation))
+    }
+
+    /// Replicates the rows on which a write had no effect, before it replies.
+    fn confirm(
+        &mut self,
+        cx: &mut RequestContext,
+        mut running: Box<InFlightRequest>,
+        object: Object,
+        owner: bool,
+        surplus: Vec<Effect>,
+        reply: Reply,
+    ) -> Result<(), StoreError> {
+        running.skip_local_apply =
+            owner && is_syncing(cx, running.partition, object.rows.values().flat_map(Row::dots))?;
+        // An earlier attempt may have produced this state on too few replicas, so replicate the state at the write
+        // level. Also record the operation ID: a later attempt in flight must not act on data that arrives after
+        // this reply.
+        let Request { ref key, op_id, remember, .. } = running.request;
+        let note = cx.replica.build_delta(cx.turn, cx.now, key, op_id, remember, Hlc(0), |mint| {
+            // The last, empty mutation records that the operation had no effect. The removals before it only repair
+            // replicas.
+            let surplus = Some(surplus).filter(|surplus| !surplus.is_empty());
+            let effects = surplus.into_iter().chain([Vec::new()]);
+            effects.map(|effects| Mutation { dot: mint.dot(), effects }).collect()
+        })?;
+        let Some(payload) = self.existing(cx, &running, object, owner, Some(note))? else {
+            return self.finish(cx, running, Err(hints_full()));
+        };
+        running.receipt.duplicate = !running.request.fresh;
+        self.release_key(cx, &mut running)?;
+        self.replicate(cx, running, payload, reply, 0)
+    }
+
+    /// Stores a new delta and replicates it. `object` holds the rows that were read.
+    fn commit(
+        &mut self,
+        cx: &mut RequestContext,
+        mut running: Box<InFlightRequest>,
+        mut object: Object,
+        owner: bool,
+        delta: Delta,
+        reply: Reply,
+    ) -> Result<(), StoreError> {
         if !self.store_locally(cx, &running, &delta, owner)? {
             return self.finish(cx, running, Err(hints_full()));
         }
         // Store the rows that received the TTL but have not reached this replica yet, so that the next addition here
         // joins their generation. This comes after the delta, because storing them may allocate dots.
-        if owner && matches!(needs.handling, Handling::SetsExpiry { stores_rows: true }) {
+        if owner && matches!(running.needs.handling, Handling::SetsExpiry { stores_rows: true }) {
             let state = cx.replica.state(cx.turn, running.partition)?;
             object.rows.retain(|_, row| row.dots().into_iter().any(|dot| !state.seen.contains(dot)));
             if !is_syncing(cx, running.partition, object.rows.values().flat_map(Row::dots))? {
@@ -330,16 +360,18 @@ pub(super) fn is_syncing(
     Ok(cx.options.planted != InjectedBug::WritesAmidSync && cx.exchange.is_to_bring(partition, seen, dots))
 }
 
-/// Returns true if the error is about the stored value not being a suitable number.
-fn is_numeric_error(error: &RequestError) -> bool {
-    matches!(
-        error,
-        RequestError::NotInteger
-            | RequestError::NotFloat
-            | RequestError::HashNotInteger
-            | RequestError::HashNotFloat
-            | RequestError::Overflow
-    )
+/// Refuses a delta that exceeds a limit. `others` holds the rows of other types that it replaces.
+fn check_limits(cx: &RequestContext, delta: &Delta, others: &Object) -> Result<(), RequestError> {
+    check_sizes(payload_sizes(delta), cx.options)?;
+    // The value to replace has more entries than were read.
+    let entries = || others.rows.keys().filter(|path| path.component >= Component::Field).count();
+    if others.rows.len() > cx.options.entries_max && entries() > cx.options.entries_max {
+        return Err(too_many_entries(cx));
+    }
+    if is_too_large(delta, cx.options.message_bytes_max) {
+        return Err(RequestError::CollectionTooLarge { entries: 0, bytes: cx.options.message_bytes_max as u64 / 2 });
+    }
+    Ok(())
 }
 
 /// Returns true if a delta with several entries takes more than half of a message. The other half is reserved for

@@ -1,0 +1,181 @@
+//! Merges the replies of a read phase, and decides what the request does next. It sends nothing and writes nothing.
+
+use super::RequestContext;
+use super::merge::{self, ReplicaRows};
+use super::read::with_expiry;
+use super::read_phase::{LocalRead, ReadPhase};
+use super::request::{InFlightRequest, ProbeState};
+use super::restart::Restart;
+use crate::data::clock::AsOf;
+use crate::data::consistency::Level;
+use crate::data::context::Context;
+use crate::data::id::NodeId;
+use crate::data::mutation::Delta;
+use crate::data::object::Object;
+use crate::data::op::Reply;
+use crate::node::replica::read;
+use crate::node::types::facts::Reach;
+use crate::node::types::generation::rows_worth_reading;
+use crate::node::types::needs::Handling;
+use crate::storage::StoreError;
+use crate::wire::message::{LogRow, PAGE_BYTES, Scope};
+
+/// The next step of a request whose read phase has ended.
+#[expect(clippy::large_enum_variant, reason = "a decision is carried out at once")]
+pub(super) enum ReadDecision {
+    Restart(Restart),
+    /// All owners hold the same string.
+    Reply(Reply),
+    /// The phase was a probe for other data types, or for a live entry.
+    Probed(Object, AsOf),
+    /// All owners hold these rows.
+    Agreed(Object),
+    Merged(Merged),
+}
+
+/// The join of the replies, and the replies themselves.
+pub(super) struct Merged {
+    pub object: Object,
+    pub held: Vec<(NodeId, ReplicaRows)>,
+    pub hinted: Vec<Delta>,
+    /// The rows that every reply covers.
+    pub scope: Scope,
+    /// The log entries of an earlier attempt, if a replica knows of one.
+    pub op_known: Option<Vec<LogRow>>,
+    /// True if a replica has rows of several data types.
+    pub mixed: bool,
+    /// True if the request's session asked for writes that the local replica lacks.
+    pub has_demand: bool,
+    pub owner: bool,
+    pub as_of: AsOf,
+}
+
+#[inline]
+pub(super) fn merge_replies(
+    cx: &mut RequestContext,
+    running: &mut InFlightRequest,
+    reads: ReadPhase,
+) -> Result<ReadDecision, StoreError> {
+    let ReadPhase {
+        mut scope,
+        local,
+        same,
+        mut replies,
+        hinted,
+        acks,
+        op_known,
+        mixed,
+        asked: asked_others,
+        demand,
+        ..
+    } = reads;
+    running.receipt.acks = acks.values().cloned().collect();
+    // A pre-read that fallback nodes made up may have missed an acknowledged write. A majority of the owners misses
+    // no write at `quorum` or `all`, even if the read level asked for more.
+    let owners = acks.values().filter(|ack| ack.stand_in_for.is_none()).count();
+    let intersects =
+        matches!(running.request.consistency.write, Level::Quorum | Level::All) && owners > cx.view.owner_count() / 2;
+    running.timestamping.retry_read_is_quorum &= intersects || !running.receipt.is_degraded();
+    let as_of = cx.as_of(running.partition)?;
+    let owner = local.is_some();
+    let mut held: Vec<(NodeId, ReplicaRows)> = Vec::with_capacity(1 + same.len() + replies.len());
+    if let Some(LocalRead { held: mut local, plain, version, resets, .. }) = local {
+        let state = cx.replica.state(cx.turn, running.partition)?;
+        if state.forgotten != resets {
+            // The partition was reset since the local read, so the local rows no longer match the causal context.
+            return Ok(ReadDecision::Restart(Restart::PartitionReset));
+        }
+        let alone = same.is_empty() && replies.is_empty() && hinted.is_empty();
+        // If all replies agree, a read returns the agreed rows. A row that arrived here since may be one that the
+        // other owners know to be removed.
+        let agreed = running.needs.is_read() && replies.is_empty() && hinted.is_empty();
+        if let Some(rows) = plain {
+            if agreed {
+                let text = read::text(&rows, as_of)?;
+                return Ok(ReadDecision::Reply(Reply::Value(text)));
+            }
+            local.rows = read::unpack_all(&rows)?.into_iter().collect();
+        }
+        let mut asked = Object { rows: std::mem::take(&mut local.rows) };
+        // The local rows may have changed since the other replicas were asked, even if none has replied.
+        let overtaken =
+            !agreed && !asked_others.is_empty() && !cx.replica.is_unchanged(cx.turn, &running.request.key, version)?;
+        let mut now = if overtaken {
+            let end = scope.end(asked.rows.iter());
+            scope.up_to(end);
+            Object::new(cx.replica.read(cx.turn, &running.request.key, &scope)?)
+        } else {
+            std::mem::take(&mut asked)
+        };
+        // If no increment can be counted twice, the replies need not be distinguished.
+        if agreed && now.counted_beside().is_empty() {
+            if matches!(running.probe.state, ProbeState::Reading(_)) {
+                return Ok(ReadDecision::Probed(now, as_of));
+            }
+            running.paging.next_cursor = scope.end(now.rows.iter());
+            let is_short = scope == Scope::Glance && merge::is_short(&now.rows);
+            if let Some(reach) = next_reach(running, &mut now, is_short, as_of) {
+                return Ok(ReadDecision::Restart(Restart::ReadMore(reach)));
+            }
+            return Ok(ReadDecision::Agreed(now));
+        }
+        // These owners hold the rows that were read here at the start, and the local causal context covers theirs.
+        let equal = || if overtaken { asked.rows.clone() } else { now.rows.clone() };
+        replies.extend(same.iter().map(|node| (node, ReplicaRows { rows: equal(), context: Context::default() })));
+        if !alone {
+            local.context = cx.replica.state(cx.turn, running.partition)?.knowledge();
+        }
+        local.rows = now.rows;
+        held.push((cx.options.me, local));
+    }
+    held.extend(replies);
+    if let Some(walk) = &mut running.paging.walk {
+        let replies = held.iter_mut().map(|(_, held)| (&mut held.rows, &held.context)).collect();
+        scope = walk.align(replies, &hinted).unwrap_or(scope);
+    }
+    // A merged page ends where the shortest reply ends.
+    running.paging.next_cursor = held.iter().filter_map(|(_, held)| scope.end(held.rows.iter())).min();
+    if running.paging.next_cursor.is_some() {
+        scope.up_to(running.paging.next_cursor);
+        held.iter_mut().for_each(|(_, held)| held.rows.retain(|path, _| scope.covers(path)));
+    }
+    // Likewise, a row beyond another replica's probe must not count as removed there.
+    let is_short = scope == Scope::Glance && merge::cut_to_common(&mut held);
+    running.paging.truncated = is_short;
+    let mut object = if held.len() == 1 && hinted.is_empty() {
+        Object { rows: held[0].1.rows.clone() }
+    } else {
+        merge::join(&held, &hinted, &scope)
+    };
+    if matches!(running.probe.state, ProbeState::Reading(_)) {
+        return Ok(ReadDecision::Probed(object, as_of));
+    }
+    // An operation that was already applied needs no further rows.
+    if op_known.is_none()
+        && let Some(reach) = next_reach(running, &mut object, is_short, as_of)
+    {
+        return Ok(ReadDecision::Restart(Restart::ReadMore(reach)));
+    }
+    if owner
+        && is_short
+        && matches!(running.needs.handling, Handling::SetsExpiry { .. })
+        && let Some(rows) = rows_worth_reading(&object, as_of.wall_ms)
+        && !cx.replica.has_more_entries(cx.turn, &running.request.key, rows, PAGE_BYTES)?
+    {
+        return Ok(ReadDecision::Restart(Restart::ReadMore(Reach::Whole)));
+    }
+    let has_demand = demand.is_some();
+    Ok(ReadDecision::Merged(Merged { object, held, hinted, scope, op_known, mixed, has_demand, owner, as_of }))
+}
+
+/// Returns the part of the key to read next for an operation that reads only some rows (such as `SPOP` or `EXISTS`), or
+/// `None` if `object` is sufficient. `is_short` is true if a read of the key's first rows reached its row limit.
+fn next_reach(running: &mut InFlightRequest, object: &mut Object, is_short: bool, as_of: AsOf) -> Option<Reach> {
+    object.rows.append(&mut running.paging.sampled_rows.rows);
+    let more = running.paging.next_cursor.is_some() || is_short;
+    let reach = running.operation().further(running.paging.reach, &with_expiry(object, as_of), more, as_of.wall_ms)?;
+    if matches!(reach, Reach::Around { .. }) {
+        running.paging.sampled_rows = std::mem::take(object);
+    }
+    Some(reach)
+}
