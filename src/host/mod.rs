@@ -93,7 +93,7 @@ use crate::node::clock_sync::Clocks;
 use crate::node::control::{ControlState, FounderMark, LISTEN_US, SupersededMark};
 use crate::node::io::ShardOptions;
 use crate::node::membership::Membership;
-use crate::node::replica::Turn;
+use crate::node::replica::Overlay;
 use crate::node::shard::Shard;
 use crate::ring::layout::Layout;
 use crate::storage::wipe::{self, Wiped};
@@ -262,10 +262,10 @@ impl Host {
         let mut lanes = Vec::new();
         for lane in 0..lane_count {
             let options = ShardOptions { store: store_id, tail_lost, ..shard_options(config, lane, lane_count) };
-            let mut turn = Turn::new(&*store as &dyn Storage);
-            let mut shard = Shard::start(options, view.clone(), incarnation, clock::now(), &mut turn)?;
+            let mut overlay = Overlay::new(&*store as &dyn Storage);
+            let mut shard = Shard::start(options, view.clone(), incarnation, clock::now(), &mut overlay)?;
             shard.obey_hint_lease(port.backups().lease.clone());
-            store.commit(&turn.into_batch(), false)?;
+            store.commit(&overlay.into_batch(), false)?;
             let (sender, lane) = Lane::new(lane.into(), shard, view.clone(), shared.clone());
             senders.push(sender);
             lanes.push(lane.reporting_to(port.clone()).observed_by(telemetry.clone()).scheduled_by(scheduler.clone()));

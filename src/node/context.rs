@@ -4,7 +4,7 @@ use super::effects::Effects;
 use super::fence::Fences;
 use super::hints::Hints;
 use super::io::{ShardOptions, Stats};
-use super::replica::{Replica, Turn};
+use super::replica::{Overlay, Replica};
 use super::serial::Serial;
 use crate::data::clock::Now;
 use crate::data::id::Partition;
@@ -24,7 +24,7 @@ pub(super) struct ShardContext<'a, 'b> {
     pub fences: &'a mut Fences,
     pub serial: &'a Serial,
     pub tickets: &'a mut Tickets,
-    pub turn: &'a mut Turn<'b>,
+    pub overlay: &'a mut Overlay<'b>,
     pub out: &'a mut Effects,
     pub stats: &'a mut Stats,
     pub alarms: &'a mut Vec<String>,

@@ -30,7 +30,7 @@ use crate::ring::view::View;
 use crate::storage::{Batch, Space, Storage, StoreError};
 use crate::wire::message::Fence;
 
-use super::replica::{Turn, upper_bound};
+use super::replica::{Overlay, upper_bound};
 
 const TAG: u8 = b'f';
 const STORE_TAG: u8 = b'm';
@@ -74,21 +74,21 @@ pub struct Fences {
 impl Fences {
     /// Loads the persisted fencing state for shard number `lane` of `lanes`. `horizon_us` is the downtime after which a
     /// member is fenced (excluded until its disk is wiped); 0 disables fencing.
-    pub fn load(turn: &Turn, horizon_us: u64, lane: u16, lanes: u16) -> Result<Self, StoreError> {
+    pub fn load(overlay: &Overlay, horizon_us: u64, lane: u16, lanes: u16) -> Result<Self, StoreError> {
         let mut fences = Self { horizon_us, lane, lanes: lanes.max(1), ..Self::default() };
-        turn.scan(Space::Meta, &[TAG], &upper_bound(&[TAG]), &mut |key, _| {
+        overlay.scan(Space::Meta, &[TAG], &upper_bound(&[TAG]), &mut |key, _| {
             if let (Some(node), Some(store)) = (number_at(key, 1), number_at(key, 9)) {
                 fences.fenced.entry(NodeId(node)).or_default().insert(StoreId(store));
             }
             true
         })?;
-        turn.scan(Space::Meta, &[STORE_TAG], &upper_bound(&[STORE_TAG]), &mut |key, value| {
+        overlay.scan(Space::Meta, &[STORE_TAG], &upper_bound(&[STORE_TAG]), &mut |key, value| {
             if let (Some(node), Some(store)) = (number_at(key, 1), number_at(value, 0)) {
                 fences.stores.insert(NodeId(node), StoreId(store));
             }
             true
         })?;
-        turn.scan(Space::Meta, &[AWAY_TAG], &upper_bound(&[AWAY_TAG]), &mut |key, _| {
+        overlay.scan(Space::Meta, &[AWAY_TAG], &upper_bound(&[AWAY_TAG]), &mut |key, _| {
             // Load the records of all lanes, because the number of lanes may have changed since they were written.
             if let (Some(away), Some(other), Some(lane)) = (number_at(key, 1), number_at(key, 9), key.last_chunk()) {
                 let since = fences.lost_since_sync.entry(NodeId(away)).or_default();
@@ -111,7 +111,7 @@ impl Fences {
     ///
     /// Returns true if a member was newly found to be wiped. The caller must then get fresh causal contexts from all
     /// peers, because older ones may omit writes that a peer shared only with the wiped member.
-    pub fn learn(&mut self, turn: &mut Turn, view: &View, me: NodeId, is_level: impl Fn(NodeId) -> bool) -> bool {
+    pub fn learn(&mut self, overlay: &mut Overlay, view: &View, me: NodeId, is_level: impl Fn(NodeId) -> bool) -> bool {
         let was_wiped = |node: NodeId| {
             let announced = Some(view.store_of(node)).filter(|store| *store != StoreId::default());
             announced.is_some_and(|store| self.stores.get(&node).is_some_and(|held| *held != store))
@@ -122,7 +122,7 @@ impl Fences {
         for node in back {
             for (other, lane) in self.lost_since_sync.remove(&node).into_iter().flatten() {
                 if lane % self.lanes == self.lane {
-                    turn.delete(Space::Meta, away_key(node, other, lane));
+                    overlay.delete(Space::Meta, away_key(node, other, lane));
                 }
             }
         }
@@ -135,12 +135,12 @@ impl Fences {
             let held = self.stores.insert(member.id, store);
             if held != Some(store) {
                 let key = [&[STORE_TAG][..], &member.id.0.to_be_bytes()].concat();
-                turn.put(Space::Meta, key, store.0.to_be_bytes().to_vec());
+                overlay.put(Space::Meta, key, store.0.to_be_bytes().to_vec());
             }
             // The loss of a fenced store was already recorded when it was fenced.
             if held.is_some_and(|held| held != store && !self.has_fenced(member.id, held)) {
                 // Include live members: they may go down before this node has copied their writes.
-                self.gone_since(turn, view.peers_of(me).map(|other| other.id), member.id);
+                self.gone_since(overlay, view.peers_of(me).map(|other| other.id), member.id);
                 any_wiped = true;
             }
         }
@@ -149,10 +149,10 @@ impl Fences {
 
     /// Records that member `gone` was fenced or wiped, so each of `others` may hold the only copy of writes that it
     /// acknowledged together with `gone`.
-    pub fn gone_since(&mut self, turn: &mut Turn, others: impl Iterator<Item = NodeId>, gone: NodeId) {
+    pub fn gone_since(&mut self, overlay: &mut Overlay, others: impl Iterator<Item = NodeId>, gone: NodeId) {
         for other in others.filter(|other| *other != gone) {
             if self.lost_since_sync.entry(other).or_default().insert((gone, self.lane)) {
-                turn.put(Space::Meta, away_key(other, gone, self.lane), Vec::new());
+                overlay.put(Space::Meta, away_key(other, gone, self.lane), Vec::new());
             }
         }
     }
@@ -165,12 +165,12 @@ impl Fences {
 
     /// Stops waiting to catch up with nodes that are no longer members, and deletes the stored records of that wait.
     /// Their writes were handed over, or given up by an eviction.
-    pub(crate) fn forget_former_members(&mut self, turn: &mut Turn, view: &View) {
+    pub(crate) fn forget_former_members(&mut self, overlay: &mut Overlay, view: &View) {
         let former: Vec<NodeId> =
             self.lost_since_sync.keys().copied().filter(|node| view.member(*node).is_none()).collect();
         for node in former {
             for (other, lane) in self.lost_since_sync.remove(&node).into_iter().flatten() {
-                turn.delete(Space::Meta, away_key(node, other, lane));
+                overlay.delete(Space::Meta, away_key(node, other, lane));
             }
         }
     }
@@ -217,7 +217,7 @@ impl Fences {
 
     /// Returns the down members that a garbage-collection round may proceed without: those already fenced (excluded for
     /// being down too long) and those now due to be fenced.
-    pub fn without(&self, turn: &Turn, view: &View, me: NodeId, now_us: u64) -> Result<Vec<Fence>, StoreError> {
+    pub fn without(&self, overlay: &Overlay, view: &View, me: NodeId, now_us: u64) -> Result<Vec<Fence>, StoreError> {
         let sees_majority = view.up_members().count() * 2 > view.layout.members.len();
         let mut without = Vec::new();
         for member in view.peers_of(me).filter(|member| !view.is_up(member.id)) {
@@ -231,7 +231,7 @@ impl Fences {
                 && self.horizon_us > 0
                 && known != StoreId::default()
                 && self.downtime_us(node, now_us) >= self.horizon_us
-                && self.is_safe_to_fence(turn, view, node)?
+                && self.is_safe_to_fence(overlay, view, node)?
             {
                 without.push(Fence { node, store: known });
             }
@@ -244,7 +244,7 @@ impl Fences {
     /// Only a limited number of members may be fenced. Those already fenced or wiped use up that limit first, then the
     /// down members in layout order; `node` must fit within it. A fence applies to the whole node, so the records of
     /// all of this node's shards are considered.
-    fn is_safe_to_fence(&self, turn: &Turn, view: &View, node: NodeId) -> Result<bool, StoreError> {
+    fn is_safe_to_fence(&self, overlay: &Overlay, view: &View, node: NodeId) -> Result<bool, StoreError> {
         if self.is_fenced(view, node) {
             return Ok(true);
         }
@@ -252,13 +252,13 @@ impl Fences {
         let mut gone = BTreeSet::new();
         for member in members() {
             let store = self.store_of(view, member);
-            if self.is_fenced(view, member) || Self::is_written(turn, Fence { node: member, store })? {
+            if self.is_fenced(view, member) || Self::is_written(overlay, Fence { node: member, store })? {
                 gone.insert(member);
             }
         }
         gone.extend(self.lost_since_sync.get(&node).into_iter().flatten().map(|(other, _)| *other));
         let of_any_lane = [&[AWAY_TAG][..], &node.0.to_be_bytes()].concat();
-        turn.scan(Space::Meta, &of_any_lane, &upper_bound(&of_any_lane), &mut |key, _| {
+        overlay.scan(Space::Meta, &of_any_lane, &upper_bound(&of_any_lane), &mut |key, _| {
             gone.extend(number_at(key, 9).map(NodeId));
             true
         })?;
@@ -307,13 +307,14 @@ impl Fences {
     /// fence, so that each can veto it.
     pub fn may_be_fenced(
         &self,
-        turn: &Turn,
+        overlay: &Overlay,
         view: &View,
         fence: Fence,
         now_us: u64,
         settle_us: u64,
     ) -> Result<bool, StoreError> {
-        Ok(self.is_down_long_enough(view, fence, now_us, settle_us) && self.is_safe_to_fence(turn, view, fence.node)?)
+        Ok(self.is_down_long_enough(view, fence, now_us, settle_us)
+            && self.is_safe_to_fence(overlay, view, fence.node)?)
     }
 
     /// Fences (excludes) a down member as a garbage-collection round proposed, if this node agrees. The member must
@@ -323,34 +324,34 @@ impl Fences {
     /// and the caller must fsync it.
     pub fn agree(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         view: &View,
         fence: Fence,
         now_us: u64,
         settle_us: u64,
     ) -> Result<Option<bool>, StoreError> {
-        if !self.may_be_fenced(turn, view, fence, now_us, settle_us)? {
+        if !self.may_be_fenced(overlay, view, fence, now_us, settle_us)? {
             return Ok(None);
         }
         // The round excludes the member as a whole. If the proposer missed that the member was wiped, fence the newer
         // store too.
         let other = self.other_store(view, fence).map(|store| Fence { store, ..fence });
-        let fresh = [self.adopt(turn, fence), other.is_some_and(|other| self.adopt(turn, other))];
+        let fresh = [self.adopt(overlay, fence), other.is_some_and(|other| self.adopt(overlay, other))];
         Ok(Some(fresh.contains(&true)))
     }
 
     /// Returns true if any shard of this node has persisted this fence.
-    pub fn is_written(turn: &Turn, fence: Fence) -> Result<bool, StoreError> {
-        Ok(turn.get(Space::Meta, &fence_key(fence))?.is_some())
+    pub fn is_written(overlay: &Overlay, fence: Fence) -> Result<bool, StoreError> {
+        Ok(overlay.get(Space::Meta, &fence_key(fence))?.is_some())
     }
 
     /// Records a fence without checking whether it is justified. Returns true if the fence is new to this shard.
-    pub fn adopt(&mut self, turn: &mut Turn, fence: Fence) -> bool {
+    pub fn adopt(&mut self, overlay: &mut Overlay, fence: Fence) -> bool {
         let is_new = self.fenced.entry(fence.node).or_default().insert(fence.store);
         if is_new {
-            turn.put(Space::Meta, fence_key(fence), Vec::new());
+            overlay.put(Space::Meta, fence_key(fence), Vec::new());
             let others: Vec<NodeId> = self.absent_since_us.keys().copied().collect();
-            self.gone_since(turn, others.into_iter(), fence.node);
+            self.gone_since(overlay, others.into_iter(), fence.node);
         }
         is_new
     }
@@ -385,7 +386,7 @@ impl Fences {
 
 /// Reads the fenced (member, store ID) pairs from a store. For tools and tests that inspect a store.
 pub fn inspect(store: &dyn Storage) -> Result<BTreeSet<(NodeId, StoreId)>, StoreError> {
-    let fences = Fences::load(&Turn::new(store), 0, 0, 1)?;
+    let fences = Fences::load(&Overlay::new(store), 0, 0, 1)?;
     Ok(fences.all().into_iter().map(|fence| (fence.node, fence.store)).collect())
 }
 
@@ -433,10 +434,10 @@ mod tests {
     }
 
     /// Begins a batch on `store` and loads the fences of a node with one lane.
-    fn load(store: &MemoryStore) -> (Turn<'_>, Fences) {
-        let turn = Turn::new(store as &dyn Storage);
-        let fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
-        (turn, fences)
+    fn load(store: &MemoryStore) -> (Overlay<'_>, Fences) {
+        let overlay = Overlay::new(store as &dyn Storage);
+        let fences = Fences::load(&overlay, HORIZON_US, 0, 1).unwrap();
+        (overlay, fences)
     }
 
     fn node(number: u64) -> NodeId {
@@ -446,21 +447,21 @@ mod tests {
     #[test]
     fn a_member_down_beyond_the_maximum_downtime_is_fenced_until_it_is_wiped() {
         let store = MemoryStore::default();
-        let (mut turn, mut fences) = load(&store);
+        let (mut overlay, mut fences) = load(&store);
         let away = view([true, true, false]);
         let fence = Fence { node: node(2), store: StoreId(12) };
         fences.observe(&away, node(0), 5);
-        assert!(fences.without(&turn, &away, node(0), 5 + HORIZON_US - 1).unwrap().is_empty());
-        assert_eq!(fences.without(&turn, &away, node(0), 5 + HORIZON_US).unwrap(), [fence]);
+        assert!(fences.without(&overlay, &away, node(0), 5 + HORIZON_US - 1).unwrap().is_empty());
+        assert_eq!(fences.without(&overlay, &away, node(0), 5 + HORIZON_US).unwrap(), [fence]);
         assert_eq!(
-            fences.agree(&mut turn, &away, fence, 5 + SETTLE_US - 1, SETTLE_US).unwrap(),
+            fences.agree(&mut overlay, &away, fence, 5 + SETTLE_US - 1, SETTLE_US).unwrap(),
             None,
             "the member went down too recently"
         );
         assert!(!fences.is_fenced(&away, node(2)));
-        assert_eq!(fences.agree(&mut turn, &away, fence, 5 + SETTLE_US, SETTLE_US).unwrap(), Some(true));
-        assert_eq!(fences.agree(&mut turn, &away, fence, 5 + SETTLE_US, SETTLE_US).unwrap(), Some(false));
-        store.commit(&turn.into_batch(), true).unwrap();
+        assert_eq!(fences.agree(&mut overlay, &away, fence, 5 + SETTLE_US, SETTLE_US).unwrap(), Some(true));
+        assert_eq!(fences.agree(&mut overlay, &away, fence, 5 + SETTLE_US, SETTLE_US).unwrap(), Some(false));
+        store.commit(&overlay.into_batch(), true).unwrap();
         let (_, fences) = load(&store);
         let back = view([true, true, true]);
         assert!(fences.is_fenced(&back, node(2)) && !fences.is_fenced(&back, node(1)), "the fence is persisted");
@@ -472,31 +473,31 @@ mod tests {
     #[test]
     fn a_rejoined_member_gets_the_full_maximum_downtime_again() {
         let store = MemoryStore::default();
-        let (mut turn, mut fences) = load(&store);
+        let (mut overlay, mut fences) = load(&store);
         let before = Fence { node: node(2), store: StoreId(7) };
-        assert!(fences.adopt(&mut turn, before) && !fences.adopt(&mut turn, before));
-        fences.learn(&mut turn, &view([true, true, true]), node(0), |_| true);
-        store.commit(&turn.into_batch(), true).unwrap();
+        assert!(fences.adopt(&mut overlay, before) && !fences.adopt(&mut overlay, before));
+        fences.learn(&mut overlay, &view([true, true, true]), node(0), |_| true);
+        store.commit(&overlay.into_batch(), true).unwrap();
 
-        let (mut turn, mut fences) = load(&store);
+        let (mut overlay, mut fences) = load(&store);
         let unheard = view([true, true, false]).with_store(node(2), StoreId::default());
         fences.observe(&unheard, node(0), 0);
         assert!(fences.refuses(&unheard, node(2)) && !fences.is_fenced(&unheard, node(2)));
-        assert!(fences.without(&turn, &unheard, node(0), HORIZON_US - 1).unwrap().is_empty());
+        assert!(fences.without(&overlay, &unheard, node(0), HORIZON_US - 1).unwrap().is_empty());
         assert!(
             !fences.is_down_long_enough(&unheard, before, HORIZON_US - 1, SETTLE_US),
             "the proposer missed the rejoin"
         );
-        assert_eq!(fences.agree(&mut turn, &unheard, before, HORIZON_US - 1, SETTLE_US).unwrap(), None);
+        assert_eq!(fences.agree(&mut overlay, &unheard, before, HORIZON_US - 1, SETTLE_US).unwrap(), None);
 
         let now = Fence { node: node(2), store: StoreId(12) };
-        assert_eq!(fences.without(&turn, &unheard, node(0), HORIZON_US).unwrap(), [now]);
+        assert_eq!(fences.without(&overlay, &unheard, node(0), HORIZON_US).unwrap(), [now]);
         assert!(
             fences.is_down_long_enough(&unheard, before, HORIZON_US, SETTLE_US),
             "down long enough with either store"
         );
         let older = Fence { node: node(2), store: StoreId(5) };
-        assert_eq!(fences.agree(&mut turn, &unheard, older, HORIZON_US, SETTLE_US).unwrap(), Some(true));
+        assert_eq!(fences.agree(&mut overlay, &unheard, older, HORIZON_US, SETTLE_US).unwrap(), Some(true));
         assert!(fences.is_fenced(&unheard, node(2)), "the current store is fenced too");
         assert_eq!(fences.all(), [older, before, now]);
     }
@@ -505,38 +506,38 @@ mod tests {
     #[test]
     fn a_quorum_of_members_is_never_fenced() {
         let store = MemoryStore::default();
-        let (mut turn, mut fences) = load(&store);
+        let (mut overlay, mut fences) = load(&store);
         let away = view([true, true, true, false, false]);
         fences.observe(&away, node(0), 0);
         let first = Fence { node: node(3), store: StoreId(13) };
         let second = Fence { node: node(4), store: StoreId(14) };
-        assert_eq!(fences.without(&turn, &away, node(0), HORIZON_US).unwrap(), [first]);
+        assert_eq!(fences.without(&overlay, &away, node(0), HORIZON_US).unwrap(), [first]);
         assert_eq!(
-            fences.agree(&mut turn, &away, second, HORIZON_US, SETTLE_US).unwrap(),
+            fences.agree(&mut overlay, &away, second, HORIZON_US, SETTLE_US).unwrap(),
             None,
             "layout order decides"
         );
-        assert_eq!(fences.agree(&mut turn, &away, first, HORIZON_US, SETTLE_US).unwrap(), Some(true));
-        assert_eq!(fences.without(&turn, &away, node(0), 9 * HORIZON_US).unwrap(), [first]);
-        assert_eq!(fences.agree(&mut turn, &away, second, 9 * HORIZON_US, SETTLE_US).unwrap(), None);
+        assert_eq!(fences.agree(&mut overlay, &away, first, HORIZON_US, SETTLE_US).unwrap(), Some(true));
+        assert_eq!(fences.without(&overlay, &away, node(0), 9 * HORIZON_US).unwrap(), [first]);
+        assert_eq!(fences.agree(&mut overlay, &away, second, 9 * HORIZON_US, SETTLE_US).unwrap(), None);
         // Replacing the first member with an empty one does not restore the writes that only those two held.
         let replaced = view([true, true, true, true, false]).with_store(node(3), StoreId(99));
         fences.observe(&replaced, node(0), HORIZON_US);
-        fences.learn(&mut turn, &replaced, node(0), |_| true);
-        assert!(fences.without(&turn, &replaced, node(0), 9 * HORIZON_US).unwrap().is_empty());
-        store.commit(&turn.into_batch(), true).unwrap();
-        let (mut turn, mut fences) = load(&store);
+        fences.learn(&mut overlay, &replaced, node(0), |_| true);
+        assert!(fences.without(&overlay, &replaced, node(0), 9 * HORIZON_US).unwrap().is_empty());
+        store.commit(&overlay.into_batch(), true).unwrap();
+        let (mut overlay, mut fences) = load(&store);
         fences.observe(&replaced, node(0), 0);
         assert!(
-            fences.without(&turn, &replaced, node(0), 9 * HORIZON_US).unwrap().is_empty(),
+            fences.without(&overlay, &replaced, node(0), 9 * HORIZON_US).unwrap().is_empty(),
             "the record survives a restart"
         );
         let back = view([true; 5]).with_store(node(3), StoreId(99));
         fences.observe(&back, node(0), 10 * HORIZON_US);
-        fences.learn(&mut turn, &back, node(0), |_| true);
+        fences.learn(&mut overlay, &back, node(0), |_| true);
         fences.observe(&replaced, node(0), 10 * HORIZON_US);
         assert_eq!(
-            fences.without(&turn, &replaced, node(0), 11 * HORIZON_US).unwrap(),
+            fences.without(&overlay, &replaced, node(0), 11 * HORIZON_US).unwrap(),
             [second],
             "this node has since caught up with the member"
         );
@@ -546,37 +547,37 @@ mod tests {
     #[test]
     fn a_member_that_was_down_when_another_was_wiped_is_not_fenced() {
         let store = MemoryStore::default();
-        let (mut turn, mut fences) = load(&store);
-        fences.learn(&mut turn, &view([true; 3]), node(0), |_| true);
+        let (mut overlay, mut fences) = load(&store);
+        fences.learn(&mut overlay, &view([true; 3]), node(0), |_| true);
         let away = view([true, true, false]).with_store(node(1), StoreId(99));
         fences.observe(&away, node(0), 0);
-        fences.learn(&mut turn, &away, node(0), |_| true);
+        fences.learn(&mut overlay, &away, node(0), |_| true);
         let fence = Fence { node: node(2), store: StoreId(12) };
-        assert!(fences.without(&turn, &away, node(0), 9 * HORIZON_US).unwrap().is_empty());
-        assert_eq!(fences.agree(&mut turn, &away, fence, 9 * HORIZON_US, SETTLE_US).unwrap(), None);
+        assert!(fences.without(&overlay, &away, node(0), 9 * HORIZON_US).unwrap().is_empty());
+        assert_eq!(fences.agree(&mut overlay, &away, fence, 9 * HORIZON_US, SETTLE_US).unwrap(), None);
         // The member returns, but not for long enough for this node to catch up with it.
         let back = view([true; 3]).with_store(node(1), StoreId(99));
-        fences.learn(&mut turn, &back, node(0), |_| false);
-        assert!(fences.without(&turn, &away, node(0), 9 * HORIZON_US).unwrap().is_empty());
-        fences.learn(&mut turn, &back, node(0), |_| true);
-        assert_eq!(fences.without(&turn, &away, node(0), 9 * HORIZON_US).unwrap(), [fence]);
+        fences.learn(&mut overlay, &back, node(0), |_| false);
+        assert!(fences.without(&overlay, &away, node(0), 9 * HORIZON_US).unwrap().is_empty());
+        fences.learn(&mut overlay, &back, node(0), |_| true);
+        assert_eq!(fences.without(&overlay, &away, node(0), 9 * HORIZON_US).unwrap(), [fence]);
     }
 
     /// The member is up during the wipe, but goes down before this node has copied the writes that only those two held.
     #[test]
     fn after_a_wipe_a_member_is_fenced_only_once_its_writes_are_copied() {
         let store = MemoryStore::default();
-        let (mut turn, mut fences) = load(&store);
-        assert!(!fences.learn(&mut turn, &view([true; 3]), node(0), |_| true));
+        let (mut overlay, mut fences) = load(&store);
+        assert!(!fences.learn(&mut overlay, &view([true; 3]), node(0), |_| true));
         let emptied = view([true; 3]).with_store(node(1), StoreId(99));
-        assert!(fences.learn(&mut turn, &emptied, node(0), |_| true), "earlier reports are stale");
+        assert!(fences.learn(&mut overlay, &emptied, node(0), |_| true), "earlier reports are stale");
         let away = emptied.with_up(node(2), false);
         fences.observe(&away, node(0), 0);
-        fences.learn(&mut turn, &away, node(0), |_| true);
-        assert!(fences.without(&turn, &away, node(0), HORIZON_US).unwrap().is_empty());
-        assert!(!fences.learn(&mut turn, &emptied, node(0), |_| true));
+        fences.learn(&mut overlay, &away, node(0), |_| true);
+        assert!(fences.without(&overlay, &away, node(0), HORIZON_US).unwrap().is_empty());
+        assert!(!fences.learn(&mut overlay, &emptied, node(0), |_| true));
         let fence = Fence { node: node(2), store: StoreId(12) };
-        assert_eq!(fences.without(&turn, &away, node(0), HORIZON_US).unwrap(), [fence]);
+        assert_eq!(fences.without(&overlay, &away, node(0), HORIZON_US).unwrap(), [fence]);
         assert!(!fences.waits(), "a healthy cluster keeps no records");
     }
 
@@ -587,30 +588,31 @@ mod tests {
         let store = MemoryStore::default();
         let emptied = view([true, true, false]).with_store(node(1), StoreId(99));
         let back = view([true; 3]).with_store(node(1), StoreId(99));
-        let mut lanes: Vec<Fences> =
-            (0..2).map(|lane| Fences::load(&Turn::new(&store as &dyn Storage), HORIZON_US, lane, 2).unwrap()).collect();
+        let mut lanes: Vec<Fences> = (0..2)
+            .map(|lane| Fences::load(&Overlay::new(&store as &dyn Storage), HORIZON_US, lane, 2).unwrap())
+            .collect();
         for (lane, fences) in lanes.iter_mut().enumerate() {
-            let mut turn = Turn::new(&store as &dyn Storage);
-            fences.learn(&mut turn, &view([true; 3]), node(0), |_| true);
-            fences.learn(&mut turn, &emptied, node(0), |_| true);
-            fences.learn(&mut turn, &back, node(0), |_| lane == 0);
-            store.commit(&turn.into_batch(), true).unwrap();
+            let mut overlay = Overlay::new(&store as &dyn Storage);
+            fences.learn(&mut overlay, &view([true; 3]), node(0), |_| true);
+            fences.learn(&mut overlay, &emptied, node(0), |_| true);
+            fences.learn(&mut overlay, &back, node(0), |_| lane == 0);
+            store.commit(&overlay.into_batch(), true).unwrap();
         }
-        let turn = Turn::new(&store as &dyn Storage);
+        let overlay = Overlay::new(&store as &dyn Storage);
         let fence = Fence { node: node(2), store: StoreId(12) };
         for fences in &mut lanes {
             // A fence applies to both lanes, so the record of either one blocks it, even without a restart.
             fences.observe(&emptied, node(0), 0);
-            assert!(fences.without(&turn, &emptied, node(0), HORIZON_US).unwrap().is_empty());
-            assert!(!fences.may_be_fenced(&turn, &emptied, fence, HORIZON_US, SETTLE_US).unwrap());
+            assert!(fences.without(&overlay, &emptied, node(0), HORIZON_US).unwrap().is_empty());
+            assert!(!fences.may_be_fenced(&overlay, &emptied, fence, HORIZON_US, SETTLE_US).unwrap());
         }
         for (lane, lanes, is_the_last) in [(0, 2, false), (1, 2, true), (0, 1, true), (2, 3, false)] {
-            let mut turn = Turn::new(&store as &dyn Storage);
-            let mut fences = Fences::load(&turn, HORIZON_US, lane, lanes).unwrap();
+            let mut overlay = Overlay::new(&store as &dyn Storage);
+            let mut fences = Fences::load(&overlay, HORIZON_US, lane, lanes).unwrap();
             fences.observe(&emptied, node(0), 0);
-            assert!(fences.without(&turn, &emptied, node(0), HORIZON_US).unwrap().is_empty(), "{lane} of {lanes}");
-            fences.learn(&mut turn, &back, node(0), |_| true);
-            let dispensable = fences.without(&turn, &emptied, node(0), HORIZON_US).unwrap();
+            assert!(fences.without(&overlay, &emptied, node(0), HORIZON_US).unwrap().is_empty(), "{lane} of {lanes}");
+            fences.learn(&mut overlay, &back, node(0), |_| true);
+            let dispensable = fences.without(&overlay, &emptied, node(0), HORIZON_US).unwrap();
             assert_eq!(dispensable.len(), usize::from(is_the_last), "{lane} of {lanes}");
         }
     }
@@ -619,25 +621,25 @@ mod tests {
     #[test]
     fn the_limit_also_covers_members_that_share_no_partition() {
         let store = MemoryStore::default();
-        let (turn, mut fences) = load(&store);
+        let (overlay, mut fences) = load(&store);
         let away = view_with(3, |number| format!("z{}", number / 2), &[true, true, true, true, false, false]);
         fences.observe(&away, node(0), 0);
         let gone = [node(4), node(5)];
         let mut partitions = (0..32).map(crate::data::id::Partition);
         assert!(partitions.all(|one| away.owners(one).filter(|owner| gone.contains(owner)).count() == 1));
-        assert_eq!(fences.without(&turn, &away, node(0), HORIZON_US).unwrap().len(), 1);
+        assert_eq!(fences.without(&overlay, &away, node(0), HORIZON_US).unwrap().len(), 1);
     }
 
     /// Two of five owners that are cut off together can satisfy the local quorum of their zone.
     #[test]
     fn a_zone_quorum_is_never_fenced() {
         let store = MemoryStore::default();
-        let turn = Turn::new(&store as &dyn Storage);
+        let overlay = Overlay::new(&store as &dyn Storage);
         for (zones, fenced) in [(1, 2), (2, 1)] {
             let away = view_with(5, |number| format!("z{}", number / 3 % zones), &[true, true, true, false, false]);
-            let mut fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
+            let mut fences = Fences::load(&overlay, HORIZON_US, 0, 1).unwrap();
             fences.observe(&away, node(0), 0);
-            assert_eq!(fences.without(&turn, &away, node(0), HORIZON_US).unwrap().len(), fenced);
+            assert_eq!(fences.without(&overlay, &away, node(0), HORIZON_US).unwrap().len(), fenced);
         }
     }
 
@@ -646,38 +648,38 @@ mod tests {
     #[test]
     fn a_node_that_saw_the_member_up_waits_the_full_maximum_downtime() {
         let store = MemoryStore::default();
-        let (mut turn, mut fences) = load(&store);
+        let (mut overlay, mut fences) = load(&store);
         fences.observe(&view([true; 3]), node(0), 0);
         let away = view([true, true, false]);
         fences.observe(&away, node(0), 5);
         let fence = Fence { node: node(2), store: StoreId(12) };
-        assert_eq!(fences.agree(&mut turn, &away, fence, 5 + HORIZON_US - 1, SETTLE_US).unwrap(), None);
-        assert_eq!(fences.agree(&mut turn, &away, fence, 5 + HORIZON_US, SETTLE_US).unwrap(), Some(true));
+        assert_eq!(fences.agree(&mut overlay, &away, fence, 5 + HORIZON_US - 1, SETTLE_US).unwrap(), None);
+        assert_eq!(fences.agree(&mut overlay, &away, fence, 5 + HORIZON_US, SETTLE_US).unwrap(), Some(true));
     }
 
     /// With two replicas, fencing one owner would leave acknowledged writes on the other owner's disk alone.
     #[test]
     fn the_remaining_owners_form_a_quorum() {
         let store = MemoryStore::default();
-        let turn = Turn::new(&store as &dyn Storage);
+        let overlay = Overlay::new(&store as &dyn Storage);
         for (replicas, fenced) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2)] {
             let away = view_with(replicas, |_| "z".into(), &[true, true, true, true, false, false, false]);
-            let mut fences = Fences::load(&turn, HORIZON_US, 0, 1).unwrap();
+            let mut fences = Fences::load(&overlay, HORIZON_US, 0, 1).unwrap();
             fences.observe(&away, node(0), 0);
-            assert_eq!(fences.without(&turn, &away, node(0), HORIZON_US).unwrap().len(), fenced, "{replicas}");
+            assert_eq!(fences.without(&overlay, &away, node(0), HORIZON_US).unwrap().len(), fenced, "{replicas}");
         }
     }
 
     #[test]
     fn a_minority_fences_no_member() {
         let store = MemoryStore::default();
-        let (turn, mut fences) = load(&store);
+        let (overlay, mut fences) = load(&store);
         let alone = view([true, false, false]);
         fences.observe(&alone, node(0), 0);
-        assert!(fences.without(&turn, &alone, node(0), 9 * HORIZON_US).unwrap().is_empty());
-        let mut never = Fences::load(&turn, 0, 0, 1).unwrap();
+        assert!(fences.without(&overlay, &alone, node(0), 9 * HORIZON_US).unwrap().is_empty());
+        let mut never = Fences::load(&overlay, 0, 0, 1).unwrap();
         let away = view([true, true, false]);
         never.observe(&away, node(0), 0);
-        assert!(never.without(&turn, &away, node(0), u64::MAX).unwrap().is_empty());
+        assert!(never.without(&overlay, &away, node(0), u64::MAX).unwrap().is_empty());
     }
 }

@@ -97,7 +97,7 @@ impl Handover {
         }
         let partitions = (cx.options.lane..cx.view.layout.partitions).step_by(cx.options.lanes.into());
         for partition in partitions.map(Partition) {
-            cx.replica.state(cx.turn, partition)?;
+            cx.replica.state(cx.overlay, partition)?;
             let sources = self.catch_up_sources(cx, partition);
             self.incoming.extend(sources.map(|sources| (partition, sources)));
         }
@@ -214,7 +214,7 @@ impl Handover {
             outgoing.iter().filter(|(partition, waiting)| waiting.is_empty() && self.has_live_holder(cx, **partition));
         for partition in released.map(|(partition, _)| *partition).collect::<Vec<_>>() {
             self.outgoing.remove(&partition);
-            cx.replica.discard_partition(cx.turn, partition)?;
+            cx.replica.discard_partition(cx.overlay, partition)?;
             cx.stats.add("partitions_released_total", 1);
         }
         Ok(())
@@ -251,7 +251,7 @@ impl Handover {
                 let durable = is_release && cx.options.planted != InjectedBug::ReleaseNotSynced;
                 let body = match peer.operations_from {
                     Some(from) if cx.view.version() >= SNAPSHOTS_VERSION => {
-                        HandoverBody::Compare(operation_digests(cx.turn, partition, from, cx.options.page_bytes)?)
+                        HandoverBody::Compare(operation_digests(cx.overlay, partition, from, cx.options.page_bytes)?)
                     }
                     operations_from => HandoverBody::Ask { durable, operations_from },
                 };
@@ -280,12 +280,12 @@ impl Handover {
         match body {
             HandoverBody::Ask { durable, operations_from } => {
                 cx.out.sync_if(durable);
-                let state = cx.replica.handover_state(cx.turn, partition, operations_from, cx.options.page_bytes)?;
+                let state = cx.replica.handover_state(cx.overlay, partition, operations_from, cx.options.page_bytes)?;
                 let body = HandoverBody::State(Box::new(state));
                 cx.out.send_handover(from, partition, ticket, body);
             }
             HandoverBody::Compare(digests) => {
-                let state = cx.replica.differing_operations(cx.turn, partition, &digests, cx.options.page_bytes)?;
+                let state = cx.replica.differing_operations(cx.overlay, partition, &digests, cx.options.page_bytes)?;
                 let body = HandoverBody::State(Box::new(state));
                 cx.out.send_handover(from, partition, ticket, body);
             }
@@ -313,7 +313,7 @@ impl Handover {
     ) -> Result<(), StoreError> {
         repair.limit_rate(cx, theirs.operations.len() * OPERATION_BYTES);
         if let Some(waiting) = self.outgoing.get_mut(&partition) {
-            if theirs.seen.covers(&cx.replica.state(cx.turn, partition)?.seen) {
+            if theirs.seen.covers(&cx.replica.state(cx.overlay, partition)?.seen) {
                 waiting.remove(&from);
             }
             return Ok(());
@@ -321,12 +321,12 @@ impl Handover {
         let Some(source) = self.incoming.get_mut(&partition).and_then(|sources| sources.get_mut(&from)) else {
             return Ok(());
         };
-        cx.replica.take_handover_state(cx.turn, partition, &theirs)?;
+        cx.replica.take_handover_state(cx.overlay, partition, &theirs)?;
         // A holder that has lost data since its first answer can no longer supply all of it.
         let target = source.target.take().map_or_else(|| theirs.seen.clone(), |target| target.meet(&theirs.seen));
         source.operations_from = source.operations_from.and(theirs.next_operation);
         source.ask_at_us = cx.now.mono_us + if source.operations_from.is_some() { 0 } else { ASK_AGAIN_US };
-        let mine = &cx.replica.state(cx.turn, partition)?.seen;
+        let mine = &cx.replica.state(cx.overlay, partition)?.seen;
         if !mine.covers(source.target.insert(target)) {
             repair.anti_entropy.take_report(from, partition, theirs.seen, mine);
             repair.anti_entropy.queue_pull(partition, from);

@@ -12,7 +12,7 @@ use super::event::{ClientRequest, Event, News, Received};
 use super::hints::Hints;
 use super::io::{RequestTicket, ShardOptions, Stats, Traffic};
 use super::read_repair::RepairQueue;
-use super::replica::{Replica, Turn};
+use super::replica::{Overlay, Replica};
 use super::shard::Shard;
 use crate::data::clock::Now;
 use crate::data::id::{Dot, NodeId, OpId};
@@ -107,19 +107,19 @@ impl Outbox {
 impl Shard {
     /// Processes one input. An error means that the store failed: the caller must discard the batch and stop using the
     /// store.
-    pub fn handle(&mut self, now: Now, input: Input, turn: &mut Turn, out: &mut Outbox) -> Done {
+    pub fn handle(&mut self, now: Now, input: Input, overlay: &mut Overlay, out: &mut Outbox) -> Done {
         let event = input.into_event(self.epoch(), now.mono_us);
-        out.collect(self.epoch(), |out| self.handle_event(now, event, turn, out))
+        out.collect(self.epoch(), |out| self.handle_event(now, event, overlay, out))
     }
 
     /// Runs all timer-driven work that is due: request deadlines, anti-entropy, scrubbing and garbage collection.
-    pub fn handle_timeout(&mut self, now: Now, turn: &mut Turn, out: &mut Outbox) -> Done {
-        out.collect(self.epoch(), |out| self.run_timers(now, turn, out))
+    pub fn handle_timeout(&mut self, now: Now, overlay: &mut Overlay, out: &mut Outbox) -> Done {
+        out.collect(self.epoch(), |out| self.run_timers(now, overlay, out))
     }
 
     /// Ends a batch. Call it once after the batch's last input and before the commit.
-    pub fn finish(&mut self, turn: &mut Turn, out: &mut Outbox) {
-        out.collect(self.epoch(), |out| self.end_batch(turn, out));
+    pub fn finish(&mut self, overlay: &mut Overlay, out: &mut Outbox) {
+        out.collect(self.epoch(), |out| self.end_batch(overlay, out));
     }
 
     /// Fails every in-flight request and scan, because the store failed or the node is stopping. The argument of
@@ -137,14 +137,14 @@ pub fn run_turn(
     store: &dyn Storage,
     inputs: impl IntoIterator<Item = Input>,
 ) -> Result<Outbox, StoreError> {
-    let (mut turn, mut out) = (Turn::new(store), Outbox::default());
+    let (mut overlay, mut out) = (Overlay::new(store), Outbox::default());
     shard.begin(now);
     for input in inputs {
-        shard.handle(now, input, &mut turn, &mut out)?;
+        shard.handle(now, input, &mut overlay, &mut out)?;
     }
-    shard.handle_timeout(now, &mut turn, &mut out)?;
-    shard.finish(&mut turn, &mut out);
-    let batch = turn.into_batch();
+    shard.handle_timeout(now, &mut overlay, &mut out)?;
+    shard.finish(&mut overlay, &mut out);
+    let batch = overlay.into_batch();
     if !batch.is_empty() || out.sync {
         store.commit(&batch, out.sync)?;
     }
@@ -160,16 +160,27 @@ pub struct CoordinatorContext<'a, 'b> {
     pub hints: &'a mut Hints,
     pub repairs: &'a mut RepairQueue,
     pub exchange: &'a AntiEntropy,
-    pub turn: &'a mut Turn<'b>,
+    pub turn: &'a mut Overlay<'b>,
     pub out: &'a mut Outbox,
     pub stats: &'a mut Stats,
 }
 
 impl CoordinatorContext<'_, '_> {
     fn lend(&mut self, run: impl FnOnce(&mut RequestContext) -> Done) -> Done {
-        let Self { now, view, options, replica, hints, repairs, exchange, turn, out, stats } = self;
+        let Self { now, view, options, replica, hints, repairs, exchange, turn: overlay, out, stats } = self;
         out.collect(view.epoch(), |out| {
-            run(&mut RequestContext { now: *now, view, options, replica, hints, repairs, exchange, turn, out, stats })
+            run(&mut RequestContext {
+                now: *now,
+                view,
+                options,
+                replica,
+                hints,
+                repairs,
+                exchange,
+                overlay,
+                out,
+                stats,
+            })
         })
     }
 }

@@ -3,7 +3,7 @@
 //! `coordinator::bounds` applies these rules, and `docs/design/sessions.md` explains them.
 
 use super::anti_entropy::AntiEntropy;
-use super::replica::{Replica, Turn};
+use super::replica::{Overlay, Replica};
 use crate::data::context::{Context, Interval};
 use crate::data::id::{Incarnation, NodeId, Partition};
 use crate::data::op::Key;
@@ -95,14 +95,14 @@ impl Holders<'_> {
     /// Extends a token by a request for `key` that has `read` and `written` these dots, and is answered at `wall_ms`.
     pub fn extend(
         &self,
-        turn: &Turn,
+        overlay: &Overlay,
         token: &mut SessionToken,
         (partition, key): (Partition, &Key),
         (read, written): (Dots, Dots),
         wall_ms: u64,
     ) -> Result<(), StoreError> {
         let epoch = self.view.epoch();
-        let read = Replica::dots_of_key(turn, partition, key, self.unstable(partition, read))?;
+        let read = Replica::dots_of_key(overlay, partition, key, self.unstable(partition, read))?;
         // Other partitions are worth examining only if their entries compete for space.
         let grows = !read.is_empty() || !written.is_empty();
         token.advance(self.view.origin(), epoch, wall_ms);

@@ -58,7 +58,7 @@ pub(super) struct ClientState {
     pub output_bytes: AtomicUsize,
     /// The bytes of all buffers of the connection.
     pub total_bytes: AtomicUsize,
-    pub script_turns: ScriptTurns,
+    pub script_permits: ScriptPermits,
     pub guarantees: ConnectionGuarantees,
     pub blocked: Blocked,
 }
@@ -183,19 +183,19 @@ impl Client {
 const RUNNING_PER_CONNECTION_MAX: usize = 8;
 
 /// Limits the scripts that one connection runs at once.
-pub(super) struct ScriptTurns(Semaphore);
+pub(super) struct ScriptPermits(Semaphore);
 
-impl Default for ScriptTurns {
+impl Default for ScriptPermits {
     fn default() -> Self {
         Self(Semaphore::new(RUNNING_PER_CONNECTION_MAX))
     }
 }
 
-impl ScriptTurns {
+impl ScriptPermits {
     /// Waits, for at most `limit`, until the connection may run another script.
     pub(super) async fn take(&self, limit: Duration) -> Result<SemaphorePermit<'_>, ErrorReply> {
-        let turn = runtime::timeout(limit, self.0.acquire()).await.ok().and_then(Result::ok);
-        turn.ok_or_else(|| ErrorReply::overloaded("earlier scripts of this connection are still running"))
+        let permit = runtime::timeout(limit, self.0.acquire()).await.ok().and_then(Result::ok);
+        permit.ok_or_else(|| ErrorReply::overloaded("earlier scripts of this connection are still running"))
     }
 }
 

@@ -58,7 +58,7 @@ struct Latest {
 #[derive(Default)]
 pub(super) struct KeyCounter {
     latest: Mutex<Latest>,
-    turn: Arc<tokio::sync::Mutex<()>>,
+    guard: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl KeyCounter {
@@ -79,11 +79,11 @@ impl KeyCounter {
             return;
         }
         let counted = async move {
-            let turn = self.turn.clone().lock_owned().await;
+            let guard = self.guard.clone().lock_owned().await;
             if !is_recent(&lock(&self.latest)) {
                 let counting = task::spawn(async move {
                     self.update(node, scope, terms).await;
-                    drop(turn);
+                    drop(guard);
                 });
                 // The task fails only if the runtime is shutting down.
                 drop(counting.await);

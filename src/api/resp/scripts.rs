@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::api::backend::Backend;
 use crate::api::resp::execute::send_action;
 use crate::api::resp::frame::Frame;
-use crate::api::resp::lua::{self, Failure, Meter, Turns};
+use crate::api::resp::lua::{self, Failure, Meter, TimeSlices};
 use crate::api::resp::memory::{self, ClientMemory};
 use crate::api::resp::options::UnitSettings;
 use crate::api::resp::outcome::{Answer, ErrorReply};
@@ -34,7 +34,7 @@ pub(super) struct Scripts {
     settings: UnitSettings,
     cache: Mutex<ScriptCache>,
     threads: Arc<Semaphore>,
-    turns: Arc<Turns>,
+    slices: Arc<TimeSlices>,
     memory: Arc<ClientMemory>,
 }
 
@@ -57,14 +57,14 @@ impl Scripts {
             settings,
             cache: Mutex::default(),
             threads: Arc::new(Semaphore::new(RUNNING_MAX)),
-            turns: Arc::default(),
+            slices: Arc::default(),
             memory,
         }
     }
 
     /// Returns the limits for one run of a script.
     pub(super) fn meter(&self) -> Meter {
-        Meter::new(self.settings.script_memory_bytes as usize, self.memory.clone(), self.turns.clone())
+        Meter::new(self.settings.script_memory_bytes as usize, self.memory.clone(), self.slices.clone())
     }
 
     pub(super) fn cache(&self) -> MutexGuard<'_, ScriptCache> {

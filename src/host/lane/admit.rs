@@ -19,7 +19,7 @@ use crate::node::effects::Effects;
 use crate::node::event::{ClientRequest, Event, Received};
 use crate::node::io::Traffic;
 use crate::node::lane::EXPIRED;
-use crate::node::replica::Turn;
+use crate::node::replica::Overlay;
 use crate::storage::StoreError;
 use crate::wire::levels::{LevelBody, LevelMessage};
 use crate::wire::message::{Body, Refusal, Ticket};
@@ -195,13 +195,13 @@ impl Lane {
         now: Now,
         request: Request,
         requester: Requester,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let client = Pending { request, requester };
         // Both kinds skip the queue: a failed lane refuses the request, and a serial unit blocks its partition.
         if self.core.failure().is_some() || client.requester.continues_unit() {
-            return self.start_client(now, client, 0, None, turn, out);
+            return self.start_client(now, client, 0, None, overlay, out);
         }
         let mut may_start = self.admission.queue.is_empty() && self.admission.limit.has_free_slot();
         if let Some(terms) = &client.requester.terms {
@@ -210,7 +210,7 @@ impl Lane {
         }
         // A transaction or script that has begun holds its key, and shedding a command would leave it half done.
         if may_start || Envelope::continues_unit(&client.request.op) {
-            return self.start_or_defer(now, client, 0, turn, out);
+            return self.start_or_defer(now, client, 0, overlay, out);
         }
         let kind = if client.requester.reply.is_sole() { ClientKind::Waiting } else { ClientKind::Retrying };
         let timeout_us = client.request.timeout_us;
@@ -226,15 +226,15 @@ impl Lane {
         now: Now,
         client: Pending,
         queued_us: u64,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let Some(fingerprint) = request_fingerprint(&client.request) else {
-            return self.start_client(now, client, queued_us, None, turn, out);
+            return self.start_client(now, client, queued_us, None, overlay, out);
         };
         if !self.admission.large.is_large(fingerprint) {
             let read = RunningRead { fingerprint, reserved_bytes: 0 };
-            return self.start_client(now, client, queued_us, Some(read), turn, out);
+            return self.start_client(now, client, queued_us, Some(read), overlay, out);
         }
         let left_us =
             client.request.timeout_us.saturating_sub(queued_us.max(client.requester.reply.waited_us(now.mono_us)));
@@ -256,7 +256,7 @@ impl Lane {
         client: Pending,
         queued_us: u64,
         read: Option<RunningRead>,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let waited_us = queued_us.max(client.requester.reply.waited_us(now.mono_us));
@@ -286,7 +286,7 @@ impl Lane {
         let trace = self.observer.as_mut().and_then(|it| it.start_client(&call, is_serial, reply, now.mono_us, out));
         self.additions.start(call.ticket, &call.request, call.terms.as_deref(), now.mono_us);
         self.replies.insert(call.ticket, RunningRequest { requester, started_us: now.mono_us, slot, read });
-        self.run_timed(now, Event::Request(call), read, turn, out)?;
+        self.run_timed(now, Event::Request(call), read, overlay, out)?;
         self.attribute_sends(trace, out);
         Ok(())
     }
@@ -297,7 +297,7 @@ impl Lane {
         &mut self,
         now: Now,
         mut received: Received,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         match peer_read(&received.message).filter(|_| self.core.failure().is_none()) {
@@ -307,8 +307,8 @@ impl Lane {
                 self.defer_large(now, LargeRead::Peer(received), fingerprint, left_us, out);
                 Ok(())
             }
-            Some(_) => self.start_peer_read(now, received, 0, turn, out),
-            None => self.core.handle(now, Event::Peer(received), turn, out),
+            Some(_) => self.start_peer_read(now, received, 0, overlay, out),
+            None => self.core.handle(now, Event::Peer(received), overlay, out),
         }
     }
 
@@ -317,7 +317,7 @@ impl Lane {
         now: Now,
         received: Received,
         reserved_bytes: usize,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let read = peer_read(&received.message).map(|(ticket, fingerprint)| {
@@ -328,7 +328,7 @@ impl Lane {
             }
             read
         });
-        self.run_timed(now, Event::Peer(received), read, turn, out)
+        self.run_timed(now, Event::Peer(received), read, overlay, out)
     }
 
     /// Runs one event. If the event is a `read` with no reply bytes reserved and it takes long, further reads of the same
@@ -339,11 +339,11 @@ impl Lane {
         now: Now,
         event: Event,
         read: Option<RunningRead>,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let timed = read.filter(|read| read.reserved_bytes == 0).map(|read| (read.fingerprint, clock::mono_us()));
-        self.core.handle(now, event, turn, out)?;
+        self.core.handle(now, event, overlay, out)?;
         if let Some((fingerprint, since_us)) = timed
             && clock::mono_us() - since_us >= SLOW_READ_US
         {
@@ -355,7 +355,12 @@ impl Lane {
     /// Refuses the queued requests that have waited too long and starts those that the limits now allow. This uses
     /// about half of the shard's batch at most, so that neither queued requests nor newly arrived inputs can starve the
     /// other.
-    pub(super) fn admit_waiting(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
+    pub(super) fn admit_waiting(
+        &mut self,
+        now: Now,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
         if self.admission.limit.is_due(now.mono_us) {
             self.adjust_limit(now.mono_us);
         }
@@ -372,19 +377,19 @@ impl Lane {
             && let Some((client, queued_us)) = self.admission.queue.pop(queue_time_us)
         {
             self.taken += 1;
-            self.start_or_defer(now, client, queued_us, turn, out)?;
+            self.start_or_defer(now, client, queued_us, overlay, out)?;
             if self.is_half_full() {
                 break;
             }
         }
-        if is_poll_due { self.start_large_reads(now, turn, out) } else { Ok(()) }
+        if is_poll_due { self.start_large_reads(now, overlay, out) } else { Ok(()) }
     }
 
     pub(super) fn is_half_full(&self) -> bool {
         self.taken >= BATCH_INPUTS_MAX / 2 || clock::mono_us().saturating_sub(self.began_us) >= BATCH_US_MAX / 2
     }
 
-    fn start_large_reads(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
+    fn start_large_reads(&mut self, now: Now, overlay: &mut Overlay, out: &mut Effects) -> Result<(), StoreError> {
         loop {
             let peers = &self.shared.peers;
             let has_room = |read: &LargeRead| match read {
@@ -397,9 +402,9 @@ impl Lane {
                 LargeRead::Client(client) => {
                     let read = request_fingerprint(&client.request);
                     let read = read.map(|fingerprint| RunningRead { fingerprint, reserved_bytes });
-                    self.start_client(now, client, 0, read, turn, out)?;
+                    self.start_client(now, client, 0, read, overlay, out)?;
                 }
-                LargeRead::Peer(received) => self.start_peer_read(now, received, reserved_bytes, turn, out)?,
+                LargeRead::Peer(received) => self.start_peer_read(now, received, reserved_bytes, overlay, out)?,
             }
             if self.is_half_full() {
                 self.admission.poll_us = 0;

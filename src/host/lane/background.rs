@@ -75,11 +75,11 @@ impl Lane {
     /// Runs one short batch (a slice) of `work`, and charges its whole duration to the budget for background work.
     pub(super) async fn run_slice(&mut self, work: Work) {
         let (began_us, mut tables) = (clock::mono_us(), None);
-        let (batch, mut out) = self.prepare(|lane, now, turn, out| {
+        let (batch, mut out) = self.prepare(|lane, now, overlay, out| {
             while tables.is_none()
                 && let Some(step) = lane.core.next_step(now.mono_us, work, clock::mono_us() - now.mono_us)
             {
-                lane.core.run_step(now, (work, step), turn, out)?;
+                lane.core.run_step(now, (work, step), overlay, out)?;
                 tables = lane.core.shard.take_tables();
             }
             Ok(())
@@ -99,7 +99,7 @@ impl Lane {
     async fn install(&mut self, tables: Tables) -> Result<(), StoreError> {
         self.shared.sync().await?;
         self.shared.run_blocking("ingesting tables", move |store| store.ingest(tables)).await?;
-        let (batch, _) = self.prepare(|lane, now, turn, out| lane.core.shard.finish_installation(now, turn, out));
+        let (batch, _) = self.prepare(|lane, now, overlay, out| lane.core.shard.finish_installation(now, overlay, out));
         self.commit(batch).await
     }
 

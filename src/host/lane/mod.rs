@@ -48,7 +48,7 @@ use crate::node::conditions::NodeCondition;
 use crate::node::effects::Effects;
 use crate::node::event::{Event, Received};
 use crate::node::lane::{self, EXPIRED, Placed};
-use crate::node::replica::Turn;
+use crate::node::replica::Overlay;
 use crate::node::scheduler::Work;
 use crate::node::shard::Shard;
 use crate::ring::view::View;
@@ -282,17 +282,17 @@ impl Lane {
     /// Runs one foreground batch. Returns true if the lane was asked to stop.
     async fn run_batch(&mut self, mut input: Option<Arrival>) -> bool {
         let mut stop = false;
-        let (batch, mut out) = self.prepare(|lane, now, turn, out| {
+        let (batch, mut out) = self.prepare(|lane, now, overlay, out| {
             // Messages and responses are large, so growing these lists would copy much. The last batch predicts their size.
             let expected = lane.taken.min(BATCH_INPUTS_MAX / 8);
             out.sends.reserve_exact(expected);
             out.replies.reserve_exact(expected / 2);
             (lane.taken, lane.began_us) = (0, now.mono_us);
-            lane.core.resume(now, turn, out)?;
-            lane.admit_waiting(now, turn, out)?;
-            lane.resume_due(now, turn, out)?;
+            lane.core.resume(now, overlay, out)?;
+            lane.admit_waiting(now, overlay, out)?;
+            lane.resume_due(now, overlay, out)?;
             for _ in 0..lane.rest.len() {
-                lane.rest.pop_front().into_iter().try_for_each(|rest| lane.handle_messages(now, rest, turn, out))?;
+                lane.rest.pop_front().into_iter().try_for_each(|rest| lane.handle_messages(now, rest, overlay, out))?;
             }
             // If a frame is left over, the batch is already full.
             if input.is_none() && lane.rest.is_empty() {
@@ -300,13 +300,13 @@ impl Lane {
             }
             while !stop && let Some(next) = &input {
                 stop = matches!(next, Arrival::Stop);
-                lane.resume_before(now, next, turn, out)?;
-                input.take().into_iter().try_for_each(|next| lane.handle_input(now, next, turn, out))?;
-                if !stop && !lane.inputs.is_empty() && !lane.is_batch_full(turn) {
+                lane.resume_before(now, next, overlay, out)?;
+                input.take().into_iter().try_for_each(|next| lane.handle_input(now, next, overlay, out))?;
+                if !stop && !lane.inputs.is_empty() && !lane.is_batch_full(overlay) {
                     input = lane.inputs.try_take().ok();
                 }
             }
-            lane.core.expire(now, turn, out)
+            lane.core.expire(now, overlay, out)
         });
         let prepared_us = clock::mono_us();
         self.admission.record_batch(prepared_us - self.began_us);
@@ -321,7 +321,7 @@ impl Lane {
         self.release_waiting_slots();
         // An input is left only if the store has failed, so its batch is a refusal.
         if let Some(input) = input {
-            let (_, out) = self.prepare(|lane, now, turn, out| lane.handle_input(now, input, turn, out));
+            let (_, out) = self.prepare(|lane, now, overlay, out| lane.handle_input(now, input, overlay, out));
             self.flush(out);
         }
         stop
@@ -331,14 +331,14 @@ impl Lane {
     #[inline]
     fn prepare(
         &mut self,
-        run: impl FnOnce(&mut Self, Now, &mut Turn, &mut Effects) -> Result<(), StoreError>,
+        run: impl FnOnce(&mut Self, Now, &mut Overlay, &mut Effects) -> Result<(), StoreError>,
     ) -> (Result<Batch, StoreError>, Effects) {
         let shared = self.shared.clone();
         let _call = shared.lane_calls[self.number].enter();
-        let (mut turn, now) = (Turn::new(&*shared.store as &dyn Storage), clock::now());
+        let (mut overlay, now) = (Overlay::new(&*shared.store as &dyn Storage), clock::now());
         let mut out = self.core.begin(now, !shared.disk.low.load(Ordering::Relaxed));
-        let result = run(self, now, &mut turn, &mut out).map(|()| self.core.end(&mut turn, &mut out));
-        (result.map(|()| turn.into_batch()), out)
+        let result = run(self, now, &mut overlay, &mut out).map(|()| self.core.end(&mut overlay, &mut out));
+        (result.map(|()| overlay.into_batch()), out)
     }
 
     async fn commit(&mut self, batch: Result<Batch, StoreError>) -> Result<(), StoreError> {
@@ -358,7 +358,7 @@ impl Lane {
         for alarm in self.core.shard.take_alarms() {
             tracing::error!("ALARM: {alarm}");
         }
-        for (plight, begins) in self.core.shard.take_turns() {
+        for (plight, begins) in self.core.shard.take_condition_changes() {
             self.log_condition(plight, begins);
         }
         if let Some(cause) = self.core.shard.fenced_out() {
@@ -384,10 +384,10 @@ impl Lane {
     }
 
     /// Returns true if the current batch has reached one of its limits.
-    fn is_batch_full(&self, turn: &Turn) -> bool {
+    fn is_batch_full(&self, overlay: &Overlay) -> bool {
         self.taken >= BATCH_INPUTS_MAX
             || self.prefetch.parked.is_over_limit()
-            || turn.bytes() >= BATCH_BYTES_MAX
+            || overlay.bytes() >= BATCH_BYTES_MAX
             || clock::mono_us().saturating_sub(self.began_us) >= BATCH_US_MAX
     }
 
@@ -395,7 +395,7 @@ impl Lane {
         &mut self,
         now: Now,
         mut incoming: Incoming,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let Incoming { from, epoch, bytes_each, arrived_us, .. } = incoming;
@@ -419,9 +419,9 @@ impl Lane {
                 self.park(miss, input, std::mem::take(&mut frame_bytes).max(bytes_each));
                 continue;
             }
-            let result = self.start_message(now, received, incoming.traced.as_deref(), turn, out);
+            let result = self.start_message(now, received, incoming.traced.as_deref(), overlay, out);
             // After an error, the next batch refuses the remaining messages, so their sender need not wait for a timeout.
-            if incoming.messages.len() > 0 && (result.is_err() || self.is_batch_full(turn)) {
+            if incoming.messages.len() > 0 && (result.is_err() || self.is_batch_full(overlay)) {
                 self.rest.push_back(incoming);
                 return result;
             }
@@ -436,11 +436,11 @@ impl Lane {
         now: Now,
         received: Received,
         traced: Option<&[TracedTicket]>,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let cause = self.observer.as_mut().and_then(|observer| observer.receive(&received, traced, now.mono_us, out));
-        self.admit_peer(now, received, turn, out)?;
+        self.admit_peer(now, received, overlay, out)?;
         self.attribute_sends(cause, out);
         Ok(())
     }
@@ -455,7 +455,13 @@ impl Lane {
         }
     }
 
-    fn handle_input(&mut self, now: Now, input: Arrival, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
+    fn handle_input(
+        &mut self,
+        now: Now,
+        input: Arrival,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
         self.taken += 1;
         match input {
             Arrival::Request { request, requester, bytes } => {
@@ -463,31 +469,31 @@ impl Lane {
                     Some(miss) if !requester.continues_unit() => {
                         self.park(miss, Waiting::Request(request, requester), bytes)
                     }
-                    _ => self.admit_client(now, request, requester, turn, out)?,
+                    _ => self.admit_client(now, request, requester, overlay, out)?,
                 }
             }
             Arrival::Left => {
                 // Clear the flag before scanning, so that a later disconnection sends a new notification.
                 self.shared.left[self.number].swap(false, Ordering::SeqCst);
                 let left = self.replies.iter().filter(|(_, running)| running.is_cancelled()).map(|(ticket, _)| *ticket);
-                self.core.handle(now, Event::Left(left.collect()), turn, out)?;
+                self.core.handle(now, Event::Left(left.collect()), overlay, out)?;
             }
             Arrival::Scan { scan, reply, arrived_us } => {
                 match self.find_miss(None, |shard| shard.scan_extents(&scan)) {
                     Some(miss) => self.park(miss, Waiting::Scan(scan, reply, arrived_us), 0),
-                    None => self.start_scan(now, scan, reply, arrived_us, turn, out)?,
+                    None => self.start_scan(now, scan, reply, arrived_us, overlay, out)?,
                 }
             }
             Arrival::Messages(PeerMessages { from, epoch, messages, traced, bytes, arrived_us }) => {
                 let (bytes_each, messages) = (bytes / messages.len().max(1), messages.into_iter());
                 let incoming = Incoming { from, epoch, messages, bytes_each, arrived_us, traced };
-                self.handle_messages(now, incoming, turn, out)?;
+                self.handle_messages(now, incoming, overlay, out)?;
             }
-            Arrival::News(news) => self.core.handle(now, Event::News(news), turn, out)?,
+            Arrival::News(news) => self.core.handle(now, Event::News(news), overlay, out)?,
             // Report status even after a failure: the operator needs to know which hints the store holds.
             Arrival::Status(reply) => drop(reply.send(self.core.shard.status())),
             Arrival::Explain { key, reply } if self.core.failure().is_none() => {
-                drop(reply.send(self.core.shard.explain(now, &key, turn)?));
+                drop(reply.send(self.core.shard.explain(now, &key, overlay)?));
             }
             // Dropping the sender signals the failure to the caller.
             Arrival::Explain { .. } | Arrival::Stop => {}
@@ -501,7 +507,7 @@ impl Lane {
         mut scan: ScanRequest,
         reply: ScanReplyTo,
         arrived_us: u64,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let waited_us = reply.waited_us(arrived_us, now.mono_us);
@@ -512,7 +518,7 @@ impl Lane {
         scan.timeout_us -= waited_us;
         let ticket = self.ticket();
         self.scans.insert(ticket, reply);
-        self.core.handle(now, Event::Scan { ticket, scan }, turn, out)
+        self.core.handle(now, Event::Scan { ticket, scan }, overlay, out)
     }
 
     /// Handles a store failure, and returns the errors for all requests in flight.

@@ -17,7 +17,7 @@ use crate::host::inbox::Arrival;
 use crate::host::reply::{Requester, ScanReplyTo};
 use crate::node::effects::Effects;
 use crate::node::event::{News, Received};
-use crate::node::replica::Turn;
+use crate::node::replica::Overlay;
 use crate::node::shard::Shard;
 use crate::storage::{Extent, Storage, StoreError};
 use crate::wire::message::Body;
@@ -184,8 +184,8 @@ impl Lane {
     }
 
     /// Runs the parked inputs that are due, within about half of the batch.
-    pub(super) fn resume_due(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
-        while self.resume_one(now, now.mono_us, turn, out)? {
+    pub(super) fn resume_due(&mut self, now: Now, overlay: &mut Overlay, out: &mut Effects) -> Result<(), StoreError> {
+        while self.resume_one(now, now.mono_us, overlay, out)? {
             if self.is_half_full() && !self.prefetch.parked.is_over_limit() {
                 break;
             }
@@ -200,24 +200,30 @@ impl Lane {
         &mut self,
         now: Now,
         next: &Arrival,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         if matches!(next, Arrival::News(News::View(_) | News::LinkDown(_)) | Arrival::Stop) {
-            while self.resume_one(now, u64::MAX, turn, out)? {}
+            while self.resume_one(now, u64::MAX, overlay, out)? {}
         }
         Ok(())
     }
 
     /// Runs one parked input that is due at `due_us`. Returns false if there is none.
-    fn resume_one(&mut self, now: Now, due_us: u64, turn: &mut Turn, out: &mut Effects) -> Result<bool, StoreError> {
+    fn resume_one(
+        &mut self,
+        now: Now,
+        due_us: u64,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+    ) -> Result<bool, StoreError> {
         let Some((number, input)) = self.prefetch.parked.pop(due_us) else { return Ok(false) };
         self.prefetch.loads.remove(&number);
         self.taken += 1;
         let result = match input {
-            Waiting::Request(request, requester) => self.admit_client(now, request, requester, turn, out),
-            Waiting::Scan(scan, reply, arrived_us) => self.start_scan(now, scan, reply, arrived_us, turn, out),
-            Waiting::Message(received, traced) => self.start_message(now, received, traced.as_deref(), turn, out),
+            Waiting::Request(request, requester) => self.admit_client(now, request, requester, overlay, out),
+            Waiting::Scan(scan, reply, arrived_us) => self.start_scan(now, scan, reply, arrived_us, overlay, out),
+            Waiting::Message(received, traced) => self.start_message(now, received, traced.as_deref(), overlay, out),
         };
         result.map(|()| true)
     }

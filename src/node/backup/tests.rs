@@ -8,7 +8,7 @@ use super::*;
 use crate::data::id::{Dot, Incarnation, NodeId, StoreId};
 use crate::node::control::ControlState;
 use crate::node::fence::{self, Fences};
-use crate::node::replica::Turn;
+use crate::node::replica::Overlay;
 use crate::ring::layout::Layout;
 use crate::ring::record::tests::layout;
 use crate::ring::record::{Change, LATEST_VERSION, Phase, Record};
@@ -90,12 +90,12 @@ fn backups_need_version_6_and_owners_that_have_every_write() {
 #[test]
 fn a_restore_replaces_the_identity_and_keeps_everything_else() {
     let (store, layout) = (MemoryStore::new(), layout(1, &["a"]));
-    let mut turn = Turn::new(&store as &dyn Storage);
-    Fences::default().adopt(&mut turn, Fence { node: NodeId(1), store: StoreId(2) });
+    let mut overlay = Overlay::new(&store as &dyn Storage);
+    Fences::default().adopt(&mut overlay, Fence { node: NodeId(1), store: StoreId(2) });
     for key in [STORE_ID_KEY, LAST_BACKUP_KEY, b"U"] {
-        turn.put(Space::Meta, key, vec![1; 8]);
+        overlay.put(Space::Meta, key, vec![1; 8]);
     }
-    store.commit(&turn.into_batch(), true).unwrap();
+    store.commit(&overlay.into_batch(), true).unwrap();
     let record = restored_record("backup", "restore", (4, 6), &layout);
     store.commit(&restore_batch(&store, record.clone()).unwrap(), true).unwrap();
 

@@ -7,7 +7,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::replica::{Turn, decode};
+use crate::node::replica::{Overlay, decode};
 use crate::ring::record::Record;
 use crate::storage::{Batch, Space, Storage, StoreError};
 use crate::wire::codec;
@@ -43,8 +43,8 @@ impl ControlState {
 
     /// Returns the batch that stores this state. The commit must be fsynced.
     pub(crate) fn batch(&self, store: &dyn Storage) -> Batch {
-        let mut turn = Turn::new(store);
-        turn.put(Space::Meta, KEY.to_vec(), codec::encode(self));
-        turn.into_batch()
+        let mut overlay = Overlay::new(store);
+        overlay.put(Space::Meta, KEY.to_vec(), codec::encode(self));
+        overlay.into_batch()
     }
 }

@@ -100,7 +100,7 @@ impl InFlightRequest {
             return Ok(());
         }
         if reads.is_none_or(|reads| reads.local.is_some()) {
-            read.join(&cx.replica.dots_behind(cx.turn, self.partition, &self.request.key)?);
+            read.join(&cx.replica.dots_behind(cx.overlay, self.partition, &self.request.key)?);
             // A full sync changes the rows before it changes the causal context.
             read.join(&cx.exchange.promised(self.partition).iter().flat_map(|sync| sync.seen.intervals()).collect());
         }
@@ -109,7 +109,7 @@ impl InFlightRequest {
         read.join(&reads.hinted.iter().flat_map(effective_dots).collect());
         // A window of a sorted set consists of index entries, not of stored rows.
         if !self.paging.walk.as_ref().is_some_and(|walk| walk.reads_window()) {
-            let is_unsure = cx.replica.state(cx.turn, self.partition)?.unsure;
+            let is_unsure = cx.replica.state(cx.overlay, self.partition)?.unsure;
             let local = reads.local.iter().filter(|_| is_unsure).map(|local| &local.held);
             let rows = local.chain(reads.replies.values()).flat_map(|held| held.rows.values());
             // A row that only reports a list's length has no real dot.
@@ -187,7 +187,7 @@ impl Coordinator {
         };
         let (now, me, partition) = (cx.now, cx.options.me, *partition);
         let is_owner = cx.view.is_owner(partition, me);
-        let is_in_sync = is_owner && !cx.replica.is_bootstrapping(cx.turn, partition)?;
+        let is_in_sync = is_owner && !cx.replica.is_bootstrapping(cx.overlay, partition)?;
         let state = cx.replica.loaded(partition).filter(|_| is_owner);
         let age_ms = state.and_then(|state| self.freshness.age_ms(now, cx.view, partition, state));
         let is_undecided = state.is_some_and(|state| bounded.undecided > Some(state.seen.upto(Incarnation::SERIAL)));
@@ -226,7 +226,7 @@ impl Coordinator {
         let dots = state.map(|state| dots.without(&state.seen)).unwrap_or(dots);
         let is_local = is_in_sync && owners == 1 && dots.is_empty();
         let unreached_ms = now.wall_ms + 1..=token.time_ms();
-        if !unreached_ms.is_empty() && (!is_local || cx.replica.expires_in(cx.turn, &request.key, unreached_ms)?) {
+        if !unreached_ms.is_empty() && (!is_local || cx.replica.expires_in(cx.overlay, &request.key, unreached_ms)?) {
             return Ok(Coverage::Early(token.time_ms() - now.wall_ms));
         }
         if is_local {
@@ -281,7 +281,7 @@ impl Coordinator {
         let has_answer = error.is_none() && !failure.is_some_and(RequestError::retryable);
         if let Some(token) = session.as_mut().filter(|_| has_answer && running.is_command()) {
             let key = (running.partition, &running.request.key);
-            holders(cx).extend(cx.turn, token, key, (read, written), cx.now.wall_ms)?;
+            holders(cx).extend(cx.overlay, token, key, (read, written), cx.now.wall_ms)?;
             token.fold_to(self.session_entries_max);
             if cx.options.planted == InjectedBug::EvictionWithoutFloor {
                 token.drop_floor();

@@ -63,7 +63,7 @@ impl Coordinator {
         let mut unheard = BTreeSet::new();
         for (op_id, path) in &doubts {
             if owner {
-                match cx.replica.known_op(cx.turn, partition, *op_id)? {
+                match cx.replica.known_op(cx.overlay, partition, *op_id)? {
                     Some(known) if known.tally => object.tallied(path, known.dot),
                     None if is_old(op_id) && !is_held(cx.options.me, path) => drop(unheard.insert(*op_id)),
                     _ => {}
@@ -82,7 +82,7 @@ impl Coordinator {
             let seen = match cx.exchange.seen_by(node, partition).filter(|_| owner) {
                 // An owner records a duplicate as an ordinary mutation, so this node knows of it once it has all of
                 // that owner's dots.
-                Some(theirs) => cx.replica.state(cx.turn, partition)?.seen.covers(theirs).then_some(theirs),
+                Some(theirs) => cx.replica.state(cx.overlay, partition)?.seen.covers(theirs).then_some(theirs),
                 None => None,
             };
             let knows = |path: &Path| {

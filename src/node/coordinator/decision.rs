@@ -35,7 +35,7 @@ impl Coordinator {
         let (Some(position), partition) = (running.undecided, running.partition) else { return Ok(Some(running)) };
         if !cx.view.is_owner(partition, cx.options.me)
             || !running.follows_acknowledged_writes()
-            || cx.replica.state(cx.turn, partition)?.seen.upto(Incarnation::SERIAL) >= position
+            || cx.replica.state(cx.overlay, partition)?.seen.upto(Incarnation::SERIAL) >= position
             || cx.options.planted == InjectedBug::UndecidedCoordinatorCounts
         {
             running.undecided = None;

@@ -52,8 +52,8 @@ impl Coordinator {
         // Apply the check that every owner applies: a write into an expired generation would never be visible.
         let late = match &hinted {
             _ if !owner => false,
-            Some(delta) => cx.replica.check_placement(cx.turn, cx.now, delta)?.is_some_and(|strays| strays.ended),
-            None => cx.replica.came_too_late(cx.turn, cx.now, &known)?,
+            Some(delta) => cx.replica.check_placement(cx.overlay, cx.now, delta)?.is_some_and(|strays| strays.ended),
+            None => cx.replica.came_too_late(cx.overlay, cx.now, &known)?,
         };
         // This node reported the write as misplaced, and has not seen its coordinator relocate it.
         let mut put = known.iter().filter(|entry| entry.puts && entry.op_id == running.request.op_id).peekable();
@@ -72,10 +72,10 @@ impl Coordinator {
             // Only a fallback node has the write so far.
             Some(delta) => {
                 if takes {
-                    cx.replica.apply_delta(cx.turn, cx.now, &delta, false)?;
+                    cx.replica.apply_delta(cx.overlay, cx.now, &delta, false)?;
                 } else if !owner {
                     let away = cx.view.write_owners(running.partition);
-                    if !cx.hints.keep(cx.turn, running.partition, away, &delta, cx.options.hint_bytes_max)? {
+                    if !cx.hints.keep(cx.overlay, running.partition, away, &delta, cx.options.hint_bytes_max)? {
                         return self.finish(cx, running, Err(hints_full()));
                     }
                 }
@@ -86,7 +86,7 @@ impl Coordinator {
                 let note = match surplus {
                     surplus if surplus.is_empty() => None,
                     effects => Some(cx.replica.build_delta(
-                        cx.turn,
+                        cx.overlay,
                         cx.now,
                         &running.request.key,
                         None,
@@ -102,7 +102,7 @@ impl Coordinator {
             }
             None => {
                 if takes {
-                    cx.replica.apply_log_page(cx.turn, cx.now, running.partition, known.clone())?;
+                    cx.replica.apply_log_page(cx.overlay, cx.now, running.partition, known.clone())?;
                 }
                 Payload::ExistingState(ExistingState { entries: known, ..ExistingState::default() })
             }

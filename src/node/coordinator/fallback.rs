@@ -61,7 +61,7 @@ impl Coordinator {
         // A fallback node files a hint under its last dot, and ignores a second hint with the same last dot. A hint
         // that contains other operations' dots therefore ends with an empty mutation of its own.
         if hint.op_id.is_none() && !hint.mutations.is_empty() {
-            let marker = cx.replica.build_delta(cx.turn, cx.now, key, None, false, Hlc(0), |dots| {
+            let marker = cx.replica.build_delta(cx.overlay, cx.now, key, None, false, Hlc(0), |dots| {
                 vec![Mutation { dot: dots.dot(), effects: Vec::new() }]
             })?;
             let is_owner = cx.view.is_owner(running.partition, cx.options.me);
@@ -154,7 +154,7 @@ impl Coordinator {
             }
             // A coordinator that is not an owner has kept a new delta for every owner from the start.
             let is_kept = matches!(replicating.payload, Payload::Delta(_))
-                || cx.hints.keep(cx.turn, partition, [owner].into_iter(), &delta, cx.options.hint_bytes_max)?;
+                || cx.hints.keep(cx.overlay, partition, [owner].into_iter(), &delta, cx.options.hint_bytes_max)?;
             if is_kept {
                 cx.out.sync_if(sync);
                 replicating.acks.insert(me, ack(cx, me, Some(owner), sync));

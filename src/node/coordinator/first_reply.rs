@@ -126,7 +126,7 @@ impl Coordinator {
             self.recent_replies.insert(op_id, copy.clone(), now.mono_us);
             running.first_reply = Some(FirstReply::Recent(Box::new(RecentReply::Keep { op_id, copy })));
         } else if let Some(row) = ReplyRow::of(&running.request, None, view) {
-            let delta = cx.replica.build_delta(cx.turn, now, &row.key, None, false, Hlc(0), |dots| {
+            let delta = cx.replica.build_delta(cx.overlay, now, &row.key, None, false, Hlc(0), |dots| {
                 row.mutations(&reply, dots, &running.request, options, now.wall_ms)
             })?;
             if !self.store_locally(cx, running, &delta, view.is_owner(running.partition, options.me))? {
@@ -232,9 +232,9 @@ impl Coordinator {
         };
         let Some(ReplyRow { key, fingerprint }) = row else { return Ok(()) };
         recall.fingerprint = fingerprint;
-        recall.found.add_hints(&cx.hints.of_key(cx.turn, running.partition, &key)?);
+        recall.found.add_hints(&cx.hints.of_key(cx.overlay, running.partition, &key)?);
         if cx.view.is_owner(running.partition, cx.options.me) {
-            recall.found.add_rows(&cx.replica.read(cx.turn, &key, &Scope::Text)?);
+            recall.found.add_rows(&cx.replica.read(cx.overlay, &key, &Scope::Text)?);
         }
         for node in recall.awaited.iter() {
             let body = Body::Read { ticket, key: key.clone(), scope: Scope::Text, digest: None, op_id: None };

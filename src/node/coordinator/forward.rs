@@ -222,6 +222,6 @@ fn adds_to_key_with_ttl(cx: &mut RequestContext, running: &InFlightRequest) -> R
         && !running.needs.replaces()
         && consistency.write != Level::LocalQuorum
         && cx.options.planted != InjectedBug::GenerationsUnordered
-        && cx.replica.state(cx.turn, running.partition)?.ends
-        && cx.replica.mask(cx.turn, key)?.has_any(&[Component::Deadline]))
+        && cx.replica.state(cx.overlay, running.partition)?.ends
+        && cx.replica.mask(cx.overlay, key)?.has_any(&[Component::Deadline]))
 }

@@ -85,7 +85,7 @@ impl Coordinator {
         let (mut acks, mut bootstrapping) = (NodeMap::default(), NodeMap::default());
         if owner {
             let novice =
-                is_lagging || running.undecided.is_some() || cx.replica.is_bootstrapping(cx.turn, partition)?;
+                is_lagging || running.undecided.is_some() || cx.replica.is_bootstrapping(cx.overlay, partition)?;
             let own = if novice { &mut bootstrapping } else { &mut acks };
             own.insert(me, ack(cx, me, None, false));
         }
@@ -94,7 +94,7 @@ impl Coordinator {
         let as_of = cx.as_of(partition)?;
         if is_get
             && alone
-            && let Some(rows) = cx.replica.plain_text(cx.turn, &request.key)
+            && let Some(rows) = cx.replica.plain_text(cx.overlay, &request.key)
         {
             let text = read::text(rows, as_of)?;
             cx.replica.objects.hits += 1;
@@ -107,7 +107,7 @@ impl Coordinator {
         }
         if owner && alone && self.is_blind(cx, &running)? {
             // The key holds at most a register, so a timestamp later than every row of the partition replaces it.
-            running.timestamping.min = running.timestamping.min.max(cx.replica.state(cx.turn, partition)?.newest);
+            running.timestamping.min = running.timestamping.min.max(cx.replica.state(cx.overlay, partition)?.newest);
             running.receipt.needed = quorum.needed();
             running.receipt.acks = acks.values().cloned().collect();
             return match self.check_reachable(cx, &running) {
@@ -173,7 +173,7 @@ impl Coordinator {
         if owner {
             reads.local = Some(read_locally(cx, &running, &reads.scope, is_get, alone)?);
         } else {
-            reads.hinted = cx.hints.of_key(cx.turn, partition, &running.request.key)?;
+            reads.hinted = cx.hints.of_key(cx.overlay, partition, &running.request.key)?;
             reads.has_own_hints = !reads.hinted.is_empty();
         }
         reads.trust_complete_replies();
@@ -215,12 +215,12 @@ impl Coordinator {
             return Ok(false);
         }
         // Loading the partition state also loads its recent operation IDs.
-        let newest = cx.replica.state(cx.turn, running.partition)?.newest;
+        let newest = cx.replica.state(cx.overlay, running.partition)?.newest;
         // A clock that ran far ahead can leave such a timestamp. Writes to other keys must not inherit it.
         let latest_ms = cx.now.wall_ms.saturating_add(cx.options.clock_ahead_max_ms);
         Ok(newest.wall_ms() <= latest_ms
             && !op_id.is_some_and(|op_id| cx.replica.knows_recent(op_id))
-            && cx.replica.is_plain_text(cx.turn, key)?)
+            && cx.replica.is_plain_text(cx.overlay, key)?)
     }
 
     /// Sends reads to as many further nodes as the quorum needs, then waits for them, proceeds with the replies so far,
@@ -411,7 +411,7 @@ impl Coordinator {
         if reads.same.is_empty() || agreed || matches!(reads.reread, Reread::Sent { .. }) {
             return Ok(false);
         }
-        let state = cx.replica.state(cx.turn, partition)?;
+        let state = cx.replica.state(cx.overlay, partition)?;
         let rows = reads.replies.values().flat_map(|held| held.rows.values());
         let hinted = reads.hinted.iter().flat_map(|delta| &delta.mutations);
         let mut told = rows.flat_map(Row::dots).chain(hinted.map(|mutation| mutation.dot));
@@ -489,7 +489,7 @@ impl Coordinator {
                     }
                     Rows::Held { rows, context } => {
                         if cx.options.planted == InjectedBug::PeersSeenFromOneKey && reads.local.is_some() {
-                            cx.replica.state(cx.turn, running.partition)?.seen.join(&context);
+                            cx.replica.state(cx.overlay, running.partition)?.seen.join(&context);
                         }
                         reads.same.remove(from);
                         reads.replies.insert(from, ReplicaRows::new(rows, context));
@@ -580,17 +580,17 @@ fn read_locally(
 ) -> Result<LocalRead, StoreError> {
     let (key, partition) = (&running.request.key, running.partition);
     // A read that needs no other replica has already tried the cache above.
-    let plain = if is_get && !alone { cx.replica.plain_text(cx.turn, key).cloned() } else { None };
+    let plain = if is_get && !alone { cx.replica.plain_text(cx.overlay, key).cloned() } else { None };
     cx.replica.objects.hits += u64::from(plain.is_some());
     let misses = cx.replica.objects.misses;
-    let rows = if plain.is_some() { Vec::new() } else { cx.replica.read(cx.turn, key, scope)? };
+    let rows = if plain.is_some() { Vec::new() } else { cx.replica.read(cx.overlay, key, scope)? };
     let digest = match &plain {
         Some(rows) => Some(rows.digest()),
         None if alone => None,
-        None => cx.replica.held_digest(cx.turn, key, scope),
+        None => cx.replica.held_digest(cx.overlay, key, scope),
     };
-    let version = cx.replica.rows_version(cx.turn, partition)?;
-    let resets = cx.replica.state(cx.turn, partition)?.forgotten;
+    let version = cx.replica.rows_version(cx.overlay, partition)?;
+    let resets = cx.replica.state(cx.overlay, partition)?.forgotten;
     let held = ReplicaRows::new(rows, Default::default());
     // A key that is cached here is probably cached on the other owners too, where its rows are as cheap to
     // compare. A write's pre-read needs more than live rows: it also acts on tombstones and operation IDs.
@@ -610,14 +610,14 @@ fn reads_one_owner(request: &Request, quorum: &Quorum) -> bool {
 /// Returns true if the local replica has lost no data, but knows that another owner may have writes which it lacks.
 fn is_lagging(cx: &mut RequestContext, partition: Partition) -> Result<bool, StoreError> {
     let peers = cx.view.owners(partition).filter(|owner| *owner != cx.options.me);
-    let state = cx.replica.state(cx.turn, partition)?;
+    let state = cx.replica.state(cx.overlay, partition)?;
     Ok(!state.novice && !state.tail_lost && (state.behind || cx.exchange.is_lagging(partition, &state.seen, peers)))
 }
 
 /// Returns true if the local replica holds more entries of the key than one request may delete or replace.
 pub(super) fn has_too_many_entries(cx: &mut RequestContext, key: &Key) -> Result<bool, StoreError> {
-    Ok(!cx.replica.is_plain_text(cx.turn, key)?
-        && cx.replica.has_more_entries(cx.turn, key, cx.options.entries_max, ENTRIES_BYTES_MAX)?)
+    Ok(!cx.replica.is_plain_text(cx.overlay, key)?
+        && cx.replica.has_more_entries(cx.overlay, key, cx.options.entries_max, ENTRIES_BYTES_MAX)?)
 }
 
 /// Returns the other owners that are up and that the read phase has not asked yet.

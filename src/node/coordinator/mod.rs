@@ -73,7 +73,7 @@ use crate::node::hints::Hints;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{RequestTicket, ShardOptions, Stats, Traffic};
 use crate::node::read_repair::RepairQueue;
-use crate::node::replica::{Replica, Turn};
+use crate::node::replica::{Overlay, Replica};
 use crate::node::replies::RecentReplies;
 use crate::ring::view::View;
 use crate::storage::StoreError;
@@ -127,7 +127,7 @@ pub(crate) struct RequestContext<'a, 'b> {
     pub hints: &'a mut Hints,
     pub repairs: &'a mut RepairQueue,
     pub exchange: &'a AntiEntropy,
-    pub turn: &'a mut Turn<'b>,
+    pub overlay: &'a mut Overlay<'b>,
     pub out: &'a mut Effects,
     pub stats: &'a mut Stats,
 }
@@ -135,7 +135,7 @@ pub(crate) struct RequestContext<'a, 'b> {
 impl RequestContext<'_, '_> {
     /// Returns the reference time for deciding which values of a partition have expired.
     fn as_of(&mut self, partition: Partition) -> Result<AsOf, StoreError> {
-        self.replica.as_of(self.turn, self.now, partition)
+        self.replica.as_of(self.overlay, self.now, partition)
     }
 }
 

@@ -49,7 +49,7 @@ pub(super) fn scope(
         && let Some(mut walk) = operation.walk(limits)
     {
         if owner {
-            walk.start(|| cx.replica.has_more_entries(cx.turn, key, whole_rows, PAGE_BYTES))?;
+            walk.start(|| cx.replica.has_more_entries(cx.overlay, key, whole_rows, PAGE_BYTES))?;
         }
         paging.walk = Some(walk);
     }

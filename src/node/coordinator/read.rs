@@ -6,28 +6,24 @@ use super::errors::too_many_entries;
 use super::gather::has_too_many_entries;
 use super::merge::ReplicaRows;
 use super::read_decision::{Merged, ReadDecision, merge_replies};
-use super::read_phase::{LocalRead, ReadPhase};
+use super::read_phase::ReadPhase;
 use super::request::{InFlightRequest, ProbeState};
 use super::restart::Restart;
 use super::{Coordinator, RequestContext, merge};
 use crate::data::clock::AsOf;
-use crate::data::consistency::Level;
-use crate::data::context::Context;
 use crate::data::id::NodeId;
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
-use crate::data::op::{Reply, RequestError};
+use crate::data::op::RequestError;
 use crate::data::path::Component;
 use crate::data::types::FIELD_COMPONENTS;
 use crate::node::read_repair::MissingRows;
 use crate::node::replica::object_cache::Mask;
-use crate::node::replica::read;
-use crate::node::types::facts::{Found, Reach};
-use crate::node::types::generation::rows_worth_reading;
+use crate::node::types::facts::Found;
 use crate::node::types::key::{hides_some, may_be_reset};
 use crate::node::types::needs::Handling;
 use crate::storage::StoreError;
-use crate::wire::message::{GLANCE, PAGE_BYTES, Scope};
+use crate::wire::message::{GLANCE, Scope};
 
 /// The most rows of fields and members that a type check examines. Without a limit, every command on a large expired
 /// collection would scan all of it and block the shard.
@@ -90,7 +86,7 @@ impl Coordinator {
             // Even a request that claims to be a first attempt may have been forwarded twice.
             let mut known = op_known;
             if cx.replica.knows_recent(op_id) || !running.request.fresh {
-                let here = cx.replica.earlier_attempt(cx.turn, running.partition, op_id, owner)?;
+                let here = cx.replica.earlier_attempt(cx.overlay, running.partition, op_id, owner)?;
                 if let Some(rows) = here {
                     known.get_or_insert_default().extend(rows);
                 }
@@ -121,7 +117,7 @@ impl Coordinator {
         {
             // A replica without rows of another type may have missed their creation; a replica with them, their
             // removal.
-            if mixed || owner && cx.replica.mask(cx.turn, &running.request.key)?.is_mixed() {
+            if mixed || owner && cx.replica.mask(cx.overlay, &running.request.key)?.is_mixed() {
                 return self.restart(cx, running, Restart::CheckType);
             }
         }
@@ -272,7 +268,7 @@ impl Coordinator {
         if !replaces && rows.has_live(object, cx.now.wall_ms) {
             return Ok(Object::default());
         }
-        let mask = cx.replica.mask(cx.turn, &request.key)?;
+        let mask = cx.replica.mask(cx.overlay, &request.key)?;
         let foreign: Vec<Component> = Component::ALL
             .into_iter()
             .filter(|component| !own.contains(component) && *component != Component::Deadline)
@@ -280,19 +276,20 @@ impl Coordinator {
         // Several data types are stored as fields, so the operation's own components may hold foreign rows too.
         let may_share_fields = mask.has_any(FIELD_COMPONENTS)
             && rows.shares_fields()
-            && (!rows.are_unreserved_fields() || cx.replica.may_hold_reserved_fields(cx.turn, &request.key)?);
-        if !may_share_fields && !cx.replica.may_have(cx.turn, &request.key, &foreign)? {
+            && (!rows.are_unreserved_fields() || cx.replica.may_hold_reserved_fields(cx.overlay, &request.key)?);
+        if !may_share_fields && !cx.replica.may_have(cx.overlay, &request.key, &foreign)? {
             return Ok(gathered);
         }
         let (key, wall_ms) = (&request.key, cx.now.wall_ms);
         let mut local = Object::new(if replaces && has_too_many_entries(cx, key)? {
-            cx.replica.read_visible(cx.turn, key, wall_ms, cx.options.entries_max + 1)?
+            cx.replica.read_visible(cx.overlay, key, wall_ms, cx.options.entries_max + 1)?
         } else {
-            cx.replica.read(cx.turn, key, if replaces { &Scope::Everything } else { &Scope::Glance })?
+            cx.replica.read(cx.overlay, key, if replaces { &Scope::Everything } else { &Scope::Glance })?
         });
         // The first rows may all be removed or expired, while later ones are live.
         if !replaces && hides_some(&local, wall_ms) {
-            local = Object::new(cx.replica.read_visible_among(cx.turn, key, wall_ms, GLANCE, TYPE_CHECK_ROWS_MAX)?);
+            local =
+                Object::new(cx.replica.read_visible_among(cx.overlay, key, wall_ms, GLANCE, TYPE_CHECK_ROWS_MAX)?);
         }
         for (path, row) in rows.foreign(&local, wall_ms).rows {
             // The removal must cover the dots that either side knows.

@@ -80,7 +80,7 @@ pub(super) fn merge_replies(
     let owner = local.is_some();
     let mut held: Vec<(NodeId, ReplicaRows)> = Vec::with_capacity(1 + same.len() + replies.len());
     if let Some(LocalRead { held: mut local, plain, version, resets, .. }) = local {
-        let state = cx.replica.state(cx.turn, running.partition)?;
+        let state = cx.replica.state(cx.overlay, running.partition)?;
         if state.forgotten != resets {
             // The partition was reset since the local read, so the local rows no longer match the causal context.
             return Ok(ReadDecision::Restart(Restart::PartitionReset));
@@ -98,12 +98,13 @@ pub(super) fn merge_replies(
         }
         let mut asked = Object { rows: std::mem::take(&mut local.rows) };
         // The local rows may have changed since the other replicas were asked, even if none has replied.
-        let overtaken =
-            !agreed && !asked_others.is_empty() && !cx.replica.is_unchanged(cx.turn, &running.request.key, version)?;
+        let overtaken = !agreed
+            && !asked_others.is_empty()
+            && !cx.replica.is_unchanged(cx.overlay, &running.request.key, version)?;
         let mut now = if overtaken {
             let end = scope.end(asked.rows.iter());
             scope.up_to(end);
-            Object::new(cx.replica.read(cx.turn, &running.request.key, &scope)?)
+            Object::new(cx.replica.read(cx.overlay, &running.request.key, &scope)?)
         } else {
             std::mem::take(&mut asked)
         };
@@ -123,7 +124,7 @@ pub(super) fn merge_replies(
         let equal = || if overtaken { asked.rows.clone() } else { now.rows.clone() };
         replies.extend(same.iter().map(|node| (node, ReplicaRows { rows: equal(), context: Context::default() })));
         if !alone {
-            local.context = cx.replica.state(cx.turn, running.partition)?.knowledge();
+            local.context = cx.replica.state(cx.overlay, running.partition)?.knowledge();
         }
         local.rows = now.rows;
         held.push((cx.options.me, local));
@@ -160,7 +161,7 @@ pub(super) fn merge_replies(
         && is_short
         && matches!(running.needs.handling, Handling::SetsExpiry { .. })
         && let Some(rows) = rows_worth_reading(&object, as_of.wall_ms)
-        && !cx.replica.has_more_entries(cx.turn, &running.request.key, rows, PAGE_BYTES)?
+        && !cx.replica.has_more_entries(cx.overlay, &running.request.key, rows, PAGE_BYTES)?
     {
         return Ok(ReadDecision::Restart(Restart::ReadMore(Reach::Whole)));
     }

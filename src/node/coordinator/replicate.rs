@@ -271,7 +271,7 @@ impl Coordinator {
         running.receipt.stamped_again = true;
         let owner = cx.view.is_owner(running.partition, cx.options.me);
         let again =
-            cx.replica.build_delta(cx.turn, cx.now, &delta.key, delta.op_id, delta.remember, above, |mint| {
+            cx.replica.build_delta(cx.overlay, cx.now, &delta.key, delta.op_id, delta.remember, above, |mint| {
                 retimestamped(running.needs, &delta, mint)
             })?;
         if !self.store_locally(cx, &running, &again, owner)? {
@@ -304,7 +304,7 @@ impl Coordinator {
             }
             Payload::ExistingState(_) if owner => {
                 let Request { key, op_id, .. } = &running.request;
-                let left = cx.replica.counts_left(cx.turn, key, *op_id)?;
+                let left = cx.replica.counts_left(cx.overlay, key, *op_id)?;
                 left.into_iter().for_each(|left| running.counter_reset.counts.hear(left));
             }
             _ => {}
@@ -332,7 +332,7 @@ impl Coordinator {
         if replaced
             && matches!(&replicating.payload, Payload::Delta(delta) if delta.basis.is_some() && delta.shares_life())
             && running.needs.replaces()
-            && cx.replica.state(cx.turn, running.partition)?.ends
+            && cx.replica.state(cx.overlay, running.partition)?.ends
             && !running.client_may_have_moved_on(cx)
             && replicating.rounds < ROUNDS_MAX
             && owner
@@ -360,7 +360,7 @@ impl Coordinator {
         running.counter_reset.applied = true;
         let floors = running.counter_reset.counts.take();
         let again =
-            cx.replica.build_delta(cx.turn, cx.now, &delta.key, delta.op_id, delta.remember, Hlc(0), |mint| {
+            cx.replica.build_delta(cx.overlay, cx.now, &delta.key, delta.op_id, delta.remember, Hlc(0), |mint| {
                 floors.into_iter().map(|floor| Mutation { dot: mint.dot(), effects: vec![floor] }).collect()
             })?;
         if !self.store_locally(cx, &running, &again, owner)? {
@@ -400,9 +400,9 @@ impl Coordinator {
         {
             return Ok(None);
         }
-        let here = Object::new(cx.replica.read(cx.turn, &running.request.key, &Scope::Glance)?);
+        let here = Object::new(cx.replica.read(cx.overlay, &running.request.key, &Scope::Glance)?);
         let wall_ms = cx.now.wall_ms;
-        let state = cx.replica.state(cx.turn, running.partition)?;
+        let state = cx.replica.state(cx.overlay, running.partition)?;
         let knows = |dot| state.seen.contains(dot) || state.dead.contains(&dot);
         let leans = |dot| self.leaning.holds(running.partition, dot);
         let Some(mut there) = relocate::decide(strays, delta, &here, knows, leans, wall_ms) else { return Ok(None) };
@@ -433,7 +433,7 @@ impl Coordinator {
             return Ok(Relocation::TooLate);
         }
         let request = &running.request;
-        let rows = cx.replica.read(cx.turn, &request.key, &running.operation().scope(Reach::Whole))?;
+        let rows = cx.replica.read(cx.overlay, &request.key, &running.operation().scope(Reach::Whole))?;
         let mut object = Object::new(rows);
         object.end_by(cx.as_of(running.partition)?);
         // Relocating an increment that later increments build on can hide it from the sum for a while. That is
@@ -457,7 +457,7 @@ impl Coordinator {
             op_id: request.op_id,
             fresh: request.fresh,
             counts_alone: running.counts_alone(cx),
-            counts_on: cx.replica.holds_its_own(cx.turn, running.partition)?,
+            counts_on: cx.replica.holds_its_own(cx.overlay, running.partition)?,
             planted: cx.options.planted,
         };
         let stamps = object.rows.values().filter_map(Row::stamp).map(|stamp| stamp.hlc);
@@ -468,7 +468,7 @@ impl Coordinator {
         if let Some(basis) = &mut whole.basis {
             basis.added = added;
         }
-        let again = cx.replica.build_delta(cx.turn, cx.now, &request.key, op_id, remember, above, |mint| {
+        let again = cx.replica.build_delta(cx.overlay, cx.now, &request.key, op_id, remember, above, |mint| {
             let (mutations, told) = relocate::rewrite(running.operation(), &facts, &mut whole, ended, mint).unzip();
             reply = told;
             mutations.unwrap_or_default()
@@ -478,7 +478,7 @@ impl Coordinator {
         }
         cx.stats.add("moved_over_total", 1);
         running.receipt.stamped_again = true;
-        cx.replica.apply_delta(cx.turn, cx.now, &again, true)?;
+        cx.replica.apply_delta(cx.overlay, cx.now, &again, true)?;
         // An owner reports the target's expiry row unless the write states it. If that owner has missed a deletion, its
         // report would send the write back to the deleted generation.
         let deadline = again.life().and_then(|life| object.rows.get(&Path::deadline(life))?.stamp());
@@ -547,15 +547,15 @@ fn store_as_co_owner(
     }
     // Apply the checks of every other owner. The hint for this node delivers a write that fails them.
     let is_misplaced = match delta {
-        Some(delta) => cx.replica.check_placement(cx.turn, cx.now, delta)?.is_some(),
-        None => cx.replica.came_too_late(cx.turn, cx.now, entries)?,
+        Some(delta) => cx.replica.check_placement(cx.overlay, cx.now, delta)?.is_some(),
+        None => cx.replica.came_too_late(cx.overlay, cx.now, entries)?,
     };
     if is_misplaced {
         return Ok(false);
     }
-    cx.replica.apply_repair(cx.turn, cx.now, &running.request.key, rows.to_vec())?;
-    cx.replica.apply_log_page(cx.turn, cx.now, running.partition, entries.to_vec())?;
-    let newer = delta.map(|delta| cx.replica.apply_delta(cx.turn, cx.now, delta, false)).transpose()?;
+    cx.replica.apply_repair(cx.overlay, cx.now, &running.request.key, rows.to_vec())?;
+    cx.replica.apply_log_page(cx.overlay, cx.now, running.partition, entries.to_vec())?;
+    let newer = delta.map(|delta| cx.replica.apply_delta(cx.overlay, cx.now, delta, false)).transpose()?;
     // A write that loses to a newer one counts only where the loss is reported, so that it gets a later timestamp.
     Ok(newer.is_none_or(|outcome| outcome.newer.is_none()))
 }

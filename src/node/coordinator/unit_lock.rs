@@ -465,11 +465,11 @@ fn expires_within(
 ) -> Result<Option<u64>, StoreError> {
     if cx.options.planted == InjectedBug::ExpiryInsideUnits
         || !cx.view.is_owner(partition, cx.options.me)
-        || !cx.replica.state(cx.turn, partition)?.ends
+        || !cx.replica.state(cx.overlay, partition)?.ends
     {
         return Ok(None);
     }
-    let object = Object::new(cx.replica.read(cx.turn, key, &Scope::Glance)?);
+    let object = Object::new(cx.replica.read(cx.overlay, key, &Scope::Glance)?);
     let is_live_in = |ms: u64| object.is_visible(cx.now.wall_ms + ms);
     if is_live_in(margin_us / 1_000) || !is_live_in(0) {
         return Ok(None);

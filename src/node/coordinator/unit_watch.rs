@@ -41,7 +41,7 @@ fn decode(encoded: &[u8]) -> Context {
 
 /// Answers `Action::Context`.
 pub(super) fn context(cx: &mut RequestContext, partition: Partition) -> Result<Reply, StoreError> {
-    Ok(Reply::Value(Some(codec::encode_v7(&cx.replica.state(cx.turn, partition)?.seen))))
+    Ok(Reply::Value(Some(codec::encode_v7(&cx.replica.state(cx.overlay, partition)?.seen))))
 }
 
 /// Answers `Action::Changed`. The answer is also true if the log cannot tell.
@@ -51,8 +51,8 @@ pub(super) fn has_changed(
     key: &Key,
     baseline: &[u8],
 ) -> Result<Reply, StoreError> {
-    let newer: Vec<_> = decode(baseline).missing(&cx.replica.state(cx.turn, partition)?.seen).collect();
-    let has_changed = Replica::may_have_written(cx.turn, partition, &newer, |written, _| written == key)?;
+    let newer: Vec<_> = decode(baseline).missing(&cx.replica.state(cx.overlay, partition)?.seen).collect();
+    let has_changed = Replica::may_have_written(cx.overlay, partition, &newer, |written, _| written == key)?;
     Ok(Reply::Bool(has_changed && cx.options.planted != InjectedBug::WatchedWritesMissed))
 }
 

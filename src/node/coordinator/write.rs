@@ -86,8 +86,8 @@ impl Coordinator {
         let (as_of, wall_ms) = (cx.as_of(running.partition)?, cx.now.wall_ms);
         let with_expiry = with_expiry(object, as_of);
         others.end_by(as_of);
-        let counts_on = owner && cx.replica.holds_its_own(cx.turn, running.partition)?;
-        let promised = cx.replica.state(cx.turn, running.partition)?.promised;
+        let counts_on = owner && cx.replica.holds_its_own(cx.overlay, running.partition)?;
+        let promised = cx.replica.state(cx.overlay, running.partition)?.promised;
         // Operation IDs below the GC watermark may be forgotten, which matters only for a retry.
         let aged_ms = if request.fresh { wall_ms } else { wall_ms.max(as_of.floor.wall_ms()) };
         if let Err(error) = check_op_id(cx.options, request, aged_ms) {
@@ -102,7 +102,7 @@ impl Coordinator {
         let mut above = above.unwrap_or(Hlc(0)).max(running.timestamping.min);
         if !owner {
             // This node's earlier hints may have been handed off, so their timestamps are not among the rows.
-            above = above.max(cx.replica.state(cx.turn, running.partition)?.newest);
+            above = above.max(cx.replica.state(cx.overlay, running.partition)?.newest);
         }
         // A newer write arrived during the pre-read. It may be the client's next write, issued after another node
         // answered this request; a repeated pre-read then finds that node's attempt. The same applies if this node has
@@ -133,7 +133,7 @@ impl Coordinator {
         }
         // An owner that is or was unreachable may have put a TTL on the old value. The new value must not inherit that
         // TTL.
-        let is_level = owner && !cx.replica.state(cx.turn, running.partition)?.behind;
+        let is_level = owner && !cx.replica.state(cx.overlay, running.partition)?.behind;
         let hears = |owner| cx.view.is_up(owner) && !self.peers.is_silent(owner, cx.now.mono_us);
         let knows_all = || is_level && cx.view.owners(running.partition).all(hears);
         let lags = needs.replaces() && !knows_all();
@@ -176,7 +176,7 @@ impl Coordinator {
         // write must stay earlier than the client's next one.
         let (began, op_id, remember) = (running.timestamping.start.take(), request.op_id, request.remember);
         let mut delta =
-            cx.replica.build_delta_at(cx.turn, cx.now, began, &request.key, op_id, remember, above, make)?;
+            cx.replica.build_delta_at(cx.overlay, cx.now, began, &request.key, op_id, remember, above, make)?;
         if owner && needs.is_relocatable() {
             let mut basis = basis(&facts, &delta);
             if let Some(beside) = &mut basis.beside {
@@ -184,7 +184,7 @@ impl Coordinator {
                     || self.leaning.was_told(running.partition, beside.dot);
                 // An anchor that is itself provisional proves nothing, so use its own anchor while that one is live.
                 if let Some(first) = self.leaning.first(running.partition, beside)
-                    && cx.replica.held(cx.turn, &request.key, first, as_of)? == EntryHeld::Stands
+                    && cx.replica.held(cx.overlay, &request.key, first, as_of)? == EntryHeld::Stands
                 {
                     **beside = first.clone();
                 }
@@ -217,7 +217,7 @@ impl Coordinator {
         // level. Also record the operation ID: a later attempt in flight must not act on data that arrives after
         // this reply.
         let Request { ref key, op_id, remember, .. } = running.request;
-        let note = cx.replica.build_delta(cx.turn, cx.now, key, op_id, remember, Hlc(0), |mint| {
+        let note = cx.replica.build_delta(cx.overlay, cx.now, key, op_id, remember, Hlc(0), |mint| {
             // The last, empty mutation records that the operation had no effect. The removals before it only repair
             // replicas.
             let surplus = Some(surplus).filter(|surplus| !surplus.is_empty());
@@ -248,11 +248,11 @@ impl Coordinator {
         // Store the rows that received the TTL but have not reached this replica yet, so that the next addition here
         // joins their generation. This comes after the delta, because storing them may allocate dots.
         if owner && matches!(running.needs.handling, Handling::SetsExpiry { stores_rows: true }) {
-            let state = cx.replica.state(cx.turn, running.partition)?;
+            let state = cx.replica.state(cx.overlay, running.partition)?;
             object.rows.retain(|_, row| row.dots().into_iter().any(|dot| !state.seen.contains(dot)));
             if !is_syncing(cx, running.partition, object.rows.values().flat_map(Row::dots))? {
                 let rows = object.rows.into_iter().map(|(path, row)| RepairRow { path, row }).collect();
-                cx.replica.apply_repair(cx.turn, cx.now, &running.request.key, rows)?;
+                cx.replica.apply_repair(cx.overlay, cx.now, &running.request.key, rows)?;
             }
         }
         self.release_key(cx, &mut running)?;
@@ -278,7 +278,7 @@ impl Coordinator {
         }
         // The first rows usually suffice. If they have all expired, read the rest.
         for scope in [Scope::Glance, Scope::Everything] {
-            let rows = cx.replica.read(cx.turn, &request.key, &scope)?;
+            let rows = cx.replica.read(cx.overlay, &request.key, &scope)?;
             let mut object = Object::new(rows);
             object.end_by(as_of);
             let entry = object.last_visible(wall_ms);
@@ -309,16 +309,16 @@ impl Coordinator {
             "invariant 6: the layout alone decides whether a write is stored as rows or as a hint"
         );
         if owner {
-            cx.replica.apply_delta(cx.turn, cx.now, delta, true)?;
+            cx.replica.apply_delta(cx.overlay, cx.now, delta, true)?;
             return Ok(true);
         }
         // Keep the hint for all owners or for none: a write reported as not applied must never be handed off.
         let away = cx.view.write_owners(running.partition);
-        if !cx.hints.keep(cx.turn, running.partition, away, delta, cx.options.hint_bytes_max)? {
+        if !cx.hints.keep(cx.overlay, running.partition, away, delta, cx.options.hint_bytes_max)? {
             return Ok(false);
         }
         cx.stats.add("stand_in_coordinated_total", 1);
-        cx.replica.reserve_dots(cx.turn, cx.now, delta)?;
+        cx.replica.reserve_dots(cx.overlay, cx.now, delta)?;
         Ok(true)
     }
 
@@ -340,7 +340,7 @@ impl Coordinator {
         }
         let rows: Vec<RepairRow> = object.rows.into_iter().map(|(path, row)| RepairRow { path, row }).collect();
         if owner && !running.skip_local_apply {
-            cx.replica.apply_repair(cx.turn, cx.now, &running.request.key, rows.clone())?;
+            cx.replica.apply_repair(cx.overlay, cx.now, &running.request.key, rows.clone())?;
         }
         Ok(Some(match note {
             // A delta alone can go to a fallback node as it is.
@@ -356,7 +356,7 @@ pub(super) fn is_syncing(
     partition: Partition,
     dots: impl Iterator<Item = Dot>,
 ) -> Result<bool, StoreError> {
-    let seen = &cx.replica.state(cx.turn, partition)?.seen;
+    let seen = &cx.replica.state(cx.overlay, partition)?.seen;
     Ok(cx.options.planted != InjectedBug::WritesAmidSync && cx.exchange.is_to_bring(partition, seen, dots))
 }
 

@@ -83,7 +83,7 @@ impl Gc {
         if view.is_changing() {
             return Ok(());
         }
-        let without = cx.fences.without(cx.turn, view, me, cx.now.mono_us)?;
+        let without = cx.fences.without(cx.overlay, view, me, cx.now.mono_us)?;
         let all: Vec<NodeId> = view.layout.members.iter().map(|member| member.id).collect();
         self.rounds.leave_out(&without, &all);
         let wall_ms = cx.replica.clock.last().wall_ms().max(cx.now.wall_ms);
@@ -100,7 +100,7 @@ impl Gc {
         for partition in begin {
             let began = cx.replica.clock.tick(cx.now, Hlc(0));
             if cx.options.planted == InjectedBug::FloorNotAsked {
-                let target = cx.replica.state(cx.turn, partition)?.seen.clone();
+                let target = cx.replica.state(cx.overlay, partition)?.seen.clone();
                 self.collecting = Some((partition, GcBounds { floor: began, began, target }, Position::default()));
                 self.collect_at_us = cx.now.mono_us;
                 break;
@@ -180,21 +180,21 @@ impl Gc {
             Question::Floor { upto, .. } => {
                 // The promise must survive a power cut.
                 cx.out.sync_if(true);
-                Answer::Floor(Some(cx.replica.promise(cx.turn, cx.now, partition, upto)?))
+                Answer::Floor(Some(cx.replica.promise(cx.overlay, cx.now, partition, upto)?))
             }
             Question::Away { members } => {
                 let settle_us = cx.options.settle_us;
                 let mut all = true;
                 for fence in members {
-                    all &= cx.fences.may_be_fenced(cx.turn, cx.view, fence, cx.now.mono_us, settle_us)?;
+                    all &= cx.fences.may_be_fenced(cx.overlay, cx.view, fence, cx.now.mono_us, settle_us)?;
                 }
                 Answer::Away(all || cx.options.planted == InjectedBug::FencesNotAgreed)
             }
             Question::Hints { floor } => {
-                cx.replica.agree(cx.turn, partition, floor)?;
+                cx.replica.agree(cx.overlay, partition, floor)?;
                 Answer::Hints(keeps || cx.serial.holds_writes_before(partition, floor))
             }
-            Question::Seen => Answer::Seen(cx.replica.state(cx.turn, partition)?.seen.clone()),
+            Question::Seen => Answer::Seen(cx.replica.state(cx.overlay, partition)?.seen.clone()),
         })
     }
 
@@ -206,8 +206,8 @@ impl Gc {
         }
         let settle_us = cx.options.settle_us;
         for fence in without {
-            let already_recorded = Fences::is_written(cx.turn, *fence)?;
-            match cx.fences.agree(cx.turn, cx.view, *fence, cx.now.mono_us, settle_us)? {
+            let already_recorded = Fences::is_written(cx.overlay, *fence)?;
+            match cx.fences.agree(cx.overlay, cx.view, *fence, cx.now.mono_us, settle_us)? {
                 None => return Ok(false),
                 Some(false) => {}
                 Some(true) => {
@@ -264,7 +264,7 @@ impl Gc {
         }
         let counts = |owner: &NodeId| !cx.fences.is_fenced(cx.view, *owner);
         let names = cx.view.owners(partition).find(counts) == Some(cx.options.me);
-        let collected = cx.replica.collect(cx.turn, cx.now, partition, &cut, &mut position, names)?;
+        let collected = cx.replica.collect(cx.overlay, cx.now, partition, &cut, &mut position, names)?;
         cx.stats.add("delete_rows_dropped_total", collected.delete_rows);
         cx.stats.add("expired_rows_dropped_total", collected.expired_rows);
         cx.stats.add("counter_rows_dropped_total", collected.counter_rows);

@@ -82,7 +82,7 @@ impl Gc {
         let mut started = 0;
         for partition in owned {
             let owners = reachable_owners(view, partition);
-            let state = cx.replica.state(cx.turn, partition)?;
+            let state = cx.replica.state(cx.overlay, partition)?;
             // A node that hears too few owners may be the one that is cut off, in one direction only.
             if owners.first() == Some(&me) && owners.len() > view.owner_count() / 2 {
                 let shared = self.outage.shared.entry(partition).or_insert_with(|| {
@@ -149,7 +149,7 @@ impl Gc {
         // The rows of a partition that is being copied are incomplete, so an expiry row may be missing.
         let is_copied = |at| repair.anti_entropy.promised(at).is_some() || repair.snapshots.is_receiving(at);
         let Some(mut sweep) = sweep.filter(|sweep| !is_copied(sweep.partition)) else { return Ok(()) };
-        let is_done = replica.sweep(cx.turn, cx.now, &mut sweep)?;
+        let is_done = replica.sweep(cx.overlay, cx.now, &mut sweep)?;
         cx.stats.add("expired_rows_dropped_total", std::mem::take(&mut sweep.removed));
         outage.sweep = (!is_done).then_some(sweep);
         Ok(())

@@ -171,7 +171,7 @@ impl Handoff {
         let is_taken = is_stored && !self.hint_lease.is_held(cx.now.mono_us);
         if let Some(delivery) = self.deliveries.remove(ticket) {
             if is_taken {
-                cx.hints.drop_one(cx.turn, &delivery.at)?;
+                cx.hints.drop_one(cx.overlay, &delivery.at)?;
                 cx.stats.add("hints_delivered_total", 1);
             }
             self.deliveries.finish(cx.now, &delivery, is_taken);
@@ -245,8 +245,8 @@ impl Handoff {
         // there is no quorum without the intended owner.
         let needed = view.owner_count() / 2 + 1;
         if cx.options.planted == InjectedBug::OrphanHintsDropped && !view.is_holder(partition, owner) {
-            for (at, _) in cx.hints.page(cx.turn, owner, partition, usize::MAX)? {
-                cx.hints.drop_one(cx.turn, &at)?;
+            for (at, _) in cx.hints.page(cx.overlay, owner, partition, usize::MAX)? {
+                cx.hints.drop_one(cx.overlay, &at)?;
             }
             return Ok(0);
         }
@@ -283,7 +283,7 @@ impl Handoff {
                 );
             }
             if offload.waiting.is_empty() {
-                cx.hints.drop_one(cx.turn, &at)?;
+                cx.hints.drop_one(cx.overlay, &at)?;
                 cx.stats.add("hints_collapsed_total", 1);
             } else {
                 self.offloads.insert(at, offload);
@@ -304,7 +304,7 @@ impl Handoff {
         if repair.conflicts_with_full_sync(cx, partition, delta.mutations.iter().map(|mutation| mutation.dot))? {
             return Ok(false);
         }
-        cx.replica.apply_delta(cx.turn, cx.now, delta, false)?;
+        cx.replica.apply_delta(cx.overlay, cx.now, delta, false)?;
         cx.out.sync_if(true);
         Ok(true)
     }
@@ -327,7 +327,7 @@ impl Handoff {
             self.offloads.remove(&at);
         }
         if taken && !self.offloads.contains_key(&at) {
-            cx.hints.drop_one(cx.turn, &at)?;
+            cx.hints.drop_one(cx.overlay, &at)?;
             cx.stats.add("hints_collapsed_total", 1);
         }
         Ok(())
@@ -364,7 +364,7 @@ impl Handoff {
         owner: NodeId,
         partition: Partition,
     ) -> Result<(HintPage, usize), StoreError> {
-        let page = cx.hints.page(cx.turn, owner, partition, cx.options.page_bytes / HINT_PAGE_DIVISOR)?;
+        let page = cx.hints.page(cx.overlay, owner, partition, cx.options.page_bytes / HINT_PAGE_DIVISOR)?;
         let bytes = page.iter().map(|(at, delta)| at.len() + delta.bytes()).sum();
         repair.limit_rate(cx, bytes);
         Ok((page, bytes))
@@ -382,7 +382,7 @@ impl Handoff {
         if owner == cx.options.me {
             for (at, delta) in page {
                 if self.apply_own_hint(cx, repair, partition, &delta)? {
-                    cx.hints.drop_one(cx.turn, &at)?;
+                    cx.hints.drop_one(cx.overlay, &at)?;
                 } else {
                     self.deliveries.refused.insert((owner, partition));
                 }
@@ -393,7 +393,7 @@ impl Handoff {
             let ticket = cx.tickets.issue();
             let deadline_us = cx.now.mono_us + HINT_RETRY_US;
             if cx.options.planted == InjectedBug::HintsDroppedEarly {
-                cx.hints.drop_one(cx.turn, &at)?;
+                cx.hints.drop_one(cx.overlay, &at)?;
             }
             self.deliveries.insert(ticket, Delivery { owner, partition, at, deadline_us });
             let delta = Arc::new(delta);

@@ -15,7 +15,7 @@ use crate::data::id::{NodeId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::op::Key;
 use crate::data::path::key_hash;
-use crate::node::replica::{Turn, decode, try_scan, upper_bound};
+use crate::node::replica::{Overlay, decode, try_scan, upper_bound};
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 
@@ -37,11 +37,11 @@ struct Count {
 
 impl Hints {
     /// Scans the stored hints of these partitions to rebuild the in-memory counts.
-    pub fn load(turn: &Turn, partitions: impl Iterator<Item = Partition>) -> Result<Self, StoreError> {
+    pub fn load(overlay: &Overlay, partitions: impl Iterator<Item = Partition>) -> Result<Self, StoreError> {
         let mut hints = Self::default();
         for partition in partitions {
             let from = partition.0.to_be_bytes();
-            turn.scan(Space::Hints, &from, &upper_bound(&from), &mut |key, value| {
+            overlay.scan(Space::Hints, &from, &upper_bound(&from), &mut |key, value| {
                 if let Some(owner) = owner_of(key) {
                     hints.add(owner, partition, (key.len() + value.len()) as u64);
                 }
@@ -55,7 +55,7 @@ impl Hints {
     /// `bytes_max`. A hint that is already stored is skipped.
     pub fn keep(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         partition: Partition,
         owners: impl Iterator<Item = NodeId>,
         delta: &Delta,
@@ -69,7 +69,7 @@ impl Hints {
             let mut at = key_prefix(partition, owner, &delta.key);
             at.extend_from_slice(&last.dot.incarnation.0.to_be_bytes());
             at.extend_from_slice(&last.dot.counter.to_be_bytes());
-            if turn.get(Space::Hints, &at)?.is_none() {
+            if overlay.get(Space::Hints, &at)?.is_none() {
                 bytes += (at.len() + value.len()) as u64;
                 wanted.push((owner, at));
             }
@@ -80,16 +80,16 @@ impl Hints {
         }
         for (owner, at) in wanted {
             self.add(owner, partition, (at.len() + value.len()) as u64);
-            turn.put(Space::Hints, at, value.clone());
+            overlay.put(Space::Hints, at, value.clone());
         }
         Ok(true)
     }
 
     /// Returns the distinct deltas stored for a key, across all intended owners.
-    pub fn of_key(&self, turn: &Turn, partition: Partition, key: &Key) -> Result<Vec<Delta>, StoreError> {
+    pub fn of_key(&self, overlay: &Overlay, partition: Partition, key: &Key) -> Result<Vec<Delta>, StoreError> {
         let mut deltas: Vec<Delta> = Vec::new();
         for (owner, _) in self.counts.keys().filter(|(_, held)| *held == partition) {
-            for (_, delta) in scan(turn, &key_prefix(partition, *owner, key), usize::MAX)? {
+            for (_, delta) in scan(overlay, &key_prefix(partition, *owner, key), usize::MAX)? {
                 if !deltas.contains(&delta) {
                     deltas.push(delta);
                 }
@@ -99,29 +99,35 @@ impl Hints {
     }
 
     /// Returns the number of hints stored for one key and one intended owner.
-    pub fn of_key_for(&self, turn: &Turn, partition: Partition, owner: NodeId, key: &Key) -> Result<u64, StoreError> {
-        Ok(scan(turn, &key_prefix(partition, owner, key), usize::MAX)?.len() as u64)
+    pub fn of_key_for(
+        &self,
+        overlay: &Overlay,
+        partition: Partition,
+        owner: NodeId,
+        key: &Key,
+    ) -> Result<u64, StoreError> {
+        Ok(scan(overlay, &key_prefix(partition, owner, key), usize::MAX)?.len() as u64)
     }
 
     /// Returns about `bytes_max` bytes of an owner's hints in one partition, each with its storage key for
     /// [`Hints::drop_one`].
     pub fn page(
         &self,
-        turn: &Turn,
+        overlay: &Overlay,
         owner: NodeId,
         partition: Partition,
         bytes_max: usize,
     ) -> Result<Vec<(Vec<u8>, Delta)>, StoreError> {
         let mut prefix = partition.0.to_be_bytes().to_vec();
         prefix.extend_from_slice(&owner.0.to_be_bytes());
-        scan(turn, &prefix, bytes_max)
+        scan(overlay, &prefix, bytes_max)
     }
 
     /// Deletes the hint whose storage key is `at`, if it exists.
-    pub fn drop_one(&mut self, turn: &mut Turn, at: &[u8]) -> Result<(), StoreError> {
-        let (Some(owner), Some(value)) = (owner_of(at), turn.get(Space::Hints, at)?) else { return Ok(()) };
+    pub fn drop_one(&mut self, overlay: &mut Overlay, at: &[u8]) -> Result<(), StoreError> {
+        let (Some(owner), Some(value)) = (owner_of(at), overlay.get(Space::Hints, at)?) else { return Ok(()) };
         let partition = Partition(u16::from_be_bytes([at[0], at[1]]));
-        turn.delete(Space::Hints, at.to_vec());
+        overlay.delete(Space::Hints, at.to_vec());
         let size = (at.len() + value.len()) as u64;
         self.count -= 1;
         self.bytes -= size;
@@ -163,10 +169,10 @@ impl Hints {
     }
 }
 
-fn scan(turn: &Turn, prefix: &[u8], bytes_max: usize) -> Result<Vec<(Vec<u8>, Delta)>, StoreError> {
+fn scan(overlay: &Overlay, prefix: &[u8], bytes_max: usize) -> Result<Vec<(Vec<u8>, Delta)>, StoreError> {
     let mut found = Vec::new();
     let mut bytes = 0;
-    try_scan(turn, Space::Hints, prefix, &upper_bound(prefix), |key, value| {
+    try_scan(overlay, Space::Hints, prefix, &upper_bound(prefix), |key, value| {
         bytes += value.len();
         found.push((key.to_vec(), decode(value, "a hint")?));
         Ok(bytes < bytes_max)
@@ -207,7 +213,7 @@ mod tests {
     #[test]
     fn an_extended_delta_is_stored_beside_the_original_and_duplicates_are_skipped() {
         let store = MemoryStore::default();
-        let mut turn = Turn::new(&store as &dyn Storage);
+        let mut overlay = Overlay::new(&store as &dyn Storage);
         let mut hints = Hints::default();
         let key = Key::new("k");
         let delta = |counters: &[u64]| Delta {
@@ -226,9 +232,9 @@ mod tests {
         };
         for counters in [&[1][..], &[1, 2], &[1, 2]] {
             let owners = std::iter::once(NodeId(7));
-            assert!(hints.keep(&mut turn, Partition(0), owners, &delta(counters), u64::MAX).unwrap());
+            assert!(hints.keep(&mut overlay, Partition(0), owners, &delta(counters), u64::MAX).unwrap());
         }
-        assert_eq!(hints.of_key(&turn, Partition(0), &key).unwrap(), [delta(&[1]), delta(&[1, 2])]);
+        assert_eq!(hints.of_key(&overlay, Partition(0), &key).unwrap(), [delta(&[1]), delta(&[1, 2])]);
         assert_eq!(hints.count, 2);
     }
 }

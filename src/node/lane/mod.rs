@@ -15,7 +15,7 @@ use super::effects::Effects;
 use super::event::{Event, News, Received};
 use super::injected_bugs::InjectedBug;
 use super::repair::Outcome;
-use super::replica::Turn;
+use super::replica::Overlay;
 use super::scheduler::{Backlog, PerWork, Step, Work};
 use super::shard::{Shard, refuse};
 use crate::data::clock::Now;
@@ -124,9 +124,9 @@ impl Lane {
     }
 
     /// Handles the messages that the previous foreground batch has left for this one.
-    pub fn resume(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
+    pub fn resume(&mut self, now: Now, overlay: &mut Overlay, out: &mut Effects) -> Result<(), StoreError> {
         let mut messages = std::mem::take(&mut self.next_batch).into_iter();
-        messages.try_for_each(|received| self.handle(now, Event::Peer(received), turn, out))
+        messages.try_for_each(|received| self.handle(now, Event::Peer(received), overlay, out))
     }
 
     /// Returns what would keep an event from the shard in the current batch.
@@ -149,13 +149,19 @@ impl Lane {
 
     /// Passes an event to the shard, or refuses it. An error means that the store failed.
     #[inline]
-    pub fn handle(&mut self, now: Now, mut event: Event, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
+    pub fn handle(
+        &mut self,
+        now: Now,
+        mut event: Event,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
         match self.obstacle(&event).or_else(|| self.deduct_wait(now, &mut event)) {
             Some(Obstacle::Refused(refusal)) => refuse(event, &self.name, refusal, out),
             Some(Obstacle::Outdated) => {
                 out.greets.extend(event.sender().filter(|from| out.greets.last() != Some(from)))
             }
-            None => return self.run(now, event, turn, out),
+            None => return self.run(now, event, overlay, out),
         }
         Ok(())
     }
@@ -174,7 +180,7 @@ impl Lane {
     }
 
     #[inline]
-    fn run(&mut self, now: Now, event: Event, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
+    fn run(&mut self, now: Now, event: Event, overlay: &mut Overlay, out: &mut Effects) -> Result<(), StoreError> {
         match &event {
             Event::News(News::View(view)) => self.backlog.forget_replaced_stores(self.shard.view(), view),
             Event::Peer(received @ Received { message: Message::Level(LevelMessage { body, .. }), .. }) => {
@@ -191,14 +197,14 @@ impl Lane {
             }
             _ => {}
         }
-        self.shard.handle_event(now, event, turn, out)
+        self.shard.handle_event(now, event, overlay, out)
     }
 
     /// Runs the timers of requests that are due. A foreground batch does this after its events, so that a reply that has
     /// already arrived is not timed out.
-    pub fn expire(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
+    pub fn expire(&mut self, now: Now, overlay: &mut Overlay, out: &mut Effects) -> Result<(), StoreError> {
         let is_due = self.failure.is_none() && self.shard.deadlines_due_us() <= now.mono_us;
-        if is_due { self.shard.handle_deadlines(now, turn, out) } else { Ok(()) }
+        if is_due { self.shard.handle_deadlines(now, overlay, out) } else { Ok(()) }
     }
 
     /// Returns the next step of a slice of `work` that has run for `elapsed_us`, or `None` if the slice is over.
@@ -212,19 +218,19 @@ impl Lane {
         &mut self,
         now: Now,
         (work, step): (Work, Step),
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         match step {
-            Step::Own => self.shard.step(now, work, turn, out),
-            Step::Handle(event) => self.handle(now, *event, turn, out),
+            Step::Own => self.shard.step(now, work, overlay, out),
+            Step::Handle(event) => self.handle(now, *event, overlay, out),
         }
     }
 
     /// Completes the batch's writes. The driver commits them next.
-    pub fn end(&mut self, turn: &mut Turn, out: &mut Effects) {
+    pub fn end(&mut self, overlay: &mut Overlay, out: &mut Effects) {
         if self.failure.is_none() {
-            self.shard.end_batch(turn, out);
+            self.shard.end_batch(overlay, out);
             out.progress = Some(self.shard.progress());
         }
     }

@@ -149,7 +149,7 @@ impl Repair {
         let ticket = *comparison.ticket.get_or_insert(cx.tickets.issue());
         let body = match comparison.next {
             Some(from) if cx.view.version() >= SNAPSHOTS_VERSION => {
-                HandoverBody::Compare(operation_digests(cx.turn, partition, from, cx.options.page_bytes)?)
+                HandoverBody::Compare(operation_digests(cx.overlay, partition, from, cx.options.page_bytes)?)
             }
             operations_from => HandoverBody::Ask { durable: false, operations_from },
         };
@@ -173,8 +173,8 @@ impl Repair {
         self.operation_sync.step_at_us.get_or_insert(cx.now.mono_us);
         self.limit_rate(cx, page.operations.len() * OPERATION_BYTES);
         // With the ID of a write that it lacks, the replica would acknowledge a retry without holding its effect.
-        let seen = &cx.replica.state(cx.turn, partition)?.seen;
+        let seen = &cx.replica.state(cx.overlay, partition)?.seen;
         page.operations.retain(|(_, dot, _)| seen.contains(*dot));
-        cx.replica.store_operations(cx.turn, partition, &page.operations)
+        cx.replica.store_operations(cx.overlay, partition, &page.operations)
     }
 }

@@ -35,7 +35,7 @@ impl Repair {
         partition: Partition,
         dots: impl Iterator<Item = Dot>,
     ) -> Result<bool, StoreError> {
-        let seen = &cx.replica.state(cx.turn, partition)?.seen;
+        let seen = &cx.replica.state(cx.overlay, partition)?.seen;
         Ok(cx.options.planted != InjectedBug::WritesAmidSync && self.anti_entropy.is_to_bring(partition, seen, dots))
     }
 
@@ -65,7 +65,7 @@ impl Repair {
         self.adopting.retain(|partition, _| !anti_entropy.is_pulling(*partition));
         if let Some((partition, after)) = self.adopting.pop_first() {
             let bytes_max = self.row_page_bytes(cx);
-            let next = cx.replica.enter_rows(cx.turn, cx.now, partition, after.as_ref(), bytes_max)?;
+            let next = cx.replica.enter_rows(cx.overlay, cx.now, partition, after.as_ref(), bytes_max)?;
             cx.stats.add("sync_rows_entered_total", 1);
             self.adopting.extend(next.map(|next| (partition, Some(next))));
         }
@@ -76,7 +76,7 @@ impl Repair {
     /// Sends queued log pulls until the concurrency limit is reached.
     pub fn pull_next(&mut self, cx: &mut ShardContext) -> Result<(), StoreError> {
         while let Some((partition, from)) = self.anti_entropy.next_pull(cx.now.mono_us) {
-            let have = cx.replica.state(cx.turn, partition)?.seen.clone();
+            let have = cx.replica.state(cx.overlay, partition)?.seen.clone();
             // Skip the pull if the missing dots have arrived meanwhile. Do pull if the peer's report is withdrawn: two
             // owners whose rounds coincide could otherwise withdraw each other's reports in every round and never pull.
             let lacking = self.anti_entropy.seen_by(from, partition).map(|theirs| have.lacks(theirs));
@@ -118,7 +118,7 @@ impl Repair {
         }
         // The reply to a late duplicate of a pull may hold writes that the running full sync is going to deliver.
         if self.anti_entropy.promised(partition).is_none() {
-            cx.replica.apply_log_page(cx.turn, cx.now, partition, entries)?;
+            cx.replica.apply_log_page(cx.overlay, cx.now, partition, entries)?;
         }
         if begins_sync {
             cx.stats.add("full_syncs_total", 1);
@@ -171,7 +171,7 @@ impl Repair {
         if first {
             // The new sync may write rows before the position that the scan for leftover rows has reached.
             self.adopting.remove(&partition);
-            let left = cx.replica.begin_sync(cx.turn, partition)?;
+            let left = cx.replica.begin_sync(cx.overlay, partition)?;
             let left = left || self.anti_entropy.promised(partition).is_some_and(|before| before.left);
             self.anti_entropy.begin_full_sync(partition, FullSync { seen, dead, left, after: after.clone() });
         } else if self.anti_entropy.promised(partition).is_some_and(|sync| !seen.covers(&sync.seen))
@@ -183,7 +183,7 @@ impl Repair {
             self.anti_entropy.end_pull(partition);
             return self.pull_next(cx);
         }
-        let known = &cx.replica.state(cx.turn, partition)?.seen;
+        let known = &cx.replica.state(cx.overlay, partition)?.seen;
         let is_new = |dot: &Dot| {
             !known.contains(*dot) && self.anti_entropy.promised(partition).is_some_and(|sync| !sync.seen.contains(*dot))
         };
@@ -199,11 +199,19 @@ impl Repair {
         cx.stats.add("sync_bytes_total", bytes as u64);
         self.limit_rate(cx, bytes);
         let bytes_max = self.row_page_bytes(cx);
-        let next =
-            cx.replica.apply_row_page(cx.turn, cx.now, partition, &context, after.as_ref(), rows, next, bytes_max)?;
+        let next = cx.replica.apply_row_page(
+            cx.overlay,
+            cx.now,
+            partition,
+            &context,
+            after.as_ref(),
+            rows,
+            next,
+            bytes_max,
+        )?;
         let dead = if cx.options.planted == InjectedBug::DeadNotSent { Vec::new() } else { dead };
         if cx.options.planted == InjectedBug::SyncTrustedEarly {
-            cx.replica.finish_sync(cx.turn, partition, &promised, &dead, left)?;
+            cx.replica.finish_sync(cx.overlay, partition, &promised, &dead, left)?;
         }
         match next {
             Some(next) => {
@@ -211,7 +219,7 @@ impl Repair {
                 self.request_sync_pages(cx);
             }
             None => {
-                cx.replica.finish_sync(cx.turn, partition, &promised, &dead, left)?;
+                cx.replica.finish_sync(cx.overlay, partition, &promised, &dead, left)?;
                 cx.stats.add("syncs_done_total", 1);
                 self.snapshots.allow_again(partition);
                 self.anti_entropy.end_pull(partition);
@@ -237,7 +245,7 @@ impl Repair {
         have: &Context,
     ) -> Result<(), StoreError> {
         let page =
-            cx.replica.log_page(cx.turn, partition, have, cx.options.page_bytes, cx.options.message_bytes_max)?;
+            cx.replica.log_page(cx.overlay, partition, have, cx.options.page_bytes, cx.options.message_bytes_max)?;
         cx.stats.add("exchange_rows_sent_total", page.entries.len() as u64);
         let entries = PackedLog::pack(page.entries);
         cx.out.send_background(from, partition, Body::PullReply { entries, more: page.more, trimmed: page.trimmed });
@@ -253,7 +261,8 @@ impl Repair {
         after: Option<bytes::Bytes>,
     ) -> Result<(), StoreError> {
         let bytes_max = self.row_page_bytes(cx);
-        let RowPage { seen, dead, rows, next } = cx.replica.row_page(cx.turn, partition, after.as_ref(), bytes_max)?;
+        let RowPage { seen, dead, rows, next } =
+            cx.replica.row_page(cx.overlay, partition, after.as_ref(), bytes_max)?;
         cx.out.send_background(from, partition, Body::SyncPage { seen, dead, after, rows, next });
         Ok(())
     }

@@ -97,7 +97,7 @@ impl Repair {
         }
         cx.stats.add("logs_too_long_total", u64::from(is_long));
         for (partition, all) in caught_up {
-            let is_bootstrapping = cx.replica.is_bootstrapping(cx.turn, partition)?;
+            let is_bootstrapping = cx.replica.is_bootstrapping(cx.overlay, partition)?;
             let all = all && (!is_bootstrapping || self.has_caught_up_on_operations(cx, partition));
             cx.replica.mark_in_sync(partition, all);
         }
@@ -128,7 +128,7 @@ impl Repair {
         if !cx.view.is_holder(partition, cx.options.me) {
             return Ok(());
         }
-        let state = cx.replica.state(cx.turn, partition)?;
+        let state = cx.replica.state(cx.overlay, partition)?;
         if digest_of(cx.view, &state.seen) == digest {
             self.anti_entropy.take_report(from, partition, state.seen.clone(), &state.seen);
             if answer {
@@ -179,7 +179,7 @@ impl Repair {
             if let Some((cut, _)) = self.trim_frontiers.remove(&partition)
                 && !self.expects_snapshot(cx, partition)
             {
-                dropped += cx.replica.trim(cx.turn, partition, &cut)?;
+                dropped += cx.replica.trim(cx.overlay, partition, &cut)?;
             }
         }
         cx.stats.add("log_trimmed_total", dropped);
@@ -197,7 +197,7 @@ impl Repair {
             if still.is_empty() || !cx.view.is_up(missing.node) || !cx.view.is_holder(partition, missing.node) {
                 continue;
             }
-            let rows = cx.replica.rows_at(cx.turn, &missing.key, still)?;
+            let rows = cx.replica.rows_at(cx.overlay, &missing.key, still)?;
             if rows.is_empty() {
                 continue;
             }
@@ -221,7 +221,7 @@ impl Repair {
         if !cx.view.is_holder(partition, cx.options.me) {
             return Ok(());
         }
-        let state = cx.replica.state(cx.turn, partition)?;
+        let state = cx.replica.state(cx.overlay, partition)?;
         self.anti_entropy.take_report(from, partition, seen, &state.seen);
         if answer {
             self.anti_entropy.must_report(from, partition, state.version);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Replica, Turn};
+use super::{Overlay, Replica};
 use crate::data::clock::{Hlc, Now};
 use crate::data::context::Context;
 use crate::data::id::{OpId, Partition};
@@ -51,35 +51,35 @@ macro_rules! renamed_methods {
 
 renamed_methods! {
     draw => build_delta(
-        turn: &mut Turn, now: Now, key: &Key, op_id: Option<OpId>, remember: bool, above: Hlc,
+        overlay: &mut Overlay, now: Now, key: &Key, op_id: Option<OpId>, remember: bool, above: Hlc,
         plan: impl FnOnce(&mut Mint) -> Vec<Mutation>
     ) -> Result<Delta, StoreError>;
     draw_as_of => build_delta_at(
-        turn: &mut Turn, now: Now, given: Option<Hlc>, key: &Key, op_id: Option<OpId>, remember: bool, above: Hlc,
+        overlay: &mut Overlay, now: Now, given: Option<Hlc>, key: &Key, op_id: Option<OpId>, remember: bool, above: Hlc,
         plan: impl FnOnce(&mut Mint) -> Vec<Mutation>
     ) -> Result<Delta, StoreError>;
     is_level => mark_in_sync(partition: Partition, all: bool);
     believes => accepts_timestamp(
-        turn: &Turn, now: Now, partition: Partition, made: Hlc, bound_ms: u64
+        overlay: &Overlay, now: Now, partition: Partition, made: Hlc, bound_ms: u64
     ) -> Result<bool, StoreError>;
     mint => build_and_apply(
-        turn: &mut Turn, now: Now, key: &Key, op_id: Option<OpId>, remember: bool, above: Hlc,
+        overlay: &mut Overlay, now: Now, key: &Key, op_id: Option<OpId>, remember: bool, above: Hlc,
         plan: impl FnOnce(&mut Mint) -> Vec<Mutation>
     ) -> Result<Delta, StoreError>;
-    spend => reserve_dots(turn: &mut Turn, now: Now, delta: &Delta) -> Result<(), StoreError>;
-    take => apply_delta(turn: &mut Turn, now: Now, delta: &Delta, minted: bool) -> Result<Taken, StoreError>;
-    is_novice => is_bootstrapping(turn: &Turn, partition: Partition) -> Result<bool, StoreError>;
+    spend => reserve_dots(overlay: &mut Overlay, now: Now, delta: &Delta) -> Result<(), StoreError>;
+    take => apply_delta(overlay: &mut Overlay, now: Now, delta: &Delta, minted: bool) -> Result<Taken, StoreError>;
+    is_novice => is_bootstrapping(overlay: &Overlay, partition: Partition) -> Result<bool, StoreError>;
     strays => check_placement(
-        turn: &mut Turn, now: Now, delta: &Delta
+        overlay: &mut Overlay, now: Now, delta: &Delta
     ) -> Result<Option<Box<PlacementReport>>, StoreError>;
-    comes_anew => is_first_arrival(turn: &Turn, delta: &Delta) -> Result<bool, StoreError>;
-    met => replaced_entries(turn: &Turn, now: Now, delta: &Delta, anew: bool) -> Result<Option<Counted>, StoreError>;
+    comes_anew => is_first_arrival(overlay: &Overlay, delta: &Delta) -> Result<bool, StoreError>;
+    met => replaced_entries(overlay: &Overlay, now: Now, delta: &Delta, anew: bool) -> Result<Option<Counted>, StoreError>;
     take_log_rows => apply_log_page(
-        turn: &mut Turn, now: Now, partition: Partition, entries: Vec<LogRow>
+        overlay: &mut Overlay, now: Now, partition: Partition, entries: Vec<LogRow>
     ) -> Result<(), StoreError>;
-    take_repair => apply_repair(turn: &mut Turn, now: Now, key: &Key, rows: Vec<RepairRow>) -> Result<(), StoreError>;
+    take_repair => apply_repair(overlay: &mut Overlay, now: Now, key: &Key, rows: Vec<RepairRow>) -> Result<(), StoreError>;
     take_row_page => apply_row_page(
-        turn: &mut Turn, now: Now, partition: Partition, theirs: &Context, after: Option<&Bytes>,
+        overlay: &mut Overlay, now: Now, partition: Partition, theirs: &Context, after: Option<&Bytes>,
         rows: Vec<(Bytes, Row)>, next: Option<Bytes>, bytes_max: usize
     ) -> Result<Option<Bytes>, StoreError>;
 }

@@ -1,7 +1,7 @@
 //! Building deltas: allocating dots and timestamps for the writes that this node coordinates.
 
 use super::recent_ops::Known;
-use super::{Replica, Turn};
+use super::{Overlay, Replica};
 use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::id::{Dot, Incarnation, OpId, Partition, mix64};
 use crate::data::mutation::{Delta, Mutation};
@@ -39,7 +39,7 @@ impl Replica {
     #[allow(clippy::too_many_arguments)]
     pub fn build_and_apply(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         key: &Key,
         op_id: Option<OpId>,
@@ -47,8 +47,8 @@ impl Replica {
         above: Hlc,
         plan: impl FnOnce(&mut DotAllocator) -> Vec<Mutation>,
     ) -> Result<Delta, StoreError> {
-        let delta = self.build_delta(turn, now, key, op_id, remember, above, plan)?;
-        self.apply_delta(turn, now, &delta, true)?;
+        let delta = self.build_delta(overlay, now, key, op_id, remember, above, plan)?;
+        self.apply_delta(overlay, now, &delta, true)?;
         Ok(delta)
     }
 
@@ -58,7 +58,7 @@ impl Replica {
     #[allow(clippy::too_many_arguments)]
     pub fn build_delta(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         key: &Key,
         op_id: Option<OpId>,
@@ -66,7 +66,7 @@ impl Replica {
         above: Hlc,
         plan: impl FnOnce(&mut DotAllocator) -> Vec<Mutation>,
     ) -> Result<Delta, StoreError> {
-        self.build_delta_at(turn, now, None, key, op_id, remember, above, plan)
+        self.build_delta_at(overlay, now, None, key, op_id, remember, above, plan)
     }
 
     /// Like [`Replica::build_delta`], but uses `given` as the timestamp if it is later than both `above` and this
@@ -75,7 +75,7 @@ impl Replica {
     #[allow(clippy::too_many_arguments)]
     pub fn build_delta_at(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         given: Option<Hlc>,
         key: &Key,
@@ -87,7 +87,7 @@ impl Replica {
         let partition = self.partition_of(key);
         let incarnation = self.incarnation;
         let forgets = self.planted == InjectedBug::PromiseForgotten;
-        let state = self.state(turn, partition)?;
+        let state = self.state(overlay, partition)?;
         let next = state.seen.greatest(incarnation).max(state.spent) + 1;
         let promised = if forgets { Hlc(0) } else { state.promised };
         let mut above = above.max(promised);
@@ -105,9 +105,9 @@ impl Replica {
 
     /// Marks the dots of a delta built by a fallback node as used, so that they are never allocated again. The delta is
     /// stored only as a hint, so its dots do not enter the causal context.
-    pub fn reserve_dots(&mut self, turn: &mut Turn, now: Now, delta: &Delta) -> Result<(), StoreError> {
+    pub fn reserve_dots(&mut self, overlay: &mut Overlay, now: Now, delta: &Delta) -> Result<(), StoreError> {
         let partition = self.partition_of(&delta.key);
-        self.state(turn, partition)?;
+        self.state(overlay, partition)?;
         for mutation in &delta.mutations {
             let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded above");
             state.spent = state.spent.max(mutation.dot.counter);
@@ -135,9 +135,9 @@ impl Replica {
 
     /// Returns true if the local copy of the partition holds every mutation that this incarnation created for it. Some
     /// may be missing if this node coordinated writes as a fallback node (stored only as hints) or discarded its copy.
-    pub fn holds_its_own(&mut self, turn: &Turn, partition: Partition) -> Result<bool, StoreError> {
+    pub fn holds_its_own(&mut self, overlay: &Overlay, partition: Partition) -> Result<bool, StoreError> {
         let me = self.incarnation;
-        let state = self.state(turn, partition)?;
+        let state = self.state(overlay, partition)?;
         Ok(state.seen.upto(me) >= state.spent)
     }
 }

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::keys::{dead_key, log_key};
-use super::{LogEntry, Replica, Turn};
+use super::{LogEntry, Overlay, Replica};
 use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::id::{Dot, Incarnation, Partition};
 use crate::data::mutation::{Delta, Effect, Mutation, apply};
@@ -34,7 +34,7 @@ impl Replica {
     /// overwrites that row needs a later timestamp.
     pub fn accepts_timestamp(
         &mut self,
-        turn: &Turn,
+        overlay: &Overlay,
         now: Now,
         partition: Partition,
         made: Hlc,
@@ -45,7 +45,7 @@ impl Replica {
         }
         // Accepting cannot push this node's timestamps further ahead if its clock, its newest row or its promised GC
         // watermark is already there.
-        let state = self.state(turn, partition)?;
+        let state = self.state(overlay, partition)?;
         let existing = state.newest.max(state.promised);
         let reached = self.clock.last().max(existing);
         Ok(made.wall_ms() <= reached.wall_ms().saturating_add(bound_ms))
@@ -55,7 +55,7 @@ impl Replica {
     /// replica has just built the delta.
     pub fn apply_delta(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         delta: &Delta,
         minted: bool,
@@ -70,7 +70,7 @@ impl Replica {
             journal.push(delta.clone());
         }
         let reserves = minted && self.planted != InjectedBug::DotsUsedTwice;
-        let state = self.state(turn, partition)?;
+        let state = self.state(overlay, partition)?;
         if reserves {
             // Applying one mutation can create another for counter deduplication, which must not reuse a dot of this
             // delta.
@@ -91,12 +91,12 @@ impl Replica {
             };
             if state.seen.contains(mutation.dot) && self.planted != InjectedBug::SeenNotAsked {
                 debug_assert!(!minted || self.planted != InjectedBug::None, "invariant 2: a new dot is already in use");
-                outcome.newer = outcome.newer.max(self.newer_timestamp(turn, &prefix, mutation, except)?);
+                outcome.newer = outcome.newer.max(self.newer_timestamp(overlay, &prefix, mutation, except)?);
                 if delta.op_id.is_some() {
                     let entry = entry();
                     let again = self.may_be_retry(now, partition, &entry);
-                    self.attach_op_id(turn, now, partition, mutation.dot, &entry)?;
-                    self.deduplicate_entry(turn, now, partition, mutation.dot, &entry, again)?;
+                    self.attach_op_id(overlay, now, partition, mutation.dot, &entry)?;
+                    self.deduplicate_entry(overlay, now, partition, mutation.dot, &entry, again)?;
                 }
                 continue;
             }
@@ -105,15 +105,15 @@ impl Replica {
                 continue;
             }
             let dead = state.dead.contains(&mutation.dot) && self.planted != InjectedBug::DeadForgotten;
-            let mut stored = super::bulk_removal::stored_rows(turn, &prefix, &mutation.effects)?.into_iter();
+            let mut stored = super::bulk_removal::stored_rows(overlay, &prefix, &mutation.effects)?.into_iter();
             for effect in &mutation.effects {
                 let stored = stored.next().flatten();
-                let newer = self.apply_effect(turn, partition, &prefix, mutation.dot, effect, stored, dead)?;
+                let newer = self.apply_effect(overlay, partition, &prefix, mutation.dot, effect, stored, dead)?;
                 outcome.newer = outcome.newer.max(newer.filter(|_| Some(effect.path.component) != except));
             }
             let entry = entry();
             let again = self.may_be_retry(now, partition, &entry);
-            self.log_dot(turn, now, partition, mutation.dot, &entry)?;
+            self.log_dot(overlay, now, partition, mutation.dot, &entry)?;
             if !minted {
                 self.note_received(partition, &entry);
             }
@@ -122,7 +122,7 @@ impl Replica {
                     || self.planted != InjectedBug::None,
                 "invariant 3: a dot must enter the causal context in the batch that applies its effects"
             );
-            self.deduplicate_entry(turn, now, partition, mutation.dot, &entry, again)?;
+            self.deduplicate_entry(overlay, now, partition, mutation.dot, &entry, again)?;
         }
         let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded above");
         state.newest = state.newest.max(delta.made);
@@ -133,7 +133,7 @@ impl Replica {
     /// their dots are recorded as pre-removed, so that their values are not stored when they do arrive.
     pub(super) fn log_dot(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         partition: Partition,
         dot: Dot,
@@ -141,7 +141,7 @@ impl Replica {
     ) -> Result<(), StoreError> {
         let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded by every caller");
         if state.dead.remove(&dot) {
-            turn.delete(Space::Meta, dead_key(partition, dot));
+            overlay.delete(Space::Meta, dead_key(partition, dot));
         }
         if !state.seen.insert(dot) {
             return Ok(());
@@ -155,7 +155,7 @@ impl Replica {
         for removed in &entry.removes {
             if !state.knows(*removed) {
                 state.dead.insert(*removed);
-                turn.put(Space::Meta, dead_key(partition, *removed), Bytes::new());
+                overlay.put(Space::Meta, dead_key(partition, *removed), Bytes::new());
             }
         }
         // Before cluster version 7, a checkpoint lists every dot after a gap.
@@ -165,8 +165,8 @@ impl Replica {
         }
         let (key, value) = (log_key(partition, dot), codec::encode(entry));
         self.log_size.add(partition, (key.len() + value.len()) as u64);
-        turn.put(Space::Log, key, value);
-        self.record_op_id(turn, now, partition, dot, entry)
+        overlay.put(Space::Log, key, value);
+        self.record_op_id(overlay, now, partition, dot, entry)
     }
 
     /// Checks whether an already applied mutation has lost to a later write. If so, returns the newest timestamp of its
@@ -174,7 +174,7 @@ impl Replica {
     /// write's row before the write itself arrived.
     fn newer_timestamp(
         &self,
-        turn: &Turn,
+        overlay: &Overlay,
         prefix: &[u8],
         mutation: &Mutation,
         except: Option<Component>,
@@ -185,7 +185,7 @@ impl Replica {
         let mut newest = None;
         for effect in mutation.effects.iter().filter(|effect| Some(effect.path.component) != except) {
             let Some(stamp) = effect.put.as_ref().and_then(Put::stamp) else { continue };
-            let row = self.row(turn, &row_key(prefix, &effect.path))?;
+            let row = self.row(overlay, &row_key(prefix, &effect.path))?;
             newest = newest.max(row.as_ref().and_then(Row::stamp).filter(|existing| *existing > stamp));
         }
         Ok(newest)
@@ -195,7 +195,7 @@ impl Replica {
     #[allow(clippy::too_many_arguments)]
     fn apply_effect(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         partition: Partition,
         prefix: &[u8],
         dot: Dot,
@@ -210,7 +210,7 @@ impl Replica {
             && (self.planted == InjectedBug::BlindBelowNewest
                 || effect.put.as_ref().and_then(Put::stamp).is_some_and(|stamp| stamp.hlc > state.newest))
             && matches!(effect.put, Some(Put::Register { .. } | Put::Deadline { .. }));
-        let before = if blind || stored.is_some() { stored } else { self.fetch_row(turn, &at)? };
+        let before = if blind || stored.is_some() { stored } else { self.fetch_row(overlay, &at)? };
         if matches!(effect.put, Some(Put::Retried { .. })) {
             self.mark_retries(partition);
         }
@@ -245,14 +245,14 @@ impl Replica {
         let newer = applied.newer.or(stale.map(|_| Stamp { hlc: dropped, incarnation: Incarnation(0) }));
         match applied.row {
             Some(row) => {
-                self.index_for_gc(turn, partition, &at, &effect.path, &row)?;
-                turn.put(Space::Rows, at, codec::encode(&row));
+                self.index_for_gc(overlay, partition, &at, &effect.path, &row)?;
+                overlay.put(Space::Rows, at, codec::encode(&row));
                 if !had {
                     self.record_component(partition, prefix, effect.path.component);
                 }
                 self.scores.note(partition, &effect.path);
             }
-            None if had => turn.delete(Space::Rows, at),
+            None if had => overlay.delete(Space::Rows, at),
             None => {}
         }
         Ok(newer)

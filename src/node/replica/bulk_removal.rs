@@ -1,7 +1,7 @@
 //! Reads the rows of a large removal with one scan. The removal of a collection, or of a page of one, names adjacent
 //! rows, and a lookup of each would cost several times as much and fill the object cache with rows that are about to go.
 
-use super::{Turn, decode, try_scan};
+use super::{Overlay, decode, try_scan};
 use crate::data::mutation::Effect;
 use crate::data::path::row_key;
 use crate::data::row::Row;
@@ -14,7 +14,11 @@ const LOOKUP_BYTES: usize = 512;
 
 /// Returns the stored row for each of the `effects` of one mutation, or an empty list if they are not a large removal.
 /// The caller must look up a row that is `None`, because the scan gives up if the rows are far apart.
-pub(super) fn stored_rows(turn: &Turn, prefix: &[u8], effects: &[Effect]) -> Result<Vec<Option<Row>>, StoreError> {
+pub(super) fn stored_rows(
+    overlay: &Overlay,
+    prefix: &[u8],
+    effects: &[Effect],
+) -> Result<Vec<Option<Row>>, StoreError> {
     if effects.len() < EFFECTS_MIN || effects.iter().any(|effect| effect.put.is_some()) {
         return Ok(Vec::new());
     }
@@ -23,7 +27,7 @@ pub(super) fn stored_rows(turn: &Turn, prefix: &[u8], effects: &[Effect]) -> Res
     let (from, to) = (&keys[0].0, [&keys[keys.len() - 1].0[..], &[0]].concat());
     let (mut rows, mut wanted) = (vec![None; effects.len()], keys.iter().peekable());
     let mut spare_bytes = 4 * LOOKUP_BYTES;
-    try_scan(turn, Space::Rows, from, &to, |at, value| {
+    try_scan(overlay, Space::Rows, from, &to, |at, value| {
         // This also skips a second effect on one row, which must see the result of the first.
         while wanted.next_if(|(key, _)| key.as_slice() < at).is_some() {}
         if let Some((_, index)) = wanted.next_if(|(key, _)| key == at) {

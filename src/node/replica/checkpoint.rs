@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::keys::checkpoint_key;
 use super::resume::RUN_KEY;
 use super::type_filter::TypeFilter;
-use super::{PartitionState, Replica, STORED_BYTES_MAX, Turn, undecodable};
+use super::{Overlay, PartitionState, Replica, STORED_BYTES_MAX, undecodable};
 use crate::data::clock::Hlc;
 use crate::data::context::Context;
 use crate::data::id::{Incarnation, Partition};
@@ -50,10 +50,10 @@ impl Replica {
     }
 
     /// Adds the scheduled checkpoints to the current batch.
-    pub(super) fn write_checkpoints(&mut self, turn: &mut Turn) {
+    pub(super) fn write_checkpoints(&mut self, overlay: &mut Overlay) {
         // The checkpoints of a new incarnation do not record which dots the old one has allocated.
         if std::mem::take(&mut self.voids_run) || self.amnesia {
-            turn.delete(Space::Meta, RUN_KEY.to_vec());
+            overlay.delete(Space::Meta, RUN_KEY.to_vec());
         }
         while let Some(partition) = self.due.pop_first() {
             let state = self.partitions[partition.0 as usize].as_deref_mut().expect("due only when loaded");
@@ -78,7 +78,7 @@ impl Replica {
                 unsure: state.unsure,
             };
             let encode = if self.cluster_version >= SNAPSHOTS_VERSION { codec::encode_v7 } else { codec::encode };
-            turn.put(Space::Meta, checkpoint_key(partition), encode(&checkpoint));
+            overlay.put(Space::Meta, checkpoint_key(partition), encode(&checkpoint));
         }
     }
 }
@@ -91,12 +91,12 @@ fn decode_checkpoint(bytes: &[u8]) -> Result<Checkpoint, StoreError> {
 /// Copies a partition's checkpoint, if it has one, into `state`. `incarnation` is the replica's current incarnation.
 /// Returns true if the partition may hold writes without their operation IDs.
 pub(super) fn restore(
-    turn: &Turn,
+    overlay: &Overlay,
     partition: Partition,
     incarnation: Incarnation,
     state: &mut PartitionState,
 ) -> Result<bool, StoreError> {
-    if let Some(bytes) = turn.get(Space::Meta, &checkpoint_key(partition))? {
+    if let Some(bytes) = overlay.get(Space::Meta, &checkpoint_key(partition))? {
         let checkpoint: Checkpoint = decode_checkpoint(&bytes)?;
         state.seen = checkpoint.seen;
         state.log_start = checkpoint.log_start;

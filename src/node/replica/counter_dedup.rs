@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::keys::upper_bound;
 use super::log::log_entry;
-use super::{LogEntry, Replica, Turn, decode_row, get_row, try_scan};
+use super::{LogEntry, Overlay, Replica, decode_row, get_row, try_scan};
 use crate::data::clock::{Hlc, Now};
 use crate::data::id::{Dot, Incarnation, OpId, Partition};
 use crate::data::mutation::{Effect, Mutation};
@@ -51,7 +51,7 @@ impl Replica {
     /// retry's row is sought in every TTL generation (entries that share one expiry), not only in the tally's.
     fn duplicates_of_write(
         &self,
-        turn: &Turn,
+        overlay: &Overlay,
         partition: Partition,
         entry: &LogEntry,
         path: &Path,
@@ -59,7 +59,7 @@ impl Replica {
         again: bool,
     ) -> Result<Vec<Duplicate>, StoreError> {
         if path.op_id().is_some() {
-            return Ok(self.duplicate_of_retry(turn, partition, &entry.key, path)?.into_iter().collect());
+            return Ok(self.duplicate_of_retry(overlay, partition, &entry.key, path)?.into_iter().collect());
         }
         let retries = self.partitions[partition.0 as usize].as_ref().is_some_and(|state| state.retries);
         let counts = entry.tally && matches!(path.component, Component::Counter | Component::FieldCounter);
@@ -68,7 +68,7 @@ impl Replica {
         };
         let field = path.field();
         let lives = match again {
-            true => retry_generations(turn, &key_prefix(partition, &entry.key), field.as_deref())?,
+            true => retry_generations(overlay, &key_prefix(partition, &entry.key), field.as_deref())?,
             false => vec![life],
         };
         let at = |other| Path::retry(field.as_deref(), other, op_id);
@@ -79,22 +79,24 @@ impl Replica {
     /// increments) too, returns that duplicate.
     fn duplicate_of_retry(
         &self,
-        turn: &Turn,
+        overlay: &Overlay,
         partition: Partition,
         key: &Key,
         path: &Path,
     ) -> Result<Option<Duplicate>, StoreError> {
         let (Some(op_id), Some(own)) = (path.op_id(), path.life()) else { return Ok(None) };
-        let Some(known) = self.known_op(turn, partition, op_id)?.filter(|known| known.tally) else { return Ok(None) };
+        let Some(known) = self.known_op(overlay, partition, op_id)?.filter(|known| known.tally) else {
+            return Ok(None);
+        };
         let tally = known.dot;
-        let paths = log_entry(turn, partition, tally)?.into_iter().flat_map(|entry| entry.paths);
+        let paths = log_entry(overlay, partition, tally)?.into_iter().flat_map(|entry| entry.paths);
         let mut counted = paths.filter(|path| matches!(path.component, Component::Counter | Component::FieldCounter));
         let life = match counted.next().and_then(|path| path.life()) {
             Some(life) => life,
             // The entry was trimmed from the log, so find the generation from the tally rows.
             None => {
                 let field = path.field();
-                let known = tallies(turn, &key_prefix(partition, key), field.as_deref())?;
+                let known = tallies(overlay, &key_prefix(partition, key), field.as_deref())?;
                 known.life_of(field.as_deref(), tally).unwrap_or(own)
             }
         };
@@ -109,18 +111,18 @@ impl Replica {
     /// value 0.
     fn link_duplicates(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         key: &Key,
         duplicates: Vec<Duplicate>,
     ) -> Result<(), StoreError> {
         for Duplicate { path, tally, life } in duplicates {
             let prefix = key_prefix(self.partition_of(key), key);
-            let Some(Row::Retried(retried)) = get_row(turn, &row_key(&prefix, &path))? else { continue };
+            let Some(Row::Retried(retried)) = get_row(overlay, &row_key(&prefix, &path))? else { continue };
             let Some(op_id) = path.op_id() else { continue };
             let field = path.field();
             let counted = Path::tally(field.as_deref(), life, tally.incarnation);
-            let held = match get_row(turn, &row_key(&prefix, &counted))? {
+            let held = match get_row(overlay, &row_key(&prefix, &counted))? {
                 Some(Row::Counter { tally: held, floor }) => {
                     held.filter(|_| tally_holds(&held, &floor, tally.counter) == Holds::Live)
                 }
@@ -133,7 +135,7 @@ impl Replica {
                 if held.is_none() {
                     continue;
                 }
-                let link = match get_row(turn, &row_key(&prefix, &at))? {
+                let link = match get_row(overlay, &row_key(&prefix, &at))? {
                     Some(Row::Retried(link)) => Some(link),
                     _ => None,
                 };
@@ -159,7 +161,7 @@ impl Replica {
             if effects.is_empty() {
                 continue;
             }
-            self.build_and_apply(turn, now, key, None, false, Hlc(0), |mint| {
+            self.build_and_apply(overlay, now, key, None, false, Hlc(0), |mint| {
                 effects.into_iter().map(|effect| Mutation { dot: mint.dot(), effects: vec![effect] }).collect()
             })?;
         }
@@ -170,7 +172,7 @@ impl Replica {
     /// the increment may be stored here ([`Replica::may_be_retry`]).
     pub(super) fn deduplicate_entry(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         partition: Partition,
         dot: Dot,
@@ -179,22 +181,22 @@ impl Replica {
     ) -> Result<(), StoreError> {
         let mut duplicates = Vec::new();
         for path in &entry.paths {
-            duplicates.extend(self.duplicates_of_write(turn, partition, entry, path, dot, again)?);
+            duplicates.extend(self.duplicates_of_write(overlay, partition, entry, path, dot, again)?);
         }
-        self.link_duplicates(turn, now, &entry.key, duplicates)
+        self.link_duplicates(overlay, now, &entry.key, duplicates)
     }
 
     /// If the row at `path`, which arrived without a log entry, is a retried increment, makes it count only once.
     pub(super) fn deduplicate_row(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         partition: Partition,
         key: &Key,
         path: &Path,
     ) -> Result<(), StoreError> {
-        match self.duplicate_of_retry(turn, partition, key, path)? {
-            Some(claim) => self.link_duplicates(turn, now, key, vec![claim]),
+        match self.duplicate_of_retry(overlay, partition, key, path)? {
+            Some(claim) => self.link_duplicates(overlay, now, key, vec![claim]),
             None => Ok(()),
         }
     }
@@ -203,12 +205,12 @@ impl Replica {
 /// Returns the TTL generations (parts of a key's history that each share one expiry) in which a counter has rows of
 /// retried increments. `field` is the counter's hash field, or `None` for a string. Costs one seek per generation,
 /// however many rows each has.
-fn retry_generations(turn: &Turn, prefix: &[u8], field: Option<&[u8]>) -> Result<Vec<Generation>, StoreError> {
+fn retry_generations(overlay: &Overlay, prefix: &[u8], field: Option<&[u8]>) -> Result<Vec<Generation>, StoreError> {
     let (mut lives, mut next) = (Vec::new(), Some(Generation(0)));
     while let Some(from) = next {
         let from = row_key(prefix, &Path::retry(field, from, OpId([0; 16])));
         let mut life = None;
-        turn.scan(
+        overlay.scan(
             Space::Rows,
             &from,
             &end_of(prefix, [Component::Retry, Component::FieldRetry], field),
@@ -225,11 +227,11 @@ fn retry_generations(turn: &Turn, prefix: &[u8], field: Option<&[u8]>) -> Result
 
 /// Returns all of a counter's tally rows (each is one node's sum of its own increments), expired or not. `field` is the
 /// counter's hash field, or `None` for a string.
-fn tallies(turn: &Turn, prefix: &[u8], field: Option<&[u8]>) -> Result<Object, StoreError> {
+fn tallies(overlay: &Overlay, prefix: &[u8], field: Option<&[u8]>) -> Result<Object, StoreError> {
     let from = row_key(prefix, &Path::tally(field, Generation(0), Incarnation(0)));
     let mut rows = BTreeMap::new();
     let end = end_of(prefix, [Component::Counter, Component::FieldCounter], field);
-    try_scan(turn, Space::Rows, &from, &end, |at, value| {
+    try_scan(overlay, Space::Rows, &from, &end, |at, value| {
         rows.extend([decode_row(at, value)?]);
         Ok(true)
     })?;

@@ -13,7 +13,7 @@ use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 
 use super::keys::{log_range, tagged, upper_bound};
-use super::{PartitionState, Replica, Turn, decode_row, get_row, try_scan};
+use super::{Overlay, PartitionState, Replica, decode_row, get_row, try_scan};
 
 /// The row limit of a piece: the key range of a partition that the scrub (the background comparison of the owners'
 /// data) hashes in one step.
@@ -61,15 +61,15 @@ impl Replica {
     /// much garbage an owner has collected.
     pub fn digest(
         &mut self,
-        turn: &Turn,
+        overlay: &Overlay,
         partition: Partition,
         from: &[u8],
         wall_ms: u64,
     ) -> Result<Digest, StoreError> {
-        let seen = &self.state(turn, partition)?.seen;
-        let (rows, next) = piece(turn, partition, from, None)?;
+        let seen = &self.state(overlay, partition)?.seen;
+        let (rows, next) = piece(overlay, partition, from, None)?;
         let unseen = rows.iter().filter(|stored| !stored.row.dots().iter().all(|dot| seen.contains(*dot))).count();
-        let standing = live_hashes(turn, &rows, wall_ms)?;
+        let standing = live_hashes(overlay, &rows, wall_ms)?;
         Ok(Digest {
             sum: standing.iter().fold(0, |sum: u128, digest| sum.wrapping_add(*digest)),
             rows: rows.len() as u64,
@@ -83,7 +83,7 @@ impl Replica {
     /// rows in that range; once the local count exceeds it, the replicas are known to differ and the partial sum is
     /// returned. Returns `None` if the range holds too much garbage to read in one batch.
     pub fn sum_between(
-        turn: &Turn,
+        overlay: &Overlay,
         partition: Partition,
         mut from: Bytes,
         to: Option<&Bytes>,
@@ -92,8 +92,8 @@ impl Replica {
     ) -> Result<Option<u128>, StoreError> {
         let (mut sum, mut count) = (0_u128, 0_u64);
         for _ in 0..PIECES_MAX {
-            let (rows, next) = piece(turn, partition, &from, to)?;
-            for digest in live_hashes(turn, &rows, wall_ms)? {
+            let (rows, next) = piece(overlay, partition, &from, to)?;
+            for digest in live_hashes(overlay, &rows, wall_ms)? {
                 sum = sum.wrapping_add(digest);
                 count += 1;
                 if count > standing_max {
@@ -113,12 +113,12 @@ impl Replica {
     /// Keeps the highest allocated dot, so that no dot is reused, and the timestamp below which this node has promised
     /// not to write. Also requests a new incarnation, because the current one loses its running counter totals. Until
     /// the other owners sent those back, each increment would need a row of its own (see [`Replica::holds_its_own`]).
-    pub fn forget_partition(&mut self, turn: &mut Turn, partition: Partition) -> Result<(), StoreError> {
+    pub fn forget_partition(&mut self, overlay: &mut Overlay, partition: Partition) -> Result<(), StoreError> {
         let me = self.incarnation;
         self.amnesia = true;
-        self.state(turn, partition)?;
+        self.state(overlay, partition)?;
         self.shorten_log(partition, u64::MAX);
-        let state = self.state(turn, partition)?;
+        let state = self.state(overlay, partition)?;
         let spent = state.spent.max(state.seen.greatest(me));
         let forgotten = PartitionState {
             spent,
@@ -135,13 +135,13 @@ impl Replica {
         *state = forgotten;
         self.schedule_checkpoint(partition);
         let start = partition.0.to_be_bytes();
-        turn.delete_range(Space::Rows, start.to_vec(), upper_bound(&start));
+        overlay.delete_range(Space::Rows, start.to_vec(), upper_bound(&start));
         let (from, to) = log_range(partition);
-        turn.delete_range(Space::Log, from, to);
+        overlay.delete_range(Space::Log, from, to);
         for tag in [b'd', b'g', super::score_index::TAG] {
             let from = tagged(tag, partition);
             let to = upper_bound(&from);
-            turn.delete_range(Space::Meta, from, to);
+            overlay.delete_range(Space::Meta, from, to);
         }
         Ok(())
     }
@@ -175,7 +175,7 @@ impl StoredRow {
 /// Reads a partition's rows from `from` until `to`, [`PIECE_ROWS`] or [`PIECE_BYTES`]. If a size limit stopped the
 /// read, also returns the row key at which to continue.
 fn piece(
-    turn: &Turn,
+    overlay: &Overlay,
     partition: Partition,
     from: &[u8],
     to: Option<&Bytes>,
@@ -183,7 +183,7 @@ fn piece(
     let start = partition.0.to_be_bytes();
     let end = to.map_or_else(|| upper_bound(&start), |to| to.to_vec());
     let (mut rows, mut bytes, mut next) = (Vec::new(), 0, None);
-    try_scan(turn, Space::Rows, from.max(&start[..]), &end, |at, value| {
+    try_scan(overlay, Space::Rows, from.max(&start[..]), &end, |at, value| {
         if rows.len() >= PIECE_ROWS || bytes >= PIECE_BYTES {
             next = Some(Bytes::copy_from_slice(at));
             return Ok(false);
@@ -197,7 +197,7 @@ fn piece(
 }
 
 /// Returns the hashes, in key order, of the rows that are not just waiting for garbage collection.
-fn live_hashes(turn: &Turn, rows: &[StoredRow], wall_ms: u64) -> Result<Vec<u128>, StoreError> {
+fn live_hashes(overlay: &Overlay, rows: &[StoredRow], wall_ms: u64) -> Result<Vec<u128>, StoreError> {
     let ends = [rows.first(), rows.last()].map(|stored| stored.and_then(StoredRow::prefix));
     let mut digests = Vec::with_capacity(rows.len());
     for of_key in rows.chunk_by(|one, other| one.prefix() == other.prefix()) {
@@ -208,7 +208,7 @@ fn live_hashes(turn: &Turn, rows: &[StoredRow], wall_ms: u64) -> Result<Vec<u128
         if ends.contains(&prefix)
             && let Some(prefix) = prefix
         {
-            load_liveness_rows(turn, prefix, of_key, &mut object)?;
+            load_liveness_rows(overlay, prefix, of_key, &mut object)?;
         }
         for StoredRow { at, path, row } in of_key {
             if let Some(row) = object.essential(path, row, wall_ms) {
@@ -221,14 +221,19 @@ fn live_hashes(turn: &Turn, rows: &[StoredRow], wall_ms: u64) -> Result<Vec<u128
 
 /// Loads into `object` the string value, expiry rows and per-node counter totals that determine whether `rows` are
 /// live. Only the referenced ones are read, because a key can have any number of expiry rows.
-fn load_liveness_rows(turn: &Turn, prefix: &[u8], rows: &[StoredRow], object: &mut Object) -> Result<(), StoreError> {
+fn load_liveness_rows(
+    overlay: &Overlay,
+    prefix: &[u8],
+    rows: &[StoredRow],
+    object: &mut Object,
+) -> Result<(), StoreError> {
     let lives: BTreeSet<Generation> = rows.iter().flat_map(StoredRow::generations).collect();
     let register = Path::new(Component::Register, Bytes::new());
     let liveness_rows =
         lives.into_iter().map(Path::deadline).chain([register]).chain(rows.iter().flat_map(StoredRow::tallies));
     for path in liveness_rows {
         if !object.rows.contains_key(&path)
-            && let Some(row) = get_row(turn, &row_key(prefix, &path))?
+            && let Some(row) = get_row(overlay, &row_key(prefix, &path))?
         {
             object.rows.insert(path, row);
         }
@@ -255,22 +260,22 @@ mod tests {
     /// members that are already collected.
     fn store(is_dropped: impl Fn(u64) -> bool) -> MemoryStore {
         let store = MemoryStore::new();
-        let mut turn = Turn::new(&store as &dyn Storage);
+        let mut overlay = Overlay::new(&store as &dyn Storage);
         let prefix = key_prefix(P, &Key::new("set"));
         let incarnation = Incarnation(1);
         let dot = |counter| Dot { incarnation, counter };
         for (life, at_ms) in [(1, NOW_MS + 1), (2, NOW_MS - 1)] {
             let stamp = Stamp { hlc: Hlc(life), incarnation };
             let row = Row::Deadline(Deadline { dot: dot(life), stamp, at_ms: Some(at_ms) });
-            turn.put(Space::Rows, row_key(&prefix, &Path::deadline(Generation(life))), codec::encode(&row));
+            overlay.put(Space::Rows, row_key(&prefix, &Path::deadline(Generation(life))), codec::encode(&row));
         }
         for number in (0..MEMBERS).filter(|number| number % 2 != 1 || !is_dropped(*number)) {
             let life = Generation(1 + number % 2);
             let row = Row::Births(vec![AddTag { dot: dot(10 + number), life, removes: Vec::new() }]);
             let path = Path::new(Component::Member, format!("m{number}"));
-            turn.put(Space::Rows, row_key(&prefix, &path), codec::encode(&row));
+            overlay.put(Space::Rows, row_key(&prefix, &path), codec::encode(&row));
         }
-        let batch = turn.into_batch();
+        let batch = overlay.into_batch();
         store.commit(&batch, false).unwrap();
         store
     }
@@ -278,7 +283,7 @@ mod tests {
     #[test]
     fn piece_digests_ignore_uncollected_garbage() {
         let (mine, theirs) = (store(|_| false), store(|number| number % 3 == 1));
-        let (mine, theirs) = (Turn::new(&mine as &dyn Storage), Turn::new(&theirs as &dyn Storage));
+        let (mine, theirs) = (Overlay::new(&mine as &dyn Storage), Overlay::new(&theirs as &dyn Storage));
         let mut replica = Replica::new(Incarnation(1), 4, Objects::new(0, 7));
         let (mut from, mut standing, mut pieces) = (Bytes::new(), 0, 0);
         loop {
@@ -301,8 +306,8 @@ mod tests {
     fn owners_with_more_rows_than_the_requester_agree() {
         let (one, other) = (store(|_| false), store(|_| true));
         let [one, other] = [one, other].map(|store| {
-            let turn = Turn::new(&store as &dyn Storage);
-            Replica::sum_between(&turn, P, Bytes::new(), None, 1_500, NOW_MS).unwrap()
+            let overlay = Overlay::new(&store as &dyn Storage);
+            Replica::sum_between(&overlay, P, Bytes::new(), None, 1_500, NOW_MS).unwrap()
         });
         assert!(one.is_some_and(|sum| sum != 0));
         assert_eq!(one, other);

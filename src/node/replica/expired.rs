@@ -7,7 +7,7 @@
 use super::gc::{content_of, note_key, note_parts, parse_mark};
 use super::keys::{after_components, component_start};
 use super::log::log_entry;
-use super::{Replica, Turn, decode_row, get_row, try_scan};
+use super::{Overlay, Replica, decode_row, get_row, try_scan};
 use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::context::Context;
 use crate::data::id::{Dot, Partition};
@@ -64,7 +64,7 @@ impl Sweep {
 
     /// Returns true if the entries `dots` of `row`, and all entries that they replaced, were written during the outage.
     /// Adds the number of log entries read to `read`.
-    fn is_new(&self, turn: &Turn, row: &Row, mut dots: Vec<Dot>, read: &mut usize) -> Result<bool, StoreError> {
+    fn is_new(&self, overlay: &Overlay, row: &Row, mut dots: Vec<Dot>, read: &mut usize) -> Result<bool, StoreError> {
         if let Row::Counter { tally: Some(tally), .. } = row {
             return Ok(self.may_remove(Dot { counter: tally.run + 1, ..tally.dot }));
         }
@@ -75,7 +75,7 @@ impl Sweep {
         for _ in 0..ANCESTORS_MAX {
             let Some(dot) = dots.pop() else { break };
             *read += 1;
-            match log_entry(turn, self.partition, dot)? {
+            match log_entry(overlay, self.partition, dot)? {
                 Some(entry) if self.may_remove(dot) => dots.extend(entry.removes),
                 _ => return Ok(false),
             }
@@ -84,13 +84,13 @@ impl Sweep {
     }
 
     /// Returns the generation whose expiry `row` holds, if that expiry is below the watermark.
-    fn expired(&self, turn: &Turn, key: &Key, path: &Path, row: &Row) -> Result<Option<Generation>, StoreError> {
+    fn expired(&self, overlay: &Overlay, key: &Key, path: &Path, row: &Row) -> Result<Option<Generation>, StoreError> {
         let (life, at_ms, stamp) = match (row, path.life()) {
             (Row::Deadline(deadline), Some(life)) => (life, deadline.at_ms, deadline.stamp),
             (Row::Register(register), _) if register.life != Generation(0) => {
                 // An expiry row overrides the register's expiry, and has its own note.
                 let at = row_key(&key_prefix(self.partition, key), &Path::deadline(register.life));
-                let is_overridden = get_row(turn, &at)?.is_some();
+                let is_overridden = get_row(overlay, &at)?.is_some();
                 (register.life, register.deadline_ms.filter(|_| !is_overridden), register.stamp)
             }
             _ => return Ok(None),
@@ -102,12 +102,12 @@ impl Sweep {
 
 impl Replica {
     /// Runs one bounded step of a sweep. Returns true if the sweep is complete.
-    pub(crate) fn sweep(&mut self, turn: &mut Turn, now: Now, sweep: &mut Sweep) -> Result<bool, StoreError> {
+    pub(crate) fn sweep(&mut self, overlay: &mut Overlay, now: Now, sweep: &mut Sweep) -> Result<bool, StoreError> {
         let partition = sweep.partition;
         // The clock may have been set back since the owners agreed on the watermark.
         sweep.bounds.floor = sweep.bounds.floor.min(self.clock.last());
         let (end, mut notes) = (note_key(partition, sweep.bounds.floor.wall_ms(), &[]), Vec::new());
-        turn.scan(Space::Meta, &sweep.next_note, &end, &mut |note, mark| {
+        overlay.scan(Space::Meta, &sweep.next_note, &end, &mut |note, mark| {
             notes.push((note.to_vec(), parse_mark(mark)));
             notes.len() < NOTES_MAX
         })?;
@@ -116,14 +116,14 @@ impl Replica {
             let resumed = sweep.pass.take().filter(|_| sweep.next_note == note);
             sweep.next_note.clone_from(&note);
             let at = note_parts(&note).map_or(&[][..], |(_, at)| at);
-            if let (Some((.., key, path)), Some(row)) = (parse_row_key(at), get_row(turn, at)?) {
+            if let (Some((.., key, path)), Some(row)) = (parse_row_key(at), get_row(overlay, at)?) {
                 if row.dots().into_iter().all(|dot| sweep.may_remove(dot))
-                    && let Some(life) = sweep.expired(turn, &key, &path, &row)?
+                    && let Some(life) = sweep.expired(overlay, &key, &path, &row)?
                 {
-                    self.remove_string(turn, now, &key, life, sweep)?;
-                    let mut pass = self.scan_entries(turn, now, &key, life, resumed, sweep)?;
+                    self.remove_string(overlay, now, &key, life, sweep)?;
+                    let mut pass = self.scan_entries(overlay, now, &key, life, resumed, sweep)?;
                     if pass.is_some() {
-                        pass = self.scan_entries(turn, now, &key, life, pass, sweep)?;
+                        pass = self.scan_entries(overlay, now, &key, life, pass, sweep)?;
                     }
                     if pass.is_some() {
                         sweep.pass = pass;
@@ -131,14 +131,14 @@ impl Replica {
                     }
                 }
                 match path.component.counts() {
-                    true => self.note_due(turn, partition, 0, at, mark)?,
-                    false => self.index_for_gc(turn, partition, at, &path, &row)?,
+                    true => self.note_due(overlay, partition, 0, at, mark)?,
+                    false => self.index_for_gc(overlay, partition, at, &path, &row)?,
                 }
             }
-            self.delete_note(turn, partition, note)?;
+            self.delete_note(overlay, partition, note)?;
         }
         if is_last {
-            self.find_due_times(turn, partition)?;
+            self.find_due_times(overlay, partition)?;
         }
         Ok(is_last)
     }
@@ -147,14 +147,14 @@ impl Replica {
     /// the value's, so that a later write on the absent member still wins.
     fn remove_string(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         key: &Key,
         life: Generation,
         sweep: &mut Sweep,
     ) -> Result<(), StoreError> {
         let path = Path::new(Component::Register, "");
-        let Some(Row::Register(value)) = get_row(turn, &row_key(&key_prefix(sweep.partition, key), &path))? else {
+        let Some(Row::Register(value)) = get_row(overlay, &row_key(&key_prefix(sweep.partition, key), &path))? else {
             return Ok(());
         };
         // `APPEND` and `SET KEEPTTL` continue a generation that the absent member may know.
@@ -163,13 +163,13 @@ impl Replica {
             || value.payload.is_none()
             || !started_generation(&value)
             || !sweep.may_remove(value.dot)
-            || self.has_live_counter(turn, key, life)?
+            || self.has_live_counter(overlay, key, life)?
         {
             return Ok(());
         }
         sweep.removed += 1;
         let hlc = Hlc(value.stamp.hlc.0 + 1);
-        self.build_and_apply(turn, now, key, None, false, hlc, |mint| {
+        self.build_and_apply(overlay, now, key, None, false, hlc, |mint| {
             let stamp = Stamp { hlc, ..mint.stamp };
             let put = Some(Put::Register { stamp, life: Generation(0), deadline_ms: None, payload: None });
             vec![Mutation { dot: mint.dot(), effects: vec![Effect { path, removes: vec![value.dot], put }] }]
@@ -181,7 +181,7 @@ impl Replica {
     /// `life`. Returns the pass to continue, or `None` if the sweep is done with the key.
     fn scan_entries(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         key: &Key,
         life: Generation,
@@ -193,7 +193,7 @@ impl Replica {
             |removes| Pass { removes, from: component_start(&prefix, Component::Flag as u8), has_entries: false };
         let Pass { removes, from, mut has_entries } = pass.unwrap_or_else(|| start(false));
         let (mut rows, mut bytes, mut next) = (Vec::new(), 0, None);
-        try_scan(turn, Space::Rows, &from, &after_components(&prefix), |at, value| {
+        try_scan(overlay, Space::Rows, &from, &after_components(&prefix), |at, value| {
             if rows.len() >= ROWS_MAX || bytes >= BYTES_MAX {
                 next = Some(at.to_vec());
             } else {
@@ -219,14 +219,14 @@ impl Replica {
                 effects.extend((!dots.is_empty()).then_some(Effect { path, removes: dots, put: None }));
             } else if !dots.is_empty() {
                 has_entries = true;
-                if !sweep.is_new(turn, &row, dots, &mut traced)? {
+                if !sweep.is_new(overlay, &row, dots, &mut traced)? {
                     return Ok(None);
                 }
             }
         }
         if !effects.is_empty() {
             sweep.removed += effects.len() as u64;
-            self.build_and_apply(turn, now, key, None, false, Hlc(0), |mint| {
+            self.build_and_apply(overlay, now, key, None, false, Hlc(0), |mint| {
                 vec![Mutation { dot: mint.dot(), effects }]
             })?;
         }

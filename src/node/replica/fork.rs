@@ -2,7 +2,7 @@
 
 use super::keys::{log_key, parse_log_key};
 use super::object_cache::Objects;
-use super::{LogEntry, PartitionState, Replica, Turn, corrupt, decode, try_scan};
+use super::{LogEntry, Overlay, PartitionState, Replica, corrupt, decode, try_scan};
 use crate::data::context::Interval;
 use crate::data::id::{Dot, Incarnation, Partition};
 use crate::data::mutation::Delta;
@@ -15,8 +15,8 @@ const EXAMINED_MAX: u64 = 20_000;
 impl Replica {
     /// Returns a replica of one partition that allocates serial dots, caches nothing and records its deltas. The caller
     /// must give it an overlay of its own, and never commit that overlay.
-    pub(crate) fn fork(&mut self, turn: &Turn, partition: Partition) -> Result<Self, StoreError> {
-        let state = self.state(turn, partition)?.clone();
+    pub(crate) fn fork(&mut self, overlay: &Overlay, partition: Partition) -> Result<Self, StoreError> {
+        let state = self.state(overlay, partition)?.clone();
         let state = PartitionState { spent: 0, novice: false, behind: false, tail_lost: false, ..state };
         let mut fork = Self::new(Incarnation::SERIAL, self.partitions.len() as u16, Objects::new(0, 0));
         fork.partitions[usize::from(partition.0)] = Some(Box::new(state));
@@ -33,7 +33,7 @@ impl Replica {
 
     /// Returns false if the log shows that none of `dots` wrote a key for which `matters` is true.
     pub(crate) fn may_have_written(
-        turn: &Turn,
+        overlay: &Overlay,
         partition: Partition,
         dots: &[Interval],
         matters: impl Fn(&Key, Dot) -> bool,
@@ -44,7 +44,7 @@ impl Replica {
         }
         for &Interval { incarnation, first, last } in dots {
             let at = |counter| log_key(partition, Dot { incarnation, counter });
-            try_scan(turn, Space::Log, &at(first), &at(last + 1), |key, value| {
+            try_scan(overlay, Space::Log, &at(first), &at(last + 1), |key, value| {
                 let dot = parse_log_key(key).ok_or_else(|| corrupt("a log key"))?;
                 let entry = decode::<LogEntry>(value, "a log entry")?;
                 // A plain write that changes nothing may still log its operation ID.

@@ -42,7 +42,7 @@ use crate::wire::codec;
 use crate::wire::message::Scope;
 
 use super::keys::{tagged, upper_bound};
-use super::{PartitionState, Replica, Turn, decode, decode_row, get_row, try_scan};
+use super::{Overlay, PartitionState, Replica, decode, decode_row, get_row, try_scan};
 
 /// The maximum number of GC index notes (pointers to rows that may be collectable), or rows of one key, that one
 /// garbage-collection step examines.
@@ -136,7 +136,7 @@ impl Replica {
     /// row may become collectable.
     pub(super) fn index_for_gc(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         partition: Partition,
         at: &[u8],
         path: &Path,
@@ -145,12 +145,13 @@ impl Replica {
         let born_with = matches!(row, Row::Register(register) if register.deadline_ms.is_some());
         // No client writes to a stored reply, so its expiry need not slow down the partition's other writes.
         let is_reply = || parse_row_key(at).is_some_and(|(_, _, key, _)| key.namespace == REPLIES);
-        if (born_with || path.component == Component::Deadline) && !self.state(turn, partition)?.ends && !is_reply() {
-            self.state(turn, partition)?.ends = true;
+        if (born_with || path.component == Component::Deadline) && !self.state(overlay, partition)?.ends && !is_reply()
+        {
+            self.state(overlay, partition)?.ends = true;
             self.schedule_checkpoint(partition);
         }
         let Some(due_ms) = self.due_ms(partition, path, row) else { return Ok(()) };
-        self.note_due(turn, partition, due_ms, at, reset_mark(row))
+        self.note_due(overlay, partition, due_ms, at, reset_mark(row))
     }
 
     /// Returns the earliest time at which a row can be garbage-collected, or `None` if it never can. 0 means as soon as
@@ -178,7 +179,7 @@ impl Replica {
 
     pub(super) fn note_due(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         partition: Partition,
         due_ms: u64,
         at: &[u8],
@@ -187,28 +188,28 @@ impl Replica {
         let clock_ms = self.clock.last().wall_ms();
         let due_ms = if due_ms <= clock_ms { 0 } else { round_due_time(due_ms, clock_ms) };
         let note = note_key(partition, due_ms, at);
-        let new = due_ms > 0 || turn.get(Space::Meta, &note)?.is_none();
-        let state = self.state(turn, partition)?;
+        let new = due_ms > 0 || overlay.get(Space::Meta, &note)?.is_none();
+        let state = self.state(overlay, partition)?;
         match due_ms {
             0 => state.garbage += u64::from(new),
             due_ms => state.due_first_ms = state.due_first_ms.min(due_ms),
         }
-        turn.put(Space::Meta, note, mark.map_or_else(Bytes::new, |mark| mark.to_be_bytes().to_vec().into()));
+        overlay.put(Space::Meta, note, mark.map_or_else(Bytes::new, |mark| mark.to_be_bytes().to_vec().into()));
         Ok(())
     }
 
     pub(super) fn delete_note(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         partition: Partition,
         note: Vec<u8>,
     ) -> Result<(), StoreError> {
         let due_ms = note_parts(&note).map_or(0, |(due_ms, _)| due_ms);
-        let state = self.state(turn, partition)?;
+        let state = self.state(overlay, partition)?;
         if due_ms == 0 {
             state.garbage = state.garbage.saturating_sub(1);
         }
-        turn.delete(Space::Meta, note);
+        overlay.delete(Space::Meta, note);
         Ok(())
     }
 
@@ -223,9 +224,15 @@ impl Replica {
     /// Durably promises to create no more writes in this partition below the returned timestamp. Garbage collection
     /// needs such a promise from every node. The timestamp is at most `upto` and at most the wall clock, because the
     /// hybrid clock can stay ahead of real time for long after it has observed a fast clock.
-    pub fn promise(&mut self, turn: &mut Turn, now: Now, partition: Partition, upto: Hlc) -> Result<Hlc, StoreError> {
+    pub fn promise(
+        &mut self,
+        overlay: &mut Overlay,
+        now: Now,
+        partition: Partition,
+        upto: Hlc,
+    ) -> Result<Hlc, StoreError> {
         let floor = self.clock.tick(now, Hlc(0)).min(Hlc::from_wall_ms(now.wall_ms)).min(upto);
-        let state = self.state(turn, partition)?;
+        let state = self.state(overlay, partition)?;
         state.promised = state.promised.max(floor);
         self.schedule_checkpoint(partition);
         Ok(floor)
@@ -233,9 +240,9 @@ impl Replica {
 
     /// Stores `floor` as the agreed GC watermark: the time below which all members have promised to create no writes.
     /// Values that expired before it may be collected, so they stay expired even if the clock is set back.
-    pub fn agree(&self, turn: &mut Turn, partition: Partition, floor: Hlc) -> Result<(), StoreError> {
-        if floor > agreed(turn, partition)? {
-            turn.put(Space::Meta, tagged(b'c', partition), floor.0.to_be_bytes().to_vec());
+    pub fn agree(&self, overlay: &mut Overlay, partition: Partition, floor: Hlc) -> Result<(), StoreError> {
+        if floor > agreed(overlay, partition)? {
+            overlay.put(Space::Meta, tagged(b'c', partition), floor.0.to_be_bytes().to_vec());
         }
         Ok(())
     }
@@ -243,12 +250,12 @@ impl Replica {
     /// Returns the two times against which a partition's expiries are checked: the wall clock and the agreed GC
     /// watermark, which keeps values expired if the clock is set back. If the clock is not behind the watermark that
     /// this node promised, the wall clock suffices and the watermark is returned as 0.
-    pub fn as_of(&mut self, turn: &Turn, now: Now, partition: Partition) -> Result<AsOf, StoreError> {
+    pub fn as_of(&mut self, overlay: &Overlay, now: Now, partition: Partition) -> Result<AsOf, StoreError> {
         let wall_ms = now.wall_ms;
         // The clock is normally past every promised watermark, and then no store read is needed.
-        let is_behind = self.state(turn, partition)?.promised.wall_ms() > wall_ms;
+        let is_behind = self.state(overlay, partition)?.promised.wall_ms() > wall_ms;
         let floor = match is_behind && self.planted != InjectedBug::PromiseForgotten {
-            true => agreed(turn, partition)?,
+            true => agreed(overlay, partition)?,
             false => Hlc(0),
         };
         Ok(AsOf { wall_ms, floor })
@@ -259,7 +266,7 @@ impl Replica {
     /// replicated removals where those are needed.
     pub fn collect(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         partition: Partition,
         cut: &GcBounds,
@@ -268,27 +275,27 @@ impl Replica {
     ) -> Result<Collected, StoreError> {
         let mut collected = Collected::default();
         if position.closing.is_some() {
-            self.continue_closing(turn, now, partition, cut, position, &mut collected)?;
+            self.continue_closing(overlay, now, partition, cut, position, &mut collected)?;
             return Ok(collected);
         }
         if position.notes_done {
-            return self.collect_ops(turn, partition, cut, collected);
+            return self.collect_ops(overlay, partition, cut, collected);
         }
-        let notes = self.notes(turn, partition, cut, position)?;
+        let notes = self.notes(overlay, partition, cut, position)?;
         position.notes_done = notes.len() < STEP_MAX;
         let (mut closed, mut examined) = (0, 0);
         for (note, mut mark) in notes {
             if closed > 0 {
                 // Closing a generation for another note of the same key may have changed this note.
-                let Some(held) = turn.get(Space::Meta, &note)? else { continue };
+                let Some(held) = overlay.get(Space::Meta, &note)? else { continue };
                 mark = parse_mark(&held);
             }
-            let action = self.evaluate_note(turn, now, partition, cut, (&note, mark), names, &mut collected)?;
+            let action = self.evaluate_note(overlay, now, partition, cut, (&note, mark), names, &mut collected)?;
             position.after = Some(note.clone());
             match action {
                 NoteAction::Keep => {}
-                NoteAction::Delete => self.delete_note(turn, partition, note)?,
-                NoteAction::Later(due_ms) => self.reschedule_note(turn, partition, note, due_ms)?,
+                NoteAction::Delete => self.delete_note(overlay, partition, note)?,
+                NoteAction::Later(due_ms) => self.reschedule_note(overlay, partition, note, due_ms)?,
                 NoteAction::Close(key, life, mode) => {
                     let mark = mark.map(Hlc);
                     let closing = Closing {
@@ -302,7 +309,7 @@ impl Replica {
                         has_entries: false,
                     };
                     position.closing = Some(closing);
-                    examined += self.continue_closing(turn, now, partition, cut, position, &mut collected)?;
+                    examined += self.continue_closing(overlay, now, partition, cut, position, &mut collected)?;
                     closed += 1;
                     if position.closing.is_some() || closed >= CLOSED_MAX || examined >= STEP_MAX {
                         // The next step reads the remaining notes again.
@@ -317,20 +324,20 @@ impl Replica {
 
     fn reschedule_note(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         partition: Partition,
         note: Vec<u8>,
         due_ms: u64,
     ) -> Result<(), StoreError> {
         let at = note_parts(&note).map(|(_, at)| at.to_vec()).unwrap_or_default();
-        self.delete_note(turn, partition, note)?;
+        self.delete_note(overlay, partition, note)?;
         let due_ms = due_ms.max(self.clock.last().wall_ms() + 1);
-        self.note_due(turn, partition, due_ms, &at, None)
+        self.note_due(overlay, partition, due_ms, &at, None)
     }
 
     fn notes(
         &self,
-        turn: &Turn,
+        overlay: &Overlay,
         partition: Partition,
         cut: &GcBounds,
         position: &Position,
@@ -341,7 +348,7 @@ impl Replica {
         }
         let to = note_key(partition, cut.floor.wall_ms(), &[]);
         let mut notes = Vec::new();
-        turn.scan(Space::Meta, &from, &to, &mut |key, value| {
+        overlay.scan(Space::Meta, &from, &to, &mut |key, value| {
             notes.push((key.to_vec(), parse_mark(value)));
             notes.len() < STEP_MAX
         })?;
@@ -353,7 +360,7 @@ impl Replica {
     #[allow(clippy::too_many_arguments)]
     fn evaluate_note(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         partition: Partition,
         cut: &GcBounds,
@@ -362,7 +369,7 @@ impl Replica {
         collected: &mut Collected,
     ) -> Result<NoteAction, StoreError> {
         let Some((due_ms, at)) = note_parts(note) else { return Ok(NoteAction::Delete) };
-        let (Some((_, _, key, path)), Some(row)) = (parse_row_key(at), get_row(turn, at)?) else {
+        let (Some((_, _, key, path)), Some(row)) = (parse_row_key(at), get_row(overlay, at)?) else {
             return Ok(NoteAction::Delete);
         };
         let is_stable = |row: &Row| row.dots().iter().all(|dot| cut.target.contains(*dot));
@@ -374,18 +381,18 @@ impl Replica {
                 return Ok(NoteAction::Keep);
             }
             // A row that keeps changing is never stable, so its old notes must not wait for that.
-            self.index_for_gc(turn, partition, at, &path, &row)?;
+            self.index_for_gc(overlay, partition, at, &path, &row)?;
             return Ok(NoteAction::Delete);
         }
         let floor_ms = cut.floor.wall_ms();
         let prefix = key_prefix(partition, &key);
-        let deadline_of = |life: Generation| get_row(turn, &row_key(&prefix, &Path::deadline(life)));
+        let deadline_of = |life: Generation| get_row(overlay, &row_key(&prefix, &Path::deadline(life)));
         Ok(match &row {
             Row::Register(register) if register.payload.is_none() => {
-                let state = self.state(turn, partition)?;
+                let state = self.state(overlay, partition)?;
                 state.dropped = state.dropped.max(register.stamp.hlc);
                 self.schedule_checkpoint(partition);
-                turn.delete(Space::Rows, at.to_vec());
+                overlay.delete(Space::Rows, at.to_vec());
                 collected.delete_rows += 1;
                 NoteAction::Delete
             }
@@ -398,7 +405,7 @@ impl Replica {
                 match ends_ms {
                     Some(ends_ms) if ends_ms < floor_ms && register.stamp.hlc < cut.floor => {
                         let counted =
-                            register.life != Generation(0) && self.has_live_counter(turn, &key, register.life)?;
+                            register.life != Generation(0) && self.has_live_counter(overlay, &key, register.life)?;
                         match (counted, names) {
                             (false, _) => NoteAction::Close(key, register.life, CloseMode::Drop),
                             (true, true) => NoteAction::Close(key, register.life, CloseMode::RemoveByDot),
@@ -419,7 +426,7 @@ impl Replica {
                     Some(_) if life != Generation(0) => NoteAction::Close(key, life, CloseMode::Drop),
                     // For generation 0, "never expires" is the same as having no expiry row.
                     None if life == Generation(0) => {
-                        turn.delete(Space::Rows, at.to_vec());
+                        overlay.delete(Space::Rows, at.to_vec());
                         collected.deadlines += 1;
                         NoteAction::Delete
                     }
@@ -436,21 +443,21 @@ impl Replica {
                 }
                 // A later reset has raised the baseline, and the increments that it removed may still be retried.
                 if mark != Some(floor.upto) {
-                    self.index_for_gc(turn, partition, at, &path, &row)?;
+                    self.index_for_gc(overlay, partition, at, &path, &row)?;
                     return Ok(NoteAction::Delete);
                 }
-                if self.is_linked_to_retry(turn, partition, &key, &path)? {
+                if self.is_linked_to_retry(overlay, partition, &key, &path)? {
                     let again_ms = self.clock.last().wall_ms().max(now.wall_ms) + RETRY_AFTER_MS;
-                    self.note_due(turn, partition, again_ms, at, mark)?;
+                    self.note_due(overlay, partition, again_ms, at, mark)?;
                     return Ok(NoteAction::Delete);
                 }
                 collected.counter_rows += 1;
                 match tally.filter(|_| live) {
                     Some(tally) => {
                         let row = Row::Counter { tally: Some(tally), floor: None };
-                        turn.put(Space::Rows, at.to_vec(), codec::encode(&row));
+                        overlay.put(Space::Rows, at.to_vec(), codec::encode(&row));
                     }
-                    None => turn.delete(Space::Rows, at.to_vec()),
+                    None => overlay.delete(Space::Rows, at.to_vec()),
                 }
                 NoteAction::Delete
             }
@@ -462,13 +469,13 @@ impl Replica {
                 }
                 for dot in &retried.tallies {
                     let at = row_key(&prefix, &Path::tally(path.field().as_deref(), life, dot.incarnation));
-                    if let Some(Row::Counter { tally, floor }) = get_row(turn, &at)?
+                    if let Some(Row::Counter { tally, floor }) = get_row(overlay, &at)?
                         && tally_holds(&tally, &floor, dot.counter) == crate::data::row::Holds::Live
                     {
                         return Ok(NoteAction::Later(now.wall_ms.max(floor_ms) + RETRY_AFTER_MS));
                     }
                 }
-                turn.delete(Space::Rows, at.to_vec());
+                overlay.delete(Space::Rows, at.to_vec());
                 collected.counter_rows += 1;
                 NoteAction::Delete
             }
@@ -482,8 +489,13 @@ impl Replica {
     /// Only the string's register row stores their expiry. A node that has already collected the register can overwrite
     /// the value without resetting the counter, and the increments would then stay forever. So one owner removes them
     /// with a replicated mutation before any owner drops the register.
-    pub(super) fn has_live_counter(&mut self, turn: &Turn, key: &Key, life: Generation) -> Result<bool, StoreError> {
-        let rows = self.read(turn, key, &Scope::Text)?;
+    pub(super) fn has_live_counter(
+        &mut self,
+        overlay: &Overlay,
+        key: &Key,
+        life: Generation,
+    ) -> Result<bool, StoreError> {
+        let rows = self.read(overlay, key, &Scope::Text)?;
         let mut parts = rows.iter().filter_map(|(path, row)| generation_part(path, row, life));
         Ok(parts.any(|part| part.counts && part.has_entries))
     }
@@ -492,7 +504,7 @@ impl Replica {
     /// `path`. The tally's row is then needed to decide whether that increment counts.
     fn is_linked_to_retry(
         &self,
-        turn: &Turn,
+        overlay: &Overlay,
         partition: Partition,
         key: &Key,
         path: &Path,
@@ -502,7 +514,7 @@ impl Replica {
         let incarnation = u64::from_be_bytes(*incarnation);
         let from = row_key(&key_prefix(partition, key), &Path::new(component, Bytes::copy_from_slice(shared)));
         let mut claimed = false;
-        try_scan(turn, Space::Rows, &from, &upper_bound(&from), |_, value| {
+        try_scan(overlay, Space::Rows, &from, &upper_bound(&from), |_, value| {
             if let Row::Retried(retried) = decode(value, "a row")? {
                 claimed = retried.tallies.iter().any(|dot| dot.incarnation.0 == incarnation);
             }
@@ -515,7 +527,7 @@ impl Replica {
     /// Processes the next rows, and the expiry itself after the last row. Returns the number of rows examined.
     fn continue_closing(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         partition: Partition,
         cut: &GcBounds,
@@ -529,7 +541,7 @@ impl Replica {
             from.push(0);
         }
         let mut rows: Vec<(Vec<u8>, Path, Row)> = Vec::new();
-        try_scan(turn, Space::Rows, &from, &upper_bound(&prefix), |at, value| {
+        try_scan(overlay, Space::Rows, &from, &upper_bound(&prefix), |at, value| {
             let (path, row) = decode_row(at, value)?;
             rows.push((at.to_vec(), path, row));
             Ok(rows.len() < STEP_MAX)
@@ -552,8 +564,8 @@ impl Replica {
                 CloseMode::Drop => {
                     collected.expired_rows += 1;
                     match row.without(&part.dots).filter(|_| !part.counts) {
-                        Some(rest) => turn.put(Space::Rows, at, codec::encode(&rest)),
-                        None => turn.delete(Space::Rows, at),
+                        Some(rest) => overlay.put(Space::Rows, at, codec::encode(&rest)),
+                        None => overlay.delete(Space::Rows, at),
                     }
                 }
                 CloseMode::RemoveByDot if !part.has_entries => {}
@@ -563,7 +575,7 @@ impl Replica {
         }
         collected.expired_rows += effects.len() as u64;
         if !effects.is_empty() || !floors.is_empty() {
-            self.build_and_apply(turn, now, &closing.key, None, false, Hlc(0), |mint| {
+            self.build_and_apply(overlay, now, &closing.key, None, false, Hlc(0), |mint| {
                 // Each write needs its own dot: a mutation may write at most one entry.
                 let floors = floors.into_iter().map(|floor| vec![floor]);
                 let all = floors.chain((!effects.is_empty()).then_some(effects));
@@ -581,7 +593,7 @@ impl Replica {
             closing.has_entries |=
                 position.removed_from.len() >= REMOVED_FROM_MAX || position.removed_from.contains(&closing.key);
         }
-        self.finish_closing(turn, now, partition, cut, closing, collected)?;
+        self.finish_closing(overlay, now, partition, cut, closing, collected)?;
         Ok(examined)
     }
 
@@ -589,7 +601,7 @@ impl Replica {
     /// examined. Drops or clears the expiry itself if that is safe.
     fn finish_closing(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         partition: Partition,
         cut: &GcBounds,
@@ -604,34 +616,36 @@ impl Replica {
             CloseMode::Drop if has_unstable_rows => Ok(()),
             CloseMode::Drop => {
                 let register_at = row_key(&prefix, &Path::new(Component::Register, Bytes::new()));
-                if let Some(Row::Register(register)) = get_row(turn, &register_at)?
+                if let Some(Row::Register(register)) = get_row(overlay, &register_at)?
                     && register.life == life
                     && register.payload.is_some()
                 {
                     if !cut.target.contains(register.dot) || register.stamp.hlc >= cut.floor {
                         return Ok(());
                     }
-                    let state = self.state(turn, partition)?;
+                    let state = self.state(overlay, partition)?;
                     state.dropped = state.dropped.max(register.stamp.hlc);
                     self.schedule_checkpoint(partition);
-                    turn.delete(Space::Rows, register_at);
+                    overlay.delete(Space::Rows, register_at);
                     collected.expired_rows += 1;
                 }
-                if get_row(turn, &deadline_at)?.is_some() {
-                    turn.delete(Space::Rows, deadline_at);
+                if get_row(overlay, &deadline_at)?.is_some() {
+                    overlay.delete(Space::Rows, deadline_at);
                     collected.deadlines += 1;
                 }
-                self.delete_note(turn, partition, note)
+                self.delete_note(overlay, partition, note)
             }
-            CloseMode::Inspect if has_entries => self.reschedule_note(turn, partition, note, clock_ms + RETRY_AFTER_MS),
+            CloseMode::Inspect if has_entries => {
+                self.reschedule_note(overlay, partition, note, clock_ms + RETRY_AFTER_MS)
+            }
             // The generation is empty, so its "never expires" row can go, unless an expiry was set during the scan.
-            CloseMode::Inspect => match get_row(turn, &deadline_at)? {
+            CloseMode::Inspect => match get_row(overlay, &deadline_at)? {
                 Some(Row::Deadline(Deadline { dot, stamp, at_ms: None }))
                     if cut.target.contains(dot) && stamp.hlc < cut.floor =>
                 {
-                    turn.delete(Space::Rows, deadline_at);
+                    overlay.delete(Space::Rows, deadline_at);
                     collected.deadlines += 1;
-                    self.delete_note(turn, partition, note)
+                    self.delete_note(overlay, partition, note)
                 }
                 _ => Ok(()),
             },
@@ -639,7 +653,7 @@ impl Replica {
             // yet empty everywhere.
             CloseMode::RemoveByDot if has_entries => {
                 if mark.is_some() {
-                    turn.put(Space::Meta, note, Bytes::new());
+                    overlay.put(Space::Meta, note, Bytes::new());
                 }
                 Ok(())
             }
@@ -648,8 +662,8 @@ impl Replica {
                 // The generation was already empty before this round began, so all owners have seen the last removal.
                 mark if mark.is_some_and(|mark| mark < cut.began) || self.planted == InjectedBug::LifeReopenedEarly => {
                     // The new expiry row gets a note, which may have the same storage key as this one.
-                    self.delete_note(turn, partition, note)?;
-                    self.build_and_apply(turn, now, &key, None, false, Hlc(0), |mint| {
+                    self.delete_note(overlay, partition, note)?;
+                    self.build_and_apply(overlay, now, &key, None, false, Hlc(0), |mint| {
                         let put = Some(Put::Deadline { stamp: mint.stamp, at_ms: None });
                         let effect = Effect { path: Path::deadline(life), removes: Vec::new(), put };
                         vec![Mutation { dot: mint.dot(), effects: vec![effect] }]
@@ -660,7 +674,7 @@ impl Replica {
                 Some(_) => Ok(()),
                 None => {
                     let mark = self.clock.tick(now, Hlc(0));
-                    turn.put(Space::Meta, note, mark.0.to_be_bytes().to_vec());
+                    overlay.put(Space::Meta, note, mark.0.to_be_bytes().to_vec());
                     Ok(())
                 }
             },
@@ -669,7 +683,7 @@ impl Replica {
 
     fn collect_ops(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         partition: Partition,
         cut: &GcBounds,
         mut collected: Collected,
@@ -679,25 +693,25 @@ impl Replica {
         let mut to = from.clone();
         to.extend_from_slice(&until_ms.to_be_bytes()[2..]);
         let mut gone = Vec::new();
-        turn.scan(Space::Meta, &from, &to, &mut |key, _| {
+        overlay.scan(Space::Meta, &from, &to, &mut |key, _| {
             gone.push(key.to_vec());
             gone.len() < STEP_MAX
         })?;
         collected.op_ids = gone.len() as u64;
         collected.done = gone.len() < STEP_MAX;
         for key in gone {
-            turn.delete(Space::Meta, key);
+            overlay.delete(Space::Meta, key);
         }
         if collected.done {
-            self.find_due_times(turn, partition)?;
+            self.find_due_times(overlay, partition)?;
         }
         Ok(collected)
     }
 
     /// Updates the times at which the partition's next note and next operation ID fall due.
-    pub(super) fn find_due_times(&mut self, turn: &Turn, partition: Partition) -> Result<(), StoreError> {
-        let state = self.state(turn, partition)?;
-        (state.due_first_ms, state.op_first_ms) = earliest_times(turn, partition)?;
+    pub(super) fn find_due_times(&mut self, overlay: &Overlay, partition: Partition) -> Result<(), StoreError> {
+        let state = self.state(overlay, partition)?;
+        (state.due_first_ms, state.op_first_ms) = earliest_times(overlay, partition)?;
         Ok(())
     }
 }
@@ -785,33 +799,33 @@ pub(super) fn note_parts(note: &[u8]) -> Option<(u64, &[u8])> {
 }
 
 /// Returns the GC watermark that [`Replica::agree`] has stored.
-pub(crate) fn agreed(turn: &Turn, partition: Partition) -> Result<Hlc, StoreError> {
-    let held = turn.get(Space::Meta, &tagged(b'c', partition))?;
+pub(crate) fn agreed(overlay: &Overlay, partition: Partition) -> Result<Hlc, StoreError> {
+    let held = overlay.get(Space::Meta, &tagged(b'c', partition))?;
     Ok(Hlc(held.and_then(|held| Some(u64::from_be_bytes(held[..].try_into().ok()?))).unwrap_or(0)))
 }
 
 /// Initializes a partition's garbage count and earliest due times from the store.
-pub(super) fn load(turn: &Turn, partition: Partition, state: &mut PartitionState) -> Result<(), StoreError> {
+pub(super) fn load(overlay: &Overlay, partition: Partition, state: &mut PartitionState) -> Result<(), StoreError> {
     let mut count = 0;
-    turn.scan(Space::Meta, &note_key(partition, 0, &[]), &note_key(partition, 1, &[]), &mut |_, _| {
+    overlay.scan(Space::Meta, &note_key(partition, 0, &[]), &note_key(partition, 1, &[]), &mut |_, _| {
         count += 1;
         true
     })?;
     state.garbage = count;
-    (state.due_first_ms, state.op_first_ms) = earliest_times(turn, partition)?;
+    (state.due_first_ms, state.op_first_ms) = earliest_times(overlay, partition)?;
     Ok(())
 }
 
 /// Returns the earliest nonzero due time in the GC index and the creation time of the oldest stored operation ID.
-fn earliest_times(turn: &Turn, partition: Partition) -> Result<(u64, u64), StoreError> {
+fn earliest_times(overlay: &Overlay, partition: Partition) -> Result<(u64, u64), StoreError> {
     let (mut due_ms, mut op_ms) = (u64::MAX, u64::MAX);
     let end = upper_bound(&tagged(b'g', partition));
-    turn.scan(Space::Meta, &note_key(partition, 1, &[]), &end, &mut |key, _| {
+    overlay.scan(Space::Meta, &note_key(partition, 1, &[]), &end, &mut |key, _| {
         due_ms = note_parts(key).map_or(0, |(due_ms, _)| due_ms);
         false
     })?;
     let from = tagged(b'o', partition);
-    turn.scan(Space::Meta, &from, &upper_bound(&from), &mut |key, _| {
+    overlay.scan(Space::Meta, &from, &upper_bound(&from), &mut |key, _| {
         let mut bytes = [0; 8];
         if let Some(time) = key.get(3..9) {
             bytes[2..].copy_from_slice(time);
@@ -837,8 +851,8 @@ mod tests {
         Now { wall_ms: 1_800_000_000_000 + ms, mono_us: 1_000 * ms }
     }
 
-    fn put(replica: &mut Replica, turn: &mut Turn, now: Now, path: &Path, put: impl Fn(Stamp) -> Put) -> Dot {
-        let delta = replica.build_and_apply(turn, now, &Key::new("k"), None, false, Hlc(0), |mint| {
+    fn put(replica: &mut Replica, overlay: &mut Overlay, now: Now, path: &Path, put: impl Fn(Stamp) -> Put) -> Dot {
+        let delta = replica.build_and_apply(overlay, now, &Key::new("k"), None, false, Hlc(0), |mint| {
             let effect = Effect { path: path.clone(), removes: Vec::new(), put: Some(put(mint.stamp)) };
             vec![Mutation { dot: mint.dot(), effects: vec![effect] }]
         });
@@ -851,8 +865,8 @@ mod tests {
         GcBounds { floor, began: floor, target: replica.loaded(P).unwrap().seen.clone() }
     }
 
-    fn collect_all(replica: &mut Replica, turn: &mut Turn, now: Now, cut: &GcBounds, mut position: Position) {
-        while !replica.collect(turn, now, P, cut, &mut position, true).unwrap().done {}
+    fn collect_all(replica: &mut Replica, overlay: &mut Overlay, now: Now, cut: &GcBounds, mut position: Position) {
+        while !replica.collect(overlay, now, P, cut, &mut position, true).unwrap().done {}
     }
 
     /// Garbage collection starts a scan in order to drop an expiry row that says "never expires". If a client sets a
@@ -860,22 +874,22 @@ mod tests {
     #[test]
     fn expiry_set_during_a_gc_scan_survives() {
         let store = MemoryStore::default();
-        let mut turn = Turn::new(&store as &dyn Storage);
+        let mut overlay = Overlay::new(&store as &dyn Storage);
         let mut replica = Replica::new(Incarnation(1), 1, Objects::new(0, 0));
         let path = Path::deadline(Generation(5));
-        put(&mut replica, &mut turn, after(0), &path, |stamp| Put::Deadline { stamp, at_ms: None });
+        put(&mut replica, &mut overlay, after(0), &path, |stamp| Put::Deadline { stamp, at_ms: None });
         for number in 0..2 * STEP_MAX {
             let member = Path::new(Component::Member, number.to_string());
-            put(&mut replica, &mut turn, after(0), &member, |_| Put::Birth { life: Generation(0) });
+            put(&mut replica, &mut overlay, after(0), &member, |_| Put::Birth { life: Generation(0) });
         }
         let now = after(2 * RETRY_AFTER_MS);
         let (cut, mut position) = (cut(&replica, now), Position::default());
-        replica.collect(&mut turn, now, P, &cut, &mut position, true).unwrap();
+        replica.collect(&mut overlay, now, P, &cut, &mut position, true).unwrap();
         assert!(position.closing.is_some(), "the scan needs another step");
         let at_ms = Some(now.wall_ms + 5_000);
-        put(&mut replica, &mut turn, now, &path, |stamp| Put::Deadline { stamp, at_ms });
-        collect_all(&mut replica, &mut turn, now, &cut, position);
-        let held = get_row(&turn, &row_key(&key_prefix(P, &Key::new("k")), &path)).unwrap();
+        put(&mut replica, &mut overlay, now, &path, |stamp| Put::Deadline { stamp, at_ms });
+        collect_all(&mut replica, &mut overlay, now, &cut, position);
+        let held = get_row(&overlay, &row_key(&key_prefix(P, &Key::new("k")), &path)).unwrap();
         assert!(matches!(held, Some(Row::Deadline(deadline)) if deadline.at_ms == at_ms), "{held:?}");
     }
 
@@ -884,20 +898,20 @@ mod tests {
     #[test]
     fn counter_reset_is_kept_for_the_retry_window() {
         let store = MemoryStore::default();
-        let mut turn = Turn::new(&store as &dyn Storage);
+        let mut overlay = Overlay::new(&store as &dyn Storage);
         let mut replica = Replica::new(Incarnation(1), 1, Objects::new(0, 0));
         let path = Path::tally(None, Generation(0), Incarnation(1));
         let window_ms = replica.op_id_window_ms;
         for ms in [0, window_ms] {
             let total = Decimal::from_integer(1);
             let tally = |_| Put::Tally { run: 0, total, added: None };
-            let upto = put(&mut replica, &mut turn, after(ms), &path, tally).counter;
-            put(&mut replica, &mut turn, after(ms), &path, |_| Put::Floor { upto, total });
+            let upto = put(&mut replica, &mut overlay, after(ms), &path, tally).counter;
+            put(&mut replica, &mut overlay, after(ms), &path, |_| Put::Floor { upto, total });
         }
         for (ms, stands) in [(window_ms / 2 * 3, true), (window_ms / 2 * 5, false)] {
             let cut = cut(&replica, after(ms));
-            collect_all(&mut replica, &mut turn, after(ms), &cut, Position::default());
-            let held = get_row(&turn, &row_key(&key_prefix(P, &Key::new("k")), &path)).unwrap();
+            collect_all(&mut replica, &mut overlay, after(ms), &cut, Position::default());
+            let held = get_row(&overlay, &row_key(&key_prefix(P, &Key::new("k")), &path)).unwrap();
             assert_eq!(held.is_some(), stands, "{ms}");
         }
     }

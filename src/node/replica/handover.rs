@@ -4,7 +4,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::keys::{op_key, tagged, upper_bound};
 use super::recent_ops::Known;
-use super::{Replica, Turn, corrupt, decode, gc, try_scan};
+use super::{Overlay, Replica, corrupt, decode, gc, try_scan};
 use crate::data::id::{Dot, OpId, Partition};
 use crate::node::injected_bugs::InjectedBug;
 use crate::storage::{Space, StoreError};
@@ -21,7 +21,7 @@ type Operation = (OpId, Dot, bool);
 
 /// Returns up to `count_max` stored operation IDs in `from..to`, and the next one if there are more.
 fn operations(
-    turn: &Turn,
+    overlay: &Overlay,
     partition: Partition,
     (from, to): (OpId, Option<OpId>),
     count_max: usize,
@@ -29,7 +29,7 @@ fn operations(
     let prefix = tagged(b'o', partition);
     let to = to.map_or_else(|| upper_bound(&prefix), |to| op_key(partition, to));
     let (mut found, mut next) = (Vec::new(), None);
-    try_scan(turn, Space::Meta, &op_key(partition, from), &to, |key, value| {
+    try_scan(overlay, Space::Meta, &op_key(partition, from), &to, |key, value| {
         let op_id = key[prefix.len()..].try_into().map(OpId).map_err(|_| corrupt("an operation ID's key"))?;
         let Known { dot, tally } = decode(value, "an operation id")?;
         if found.len() >= count_max {
@@ -55,13 +55,13 @@ fn digest(operations: &[Operation]) -> u64 {
 /// Reads the stored operation IDs starting at `from`, about half as many as fit in `bytes_max` bytes, splits them into
 /// ranges and hashes each. Another node compares the hashes with its own in [`Replica::differing_operations`].
 pub(crate) fn operation_digests(
-    turn: &Turn,
+    overlay: &Overlay,
     partition: Partition,
     from: OpId,
     bytes_max: usize,
 ) -> Result<OperationDigests, StoreError> {
     let range_length = page_length(bytes_max).div_ceil(2 * RANGES_MAX);
-    let (own, end) = operations(turn, partition, (from, None), range_length * RANGES_MAX)?;
+    let (own, end) = operations(overlay, partition, (from, None), range_length * RANGES_MAX)?;
     let ends = own.chunks(range_length).skip(1).map(|next| Some(next[0].0)).chain([end]);
     let digests = own.chunks(range_length).map(digest).chain([digest(&[])]);
     Ok(OperationDigests { from, ranges: ends.zip(digests).collect() })
@@ -84,13 +84,13 @@ impl Replica {
     /// operation IDs, starting at that ID. A full sync carries neither the timestamps nor the IDs.
     pub(crate) fn handover_state(
         &mut self,
-        turn: &Turn,
+        overlay: &Overlay,
         partition: Partition,
         operations_from: Option<OpId>,
         bytes_max: usize,
     ) -> Result<HandoverState, StoreError> {
-        let agreed = gc::agreed(turn, partition)?;
-        let state = self.state(turn, partition)?;
+        let agreed = gc::agreed(overlay, partition)?;
+        let state = self.state(overlay, partition)?;
         let mut handover = HandoverState {
             seen: state.seen.clone(),
             promised: state.promised,
@@ -101,7 +101,7 @@ impl Replica {
         };
         if let Some(from) = operations_from {
             (handover.operations, handover.next_operation) =
-                operations(turn, partition, (from, None), page_length(bytes_max))?;
+                operations(overlay, partition, (from, None), page_length(bytes_max))?;
         }
         Ok(handover)
     }
@@ -109,14 +109,14 @@ impl Replica {
     /// Like [`Replica::handover_state`], but omits each range of operation IDs whose digest equals the other node's.
     pub(crate) fn differing_operations(
         &mut self,
-        turn: &Turn,
+        overlay: &Overlay,
         partition: Partition,
         theirs: &OperationDigests,
         bytes_max: usize,
     ) -> Result<HandoverState, StoreError> {
-        let mut handover = self.handover_state(turn, partition, None, bytes_max)?;
+        let mut handover = self.handover_state(overlay, partition, None, bytes_max)?;
         let end = theirs.ranges.last().and_then(|(end, _)| *end);
-        let (own, next) = operations(turn, partition, (theirs.from, end), page_length(bytes_max))?;
+        let (own, next) = operations(overlay, partition, (theirs.from, end), page_length(bytes_max))?;
         let mut rest = own.as_slice();
         for (end, their_digest) in &theirs.ranges {
             let range;
@@ -133,32 +133,32 @@ impl Replica {
     /// replica, during a change of owners.
     pub(crate) fn take_handover_state(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         partition: Partition,
         handover: &HandoverState,
     ) -> Result<(), StoreError> {
-        self.agree(turn, partition, handover.agreed)?;
-        let state = self.state(turn, partition)?;
+        self.agree(overlay, partition, handover.agreed)?;
+        let state = self.state(overlay, partition)?;
         state.promised = state.promised.max(handover.promised);
         state.dropped = state.dropped.max(handover.dropped);
         self.schedule_checkpoint(partition);
-        self.store_operations(turn, partition, &handover.operations)
+        self.store_operations(overlay, partition, &handover.operations)
     }
 
     /// Adds another node's stored operation IDs to this replica's.
     pub(crate) fn store_operations(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         partition: Partition,
         operations: &[Operation],
     ) -> Result<(), StoreError> {
-        let state = self.state(turn, partition)?;
+        let state = self.state(overlay, partition)?;
         for (op_id, dot, tally) in operations.iter().copied() {
             let key = op_key(partition, op_id);
-            let stored = turn.get(Space::Meta, &key)?.map(|bytes| decode::<Known>(&bytes, "an operation id"));
+            let stored = overlay.get(Space::Meta, &key)?.map(|bytes| decode::<Known>(&bytes, "an operation id"));
             // The record that a running total contains the operation prevents a retry from counting again.
             if stored.transpose()?.is_none_or(|stored| tally && !stored.tally) {
-                turn.put(Space::Meta, key, codec::encode(&Known { dot, tally }));
+                overlay.put(Space::Meta, key, codec::encode(&Known { dot, tally }));
                 state.op_first_ms = state.op_first_ms.min(op_id.wall_ms());
             }
         }
@@ -169,18 +169,18 @@ impl Replica {
     ///
     /// The highest allocated dot is kept, so the node can keep its incarnation without reusing a dot. A new incarnation
     /// for each deleted partition would enlarge every causal context.
-    pub(crate) fn discard_partition(&mut self, turn: &mut Turn, partition: Partition) -> Result<(), StoreError> {
+    pub(crate) fn discard_partition(&mut self, overlay: &mut Overlay, partition: Partition) -> Result<(), StoreError> {
         let had_lost_data = self.amnesia;
-        self.forget_partition(turn, partition)?;
+        self.forget_partition(overlay, partition)?;
         self.amnesia = had_lost_data;
         let reuses_dots = self.planted == InjectedBug::DiscardReusesDots;
-        let state = self.state(turn, partition)?;
+        let state = self.state(overlay, partition)?;
         state.op_first_ms = u64::MAX;
         if reuses_dots {
             state.spent = 0;
         }
         let operations = tagged(b'o', partition);
-        turn.delete_range(Space::Meta, operations.clone(), upper_bound(&operations));
+        overlay.delete_range(Space::Meta, operations.clone(), upper_bound(&operations));
         Ok(())
     }
 }

@@ -12,7 +12,7 @@
 //! the mask through [`KindIndex::note`]. Deletions do not, so a partition's index is rebuilt once it has doubled,
 //! unless too few rows were deleted for that to shrink it.
 
-use super::Turn;
+use super::Overlay;
 use super::keys::upper_bound;
 use super::object_cache::Mask;
 use crate::data::id::Partition;
@@ -156,7 +156,7 @@ impl KindIndex {
 
     /// Indexes the next few buckets of a key's partition, after the index could not answer a lookup of that key. Does
     /// nothing once the whole index or the partition's part is three quarters full, to leave capacity for writes.
-    pub fn extend(&mut self, turn: &Turn, prefix: &[u8]) -> Result<(), StoreError> {
+    pub fn extend(&mut self, overlay: &Overlay, prefix: &[u8]) -> Result<(), StoreError> {
         if self.entries >= self.entries_max / 4 * 3 {
             return Ok(());
         }
@@ -176,7 +176,7 @@ impl KindIndex {
         let (start, first) = (partition.0.to_be_bytes(), buckets.covered);
         let from = [&start[..], &(first << KIND_BITS).to_be_bytes()].concat();
         let (mut found, mut bytes, mut end) = (Vec::new(), 0, BUCKETS);
-        turn.scan(Space::Rows, &from, &upper_bound(&start), &mut |at, value| {
+        overlay.scan(Space::Rows, &from, &upper_bound(&start), &mut |at, value| {
             let (_, bucket) = locate(at);
             if bytes >= STEP_BYTES {
                 end = bucket;
@@ -215,22 +215,22 @@ mod tests {
         key_prefix(Partition(3), &Key::new(name.to_string()))
     }
 
-    fn put(turn: &mut Turn, prefix: &[u8], component: Component, member: usize) {
-        turn.put(Space::Rows, row_key(prefix, &Path::new(component, member.to_string())), vec![0; 100]);
+    fn put(overlay: &mut Overlay, prefix: &[u8], component: Component, member: usize) {
+        overlay.put(Space::Rows, row_key(prefix, &Path::new(component, member.to_string())), vec![0; 100]);
     }
 
     #[test]
     fn lookups_build_the_index_in_steps_and_writes_keep_it_current() {
         let store = MemoryStore::new();
-        let mut turn = Turn::new(&store as &dyn Storage);
+        let mut overlay = Overlay::new(&store as &dyn Storage);
         let kind = |number: usize| [Component::Register, Component::Counter, Component::Member][number % 3];
-        (0..900).for_each(|number| put(&mut turn, &prefix(number), kind(number), 0));
-        (0..1_000).for_each(|member| put(&mut turn, &prefix("large"), Component::Field, member));
+        (0..900).for_each(|number| put(&mut overlay, &prefix(number), kind(number), 0));
+        (0..1_000).for_each(|member| put(&mut overlay, &prefix("large"), Component::Field, member));
         let mut index = KindIndex::new(1 << 20);
         let known = |index: &KindIndex| (0..900).filter(|number| index.mask(&prefix(number)).is_some()).count();
-        index.extend(&turn, &prefix(0)).unwrap();
+        index.extend(&overlay, &prefix(0)).unwrap();
         assert!((1..200).contains(&known(&index)), "one step reads only a part");
-        (0..20).for_each(|_| index.extend(&turn, &prefix(0)).unwrap());
+        (0..20).for_each(|_| index.extend(&overlay, &prefix(0)).unwrap());
         for number in 0..900 {
             let mut wanted = Mask::of(Component::Register);
             wanted.add(kind(number));
@@ -245,7 +245,7 @@ mod tests {
     #[test]
     fn a_partition_that_only_grows_is_scanned_once() {
         let mut index = KindIndex::new(1 << 20);
-        index.extend(&Turn::new(&MemoryStore::new() as &dyn Storage), &prefix(0)).unwrap();
+        index.extend(&Overlay::new(&MemoryStore::new() as &dyn Storage), &prefix(0)).unwrap();
         (0..10_000).for_each(|number| index.note(&prefix(number), Component::Counter));
         assert!((0..10_000).all(|number| index.mask(&prefix(number)).is_some_and(|mask| !mask.is_plain())));
     }
@@ -253,11 +253,11 @@ mod tests {
     #[test]
     fn keys_that_come_and_go_do_not_fill_the_index() {
         let store = MemoryStore::new();
-        let turn = Turn::new(&store as &dyn Storage);
+        let overlay = Overlay::new(&store as &dyn Storage);
         for (bytes_max, entries_max) in [(1 << 20, GROWTH_MIN), (400, 100)] {
             let mut index = KindIndex::new(bytes_max);
             for number in 0..10_000 {
-                index.extend(&turn, &prefix(number)).unwrap();
+                index.extend(&overlay, &prefix(number)).unwrap();
                 assert!(index.mask(&prefix(number)).is_some());
                 index.note(&prefix(number), Component::Member);
                 assert!(index.mask(&prefix(number)).is_none_or(|mask| !mask.is_plain()));

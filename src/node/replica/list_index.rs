@@ -19,7 +19,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::score_index::{LIST_HEADER, LIST_LINKS, section_start};
-use super::{Turn, corrupt, decode, get_row};
+use super::{Overlay, corrupt, decode, get_row};
 use crate::data::id::mix64;
 use crate::data::list::{self, End};
 use crate::data::object::Object;
@@ -81,32 +81,33 @@ impl Chain {
     }
 
     /// Returns the link of `id`, if that element is in this chain.
-    pub fn find(&self, turn: &Turn, prefix: &[u8], id: &[u8]) -> Result<Option<Link>, StoreError> {
+    pub fn find(&self, overlay: &Overlay, prefix: &[u8], id: &[u8]) -> Result<Option<Link>, StoreError> {
         if self.is_beyond(End::Left, id) || self.is_beyond(End::Right, id) {
             return Ok(None);
         }
-        turn.get(Space::Meta, &self.key(prefix, id))?.map(|bytes| decode(&bytes, "a list's link")).transpose()
+        overlay.get(Space::Meta, &self.key(prefix, id))?.map(|bytes| decode(&bytes, "a list's link")).transpose()
     }
 
-    fn link(&self, turn: &Turn, prefix: &[u8], id: &[u8]) -> Result<Link, StoreError> {
-        self.find(turn, prefix, id)?.ok_or_else(|| corrupt("a list's index"))
+    fn link(&self, overlay: &Overlay, prefix: &[u8], id: &[u8]) -> Result<Link, StoreError> {
+        self.find(overlay, prefix, id)?.ok_or_else(|| corrupt("a list's index"))
     }
 
     /// Visits the IDs from `first` to the right end, until `visit` returns false.
     fn scan(
         &self,
-        turn: &Turn,
+        overlay: &Overlay,
         prefix: &[u8],
         first: &[u8],
         mut visit: impl FnMut(Bytes) -> bool,
     ) -> Result<(), StoreError> {
         let Some(last) = &self.ends[End::Right as usize] else { return Ok(()) };
         let (from, to) = (self.key(prefix, first), [self.key(prefix, last), vec![0]].concat());
-        turn.scan(Space::Meta, &from, &to, &mut |at, _| visit(Bytes::copy_from_slice(&at[from.len() - first.len()..])))
+        overlay
+            .scan(Space::Meta, &from, &to, &mut |at, _| visit(Bytes::copy_from_slice(&at[from.len() - first.len()..])))
     }
 
     /// Returns the IDs on both sides of `id`, which need not be in the chain.
-    fn around(&self, turn: &Turn, prefix: &[u8], id: &[u8]) -> Result<[Option<Bytes>; 2], StoreError> {
+    fn around(&self, overlay: &Overlay, prefix: &[u8], id: &[u8]) -> Result<[Option<Bytes>; 2], StoreError> {
         let [first, last] = self.ends.clone();
         if self.is_beyond(End::Left, id) {
             return Ok([None, first]);
@@ -115,18 +116,18 @@ impl Chain {
             return Ok([last, None]);
         }
         let mut next = Bytes::new();
-        self.scan(turn, prefix, id, |found| {
+        self.scan(overlay, prefix, id, |found| {
             next = found;
             false
         })?;
-        let [left, right] = self.link(turn, prefix, &next)?.neighbours;
+        let [left, right] = self.link(overlay, prefix, &next)?.neighbours;
         Ok([left, if next == id { right } else { Some(next) }])
     }
 
     /// Returns up to `limit` IDs for which `is_wanted` holds, starting at the end `from` or beyond `after`.
     pub fn ids(
         &self,
-        turn: &Turn,
+        overlay: &Overlay,
         prefix: &[u8],
         (from, after): (End, Option<&Bytes>),
         limit: usize,
@@ -138,14 +139,14 @@ impl Chain {
             ids.len() < limit
         };
         let mut next = match after {
-            Some(after) => self.around(turn, prefix, after)?[onward].take(),
+            Some(after) => self.around(overlay, prefix, after)?[onward].take(),
             None => self.ends[from as usize].clone(),
         };
         if let Some(first) = next.take_if(|_| from == End::Left && limit.min(self.length as usize) > FOLLOWED_MAX) {
-            self.scan(turn, prefix, &first, &mut visit)?;
+            self.scan(overlay, prefix, &first, &mut visit)?;
         }
         while let Some(id) = next.filter(|id| visit(id.clone())) {
-            next = self.link(turn, prefix, &id)?.neighbours[onward].take();
+            next = self.link(overlay, prefix, &id)?.neighbours[onward].take();
         }
         Ok(ids)
     }
@@ -153,7 +154,7 @@ impl Chain {
     /// Makes each of two `neighbours`, or the chain's end where there is none, point inward to its item of `targets`.
     fn connect(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         prefix: &[u8],
         neighbours: &[Option<Bytes>; 2],
         targets: [Option<Bytes>; 2],
@@ -163,46 +164,46 @@ impl Chain {
                 self.ends[side] = target;
                 continue;
             };
-            let mut link = self.link(turn, prefix, neighbour)?;
+            let mut link = self.link(overlay, prefix, neighbour)?;
             link.neighbours[1 - side] = target;
-            turn.put(Space::Meta, self.key(prefix, neighbour), codec::encode(&link));
+            overlay.put(Space::Meta, self.key(prefix, neighbour), codec::encode(&link));
         }
         Ok(())
     }
 
-    fn insert(&mut self, turn: &mut Turn, prefix: &[u8], id: &Bytes, hash: u64) -> Result<(), StoreError> {
-        let neighbours = self.around(turn, prefix, id)?;
-        self.connect(turn, prefix, &neighbours, [Some(id.clone()), Some(id.clone())])?;
-        turn.put(Space::Meta, self.key(prefix, id), codec::encode(&Link { neighbours, hash }));
+    fn insert(&mut self, overlay: &mut Overlay, prefix: &[u8], id: &Bytes, hash: u64) -> Result<(), StoreError> {
+        let neighbours = self.around(overlay, prefix, id)?;
+        self.connect(overlay, prefix, &neighbours, [Some(id.clone()), Some(id.clone())])?;
+        overlay.put(Space::Meta, self.key(prefix, id), codec::encode(&Link { neighbours, hash }));
         (self.length, self.digest) = (self.length + 1, self.digest ^ hash);
         Ok(())
     }
 
     /// Removes `id` from the chain. Returns false if the chain does not have it.
-    fn remove(&mut self, turn: &mut Turn, prefix: &[u8], id: &[u8]) -> Result<bool, StoreError> {
-        let Some(Link { neighbours, hash }) = self.find(turn, prefix, id)? else { return Ok(false) };
+    fn remove(&mut self, overlay: &mut Overlay, prefix: &[u8], id: &[u8]) -> Result<bool, StoreError> {
+        let Some(Link { neighbours, hash }) = self.find(overlay, prefix, id)? else { return Ok(false) };
         let [left, right] = neighbours.clone();
-        self.connect(turn, prefix, &neighbours, [right, left])?;
-        turn.delete(Space::Meta, self.key(prefix, id));
+        self.connect(overlay, prefix, &neighbours, [right, left])?;
+        overlay.delete(Space::Meta, self.key(prefix, id));
         (self.length, self.digest) = (self.length.saturating_sub(1), self.digest ^ hash);
         Ok(true)
     }
 }
 
 /// Returns the chains of the key with this row-key prefix, sorted by their generations.
-pub(super) fn chains(turn: &Turn, prefix: &[u8]) -> Result<Vec<Chain>, StoreError> {
-    let header = turn.get(Space::Meta, &section_start(prefix, LIST_HEADER))?;
+pub(super) fn chains(overlay: &Overlay, prefix: &[u8]) -> Result<Vec<Chain>, StoreError> {
+    let header = overlay.get(Space::Meta, &section_start(prefix, LIST_HEADER))?;
     header.map_or(Ok(Vec::new()), |bytes| decode(&bytes, "a list's header"))
 }
 
 /// Re-indexes the elements `ids` of one list, which the current batch has changed. `ids` is sorted.
-pub(super) fn update(turn: &mut Turn, prefix: &[u8], ids: &[Bytes], bug: InjectedBug) -> Result<(), StoreError> {
-    let mut chains = chains(turn, prefix)?;
+pub(super) fn update(overlay: &mut Overlay, prefix: &[u8], ids: &[Bytes], bug: InjectedBug) -> Result<(), StoreError> {
+    let mut chains = chains(overlay, prefix)?;
     let mut added: BTreeMap<Vec<Generation>, Vec<(&Bytes, u64)>> = BTreeMap::new();
     for id in ids {
-        let row = get_row(turn, &row_key(prefix, &list::path(id)))?;
+        let row = get_row(overlay, &row_key(prefix, &list::path(id)))?;
         for chain in &mut chains {
-            let is_replaced = chain.remove(turn, prefix, id)? && row.is_some();
+            let is_replaced = chain.remove(overlay, prefix, id)? && row.is_some();
             chain.length += u64::from(is_replaced && bug == InjectedBug::ListCountStale);
         }
         if let Some(Indexed { generations, hash }) = row.as_ref().map(Indexed::of) {
@@ -217,12 +218,12 @@ pub(super) fn update(turn: &mut Turn, prefix: &[u8], ids: &[Bytes], bug: Injecte
         // In this order each pushed element is the outermost one, and needs no search.
         let on_the_left = elements.partition_point(|(id, _)| chains[at].is_beyond(End::Left, id));
         elements[..on_the_left].reverse();
-        elements.into_iter().try_for_each(|(id, hash)| chains[at].insert(turn, prefix, id, hash))?;
+        elements.into_iter().try_for_each(|(id, hash)| chains[at].insert(overlay, prefix, id, hash))?;
     }
     chains.retain(|chain| chain.ends[0].is_some());
     match section_start(prefix, LIST_HEADER) {
-        header if chains.is_empty() => turn.delete(Space::Meta, header),
-        header => turn.put(Space::Meta, header, codec::encode(&chains)),
+        header if chains.is_empty() => overlay.delete(Space::Meta, header),
+        header => overlay.put(Space::Meta, header, codec::encode(&chains)),
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::keys::component_start;
 use super::list_index::{Indexed, chains};
 use super::log::log_entry;
-use super::{Replica, Turn};
+use super::{Overlay, Replica};
 use crate::data::context::{Context, Interval};
 use crate::data::id::Dot;
 use crate::data::list::{self, End};
@@ -27,19 +27,19 @@ impl Replica {
     /// Returns the key's expiry rows, the rows of the elements in `stretch`, and an [`Outline`] row, sorted by path.
     pub(super) fn read_stretch(
         &mut self,
-        turn: &Turn,
+        overlay: &Overlay,
         key: &Key,
         stretch: &Stretch,
     ) -> Result<Vec<(Path, Row)>, StoreError> {
         if let Some(failure) = &self.scores.failure {
             return Err(failure.clone());
         }
-        let (prefix, mask) = (key_prefix(self.partition_of(key), key), self.mask(turn, key)?);
-        let (ids, mut outline) = self.first_ids(turn, &prefix, stretch)?;
+        let (prefix, mask) = (key_prefix(self.partition_of(key), key), self.mask(overlay, key)?);
+        let (ids, mut outline) = self.first_ids(overlay, &prefix, stretch)?;
         let (mut rows, mut bytes) = (BTreeMap::new(), 0);
         for (id, count) in ids.iter().zip(1..) {
             if !stretch.counts_only
-                && let Some((path, row)) = self.element(turn, &prefix, id, stretch)?
+                && let Some((path, row)) = self.element(overlay, &prefix, id, stretch)?
             {
                 bytes += row_bytes(&path, &row);
                 rows.insert(path, row);
@@ -51,12 +51,12 @@ impl Replica {
             }
         }
         if let Some(since) = &stretch.since {
-            outline.changes = self.changes_since(turn, key, since)?;
+            outline.changes = self.changes_since(overlay, key, since)?;
             outline.end.take_if(|_| self.planted == InjectedBug::ListEndOmitted);
         }
         let mut changed_bytes = 0;
         for Change { id, .. } in outline.changes.iter().flatten() {
-            let element = self.element(turn, &prefix, id, stretch)?;
+            let element = self.element(overlay, &prefix, id, stretch)?;
             changed_bytes += id.len() + element.as_ref().map_or(0, |(path, row)| row_bytes(path, row));
             if changed_bytes > PAGE_BYTES {
                 break;
@@ -65,7 +65,7 @@ impl Replica {
         }
         outline.changes.take_if(|_| changed_bytes > PAGE_BYTES);
         let mut reply = Vec::new();
-        self.deadlines(turn, &prefix, mask, &mut reply)?;
+        self.deadlines(overlay, &prefix, mask, &mut reply)?;
         reply.push(outline.row());
         reply.extend(rows);
         Ok(reply)
@@ -73,24 +73,29 @@ impl Replica {
 
     /// Returns the IDs in `stretch` and at least one more if the list goes on, with the list's length and digest. The
     /// index does not reflect the current batch yet, so the rows decide for the elements that the batch has changed.
-    fn first_ids(&self, turn: &Turn, prefix: &[u8], stretch: &Stretch) -> Result<(Vec<Bytes>, Outline), StoreError> {
+    fn first_ids(
+        &self,
+        overlay: &Overlay,
+        prefix: &[u8],
+        stretch: &Stretch,
+    ) -> Result<(Vec<Bytes>, Outline), StoreError> {
         let fields = component_start(prefix, Component::Field as u8);
-        let names = turn.written_keys(Space::Rows, &fields).filter_map(split_row_key);
+        let names = overlay.written_keys(Space::Rows, &fields).filter_map(split_row_key);
         let changed: BTreeSet<Bytes> =
             names.filter_map(|(.., name)| Type::List.entry(&Bytes::copy_from_slice(name))).collect();
         let (mut ids, mut length, mut digest) = (Vec::new(), 0, 0);
-        for chain in chains(turn, prefix)?.iter().filter(|chain| is_live(&chain.generations, stretch)) {
+        for chain in chains(overlay, prefix)?.iter().filter(|chain| is_live(&chain.generations, stretch)) {
             (length, digest) = (length + chain.length, digest ^ chain.digest);
             for id in &changed {
-                if let Some(link) = chain.find(turn, prefix, id)? {
+                if let Some(link) = chain.find(overlay, prefix, id)? {
                     (length, digest) = (u64::saturating_sub(length, 1), digest ^ link.hash);
                 }
             }
             let (start, limit) = ((stretch.from, stretch.after.as_ref()), stretch.limit.max(1) as usize + 1);
-            ids.extend(chain.ids(turn, prefix, start, limit, |id| !changed.contains(id))?);
+            ids.extend(chain.ids(overlay, prefix, start, limit, |id| !changed.contains(id))?);
         }
         for id in changed {
-            if let Some((_, row)) = self.element(turn, prefix, &id, stretch)? {
+            if let Some((_, row)) = self.element(overlay, prefix, &id, stretch)? {
                 (length, digest) = (length + 1, digest ^ Indexed::of(&row).hash);
                 ids.extend(stretch.contains(&id, None).then_some(id));
             }
@@ -105,27 +110,32 @@ impl Replica {
     /// Returns the row of an element, unless the element is absent or has expired.
     fn element(
         &self,
-        turn: &Turn,
+        overlay: &Overlay,
         prefix: &[u8],
         id: &[u8],
         stretch: &Stretch,
     ) -> Result<Option<(Path, Row)>, StoreError> {
         let path = list::path(id);
-        let row = self.row(turn, &row_key(prefix, &path))?;
+        let row = self.row(overlay, &row_key(prefix, &path))?;
         Ok(row.filter(|row| is_live(&Indexed::of(row).generations, stretch)).map(|row| (path, row)))
     }
 
     /// Returns the changes to a list whose dots `since` lacks, or `None` if they are many or not all in the log.
-    fn changes_since(&mut self, turn: &Turn, key: &Key, since: &Context) -> Result<Option<Vec<Change>>, StoreError> {
+    fn changes_since(
+        &mut self,
+        overlay: &Overlay,
+        key: &Key,
+        since: &Context,
+    ) -> Result<Option<Vec<Change>>, StoreError> {
         let partition = self.partition_of(key);
-        let seen = &self.state(turn, partition)?.seen;
+        let seen = &self.state(overlay, partition)?.seen;
         if since.lacks(seen) > CHANGES_MAX as u64 {
             return Ok(None);
         }
         let mut changes = Vec::new();
         for Interval { incarnation, first, last } in since.missing(seen) {
             for dot in (first..=last).map(|counter| Dot { incarnation, counter }) {
-                let Some(entry) = log_entry(turn, partition, dot)? else { return Ok(None) };
+                let Some(entry) = log_entry(overlay, partition, dot)? else { return Ok(None) };
                 let ids = entry.paths.iter().filter(|_| entry.key == *key).filter_map(list::id_at);
                 changes.extend(ids.map(|id| Change::new(dot, id, entry.puts, &entry.removes)));
                 if changes.len() > CHANGES_MAX {

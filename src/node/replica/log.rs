@@ -23,7 +23,7 @@ use crate::wire::message::LogRow;
 use super::keys::{log_key, parse_log_key};
 use super::log_replacements::replacements;
 use super::sync::size;
-use super::{Replica, Turn, corrupt, decode, get_row, try_scan};
+use super::{Overlay, Replica, corrupt, decode, get_row, try_scan};
 
 /// A log page ends once the rows read to build it exceed this many times its size limit. Far more may be read than
 /// sent, because a row that several entries share is counted for each but sent once.
@@ -85,13 +85,13 @@ impl Replica {
     /// limit, or if the search would be too long.
     pub fn log_page(
         &mut self,
-        turn: &Turn,
+        overlay: &Overlay,
         partition: Partition,
         have: &Context,
         bytes_max: usize,
         whole_max: usize,
     ) -> Result<LogPage, StoreError> {
-        let state = self.state(turn, partition)?;
+        let state = self.state(overlay, partition)?;
         let trimmed = have.lacks(&state.log_start) > 0;
         let lacking = have.lacks(&state.seen);
         let missing: Vec<Interval> = have.missing(&state.seen).collect();
@@ -101,7 +101,7 @@ impl Replica {
         let mut rows_read: BTreeMap<Vec<u8>, Option<Row>> = BTreeMap::new();
         let mut read_once = |at: Vec<u8>| match rows_read.entry(at) {
             Entry::Occupied(read) => Ok(read.get().clone()),
-            Entry::Vacant(unread) => self.row(turn, unread.key()).map(|row| unread.insert(row).clone()),
+            Entry::Vacant(unread) => self.row(overlay, unread.key()).map(|row| unread.insert(row).clone()),
         };
         // Bytes sent and bytes read differ, because rows shared by several entries are sent once (`PackedLog`).
         let (mut bytes, mut bytes_read) = (0, 0);
@@ -116,7 +116,7 @@ impl Replica {
             let from = log_key(partition, Dot { incarnation, counter: first });
             let to = log_key(partition, Dot { incarnation, counter: last.saturating_add(1) });
             let mut wanted = Vec::new();
-            try_scan(turn, Space::Log, &from, &to, |key, value| {
+            try_scan(overlay, Space::Log, &from, &to, |key, value| {
                 let dot = parse_log_key(key).ok_or_else(|| corrupt("a log key"))?;
                 wanted.push((dot, decode::<LogEntry>(value, "a log entry")?));
                 Ok(wanted.len() < entries_max)
@@ -135,7 +135,7 @@ impl Replica {
                     let mut one = log_row_from(&mut read_once, partition, dot, entry)?;
                     if was_collected(&one)
                         && self.planted != InjectedBug::DroppedRowsServed
-                        && !has_later_tally(turn, partition, &one, have)?
+                        && !has_later_tally(overlay, partition, &one, have)?
                     {
                         return Ok(LogPage { trimmed: true, ..LogPage::default() });
                     }
@@ -157,7 +157,7 @@ impl Replica {
                             if have.contains(other) || !included.insert(other) {
                                 continue;
                             }
-                            queue.extend(log_entry(turn, partition, other)?.map(|entry| (other, entry)));
+                            queue.extend(log_entry(overlay, partition, other)?.map(|entry| (other, entry)));
                         }
                     }
                     if may_be_removed(&one) {
@@ -166,17 +166,17 @@ impl Replica {
                         }
                         let removers = match &removers {
                             Some(removers) => removers,
-                            None => removers.insert(removers_by_dot(turn, partition, &missing)?),
+                            None => removers.insert(removers_by_dot(overlay, partition, &missing)?),
                         };
                         let by = removers.get(&one.dot).map(Vec::as_slice).unwrap_or_default();
                         if let Some(first) = by.first()
                             && !by.iter().any(|by| have.contains(*by) || included.contains(by))
                         {
                             included.insert(*first);
-                            queue.extend(log_entry(turn, partition, *first)?.map(|entry| (*first, entry)));
+                            queue.extend(log_entry(overlay, partition, *first)?.map(|entry| (*first, entry)));
                         }
                     }
-                    let replacing = replacements(turn, partition, &one)?.into_iter();
+                    let replacing = replacements(overlay, partition, &one)?.into_iter();
                     queue.extend(replacing.filter(|(dot, _)| !have.contains(*dot) && included.insert(*dot)));
                     page.entries.push(one);
                 }
@@ -205,32 +205,32 @@ impl Replica {
     /// trimmed for its size or replaced by a full sync. The list is also empty if the later mutations are too many.
     pub fn op_rows(
         &mut self,
-        turn: &Turn,
+        overlay: &Overlay,
         partition: Partition,
         op_id: OpId,
     ) -> Result<Option<Vec<LogRow>>, StoreError> {
-        let Some(known) = self.known_op(turn, partition, op_id)? else { return Ok(None) };
+        let Some(known) = self.known_op(overlay, partition, op_id)? else { return Ok(None) };
         let mut rows = Vec::new();
         let belongs_to_op = |entry: &LogEntry| entry.op_id == Some(op_id);
         let Dot { incarnation, counter } = known.dot;
         let mut at = counter;
         // The dots of one operation are consecutive.
-        while let Some(entry) = log_entry(turn, partition, Dot { incarnation, counter: at })?.filter(belongs_to_op) {
-            rows.push(log_row(turn, partition, Dot { incarnation, counter: at }, entry)?);
+        while let Some(entry) = log_entry(overlay, partition, Dot { incarnation, counter: at })?.filter(belongs_to_op) {
+            rows.push(log_row(overlay, partition, Dot { incarnation, counter: at }, entry)?);
             at += 1;
         }
         at = counter - 1;
         while at > 0
-            && let Some(entry) = log_entry(turn, partition, Dot { incarnation, counter: at })?.filter(belongs_to_op)
+            && let Some(entry) = log_entry(overlay, partition, Dot { incarnation, counter: at })?.filter(belongs_to_op)
         {
-            rows.push(log_row(turn, partition, Dot { incarnation, counter: at }, entry)?);
+            rows.push(log_row(overlay, partition, Dot { incarnation, counter: at }, entry)?);
             at -= 1;
         }
         if self.planted == InjectedBug::RetryPopsAgain && rows.iter().any(|row| !row.puts) {
             return Ok(None);
         }
         // A remover may have written a replacement that has been removed in turn, so follow the chain.
-        let state = self.state(turn, partition)?;
+        let state = self.state(overlay, partition)?;
         let mut search = Search {
             removers: BTreeMap::new(),
             unsearched: greatest_seen(&state.seen),
@@ -247,16 +247,16 @@ impl Replica {
             if bytes > CHAIN_BYTES_MAX {
                 return Ok(Some(Vec::new()));
             }
-            let replacing = replacements(turn, partition, row)?;
+            let replacing = replacements(overlay, partition, row)?;
             if may_be_removed(row)
-                && let Some(by) = search.remover(turn, partition, row)?
+                && let Some(by) = search.remover(overlay, partition, row)?
                 && included.insert(by)
-                && let Some(entry) = log_entry(turn, partition, by)?
+                && let Some(entry) = log_entry(overlay, partition, by)?
             {
-                rows.push(log_row(turn, partition, by, entry)?);
+                rows.push(log_row(overlay, partition, by, entry)?);
             }
             for (dot, entry) in replacing.into_iter().filter(|(dot, _)| included.insert(*dot)) {
-                rows.extend(Some(log_row(turn, partition, dot, entry)?).filter(|row| !was_collected(row)));
+                rows.extend(Some(log_row(overlay, partition, dot, entry)?).filter(|row| !was_collected(row)));
             }
         }
         Ok(Some(rows))
@@ -269,8 +269,8 @@ pub fn inspect_log(key: &[u8], value: &[u8]) -> Option<(Partition, Dot, LogEntry
     Some((partition, parse_log_key(key)?, decode(value, "a log entry").ok()?))
 }
 
-pub(super) fn log_entry(turn: &Turn, partition: Partition, dot: Dot) -> Result<Option<LogEntry>, StoreError> {
-    match turn.get(Space::Log, &log_key(partition, dot))? {
+pub(super) fn log_entry(overlay: &Overlay, partition: Partition, dot: Dot) -> Result<Option<LogEntry>, StoreError> {
+    match overlay.get(Space::Log, &log_key(partition, dot))? {
         Some(bytes) => decode(&bytes, "a log entry").map(Some),
         None => Ok(None),
     }
@@ -296,7 +296,7 @@ struct Search {
 }
 
 impl Search {
-    fn remover(&mut self, turn: &Turn, partition: Partition, gone: &LogRow) -> Result<Option<Dot>, StoreError> {
+    fn remover(&mut self, overlay: &Overlay, partition: Partition, gone: &LogRow) -> Result<Option<Dot>, StoreError> {
         while !self.removers.contains_key(&gone.dot) {
             let log_start = &self.log_start;
             self.unsearched.retain(|(incarnation, last)| *last > log_start.upto(*incarnation));
@@ -305,7 +305,7 @@ impl Search {
             }
             for (incarnation, last) in &mut self.unsearched {
                 let after = last.saturating_sub(SEARCHED_AT_ONCE).max(log_start.upto(*incarnation));
-                self.removers.extend(removals(turn, partition, Some(&gone.key), *incarnation, after..*last)?);
+                self.removers.extend(removals(overlay, partition, Some(&gone.key), *incarnation, after..*last)?);
                 *last = after;
             }
         }
@@ -327,13 +327,15 @@ fn may_be_removed(one: &LogRow) -> bool {
 
 /// Maps each removed dot to the mutations that removed it, among the mutations with the dots `missing`.
 fn removers_by_dot(
-    turn: &Turn,
+    overlay: &Overlay,
     partition: Partition,
     missing: &[Interval],
 ) -> Result<BTreeMap<Dot, Vec<Dot>>, StoreError> {
     let mut removers: BTreeMap<Dot, Vec<Dot>> = BTreeMap::new();
     for interval in missing {
-        for (removed, by) in removals(turn, partition, None, interval.incarnation, interval.first - 1..interval.last)? {
+        for (removed, by) in
+            removals(overlay, partition, None, interval.incarnation, interval.first - 1..interval.last)?
+        {
             removers.entry(removed).or_default().push(by);
         }
     }
@@ -343,7 +345,7 @@ fn removers_by_dot(
 /// Returns `(removed dot, remover)` pairs for one incarnation's mutations with a counter above `counters.start`, up to
 /// and including `counters.end`. If `only` is set, skips the mutations of other keys.
 fn removals(
-    turn: &Turn,
+    overlay: &Overlay,
     partition: Partition,
     only: Option<&Key>,
     incarnation: Incarnation,
@@ -352,7 +354,7 @@ fn removals(
     let from = log_key(partition, Dot { incarnation, counter: counters.start + 1 });
     let to = log_key(partition, Dot { incarnation, counter: counters.end.saturating_add(1) });
     let mut removals = Vec::new();
-    try_scan(turn, Space::Log, &from, &to, |key, value| {
+    try_scan(overlay, Space::Log, &from, &to, |key, value| {
         let Some(by) = parse_log_key(key) else { return Ok(true) };
         let entry: LogEntry = decode(value, "a log entry")?;
         if only.is_none_or(|key| *key == entry.key) {
@@ -364,8 +366,8 @@ fn removals(
 }
 
 /// Pairs a log entry with the current state of the rows that it touched.
-fn log_row(turn: &Turn, partition: Partition, dot: Dot, entry: LogEntry) -> Result<LogRow, StoreError> {
-    log_row_from(|at| get_row(turn, &at), partition, dot, entry)
+fn log_row(overlay: &Overlay, partition: Partition, dot: Dot, entry: LogEntry) -> Result<LogRow, StoreError> {
+    log_row_from(|at| get_row(overlay, &at), partition, dot, entry)
 }
 
 /// Like [`log_row`], with a function that returns the row with a given storage key.
@@ -405,7 +407,12 @@ fn was_collected(entry: &LogRow) -> bool {
 /// Returns true if every garbage-collected row of the entry is a tally (one node's sum of its own increments) and the
 /// peer, whose causal context is `have`, has a later version of each. A later tally includes the earlier one, so the
 /// peer only missed a message and needs no full sync.
-fn has_later_tally(turn: &Turn, partition: Partition, entry: &LogRow, have: &Context) -> Result<bool, StoreError> {
+fn has_later_tally(
+    overlay: &Overlay,
+    partition: Partition,
+    entry: &LogRow,
+    have: &Context,
+) -> Result<bool, StoreError> {
     let dropped: Vec<&Path> = entry.rows.iter().filter(|(_, row)| row.is_none()).map(|(path, _)| path).collect();
     let counts = |path: &&Path| matches!(path.component, Component::Counter | Component::FieldCounter);
     let Dot { incarnation, counter } = entry.dot;
@@ -416,7 +423,7 @@ fn has_later_tally(turn: &Turn, partition: Partition, entry: &LogRow, have: &Con
     let from = log_key(partition, Dot { incarnation, counter: counter + 1 });
     let to = log_key(partition, Dot { incarnation, counter: last.saturating_add(1) });
     let (mut has_later_tally, mut examined) = (false, 0);
-    try_scan(turn, Space::Log, &from, &to, |key, value| {
+    try_scan(overlay, Space::Log, &from, &to, |key, value| {
         examined += 1;
         if let Some(dot) = parse_log_key(key) {
             let later: LogEntry = decode(value, "a log entry")?;
@@ -441,12 +448,12 @@ mod tests {
 
     fn change(
         replica: &mut Replica,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         key: &Key,
         op_id: Option<OpId>,
         effects: Vec<Effect>,
     ) -> Vec<Dot> {
-        let delta = replica.build_and_apply(turn, NOW, key, op_id, false, Hlc(0), |mint| {
+        let delta = replica.build_and_apply(overlay, NOW, key, op_id, false, Hlc(0), |mint| {
             effects.into_iter().map(|effect| Mutation { dot: mint.dot(), effects: vec![effect] }).collect()
         });
         delta.unwrap().mutations.iter().map(|mutation| mutation.dot).collect()
@@ -455,18 +462,24 @@ mod tests {
     #[test]
     fn a_page_is_small_unless_removals_were_searched_for_it() {
         let store = MemoryStore::default();
-        let mut turn = Turn::new(&store as &dyn Storage);
+        let mut overlay = Overlay::new(&store as &dyn Storage);
         let mut replica = Replica::new(Incarnation(1), 1, Objects::new(1 << 20, 0));
         let key = Key::new("k");
         let path = |number: u64| Path::new(Component::Member, number.to_string());
         let add =
             |number| Effect { path: path(number), removes: Vec::new(), put: Some(Put::Birth { life: Generation(0) }) };
-        let added = change(&mut replica, &mut turn, &key, None, (0..1_500).map(add).collect());
-        let page = replica.log_page(&turn, Partition(0), &Context::default(), 256 << 10, usize::MAX).unwrap();
+        let added = change(&mut replica, &mut overlay, &key, None, (0..1_500).map(add).collect());
+        let page = replica.log_page(&overlay, Partition(0), &Context::default(), 256 << 10, usize::MAX).unwrap();
         assert!(page.more && page.entries.len() <= (32 << 10) / ENTRY_BYTES_MIN);
 
-        change(&mut replica, &mut turn, &key, None, vec![Effect { path: path(0), removes: vec![added[0]], put: None }]);
-        let page = replica.log_page(&turn, Partition(0), &Context::default(), 256 << 10, usize::MAX).unwrap();
+        change(
+            &mut replica,
+            &mut overlay,
+            &key,
+            None,
+            vec![Effect { path: path(0), removes: vec![added[0]], put: None }],
+        );
+        let page = replica.log_page(&overlay, Partition(0), &Context::default(), 256 << 10, usize::MAX).unwrap();
         assert_eq!((page.entries.len(), page.more), (1_501, false));
     }
 
@@ -475,28 +488,28 @@ mod tests {
     #[test]
     fn removers_are_included_and_their_search_is_bounded() {
         let store = MemoryStore::default();
-        let mut turn = Turn::new(&store as &dyn Storage);
+        let mut overlay = Overlay::new(&store as &dyn Storage);
         let mut replica = Replica::new(Incarnation(1), 1, Objects::new(1 << 20, 0));
         let (key, op_id) = (Key::new("k"), OpId::new(NOW.wall_ms, [1; 10]));
         let path = |number: u64| Path::new(Component::Member, number.to_string());
         let born = || Some(Put::Birth { life: Generation(0) });
         let add = |number: u64| Effect { path: path(number), removes: Vec::new(), put: born() };
-        let added = change(&mut replica, &mut turn, &key, Some(op_id), vec![add(0)])[0];
-        let others = change(&mut replica, &mut turn, &key, None, (1..SEARCHED_MAX).map(add).collect());
+        let added = change(&mut replica, &mut overlay, &key, Some(op_id), vec![add(0)])[0];
+        let others = change(&mut replica, &mut overlay, &key, None, (1..SEARCHED_MAX).map(add).collect());
         let anew = Effect { path: path(0), removes: vec![added], put: born() };
-        let again = change(&mut replica, &mut turn, &key, None, vec![anew])[0];
+        let again = change(&mut replica, &mut overlay, &key, None, vec![anew])[0];
         let remove = Effect { path: path(0), removes: vec![again], put: None };
-        let removed = change(&mut replica, &mut turn, &key, None, vec![remove])[0];
+        let removed = change(&mut replica, &mut overlay, &key, None, vec![remove])[0];
 
-        let known = replica.op_rows(&turn, Partition(0), op_id).unwrap().expect("a known operation");
+        let known = replica.op_rows(&overlay, Partition(0), op_id).unwrap().expect("a known operation");
         assert_eq!(known.iter().map(|row| row.dot).collect::<Vec<_>>(), [added, again, removed]);
 
         let have: Context = others.into_iter().collect();
-        let page = replica.log_page(&turn, Partition(0), &have, 0, usize::MAX).unwrap();
+        let page = replica.log_page(&overlay, Partition(0), &have, 0, usize::MAX).unwrap();
         assert_eq!(page.entries.iter().map(|row| row.dot).collect::<Vec<_>>(), [added, again, removed]);
         assert!(!page.trimmed);
 
-        let page = replica.log_page(&turn, Partition(0), &Context::default(), 0, usize::MAX).unwrap();
+        let page = replica.log_page(&overlay, Partition(0), &Context::default(), 0, usize::MAX).unwrap();
         assert!(page.trimmed && page.entries.is_empty(), "the peer needs a full sync");
     }
 }

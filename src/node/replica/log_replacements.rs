@@ -5,7 +5,7 @@
 //! lose the key, although no client has deleted it. The log therefore sends such a removal with its replacement.
 
 use super::log::log_entry;
-use super::{LogEntry, Turn};
+use super::{LogEntry, Overlay};
 use crate::data::id::{Dot, Partition};
 use crate::data::path::Component;
 use crate::storage::StoreError;
@@ -13,7 +13,7 @@ use crate::wire::message::LogRow;
 
 /// Returns the log entries of the values that the write of `removal` has added. Returns none for any other mutation.
 pub(super) fn replacements(
-    turn: &Turn,
+    overlay: &Overlay,
     partition: Partition,
     removal: &LogRow,
 ) -> Result<Vec<(Dot, LogEntry)>, StoreError> {
@@ -21,14 +21,14 @@ pub(super) fn replacements(
         return Ok(Vec::new());
     }
     // The dots of one write are consecutive.
-    let earlier = nearest_value(turn, partition, removal, (1..removal.dot.counter).rev())?;
-    let later = nearest_value(turn, partition, removal, removal.dot.counter + 1..)?;
+    let earlier = nearest_value(overlay, partition, removal, (1..removal.dot.counter).rev())?;
+    let later = nearest_value(overlay, partition, removal, removal.dot.counter + 1..)?;
     Ok(earlier.into_iter().chain(later).collect())
 }
 
 /// Follows `counters` to the first sibling or string, or to the end of the write of `removal`.
 fn nearest_value(
-    turn: &Turn,
+    overlay: &Overlay,
     partition: Partition,
     removal: &LogRow,
     counters: impl Iterator<Item = u64>,
@@ -38,7 +38,7 @@ fn nearest_value(
         entry.key == removal.key && entry.op_id.zip(removal.op_id).is_none_or(|(one, other)| one == other)
     };
     for dot in counters.map(|counter| Dot { counter, ..removal.dot }) {
-        let Some(entry) = log_entry(turn, partition, dot)?.filter(may_belong) else { break };
+        let Some(entry) = log_entry(overlay, partition, dot)?.filter(may_belong) else { break };
         if entry.puts
             && entry.paths.iter().any(|path| matches!(path.component, Component::Sibling | Component::Register))
         {

@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 
 use bytes::Bytes;
 
-use super::{Replica, Turn};
+use super::{Overlay, Replica};
 use crate::data::clock::{AsOf, Now};
 use crate::data::id::Dot;
 use crate::data::mutation::{Delta, Entry, Mutation};
@@ -44,7 +44,7 @@ impl Replica {
     /// partition never had an expiry.
     pub fn check_placement(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         delta: &Delta,
     ) -> Result<Option<Box<PlacementReport>>, StoreError> {
@@ -53,13 +53,13 @@ impl Replica {
             return Ok(None);
         }
         let partition = self.partition_of(&delta.key);
-        let state = self.state(turn, partition)?;
+        let state = self.state(overlay, partition)?;
         if basis.deadline.is_none() && !state.ends {
             return Ok(None);
         }
-        let as_of = self.as_of(turn, now, partition)?;
+        let as_of = self.as_of(overlay, now, partition)?;
         let prefix = key_prefix(partition, &delta.key);
-        let remembered = self.known_mask(turn, &prefix);
+        let remembered = self.known_mask(overlay, &prefix);
         // A string's counter expires with its register, which may carry an expiry of its own.
         let counts = delta.counts_a_string();
         let matters: &[Component] =
@@ -73,7 +73,7 @@ impl Replica {
         let own = effects.find(|effect| effect.path == deadline).and_then(|effect| effect.put.as_ref()?.stamp());
         // A delta that both starts a generation and sets its expiry cannot have missed an earlier expiry.
         let begins = own.is_some() && basis.deadline.is_none();
-        if let Some(Row::Deadline(held)) = self.row(turn, &row_key(&prefix, &deadline))?
+        if let Some(Row::Deadline(held)) = self.row(overlay, &row_key(&prefix, &deadline))?
             && !begins
         {
             news = Some(held.stamp).filter(|_| Some(held.stamp) > basis.deadline.max(own));
@@ -82,10 +82,10 @@ impl Replica {
         }
         let (mut gone, mut floored) = (false, None);
         if let Some(entry) = &basis.beside {
-            let held = self.held(turn, &delta.key, entry, as_of)?;
+            let held = self.held(overlay, &delta.key, entry, as_of)?;
             // A counter reset also removes contributions that have not arrived yet.
             floored = (held == EntryHeld::Floored).then_some(entry.dot);
-            let state = self.state(turn, partition)?;
+            let state = self.state(overlay, partition)?;
             let is_known = floored.is_some() || state.seen.contains(entry.dot) || state.dead.contains(&entry.dot);
             // Anti-entropy may have delivered this delta already. The anchor is then gone because the delta itself
             // replaced it.
@@ -98,9 +98,9 @@ impl Replica {
         }
         let valued = counts && {
             let path = Path::new(Component::Register, Bytes::new());
-            match self.fetch_row(turn, &row_key(&prefix, &path))? {
+            match self.fetch_row(overlay, &row_key(&prefix, &path))? {
                 Some(Row::Register(register)) if register.payload.is_some() && register.life != life => {
-                    let expiry = self.row(turn, &row_key(&prefix, &Path::deadline(register.life)))?;
+                    let expiry = self.row(overlay, &row_key(&prefix, &Path::deadline(register.life)))?;
                     register.deadline_ms.is_some()
                         || matches!(expiry, Some(Row::Deadline(Deadline { at_ms: Some(_), .. })))
                 }
@@ -110,7 +110,7 @@ impl Replica {
         if news.is_none() && !gone && !valued {
             return Ok(None);
         }
-        let rows = if delta.puts_a_value() { Vec::new() } else { self.read(turn, &delta.key, &Scope::Glance)? };
+        let rows = if delta.puts_a_value() { Vec::new() } else { self.read(overlay, &delta.key, &Scope::Glance)? };
         let mut object = Object::new(delta.left_out(rows));
         object.end_by(as_of);
         // The first rows may all belong to expired generations. Reporting the key as empty would then make the
@@ -119,8 +119,8 @@ impl Replica {
             && !object.is_visible(now.wall_ms)
             && self.planted != InjectedBug::GenerationsUnordered
         {
-            let mut rows = self.read(turn, &delta.key, &Scope::Rest)?;
-            rows.extend(self.read_visible(turn, &delta.key, now.wall_ms, BESIDE_MAX + delta.mutations.len())?);
+            let mut rows = self.read(overlay, &delta.key, &Scope::Rest)?;
+            rows.extend(self.read_visible(overlay, &delta.key, now.wall_ms, BESIDE_MAX + delta.mutations.len())?);
             object = Object::new(delta.left_out(rows));
             object.end_by(as_of);
         }
@@ -134,7 +134,7 @@ impl Replica {
         beside.truncate(BESIDE_MAX);
         let apart = beside.first().is_some_and(|entry| object.deadline_of(entry.life, None) != ends_ms);
         // Pre-removed dots count as known too.
-        let state = self.state(turn, partition)?;
+        let state = self.state(overlay, partition)?;
         let mut seen = state.seen.clone();
         for dot in state.dead.iter().copied().chain(floored) {
             seen.insert(dot);
@@ -145,9 +145,9 @@ impl Replica {
 
     /// Returns the state of `entry` on this replica. An increment that a counter reset covers is reported as reset,
     /// even if its node has added further increments to the same row since.
-    pub fn held(&self, turn: &Turn, key: &Key, entry: &Entry, as_of: AsOf) -> Result<EntryHeld, StoreError> {
+    pub fn held(&self, overlay: &Overlay, key: &Key, entry: &Entry, as_of: AsOf) -> Result<EntryHeld, StoreError> {
         let prefix = key_prefix(self.partition_of(key), key);
-        let row = self.row(turn, &row_key(&prefix, &entry.path))?;
+        let row = self.row(overlay, &row_key(&prefix, &entry.path))?;
         if let Some(Row::Counter { floor: Some(floor), .. }) = &row
             && floor.upto >= entry.dot.counter
         {
@@ -161,11 +161,11 @@ impl Replica {
 
     /// Returns true if the operation with the mutations `entries` wrote only into TTL generations (entries that share
     /// one expiry) that had expired before the write, as far as this replica knows. Call it before applying them.
-    pub fn came_too_late(&mut self, turn: &mut Turn, now: Now, entries: &[LogRow]) -> Result<bool, StoreError> {
+    pub fn came_too_late(&mut self, overlay: &mut Overlay, now: Now, entries: &[LogRow]) -> Result<bool, StoreError> {
         let mut late = false;
         for entry in entries {
             let partition = self.partition_of(&entry.key);
-            let state = self.state(turn, partition)?;
+            let state = self.state(overlay, partition)?;
             if !entry.puts || !state.ends {
                 continue;
             }
@@ -182,7 +182,7 @@ impl Replica {
                     // The operation may have set a new expiry itself.
                     let own = entries.iter().flat_map(|entry| &entry.rows).find(|(at, _)| *at == path);
                     let own = own.and_then(|(_, row)| row.clone());
-                    let deadline = match (self.row(turn, &row_key(&prefix, &path))?, own) {
+                    let deadline = match (self.row(overlay, &row_key(&prefix, &path))?, own) {
                         (Some(held), Some(own)) => Some(held.joined(own)),
                         (held, own) => held.or(own),
                     };
@@ -191,7 +191,7 @@ impl Replica {
                     };
                     // The hybrid clock may run ahead of the wall clock. A generation that has not expired by now had
                     // not expired at the write either.
-                    if at_ms > entry.made.wall_ms() || !self.as_of(turn, now, partition)?.has_ended(stamp, at_ms) {
+                    if at_ms > entry.made.wall_ms() || !self.as_of(overlay, now, partition)?.has_ended(stamp, at_ms) {
                         return Ok(false);
                     }
                     late = true;

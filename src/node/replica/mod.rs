@@ -76,7 +76,7 @@ use crate::data::row::Row;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::record::FIRST_VERSION;
 use crate::ring::slot;
-use crate::storage::{Overlay, Space, Storage, StoreError};
+use crate::storage::{Space, Storage, StoreError};
 use crate::wire::codec;
 use crate::wire::message::Counted;
 
@@ -99,7 +99,11 @@ use score_index::ScoreIndex;
 pub use state::{PartitionState, inspect};
 
 /// The store as the current batch sees it: committed data plus the batch's own uncommitted writes.
-pub type Turn<'a> = Overlay<'a, dyn Storage + 'a>;
+pub type Overlay<'a> = crate::storage::Overlay<'a, dyn Storage + 'a>;
+
+// The former name, kept so that existing programs still compile.
+#[doc(hidden)]
+pub type Turn<'a> = Overlay<'a>;
 
 /// Size limit for decoding a stored value. It stops a corrupt length field from causing a huge allocation.
 const STORED_BYTES_MAX: usize = 64 << 20;
@@ -184,30 +188,30 @@ impl Replica {
     }
 
     /// Returns the partition's change counter, for a later call to [`Replica::is_unchanged`].
-    pub fn rows_version(&mut self, turn: &Turn, partition: Partition) -> Result<u64, StoreError> {
-        Ok(self.state(turn, partition)?.rows_version)
+    pub fn rows_version(&mut self, overlay: &Overlay, partition: Partition) -> Result<u64, StoreError> {
+        Ok(self.state(overlay, partition)?.rows_version)
     }
 
     /// Returns true if a key's rows are certain not to have changed since [`Replica::rows_version`] returned `version`.
-    pub fn is_unchanged(&mut self, turn: &Turn, key: &Key, version: u64) -> Result<bool, StoreError> {
+    pub fn is_unchanged(&mut self, overlay: &Overlay, key: &Key, version: u64) -> Result<bool, StoreError> {
         let partition = self.partition_of(key);
-        let same = self.state(turn, partition)?.rows_version == version;
-        Ok(same && !turn.touches(Space::Rows, &key_prefix(partition, key)))
+        let same = self.state(overlay, partition)?.rows_version == version;
+        Ok(same && !overlay.touches(Space::Rows, &key_prefix(partition, key)))
     }
 
     /// Updates the score index and the object cache with the batch's row changes, and writes the pending checkpoints.
     /// Call this once per batch, just before the commit.
-    pub fn finish(&mut self, turn: &mut Turn) {
-        if turn.touches(Space::Rows, &[]) {
-            self.follow_rows(turn);
+    pub fn finish(&mut self, overlay: &mut Overlay) {
+        if overlay.touches(Space::Rows, &[]) {
+            self.follow_rows(overlay);
         }
-        self.write_checkpoints(turn);
+        self.write_checkpoints(overlay);
     }
 
     /// Updates the indexes and caches for the rows that the batch has changed.
-    fn follow_rows(&mut self, turn: &mut Turn) {
-        self.update_score_index(turn);
-        for (key, value) in turn.written(Space::Rows) {
+    fn follow_rows(&mut self, overlay: &mut Overlay) {
+        self.update_score_index(overlay);
+        for (key, value) in overlay.written(Space::Rows) {
             let partition = key.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes));
             let Some((prefix, component, member)) = split_row_key(key) else { continue };
             if component == Component::FieldCounter && value.is_some() {
@@ -226,7 +230,7 @@ impl Replica {
             }
         }
         let partition_of = |from: &[u8]| Partition(from.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes)));
-        let discarded: Vec<Partition> = turn.deleted_ranges(Space::Rows).map(partition_of).collect();
+        let discarded: Vec<Partition> = overlay.deleted_ranges(Space::Rows).map(partition_of).collect();
         for partition in &discarded {
             if let Some(Some(state)) = self.partitions.get_mut(usize::from(partition.0)) {
                 state.rows_version += 1;
@@ -238,8 +242,8 @@ impl Replica {
     }
 }
 
-pub(super) fn get_row(turn: &Turn, at: &[u8]) -> Result<Option<Row>, StoreError> {
-    match turn.get(Space::Rows, at)? {
+pub(super) fn get_row(overlay: &Overlay, at: &[u8]) -> Result<Option<Row>, StoreError> {
+    match overlay.get(Space::Rows, at)? {
         Some(bytes) => decode(&bytes, "a row").map(Some),
         None => Ok(None),
     }
@@ -247,14 +251,16 @@ pub(super) fn get_row(turn: &Turn, at: &[u8]) -> Result<Option<Row>, StoreError>
 
 /// Visits the entries in `from..to` in order, until `visit` returns false or fails.
 pub(super) fn try_scan(
-    turn: &Turn,
+    overlay: &Overlay,
     space: Space,
     from: &[u8],
     to: &[u8],
     mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool, StoreError>,
 ) -> Result<(), StoreError> {
     let mut failure = None;
-    turn.scan(space, from, to, &mut |key, value| visit(key, value).map_err(|error| failure = Some(error)) == Ok(true))?;
+    overlay.scan(space, from, to, &mut |key, value| {
+        visit(key, value).map_err(|error| failure = Some(error)) == Ok(true)
+    })?;
     failure.map_or(Ok(()), Err)
 }
 

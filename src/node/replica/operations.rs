@@ -5,7 +5,7 @@
 
 use super::keys::{log_key, op_key};
 use super::recent_ops::Known;
-use super::{LogEntry, Replica, Turn, decode};
+use super::{LogEntry, Overlay, Replica, decode};
 use crate::data::clock::Now;
 use crate::data::id::{Dot, OpId, Partition};
 use crate::data::path::Component;
@@ -28,7 +28,7 @@ impl Replica {
     }
 
     /// Returns the dot that an operation was applied as, if the operation ID is still known in memory or on disk.
-    pub fn known_op(&self, turn: &Turn, partition: Partition, op_id: OpId) -> Result<Option<Known>, StoreError> {
+    pub fn known_op(&self, overlay: &Overlay, partition: Partition, op_id: OpId) -> Result<Option<Known>, StoreError> {
         if self.planted == InjectedBug::OperationsForgotten {
             return Ok(None);
         }
@@ -36,7 +36,7 @@ impl Replica {
         if let Some((_, known)) = self.recent.find(op_id).filter(|(applied_in, _)| *applied_in == partition) {
             return Ok(Some(known));
         }
-        match turn.get(Space::Meta, &op_key(partition, op_id))? {
+        match overlay.get(Space::Meta, &op_key(partition, op_id))? {
             Some(bytes) => decode(&bytes, "an operation id").map(Some),
             None => Ok(None),
         }
@@ -49,16 +49,16 @@ impl Replica {
     /// applied, the retry would replicate nothing and still be acknowledged.
     pub(crate) fn earlier_attempt(
         &mut self,
-        turn: &Turn,
+        overlay: &Overlay,
         partition: Partition,
         op_id: OpId,
         reads_rows: bool,
     ) -> Result<Option<Vec<LogRow>>, StoreError> {
-        let entries = self.op_rows(turn, partition, op_id)?;
+        let entries = self.op_rows(overlay, partition, op_id)?;
         if reads_rows
             && entries.as_ref().is_some_and(Vec::is_empty)
-            && let Some(known) = self.known_op(turn, partition, op_id)?
-            && !self.state(turn, partition)?.seen.contains(known.dot)
+            && let Some(known) = self.known_op(overlay, partition, op_id)?
+            && !self.state(overlay, partition)?.seen.contains(known.dot)
         {
             return Ok(None);
         }
@@ -114,7 +114,7 @@ impl Replica {
     /// Records the operation ID of a dot that was applied without one, because read repair delivered its row first.
     pub(super) fn attach_op_id(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         partition: Partition,
         dot: Dot,
@@ -122,21 +122,21 @@ impl Replica {
     ) -> Result<(), StoreError> {
         let Some(op_id) = entry.op_id else { return Ok(()) };
         // An ID that is only in memory would not last for the whole window.
-        let is_missing = entry.remember && turn.get(Space::Meta, &op_key(partition, op_id))?.is_none();
-        if !is_missing && self.known_op(turn, partition, op_id)?.is_some() {
+        let is_missing = entry.remember && overlay.get(Space::Meta, &op_key(partition, op_id))?.is_none();
+        if !is_missing && self.known_op(overlay, partition, op_id)?.is_some() {
             return Ok(());
         }
         let at = log_key(partition, dot);
-        if turn.get(Space::Log, &at)?.is_some() {
-            turn.put(Space::Log, at, codec::encode(entry));
+        if overlay.get(Space::Log, &at)?.is_some() {
+            overlay.put(Space::Log, at, codec::encode(entry));
         }
-        self.record_op_id(turn, now, partition, dot, entry)
+        self.record_op_id(overlay, now, partition, dot, entry)
     }
 
     /// Records which dot an operation was applied as, so that a retry is recognized.
     pub(super) fn record_op_id(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         partition: Partition,
         dot: Dot,
@@ -146,13 +146,13 @@ impl Replica {
         let mut known = Known { dot, tally: entry.tally };
         // A retried increment must not overwrite the record that a tally already contains the operation.
         if entry.paths.iter().any(|path| path.op_id().is_some())
-            && let Some(before) = self.known_op(turn, partition, op_id)?.filter(|before| before.tally)
+            && let Some(before) = self.known_op(overlay, partition, op_id)?.filter(|before| before.tally)
         {
             known = before;
         }
         self.recent.record(op_id, partition, known, now.mono_us);
         if entry.remember {
-            turn.put(Space::Meta, op_key(partition, op_id), codec::encode(&known));
+            overlay.put(Space::Meta, op_key(partition, op_id), codec::encode(&known));
             let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded by every caller");
             state.op_first_ms = state.op_first_ms.min(op_id.wall_ms());
         }

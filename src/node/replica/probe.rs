@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::keys::component_start;
-use super::{Replica, Turn, decode_row, try_scan};
+use super::{Overlay, Replica, decode_row, try_scan};
 use crate::data::context::Context;
 use crate::data::id::{Incarnation, Partition};
 use crate::data::path::{Component, Path, row_key};
@@ -86,7 +86,7 @@ impl Replica {
     /// other rows: a counter that a retried increment among them refers to is returned even if it was removed.
     pub(super) fn probe_counters(
         &mut self,
-        turn: &Turn,
+        overlay: &Overlay,
         partition: Partition,
         prefix: &[u8],
         others: &[(Path, Row)],
@@ -96,12 +96,12 @@ impl Replica {
         let known = self.bookmarks.take(prefix);
         let was_known = known.is_some();
         let mut bookmark = known.unwrap_or_else(|| Bookmark { end: start.clone(), rows: BTreeSet::new() });
-        turn.written_keys(Space::Rows, &start).for_each(|at| bookmark.add(at));
+        overlay.written_keys(Space::Rows, &start).for_each(|at| bookmark.add(at));
         // A coordinator of an earlier release expects the owners' probes to cover the same rows.
         let may_omit = self.cluster_version >= SNAPSHOTS_VERSION;
-        let seen = &self.state(turn, partition)?.seen;
+        let seen = &self.state(overlay, partition)?.seen;
         let is_listed = |(path, row): &(Path, Row)| !(may_omit && is_removed(path, row, seen));
-        let stored = |at: &[u8]| turn.get(Space::Rows, at)?.map(|value| decode_row(at, &value)).transpose();
+        let stored = |at: &[u8]| overlay.get(Space::Rows, at)?.map(|value| decode_row(at, &value)).transpose();
         let mut found = BTreeMap::new();
         for at in std::mem::take(&mut bookmark.rows) {
             if found.len() < GLANCE {
@@ -113,7 +113,7 @@ impl Replica {
         let mut skipped = 0;
         if found.len() < GLANCE && bookmark.end < end {
             let from = std::mem::replace(&mut bookmark.end, end.clone());
-            try_scan(turn, Space::Rows, &from, &end, |at, value| {
+            try_scan(overlay, Space::Rows, &from, &end, |at, value| {
                 if found.len() == GLANCE {
                     bookmark.end = at.to_vec();
                     return Ok(false);

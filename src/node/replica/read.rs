@@ -16,7 +16,7 @@ use super::lookup::with_changes;
 use super::object_cache::{Held, Mask, SMALL_BYTES};
 use super::packed::{Packed, Piece};
 use super::small_object::{covers, unpack};
-use super::{Replica, Turn, corrupt, decode, decode_row, try_scan};
+use super::{Overlay, Replica, corrupt, decode, decode_row, try_scan};
 use crate::data::clock::AsOf;
 use crate::data::object::Object;
 use crate::data::op::Key;
@@ -32,7 +32,7 @@ impl Replica {
     /// stops at those limits and is skipped for a cached key that has few rows.
     pub fn has_more_entries(
         &mut self,
-        turn: &Turn,
+        overlay: &Overlay,
         key: &Key,
         count: usize,
         bytes_max: usize,
@@ -41,13 +41,13 @@ impl Replica {
         if let Some(Held::All(rows)) = self.objects.get(&prefix).map(|known| &known.held)
             && count
                 .checked_sub(rows.rows())
-                .is_some_and(|left| turn.written_keys(Space::Rows, &prefix).nth(left).is_none())
+                .is_some_and(|left| overlay.written_keys(Space::Rows, &prefix).nth(left).is_none())
         {
             return Ok(false);
         }
         let (mut rows, mut bytes) = (0, 0);
         let from = component_start(&prefix, Component::Field as u8);
-        turn.scan(Space::Rows, &from, &after_components(&prefix), &mut |at, value| {
+        overlay.scan(Space::Rows, &from, &after_components(&prefix), &mut |at, value| {
             rows += 1;
             bytes += at.len() + value.len();
             rows <= count && bytes <= bytes_max
@@ -56,58 +56,58 @@ impl Replica {
     }
 
     /// Returns a key's cached rows if the cache is current and the key has at most a register row (a string value).
-    pub fn plain_text(&self, turn: &Turn, key: &Key) -> Option<&Packed> {
+    pub fn plain_text(&self, overlay: &Overlay, key: &Key) -> Option<&Packed> {
         let prefix = key_prefix(self.partition_of(key), key);
         let Held::All(rows) = &self.objects.get(&prefix)?.held else { return None };
-        (rows.is_plain() && !turn.touches(Space::Rows, &prefix)).then_some(rows)
+        (rows.is_plain() && !overlay.touches(Space::Rows, &prefix)).then_some(rows)
     }
 
     /// Returns the rows of `key` that `scope` covers, sorted by path.
-    pub fn read(&mut self, turn: &Turn, key: &Key, scope: &Scope) -> Result<Vec<(Path, Row)>, StoreError> {
+    pub fn read(&mut self, overlay: &Overlay, key: &Key, scope: &Scope) -> Result<Vec<(Path, Row)>, StoreError> {
         if let Some(window) = Window::of(scope) {
-            return self.read_window(turn, key, &window);
+            return self.read_window(overlay, key, &window);
         }
         if let Some(stretch) = Stretch::of(scope) {
-            return self.read_stretch(turn, key, &stretch);
+            return self.read_stretch(overlay, key, &stretch);
         }
         let partition = self.partition_of(key);
         let prefix = key_prefix(partition, key);
-        let touched = turn.touches(Space::Rows, &prefix);
+        let touched = overlay.touches(Space::Rows, &prefix);
         let mut mask = None;
         if let Some(known) = self.objects.get(&prefix) {
             match &known.held {
                 Held::All(rows) => {
-                    let changed = if touched { with_changes(rows, turn, &prefix)? } else { None };
+                    let changed = if touched { with_changes(rows, overlay, &prefix)? } else { None };
                     if !touched || changed.is_some() {
                         let mut rows = unpack(changed.as_ref().unwrap_or(rows), scope)?;
                         self.objects.hits += 1;
                         scope.cut(&mut rows);
                         return Ok(rows);
                     }
-                    mask = self.known_mask(turn, &prefix);
+                    mask = self.known_mask(overlay, &prefix);
                 }
-                Held::TooMuch if !self.objects.is_rescan_due() => mask = self.known_mask(turn, &prefix),
+                Held::TooMuch if !self.objects.is_rescan_due() => mask = self.known_mask(overlay, &prefix),
                 _ if !touched && !known.mask.is_plain() && !is_one_row(scope, known.mask) => {}
-                _ => mask = self.known_mask(turn, &prefix),
+                _ => mask = self.known_mask(overlay, &prefix),
             }
         }
         self.objects.misses += 1;
-        if !self.state(turn, partition)?.mixed.has(&prefix) {
-            return self.read_register(turn, &prefix, scope, touched);
+        if !self.state(overlay, partition)?.mixed.has(&prefix) {
+            return self.read_register(overlay, &prefix, scope, touched);
         }
         if mask.is_none() {
             match self.kinds.mask(&prefix) {
                 Some(kinds) if is_one_row(scope, kinds) => mask = Some(kinds),
-                Some(kinds) if kinds.is_plain() => return self.read_register(turn, &prefix, scope, touched),
+                Some(kinds) if kinds.is_plain() => return self.read_register(overlay, &prefix, scope, touched),
                 Some(_) => {}
-                None => self.kinds.extend(turn, &prefix)?,
+                None => self.kinds.extend(overlay, &prefix)?,
             }
         }
         let mask = match mask {
             Some(mask) => mask,
-            None => match self.read_small(turn, &prefix, scope, touched)? {
+            None => match self.read_small(overlay, &prefix, scope, touched)? {
                 Some(rows) => return Ok(rows),
-                None => self.find_mask(turn, &prefix, Held::TooMuch)?,
+                None => self.find_mask(overlay, &prefix, Held::TooMuch)?,
             },
         };
         let mut rows = Vec::new();
@@ -116,29 +116,29 @@ impl Replica {
         }
         match scope {
             Scope::Text if mask.is_plain() => {
-                return self.read_register(turn, &prefix, scope, touched);
+                return self.read_register(overlay, &prefix, scope, touched);
             }
             Scope::Text => {
                 if mask.has_any(&[Component::Register, Component::Counter, Component::Retry, Component::Deadline]) {
-                    range(turn, &prefix, Component::Register, Component::Retry, &mut rows)?;
+                    range(overlay, &prefix, Component::Register, Component::Retry, &mut rows)?;
                 }
             }
             Scope::Glance => {
                 // The counters come after the retried increments, which may refer to them.
                 for component in Component::ALL.into_iter().rev().filter(|component| mask.has_any(&[*component])) {
                     if component == Component::FieldCounter {
-                        rows.extend(self.probe_counters(turn, partition, &prefix, &rows)?);
+                        rows.extend(self.probe_counters(overlay, partition, &prefix, &rows)?);
                         continue;
                     }
                     let from = component_start(&prefix, component as u8);
                     let to = component_start(&prefix, component as u8 + 1);
                     // All expiry rows are needed: a generation whose row was left out would appear never to expire.
                     let most = if component == Component::Deadline { usize::MAX } else { GLANCE };
-                    collect(turn, &from, &to, most, &mut rows)?;
+                    collect(overlay, &from, &to, most, &mut rows)?;
                 }
             }
-            Scope::Everything => range(turn, &prefix, Component::Register, Component::Member, &mut rows)?,
-            Scope::Rest => range(turn, &prefix, Component::Register, Component::Sibling, &mut rows)?,
+            Scope::Everything => range(overlay, &prefix, Component::Register, Component::Member, &mut rows)?,
+            Scope::Rest => range(overlay, &prefix, Component::Register, Component::Sibling, &mut rows)?,
             Scope::Flag | Scope::Siblings | Scope::AllFields | Scope::AllMembers => {
                 let (component, last) = match scope {
                     Scope::Flag => (Component::Flag, Component::Flag),
@@ -146,36 +146,36 @@ impl Replica {
                     Scope::AllFields => (Component::Field, Component::FieldRetry),
                     _ => (Component::Member, Component::Member),
                 };
-                self.deadlines(turn, &prefix, mask, &mut rows)?;
-                range(turn, &prefix, component, last, &mut rows)?;
+                self.deadlines(overlay, &prefix, mask, &mut rows)?;
+                range(overlay, &prefix, component, last, &mut rows)?;
             }
             Scope::Members(members) => {
-                self.deadlines(turn, &prefix, mask, &mut rows)?;
+                self.deadlines(overlay, &prefix, mask, &mut rows)?;
                 if mask.has_any(&[Component::Member]) {
                     for member in members {
-                        self.point(turn, &prefix, Path::new(Component::Member, member.clone()), &mut rows)?;
+                        self.point(overlay, &prefix, Path::new(Component::Member, member.clone()), &mut rows)?;
                     }
                 }
             }
             Scope::Fields(fields) => {
-                self.deadlines(turn, &prefix, mask, &mut rows)?;
+                self.deadlines(overlay, &prefix, mask, &mut rows)?;
                 for field in fields {
                     if mask.has_any(&[Component::Field]) {
-                        self.point(turn, &prefix, Path::new(Component::Field, field.clone()), &mut rows)?;
+                        self.point(overlay, &prefix, Path::new(Component::Field, field.clone()), &mut rows)?;
                     }
                     for component in [Component::FieldCounter, Component::FieldRetry] {
                         if mask.has_any(&[component]) {
                             let from = row_key(&prefix, &Path::new(component, field_prefix(field)));
                             let to = upper_bound(&from);
-                            collect(turn, &from, &to, usize::MAX, &mut rows)?;
+                            collect(overlay, &from, &to, usize::MAX, &mut rows)?;
                         }
                     }
                 }
             }
             Scope::Page { of, from, upto, limit } => {
-                self.deadlines(turn, &prefix, mask, &mut rows)?;
+                self.deadlines(overlay, &prefix, mask, &mut rows)?;
                 for component in of.components().iter().filter(|component| mask.has_any(&[**component])) {
-                    page(turn, &prefix, *component, (*from, *upto), *limit, &mut rows)?;
+                    page(overlay, &prefix, *component, (*from, *upto), *limit, &mut rows)?;
                 }
                 scope.cut(&mut rows);
             }
@@ -189,28 +189,28 @@ impl Replica {
     /// other kinds. Expired fields and members are skipped, however many there are.
     pub fn read_visible(
         &mut self,
-        turn: &Turn,
+        overlay: &Overlay,
         key: &Key,
         wall_ms: u64,
         most: usize,
     ) -> Result<Vec<(Path, Row)>, StoreError> {
-        self.read_visible_among(turn, key, wall_ms, most, usize::MAX)
+        self.read_visible_among(overlay, key, wall_ms, most, usize::MAX)
     }
 
     /// Like [`Replica::read_visible`], but examines only the first `examined_max` rows of fields and members.
     pub(crate) fn read_visible_among(
         &mut self,
-        turn: &Turn,
+        overlay: &Overlay,
         key: &Key,
         wall_ms: u64,
         most: usize,
         examined_max: usize,
     ) -> Result<Vec<(Path, Row)>, StoreError> {
         let prefix = key_prefix(self.partition_of(key), key);
-        let mut object = Object::new(self.read(turn, key, &Scope::Rest)?);
+        let mut object = Object::new(self.read(overlay, key, &Scope::Rest)?);
         let from = component_start(&prefix, Component::Field as u8);
         let (mut visible, mut examined) = (Vec::new(), 0);
-        try_scan(turn, Space::Rows, &from, &after_components(&prefix), |at, value| {
+        try_scan(overlay, Space::Rows, &from, &after_components(&prefix), |at, value| {
             let (path, mut row) = decode_row(at, value)?;
             if object.path_is_visible(&path, &row, wall_ms) {
                 row.empty_fields();
@@ -227,13 +227,13 @@ impl Replica {
     /// true if the current batch has uncommitted changes to the key; the result is then not cached.
     fn read_register(
         &mut self,
-        turn: &Turn,
+        overlay: &Overlay,
         prefix: &[u8],
         scope: &Scope,
         touched: bool,
     ) -> Result<Vec<(Path, Row)>, StoreError> {
         let path = Path::new(Component::Register, Bytes::new());
-        let bytes = turn.get(Space::Rows, &row_key(prefix, &path))?;
+        let bytes = overlay.get(Space::Rows, &row_key(prefix, &path))?;
         if !touched {
             let mask = if bytes.is_some() { Mask::of(path.component) } else { Mask::default() };
             let held = match &bytes {
@@ -249,14 +249,14 @@ impl Replica {
     }
 
     /// Returns the digest of the rows in `scope`, computed from the cache. `None` means that the cache cannot answer.
-    pub fn held_digest(&self, turn: &Turn, key: &Key, scope: &Scope) -> Option<u128> {
+    pub fn held_digest(&self, overlay: &Overlay, key: &Key, scope: &Scope) -> Option<u128> {
         // The end of a page depends on its rows, so neither a page nor a window can be selected by path alone.
         if matches!(scope, Scope::Page { .. }) || Window::of(scope).is_some() || Stretch::of(scope).is_some() {
             return None;
         }
         let prefix = key_prefix(self.partition_of(key), key);
         let Held::All(packed) = &self.objects.get(&prefix)?.held else { return None };
-        if turn.touches(Space::Rows, &prefix) || *scope == Scope::Glance && packed.rows() > GLANCE {
+        if overlay.touches(Space::Rows, &prefix) || *scope == Scope::Glance && packed.rows() > GLANCE {
             return None;
         }
         let covers = |piece: &Piece| covers(scope, piece);
@@ -266,21 +266,27 @@ impl Replica {
         Some(Packed::new(packed.pieces().filter(covers)).digest())
     }
 
-    fn point(&mut self, turn: &Turn, prefix: &[u8], path: Path, rows: &mut Vec<(Path, Row)>) -> Result<(), StoreError> {
-        let row = self.fetch_row(turn, &row_key(prefix, &path))?;
+    fn point(
+        &mut self,
+        overlay: &Overlay,
+        prefix: &[u8],
+        path: Path,
+        rows: &mut Vec<(Path, Row)>,
+    ) -> Result<(), StoreError> {
+        let row = self.fetch_row(overlay, &row_key(prefix, &path))?;
         rows.extend(row.map(|row| (path, row)));
         Ok(())
     }
 
     pub(super) fn deadlines(
         &self,
-        turn: &Turn,
+        overlay: &Overlay,
         prefix: &[u8],
         mask: Mask,
         rows: &mut Vec<(Path, Row)>,
     ) -> Result<(), StoreError> {
         if mask.has_any(&[Component::Deadline]) {
-            range(turn, prefix, Component::Deadline, Component::Deadline, rows)?;
+            range(overlay, prefix, Component::Deadline, Component::Deadline, rows)?;
         }
         Ok(())
     }
@@ -307,19 +313,19 @@ pub fn text(packed: &Packed, as_of: AsOf) -> Result<Option<Bytes>, StoreError> {
 }
 
 fn range(
-    turn: &Turn,
+    overlay: &Overlay,
     prefix: &[u8],
     first: Component,
     last: Component,
     rows: &mut Vec<(Path, Row)>,
 ) -> Result<(), StoreError> {
-    collect(turn, &component_start(prefix, first as u8), &component_start(prefix, last as u8 + 1), usize::MAX, rows)
+    collect(overlay, &component_start(prefix, first as u8), &component_start(prefix, last as u8 + 1), usize::MAX, rows)
 }
 
 /// Appends one page of a key's rows of the kind `component` to `rows`. The page covers up to `limit` distinct member or
 /// field hashes in `from..upto`. If the range has more rows, the next one is appended too, to signal that.
 fn page(
-    turn: &Turn,
+    overlay: &Overlay,
     prefix: &[u8],
     component: Component,
     (from, upto): (u64, Option<u64>),
@@ -330,7 +336,7 @@ fn page(
     let Some(start) = at(from) else { return Ok(()) };
     let end = upto.and_then(at).unwrap_or_else(|| component_start(prefix, component as u8 + 1));
     let (mut places, mut bytes, mut last) = (0, 0, None);
-    collect_while(turn, &start, &end, rows, |path, row| {
+    collect_while(overlay, &start, &end, rows, |path, row| {
         let place = path.place();
         if last != place {
             if places >= limit || bytes >= PAGE_BYTES {
@@ -344,9 +350,15 @@ fn page(
     })
 }
 
-fn collect(turn: &Turn, from: &[u8], to: &[u8], limit: usize, rows: &mut Vec<(Path, Row)>) -> Result<(), StoreError> {
+fn collect(
+    overlay: &Overlay,
+    from: &[u8],
+    to: &[u8],
+    limit: usize,
+    rows: &mut Vec<(Path, Row)>,
+) -> Result<(), StoreError> {
     let mut left = limit;
-    collect_while(turn, from, to, rows, |_, _| {
+    collect_while(overlay, from, to, rows, |_, _| {
         left -= 1;
         left > 0
     })
@@ -354,13 +366,13 @@ fn collect(turn: &Turn, from: &[u8], to: &[u8], limit: usize, rows: &mut Vec<(Pa
 
 /// Appends the rows in `from..to` in order, up to and including the first for which `keep_going` returns false.
 fn collect_while(
-    turn: &Turn,
+    overlay: &Overlay,
     from: &[u8],
     to: &[u8],
     rows: &mut Vec<(Path, Row)>,
     mut keep_going: impl FnMut(&Path, &Row) -> bool,
 ) -> Result<(), StoreError> {
-    try_scan(turn, Space::Rows, from, to, |at, value| {
+    try_scan(overlay, Space::Rows, from, to, |at, value| {
         let (path, row) = decode_row(at, value)?;
         let more = keep_going(&path, &row);
         rows.push((path, row));
@@ -480,23 +492,23 @@ mod tests {
             let prefixes = keys.clone().map(|key| key_prefix(replica.partition_of(&key), &key));
             let forgotten = replica.partition_of(&keys[0]);
             let mut models = [BTreeMap::new(), BTreeMap::new(), BTreeMap::new()];
-            let mut turn = Turn::new(&store as &dyn Storage);
+            let mut overlay = Overlay::new(&store as &dyn Storage);
             for step in steps.into_iter().chain([Step::Read, Step::Commit, Step::Read, Step::Read]) {
                 match step {
                     Step::Put(key, path, row) => {
                         let partition = replica.partition_of(&keys[key]);
-                        replica.state(&turn, partition).unwrap();
+                        replica.state(&overlay, partition).unwrap();
                         replica.record_component(partition, &prefixes[key], path.component);
-                        turn.put(Space::Rows, row_key(&prefixes[key], &path), codec::encode(&row));
+                        overlay.put(Space::Rows, row_key(&prefixes[key], &path), codec::encode(&row));
                         models[key].insert(path, row);
                     }
                     Step::Delete(key, path) => {
-                        turn.delete(Space::Rows, row_key(&prefixes[key], &path));
+                        overlay.delete(Space::Rows, row_key(&prefixes[key], &path));
                         models[key].remove(&path);
                     }
                     Step::Forget => {
-                        replica.state(&turn, forgotten).unwrap();
-                        replica.forget_partition(&mut turn, forgotten).unwrap();
+                        replica.state(&overlay, forgotten).unwrap();
+                        replica.forget_partition(&mut overlay, forgotten).unwrap();
                         for (key, model) in keys.iter().zip(&mut models) {
                             if replica.partition_of(key) == forgotten {
                                 model.clear();
@@ -510,14 +522,14 @@ mod tests {
                                 let mut wanted: Vec<_> =
                                     wanted.map(|(path, row)| (path.clone(), row.clone())).collect();
                                 scope.cut(&mut wanted);
-                                prop_assert_eq!(&replica.read(&turn, key, scope).unwrap(), &wanted, "{:?}", scope);
-                                if let Some(held) = replica.held_digest(&turn, key, scope) {
+                                prop_assert_eq!(&replica.read(&overlay, key, scope).unwrap(), &wanted, "{:?}", scope);
+                                if let Some(held) = replica.held_digest(&overlay, key, scope) {
                                     prop_assert_eq!(held, digest(&wanted.into_iter().collect()), "{:?}", scope);
                                 }
-                                let mask = replica.mask(&turn, key).unwrap();
+                                let mask = replica.mask(&overlay, key).unwrap();
                                 let prefix = key_prefix(replica.partition_of(key), key);
                                 for path in models.iter().flat_map(BTreeMap::keys) {
-                                    let row = replica.fetch_row(&turn, &row_key(&prefix, path)).unwrap();
+                                    let row = replica.fetch_row(&overlay, &row_key(&prefix, path)).unwrap();
                                     prop_assert_eq!(row.as_ref(), model.get(path));
                                 }
                                 prop_assert!(model.keys().all(|path| mask.has_any(&[path.component])));
@@ -525,8 +537,8 @@ mod tests {
                         }
                     }
                     Step::Commit | Step::Restart => {
-                        replica.finish(&mut turn);
-                        store.commit(&turn.take_batch(), false).unwrap();
+                        replica.finish(&mut overlay);
+                        store.commit(&overlay.take_batch(), false).unwrap();
                         if matches!(step, Step::Restart) {
                             replica = Replica::new(Incarnation(2), 4, Objects::new(objects_bytes, 7));
                         }

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::log::log_entry;
-use super::{Replica, Turn};
+use super::{Overlay, Replica};
 use crate::data::clock::Now;
 use crate::data::id::OpId;
 use crate::data::mutation::{Delta, Effect, Entry};
@@ -38,9 +38,9 @@ const RESET_BYTES_MAX: usize = 4 << 10;
 impl Replica {
     /// Returns true if the key may hold counter entries or entries of another type that the delta's value must replace.
     /// Usually false, and then answered from memory.
-    fn may_replace_entries(&mut self, turn: &Turn, delta: &Delta) -> Result<bool, StoreError> {
+    fn may_replace_entries(&mut self, overlay: &Overlay, delta: &Delta) -> Result<bool, StoreError> {
         let partition = self.partition_of(&delta.key);
-        let state = self.state(turn, partition)?;
+        let state = self.state(overlay, partition)?;
         if state.mixed.is_empty() || !state.counted && !delta.puts_a_value() {
             return Ok(false);
         }
@@ -48,7 +48,7 @@ impl Replica {
         if !state.mixed.has(&prefix) {
             return Ok(false);
         }
-        let mask = self.mask_at(turn, partition, &prefix)?;
+        let mask = self.mask_at(overlay, partition, &prefix)?;
         if !delta.puts_a_value() {
             // The value of a hash field replaces only increments of that field.
             return Ok(mask.has_any(&[Component::FieldCounter, Component::FieldRetry]));
@@ -58,10 +58,10 @@ impl Replica {
 
     /// Returns true if the delta's value may have entries to replace and its operation is reaching this replica for the
     /// first time. Call it before applying the delta and pass the result to [`Replica::replaced_entries`].
-    pub fn is_first_arrival(&mut self, turn: &Turn, delta: &Delta) -> Result<bool, StoreError> {
+    pub fn is_first_arrival(&mut self, overlay: &Overlay, delta: &Delta) -> Result<bool, StoreError> {
         let mut puts = delta.mutations.iter().flat_map(|mutation| &mutation.effects).flat_map(|effect| &effect.put);
         if !puts.any(Put::is_value)
-            || !self.may_replace_entries(turn, delta)?
+            || !self.may_replace_entries(overlay, delta)?
             || delta.op_id.is_some_and(|op_id| self.recent.get(op_id).is_some())
         {
             return Ok(false);
@@ -71,7 +71,7 @@ impl Replica {
         let prefix = key_prefix(partition, &delta.key);
         for effect in delta.mutations.iter().flat_map(|mutation| &mutation.effects) {
             if let Some(put) = effect.put.as_ref().filter(|put| put.is_value())
-                && self.row(turn, &row_key(&prefix, &effect.path))?.is_some_and(|row| row.stamp() == put.stamp())
+                && self.row(overlay, &row_key(&prefix, &effect.path))?.is_some_and(|row| row.stamp() == put.stamp())
             {
                 return Ok(false);
             }
@@ -87,7 +87,7 @@ impl Replica {
     /// then must survive.
     pub fn replaced_entries(
         &mut self,
-        turn: &Turn,
+        overlay: &Overlay,
         now: Now,
         delta: &Delta,
         anew: bool,
@@ -98,7 +98,7 @@ impl Replica {
             return Ok(None);
         }
         let mut counted = Counted::nothing(self.incarnation);
-        if !self.may_replace_entries(turn, delta)? {
+        if !self.may_replace_entries(overlay, delta)? {
             return Ok(Some(counted));
         }
         let partition = self.partition_of(&delta.key);
@@ -112,10 +112,10 @@ impl Replica {
         let valued: Vec<&Effect> = valued.collect();
         let fields: Vec<Bytes> = valued.iter().filter_map(|effect| effect.path.field()).collect();
         let scope = if fields.is_empty() { Scope::Text } else { Scope::Fields(fields) };
-        let mut object = Object::new(self.read(turn, &delta.key, &scope)?);
+        let mut object = Object::new(self.read(overlay, &delta.key, &scope)?);
         let is_string = scope == Scope::Text;
-        if is_string && self.mask(turn, &delta.key)?.has_any(&NON_STRING) {
-            let others = self.read_visible(turn, &delta.key, now.wall_ms, COUNTED_MAX + 1)?;
+        if is_string && self.mask(overlay, &delta.key)?.has_any(&NON_STRING) {
+            let others = self.read_visible(overlay, &delta.key, now.wall_ms, COUNTED_MAX + 1)?;
             object.rows.extend(others);
         }
         let is_current = |effect: &&Effect| {
@@ -143,7 +143,7 @@ impl Replica {
             }
             // A dot that has been trimmed from the log is treated as older than the delta.
             let later = entry.dot.incarnation != self.incarnation
-                && log_entry(turn, partition, entry.dot)?.is_some_and(|entry| entry.made > delta.made);
+                && log_entry(overlay, partition, entry.dot)?.is_some_and(|entry| entry.made > delta.made);
             counted.counts.push(Count { dot: entry.dot, later, floor });
         }
         if let Some(op_id) = delta.op_id
@@ -160,13 +160,18 @@ impl Replica {
     /// Returns the entries that the value written by `op_id` replaced on this replica and that still await removal. If
     /// the coordinator of a retry finds the value already written, it uses this list to finish removing them. Returns
     /// `None` if this replica kept no list for the operation.
-    pub fn counts_left(&self, turn: &Turn, key: &Key, op_id: Option<OpId>) -> Result<Option<Counted>, StoreError> {
+    pub fn counts_left(
+        &self,
+        overlay: &Overlay,
+        key: &Key,
+        op_id: Option<OpId>,
+    ) -> Result<Option<Counted>, StoreError> {
         let Some(Some(report)) = op_id.and_then(|op_id| self.resets.get(&op_id)) else { return Ok(None) };
         let mut left = report.clone();
         let prefix = key_prefix(self.partition_of(key), key);
         let mut failure = None;
         left.counts.retain(|Count { floor: Effect { path, removes, put }, .. }| {
-            match (self.row(turn, &row_key(&prefix, path)), put) {
+            match (self.row(overlay, &row_key(&prefix, path)), put) {
                 (Ok(Some(Row::Counter { tally: Some(_), floor })), Some(Put::Floor { upto, .. })) => {
                     floor.is_none_or(|floor| floor.upto < *upto)
                 }

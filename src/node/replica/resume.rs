@@ -10,7 +10,7 @@
 
 use super::keys::{dead_key, log_key, parse_dot};
 use super::log::log_entry;
-use super::{PartitionState, STORED_BYTES_MAX, Turn, checkpoint, decode, gc, snapshot, state};
+use super::{Overlay, PartitionState, STORED_BYTES_MAX, checkpoint, decode, gc, snapshot, state};
 use crate::data::context::Context;
 use crate::data::id::{Dot, Incarnation, Partition};
 use crate::ring::record::SNAPSHOTS_VERSION;
@@ -97,10 +97,10 @@ pub(crate) fn confirms(store: &dyn Storage, view: &View, claim: &DotClaim) -> Re
 /// the GC watermark. That write may be a counter reset whose baseline is gone. If the claiming node continued its old
 /// running total, the deleted increments would return.
 fn lacks_stable_write(store: &dyn Storage, partition: Partition, theirs: &Context) -> Result<bool, StoreError> {
-    let (turn, state) = (Turn::new(store), checkpointed(store, partition, Incarnation(0))?);
+    let (overlay, state) = (Overlay::new(store), checkpointed(store, partition, Incarnation(0))?);
     for missing in theirs.missing(&state.seen) {
-        let oldest = log_entry(&turn, partition, Dot { incarnation: missing.incarnation, counter: missing.first })?;
-        let watermark = gc::agreed(&turn, partition)?;
+        let oldest = log_entry(&overlay, partition, Dot { incarnation: missing.incarnation, counter: missing.first })?;
+        let watermark = gc::agreed(&overlay, partition)?;
         if oldest.is_none_or(|entry| entry.made < watermark) {
             return Ok(true);
         }
@@ -130,7 +130,7 @@ fn checkpointed(
     incarnation: Incarnation,
 ) -> Result<PartitionState, StoreError> {
     let mut state = PartitionState::default();
-    checkpoint::restore(&Turn::new(store), partition, incarnation, &mut state)?;
+    checkpoint::restore(&Overlay::new(store), partition, incarnation, &mut state)?;
     Ok(state)
 }
 
@@ -186,14 +186,14 @@ mod tests {
     }
 
     /// Returns the store of a process that has run one batch in the environment 7.
-    fn store_after<T>(incarnation: Incarnation, batch: impl FnOnce(&mut Replica, &mut Turn) -> T) -> MemoryStore {
+    fn store_after<T>(incarnation: Incarnation, batch: impl FnOnce(&mut Replica, &mut Overlay) -> T) -> MemoryStore {
         let store = MemoryStore::new();
         store.commit(&record_run(incarnation, 7), false).unwrap();
         let mut replica = Replica::new(incarnation, 1, Objects::new(0, 0));
-        let mut turn = Turn::new(&store as &dyn Storage);
-        batch(&mut replica, &mut turn);
-        replica.finish(&mut turn);
-        store.commit(&turn.into_batch(), false).unwrap();
+        let mut overlay = Overlay::new(&store as &dyn Storage);
+        batch(&mut replica, &mut overlay);
+        replica.finish(&mut overlay);
+        store.commit(&overlay.into_batch(), false).unwrap();
         store
     }
 
@@ -205,8 +205,8 @@ mod tests {
     fn a_claim_covers_the_dots_of_an_owner_and_of_a_fallback_node() {
         let write = delta(DOT, Vec::new());
         for store in [
-            store_after(WRITER, |replica, turn| replica.apply_delta(turn, NOW, &write, true).unwrap()),
-            store_after(WRITER, |replica, turn| replica.reserve_dots(turn, NOW, &write).unwrap()),
+            store_after(WRITER, |replica, overlay| replica.apply_delta(overlay, NOW, &write, true).unwrap()),
+            store_after(WRITER, |replica, overlay| replica.reserve_dots(overlay, NOW, &write).unwrap()),
         ] {
             assert_eq!(claim(&store, &view(7), WRITER).unwrap().unwrap().last_counters, [5]);
             assert_eq!(claim(&store, &view(6), WRITER), Ok(None));
@@ -218,12 +218,12 @@ mod tests {
         let (write, removal) = (delta(DOT, Vec::new()), delta(Dot { incarnation: PEER, counter: 1 }, vec![DOT]));
         let seen = [DOT].into_iter().collect();
         for store in [
-            store_after(PEER, |replica, turn| replica.apply_delta(turn, NOW, &write, false).unwrap()),
-            store_after(PEER, |replica, turn| replica.apply_delta(turn, NOW, &removal, true).unwrap()),
-            store_after(PEER, |replica, turn| replica.finish_sync(turn, P, &seen, &[], false).unwrap()),
-            store_after(PEER, |_, turn| {
-                let mut hints = Hints::load(turn, [P].into_iter()).unwrap();
-                hints.keep(turn, P, [NodeId(3)].into_iter(), &write, u64::MAX).unwrap()
+            store_after(PEER, |replica, overlay| replica.apply_delta(overlay, NOW, &write, false).unwrap()),
+            store_after(PEER, |replica, overlay| replica.apply_delta(overlay, NOW, &removal, true).unwrap()),
+            store_after(PEER, |replica, overlay| replica.finish_sync(overlay, P, &seen, &[], false).unwrap()),
+            store_after(PEER, |_, overlay| {
+                let mut hints = Hints::load(overlay, [P].into_iter()).unwrap();
+                hints.keep(overlay, P, [NodeId(3)].into_iter(), &write, u64::MAX).unwrap()
             }),
         ] {
             assert_eq!([4, 5].map(|last| confirms(&store, &view(7), &claim_upto(last))), [Ok(false), Ok(true)]);
@@ -232,16 +232,17 @@ mod tests {
 
     #[test]
     fn a_node_may_lack_a_recent_write_but_not_a_stable_one() {
-        let own =
-            store_after(WRITER, |replica, turn| replica.apply_delta(turn, NOW, &delta(DOT, Vec::new()), true).unwrap());
+        let own = store_after(WRITER, |replica, overlay| {
+            replica.apply_delta(overlay, NOW, &delta(DOT, Vec::new()), true).unwrap()
+        });
         let claim = claim(&own, &view(7), WRITER).unwrap().unwrap();
         let missed = Dot { incarnation: PEER, counter: 1 };
         for (trimmed, watermark, expected) in [(None, 1, true), (None, 2, false), (Some(missed), 1, false)] {
-            let store = store_after(PEER, |replica, turn| {
-                replica.apply_delta(turn, NOW, &delta(missed, Vec::new()), true).unwrap();
-                replica.promise(turn, NOW, P, Hlc(watermark)).unwrap();
-                replica.agree(turn, P, Hlc(watermark)).unwrap();
-                replica.trim(turn, P, &trimmed.into_iter().collect()).unwrap()
+            let store = store_after(PEER, |replica, overlay| {
+                replica.apply_delta(overlay, NOW, &delta(missed, Vec::new()), true).unwrap();
+                replica.promise(overlay, NOW, P, Hlc(watermark)).unwrap();
+                replica.agree(overlay, P, Hlc(watermark)).unwrap();
+                replica.trim(overlay, P, &trimmed.into_iter().collect()).unwrap()
             });
             assert_eq!(confirms(&store, &view(7), &claim), Ok(expected));
         }
@@ -249,7 +250,7 @@ mod tests {
 
     #[test]
     fn a_member_that_cannot_be_certain_confirms_nothing() {
-        let syncing = store_after(PEER, |replica, turn| replica.begin_sync(turn, P).unwrap());
+        let syncing = store_after(PEER, |replica, overlay| replica.begin_sync(overlay, P).unwrap());
         assert_eq!(confirms(&syncing, &view(7), &claim_upto(5)), Ok(false));
         for claim in [DotClaim { epoch: 0, ..claim_upto(5) }, DotClaim { last_counters: Vec::new(), ..claim_upto(5) }] {
             assert_eq!(confirms(&MemoryStore::new(), &view(7), &claim), Ok(false));
@@ -260,7 +261,7 @@ mod tests {
     fn the_run_record_is_void_in_another_environment_and_after_data_loss() {
         let store = store_after(WRITER, |_, _| ());
         assert_eq!([7, 8].map(|environment| previous_run(&store, environment)), [Ok(Some(WRITER)), Ok(None)]);
-        let store = store_after(WRITER, |replica, turn| replica.forget_partition(turn, P).unwrap());
+        let store = store_after(WRITER, |replica, overlay| replica.forget_partition(overlay, P).unwrap());
         assert_eq!(previous_run(&store, 7), Ok(None));
         let store = store_after(WRITER, |replica, _| replica.reincarnate(Incarnation(3)));
         assert_eq!(previous_run(&store, 7), Ok(None));

@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::keys::{tagged, upper_bound};
-use super::{Replica, Turn, corrupt, decode, get_row, list_index};
+use super::{Overlay, Replica, corrupt, decode, get_row, list_index};
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{Dot, Incarnation, Partition};
 use crate::data::object::Object;
@@ -71,8 +71,8 @@ pub(super) struct ScoreIndex {
 
 impl ScoreIndex {
     /// Returns the first key in `from..to`, which lie within one section of one key's index.
-    pub fn first_entry(&mut self, turn: &Turn, from: &[u8], to: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        let first = first_key(turn, self.gaps.get(from).map_or(from, Vec::as_slice), to)?;
+    pub fn first_entry(&mut self, overlay: &Overlay, from: &[u8], to: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        let first = first_key(overlay, self.gaps.get(from).map_or(from, Vec::as_slice), to)?;
         let end = first.as_deref().unwrap_or(to);
         if self.gaps.len() >= GAPS_MAX {
             self.gaps.clear();
@@ -117,20 +117,21 @@ impl ScoreIndex {
 impl Replica {
     /// Returns false if the key certainly has no sorted set, HyperLogLog or list. In a partition without these
     /// types, the answer comes from memory.
-    pub(crate) fn may_hold_reserved_fields(&mut self, turn: &Turn, key: &Key) -> Result<bool, StoreError> {
+    pub(crate) fn may_hold_reserved_fields(&mut self, overlay: &Overlay, key: &Key) -> Result<bool, StoreError> {
         let partition = self.partition_of(key);
         let in_use = match self.scores.in_use.get(&partition) {
             Some(in_use) => *in_use,
-            None => has_entries(turn, &tagged(TAG, partition))?,
+            None => has_entries(overlay, &tagged(TAG, partition))?,
         };
         self.scores.in_use.insert(partition, in_use);
         let prefix = key_prefix(partition, key);
-        Ok(in_use && (!pending(turn, &prefix).is_empty() || has_entries(turn, &[&[TAG][..], &prefix[..]].concat())?))
+        Ok(in_use
+            && (!pending(overlay, &prefix).is_empty() || has_entries(overlay, &[&[TAG][..], &prefix[..]].concat())?))
     }
 
     /// Writes the index changes that follow from the batch's row changes.
-    pub(super) fn update_score_index(&mut self, turn: &mut Turn) {
-        let changed = pending(turn, &[]);
+    pub(super) fn update_score_index(&mut self, overlay: &mut Overlay) {
+        let changed = pending(overlay, &[]);
         if changed.is_empty() {
             return;
         }
@@ -145,12 +146,12 @@ impl Replica {
             }
             // After an error of the engine, the store refuses the commit. A damaged row fails the next read of the
             // index, and must not keep the other members from being indexed.
-            if let Err(error) = self.index_field(turn, &prefix, &field, paths) {
+            if let Err(error) = self.index_field(overlay, &prefix, &field, paths) {
                 self.scores.failure = Some(error);
             }
         }
         for (prefix, ids) in lists {
-            if let Err(error) = list_index::update(turn, &prefix, &ids, self.planted) {
+            if let Err(error) = list_index::update(overlay, &prefix, &ids, self.planted) {
                 self.scores.failure = Some(error);
             }
         }
@@ -159,17 +160,17 @@ impl Replica {
     /// Re-indexes one sorted-set member or HyperLogLog block, whose rows at `paths` the current batch has changed.
     fn index_field(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         prefix: &[u8],
         field: &Bytes,
         paths: Vec<Path>,
     ) -> Result<(), StoreError> {
         let may_count = paths.iter().any(|path| path.component.counts())
             || self.objects.get(prefix).is_none_or(|known| known.mask.has_any(&FIELD_COMPONENTS[1..]));
-        let mut object = member_rows(turn, prefix, field, may_count)?;
+        let mut object = member_rows(overlay, prefix, field, may_count)?;
         let new = entries(prefix, field, &object);
         for path in paths {
-            match turn.store().get(Space::Rows, &row_key(prefix, &path))? {
+            match overlay.store().get(Space::Rows, &row_key(prefix, &path))? {
                 Some(bytes) => object.rows.insert(path, decode(&bytes, "a row")?),
                 None => object.rows.remove(&path),
             };
@@ -177,26 +178,26 @@ impl Replica {
         let old = entries(prefix, field, &object);
         let keeps_old = self.planted == InjectedBug::OldScoresIndexed;
         for key in old.keys().filter(|key| !new.contains_key(*key) && !keeps_old) {
-            turn.delete(Space::Meta, key.clone());
+            overlay.delete(Space::Meta, key.clone());
         }
         // A partition that was discarded in this batch has lost its entries, although the store still has its rows.
-        let was_discarded = turn.deleted_ranges(Space::Rows).next().is_some();
+        let was_discarded = overlay.deleted_ranges(Space::Rows).next().is_some();
         for (key, value) in new.into_iter().filter(|(key, value)| was_discarded || old.get(key) != Some(value)) {
             self.scores.fill_gaps(prefix, &key);
-            turn.put(Space::Meta, key, value);
+            overlay.put(Space::Meta, key, value);
         }
         Ok(())
     }
 }
 
-fn has_entries(turn: &Turn, prefix: &[u8]) -> Result<bool, StoreError> {
-    Ok(first_key(turn, prefix, &upper_bound(prefix))?.is_some())
+fn has_entries(overlay: &Overlay, prefix: &[u8]) -> Result<bool, StoreError> {
+    Ok(first_key(overlay, prefix, &upper_bound(prefix))?.is_some())
 }
 
 /// Returns the first key of the index in `from..to`.
-fn first_key(turn: &Turn, from: &[u8], to: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+fn first_key(overlay: &Overlay, from: &[u8], to: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
     let mut first = None;
-    turn.scan(Space::Meta, from, to, &mut |key, _| {
+    overlay.scan(Space::Meta, from, to, &mut |key, _| {
         first = Some(key.to_vec());
         false
     })?;
@@ -205,9 +206,9 @@ fn first_key(turn: &Turn, from: &[u8], to: &[u8]) -> Result<Option<Vec<u8>>, Sto
 
 /// Returns the reserved fields that the batch has changed and the index does not reflect yet,
 /// by key prefix and field name, with the changed paths. Only row keys that start with `within` are examined.
-pub(super) fn pending(turn: &Turn, within: &[u8]) -> BTreeMap<(Vec<u8>, Bytes), Vec<Path>> {
+pub(super) fn pending(overlay: &Overlay, within: &[u8]) -> BTreeMap<(Vec<u8>, Bytes), Vec<Path>> {
     let mut changed: BTreeMap<(Vec<u8>, Bytes), Vec<Path>> = BTreeMap::new();
-    for at in turn.written_keys(Space::Rows, within) {
+    for at in overlay.written_keys(Space::Rows, within) {
         let Some((prefix, component, member)) = split_row_key(at) else { continue };
         let name = match component {
             Component::Field => member,
@@ -224,13 +225,18 @@ pub(super) fn pending(turn: &Turn, within: &[u8]) -> BTreeMap<(Vec<u8>, Bytes), 
 }
 
 /// Reads the rows of one field. `may_count` is false if the key certainly has no increments.
-pub(super) fn member_rows(turn: &Turn, prefix: &[u8], field: &Bytes, may_count: bool) -> Result<Object, StoreError> {
+pub(super) fn member_rows(
+    overlay: &Overlay,
+    prefix: &[u8],
+    field: &Bytes,
+    may_count: bool,
+) -> Result<Object, StoreError> {
     let path = Path::new(Component::Field, field.clone());
-    let mut object = Object::new(get_row(turn, &row_key(prefix, &path))?.map(|row| (path, row)));
+    let mut object = Object::new(get_row(overlay, &row_key(prefix, &path))?.map(|row| (path, row)));
     for component in FIELD_COMPONENTS[1..].iter().filter(|_| may_count) {
         let from = row_key(prefix, &Path::new(*component, field_prefix(field)));
         let mut stored = Vec::new();
-        turn.scan(Space::Rows, &from, &upper_bound(&from), &mut |at, value| {
+        overlay.scan(Space::Rows, &from, &upper_bound(&from), &mut |at, value| {
             stored.push((parse_row_key(at), decode::<Row>(value, "a row")));
             true
         })?;

@@ -10,7 +10,7 @@ use super::score_index::{
     TENTATIVE, decode_position, encode_position, member_rows, pending, position_without, sorted_section,
     unsorted_section,
 };
-use super::{Replica, Turn, corrupt};
+use super::{Overlay, Replica, corrupt};
 use crate::data::id::hash64;
 use crate::data::op::Key;
 use crate::data::path::{Path, key_prefix};
@@ -42,7 +42,7 @@ impl Replica {
     /// Returns the key's expiry rows, the rows of the first members in `window`, and a [`Summary`] row, sorted by path.
     pub(super) fn read_window(
         &mut self,
-        turn: &Turn,
+        overlay: &Overlay,
         key: &Key,
         window: &Window,
     ) -> Result<Vec<(Path, Row)>, StoreError> {
@@ -50,22 +50,22 @@ impl Replica {
             return Err(failure.clone());
         }
         let prefix = key_prefix(self.partition_of(key), key);
-        let changed: BTreeSet<Bytes> = pending(turn, &prefix).into_keys().map(|(_, field)| field).collect();
+        let changed: BTreeSet<Bytes> = pending(overlay, &prefix).into_keys().map(|(_, field)| field).collect();
         // Members that the current batch has changed may have left the window, so the scan lists as many more.
         let wider = Window { limit: window.limit.saturating_add(changed.len() as u32), ..window.clone() };
         let mut found = Found { unsure: changed, ..Found::default() };
         let section = sorted_section(&prefix, window.reverse);
         let (mut from, to) = (section.clone(), upper_bound(&section));
-        while let Some(first) = self.scores.first_entry(turn, &from, &to)? {
+        while let Some(first) = self.scores.first_entry(overlay, &from, &to)? {
             let life = first[section.len()..].first_chunk::<8>().ok_or_else(|| corrupt("a score index key"))?;
             let generation = [&section[..], &life[..]].concat();
             if !window.expired.contains(&Generation(u64::from_be_bytes(*life))) {
-                found.scan(turn, &generation, first, &wider)?;
+                found.scan(overlay, &generation, first, &wider)?;
             }
             from = upper_bound(&generation);
         }
         let unsorted = unsorted_section(&prefix);
-        turn.scan(Space::Meta, &unsorted, &upper_bound(&unsorted), &mut |at, _| {
+        overlay.scan(Space::Meta, &unsorted, &upper_bound(&unsorted), &mut |at, _| {
             found.unsure.insert(sorted::field(&at[unsorted.len()..]));
             true
         })?;
@@ -73,9 +73,13 @@ impl Replica {
         if !unsure.is_empty() {
             positions.retain(|position| !unsure.contains(&sorted::field(&position.member)));
         }
-        let may_count = self.mask(turn, key)?.has_any(&FIELD_COMPONENTS[1..]);
+        let may_count = self.mask(overlay, key)?.has_any(&FIELD_COMPONENTS[1..]);
         for field in &unsure {
-            positions.extend(position_without(&member_rows(turn, &prefix, field, may_count)?, field, &window.expired));
+            positions.extend(position_without(
+                &member_rows(overlay, &prefix, field, may_count)?,
+                field,
+                &window.expired,
+            ));
         }
         let mut end = window.earliest(ends.into_iter());
         positions.retain(|position| window.contains(position, end.as_ref()));
@@ -87,7 +91,7 @@ impl Replica {
         }
         let listed = positions.iter().filter(|_| !window.counts_only);
         let fields = listed.map(|position| sorted::field(&position.member)).collect();
-        let mut rows = self.read(turn, key, &Scope::Fields(fields))?;
+        let mut rows = self.read(overlay, key, &Scope::Fields(fields))?;
         let names = positions.iter().fold(0, |names, position| names ^ hash64(&position.member));
         rows.push(Summary { count: positions.len() as u64, names, end }.row());
         rows.sort_by(|(one, _), (two, _)| one.cmp(two));
@@ -98,7 +102,13 @@ impl Replica {
 impl Found {
     /// Scans the index of one TTL generation and records the entries in `window`, until a count or size limit is hit.
     /// `generation` is the prefix of that generation's index keys, and `first` is the lowest such key.
-    fn scan(&mut self, turn: &Turn, generation: &[u8], first: Vec<u8>, window: &Window) -> Result<(), StoreError> {
+    fn scan(
+        &mut self,
+        overlay: &Overlay,
+        generation: &[u8],
+        first: Vec<u8>,
+        window: &Window,
+    ) -> Result<(), StoreError> {
         let reverse = window.reverse;
         let key_of = |position: &Position| [generation, &encode_position(position, reverse)[..]].concat();
         let score_start = |order: u64| [generation, &(if reverse { !order } else { order }).to_be_bytes()[..]].concat();
@@ -127,7 +137,7 @@ impl Found {
         let mut next = Some(from.max(first));
         while let Some(from) = next.take() {
             let mut misses = 0;
-            turn.scan(Space::Meta, &from, &to, &mut |at, value| {
+            overlay.scan(Space::Meta, &from, &to, &mut |at, value| {
                 let Some(position) = decode_position(&at[generation.len()..], reverse) else {
                     is_damaged = true;
                     return false;
@@ -183,31 +193,31 @@ mod tests {
     use crate::storage::Storage;
     use crate::wire::codec;
 
-    fn write(replica: &mut Replica, turn: &mut Turn, key: &Key, number: u32, score: f64, life: u64) {
+    fn write(replica: &mut Replica, overlay: &mut Overlay, key: &Key, number: u32, score: f64, life: u64) {
         let partition = replica.partition_of(key);
         let prefix = key_prefix(partition, key);
         let (incarnation, counter) = (Incarnation(1), u64::from(number) + 1);
         let stamp = Stamp { hlc: Hlc(counter), incarnation };
         let put = Put::Field { stamp, life: Generation(life), payload: sorted::encode_score(score) };
         let path = Path::new(Component::Field, sorted::field(format!("m{number:05}").as_bytes()));
-        replica.state(turn, partition).unwrap();
+        replica.state(overlay, partition).unwrap();
         replica.record_component(partition, &prefix, Component::Field);
         let row = Row::born(put, Dot { incarnation, counter }, &[]);
-        turn.put(Space::Rows, row_key(&prefix, &path), codec::encode(&row));
+        overlay.put(Space::Rows, row_key(&prefix, &path), codec::encode(&row));
     }
 
     #[test]
     fn a_window_costs_its_members_and_includes_the_current_batch() {
         let (store, key) = (Counting::default(), Key::new("board"));
         let mut replica = Replica::new(Incarnation(1), 4, Objects::new(1 << 20, 7));
-        let mut turn = Turn::new(&store as &dyn Storage);
+        let mut overlay = Overlay::new(&store as &dyn Storage);
         // The upper half belongs to a generation that has expired. Each score has a thousand members.
         for number in 0..10_000 {
-            write(&mut replica, &mut turn, &key, number, f64::from(number / 1_000), u64::from(number / 5_000));
+            write(&mut replica, &mut overlay, &key, number, f64::from(number / 1_000), u64::from(number / 5_000));
         }
-        replica.finish(&mut turn);
-        store.commit(&turn.take_batch(), false).unwrap();
-        write(&mut replica, &mut turn, &key, 4_999, -1.0, 0);
+        replica.finish(&mut overlay);
+        store.commit(&overlay.take_batch(), false).unwrap();
+        write(&mut replica, &mut overlay, &key, 4_999, -1.0, 0);
         let name = |name: &'static str| Bound::Excluded(Bytes::from(name));
         for (range, reverse, wanted) in [
             (Range::ALL, true, ["m04997", "m04998"]),
@@ -219,7 +229,7 @@ mod tests {
             let expired = vec![Generation(1)];
             let window = Window { range, reverse, after: None, before: None, expired, limit: 2, counts_only: false };
             store.read.set(0);
-            let rows = Object::new(replica.read(&turn, &key, &window.scope()).unwrap());
+            let rows = Object::new(replica.read(&overlay, &key, &window.scope()).unwrap());
             let members: Vec<Bytes> = sorted::positions(&rows, 0).into_iter().map(|found| found.member).collect();
             assert_eq!(members, wanted, "{window:?}");
             assert!(store.read.get() < 300, "{} entries were read for {window:?}", store.read.get());

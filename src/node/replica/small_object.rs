@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::keys::{after_components, component_start};
 use super::object_cache::{Held, Mask, SMALL_BYTES, SMALL_ROWS};
 use super::packed::{self, Packed, Piece};
-use super::{Replica, Turn, corrupt, decode, try_scan};
+use super::{Overlay, Replica, corrupt, decode, try_scan};
 use crate::data::path::{Component, Path, split_row_key};
 use crate::data::row::Row;
 use crate::storage::{Space, StoreError};
@@ -17,7 +17,7 @@ impl Replica {
     /// changes to the key; only its row kinds are then cached.
     pub(super) fn read_small(
         &mut self,
-        turn: &Turn,
+        overlay: &Overlay,
         prefix: &[u8],
         scope: &Scope,
         touched: bool,
@@ -25,7 +25,7 @@ impl Replica {
         let from = component_start(prefix, Component::Register as u8);
         let (mut mask, mut count, mut bytes, mut is_whole) = (Mask::default(), 0, 0, true);
         let mut found = packed::Builder::default();
-        try_scan(turn, Space::Rows, &from, &after_components(prefix), |at, row| {
+        try_scan(overlay, Space::Rows, &from, &after_components(prefix), |at, row| {
             let (_, component, member) = split_row_key(at).ok_or_else(|| corrupt("a row key"))?;
             let piece = Piece { component, member, row };
             mask.add(component);
@@ -130,28 +130,29 @@ mod tests {
         }
 
         fn change(&mut self, paths: impl Iterator<Item = Path>, exists: bool) {
-            let (mut turn, prefix) = (Turn::new(&self.store as &dyn Storage), key_prefix(Partition(0), &self.key));
+            let (mut overlay, prefix) =
+                (Overlay::new(&self.store as &dyn Storage), key_prefix(Partition(0), &self.key));
             let dot = Dot { incarnation: Incarnation(1), counter: 1 };
             let row = codec::encode(&Row::Births(vec![AddTag { dot, life: Generation(0), removes: Vec::new() }]));
-            self.replica.state(&turn, Partition(0)).unwrap();
+            self.replica.state(&overlay, Partition(0)).unwrap();
             for path in paths {
                 self.replica.record_component(Partition(0), &prefix, path.component);
                 match exists {
-                    true => turn.put(Space::Rows, row_key(&prefix, &path), row.clone()),
-                    false => turn.delete(Space::Rows, row_key(&prefix, &path)),
+                    true => overlay.put(Space::Rows, row_key(&prefix, &path), row.clone()),
+                    false => overlay.delete(Space::Rows, row_key(&prefix, &path)),
                 }
             }
-            self.replica.finish(&mut turn);
-            self.store.commit(&turn.into_batch(), false).unwrap();
+            self.replica.finish(&mut overlay);
+            self.store.commit(&overlay.into_batch(), false).unwrap();
         }
 
         fn read(&mut self, scope: &Scope) -> Vec<(Path, Row)> {
-            self.replica.read(&Turn::new(&self.store as &dyn Storage), &self.key, scope).unwrap()
+            self.replica.read(&Overlay::new(&self.store as &dyn Storage), &self.key, scope).unwrap()
         }
 
         /// Reads over an empty store, so that every row of the result comes from the cache.
         fn read_cached(&mut self, scope: &Scope) -> Vec<(Path, Row)> {
-            self.replica.read(&Turn::new(&MemoryStore::new() as &dyn Storage), &self.key, scope).unwrap()
+            self.replica.read(&Overlay::new(&MemoryStore::new() as &dyn Storage), &self.key, scope).unwrap()
         }
     }
 
@@ -161,7 +162,7 @@ mod tests {
             for count in [8, 9, 30, 80] {
                 let mut one = OneKey::new();
                 one.change((0..count).map(path), true);
-                one.replica.mask(&Turn::new(&one.store as &dyn Storage), &one.key).unwrap();
+                one.replica.mask(&Overlay::new(&one.store as &dyn Storage), &one.key).unwrap();
                 let rows = one.read(&scope);
                 assert_eq!((rows.len() as u64, one.read_cached(&scope)), (count, rows), "{:?}", path(0));
                 one.change([path(count)].into_iter(), true);
@@ -189,10 +190,10 @@ mod tests {
             one.change((0..80).map(path), true);
             let first = one.read(&Scope::Glance);
             assert_eq!(one.read_cached(&Scope::Glance), first);
-            let turn = Turn::new(&one.store as &dyn Storage);
-            let digest = one.replica.held_digest(&turn, &one.key, &Scope::Glance);
+            let overlay = Overlay::new(&one.store as &dyn Storage);
+            let digest = one.replica.held_digest(&overlay, &one.key, &Scope::Glance);
             assert!(digest.is_none_or(|digest| digest == packed::digest(&first.iter().cloned().collect())));
-            let has_more = one.replica.has_more_entries(&turn, &one.key, 79, usize::MAX).unwrap();
+            let has_more = one.replica.has_more_entries(&overlay, &one.key, 79, usize::MAX).unwrap();
             assert_eq!(has_more, path(0).component >= Component::Field);
             let prefix = key_prefix(Partition(0), &one.key);
             one.replica.objects.remember(&prefix, Mask::of(path(0).component), Held::TooMuch);

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::keys::{dead_key, tagged, upper_bound};
 use super::sync::size as row_bytes;
 use super::type_filter::TypeFilter;
-use super::{Replica, STORED_BYTES_MAX, Turn, corrupt, decode, gc, score_index, state};
+use super::{Overlay, Replica, STORED_BYTES_MAX, corrupt, decode, gc, score_index, state};
 use crate::data::clock::{Hlc, Now};
 use crate::data::context::Context;
 use crate::data::id::{Dot, OpId, Partition};
@@ -66,7 +66,7 @@ impl Head {
         partition: Partition,
         bug: InjectedBug,
     ) -> Result<Option<Self>, StoreError> {
-        let (state, agreed) = (state::inspect_quickly(store, partition)?, gc::agreed(&Turn::new(store), partition)?);
+        let (state, agreed) = (state::inspect_quickly(store, partition)?, gc::agreed(&Overlay::new(store), partition)?);
         let is_usable = !state.seen.is_empty() && (!state.unsure || bug == InjectedBug::UnsureSenderServes);
         Ok(is_usable.then(|| Self {
             seen: state.seen,
@@ -173,15 +173,15 @@ impl Replica {
     /// dots of this incarnation that were never allocated here, which proves local data loss.
     pub(crate) fn own_writes(
         &mut self,
-        turn: &Turn,
+        overlay: &Overlay,
         partition: Partition,
         head: &Head,
     ) -> Result<Option<OwnWrites>, StoreError> {
-        if self.has_lost_own_writes(turn, partition, &head.seen)? || !self.is_replaceable(partition) {
+        if self.has_lost_own_writes(overlay, partition, &head.seen)? || !self.is_replaceable(partition) {
             return Ok(None);
         }
-        let log = self.log_page(turn, partition, &Context::default(), OWN_BYTES_MAX, OWN_BYTES_MAX)?;
-        let state = self.handover_state(turn, partition, Some(OpId([0; 16])), OWN_BYTES_MAX / 16)?;
+        let log = self.log_page(overlay, partition, &Context::default(), OWN_BYTES_MAX, OWN_BYTES_MAX)?;
+        let state = self.handover_state(overlay, partition, Some(OpId([0; 16])), OWN_BYTES_MAX / 16)?;
         let is_whole = !log.more && !log.trimmed && state.next_operation.is_none();
         let state = HandoverState { seen: Context::default(), ..state };
         Ok(is_whole.then_some(OwnWrites { entries: log.entries, state }))
@@ -191,15 +191,15 @@ impl Replica {
     /// before any of the snapshot's tables is ingested.
     pub(crate) fn begin_installation(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         partition: Partition,
         own: &OwnWrites,
     ) -> Result<(), StoreError> {
         // The range tombstones would make the store flush its write buffers, so an empty partition gets none.
         if !own.entries.is_empty() && self.planted != InjectedBug::RowsWrittenAmidInstall {
-            self.discard_partition(turn, partition)?;
+            self.discard_partition(overlay, partition)?;
         }
-        turn.put(Space::Meta, tagged(MARKER, partition), codec::encode(own));
+        overlay.put(Space::Meta, tagged(MARKER, partition), codec::encode(own));
         Ok(())
     }
 
@@ -216,21 +216,21 @@ impl Replica {
     /// Makes the ingested rows of a partition the local copy, and applies the replica's own writes to them.
     pub(crate) fn finish_installation(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         partition: Partition,
         head: Head,
         mut own: OwnWrites,
     ) -> Result<(), StoreError> {
         own.entries.retain(|entry| !head.seen.contains(entry.dot));
-        self.agree(turn, partition, head.agreed)?;
-        let state = self.state(turn, partition)?;
+        self.agree(overlay, partition, head.agreed)?;
+        let state = self.state(overlay, partition)?;
         state.seen.join(&head.seen);
         // The snapshot has no log entries, so a peer that lacks any of its dots needs a full sync too.
         state.log_start = head.seen;
         for dot in head.dead {
             state.dead.insert(dot);
-            turn.put(Space::Meta, dead_key(partition, dot), Bytes::new());
+            overlay.put(Space::Meta, dead_key(partition, dot), Bytes::new());
         }
         state.newest = state.newest.max(head.newest);
         state.promised = state.promised.max(head.promised);
@@ -241,21 +241,21 @@ impl Replica {
         state.rows_version += 1;
         // Reads that are in flight restart, because their local rows do not match the new causal context.
         state.forgotten += 1;
-        gc::load(turn, partition, state)?;
+        gc::load(overlay, partition, state)?;
         // The sender may still have been fetching operation IDs.
         self.open_id_gap(partition);
-        self.apply_own_writes(turn, now, partition, own)
+        self.apply_own_writes(overlay, now, partition, own)
     }
 
     /// Restores the partitions, among those for which `is_mine` is true, whose installation a crash has interrupted.
     pub(crate) fn undo_installations(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         is_mine: impl Fn(&Partition) -> bool,
     ) -> Result<(), StoreError> {
         let mut markers = Vec::new();
-        turn.scan(Space::Meta, &[MARKER], &upper_bound(&[MARKER]), &mut |key, value| {
+        overlay.scan(Space::Meta, &[MARKER], &upper_bound(&[MARKER]), &mut |key, value| {
             markers.push((key[1..].try_into().map(u16::from_be_bytes), Bytes::copy_from_slice(value)));
             true
         })?;
@@ -263,29 +263,29 @@ impl Replica {
             let partition = partition.ok().filter(|number| usize::from(*number) < self.partitions.len());
             let partition = partition.map(Partition).ok_or_else(|| corrupt("a marker's key"))?;
             if is_mine(&partition) {
-                self.discard_partition(turn, partition)?;
-                self.apply_own_writes(turn, now, partition, decode(&own, "a marker")?)?;
+                self.discard_partition(overlay, partition)?;
+                self.apply_own_writes(overlay, now, partition, decode(&own, "a marker")?)?;
             }
         }
-        if !turn.is_empty() {
-            self.finish(turn);
+        if !overlay.is_empty() {
+            self.finish(overlay);
         }
         Ok(())
     }
 
     fn apply_own_writes(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         partition: Partition,
         own: OwnWrites,
     ) -> Result<(), StoreError> {
-        turn.delete(Space::Meta, tagged(MARKER, partition));
-        self.take_handover_state(turn, partition, &own.state)?;
+        overlay.delete(Space::Meta, tagged(MARKER, partition));
+        self.take_handover_state(overlay, partition, &own.state)?;
         if self.planted == InjectedBug::HeldWritesDropped {
             return Ok(());
         }
-        self.apply_log_page(turn, now, partition, own.entries)
+        self.apply_log_page(overlay, now, partition, own.entries)
     }
 }
 

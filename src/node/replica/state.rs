@@ -7,7 +7,7 @@ use super::log::log_entry;
 use super::object_cache::Objects;
 use super::recent_ops::Known;
 use super::type_filter::TypeFilter;
-use super::{LogEntry, RECENT_US, Replica, Turn, checkpoint, corrupt, decode, gc};
+use super::{LogEntry, Overlay, RECENT_US, Replica, checkpoint, corrupt, decode, gc};
 use crate::data::clock::Hlc;
 use crate::data::context::{Context, Interval};
 use crate::data::id::{Dot, Incarnation, Partition};
@@ -126,10 +126,10 @@ impl PartitionState {
 
 impl Replica {
     /// Returns a partition's state, loading it from the store on first use.
-    pub fn state(&mut self, turn: &Turn, partition: Partition) -> Result<&mut PartitionState, StoreError> {
+    pub fn state(&mut self, overlay: &Overlay, partition: Partition) -> Result<&mut PartitionState, StoreError> {
         let at = partition.0 as usize;
         if self.partitions[at].is_none() {
-            let (state, log_bytes) = self.load(turn, partition, LogPart::Recent)?;
+            let (state, log_bytes) = self.load(overlay, partition, LogPart::Recent)?;
             self.log_size.add(partition, log_bytes);
             self.log_entries += state.log_entries;
             self.partitions[at] = Some(Box::new(state));
@@ -147,12 +147,17 @@ impl Replica {
     }
 
     /// Reads a partition's state. Returns it with the approximate bytes of the partition's log.
-    fn load(&mut self, turn: &Turn, partition: Partition, part: LogPart) -> Result<(PartitionState, u64), StoreError> {
+    fn load(
+        &mut self,
+        overlay: &Overlay,
+        partition: Partition,
+        part: LogPart,
+    ) -> Result<(PartitionState, u64), StoreError> {
         let mut state = PartitionState::default();
-        if checkpoint::restore(turn, partition, self.incarnation, &mut state)? {
+        if checkpoint::restore(overlay, partition, self.incarnation, &mut state)? {
             self.id_gaps.insert(partition, 1);
         }
-        let skipped = if part == LogPart::Recent { old_entries(turn, partition, &state)? } else { Vec::new() };
+        let skipped = if part == LogPart::Recent { old_entries(overlay, partition, &state)? } else { Vec::new() };
         let (mut failure, mut bytes) = (None, 0);
         let (recent, now_us) = (&mut self.recent, self.now_us);
         let mut replay = |key: &[u8], value: &[u8]| {
@@ -173,15 +178,15 @@ impl Replica {
         };
         let (mut from, to) = log_range(partition);
         for Interval { incarnation, first, last } in skipped.iter().copied() {
-            turn.scan(Space::Log, &from, &log_key(partition, Dot { incarnation, counter: first }), &mut replay)?;
+            overlay.scan(Space::Log, &from, &log_key(partition, Dot { incarnation, counter: first }), &mut replay)?;
             from = log_key(partition, Dot { incarnation, counter: last + 1 });
         }
-        turn.scan(Space::Log, &from, &to, &mut replay)?;
+        overlay.scan(Space::Log, &from, &to, &mut replay)?;
         let unread: u64 = skipped.into_iter().map(Interval::count).sum();
         bytes += unread * bytes.checked_div(state.log_entries).unwrap_or(0);
         state.log_entries += unread;
         let (from, to) = dead_range(partition);
-        turn.scan(Space::Meta, &from, &to, &mut |key, _| {
+        overlay.scan(Space::Meta, &from, &to, &mut |key, _| {
             if let Some(dot) = parse_dot(&key[3..]) {
                 state.dead.insert(dot);
             }
@@ -189,7 +194,7 @@ impl Replica {
         })?;
         match failure {
             Some(error) => return Err(error),
-            None => gc::load(turn, partition, &mut state)?,
+            None => gc::load(overlay, partition, &mut state)?,
         }
         Ok((state, bytes))
     }
@@ -209,8 +214,8 @@ impl Replica {
     /// Returns true if this replica may be missing acknowledged writes, because it started empty or lost the end of its
     /// log, and has not caught up with all other owners since. Its replies then count toward a sloppy quorum only as a
     /// last resort, and toward a strict quorum only if every owner replies.
-    pub fn is_bootstrapping(&mut self, turn: &Turn, partition: Partition) -> Result<bool, StoreError> {
-        let state = self.state(turn, partition)?;
+    pub fn is_bootstrapping(&mut self, overlay: &Overlay, partition: Partition) -> Result<bool, StoreError> {
+        let state = self.state(overlay, partition)?;
         Ok(state.novice || state.tail_lost)
     }
 
@@ -235,14 +240,14 @@ enum LogPart {
 /// Returns, in key order, the log entries that loading need not read. `state` holds the partition's checkpoint.
 ///
 /// The store cannot scan backwards, so this probes single entries at doubling distances from the newest one.
-fn old_entries(turn: &Turn, partition: Partition, state: &PartitionState) -> Result<Vec<Interval>, StoreError> {
+fn old_entries(overlay: &Overlay, partition: Partition, state: &PartitionState) -> Result<Vec<Interval>, StoreError> {
     let recent_from_ms = state.newest.wall_ms().saturating_sub(RECENT_US / 1_000);
     let mut old = Vec::new();
     for logged in state.log_start.missing(&state.seen) {
         let mut distance = RECENT_ENTRIES_MIN;
         while distance < logged.count() {
             let last = logged.last - distance;
-            let entry = log_entry(turn, partition, Dot { incarnation: logged.incarnation, counter: last })?;
+            let entry = log_entry(overlay, partition, Dot { incarnation: logged.incarnation, counter: last })?;
             // An entry that was made for a repaired row has no timestamp.
             if entry.is_some_and(|entry| entry.made > Hlc(0) && entry.made.wall_ms() < recent_from_ms) {
                 old.push(Interval { last, ..logged });
@@ -266,7 +271,7 @@ pub(super) fn inspect_quickly(store: &dyn Storage, partition: Partition) -> Resu
 }
 
 fn inspect_part(store: &dyn Storage, partition: Partition, part: LogPart) -> Result<PartitionState, StoreError> {
-    Ok(Replica::new(Incarnation(0), 0, Objects::new(0, 0)).load(&Turn::new(store), partition, part)?.0)
+    Ok(Replica::new(Incarnation(0), 0, Objects::new(0, 0)).load(&Overlay::new(store), partition, part)?.0)
 }
 
 #[cfg(test)]
@@ -287,16 +292,17 @@ mod tests {
         let op_id = |write| OpId::new(now(write).wall_ms, [1; 10]);
         let mut before = replica();
         for write in 0..36_000 {
-            let mut turn = Turn::new(&store as &dyn Storage);
-            let made = before.build_and_apply(&mut turn, now(write), &key, Some(op_id(write)), false, Hlc(0), |mint| {
-                vec![Mutation { dot: mint.dot(), effects: Vec::new() }]
-            });
+            let mut overlay = Overlay::new(&store as &dyn Storage);
+            let made =
+                before.build_and_apply(&mut overlay, now(write), &key, Some(op_id(write)), false, Hlc(0), |mint| {
+                    vec![Mutation { dot: mint.dot(), effects: Vec::new() }]
+                });
             assert_eq!(made.unwrap().mutations.len(), 1);
-            before.finish(&mut turn);
-            store.commit(&turn.into_batch(), false).unwrap();
+            before.finish(&mut overlay);
+            store.commit(&overlay.into_batch(), false).unwrap();
         }
         let mut after = replica();
-        let state = after.state(&Turn::new(&store as &dyn Storage), partition).unwrap();
+        let state = after.state(&Overlay::new(&store as &dyn Storage), partition).unwrap();
         assert_eq!((&state.seen, state.log_entries), (&before.loaded(partition).unwrap().seen, 36_000));
         assert_eq!(after.log_bytes(), before.log_bytes());
         assert!((35_400..36_000).all(|write| after.knows_recent(op_id(write))), "the last minute may be retried");

@@ -25,7 +25,7 @@ use crate::wire::codec;
 use crate::wire::message::{LogRow, RepairRow};
 
 use super::keys::{dead_key, log_key, upper_bound};
-use super::{LogEntry, Replica, Turn, decode, get_row, try_scan};
+use super::{LogEntry, Overlay, Replica, decode, get_row, try_scan};
 
 /// The largest number of log entries trimmed with point deletes. Beyond it, one range delete is cheaper.
 const POINT_DELETES_MAX: u64 = 16;
@@ -51,7 +51,7 @@ impl Replica {
     /// sets [`Replica::amnesia`].
     pub fn apply_log_page(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         partition: Partition,
         entries: Vec<LogRow>,
@@ -60,7 +60,7 @@ impl Replica {
         let mut brought = Vec::new();
         let mut joined: BTreeMap<Vec<u8>, Option<Row>> = BTreeMap::new();
         for entry in entries {
-            let state = self.state(turn, partition)?;
+            let state = self.state(overlay, partition)?;
             let known = state.seen.contains(entry.dot);
             if !known && entry.dot.incarnation == me && entry.dot.counter > state.spent {
                 self.amnesia = true;
@@ -70,7 +70,7 @@ impl Replica {
             let mut paths = Vec::with_capacity(entry.rows.len());
             for (path, row) in entry.rows {
                 if self.planted == InjectedBug::AbsenceRemoves && row.is_none() {
-                    turn.delete(Space::Rows, row_key(&prefix, &path));
+                    overlay.delete(Space::Rows, row_key(&prefix, &path));
                 }
                 // Many entries of a page can carry the same latest state of a row, which needs only one join.
                 if !known
@@ -81,7 +81,7 @@ impl Replica {
                     continue;
                 }
                 if !known {
-                    self.join_received_row(turn, partition, &prefix, &path, row.clone(), &entry.removes)?;
+                    self.join_received_row(overlay, partition, &prefix, &path, row.clone(), &entry.removes)?;
                 }
                 brought.extend(row.map(|row| (entry.key.clone(), path.clone(), row)));
                 paths.push(path);
@@ -98,16 +98,16 @@ impl Replica {
             };
             let again = self.may_be_retry(now, partition, &noted);
             if known {
-                self.attach_op_id(turn, now, partition, entry.dot, &noted)?;
+                self.attach_op_id(overlay, now, partition, entry.dot, &noted)?;
             } else {
                 self.note_received(partition, &noted);
-                self.log_dot(turn, now, partition, entry.dot, &noted)?;
+                self.log_dot(overlay, now, partition, entry.dot, &noted)?;
             }
-            self.deduplicate_entry(turn, now, partition, entry.dot, &noted, again)?;
+            self.deduplicate_entry(overlay, now, partition, entry.dot, &noted, again)?;
         }
         // The rows can contain dots that have no log entry in this page.
         for (key, path, row) in brought {
-            self.adopt(turn, now, partition, &key, &path, row)?;
+            self.adopt(overlay, now, partition, &key, &path, row)?;
         }
         Ok(())
     }
@@ -117,7 +117,7 @@ impl Replica {
     #[allow(clippy::too_many_arguments)]
     fn join_received_row(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         partition: Partition,
         prefix: &[u8],
         path: &Path,
@@ -125,22 +125,22 @@ impl Replica {
         removes: &[Dot],
     ) -> Result<(), StoreError> {
         let at = row_key(prefix, path);
-        let before = self.row(turn, &at)?;
+        let before = self.row(overlay, &at)?;
         let mine = before.clone().and_then(|row| row.without(removes));
-        let state = self.state(turn, partition)?;
+        let state = self.state(overlay, partition)?;
         let theirs = row.and_then(|row| row.not_gone(mine.as_ref(), |dot| state.knows(dot)));
         let after = match (mine, theirs) {
             (Some(mine), Some(theirs)) => Some(mine.joined(theirs)),
             (mine, theirs) => mine.or(theirs),
         };
-        self.put_row(turn, partition, at, path, before, after)
+        self.put_row(overlay, partition, at, path, before, after)
     }
 
     /// Writes or deletes a row if it changed, and updates the partition state and the GC index.
     #[allow(clippy::too_many_arguments)]
     fn put_row(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         partition: Partition,
         at: Vec<u8>,
         path: &Path,
@@ -151,7 +151,7 @@ impl Replica {
             self.mark_retries(partition);
         }
         if let Some(stamp) = after.as_ref().and_then(Row::stamp) {
-            let state = self.state(turn, partition)?;
+            let state = self.state(overlay, partition)?;
             if stamp.hlc > state.newest {
                 state.newest = stamp.hlc;
                 self.schedule_checkpoint(partition);
@@ -160,14 +160,14 @@ impl Replica {
         match after {
             after if after == before => {}
             Some(row) => {
-                self.index_for_gc(turn, partition, &at, path, &row)?;
+                self.index_for_gc(overlay, partition, &at, path, &row)?;
                 if let Some(prefix) = row_prefix(&at) {
-                    self.state(turn, partition)?;
+                    self.state(overlay, partition)?;
                     self.record_component(partition, prefix, path.component);
                 }
-                turn.put(Space::Rows, at, codec::encode(&row));
+                overlay.put(Space::Rows, at, codec::encode(&row));
             }
-            None => turn.delete(Space::Rows, at),
+            None => overlay.delete(Space::Rows, at),
         }
         Ok(())
     }
@@ -177,7 +177,7 @@ impl Replica {
     #[allow(clippy::too_many_arguments)]
     fn merge_row(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         partition: Partition,
         at: Vec<u8>,
         path: &Path,
@@ -193,21 +193,21 @@ impl Replica {
             let had = before.as_ref().map(Row::removable).unwrap_or_default();
             gone.extend(had.into_iter().filter(|dot| !kept.contains(dot) && mine.contains(*dot)));
         }
-        self.put_row(turn, partition, at, path, before, after)?;
+        self.put_row(overlay, partition, at, path, before, after)?;
         Ok(gone)
     }
 
     /// Applies rows sent by read repair. A row missing from `rows` is never removed.
     pub fn apply_repair(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         key: &Key,
         rows: Vec<RepairRow>,
     ) -> Result<(), StoreError> {
         let partition = self.partition_of(key);
         for RepairRow { path, row } in rows {
-            self.adopt(turn, now, partition, key, &path, row)?;
+            self.adopt(overlay, now, partition, key, &path, row)?;
         }
         Ok(())
     }
@@ -215,14 +215,14 @@ impl Replica {
     /// Returns the current rows of a key at `paths`, omitting those that do not exist.
     pub fn rows_at<'a>(
         &self,
-        turn: &Turn,
+        overlay: &Overlay,
         key: &Key,
         paths: impl IntoIterator<Item = &'a Path>,
     ) -> Result<Vec<RepairRow>, StoreError> {
         let prefix = key_prefix(self.partition_of(key), key);
         let mut rows = Vec::new();
         for path in paths {
-            let row = get_row(turn, &row_key(&prefix, path))?;
+            let row = get_row(overlay, &row_key(&prefix, path))?;
             rows.extend(row.map(|row| RepairRow { path: path.clone(), row }));
         }
         Ok(rows)
@@ -236,7 +236,7 @@ impl Replica {
     /// no operation ID, so the shard fetches the IDs separately.
     fn adopt(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         partition: Partition,
         key: &Key,
@@ -244,7 +244,7 @@ impl Replica {
         row: Row,
     ) -> Result<(), StoreError> {
         let me = self.incarnation;
-        let state = self.state(turn, partition)?;
+        let state = self.state(overlay, partition)?;
         let minted = state.seen.greatest(me).max(state.spent);
         let news: Vec<Dot> = row.dots().into_iter().filter(|dot| !state.seen.contains(*dot)).collect();
         if news.iter().any(|dot| dot.incarnation == me && dot.counter > minted) {
@@ -254,28 +254,33 @@ impl Replica {
         let made = row.stamp().map_or(Hlc(0), |stamp| stamp.hlc);
         let news: Vec<(Dot, Vec<Dot>)> = news.into_iter().map(|dot| (dot, row.removed_by(dot).to_vec())).collect();
         let removes: Vec<Dot> = news.iter().flat_map(|(_, removes)| removes.iter().copied()).collect();
-        self.join_received_row(turn, partition, &key_prefix(partition, key), path, Some(row), &removes)?;
+        self.join_received_row(overlay, partition, &key_prefix(partition, key), path, Some(row), &removes)?;
         let news = if self.planted == InjectedBug::RepairsNotSeen { Vec::new() } else { news };
         for (dot, removes) in news {
             let (key, paths) = (key.clone(), vec![path.clone()]);
             let entry = LogEntry { key, paths, removes, puts: true, op_id: None, remember: false, tally: false, made };
-            self.log_dot(turn, now, partition, dot, &entry)?;
+            self.log_dot(overlay, now, partition, dot, &entry)?;
             self.note_received(partition, &entry);
         }
-        self.deduplicate_row(turn, now, partition, key, path)
+        self.deduplicate_row(overlay, now, partition, key, path)
     }
 
     /// Deletes the log entries covered by `stable`, the dots that every owner has seen. Returns the number of dots
     /// newly trimmed.
-    pub fn trim(&mut self, turn: &mut Turn, partition: Partition, stable: &Context) -> Result<u64, StoreError> {
-        let state = self.state(turn, partition)?;
+    pub fn trim(&mut self, overlay: &mut Overlay, partition: Partition, stable: &Context) -> Result<u64, StoreError> {
+        let state = self.state(overlay, partition)?;
         let stable = stable.meet(&state.seen);
-        self.advance_log_start(turn, partition, &stable)
+        self.advance_log_start(overlay, partition, &stable)
     }
 
     /// Marks `dots` as trimmed from the log, and deletes their entries. Returns the number of entries deleted.
-    fn advance_log_start(&mut self, turn: &mut Turn, partition: Partition, dots: &Context) -> Result<u64, StoreError> {
-        let state = self.state(turn, partition)?;
+    fn advance_log_start(
+        &mut self,
+        overlay: &mut Overlay,
+        partition: Partition,
+        dots: &Context,
+    ) -> Result<u64, StoreError> {
+        let state = self.state(overlay, partition)?;
         let mut dropped = 0;
         for logged in state.log_start.missing(&state.seen) {
             let mut first = logged.first;
@@ -285,9 +290,9 @@ impl Replica {
             {
                 let key = |counter| log_key(partition, Dot { incarnation: logged.incarnation, counter });
                 if end - first <= POINT_DELETES_MAX {
-                    (first..end).for_each(|counter| turn.delete(Space::Log, key(counter)));
+                    (first..end).for_each(|counter| overlay.delete(Space::Log, key(counter)));
                 } else {
-                    turn.delete_range(Space::Log, key(first), key(end));
+                    overlay.delete_range(Space::Log, key(first), key(end));
                 }
                 (dropped, first) = (dropped + end - first, next);
             }
@@ -303,12 +308,12 @@ impl Replica {
     /// Returns about `bytes_max` bytes of a partition's rows in key order, starting after the row key `after`.
     pub fn row_page(
         &mut self,
-        turn: &Turn,
+        overlay: &Overlay,
         partition: Partition,
         after: Option<&Bytes>,
         bytes_max: usize,
     ) -> Result<RowPage, StoreError> {
-        let state = self.state(turn, partition)?;
+        let state = self.state(overlay, partition)?;
         let (seen, dead) = (state.seen.clone(), state.dead.iter().copied().collect());
         let start = partition.0.to_be_bytes();
         let from = match after {
@@ -321,7 +326,7 @@ impl Replica {
         };
         let mut page = RowPage { seen, dead, rows: Vec::new(), next: None };
         let mut bytes = 0;
-        try_scan(turn, Space::Rows, &from, &upper_bound(&start), |key, value| {
+        try_scan(overlay, Space::Rows, &from, &upper_bound(&start), |key, value| {
             if bytes > bytes_max {
                 page.next = page.rows.last().map(|(key, _): &(Bytes, Row)| key.clone());
                 return Ok(false);
@@ -341,7 +346,7 @@ impl Replica {
     #[allow(clippy::too_many_arguments)]
     pub fn apply_row_page(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         partition: Partition,
         theirs: &Context,
@@ -350,7 +355,7 @@ impl Replica {
         mut next: Option<Bytes>,
         bytes_max: usize,
     ) -> Result<Option<Bytes>, StoreError> {
-        let mine = self.state(turn, partition)?.knowledge();
+        let mine = self.state(overlay, partition)?.knowledge();
         let start = partition.0.to_be_bytes();
         let behind = |at: &Bytes| [&at[..], &[0]].concat();
         let from = after.map_or_else(|| start.to_vec(), behind);
@@ -359,7 +364,7 @@ impl Replica {
         let (mut lacking, mut bytes) = (Vec::new(), 0);
         // The local rows in the page's range. `None` stands for one that is too large to hold on to.
         let mut local: BTreeMap<Bytes, Option<Bytes>> = BTreeMap::new();
-        turn.scan(Space::Rows, &from, &end(&next), &mut |at, value| {
+        overlay.scan(Space::Rows, &from, &end(&next), &mut |at, value| {
             local.insert(Bytes::copy_from_slice(at), (value.len() <= HELD_BYTES_MAX).then(|| value.to_vec().into()));
             if !rows.contains_key(at) {
                 lacking.push(Bytes::copy_from_slice(at));
@@ -378,18 +383,18 @@ impl Replica {
             if found != partition || at[..] < from[..] || at[..] >= to[..] {
                 continue;
             }
-            if row.is_none() && self.is_expired_generation(turn, now, partition, &at, &path)? {
+            if row.is_none() && self.is_expired_generation(overlay, now, partition, &at, &path)? {
                 continue;
             }
             let before = match local.remove(&at) {
                 // Deduplicating an increment of an earlier row may have written this one since the scan.
-                _ if self.state(turn, partition)?.retries => get_row(turn, &at)?,
+                _ if self.state(overlay, partition)?.retries => get_row(overlay, &at)?,
                 Some(Some(value)) => Some(decode(&value, "a row")?),
-                Some(None) => get_row(turn, &at)?,
+                Some(None) => get_row(overlay, &at)?,
                 None => None,
             };
-            let removes = self.merge_row(turn, partition, at.into(), &path, before, row, &mine, theirs)?;
-            self.deduplicate_row(turn, now, partition, &key, &path)?;
+            let removes = self.merge_row(overlay, partition, at.into(), &path, before, row, &mine, theirs)?;
+            self.deduplicate_row(overlay, now, partition, &key, &path)?;
             if !removes.is_empty() {
                 gone.entry(key).or_default().push(Effect { path, removes, put: None });
             }
@@ -397,7 +402,7 @@ impl Replica {
         // Log the removals as a local mutation. If this sync never finishes, no other log may record which dots were
         // removed.
         for (key, effects) in gone {
-            self.build_and_apply(turn, now, &key, None, false, Hlc(0), |mint| {
+            self.build_and_apply(overlay, now, &key, None, false, Hlc(0), |mint| {
                 vec![Mutation { dot: mint.dot(), effects }]
             })?;
         }
@@ -412,7 +417,7 @@ impl Replica {
     /// the peer may have cleared its TTL for reuse.
     fn is_expired_generation(
         &mut self,
-        turn: &Turn,
+        overlay: &Overlay,
         now: Now,
         partition: Partition,
         at: &[u8],
@@ -421,8 +426,8 @@ impl Replica {
         if path.component != Component::Deadline || path.life() == Some(Generation(0)) {
             return Ok(false);
         }
-        let as_of = self.as_of(turn, now, partition)?;
-        let Some(Row::Deadline(deadline)) = get_row(turn, at)? else { return Ok(false) };
+        let as_of = self.as_of(overlay, now, partition)?;
+        let Some(Row::Deadline(deadline)) = get_row(overlay, at)? else { return Ok(false) };
         Ok(deadline.at_ms.is_some_and(|at_ms| as_of.has_ended(deadline.stamp, at_ms)))
     }
 
@@ -432,32 +437,32 @@ impl Replica {
     /// rows whose dots are still outside the causal context.
     pub fn finish_sync(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         partition: Partition,
         seen: &Context,
         dead: &[Dot],
         left: bool,
     ) -> Result<(), StoreError> {
-        if self.has_lost_own_writes(turn, partition, seen)? {
+        if self.has_lost_own_writes(overlay, partition, seen)? {
             return Ok(());
         }
         // Dots received as rows have no complete entry in this log, so a peer that lacks them needs a full sync too.
-        self.advance_log_start(turn, partition, seen)?;
+        self.advance_log_start(overlay, partition, seen)?;
         self.open_id_gap(partition);
-        let state = self.state(turn, partition)?;
+        let state = self.state(overlay, partition)?;
         state.seen.join(seen);
         state.unsure = left;
         let known = state.seen.clone();
         state.dead.retain(|dot| {
             let stays = !known.contains(*dot);
             if !stays {
-                turn.delete(Space::Meta, dead_key(partition, *dot));
+                overlay.delete(Space::Meta, dead_key(partition, *dot));
             }
             stays
         });
         for dot in dead.iter().filter(|dot| !known.contains(**dot)) {
             state.dead.insert(*dot);
-            turn.put(Space::Meta, dead_key(partition, *dot), Bytes::new());
+            overlay.put(Space::Meta, dead_key(partition, *dot), Bytes::new());
         }
         state.version += 1;
         self.schedule_checkpoint(partition);
@@ -468,12 +473,12 @@ impl Replica {
     /// never allocated here. The context must not be adopted then.
     pub(super) fn has_lost_own_writes(
         &mut self,
-        turn: &Turn,
+        overlay: &Overlay,
         partition: Partition,
         theirs: &Context,
     ) -> Result<bool, StoreError> {
         let me = self.incarnation;
-        let state = self.state(turn, partition)?;
+        let state = self.state(overlay, partition)?;
         let has_lost = theirs.greatest(me) > state.seen.greatest(me).max(state.spent);
         self.amnesia |= has_lost;
         Ok(has_lost)
@@ -482,8 +487,8 @@ impl Replica {
     /// Durably marks the start of a full sync, during which rows are stored before their dots enter the causal context.
     /// If the sync is interrupted, [`Replica::enter_rows`] adds those dots. Returns true if an earlier interrupted sync
     /// has left such rows.
-    pub fn begin_sync(&mut self, turn: &Turn, partition: Partition) -> Result<bool, StoreError> {
-        let state = self.state(turn, partition)?;
+    pub fn begin_sync(&mut self, overlay: &Overlay, partition: Partition) -> Result<bool, StoreError> {
+        let state = self.state(overlay, partition)?;
         let left = std::mem::replace(&mut state.unsure, true);
         self.schedule_checkpoint(partition);
         Ok(left)
@@ -494,22 +499,22 @@ impl Replica {
     /// `None` when done.
     pub fn enter_rows(
         &mut self,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         now: Now,
         partition: Partition,
         after: Option<&Bytes>,
         bytes_max: usize,
     ) -> Result<Option<Bytes>, StoreError> {
-        let RowPage { seen, rows, next, .. } = self.row_page(turn, partition, after, bytes_max)?;
+        let RowPage { seen, rows, next, .. } = self.row_page(overlay, partition, after, bytes_max)?;
         for (at, row) in rows {
             if row.dots().iter().all(|dot| seen.contains(*dot)) {
                 continue;
             }
             let Some((_, _, key, path)) = parse_row_key(&at) else { continue };
-            self.adopt(turn, now, partition, &key, &path, row)?;
+            self.adopt(overlay, now, partition, &key, &path, row)?;
         }
         if next.is_none() {
-            self.state(turn, partition)?.unsure = false;
+            self.state(overlay, partition)?.unsure = false;
             self.schedule_checkpoint(partition);
         }
         Ok(next)
@@ -548,32 +553,32 @@ mod tests {
     #[test]
     fn full_sync_removes_in_bounded_batches_and_keeps_the_expiry_row() {
         let store = MemoryStore::default();
-        let mut turn = Turn::new(&store as &dyn Storage);
+        let mut overlay = Overlay::new(&store as &dyn Storage);
         let mut replica = Replica::new(Incarnation(1), 1, Objects::new(0, 0));
         let (key, life) = (Key::new("set"), Generation(5));
         let ends = |stamp: Stamp| (Path::deadline(life), Put::Deadline { stamp, at_ms: Some(NOW.wall_ms - 1) });
         let add = |number: usize| (Path::new(Component::Member, number.to_string()), Put::Birth { life });
-        let minted = replica.build_and_apply(&mut turn, NOW, &key, None, false, Hlc(0), |mint| {
+        let minted = replica.build_and_apply(&mut overlay, NOW, &key, None, false, Hlc(0), |mint| {
             let puts = std::iter::once(ends(mint.stamp)).chain((0..MEMBERS).map(add));
             let effects = puts.map(|(path, put)| Effect { path, removes: Vec::new(), put: Some(put) });
             effects.map(|effect| Mutation { dot: mint.dot(), effects: vec![effect] }).collect()
         });
         assert_eq!(minted.unwrap().mutations.len(), MEMBERS + 1);
-        let theirs = replica.state(&turn, P).unwrap().seen.clone();
-        let components = |turn: &Turn| {
+        let theirs = replica.state(&overlay, P).unwrap().seen.clone();
+        let components = |overlay: &Overlay| {
             let mut components = Vec::new();
             let visit = &mut |at: &[u8], _: &[u8]| {
                 components.extend(parse_row_key(at).map(|(.., path)| path.component));
                 true
             };
-            turn.scan(Space::Rows, &[], &[u8::MAX], visit).unwrap();
+            overlay.scan(Space::Rows, &[], &[u8::MAX], visit).unwrap();
             components
         };
         let (mut after, mut left, mut pages) = (None, MEMBERS + 1, 0);
         loop {
             let (from, rows) = (after.as_ref(), Vec::new());
-            after = replica.apply_row_page(&mut turn, NOW, P, &theirs, from, rows, None, PAGE_BYTES).unwrap();
-            let held = components(&turn);
+            after = replica.apply_row_page(&mut overlay, NOW, P, &theirs, from, rows, None, PAGE_BYTES).unwrap();
+            let held = components(&overlay);
             assert!(left - held.len() <= PAGE_BYTES / 20, "{} at once", left - held.len());
             assert_eq!(held.first(), Some(&Component::Deadline), "the remaining members must stay expired");
             (left, pages) = (held.len(), pages + 1);
@@ -585,9 +590,9 @@ mod tests {
 
         let now = Now { wall_ms: NOW.wall_ms + 10_000, ..NOW };
         let floor = Hlc::from_wall_ms(now.wall_ms);
-        let cut = Cut { floor, began: floor, target: replica.state(&turn, P).unwrap().seen.clone() };
+        let cut = Cut { floor, began: floor, target: replica.state(&overlay, P).unwrap().seen.clone() };
         let mut position = Position::default();
-        while !replica.collect(&mut turn, now, P, &cut, &mut position, false).unwrap().done {}
-        assert!(components(&turn).is_empty(), "garbage collection drops the expiry row");
+        while !replica.collect(&mut overlay, now, P, &cut, &mut position, false).unwrap().done {}
+        assert!(components(&overlay).is_empty(), "garbage collection drops the expiry row");
     }
 }

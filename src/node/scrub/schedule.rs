@@ -10,7 +10,7 @@ use crate::data::clock::Now;
 use crate::data::id::{Partition, mix64};
 use crate::node::context::ShardContext;
 use crate::node::io::ShardOptions;
-use crate::node::replica::{Turn, decode};
+use crate::node::replica::{Overlay, decode};
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::ring::view::View;
 use crate::storage::{Space, StoreError};
@@ -45,7 +45,7 @@ impl Scrubber {
     }
 
     /// Adds the record to the batch if it has changed.
-    pub fn save(&mut self, options: &ShardOptions, view: &View, turn: &mut Turn) {
+    pub fn save(&mut self, options: &ShardOptions, view: &View, overlay: &mut Overlay) {
         if self.scrub.is_unsaved && view.version() >= SNAPSHOTS_VERSION {
             self.scrub.is_unsaved = false;
             let record = Record {
@@ -54,7 +54,7 @@ impl Scrubber {
                 position: self.scrub.position().map(|range| (range.partition, range.from.clone())),
                 report: self.scrub.report(),
             };
-            turn.put(Space::Meta, record_key(options), codec::encode(&record));
+            overlay.put(Space::Meta, record_key(options), codec::encode(&record));
         }
     }
 
@@ -66,7 +66,7 @@ impl Scrubber {
             interval_us => cx.now.mono_us + interval_us / 2 + mix64(cx.replica.incarnation.0) % (interval_us / 2 + 1),
         };
         let earliest_us = cx.now.mono_us + START_DELAY_US;
-        if let Some(bytes) = cx.turn.get(Space::Meta, &record_key(cx.options))? {
+        if let Some(bytes) = cx.overlay.get(Space::Meta, &record_key(cx.options))? {
             let Record { lanes, next_ms, position, report } = decode(&bytes, "the position of the scrub")?;
             let wait_us = next_ms.saturating_sub(cx.now.wall_ms).saturating_mul(1_000);
             // A longer wait means that the interval was shortened or that the clock went back.

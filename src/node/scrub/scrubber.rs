@@ -4,7 +4,7 @@ use super::{Finding, RowRange, Scrub};
 use crate::data::id::{NodeId, Partition};
 use crate::node::context::ShardContext;
 use crate::node::repair::Repair;
-use crate::node::replica::Turn;
+use crate::node::replica::Overlay;
 use crate::storage::{SinglePass, Space, Storage, StoreError};
 use crate::wire::message::Body;
 
@@ -61,24 +61,24 @@ impl Scrubber {
         let busy = cx.view.is_changing()
             || repair.anti_entropy.is_pulling(partition)
             || repair.snapshots.is_expected(partition)
-            || cx.replica.state(cx.turn, partition)?.unsure
-            || cx.replica.as_of(cx.turn, cx.now, partition)?.is_behind();
+            || cx.replica.state(cx.overlay, partition)?.unsure
+            || cx.replica.as_of(cx.overlay, cx.now, partition)?.is_behind();
         if busy || !others.iter().all(|owner| cx.view.is_up(*owner)) {
             self.scrub.cannot_ask(cx.now.mono_us);
             return Ok(());
         }
         let wall_ms = cx.now.wall_ms;
-        let digest = read_once(cx.turn, partition, |turn| cx.replica.digest(turn, partition, &from, wall_ms))?;
+        let digest = read_once(cx.overlay, partition, |overlay| cx.replica.digest(overlay, partition, &from, wall_ms))?;
         cx.stats.add("scrub_rows_total", digest.rows);
         if digest.unseen > 0 {
             // Some rows have dots outside the causal context. Mark them as leftover sync rows, so that their dots are
             // added to the context and anti-entropy spreads them.
             cx.stats.add("scrub_findings_total", 1);
             cx.stats.add("scrub_rows_unseen_total", digest.unseen);
-            cx.replica.begin_sync(cx.turn, partition)?;
+            cx.replica.begin_sync(cx.overlay, partition)?;
         }
         let number = cx.tickets.issue();
-        let seen = cx.replica.state(cx.turn, partition)?.seen.clone();
+        let seen = cx.replica.state(cx.overlay, partition)?.seen.clone();
         self.seen = seen.clone();
         for owner in &others {
             let (seen, from, to) = (seen.clone(), from.clone(), digest.next.clone());
@@ -96,12 +96,12 @@ impl Scrubber {
         cx.stats.add("scrub_findings_total", 1);
         let text = match finding {
             // A write accepted since the comparison may exist only here, so the partition must not be dropped.
-            Finding::OddOneOut(partition) if cx.replica.state(cx.turn, partition)?.seen != self.seen => {
+            Finding::OddOneOut(partition) if cx.replica.state(cx.overlay, partition)?.seen != self.seen => {
                 format!("{partition:?} differed from all other owners but has changed since; run the scrub again")
             }
             Finding::OddOneOut(partition) => {
                 cx.stats.add("scrub_partitions_forgotten_total", 1);
-                cx.replica.forget_partition(cx.turn, partition)?;
+                cx.replica.forget_partition(cx.overlay, partition)?;
                 format!("{partition:?} differs from all other owners; dropping the local copy and syncing it from them")
             }
             Finding::Differs(partition, others) => {
@@ -118,9 +118,9 @@ impl Scrubber {
 }
 
 /// Runs `read` on the rows of `partition` without filling the store's cache, unless the current batch has changed them.
-pub(crate) fn read_once<T>(turn: &Turn, partition: Partition, read: impl FnOnce(&Turn) -> T) -> T {
-    if turn.touches(Space::Rows, &partition.0.to_be_bytes()) {
-        return read(turn);
+pub(crate) fn read_once<T>(overlay: &Overlay, partition: Partition, read: impl FnOnce(&Overlay) -> T) -> T {
+    if overlay.touches(Space::Rows, &partition.0.to_be_bytes()) {
+        return read(overlay);
     }
-    read(&Turn::new(&SinglePass(turn.store()) as &dyn Storage))
+    read(&Overlay::new(&SinglePass(overlay.store()) as &dyn Storage))
 }

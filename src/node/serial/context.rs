@@ -9,7 +9,7 @@ use crate::node::effects::Effects;
 use crate::node::fence::Fences;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{ShardOptions, Stats};
-use crate::node::replica::{Replica, Turn};
+use crate::node::replica::{Overlay, Replica};
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::levels::LevelBody;
@@ -23,7 +23,7 @@ pub(crate) struct SerialContext<'a, 'b> {
     pub replica: &'a mut Replica,
     pub exchange: &'a mut AntiEntropy,
     pub fences: &'a Fences,
-    pub turn: &'a mut Turn<'b>,
+    pub overlay: &'a mut Overlay<'b>,
     pub out: &'a mut Effects,
     pub stats: &'a mut Stats,
     pub has_queued_pulls: bool,
@@ -39,7 +39,7 @@ impl SerialContext<'_, '_> {
     }
 
     pub(super) fn seen(&mut self, partition: Partition) -> Result<&Context, StoreError> {
-        Ok(&self.replica.state(self.turn, partition)?.seen)
+        Ok(&self.replica.state(self.overlay, partition)?.seen)
     }
 
     /// Returns the position up to which the replica has all serial writes.
@@ -54,7 +54,7 @@ impl SerialContext<'_, '_> {
         partition: Partition,
         theirs: &Context,
     ) -> Result<(), StoreError> {
-        let mine = &self.replica.state(self.turn, partition)?.seen;
+        let mine = &self.replica.state(self.overlay, partition)?.seen;
         if !mine.covers(theirs) {
             self.exchange.take_report(of, partition, theirs.clone(), mine);
         }

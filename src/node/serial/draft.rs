@@ -20,7 +20,7 @@ use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Stats;
 use crate::node::replica::gc::agreed;
-use crate::node::replica::{Replica, Turn};
+use crate::node::replica::{Overlay, Replica};
 use crate::node::replies::{ReplyRow, StoredReply, reply_lost};
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::Record;
@@ -80,8 +80,8 @@ impl Draft {
         Ok(Self {
             partition,
             view: solo.get(cx),
-            fork: cx.replica.fork(cx.turn, partition)?,
-            writes: cx.turn.copy_within(Space::Rows, &partition.0.to_be_bytes()),
+            fork: cx.replica.fork(cx.overlay, partition)?,
+            writes: cx.overlay.copy_within(Space::Rows, &partition.0.to_be_bytes()),
             stats: Stats::default(),
             deltas: Vec::new(),
             bytes: 0,
@@ -124,7 +124,7 @@ impl Draft {
         let row = call.stores_reply.then(|| ReplyRow::of(request, call.if_equal.as_ref(), cx.view)).flatten();
         if let Some((row, op_id)) = row.as_ref().zip(request.op_id) {
             let mut first = row.read(&self.execute(cx, Request::new(row.key.clone(), Op::Get))?);
-            if first.is_none() && cx.replica.known_op(cx.turn, self.partition, op_id)?.is_some() {
+            if first.is_none() && cx.replica.known_op(cx.overlay, self.partition, op_id)?.is_some() {
                 if let Some(old) = ReplyRow::of_version_7(request) {
                     first = old.read(&self.execute(cx, Request::new(old.key.clone(), Op::Get))?);
                 }
@@ -187,7 +187,7 @@ impl Draft {
     fn execute(&mut self, cx: &SerialContext, request: Request) -> Result<Result<Reply, RequestError>, StoreError> {
         let request = Request { consistency: Consistency::ONE, fresh: true, alike: false, ..request };
         let mut out = Effects::default();
-        self.with_fork(cx, |draft, turn, now| {
+        self.with_fork(cx, |draft, overlay, now| {
             let mut solo = RequestContext {
                 now,
                 view: &draft.view,
@@ -196,7 +196,7 @@ impl Draft {
                 hints: &mut Default::default(),
                 repairs: &mut Default::default(),
                 exchange: &Default::default(),
-                turn,
+                overlay,
                 out: &mut out,
                 stats: &mut draft.stats,
             };
@@ -211,15 +211,15 @@ impl Draft {
         if self.fork.loaded(self.partition).is_none_or(|state| !state.ends) {
             return Ok(());
         }
-        self.with_fork(cx, |draft, turn, now| {
-            let object = Object::new(draft.fork.read(turn, key, &Scope::Text)?);
+        self.with_fork(cx, |draft, overlay, now| {
+            let object = Object::new(draft.fork.read(overlay, key, &Scope::Text)?);
             for (life, stamp, at_ms) in expiries(&object) {
                 let (at_ms, keeps_place) = match at_ms {
                     // A slower clock would revive the generation.
                     Some(at_ms) if ENDED_MS < at_ms && at_ms <= now.wall_ms => {
                         // The GC watermark keeps it expired too, and garbage collection may be reopening it.
                         let is_closing = life == Generation(0) && {
-                            let floor = agreed(turn, draft.partition)?;
+                            let floor = agreed(overlay, draft.partition)?;
                             stamp.hlc < floor && at_ms < floor.wall_ms()
                         };
                         if is_closing || cx.has_bug(InjectedBug::ExpiryByLocalClock) {
@@ -234,7 +234,7 @@ impl Draft {
                     }
                     _ => continue,
                 };
-                draft.fork.build_and_apply(turn, now, key, None, false, stamp.hlc, |mint| {
+                draft.fork.build_and_apply(overlay, now, key, None, false, stamp.hlc, |mint| {
                     // The end replaces only the expiry that has passed, and not a later one that a plain write has set.
                     let stamp =
                         if keeps_place { Stamp { hlc: Hlc(stamp.hlc.0 + 1), ..mint.stamp } } else { mint.stamp };
@@ -250,11 +250,11 @@ impl Draft {
     fn with_fork(
         &mut self,
         cx: &SerialContext,
-        run: impl FnOnce(&mut Self, &mut Turn, Now) -> Result<(), StoreError>,
+        run: impl FnOnce(&mut Self, &mut Overlay, Now) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        let mut turn = Turn::resume(cx.turn.store(), std::mem::take(&mut self.writes));
-        run(self, &mut turn, Now { wall_ms: self.time_ms, ..cx.now })?;
-        self.writes = turn.suspend();
+        let mut overlay = Overlay::resume(cx.overlay.store(), std::mem::take(&mut self.writes));
+        run(self, &mut overlay, Now { wall_ms: self.time_ms, ..cx.now })?;
+        self.writes = overlay.suspend();
         for delta in self.fork.take_journal() {
             self.position += delta.mutations.len() as u64;
             self.bytes += delta.bytes();

@@ -98,6 +98,6 @@ impl Leader {
             (0_u32..).map(|n| n.to_string()).find(|name| cx.view.partition_of(name.as_bytes()) == self.partition);
         let key = Key { namespace: REPLIES, bytes: name.unwrap_or_default().into() };
         let delta = Delta { key, op_id: None, remember: false, made: Hlc(0), basis: None, mutations };
-        cx.replica.apply_delta(cx.turn, cx.now, &delta, false).map(drop)
+        cx.replica.apply_delta(cx.overlay, cx.now, &delta, false).map(drop)
     }
 }

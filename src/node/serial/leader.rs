@@ -313,7 +313,7 @@ impl Leader {
 
     /// Returns true if the replica holds exactly the positions that this leader has seen chosen.
     pub fn is_current(&self, cx: &mut SerialContext) -> Result<bool, StoreError> {
-        let state = cx.replica.state(cx.turn, self.partition)?;
+        let state = cx.replica.state(cx.overlay, self.partition)?;
         let positions = [state.seen.upto(Incarnation::SERIAL), state.seen.greatest(Incarnation::SERIAL)];
         Ok(!state.unsure && positions == [self.position; 2])
     }
@@ -452,7 +452,7 @@ impl Leader {
         let keys: Vec<&Key> = unchecked.filter_map(Command::request).map(|request| &request.key).collect();
         if !keys.is_empty() {
             let news: Vec<Interval> = self.flight.seen.missing(cx.seen(self.partition)?).collect();
-            if Replica::may_have_written(cx.turn, self.partition, &news, |key, _| keys.contains(&key))? {
+            if Replica::may_have_written(cx.overlay, self.partition, &news, |key, _| keys.contains(&key))? {
                 // Only this leader can announce this round, so it may still replace the proposal.
                 cx.stats.add("serial_redrafts_total", 1);
                 self.requeue_flight();

@@ -35,7 +35,7 @@ mod voter;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::replica::{Replica, Turn};
+use super::replica::{Overlay, Replica};
 use crate::data::clock::Hlc;
 use crate::data::id::{Incarnation, NodeId, Partition};
 use crate::data::mutation::Delta;
@@ -94,9 +94,9 @@ impl Register {
 }
 
 impl Serial {
-    /// Loads the votes of the shard's partitions. The caller must commit `turn`.
-    pub fn load(options: &ShardOptions, view: &View, first: Ticket, turn: &mut Turn) -> Result<Self, StoreError> {
-        let voters = Voter::load_all(turn, |partition| partition.0 % options.lanes == options.lane)?;
+    /// Loads the votes of the shard's partitions. The caller must commit `overlay`.
+    pub fn load(options: &ShardOptions, view: &View, first: Ticket, overlay: &mut Overlay) -> Result<Self, StoreError> {
+        let voters = Voter::load_all(overlay, |partition| partition.0 % options.lanes == options.lane)?;
         let mut serial = Self {
             registers: voters.into_iter().map(|voter| (voter.partition, Register::new(voter))).collect(),
             wakes: BTreeSet::new(),
@@ -107,7 +107,7 @@ impl Serial {
             next: first,
         };
         let trust = if options.tail_lost { Trust::Unchecked } else { Trust::Full };
-        serial.plan_inquiries(options, view, trust, turn);
+        serial.plan_inquiries(options, view, trust, overlay);
         Ok(serial)
     }
 
@@ -310,7 +310,7 @@ impl Serial {
         // A node that has skipped an epoch may have copied the votes of owners that were not the real ones.
         match before.epoch() < cx.view.settled() {
             true => self.distrust_all(cx),
-            false => self.plan_inquiries(cx.options, cx.view, Trust::Full, cx.turn),
+            false => self.plan_inquiries(cx.options, cx.view, Trust::Full, cx.overlay),
         }
         homeless.into_iter().try_for_each(|command| self.route_again(cx, command))
     }

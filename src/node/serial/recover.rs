@@ -14,7 +14,7 @@ use crate::data::id::{NodeId, Partition};
 use crate::node::fence::Fences;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
-use crate::node::replica::Turn;
+use crate::node::replica::Overlay;
 use crate::ring::record::{Phase, SNAPSHOTS_VERSION};
 use crate::ring::view::View;
 use crate::storage::StoreError;
@@ -79,7 +79,7 @@ impl Inquiry {
         missing.retain(|node| !self.answered.contains(node) && !skips);
         if missing.is_empty() {
             voter.trust = Trust::Full;
-            voter.store(cx.turn);
+            voter.store(cx.overlay);
             return true;
         }
         let has_answered = |node| node == cx.options.me || self.answered.contains(&node);
@@ -116,12 +116,12 @@ fn is_moving(view: &View, partition: Partition) -> bool {
 impl Serial {
     /// Gives this node a voter for exactly the partitions that it holds, and starts the inquiries that they need. No
     /// voter keeps more trust than `trust`.
-    pub(super) fn plan_inquiries(&mut self, options: &ShardOptions, view: &View, trust: Trust, turn: &mut Turn) {
+    pub(super) fn plan_inquiries(&mut self, options: &ShardOptions, view: &View, trust: Trust, overlay: &mut Overlay) {
         self.next += 1;
         for partition in (options.lane..view.layout.partitions).step_by(options.lanes.into()).map(Partition) {
             if view.version() < SNAPSHOTS_VERSION || !view.is_holder(partition, options.me) {
                 self.wake(partition, u64::MAX);
-                self.registers.remove(&partition).iter().for_each(|register| register.voter.delete(turn));
+                self.registers.remove(&partition).iter().for_each(|register| register.voter.delete(overlay));
                 continue;
             }
             let Register { voter, inquiry, .. } =
@@ -129,7 +129,7 @@ impl Serial {
             let before = voter.trust;
             voter.trust = before.min(trust);
             if voter.trust == Trust::Lost && before != Trust::Lost {
-                voter.store(turn);
+                voter.store(overlay);
             }
             let takes_over = is_moving(view, partition) && view.co_owners(partition).contains(&options.me);
             *inquiry = (!voter.may_vote() || takes_over).then(|| Inquiry::new(self.next, takes_over));
@@ -139,7 +139,7 @@ impl Serial {
 
     /// Stops all voters until they have heard from all other owners, even across a restart.
     pub(super) fn distrust_all(&mut self, cx: &mut SerialContext) {
-        self.plan_inquiries(cx.options, cx.view, Trust::Lost, cx.turn);
+        self.plan_inquiries(cx.options, cx.view, Trust::Lost, cx.overlay);
         cx.out.sync_if(!self.registers.is_empty());
     }
 

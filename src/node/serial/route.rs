@@ -194,7 +194,7 @@ impl Serial {
         }
         let mut is_fit = false;
         if may_lead {
-            let state = cx.replica.state(cx.turn, partition)?;
+            let state = cx.replica.state(cx.overlay, partition)?;
             let others = view.owners(partition).filter(|node| *node != me);
             may_lead = !state.unsure;
             is_fit = may_lead && !state.novice && !cx.exchange.is_lagging(partition, &state.seen, others);

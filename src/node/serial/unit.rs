@@ -77,7 +77,7 @@ impl Leader {
         }
         let first = watches.iter().map(|watch| watch.position + 1).min().filter(|first| *first <= self.position);
         let since = first.map(|first| Interval { incarnation: Incarnation::SERIAL, first, last: self.position });
-        Replica::may_have_written(cx.turn, self.partition, since.as_slice(), |key, dot| {
+        Replica::may_have_written(cx.overlay, self.partition, since.as_slice(), |key, dot| {
             watches.iter().any(|watch| watch.position < dot.counter && watch.key == *key)
         })
     }

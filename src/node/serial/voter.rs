@@ -6,7 +6,7 @@ use super::peers::Peers;
 use crate::data::id::{NodeId, Partition};
 use crate::data::mutation::Delta;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::replica::{Turn, corrupt, decode, try_scan};
+use crate::node::replica::{Overlay, corrupt, decode, try_scan};
 use crate::storage::{Batch, Space, Storage, StoreError};
 use crate::wire::codec;
 use crate::wire::serial::{Consent, Objection, Proposal, Question, Round, SerialBody, Task, Vote};
@@ -59,7 +59,7 @@ pub(crate) fn inspect_vote(key: &[u8], value: &[u8]) -> Option<(Partition, Vote,
 
 /// Adds to `batch` the writes that keep an old copy of a store from voting until it has heard from all other owners.
 pub(crate) fn distrust_votes(store: &dyn Storage, batch: &mut Batch) -> Result<(), StoreError> {
-    for voter in Voter::load_all(&Turn::new(store), |_| true)? {
+    for voter in Voter::load_all(&Overlay::new(store), |_| true)? {
         batch.put(Space::Meta, key(voter.partition), codec::encode(&(&voter.vote, false)));
     }
     Ok(())
@@ -78,9 +78,9 @@ impl Voter {
         }
     }
 
-    pub fn load_all(turn: &Turn, is_mine: impl Fn(Partition) -> bool) -> Result<Vec<Self>, StoreError> {
+    pub fn load_all(overlay: &Overlay, is_mine: impl Fn(Partition) -> bool) -> Result<Vec<Self>, StoreError> {
         let mut voters = Vec::new();
-        try_scan(turn, Space::Meta, &[TAG], &[TAG + 1], |key, value| {
+        try_scan(overlay, Space::Meta, &[TAG], &[TAG + 1], |key, value| {
             let (partition, vote, is_trusted) = inspect_vote(key, value).ok_or_else(|| corrupt("a serial vote"))?;
             let trust = if is_trusted { Trust::Full } else { Trust::Lost };
             voters.extend(is_mine(partition).then(|| Self { vote, trust, ..Self::new(partition) }));
@@ -89,13 +89,13 @@ impl Voter {
         Ok(voters)
     }
 
-    pub fn store(&mut self, turn: &mut Turn) {
+    pub fn store(&mut self, overlay: &mut Overlay) {
         self.stores_applied = false;
-        turn.put(Space::Meta, key(self.partition), codec::encode(&(&self.vote, self.trust != Trust::Lost)));
+        overlay.put(Space::Meta, key(self.partition), codec::encode(&(&self.vote, self.trust != Trust::Lost)));
     }
 
-    pub fn delete(&self, turn: &mut Turn) {
-        turn.delete(Space::Meta, key(self.partition));
+    pub fn delete(&self, overlay: &mut Overlay) {
+        overlay.delete(Space::Meta, key(self.partition));
     }
 
     pub fn may_vote(&self) -> bool {
@@ -124,7 +124,7 @@ impl Voter {
         if round(&vote) > round(&self.vote) {
             (self.vote.accepted, self.settle_at_us) = (vote.accepted, cx.now.mono_us + SETTLE_US);
         }
-        self.store(cx.turn);
+        self.store(cx.overlay);
         cx.out.sync_if(!cx.has_bug(InjectedBug::SerialVotesNotSynced));
     }
 
@@ -216,7 +216,7 @@ impl Voter {
         // A restarted owner catches up only once all others respond. Until then, a leader must not wait for the plain
         // writes that the owner may have lost with its power, or a majority could not serve.
         let can_catch_up = cx.view.owners(self.partition).all(|node| peers.responds(cx, node));
-        let state = cx.replica.state(cx.turn, self.partition)?;
+        let state = cx.replica.state(cx.overlay, self.partition)?;
         let is_bootstrapping = state.novice || state.tail_lost && can_catch_up;
         Ok(Consent { seen: cx.seen(self.partition)?.clone(), is_bootstrapping, accepted })
     }
@@ -233,11 +233,11 @@ impl Voter {
         let offered = self.offered.take_if(|(proposal, _)| proposal.round == round).map(|(proposal, _)| proposal);
         let chosen = offered.iter().chain(&self.vote.accepted).find(|proposal| proposal.round == round);
         for delta in chosen.iter().flat_map(|proposal| proposal.deltas.iter()) {
-            let seen = &cx.replica.state(cx.turn, self.partition)?.seen;
+            let seen = &cx.replica.state(cx.overlay, self.partition)?.seen;
             if !cx.exchange.is_to_bring(self.partition, seen, delta.mutations.iter().map(|mutation| mutation.dot)) {
                 // A chosen write is applied even if its timestamp is too far ahead for the clock to follow.
                 let _ = cx.replica.clock.observe(cx.now, delta.made, cx.options.clock_ahead_max_ms);
-                cx.replica.apply_delta(cx.turn, cx.now, delta, false)?;
+                cx.replica.apply_delta(cx.overlay, cx.now, delta, false)?;
             }
         }
         Ok(())
@@ -252,7 +252,7 @@ impl Voter {
         }
         // On a busy partition, the next vote comes first and saves this write.
         if self.stores_applied && now_us >= self.settle_at_us {
-            self.store(cx.turn);
+            self.store(cx.overlay);
         }
         let Some(accepted) = self.vote.accepted.as_mut().filter(|one| !one.deltas.is_empty()) else { return Ok(None) };
         if accepted.last() <= applied {

@@ -10,7 +10,7 @@ use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Traffic;
 use crate::node::replica::packed::digest;
-use crate::node::replica::{Replica, Turn};
+use crate::node::replica::{Overlay, Replica};
 use crate::node::scrub::scrubber::read_once;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Kept, LogRow, PeerMessage, Reading, Refusal, RepairRow, Role, Rows, Scope};
@@ -36,7 +36,7 @@ impl Shard {
         from: NodeId,
         message: PeerMessage,
         context: Option<u128>,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let PeerMessage { partition, body } = message;
@@ -75,7 +75,7 @@ impl Shard {
             reply(out, from, partition, Body::ReadReply { ticket, result });
             return Ok(());
         }
-        self.dispatch(now, from, partition, body, turn, out)
+        self.dispatch(now, from, partition, body, overlay, out)
     }
 
     /// Returns true if a coordinator has read its rows under this replica's causal context, whose digest is `context`.
@@ -92,13 +92,13 @@ impl Shard {
         from: NodeId,
         partition: Partition,
         body: Body,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
-        let (Background { repair, handoff, gc, scrubber, .. }, cx) = &mut self.split_background(now, turn, out);
+        let (Background { repair, handoff, gc, scrubber, .. }, cx) = &mut self.split_background(now, overlay, out);
         match body {
             Body::Replicate { ticket, delta, role, sync } => {
-                let result = self.replicate(now, partition, &delta, role, turn, out)?;
+                let result = self.replicate(now, partition, &delta, role, overlay, out)?;
                 out.sync_if(sync && result.is_ok() && self.options.planted != InjectedBug::FsyncClaimed);
                 let result = result.map(|kept| Kept { fsynced: sync, ..kept });
                 reply(out, from, partition, Body::ReplicateAck { ticket, result });
@@ -107,39 +107,39 @@ impl Shard {
                 handoff.handle_ack(cx, from, ticket, result.is_ok())?
             }
             Body::ReplicateAck { ticket, result } => {
-                let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+                let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
                 coordinator.take_write_ack(&mut cx, from, ticket, result)?;
             }
             Body::Read { ticket, key, scope, digest, op_id } => {
-                let result = Ok(self.serve_read(partition, key, scope, digest, op_id, turn)?);
+                let result = Ok(self.serve_read(partition, key, scope, digest, op_id, overlay)?);
                 reply(out, from, partition, Body::ReadReply { ticket, result });
             }
             Body::ReadReply { ticket, result } => {
-                let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+                let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
                 coordinator.take_read_reply(&mut cx, from, ticket, result)?;
             }
             Body::AskTallied { ticket, op_ids } => {
                 let mut dots = Vec::new();
                 for op_id in op_ids {
-                    let known = self.replica.known_op(turn, partition, op_id)?;
+                    let known = self.replica.known_op(overlay, partition, op_id)?;
                     dots.extend(known.filter(|known| known.tally).map(|known| (op_id, known.dot)));
                 }
                 reply(out, from, partition, Body::Tallied { ticket, dots: Some(dots) });
             }
             Body::Tallied { ticket, dots } => {
-                let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+                let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
                 coordinator.take_tallied(&mut cx, from, ticket, dots)?;
             }
             Body::Forward { ticket, request } => {
-                self.coordinate(now, Origin::Peer { node: from, ticket }, request, None, turn, out)?;
+                self.coordinate(now, Origin::Peer { node: from, ticket }, request, None, overlay, out)?;
             }
             Body::ForwardReply { ticket, response } => {
-                let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+                let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
                 coordinator.take_forward_reply(&mut cx, from, ticket, *response, None)?;
             }
             Body::Repair { ticket, key, rows, entries, note, sync } => {
                 let repair = RepairRows { awaited: ticket.is_some(), key, rows, entries, note, sync };
-                let result = self.apply_repair(now, partition, repair, turn, out)?;
+                let result = self.apply_repair(now, partition, repair, overlay, out)?;
                 if let Some(ticket) = ticket {
                     reply(out, from, partition, Body::ReplicateAck { ticket, result });
                 }
@@ -160,12 +160,13 @@ impl Shard {
             }
             Body::Answered { number, answer } => gc.handle_answer(cx, repair, from, partition, number, answer)?,
             Body::Compare { number, seen, from: first, to, standing, wall_ms } => {
-                let is_behind = self.replica.as_of(turn, now, partition)?.is_behind();
-                let mine = &self.replica.state(turn, partition)?.seen;
+                let is_behind = self.replica.as_of(overlay, now, partition)?.is_behind();
+                let mine = &self.replica.state(overlay, partition)?.seen;
                 let digest = if *mine == seen && !is_behind && self.view.is_holder(partition, self.options.me) {
-                    let sum =
-                        |turn: &Turn| Replica::sum_between(turn, partition, first, to.as_ref(), standing, wall_ms);
-                    read_once(turn, partition, sum)?
+                    let sum = |overlay: &Overlay| {
+                        Replica::sum_between(overlay, partition, first, to.as_ref(), standing, wall_ms)
+                    };
+                    read_once(overlay, partition, sum)?
                 } else {
                     None
                 };
@@ -176,17 +177,17 @@ impl Shard {
                 // A node that restarted with an empty disk has forgotten its fences and must refuse the same stores as
                 // its peers.
                 for fence in fences.into_iter().filter(|fence| fence.node != self.options.me) {
-                    self.fences.adopt(turn, fence);
+                    self.fences.adopt(overlay, fence);
                 }
             }
             // Handled in `handle_message`.
             Body::Fenced { .. } => {}
             Body::Scan { ticket, scan } => {
-                let page = self.serve_scan_page(now, &scan, turn)?;
+                let page = self.serve_scan_page(now, &scan, overlay)?;
                 reply(out, from, partition, Body::ScanReply { ticket, page });
             }
             Body::ScanReply { ticket, page } => {
-                self.handle_scan_page(now, from, ticket, page, turn, out)?;
+                self.handle_scan_page(now, from, ticket, page, overlay, out)?;
             }
         }
         Ok(())
@@ -199,11 +200,11 @@ impl Shard {
         partition: Partition,
         delta: &Delta,
         role: Role,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<Result<Kept, Refusal>, StoreError> {
         let bound_ms = self.options.clock_ahead_max_ms;
-        let plausible = self.replica.accepts_timestamp(turn, now, partition, delta.made, bound_ms)?;
+        let plausible = self.replica.accepts_timestamp(overlay, now, partition, delta.made, bound_ms)?;
         let checks_clock = role != Role::OwnerOfHint || self.options.planted == InjectedBug::HintsDoubted;
         if !plausible && checks_clock {
             self.stats.add("clock_ahead_refused_total", 1);
@@ -216,7 +217,7 @@ impl Shard {
             }
             let limit = self.options.hint_bytes_max;
             let kept = self.options.planted == InjectedBug::HintsNotKept
-                || self.hints.keep(turn, partition, std::iter::once(owner), delta, limit)?;
+                || self.hints.keep(overlay, partition, std::iter::once(owner), delta, limit)?;
             self.stats.add(if kept { "hints_kept_total" } else { "hints_refused_total" }, 1);
             return Ok(if kept {
                 Ok(Kept { fsynced: false, newer: None, strays: None, counted: None })
@@ -227,7 +228,7 @@ impl Shard {
         if !self.view.is_holder(partition, self.options.me) {
             return Ok(Err(Refusal::NotOwner { layout: self.view.layout.version }));
         }
-        let (Background { repair, handover, .. }, cx) = &mut self.split_background(now, turn, out);
+        let (Background { repair, handover, .. }, cx) = &mut self.split_background(now, overlay, out);
         if handover.awaits_copy(cx, repair, partition) && role == Role::Owner {
             return Ok(Err(Refusal::Syncing));
         }
@@ -235,7 +236,7 @@ impl Shard {
             self.stats.add("syncing_refused_total", 1);
             return Ok(Err(Refusal::Syncing));
         }
-        let strays = if role == Role::Owner { self.replica.check_placement(turn, now, delta)? } else { None };
+        let strays = if role == Role::Owner { self.replica.check_placement(overlay, now, delta)? } else { None };
         // Refuse before applying, so that a retry does not find the operation recorded as done.
         if let Some(strays) = strays.as_ref().filter(|strays| strays.ended) {
             return Ok(Err(Refusal::Ended(strays.clone())));
@@ -243,9 +244,10 @@ impl Shard {
         if let Some(strays) = &strays {
             self.coordinator.leaning.tell(partition, delta, strays);
         }
-        let anew = self.replica.is_first_arrival(turn, delta)?;
-        let taken = self.replica.apply_delta(turn, now, delta, false)?;
-        let counted = if role == Role::Owner { self.replica.replaced_entries(turn, now, delta, anew)? } else { None };
+        let anew = self.replica.is_first_arrival(overlay, delta)?;
+        let taken = self.replica.apply_delta(overlay, now, delta, false)?;
+        let counted =
+            if role == Role::Owner { self.replica.replaced_entries(overlay, now, delta, anew)? } else { None };
         Ok(Ok(Kept { fsynced: false, newer: taken.newer, strays, counted }))
     }
 
@@ -259,31 +261,31 @@ impl Shard {
         scope: Scope,
         theirs: Option<u128>,
         op_id: Option<OpId>,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
     ) -> Result<Reading, StoreError> {
         let owner = self.view.is_holder(partition, self.options.me);
         let op_known = match op_id {
-            Some(op_id) => self.replica.earlier_attempt(turn, partition, op_id, owner)?,
+            Some(op_id) => self.replica.earlier_attempt(overlay, partition, op_id, owner)?,
             None => None,
         };
         let rows = if owner {
-            if theirs.is_some() && theirs == self.replica.held_digest(turn, &key, &scope) {
+            if theirs.is_some() && theirs == self.replica.held_digest(overlay, &key, &scope) {
                 self.replica.objects.hits += 1;
                 Rows::Same
             } else {
-                let object = Object::new(self.replica.read(turn, &key, &scope)?);
+                let object = Object::new(self.replica.read(overlay, &key, &scope)?);
                 if theirs.is_some_and(|theirs| theirs == digest(&object.rows)) {
                     Rows::Same
                 } else {
-                    let context = self.replica.state(turn, partition)?.knowledge();
+                    let context = self.replica.state(overlay, partition)?.knowledge();
                     Rows::Held { rows: object.rows.into_iter().collect(), context }
                 }
             }
         } else {
-            Rows::Hinted { deltas: self.hints.of_key(turn, partition, &key)? }
+            Rows::Hinted { deltas: self.hints.of_key(overlay, partition, &key)? }
         };
-        let novice = owner && self.replica.is_bootstrapping(turn, partition)?;
-        let mixed = owner && op_id.is_some() && scope == Scope::Text && self.replica.mask(turn, &key)?.is_mixed();
+        let novice = owner && self.replica.is_bootstrapping(overlay, partition)?;
+        let mixed = owner && op_id.is_some() && scope == Scope::Text && self.replica.mask(overlay, &key)?.is_mixed();
         Ok(Reading { rows, op_known, novice, mixed })
     }
 
@@ -293,7 +295,7 @@ impl Shard {
         now: Now,
         partition: Partition,
         repair: RepairRows,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<Result<Kept, Refusal>, StoreError> {
         let RepairRows { awaited, key, rows, entries, note, sync } = repair;
@@ -301,23 +303,23 @@ impl Shard {
         let entered = entries.iter().flat_map(|entry| entry.dots());
         let dots: Vec<Dot> = rows.iter().flat_map(|row| row.row.dots()).chain(noted).chain(entered).collect();
         let op_id = entries.iter().find_map(|entry| entry.op_id).filter(|_| awaited);
-        let (Background { repair, .. }, cx) = &mut self.split_background(now, turn, out);
+        let (Background { repair, .. }, cx) = &mut self.split_background(now, overlay, out);
         let result = if repair.conflicts_with_full_sync(cx, partition, dots.into_iter())? {
             self.stats.add("syncing_refused_total", 1);
             Err(Refusal::Syncing)
         } else if !self.view.is_holder(partition, self.options.me) {
             Err(Refusal::NotOwner { layout: self.view.layout.version })
-        } else if awaited && self.replica.came_too_late(turn, now, &entries)? {
+        } else if awaited && self.replica.came_too_late(overlay, now, &entries)? {
             Err(Refusal::Ended(Box::default()))
         } else {
-            self.replica.apply_repair(turn, now, &key, rows)?;
-            self.replica.apply_log_page(turn, now, partition, entries)?;
+            self.replica.apply_repair(overlay, now, &key, rows)?;
+            self.replica.apply_log_page(overlay, now, partition, entries)?;
             if let Some(note) = &note {
-                self.replica.apply_delta(turn, now, note, false)?;
+                self.replica.apply_delta(overlay, now, note, false)?;
             }
             self.stats.add("repairs_taken_total", 1);
             out.sync_if(sync);
-            let counted = self.replica.counts_left(turn, &key, op_id)?;
+            let counted = self.replica.counts_left(overlay, &key, op_id)?;
             Ok(Kept { fsynced: sync, newer: None, strays: None, counted })
         };
         Ok(result)

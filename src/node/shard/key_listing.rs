@@ -12,7 +12,7 @@ use crate::data::op::{Key, Kind, ScanPage, ScanRequest};
 use crate::data::path::{Component, Path, parse_row_key, row_prefix, split_row_key};
 use crate::data::row::Row;
 use crate::node::coordinator::plan;
-use crate::node::replica::{Turn, corrupt, decode, try_scan, upper_bound};
+use crate::node::replica::{Overlay, corrupt, decode, try_scan, upper_bound};
 use crate::node::replies::REPLIES;
 use crate::storage::{Extent, Space, StoreError};
 use crate::wire::message::PAGE_BYTES;
@@ -68,7 +68,7 @@ impl KeyLister {
     }
 
     /// Lists one page of the live keys in the namespaces that `scan` selects, in key-hash order.
-    pub(super) fn page(&mut self, turn: &Turn, scan: &ScanRequest, as_of: AsOf) -> Result<ScanPage, StoreError> {
+    pub(super) fn page(&mut self, overlay: &Overlay, scan: &ScanRequest, as_of: AsOf) -> Result<ScanPage, StoreError> {
         let (start, page) = (scan.partition.0.to_be_bytes(), ScanPage { keys: Vec::new(), next: None });
         let mut from = match scan.after {
             None => start.to_vec(),
@@ -77,9 +77,9 @@ impl KeyLister {
         };
         let end = upper_bound(&start);
         let mut page = Page { scan, page, last_hash: None, rows: 0, read_bytes: 0, key_bytes: 0, large: Vec::new() };
-        let is_settled = |prefix: &[u8]| !as_of.is_behind() && !turn.touches(Space::Rows, prefix);
+        let is_settled = |prefix: &[u8]| !as_of.is_behind() && !overlay.touches(Space::Rows, prefix);
         for (prefix, listed) in self.large.range::<[u8], _>((Included(&from[..]), Excluded(&end[..]))) {
-            page.read(turn, std::mem::replace(&mut from, prefix.clone()), prefix, as_of)?;
+            page.read(overlay, std::mem::replace(&mut from, prefix.clone()), prefix, as_of)?;
             if page.ends_before(listed.hash) {
                 break;
             }
@@ -89,7 +89,7 @@ impl KeyLister {
                 from = upper_bound(prefix);
             }
         }
-        page.read(turn, from, &end, as_of)?;
+        page.read(overlay, from, &end, as_of)?;
         for (prefix, listed) in page.large.into_iter().filter(|(prefix, _)| is_settled(prefix)) {
             self.forget(&prefix);
             if let Some(free_bytes) = self.free_bytes.checked_sub(entry_bytes(&prefix)) {
@@ -110,14 +110,14 @@ impl KeyLister {
     }
 
     /// Forgets the keys that a batch has changed. Call it once per batch, just before the commit.
-    pub(super) fn finish(&mut self, turn: &Turn) {
+    pub(super) fn finish(&mut self, overlay: &Overlay) {
         if self.large.is_empty() {
             return;
         }
-        if turn.deleted_ranges(Space::Rows).next().is_some() {
+        if overlay.deleted_ranges(Space::Rows).next().is_some() {
             self.clear();
         }
-        turn.written(Space::Rows).filter_map(|(at, _)| row_prefix(at)).for_each(|prefix| self.forget(prefix));
+        overlay.written(Space::Rows).filter_map(|(at, _)| row_prefix(at)).for_each(|prefix| self.forget(prefix));
     }
 
     /// Forgets all keys, because whole partitions have changed.
@@ -163,11 +163,11 @@ impl Page<'_> {
     }
 
     /// Examines the keys whose rows are in `from..to`, until the page ends.
-    fn read(&mut self, turn: &Turn, from: Vec<u8>, to: &[u8], as_of: AsOf) -> Result<(), StoreError> {
+    fn read(&mut self, overlay: &Overlay, from: Vec<u8>, to: &[u8], as_of: AsOf) -> Result<(), StoreError> {
         let (mut current, mut current_prefix) = (None, Vec::new());
         let mut next = Some(from).filter(|_| self.page.next.is_none());
         while let Some(from) = next.take() {
-            try_scan(turn, Space::Rows, &from, to, |at, value| {
+            try_scan(overlay, Space::Rows, &from, to, |at, value| {
                 let (prefix, component, member) = split_row_key(at).ok_or_else(|| corrupt("a row key"))?;
                 if let Some(before) = current.take_if(|_| current_prefix != prefix) {
                     self.end_key(&current_prefix, before);

@@ -9,7 +9,7 @@ use crate::node::coordinator::Origin;
 use crate::node::effects::Effects;
 use crate::node::event::ClientRequest;
 use crate::node::io::{RequestTicket, Traffic};
-use crate::node::replica::Turn;
+use crate::node::replica::Overlay;
 use crate::node::{freshness, serial, session};
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::storage::StoreError;
@@ -29,7 +29,7 @@ impl Shard {
         &mut self,
         now: Now,
         call: ClientRequest,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let ClientRequest { ticket, sole, .. } = call;
@@ -40,14 +40,14 @@ impl Shard {
                     refuse_terms(ticket, error, out);
                     return Ok(());
                 }
-                Ok(true) => return self.with_serial(now, turn, out, |serial, cx| serial.handle_request(cx, call)),
+                Ok(true) => return self.with_serial(now, overlay, out, |serial, cx| serial.handle_request(cx, call)),
                 Ok(false) => {
                     let terms = call.terms.filter(|terms| terms.is_bounded());
                     bounds = terms.map(|terms| Bounds { max_age_ms: terms.max_age_ms, session: terms.session });
                 }
             }
         }
-        self.coordinate(now, Origin::Door { ticket, sole }, call.request, bounds, turn, out)
+        self.coordinate(now, Origin::Door { ticket, sole }, call.request, bounds, overlay, out)
     }
 
     /// Checks a request's terms, and returns true if the request is serial.
@@ -71,11 +71,11 @@ impl Shard {
         origin: Origin,
         request: Request,
         bounds: Option<Bounds>,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let undecided = self.undecided_for(now, &request.key);
-        let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+        let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
         coordinator.start(&mut cx, origin, request, bounds, undecided)
     }
 
@@ -85,7 +85,7 @@ impl Shard {
         now: Now,
         (from, epoch): (NodeId, u64),
         LevelMessage { partition, body }: LevelMessage,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         if self.view.version() < SNAPSHOTS_VERSION
@@ -100,21 +100,21 @@ impl Shard {
             LevelBody::Serial(body) => {
                 let (sender, has_room) = (serial::Sender { node: from, epoch, partition }, self.has_room);
                 return self
-                    .with_serial(now, turn, out, |serial, cx| serial.handle_message(cx, sender, body, has_room));
+                    .with_serial(now, overlay, out, |serial, cx| serial.handle_message(cx, sender, body, has_room));
             }
             LevelBody::Forward { ticket, request, bounds } => {
-                return self.coordinate(now, Origin::Peer { node: from, ticket }, *request, Some(bounds), turn, out);
+                return self.coordinate(now, Origin::Peer { node: from, ticket }, *request, Some(bounds), overlay, out);
             }
             LevelBody::ForwardReply { ticket, response, proof } => {
-                let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+                let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
                 return coordinator.take_forward_reply(&mut cx, from, ticket, *response, Some(proof));
             }
             LevelBody::RecentReply(message) => {
-                let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+                let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
                 return coordinator.handle_recent_reply(&mut cx, from, partition, message);
             }
             LevelBody::DecidedRead(body) => {
-                return self.handle_message(now, from, PeerMessage { partition, body: *body }, None, turn, out);
+                return self.handle_message(now, from, PeerMessage { partition, body: *body }, None, overlay, out);
             }
             // In another epoch, the two nodes may count different majorities.
             LevelBody::Probe(_) | LevelBody::ProbeReply(_) if epoch != self.view.epoch() => return Ok(()),

@@ -48,7 +48,7 @@ use super::injected_bugs::InjectedBug;
 pub use super::released::run_turn;
 use super::repair::{Job, Repair};
 use super::replica::object_cache::Objects;
-use super::replica::{Replica, Turn};
+use super::replica::{Overlay, Replica};
 use super::scrub::scrubber::Scrubber;
 use super::serial::Serial;
 use crate::node::effects::Effects;
@@ -100,13 +100,13 @@ struct Background {
 
 impl Shard {
     /// Creates a shard over a store that may hold earlier data, and loads the state of every partition that it owns.
-    /// The caller must commit `turn`, which holds writes if a crash has interrupted the installation of a snapshot.
+    /// The caller must commit `overlay`, which holds writes if a crash has interrupted the installation of a snapshot.
     pub fn start(
         options: ShardOptions,
         view: Arc<View>,
         incarnation: Incarnation,
         now: Now,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
     ) -> Result<Self, StoreError> {
         let partitions = view.layout.partitions;
         let mut replica = Replica::new(incarnation, partitions, Objects::new(options.objects_bytes, options.seed));
@@ -116,21 +116,21 @@ impl Shard {
         replica.op_id_window_ms = options.op_id_window_ms;
         replica.cluster_version = view.version();
         let mine = |partition: &Partition| partition.0 % options.lanes == options.lane;
-        replica.undo_installations(turn, now, mine)?;
+        replica.undo_installations(overlay, now, mine)?;
         for partition in (0..partitions).map(Partition).filter(|at| mine(at) && view.is_holder(*at, options.me)) {
-            replica.state(turn, partition)?.tail_lost = options.tail_lost;
+            replica.state(overlay, partition)?.tail_lost = options.tail_lost;
         }
-        let hints = Hints::load(turn, (0..partitions).map(Partition).filter(mine))?;
+        let hints = Hints::load(overlay, (0..partitions).map(Partition).filter(mine))?;
         // Ticket layout: the lane from bit 48 up, bit 47 to separate the shard's tickets from the coordinator's, and a
         // starting value that differs per process, so that a reply to an earlier process matches no current request.
         let begin = if options.planted == InjectedBug::TicketsUsedAgain { 0 } else { u64::MAX };
         let begin = begin & mix64(incarnation.0 ^ now.wall_ms.rotate_left(20) ^ now.mono_us) & ((1 << 40) - 1);
         let tickets = Ticket::from(options.lane) << 48 | begin;
-        let mut fences = Fences::load(turn, options.horizon_us, options.lane, options.lanes)?;
+        let mut fences = Fences::load(overlay, options.horizon_us, options.lane, options.lanes)?;
         fences.observe(&view, options.me, now.mono_us);
         let mut shard = Self {
             coordinator: Coordinator::new(tickets),
-            serial: Serial::load(&options, &view, tickets, turn)?,
+            serial: Serial::load(&options, &view, tickets, overlay)?,
             has_room: true,
             held: Default::default(),
             replica,
@@ -155,7 +155,7 @@ impl Shard {
             options,
         };
         let out = &mut Effects::default();
-        let (background, cx) = &mut shard.split_background(now, turn, out);
+        let (background, cx) = &mut shard.split_background(now, overlay, out);
         background.handover.plan(cx)?;
         background.scrubber.load(cx)?;
         Ok(shard)
@@ -182,7 +182,7 @@ impl Shard {
         &mut self,
         now: Now,
         event: Event,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         if self.fenced_out {
@@ -193,54 +193,54 @@ impl Shard {
             return Ok(());
         }
         match event {
-            Event::Request(request) => self.handle_request(now, request, turn, out),
+            Event::Request(request) => self.handle_request(now, request, overlay, out),
             Event::Left(tickets) => {
                 self.coordinator.handle_left(&tickets);
                 self.serial.handle_left(&tickets);
                 Ok(())
             }
             Event::Scan { ticket, scan } => match self.pass_scan(now, ticket, scan) {
-                Some(scan) => self.handle_scan(now, ticket, scan, turn, out),
+                Some(scan) => self.handle_scan(now, ticket, scan, overlay, out),
                 None => Ok(()),
             },
             Event::Peer(Received { from, epoch, message, .. }) => match message {
-                Message::Data { message, context } => self.handle_message(now, from, message, context, turn, out),
-                Message::Level(message) => self.handle_level_message(now, (from, epoch), message, turn, out),
+                Message::Data { message, context } => self.handle_message(now, from, message, context, overlay, out),
+                Message::Level(message) => self.handle_level_message(now, (from, epoch), message, overlay, out),
                 Message::Handover(message) => {
-                    let (Background { handover, repair, .. }, cx) = &mut self.split_background(now, turn, out);
+                    let (Background { handover, repair, .. }, cx) = &mut self.split_background(now, overlay, out);
                     handover.handle(cx, repair, from, *message)
                 }
             },
             Event::Job(outcome) => {
-                let (Background { repair, .. }, cx) = &mut self.split_background(now, turn, out);
+                let (Background { repair, .. }, cx) = &mut self.split_background(now, overlay, out);
                 repair.handle_outcome(cx, *outcome)
             }
-            Event::News(News::View(view)) => self.handle_view(now, view, turn, out),
+            Event::News(News::View(view)) => self.handle_view(now, view, overlay, out),
             Event::News(News::Scrub) => {
-                let (Background { scrubber, .. }, cx) = &mut self.split_background(now, turn, out);
+                let (Background { scrubber, .. }, cx) = &mut self.split_background(now, overlay, out);
                 scrubber.begin(cx, now.mono_us);
                 Ok(())
             }
             Event::News(News::LinkUp(node)) => {
-                self.handle_peer_up(now, node, turn, out);
+                self.handle_peer_up(now, node, overlay, out);
                 Ok(())
             }
             Event::News(News::LinkDown(node)) => {
-                let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+                let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
                 coordinator.lose_link(&mut cx, node)?;
                 self.serial.handle_link_down(node);
-                let (Background { repair, handoff, .. }, cx) = &mut self.split_background(now, turn, out);
+                let (Background { repair, handoff, .. }, cx) = &mut self.split_background(now, overlay, out);
                 repair.handle_link_down(cx, node);
                 handoff.handle_link_down(node);
-                self.disconnect_scans(now, node, turn, out)
+                self.disconnect_scans(now, node, overlay, out)
             }
         }
     }
 
     /// Runs all timer-driven work that is due, for a host without a scheduler.
-    pub(super) fn run_timers(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
-        self.handle_deadlines(now, turn, out)?;
-        self.run_due_steps(now, turn, out)
+    pub(super) fn run_timers(&mut self, now: Now, overlay: &mut Overlay, out: &mut Effects) -> Result<(), StoreError> {
+        self.handle_deadlines(now, overlay, out)?;
+        self.run_due_steps(now, overlay, out)
     }
 
     /// Returns the monotonic time, in microseconds, at which [`Shard::handle_timeout`] should next be called.
@@ -249,20 +249,25 @@ impl Shard {
     }
 
     /// Runs the timers of requests and scans.
-    pub(super) fn handle_deadlines(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
+    pub(super) fn handle_deadlines(
+        &mut self,
+        now: Now,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
         if self.fenced_out {
             return Ok(());
         }
-        let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+        let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
         coordinator.handle_deadlines(&mut cx)?;
         if self.serial.due_us() <= now.mono_us {
-            self.with_serial(now, turn, out, Serial::handle_timeout)?;
+            self.with_serial(now, overlay, out, Serial::handle_timeout)?;
         }
-        self.release_decided(now, turn, out)?;
+        self.release_decided(now, overlay, out)?;
         if self.coordinator.freshness.due_us() <= now.mono_us {
             self.send_probes(now, out);
         }
-        self.handle_scan_timeouts(now, turn, out)
+        self.handle_scan_timeouts(now, overlay, out)
     }
 
     /// Returns the monotonic time at which [`Shard::handle_deadlines`] should next be called.
@@ -300,11 +305,11 @@ impl Shard {
     }
 
     /// Ends a batch. Call it once after the batch's last input and before the commit.
-    pub(super) fn end_batch(&mut self, turn: &mut Turn, out: &mut Effects) {
+    pub(super) fn end_batch(&mut self, overlay: &mut Overlay, out: &mut Effects) {
         self.apply_scan_lookups(out);
-        self.key_lister.finish(turn);
-        self.background.scrubber.save(&self.options, &self.view, turn);
-        self.replica.finish(turn);
+        self.key_lister.finish(overlay);
+        self.background.scrubber.save(&self.options, &self.view, overlay);
+        self.replica.finish(overlay);
     }
 
     /// Fails every in-flight request and scan, because the store failed or the node is stopping. The argument of
@@ -370,11 +375,11 @@ impl Shard {
     pub(crate) fn finish_installation(
         &mut self,
         now: Now,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         self.key_lister.clear();
-        let (Background { repair, gc, .. }, cx) = &mut self.split_background(now, turn, out);
+        let (Background { repair, gc, .. }, cx) = &mut self.split_background(now, overlay, out);
         repair.finish_installation(cx)?.into_iter().for_each(|partition| gc.forget_partition(cx, partition));
         Ok(())
     }
@@ -383,13 +388,13 @@ impl Shard {
     fn split_background<'a, 'b>(
         &'a mut self,
         now: Now,
-        turn: &'a mut Turn<'b>,
+        overlay: &'a mut Overlay<'b>,
         out: &'a mut Effects,
     ) -> (&'a mut Background, ShardContext<'a, 'b>) {
         let Self { view, options, replica, hints, fences, serial, tickets, stats, alarms, background, .. } = self;
         (
             background,
-            ShardContext { now, view, options, replica, hints, fences, serial, tickets, turn, out, stats, alarms },
+            ShardContext { now, view, options, replica, hints, fences, serial, tickets, overlay, out, stats, alarms },
         )
     }
 
@@ -397,7 +402,7 @@ impl Shard {
     fn split_coordinator<'a, 'b>(
         &'a mut self,
         now: Now,
-        turn: &'a mut Turn<'b>,
+        overlay: &'a mut Overlay<'b>,
         out: &'a mut Effects,
     ) -> (&'a mut Coordinator, RequestContext<'a, 'b>) {
         let cx = RequestContext {
@@ -408,7 +413,7 @@ impl Shard {
             hints: &mut self.hints,
             repairs: &mut self.background.repair.read_repairs,
             exchange: &self.background.repair.anti_entropy,
-            turn,
+            overlay,
             out,
             stats: &mut self.stats,
         };

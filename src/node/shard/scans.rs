@@ -11,7 +11,7 @@ use crate::node::coordinator::Origin;
 use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::RequestTicket;
-use crate::node::replica::Turn;
+use crate::node::replica::Overlay;
 use crate::node::scan::{Merged, PageCollector, merge};
 use crate::storage::{Extent, StoreError};
 use crate::wire::message::{Body, Ticket, ToldPage};
@@ -54,7 +54,7 @@ impl Shard {
         now: Now,
         ticket: RequestTicket,
         scan: ScanRequest,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let partition = scan.partition;
@@ -75,7 +75,7 @@ impl Shard {
         }
         // Ask responsive owners first. Among them prefer the local replica, unless it is still bootstrapping.
         let me = self.options.me;
-        let novice = up.contains(&me) && self.replica.is_bootstrapping(turn, partition)?;
+        let novice = up.contains(&me) && self.replica.is_bootstrapping(overlay, partition)?;
         up.sort_by_key(|node| (self.coordinator.is_silent(*node, now.mono_us), (*node != me) != novice));
         let owners = match self.options.planted {
             InjectedBug::PagesOfOne => 1,
@@ -92,7 +92,7 @@ impl Shard {
             stage: Stage::Collecting(PageCollector::new(owners, up)),
         };
         let asked = self.tickets.issue();
-        self.advance_scan(now, asked, scanning, false, turn, out)
+        self.advance_scan(now, asked, scanning, false, overlay, out)
     }
 
     /// Advances the key scan whose messages carry the ticket `asked`: asks further owners as needed, and merges their
@@ -103,7 +103,7 @@ impl Shard {
         asked: Ticket,
         mut scanning: PendingScan,
         must_end: bool,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let Stage::Collecting(mut collector) = scanning.stage else {
@@ -112,7 +112,7 @@ impl Shard {
         };
         while let Some(node) = collector.ask_next() {
             if node == self.options.me {
-                collector.take(node, self.serve_scan_page(now, &scanning.scan, turn)?);
+                collector.take(node, self.serve_scan_page(now, &scanning.scan, overlay)?);
             } else {
                 let scan = scanning.scan.clone();
                 reply(out, node, scan.partition, Body::Scan { ticket: asked, scan });
@@ -162,7 +162,7 @@ impl Shard {
         for (place, key) in disputed {
             let consistency = Consistency { read: Level::Count(owners), ..Consistency::default() };
             let request = Request { consistency, timeout_us, ..Request::new(key, Op::Kind) };
-            let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+            let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
             coordinator.start(&mut cx, Origin::Scan { ticket: asked, place }, request, None, None)?;
         }
         Ok(())
@@ -175,7 +175,7 @@ impl Shard {
         from: NodeId,
         asked: Ticket,
         page: Result<ToldPage, RequestError>,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let Some(mut scanning) = self.scans.remove(&asked) else { return Ok(()) };
@@ -184,7 +184,7 @@ impl Shard {
         {
             collector.take(from, page);
         }
-        self.advance_scan(now, asked, scanning, false, turn, out)
+        self.advance_scan(now, asked, scanning, false, overlay, out)
     }
 
     /// Records a disconnection error in every scan that is waiting for a page from this node.
@@ -192,7 +192,7 @@ impl Shard {
         &mut self,
         now: Now,
         node: NodeId,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let awaits = |scanning: &PendingScan| match &scanning.stage {
@@ -203,7 +203,7 @@ impl Shard {
             self.scans.iter().filter(|(_, scanning)| awaits(scanning)).map(|(asked, _)| *asked).collect();
         for asked in concerned {
             let error = RequestError::Disconnected { node: self.view.name_of(node).to_string(), mutation: false };
-            self.handle_scan_page(now, node, asked, Err(error), turn, out)?;
+            self.handle_scan_page(now, node, asked, Err(error), overlay, out)?;
         }
         Ok(())
     }
@@ -213,7 +213,7 @@ impl Shard {
     pub(super) fn handle_scan_timeouts(
         &mut self,
         now: Now,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let due: Vec<Ticket> =
@@ -230,7 +230,7 @@ impl Shard {
                     let is_silent = |node: &NodeId| self.coordinator.is_silent(*node, now.mono_us);
                     let must_end = collector.hurry() && collector.awaited().iter().all(is_silent) || late;
                     scanning.due_us = scanning.deadline_us.min(now.mono_us + self.options.stand_in_after_us);
-                    self.advance_scan(now, asked, scanning, must_end, turn, out)?;
+                    self.advance_scan(now, asked, scanning, must_end, overlay, out)?;
                 }
                 Stage::Reading { owners, .. } => {
                     let needed = *owners;
@@ -279,15 +279,15 @@ impl Shard {
         &mut self,
         now: Now,
         scan: &ScanRequest,
-        turn: &Turn,
+        overlay: &Overlay,
     ) -> Result<Result<ToldPage, RequestError>, StoreError> {
-        let is_empty = self.replica.state(turn, scan.partition)?.seen == Context::default();
+        let is_empty = self.replica.state(overlay, scan.partition)?.seen == Context::default();
         let is_filling = self.background.repair.anti_entropy.promised(scan.partition).is_some()
             || is_empty && self.background.repair.anti_entropy.is_pulling(scan.partition);
         if !is_filling && self.view.is_holder(scan.partition, self.options.me) {
-            let novice = self.replica.is_bootstrapping(turn, scan.partition)?;
-            let as_of = self.replica.as_of(turn, now, scan.partition)?;
-            return Ok(Ok(ToldPage { page: self.key_lister.page(turn, scan, as_of)?, novice }));
+            let novice = self.replica.is_bootstrapping(overlay, scan.partition)?;
+            let as_of = self.replica.as_of(overlay, now, scan.partition)?;
+            return Ok(Ok(ToldPage { page: self.key_lister.page(overlay, scan, as_of)?, novice }));
         }
         let missing = vec![self.view.name_of(self.options.me).to_string()];
         Ok(Err(RequestError::Unavailable { needed: 1, reachable: 0, missing }))

@@ -3,7 +3,7 @@
 use super::Shard;
 use crate::data::clock::Now;
 use crate::node::effects::Effects;
-use crate::node::replica::Turn;
+use crate::node::replica::Overlay;
 use crate::node::serial::{Serial, SerialContext};
 use crate::storage::StoreError;
 
@@ -12,7 +12,7 @@ impl Shard {
     pub(super) fn with_serial(
         &mut self,
         now: Now,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
         run: impl FnOnce(&mut Serial, &mut SerialContext) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
@@ -23,7 +23,7 @@ impl Shard {
             replica: &mut self.replica,
             exchange: &mut self.background.repair.anti_entropy,
             fences: &self.fences,
-            turn,
+            overlay,
             out,
             stats: &mut self.stats,
             has_queued_pulls: false,
@@ -32,7 +32,7 @@ impl Shard {
         if !cx.has_queued_pulls {
             return Ok(());
         }
-        let (background, cx) = &mut self.split_background(now, turn, out);
+        let (background, cx) = &mut self.split_background(now, overlay, out);
         background.repair.pull_next(cx)
     }
 }

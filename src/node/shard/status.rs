@@ -11,7 +11,7 @@ use crate::node::fence::Absence;
 use crate::node::gc_watermark::{GcBlocker, GcBounds};
 use crate::node::handover::Progress;
 use crate::node::io::Stats;
-use crate::node::replica::Turn;
+use crate::node::replica::Overlay;
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::counters::{LOG_BYTES, SERIAL_STOPPED, SERIAL_VOTES_WAITING};
@@ -117,15 +117,15 @@ impl Shard {
     }
 
     /// Returns this node's local state for one key, for `tidewater explain`: rows, causal context, hints and GC state.
-    pub fn explain(&mut self, now: Now, key: &Key, turn: &Turn) -> Result<KeyStatus, StoreError> {
+    pub fn explain(&mut self, now: Now, key: &Key, overlay: &Overlay) -> Result<KeyStatus, StoreError> {
         let partition = self.replica.partition_of(key);
         let is_probe = key.bytes.starts_with(PROBE_PREFIX);
-        let mut rows = if is_probe { Vec::new() } else { self.replica.read(turn, key, &Scope::Glance)? };
+        let mut rows = if is_probe { Vec::new() } else { self.replica.read(overlay, key, &Scope::Glance)? };
         let more = rows.len() >= EXPLAINED_ROWS_MAX;
         rows.truncate(EXPLAINED_ROWS_MAX);
         let mut hints = BTreeMap::new();
         for owner in self.view.owners(partition) {
-            let count = self.hints.of_key_for(turn, partition, owner, key)?;
+            let count = self.hints.of_key_for(overlay, partition, owner, key)?;
             if count > 0 {
                 hints.insert(self.view.name_of(owner).to_string(), count);
             }
@@ -133,7 +133,7 @@ impl Shard {
         let Background { repair, gc, .. } = &self.background;
         let held = gc.rounds.held(partition, now.mono_us).map(|held| blocker_status(held, &self.view));
         let syncing = repair.anti_entropy.promised(partition).is_some() || repair.snapshots.is_expected(partition);
-        let state = self.replica.state(turn, partition)?;
+        let state = self.replica.state(overlay, partition)?;
         Ok(KeyStatus {
             name: self.view.name_of(self.options.me).to_string(),
             partition,
@@ -162,8 +162,14 @@ impl Shard {
 
     /// Drains the degraded conditions that started (`true`) or ended (`false`) since the last call, for the host to
     /// log.
-    pub fn take_turns(&mut self) -> Vec<(NodeCondition, bool)> {
+    pub fn take_condition_changes(&mut self) -> Vec<(NodeCondition, bool)> {
         std::mem::take(&mut self.condition_changes)
+    }
+
+    /// The former name of [`Shard::take_condition_changes`].
+    #[doc(hidden)]
+    pub fn take_turns(&mut self) -> Vec<(NodeCondition, bool)> {
+        self.take_condition_changes()
     }
 
     /// Drains the messages that need an operator's attention, such as scrub mismatches and fenced members.

@@ -10,7 +10,7 @@ use crate::data::clock::Now;
 use crate::node::conditions::NodeCondition;
 use crate::node::context::SHARD_TICKET;
 use crate::node::effects::Effects;
-use crate::node::replica::Turn;
+use crate::node::replica::Overlay;
 use crate::node::scheduler::{PerWork, Work};
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Role};
@@ -96,14 +96,25 @@ impl Shard {
 
     /// Runs the step of this kind of work that has been due for the longest time, if one is due. An error means that
     /// the store failed, as in [`Shard::handle_event`].
-    pub(crate) fn step(&mut self, now: Now, work: Work, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
+    pub(crate) fn step(
+        &mut self,
+        now: Now,
+        work: Work,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
         let task = Task::ALL.into_iter().filter(|task| task.work() == work).min_by_key(|task| self.due_us(*task));
-        task.map_or(Ok(()), |task| self.run_if_due(now, task, turn, out))
+        task.map_or(Ok(()), |task| self.run_if_due(now, task, overlay, out))
     }
 
     /// Runs one step of every task that is due, for a host without a scheduler.
-    pub(super) fn run_due_steps(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
-        Task::ALL.into_iter().try_for_each(|task| self.run_if_due(now, task, turn, out))
+    pub(super) fn run_due_steps(
+        &mut self,
+        now: Now,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
+        Task::ALL.into_iter().try_for_each(|task| self.run_if_due(now, task, overlay, out))
     }
 
     fn due_us(&self, task: Task) -> u64 {
@@ -127,17 +138,18 @@ impl Shard {
         due_us.unwrap_or(u64::MAX)
     }
 
-    fn run_if_due(&mut self, now: Now, task: Task, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
+    fn run_if_due(&mut self, now: Now, task: Task, overlay: &mut Overlay, out: &mut Effects) -> Result<(), StoreError> {
         if now.mono_us < self.due_us(task) {
             return Ok(());
         }
         let epoch = self.view.epoch();
         let has_older = matches!(task, Task::Handover)
             && (self.coordinator.has_requests_before(epoch) || self.scans.values().any(|scan| scan.epoch < epoch));
-        let (Background { repair, handoff, gc, scrubber, handover }, cx) = &mut self.split_background(now, turn, out);
+        let (Background { repair, handoff, gc, scrubber, handover }, cx) =
+            &mut self.split_background(now, overlay, out);
         match task {
             Task::Round => {
-                (0..repair.take_due_parts(now, cx.options)).try_for_each(|_| self.run_round_part(now, turn, out))
+                (0..repair.take_due_parts(now, cx.options)).try_for_each(|_| self.run_round_part(now, overlay, out))
             }
             Task::Scrub => scrubber.step(cx, repair),
             Task::Collect => gc.collect(cx),
@@ -160,8 +172,8 @@ impl Shard {
     }
 
     /// Runs one part of the anti-entropy round. The last part is followed by the maintenance of all mechanisms.
-    fn run_round_part(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
-        let (Background { repair, gc, .. }, cx) = &mut self.split_background(now, turn, out);
+    fn run_round_part(&mut self, now: Now, overlay: &mut Overlay, out: &mut Effects) -> Result<(), StoreError> {
+        let (Background { repair, gc, .. }, cx) = &mut self.split_background(now, overlay, out);
         if !repair.run_round_part(cx)? {
             return Ok(());
         }
@@ -177,8 +189,8 @@ impl Shard {
         observed.extend(is_syncing.then_some(NodeCondition::Syncing));
         self.condition_changes.extend(self.conditions.look(&observed));
         // Persist the store IDs of the initial view too, which arrived without a view change.
-        self.update_fence_records(turn);
-        let (Background { repair, handoff, gc, handover, .. }, cx) = &mut self.split_background(now, turn, out);
+        self.update_fence_records(overlay);
+        let (Background { repair, handoff, gc, handover, .. }, cx) = &mut self.split_background(now, overlay, out);
         gc.start_gc_rounds(cx, repair)?;
         repair.schedule_leftover_rows(cx);
         handover.find_old_copies(cx);

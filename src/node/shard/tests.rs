@@ -65,7 +65,7 @@ impl Node {
         record.layout.partitions = 2;
         let (view, options) = (Arc::new(View::of_record(&record).all_up()), ShardOptions::new(NodeId::from_name("a")));
         let now = Now { wall_ms, mono_us: 1_000_000 };
-        let shard = Shard::start(options, view, Incarnation(wall_ms), now, &mut Turn::new(&store as &dyn Storage));
+        let shard = Shard::start(options, view, Incarnation(wall_ms), now, &mut Overlay::new(&store as &dyn Storage));
         Self { shard: shard.unwrap(), store, now }
     }
 

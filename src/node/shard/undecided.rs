@@ -10,7 +10,7 @@ use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, RequestError, ScanRequest};
 use crate::node::effects::Effects;
 use crate::node::io::RequestTicket;
-use crate::node::replica::Turn;
+use crate::node::replica::Overlay;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Role};
 
@@ -140,7 +140,12 @@ impl Shard {
     }
 
     /// Continues the messages, scans and requests whose serial writes have been applied or replaced.
-    pub(super) fn release_decided(&mut self, now: Now, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
+    pub(super) fn release_decided(
+        &mut self,
+        now: Now,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
         let (serial, replica) = (&self.serial, &self.replica);
         self.coordinator.resume_decided(now.mono_us, |partition, key, position| {
             serial.is_undecided(replica, partition, Some(key), position)
@@ -156,10 +161,12 @@ impl Shard {
                 // The shard admitted the message under the epoch and the fences of its arrival.
                 HeldInput::Message { from, epoch, .. }
                     if is_undecided || epoch != self.view.epoch() || self.fences.refuses(&self.view, from) => {}
-                HeldInput::Message { from, body, .. } => self.dispatch(now, from, held.partition, *body, turn, out)?,
+                HeldInput::Message { from, body, .. } => {
+                    self.dispatch(now, from, held.partition, *body, overlay, out)?
+                }
                 HeldInput::Scan { ticket, scan } => {
                     let timeout_us = scan.timeout_us.saturating_sub(now.mono_us - held.since_us);
-                    self.handle_scan(now, ticket, ScanRequest { timeout_us, ..scan }, turn, out)?;
+                    self.handle_scan(now, ticket, ScanRequest { timeout_us, ..scan }, overlay, out)?;
                 }
             }
         }

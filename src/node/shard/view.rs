@@ -8,7 +8,7 @@ use crate::data::id::{NodeId, StoreId};
 use crate::data::op::RequestError;
 use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::replica::Turn;
+use crate::node::replica::Overlay;
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::message::Body;
@@ -21,7 +21,7 @@ impl Shard {
         &mut self,
         now: Now,
         view: Arc<View>,
-        turn: &mut Turn,
+        overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let before = std::mem::replace(&mut self.view, view);
@@ -31,7 +31,7 @@ impl Shard {
         self.background.gc.change_view(&self.options);
         self.fences.observe(&self.view, self.options.me, now.mono_us);
         if before.epoch() != self.view.epoch() {
-            self.change_epoch(now, &before, turn, out)?;
+            self.change_epoch(now, &before, overlay, out)?;
         }
         let former = before.peers_of(self.options.me).filter(|member| self.view.member(member.id).is_none());
         let peers: Vec<NodeId> = self.view.peers_of(self.options.me).chain(former).map(|member| member.id).collect();
@@ -41,31 +41,31 @@ impl Shard {
             let wiped =
                 before.store_of(peer) != self.view.store_of(peer) && before.store_of(peer) != StoreId::default();
             if wiped {
-                let (Background { repair, .. }, cx) = &mut self.split_background(now, turn, out);
+                let (Background { repair, .. }, cx) = &mut self.split_background(now, overlay, out);
                 repair.forget_peer(cx, peer);
             }
             match (before.is_up(peer) && !wiped, self.view.is_up(peer)) {
-                (false, true) => self.handle_peer_up(now, peer, turn, out),
+                (false, true) => self.handle_peer_up(now, peer, overlay, out),
                 (true, false) => {
                     self.serial.handle_link_down(peer);
-                    let (Background { repair, .. }, cx) = &mut self.split_background(now, turn, out);
+                    let (Background { repair, .. }, cx) = &mut self.split_background(now, overlay, out);
                     repair.handle_link_down(cx, peer);
-                    let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+                    let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
                     coordinator.lose_link(&mut cx, peer)?;
                 }
                 _ => {}
             }
         }
         // This must run after the loop, which invalidates the reports that returning peers sent before their outage.
-        self.update_fence_records(turn);
+        self.update_fence_records(overlay);
         Ok(())
     }
 
     /// Persists the facts that decide whether a down member may be fenced (excluded) without losing writes: which
     /// members (this node included) were wiped, and which peers this replica has caught up with since.
-    pub(super) fn update_fence_records(&mut self, turn: &mut Turn) {
+    pub(super) fn update_fence_records(&mut self, overlay: &mut Overlay) {
         let (view, me) = (self.view.clone(), self.options.me);
-        self.fences.forget_former_members(turn, &view);
+        self.fences.forget_former_members(overlay, &view);
         let (replica, anti_entropy) = (&self.replica, &self.background.repair.anti_entropy);
         let knows = |peer| {
             let mut shared =
@@ -80,21 +80,21 @@ impl Shard {
         let owners: BTreeSet<NodeId> =
             novice.flat_map(|(at, _)| view.holders(at)).filter(|owner| *owner != me).collect();
         let unknown: Vec<NodeId> = owners.into_iter().filter(|owner| !knows(*owner)).collect();
-        self.fences.gone_since(turn, unknown.into_iter(), me);
-        if self.fences.learn(turn, &view, me, |peer| caught_up.contains(&peer)) {
+        self.fences.gone_since(overlay, unknown.into_iter(), me);
+        if self.fences.learn(overlay, &view, me, |peer| caught_up.contains(&peer)) {
             view.up_members().for_each(|member| self.background.repair.anti_entropy.hear_anew(member.id));
         }
     }
 
     /// Handles a peer that came up or whose link was restored. Sends it the list of stores excluded for being down too
     /// long, schedules its hints, and starts a whole anti-entropy round that pulls missing dots from it without delay.
-    pub(super) fn handle_peer_up(&mut self, now: Now, peer: NodeId, turn: &mut Turn, out: &mut Effects) {
+    pub(super) fn handle_peer_up(&mut self, now: Now, peer: NodeId, overlay: &mut Overlay, out: &mut Effects) {
         if !self.view.is_up(peer) {
             return;
         }
         self.coordinator.heard(peer, now.mono_us);
         self.serial.handle_peer_up(peer);
-        let (Background { repair, handoff, gc, .. }, cx) = &mut self.split_background(now, turn, out);
+        let (Background { repair, handoff, gc, .. }, cx) = &mut self.split_background(now, overlay, out);
         cx.replica.may_lack(|partition| cx.view.is_holder(partition, peer));
         repair.handle_peer_up(now, peer);
         gc.send_fences(cx, peer);
@@ -125,7 +125,13 @@ impl Shard {
 
     /// Adapts the shard to a new revision of the cluster record, such as the next phase of a layout change. The new
     /// view is already installed; `before` is the previous one.
-    fn change_epoch(&mut self, now: Now, before: &View, turn: &mut Turn, out: &mut Effects) -> Result<(), StoreError> {
+    fn change_epoch(
+        &mut self,
+        now: Now,
+        before: &View,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
         let (view, me) = (self.view.clone(), self.options.me);
         if before.epoch() < view.settled() || !view.is_active(me) {
             // The cluster did not wait for these requests, so their quorums may belong to a layout that is gone.
@@ -140,14 +146,14 @@ impl Shard {
         if self.options.planted != InjectedBug::FirstOwnerTrusted {
             self.replica.began_ms = None;
         }
-        let (Background { repair, gc, scrubber, handover, .. }, cx) = &mut self.split_background(now, turn, out);
+        let (Background { repair, gc, scrubber, handover, .. }, cx) = &mut self.split_background(now, overlay, out);
         // Garbage collection and scrubs rely on a fixed set of owners.
         gc.begin_anew();
         scrubber.scrub.cancel();
         repair.change_epoch(cx, before);
         handover.plan(cx)?;
-        self.with_serial(now, turn, out, |serial, cx| serial.change_epoch(cx, before))?;
-        let (coordinator, mut cx) = self.split_coordinator(now, turn, out);
+        self.with_serial(now, overlay, out, |serial, cx| serial.change_epoch(cx, before))?;
+        let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
         coordinator.restart_reads(&mut cx, |partition| !before.owners(partition).eq(view.owners(partition)))
     }
 

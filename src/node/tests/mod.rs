@@ -23,7 +23,7 @@ use bytes::Bytes;
 use super::effects::{ClientReply, Effects, Outgoing};
 use super::event::{ClientRequest, Event, News, Received};
 use super::io::{RequestTicket, ShardOptions, Traffic};
-use super::replica::{Turn, score_index};
+use super::replica::{Overlay, score_index};
 use super::shard::Shard;
 use crate::data::clock::Now;
 use crate::data::consistency::Consistency;
@@ -161,9 +161,9 @@ impl Cluster {
     /// Starts a node with an empty store.
     fn boot(&self, id: NodeId) -> (NodeId, Shard, Counting) {
         let (store, view) = (Counting::default(), Arc::new(self.view.clone()));
-        let mut turn = Turn::new(&store as &dyn Storage);
-        let shard = Shard::start(ShardOptions::new(id), view, Incarnation(id.0 ^ self.events), self.now, &mut turn);
-        store.commit(&turn.into_batch(), false).unwrap();
+        let mut overlay = Overlay::new(&store as &dyn Storage);
+        let shard = Shard::start(ShardOptions::new(id), view, Incarnation(id.0 ^ self.events), self.now, &mut overlay);
+        store.commit(&overlay.into_batch(), false).unwrap();
         (id, shard.unwrap(), store)
     }
 
@@ -196,17 +196,17 @@ impl Cluster {
         let ahead_ms = self.ahead_ms.filter(|(fast, _)| *fast == node).map_or(0, |(_, ms)| ms);
         let now = Now { wall_ms: self.now.wall_ms + ahead_ms, ..self.now };
         let (from, shard, store) = &mut self.nodes[node];
-        let (from, mut turn, mut out) = (*from, Turn::new(store as &dyn Storage), Effects::new(shard.epoch()));
+        let (from, mut overlay, mut out) = (*from, Overlay::new(store as &dyn Storage), Effects::new(shard.epoch()));
         shard.begin(now);
         shard.has_room = !self.full.contains(&node);
         match event {
             Some(Event::Peer(received)) if !shard.has_room && received.message.grows() => {}
-            Some(event) => shard.handle_event(now, event, &mut turn, &mut out)?,
+            Some(event) => shard.handle_event(now, event, &mut overlay, &mut out)?,
             None => {}
         }
-        shard.run_timers(now, &mut turn, &mut out)?;
-        shard.end_batch(&mut turn, &mut out);
-        store.commit(&turn.into_batch(), out.needs_sync())?;
+        shard.run_timers(now, &mut overlay, &mut out)?;
+        shard.end_batch(&mut overlay, &mut out);
+        store.commit(&overlay.into_batch(), out.needs_sync())?;
         for ClientReply { ticket, response, proof } in out.replies {
             self.answers.insert(ticket, (response, *proof.unwrap_or_default()));
         }

@@ -31,25 +31,26 @@ fn overwritten(times: usize) -> [(Cluster, Request); 2] {
 
 impl Cluster {
     /// Calls `run` with the replica of `node`, and commits its changes.
-    pub(super) fn with_replica<T>(&mut self, node: usize, run: impl FnOnce(&mut Replica, &mut Turn) -> T) -> T {
+    pub(super) fn with_replica<T>(&mut self, node: usize, run: impl FnOnce(&mut Replica, &mut Overlay) -> T) -> T {
         let (_, shard, store) = &mut self.nodes[node];
-        let mut turn = Turn::new(store as &dyn Storage);
-        let result = run(shard.replica_mut(), &mut turn);
-        store.commit(&turn.into_batch(), false).unwrap();
+        let mut overlay = Overlay::new(store as &dyn Storage);
+        let result = run(shard.replica_mut(), &mut overlay);
+        store.commit(&overlay.into_batch(), false).unwrap();
         result
     }
 
     /// Returns the smallest page of the log of node 0 that `node` lacks.
     fn smallest_page(&mut self, node: usize) -> Vec<LogRow> {
-        let have = self.with_replica(node, |replica, turn| replica.state(turn, Partition(0)).unwrap().seen.clone());
-        self.with_replica(0, |replica, turn| {
-            replica.log_page(turn, Partition(0), &have, 0, usize::MAX).unwrap().entries
+        let have =
+            self.with_replica(node, |replica, overlay| replica.state(overlay, Partition(0)).unwrap().seen.clone());
+        self.with_replica(0, |replica, overlay| {
+            replica.log_page(overlay, Partition(0), &have, 0, usize::MAX).unwrap().entries
         })
     }
 
     fn has_key(&mut self, node: usize) -> bool {
-        self.with_replica(node, |replica, turn| {
-            !replica.read(turn, &Key::new("k"), &Scope::Everything).unwrap().is_empty()
+        self.with_replica(node, |replica, overlay| {
+            !replica.read(overlay, &Key::new("k"), &Scope::Everything).unwrap().is_empty()
         })
     }
 }
@@ -71,8 +72,9 @@ fn every_log_page_leaves_the_key_on_its_receiver() {
             let (now, mut page) = (cluster.now, cluster.smallest_page(node));
             assert!(!page.is_empty());
             while !page.is_empty() {
-                cluster
-                    .with_replica(node, |replica, turn| replica.apply_log_page(turn, now, Partition(0), page).unwrap());
+                cluster.with_replica(node, |replica, overlay| {
+                    replica.apply_log_page(overlay, now, Partition(0), page).unwrap()
+                });
                 assert!(cluster.has_key(node), "node {node} after {first:?}");
                 page = cluster.smallest_page(node);
             }

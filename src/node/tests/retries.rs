@@ -190,11 +190,11 @@ fn an_owner_that_has_only_the_id_of_a_write_does_not_vouch_for_it() {
         let request = Request { alike: false, ..named(&mut cluster, put("v")) };
         // Node 0 has the state of a former fallback node that has not delivered its hint.
         let now = cluster.now;
-        cluster.with_replica(0, |replica, turn| {
-            let delta = replica.build_delta(turn, now, &request.key, request.op_id, true, Hlc(0), |dots| {
+        cluster.with_replica(0, |replica, overlay| {
+            let delta = replica.build_delta(overlay, now, &request.key, request.op_id, true, Hlc(0), |dots| {
                 vec![Mutation { dot: dots.dot(), effects: Vec::new() }]
             });
-            replica.reserve_dots(turn, now, &delta.unwrap()).unwrap();
+            replica.reserve_dots(overlay, now, &delta.unwrap()).unwrap();
         });
         attempt(&mut cluster, coordinator, &request);
         assert_eq!(cluster.run(2, "k", Op::Get), super::text("v"));

@@ -237,9 +237,9 @@ fn writes_that_do_not_fit_in_one_message_get_separate_proposals() {
     let mut cluster = Cluster { delay_us: 20_000, ..Cluster::of(&["a", "b", "c"], 1) };
     let options = ShardOptions { message_bytes_max: 300_000, ..ShardOptions::new(cluster.nodes[0].0) };
     let (_, shard, store) = &mut cluster.nodes[0];
-    let (view, mut turn) = (Arc::new(cluster.view.clone()), Turn::new(store as &dyn Storage));
-    *shard = Shard::start(options, view, Incarnation(1), cluster.now, &mut turn).unwrap();
-    store.commit(&turn.into_batch(), false).unwrap();
+    let (view, mut overlay) = (Arc::new(cluster.view.clone()), Overlay::new(store as &dyn Storage));
+    *shard = Shard::start(options, view, Incarnation(1), cluster.now, &mut overlay).unwrap();
+    store.commit(&overlay.into_batch(), false).unwrap();
     cluster.wait(3);
     let submit = |digit: u8| {
         let request = cluster.request("k", put(&digit.to_string().repeat(160_000)), Consistency::default());

@@ -13,9 +13,9 @@ impl Cluster {
         let view = Arc::new((0..self.nodes.len()).fold(self.view.clone(), mark));
         let (id, shard, store) = &mut self.nodes[node];
         let options = ShardOptions { tail_lost: true, ..ShardOptions::new(*id) };
-        let mut turn = Turn::new(store as &dyn Storage);
-        *shard = Shard::start(options, view, Incarnation(id.0 ^ self.events), self.now, &mut turn).unwrap();
-        store.commit(&turn.into_batch(), false).unwrap();
+        let mut overlay = Overlay::new(store as &dyn Storage);
+        *shard = Shard::start(options, view, Incarnation(id.0 ^ self.events), self.now, &mut overlay).unwrap();
+        store.commit(&overlay.into_batch(), false).unwrap();
     }
 
     fn copy_disk(&self, node: usize) -> Counting {

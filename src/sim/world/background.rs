@@ -64,11 +64,12 @@ impl World {
         self.begin_batch(at, lane);
         let inputs = if let Step::Handle(input) = &step { std::slice::from_ref(&**input) } else { &[] };
         let (facts, _) = self.check_inputs((at, lane), inputs);
-        let prepared =
-            match self.prepare(at, lane, facts, |core, now, turn, out| core.run_step(now, (work, step), turn, out)) {
-                Ok(prepared) => prepared,
-                Err(error) => return self.fail(at, &error),
-            };
+        let prepared = match self
+            .prepare(at, lane, facts, |core, now, overlay, out| core.run_step(now, (work, step), overlay, out))
+        {
+            Ok(prepared) => prepared,
+            Err(error) => return self.fail(at, &error),
+        };
         let tables = self.nodes[at].lanes[lane].core.shard.take_tables();
         let sync = tables.is_some() && prepared.out.needs_sync();
         let Some(out) = self.commit(at, lane, prepared, sync) else { return };
@@ -111,8 +112,9 @@ impl World {
 
     fn adopt_snapshots(&mut self, at: usize, lane: usize) -> Option<()> {
         let before = self.knowledge(at);
-        let prepared = self
-            .prepare(at, lane, Facts::default(), |core, now, turn, out| core.shard.finish_installation(now, turn, out));
+        let prepared = self.prepare(at, lane, Facts::default(), |core, now, overlay, out| {
+            core.shard.finish_installation(now, overlay, out)
+        });
         let prepared = prepared.map_err(|error| self.fail(at, &error)).ok()?;
         self.commit(at, lane, prepared, false)?;
         let after = self.knowledge(at);
@@ -164,7 +166,7 @@ impl World {
                 if let Some(outcome) = outcome {
                     let now_us = self.now_of(at).mono_us;
                     self.nodes[at].lanes[lane].core.receive_outcome(outcome, now_us);
-                    self.want_turn(at, lane);
+                    self.want_batch(at, lane);
                 }
             }
             Background::SyncBegins => match self.nodes[at].disk.sync() {

@@ -10,7 +10,7 @@ use crate::node::effects::Effects;
 use crate::node::event::Event as Input;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::lane::Lane;
-use crate::node::replica::Turn;
+use crate::node::replica::Overlay;
 use crate::sim::check::answers::Facts;
 use crate::sim::disk::Broken;
 use crate::storage::{Batch, Storage, StoreError};
@@ -27,13 +27,13 @@ pub(super) struct Prepared {
 
 impl World {
     /// Runs what is due on shard number `lane` of node `at`: a foreground batch, and then one slice of background work.
-    pub(super) fn turn(&mut self, at: usize, lane: usize) {
+    pub(super) fn run_batch(&mut self, at: usize, lane: usize) {
         if self.nodes[at].paused_until > self.now_us {
             return;
         }
         let held = &self.nodes[at].lanes[lane];
         if !held.inbox.is_empty() || held.core.due_us() <= self.now_of(at).mono_us {
-            self.run_batch(at, lane);
+            self.run_foreground(at, lane);
         }
         if self.is_working(at)
             && let Some((due_us, work)) = self.next_slice(at, lane)
@@ -42,10 +42,10 @@ impl World {
             self.run_slice(at, lane, work);
         }
         if self.is_working(at) {
-            self.schedule_turn(at, lane);
+            self.schedule_batch(at, lane);
             self.check_deadlines(at);
         } else if self.nodes[at].lanes.get(lane).is_some_and(|held| !held.inbox.is_empty()) {
-            self.want_turn(at, lane);
+            self.want_batch(at, lane);
         }
     }
 
@@ -54,7 +54,7 @@ impl World {
         self.nodes[at].is_running() && !self.nodes[at].failed
     }
 
-    fn schedule_turn(&mut self, at: usize, lane: usize) {
+    fn schedule_batch(&mut self, at: usize, lane: usize) {
         let slice_us = self.next_slice(at, lane).map_or(u64::MAX, |(due_us, _)| due_us);
         let node = &mut self.nodes[at];
         let (held, process) = (&mut node.lanes[lane], node.process);
@@ -65,20 +65,20 @@ impl World {
             self.after(next - self.now_us, Event::Wake { node: at, lane, process });
         }
         if !self.nodes[at].lanes[lane].inbox.is_empty() {
-            self.want_turn(at, lane);
+            self.want_batch(at, lane);
         }
     }
 
-    fn run_batch(&mut self, at: usize, lane: usize) {
+    fn run_foreground(&mut self, at: usize, lane: usize) {
         let inbox = &mut self.nodes[at].lanes[lane].inbox;
         let inputs: Vec<Input> = inbox.drain(..inbox.len().min(INPUTS_MAX)).collect();
         self.begin_batch(at, lane);
         let (facts, admitted) = self.check_inputs((at, lane), &inputs);
         let mut left = inputs.into_iter();
-        let prepared = self.prepare(at, lane, facts, |core, now, turn, out| {
-            core.resume(now, turn, out)?;
-            left.by_ref().try_for_each(|input| core.handle(now, input, turn, out))?;
-            core.expire(now, turn, out)
+        let prepared = self.prepare(at, lane, facts, |core, now, overlay, out| {
+            core.resume(now, overlay, out)?;
+            left.by_ref().try_for_each(|input| core.handle(now, input, overlay, out))?;
+            core.expire(now, overlay, out)
         });
         let held = &mut self.nodes[at].lanes[lane];
         left.rev().for_each(|input| held.inbox.push_front(input));
@@ -105,22 +105,22 @@ impl World {
         at: usize,
         lane: usize,
         facts: Facts,
-        run: impl FnOnce(&mut Lane, Now, &mut Turn, &mut Effects) -> Result<(), StoreError>,
+        run: impl FnOnce(&mut Lane, Now, &mut Overlay, &mut Effects) -> Result<(), StoreError>,
     ) -> Result<Prepared, StoreError> {
         let (now, old_copies) = (self.now_of(at), self.old_copies(at, lane));
         let node = &mut self.nodes[at];
         // Only errors of this batch may fail it.
         node.disk.take_error();
-        let (core, mut turn) = (&mut node.lanes[lane].core, Turn::new(&node.disk as &dyn Storage));
+        let (core, mut overlay) = (&mut node.lanes[lane].core, Overlay::new(&node.disk as &dyn Storage));
         let epoch_before = core.shard.epoch();
         let mut out = Effects::new(epoch_before);
-        run(core, now, &mut turn, &mut out)?;
-        core.end(&mut turn, &mut out);
+        run(core, now, &mut overlay, &mut out)?;
+        core.end(&mut overlay, &mut out);
         // A real store is wrapped in `FailStop`, which refuses the commit after any failed read. `end` relies on that,
         // because it cannot return an error.
         node.disk
             .take_error()
-            .map_or(Ok(Prepared { batch: turn.into_batch(), out, facts, old_copies, epoch_before }), Err)
+            .map_or(Ok(Prepared { batch: overlay.into_batch(), out, facts, old_copies, epoch_before }), Err)
     }
 
     /// Commits and checks a batch, and returns its output. Returns `None` if the node has failed or crashed instead.

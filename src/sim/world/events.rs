@@ -35,7 +35,7 @@ pub(super) enum Event {
         process: u64,
         input: Input,
     },
-    Turn {
+    Batch {
         node: usize,
         lane: usize,
         process: u64,

@@ -104,7 +104,7 @@ impl World {
     pub(crate) fn cancel(&mut self, at: usize, tickets: BTreeSet<u64>) {
         for lane in 0..self.nodes[at].lanes.len() {
             self.nodes[at].lanes[lane].inbox.push_back(Input::Left(tickets.clone()));
-            self.want_turn(at, lane);
+            self.want_batch(at, lane);
         }
     }
 

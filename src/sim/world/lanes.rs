@@ -25,7 +25,7 @@ pub(super) struct Lane {
     pub staging: Box<dyn Staging>,
     /// The shard's progress through a layout change, as the node's control plane knows it.
     pub progress: Progress,
-    pub turn_due: bool,
+    pub batch_due: bool,
     pub wake_at: u64,
     /// The partition and start time of the last GC round that was checked, so that each round is checked once.
     pub cut: Option<(Partition, Hlc)>,
@@ -41,7 +41,7 @@ impl Lane {
             commit_to_sync: 0,
             jobs: VecDeque::new(),
             staging,
-            turn_due: false,
+            batch_due: false,
             wake_at: u64::MAX,
             cut: None,
         }

@@ -459,17 +459,17 @@ impl World {
                     self.push_input(to, input);
                 }
             }
-            Event::Turn { node, lane, process } => {
+            Event::Batch { node, lane, process } => {
                 if self.nodes[node].process == process && self.nodes[node].is_running() {
-                    self.nodes[node].lanes[lane].turn_due = false;
-                    self.turn(node, lane);
+                    self.nodes[node].lanes[lane].batch_due = false;
+                    self.run_batch(node, lane);
                 }
             }
             Event::Wake { node, lane, process } => {
                 let held = &mut self.nodes[node];
                 if held.process == process && held.is_running() && held.lanes[lane].wake_at <= self.now_us {
                     held.lanes[lane].wake_at = u64::MAX;
-                    self.turn(node, lane);
+                    self.run_batch(node, lane);
                 }
             }
             Event::Sync { node, process } => {
@@ -491,7 +491,7 @@ impl World {
             }
             Event::Resume { node, process } => {
                 if self.nodes[node].process == process && self.nodes[node].paused_until <= self.now_us {
-                    self.turn_all(node);
+                    self.run_all_lanes(node);
                 }
             }
             Event::Start { node } => {

@@ -45,7 +45,7 @@ impl World {
         if weather.full_ppm > 0 && self.net.chance(weather.full_ppm) {
             let now_us = self.now_of(from).mono_us;
             self.nodes[from].lanes[lane].core.refuse_unsent(now_us, id, message, "the queue is full".into());
-            self.want_turn(from, lane);
+            self.want_batch(from, lane);
             return self.count("sim_messages_not_taken", 1);
         }
         let packet =
@@ -94,7 +94,7 @@ impl World {
         {
             held.inbox.push_back(Input::Peer(received));
         }
-        self.want_turn(to, lane);
+        self.want_batch(to, lane);
     }
 
     pub(super) fn delay(&mut self) -> u64 {

@@ -11,7 +11,7 @@ use crate::node::effects::{ClientReply, Effects};
 use crate::node::event::{Event as Input, News};
 use crate::node::io::ShardOptions;
 use crate::node::lane;
-use crate::node::replica::Turn;
+use crate::node::replica::Overlay;
 use crate::node::scheduler::Budget;
 use crate::node::serial::distrust_votes;
 use crate::node::shard::Shard;
@@ -67,15 +67,15 @@ impl World {
         let log_bytes_max = self.plan.log_entries_max.saturating_mul(self.lanes.between(20, 200));
         for lane in 0..options.lanes {
             let node = &mut self.nodes[at];
-            let mut turn = Turn::new(&node.disk as &dyn Storage);
+            let mut overlay = Overlay::new(&node.disk as &dyn Storage);
             let (options, incarnation) = (ShardOptions { lane, ..options.clone() }, node.incarnation);
-            let mut shard = Shard::start(options, view.clone(), incarnation, now, &mut turn)
+            let mut shard = Shard::start(options, view.clone(), incarnation, now, &mut overlay)
                 .expect("a node starts on a disk that works");
             shard.limit_log(log_bytes_max);
             if let Some(entries) = self.levels.token_entries {
                 shard.limit_session_entries(entries);
             }
-            let batch = turn.into_batch();
+            let batch = overlay.into_batch();
             node.lanes.push(Lane::new(lane::Lane::new(shard, format!("n{at}")), incarnation, node.disk.staging()));
             if !batch.is_empty() {
                 node.disk.commit(&batch, false).expect("a node starts on a disk that works");
@@ -91,14 +91,14 @@ impl World {
         self.trace.mark(&[self.now_us, 2, at as u64, self.nodes[at].incarnation.0]);
         self.trace.line(|| format!("{:>10} {at} starts as {:?}", self.now_us, self.nodes[at].incarnation));
         self.after(self.plan.sync_every_us, Event::Sync { node: at, process });
-        self.turn_all(at);
+        self.run_all_lanes(at);
     }
 
-    pub(super) fn turn_all(&mut self, at: usize) {
+    pub(super) fn run_all_lanes(&mut self, at: usize) {
         for lane in 0..self.nodes[at].lanes.len() {
             // One lane's batch may crash the whole process.
             if lane < self.nodes[at].lanes.len() {
-                self.turn(at, lane);
+                self.run_batch(at, lane);
             }
         }
     }
@@ -126,7 +126,7 @@ impl World {
             Input::News(news) => {
                 for lane in 0..self.nodes[to].lanes.len() {
                     self.nodes[to].lanes[lane].inbox.push_back(Input::News(news.clone()));
-                    self.want_turn(to, lane);
+                    self.want_batch(to, lane);
                 }
                 return;
             }
@@ -134,19 +134,19 @@ impl World {
         };
         if let Some(lane) = self.nodes[to].lane_of(partition) {
             self.nodes[to].lanes[lane].inbox.push_back(input);
-            self.want_turn(to, lane);
+            self.want_batch(to, lane);
         }
     }
 
-    pub(super) fn want_turn(&mut self, at: usize, lane: usize) {
-        if self.nodes[at].lanes[lane].turn_due || self.nodes[at].paused_until > self.now_us {
+    pub(super) fn want_batch(&mut self, at: usize, lane: usize) {
+        if self.nodes[at].lanes[lane].batch_due || self.nodes[at].paused_until > self.now_us {
             return;
         }
-        self.nodes[at].lanes[lane].turn_due = true;
+        self.nodes[at].lanes[lane].batch_due = true;
         let process = self.nodes[at].process;
         let lag = if self.nodes[at].slow_until > self.now_us { 15_000 } else { 300 };
         let wait = self.ties.between(1, lag);
-        self.after(wait, Event::Turn { node: at, lane, process });
+        self.after(wait, Event::Batch { node: at, lane, process });
     }
 
     /// Handles a store failure as the host does: discards the batch's messages and fails all waiting requests.
@@ -158,7 +158,7 @@ impl World {
         for lane in 0..self.nodes[at].lanes.len() {
             let out = self.nodes[at].lanes[lane].core.fail(now, cause.clone());
             self.flush((at, lane), out);
-            self.want_turn(at, lane);
+            self.want_batch(at, lane);
         }
         // The other requests that the node has started were answered in output that is now discarded.
         let inputs = self.nodes[at].lanes.iter().flat_map(|lane| &lane.inbox);

@@ -17,7 +17,7 @@ mod random;
 mod structs;
 #[cfg(test)]
 mod tests;
-mod turns;
+mod time_slices;
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ use errors::{NO_MEMORY, message, stopped};
 pub(super) use meter::Meter;
 use pattern::Capture;
 use random::Generator;
-pub(super) use turns::Turns;
+pub(super) use time_slices::TimeSlices;
 
 const SANDBOX: &str = include_str!("sandbox.lua");
 const LIBRARIES: &str = include_str!("libraries.lua");
@@ -101,7 +101,7 @@ fn interpret(
 ) -> mlua::Result<Result<Frame, Failure>> {
     let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
     lua.set_memory_limit(job.meter.bytes_max)?;
-    // The sandbox has a small, fixed size, so building it needs no turn.
+    // The sandbox has a small, fixed size, so building it needs no time slice.
     let protected_call: Function = lua.load(SANDBOX).set_name("=sandbox").call(natives(&lua, &job.meter, call)?)?;
     job.meter.checkpoint(&lua, 0)?;
     let script = compile(&lua, &job.source)?;

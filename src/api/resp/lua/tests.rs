@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use super::turns::{Size, Turn};
-use super::{Failure, Job, Meter, Turns, check, digest, run};
+use super::time_slices::{Size, TimeSlice};
+use super::{Failure, Job, Meter, TimeSlices, check, digest, run};
 use crate::api::resp::frame::{Frame, Version};
 use crate::api::resp::memory::{Account, ClientMemory};
 
 const MEMORY_BYTES: usize = 8 << 20;
 
-/// Returns a client memory budget that has one turn for scripts.
+/// Returns a client memory budget that has one time slice for scripts.
 fn budget() -> Arc<ClientMemory> {
     Arc::new(ClientMemory::new(2 * MEMORY_BYTES))
 }
@@ -22,12 +22,12 @@ fn job(source: &str) -> Job {
     job_on(source, &budget(), &Arc::default())
 }
 
-fn job_on(source: &str, memory: &Arc<ClientMemory>, turns: &Arc<Turns>) -> Job {
+fn job_on(source: &str, memory: &Arc<ClientMemory>, slices: &Arc<TimeSlices>) -> Job {
     Job {
         source: Bytes::copy_from_slice(source.as_bytes()),
         keys: vec!["key".into()],
         arguments: vec!["one".into(), "2".into()],
-        meter: Arc::new(Meter::new(MEMORY_BYTES, memory.clone(), turns.clone())),
+        meter: Arc::new(Meter::new(MEMORY_BYTES, memory.clone(), slices.clone())),
     }
 }
 
@@ -251,10 +251,10 @@ fn memory_is_limited_inside_and_outside_the_interpreter() {
 
 #[test]
 fn only_small_scripts_run_when_others_hold_the_budget() {
-    let (memory, turns) = (budget(), Arc::default());
+    let (memory, slices) = (budget(), Arc::default());
     let mut others = Account::new(memory.clone());
     others.charge(MEMORY_BYTES);
-    assert_eq!(run(&job_on("return redis.call('ok')", &memory, &turns), echo), Ok(Frame::OK));
+    assert_eq!(run(&job_on("return redis.call('ok')", &memory, &slices), echo), Ok(Frame::OK));
     let shared = "local s, t = string.rep('x', 2^16), {} for i = 1, 32 do t[i] = s end";
     for source in [
         "pcall(function() local t = {} for i = 1, 1e5 do t[i] = {} end end)".to_string(),
@@ -264,14 +264,14 @@ fn only_small_scripts_run_when_others_hold_the_budget() {
         format!("{shared} cjson.encode(t)"),
         format!("{shared} redis.pcall(unpack(t))"),
     ] {
-        assert_eq!(run(&job_on(&source, &memory, &turns), echo), Err(Failure::Overloaded), "{source}");
+        assert_eq!(run(&job_on(&source, &memory, &slices), echo), Err(Failure::Overloaded), "{source}");
     }
     let large_reply = |_: Vec<Bytes>| Some(Frame::Bulk(vec![0; 2 << 20].into()));
-    assert_eq!(run(&job_on("redis.call('get')", &memory, &turns), large_reply), Err(Failure::Overloaded));
+    assert_eq!(run(&job_on("redis.call('get')", &memory, &slices), large_reply), Err(Failure::Overloaded));
 
     for (held, expected) in [(MEMORY_BYTES, Ok(Frame::OK)), (2 * MEMORY_BYTES, Err(Failure::Overloaded))] {
         others.charge(held);
-        let writer = job_on("local s = string.rep('x', 2^21) return redis.call('ok')", &memory, &turns);
+        let writer = job_on("local s = string.rep('x', 2^21) return redis.call('ok')", &memory, &slices);
         writer.meter.record_write();
         assert_eq!(run(&writer, echo), expected);
     }
@@ -282,12 +282,12 @@ fn only_small_scripts_run_when_others_hold_the_budget() {
 #[test]
 fn scripts_that_run_at_once_share_one_budget() {
     const SCRIPTS: usize = 12;
-    let (memory, turns) = (budget(), Arc::default());
+    let (memory, slices) = (budget(), Arc::default());
     // Each script either is refused, or holds its string in a call until the test drops the call's channel.
     let (report, reports) = mpsc::channel();
     std::thread::scope(|scope| {
         for _ in 0..SCRIPTS {
-            let job = job_on("local s = string.rep('x', 2^21) redis.call('hold')", &memory, &turns);
+            let job = job_on("local s = string.rep('x', 2^21) redis.call('hold')", &memory, &slices);
             let (holding, refused) = (report.clone(), report.clone());
             let hold = move |_: Vec<Bytes>| {
                 let (release, released) = mpsc::channel::<Frame>();
@@ -309,11 +309,11 @@ fn scripts_that_run_at_once_share_one_budget() {
 }
 
 #[test]
-fn an_endless_script_passes_its_turn_on() {
+fn an_endless_script_passes_its_time_slice_on() {
     for body in ["while true do end", "string.find(string.rep('a', 200), string.rep('a*', 50) .. 'b')"] {
-        let (memory, turns) = (budget(), Arc::default());
-        let endless = job_on(&format!("redis.call('ok') {body}"), &memory, &turns);
-        let other = job_on("for i = 1, 20 do redis.call('ok') end return 1", &memory, &turns);
+        let (memory, slices) = (budget(), Arc::default());
+        let endless = job_on(&format!("redis.call('ok') {body}"), &memory, &slices);
+        let other = job_on("for i = 1, 20 do redis.call('ok') end return 1", &memory, &slices);
         let meter = endless.meter.clone();
         let ((started, has_started), (ended, has_ended)) = (mpsc::channel(), mpsc::channel());
         std::thread::spawn(move || run(&endless, move |arguments| started.send(()).ok().and(echo(arguments))));
@@ -351,11 +351,11 @@ fn no_script_outlives_its_stop_flag() {
 }
 
 #[test]
-fn a_small_script_does_not_wait_for_the_turn_of_a_large_one() {
-    let turns = Arc::<Turns>::default();
-    let _large = Turn::take(&turns, Size::Large, 1);
+fn a_small_script_does_not_wait_for_the_time_slice_of_a_large_one() {
+    let slices = Arc::<TimeSlices>::default();
+    let _large = TimeSlice::take(&slices, Size::Large, 1);
     let (done, result) = mpsc::channel();
-    let small = job_on("redis.call('ok') return 7", &budget(), &turns);
+    let small = job_on("redis.call('ok') return 7", &budget(), &slices);
     std::thread::spawn(move || done.send(run(&small, echo).is_ok()));
     assert_eq!(result.recv_timeout(Duration::from_secs(60)), Ok(true));
 }

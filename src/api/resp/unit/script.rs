@@ -218,7 +218,7 @@ impl<B: Backend> Runner<B> {
         // A transaction holds its keys meanwhile, so its wait is limited.
         let holds_keys = is_in_serial_unit || self.lease.is_some();
         let limit = if holds_keys { Duration::from_micros(terms.timeout_us) } else { Duration::MAX };
-        let _turn = client.state.script_turns.take(limit).await?;
+        let _permit = client.state.script_permits.take(limit).await?;
         // A new script runs here, because this node must drop it from its cache if it does not compile.
         if invocation.may_move && !invocation.is_new {
             let is_serial = matches!(isolation, Some(Isolation::Serial(_)));

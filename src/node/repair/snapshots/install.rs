@@ -74,7 +74,7 @@ impl Repair {
             let incoming = self.snapshots.incoming.get(&partition).filter(|one| one.ticket == ticket);
             let Some((from, head)) = incoming.and_then(|one| Some((one.from, one.head.clone()?))) else { continue };
             let is_valid = tables.is_ok() && !cx.fences.is_fenced(cx.view, from);
-            match cx.replica.own_writes(cx.turn, partition, &head)?.filter(|own| is_valid && own.bytes() <= room) {
+            match cx.replica.own_writes(cx.overlay, partition, &head)?.filter(|own| is_valid && own.bytes() <= room) {
                 Some(own) => {
                     room -= own.bytes();
                     partitions.push((partition, head, own));
@@ -85,7 +85,7 @@ impl Repair {
         match tables {
             Ok(tables) if partitions.len() == group.len() => {
                 for (partition, _, own) in &partitions {
-                    cx.replica.begin_installation(cx.turn, *partition, own)?;
+                    cx.replica.begin_installation(cx.overlay, *partition, own)?;
                 }
                 cx.out.sync_if(cx.options.planted != InjectedBug::MarkerNotSynced);
                 self.snapshots.installation = Some(Installation { tables: Some(tables), partitions });
@@ -109,7 +109,7 @@ impl Repair {
         let installed: Vec<Partition> = partitions.iter().map(|(partition, ..)| *partition).collect();
         cx.replica.forget_cached(&installed);
         for (partition, head, own) in partitions {
-            cx.replica.finish_installation(cx.turn, cx.now, partition, head, own)?;
+            cx.replica.finish_installation(cx.overlay, cx.now, partition, head, own)?;
             // The frontier describes the copy that is gone.
             self.trim_frontiers.remove(&partition);
             cx.stats.add("syncs_done_total", 1);

@@ -44,7 +44,7 @@ impl Repair {
             }
             let id = from.as_ref().map_or(cx.tickets.issue(), |cursor| cursor.snapshot);
             let pin = |store| ((to, ticket), Pinned { partition, id, store, used_us: 0, is_reading: false });
-            pinned.extend(cx.turn.store().snapshot().map(pin));
+            pinned.extend(cx.overlay.store().snapshot().map(pin));
         }
         let is_asked =
             |one: &&mut Pinned| one.partition == partition && from.as_ref().is_none_or(|at| at.snapshot == one.id);
@@ -77,7 +77,7 @@ impl Repair {
             && chunk.head.is_some()
             && cx.options.planted == InjectedBug::SnapshotContextLate
         {
-            chunk.head = Head::read(cx.turn.store(), partition, InjectedBug::None)?.map(|head| head.encode());
+            chunk.head = Head::read(cx.overlay.store(), partition, InjectedBug::None)?.map(|head| head.encode());
         }
         cx.out.send_handover(to, partition, ticket, HandoverBody::Snapshot(body));
         Ok(())

@@ -23,7 +23,7 @@ const COUNTED_MAX: u64 = 16_384;
 /// Listing this many more elements is cheaper than another read phase.
 const SPARE: u32 = 16;
 /// A changing list could make a walk change its direction forever, so the walk does that at most this often.
-const TURNS_MAX: u8 = 4;
+const REVERSALS_MAX: u8 = 4;
 
 /// The progress of one request through a list.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ pub(crate) struct ListWalk {
     reported: Object,
     /// True once the current pass has consumed a stretch.
     has_begun: bool,
-    turns: u8,
+    reversals: u8,
     /// The minimum number of elements that the next read lists. It grows with every stretch.
     listed_min: u64,
     /// The row of some live element, which shows the key's type even if the operation picks none.
@@ -56,7 +56,7 @@ impl ListWalk {
             aligned: None,
             reported: Object::default(),
             has_begun: false,
-            turns: 0,
+            reversals: 0,
             listed_min: 1,
             witness: None,
         };
@@ -138,11 +138,11 @@ impl ListWalk {
             if is_exact && self.selection.certain_picks() > ELEMENTS_MAX as u64 {
                 return Err(self.too_large());
             }
-            if is_exact && self.selection.pass.skip > self.spare() && self.turns < TURNS_MAX {
+            if is_exact && self.selection.pass.skip > self.spare() && self.reversals < REVERSALS_MAX {
                 self.selection.shorten_pass();
             }
             if self.selection.pass.from != self.stretch.from {
-                self.turns += 1;
+                self.reversals += 1;
                 return Ok(self.aim(false));
             }
         }

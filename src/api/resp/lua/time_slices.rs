@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, mpsc};
 
 use crate::host::locks::lock_anyway as lock;
 
-/// Scripts of each size have turns of their own, because one instruction on a large string can take a long time.
+/// Scripts of each size have time slices of their own, because one instruction on a large string can take a long time.
 #[derive(Clone, Copy)]
 pub(super) enum Size {
     Small,
@@ -14,22 +14,22 @@ pub(super) enum Size {
 
 /// A first-come, first-served semaphore for the threads of scripts, for each [`Size`].
 #[derive(Default)]
-pub(in crate::api::resp) struct Turns([Mutex<State>; 2]);
+pub(in crate::api::resp) struct TimeSlices([Mutex<State>; 2]);
 
 #[derive(Default)]
 struct State {
     taken: usize,
-    /// One entry for each blocked thread. Dropping an entry passes a turn to its thread.
+    /// One entry for each blocked thread. Dropping an entry passes a time slice to its thread.
     waiting: VecDeque<mpsc::Sender<()>>,
 }
 
 /// The permission to execute Lua code. Dropping it passes it to the thread that has waited longest.
-pub(super) struct Turn(Arc<Turns>, Size);
+pub(super) struct TimeSlice(Arc<TimeSlices>, Size);
 
-impl Turn {
-    /// Blocks until the calling thread has one of the `count` turns for scripts of this size.
-    pub fn take(turns: &Arc<Turns>, size: Size, count: usize) -> Self {
-        let mut state = lock(&turns.0[size as usize]);
+impl TimeSlice {
+    /// Blocks until the calling thread has one of the `count` time slices for scripts of this size.
+    pub fn take(slices: &Arc<TimeSlices>, size: Size, count: usize) -> Self {
+        let mut state = lock(&slices.0[size as usize]);
         if state.taken < count {
             state.taken += 1;
         } else {
@@ -38,14 +38,14 @@ impl Turn {
             drop(state);
             passed.recv().unwrap_or_default();
         }
-        Self(turns.clone(), size)
+        Self(slices.clone(), size)
     }
 }
 
-impl Drop for Turn {
+impl Drop for TimeSlice {
     fn drop(&mut self) {
-        let Self(turns, size) = self;
-        let mut state = lock(&turns.0[*size as usize]);
+        let Self(slices, size) = self;
+        let mut state = lock(&slices.0[*size as usize]);
         if state.waiting.pop_front().is_none() {
             state.taken -= 1;
         }
