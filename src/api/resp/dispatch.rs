@@ -226,6 +226,17 @@ fn plan(
     Ok(Prepared { plan: namespace::apply(command.name, plan, namespace), terms })
 }
 
+/// Runs the handler of a command again, whose first plan has passed all checks. The keys are in the default namespace.
+pub(super) fn plan_again(
+    resolved: &Resolved,
+    session: &mut Session,
+    server: &Server,
+    facts: &dyn NodeInfo,
+) -> Result<Plan, Refusal> {
+    let (name, arguments, is_named) = (resolved.name(), resolved.arguments(), resolved.terms.op_id.is_some());
+    (resolved.command.handler)(&mut Call { name, arguments, is_named, session, server, facts })
+}
+
 fn too_large(oversize: Oversize, offset: usize, command: &Command, server: &Server) -> Refusal {
     match oversize {
         Oversize::Argument { at, size } => {

@@ -23,6 +23,8 @@ pub(super) const SERIAL_ONLY: Flags = 1 << 11;
 pub(crate) const ISOLATED: Flags = 1 << 12;
 /// The command removes elements and returns them, so the node must recover an unknown outcome.
 pub(super) const POPS: Flags = 1 << 13;
+/// The plan may hold a time that was computed from the clock, so a command that has waited is planned again.
+pub(super) const TIMED: Flags = 1 << 14;
 /// Outside a transaction or script, the command waits for an element.
 pub(super) const BLOCKING: Flags = 1 << 15;
 

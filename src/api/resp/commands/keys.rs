@@ -1,6 +1,7 @@
 //! Commands for keys of any type: deletion, existence, type and expiry.
 
 use super::prelude::*;
+use crate::api::resp::flags::TIMED;
 use crate::api::resp::scan_types::in_redis;
 use crate::data::op::{DeadlineCondition, Key, Kind, Op, Reply};
 use crate::data::types::Type;
@@ -11,13 +12,13 @@ pub const COMMANDS: &[Command] = &[
     multi("exists", -2, READ | FAST, 1, "generic", "Count the keys that exist", exists),
     multi("touch", -2, READ | FAST, 1, "generic", "Count the keys that exist", exists),
     keyed("type", 2, READ | FAST, "generic", "Get a key's type", kind),
-    keyed("expire", -3, WRITE | FAST, "generic", "Set a key's expiry in seconds", expire),
-    keyed("pexpire", -3, WRITE | FAST, "generic", "Set a key's expiry in milliseconds", expire),
+    keyed("expire", -3, WRITE | FAST | TIMED, "generic", "Set a key's expiry in seconds", expire),
+    keyed("pexpire", -3, WRITE | FAST | TIMED, "generic", "Set a key's expiry in milliseconds", expire),
     keyed("expireat", -3, WRITE | FAST, "generic", "Set a key's expiry to a Unix time in seconds", expire),
     keyed("pexpireat", -3, WRITE | FAST, "generic", "Set a key's expiry to a Unix time in milliseconds", expire),
     keyed("persist", 2, WRITE | FAST, "generic", "Remove a key's expiry", persist),
-    keyed("ttl", 2, READ | FAST, "generic", "Seconds until a key expires", ttl),
-    keyed("pttl", 2, READ | FAST, "generic", "Milliseconds until a key expires", ttl),
+    keyed("ttl", 2, READ | FAST | TIMED, "generic", "Seconds until a key expires", ttl),
+    keyed("pttl", 2, READ | FAST | TIMED, "generic", "Milliseconds until a key expires", ttl),
     keyed("expiretime", 2, READ | FAST, "generic", "When a key expires, in seconds", ttl),
     keyed("pexpiretime", 2, READ | FAST, "generic", "When a key expires, in milliseconds", ttl),
     Command { keys: (2, 2, 1), ..plain("object", -2, READ, "generic", "Inspect a key's encoding", object) },

@@ -8,13 +8,13 @@ use crate::data::op::{Condition, Key, Op, Reply, RequestError, SetExpiry};
 
 pub const COMMANDS: &[Command] = &[
     keyed("get", 2, READ | FAST, "string", "Get the value of a key", get),
-    keyed("set", -3, WRITE | DENYOOM, "string", "Set the value of a key", set),
+    keyed("set", -3, WRITE | DENYOOM | TIMED, "string", "Set the value of a key", set),
     keyed("setnx", 3, WRITE | DENYOOM | FAST, "string", "Set the value of a key that is absent", setnx),
-    keyed("setex", 4, WRITE | DENYOOM, "string", "Set a value and its expiry in seconds", setex),
-    keyed("psetex", 4, WRITE | DENYOOM, "string", "Set a value and its expiry in milliseconds", setex),
+    keyed("setex", 4, WRITE | DENYOOM | TIMED, "string", "Set a value and its expiry in seconds", setex),
+    keyed("psetex", 4, WRITE | DENYOOM | TIMED, "string", "Set a value and its expiry in milliseconds", setex),
     keyed("getset", 3, WRITE | DENYOOM | FAST, "string", "Set a value and return the old one", getset),
     keyed("getdel", 2, WRITE | FAST, "string", "Get a value and delete its key", getdel),
-    keyed("getex", -2, WRITE | FAST, "string", "Get a value and set its expiry", getex),
+    keyed("getex", -2, WRITE | FAST | TIMED, "string", "Get a value and set its expiry", getex),
     keyed("append", 3, WRITE | DENYOOM | FAST, "string", "Append to a value", append),
     keyed("strlen", 2, READ | FAST, "string", "Get the length of a value", strlen),
     keyed("getrange", 4, READ, "string", "Get a part of a value", getrange),

@@ -70,7 +70,7 @@ impl Unit {
     /// Returns the plan of a unit that is one ordinary command.
     pub fn plan(&self) -> Option<&Plan> {
         let Body::Single(step) = &self.body else { return None };
-        if let Work::Plan(plan) = &step.work { Some(plan) } else { None }
+        if let Work::Plan(plan) | Work::Timed(plan, ..) = &step.work { Some(plan) } else { None }
     }
 
     /// Returns the keys by which the pipeline queue orders the unit. Serial reads and the reads of a session count as
@@ -149,8 +149,17 @@ impl<B: Backend> Runner<B> {
         let isolation =
             step.isolation().filter(|own| !self.is_serial() && (!is_leased || matches!(own, Isolation::Serial(_))));
         let Step { work, terms, guarantees, keys, order, .. } = step;
+        let work = match work {
+            // A TTL counts from the start of its command, however long the transaction has waited for its keys.
+            Work::Timed(Plan::One(key, ..), resolved, planned_ms) if planned_ms != self.backend.wall_ms() => {
+                let mut session = Session::new(self.client.clone(), &self.server.options);
+                let plan = dispatch::plan_again(&resolved, &mut session, &self.server, &self.backend)?;
+                Work::Plan(namespace::moved(plan, key.namespace))
+            }
+            work => work,
+        };
         let reply = match work {
-            Work::Plan(plan) | Work::Isolated(plan, _) => match isolation {
+            Work::Plan(plan) | Work::Timed(plan, ..) | Work::Isolated(plan, _) => match isolation {
                 Some(isolation) => self.isolated(plan, isolation, terms, guarantees).await,
                 None => self.plan(plan, terms, guarantees).await.0,
             },

@@ -8,7 +8,7 @@ use crate::api::backend::Backend;
 use crate::api::resp::access::DEFERRED;
 use crate::api::resp::dispatch::{self, Resolved};
 use crate::api::resp::error::Refusal;
-use crate::api::resp::flags::{ISOLATED, MOVABLE, WRITE};
+use crate::api::resp::flags::{ISOLATED, MOVABLE, TIMED, WRITE};
 use crate::api::resp::frame::Frame;
 use crate::api::resp::guarantees::Guarantees;
 use crate::api::resp::outcome::ErrorReply;
@@ -24,6 +24,8 @@ use crate::ring::record::RECORD_VERSION;
 /// The work of one command.
 pub(super) enum Work {
     Plan(Plan),
+    /// A plan that depends on the clock, its command, and the time at which it was made.
+    Timed(Plan, Box<Resolved>, u64),
     /// A key scan, and the keys that it covers.
     Scan(Plan, Scope),
     /// A command of several requests, such as `RENAME` or `LMOVE`, and the keys whose turns it holds.
@@ -59,6 +61,7 @@ impl Step {
         backend: &B,
     ) -> Result<Self, ErrorReply> {
         let (name, arguments) = (resolved.name(), resolved.arguments());
+        let planned_ms = backend.wall_ms();
         let (task, terms) = dispatch::task(resolved, session, server, backend)?;
         let (namespace, mut keys) = (session.client.namespace(), Vec::new());
         if let Task::Plan(plan) | Task::Blocking(_, plan) | Task::Watch(plan) = &task {
@@ -72,6 +75,9 @@ impl Step {
                     held if held.is_empty() => Work::Plan(plan),
                     held => Work::Isolated(plan, held),
                 }
+            }
+            Task::Plan(plan @ Plan::One(..)) if resolved.command.has(TIMED) => {
+                Work::Timed(plan, Box::new(resolved.clone()), planned_ms)
             }
             Task::Plan(plan @ Plan::Walk(_)) => Work::Scan(plan, session.client.scope()),
             Task::Plan(plan) | Task::Blocking(_, plan) | Task::Info { plan, .. } => Work::Plan(plan),
