@@ -78,6 +78,8 @@ impl Inquiry {
             || cx.has_bug(InjectedBug::VotesNotMoved) && cx.view.phase().is_some();
         missing.retain(|node| !self.answered.contains(node) && !skips);
         if missing.is_empty() {
+            // A crash must not bring the doubt back, because an owner may be down by then.
+            cx.out.sync_if(voter.trust == Trust::Lost);
             voter.trust = Trust::Full;
             voter.store(cx.overlay);
             return true;
@@ -161,6 +163,11 @@ impl Serial {
             waiting += u64::from(waits);
         }
         (stopped, waiting)
+    }
+
+    /// Returns true while this node must copy the other owners' votes before it can vote in the partition.
+    pub fn lacks_vote(&self, partition: Partition) -> bool {
+        self.registers.get(&partition).is_some_and(|register| register.voter.trust == Trust::Lost)
     }
 
     /// Repeats the open requests for votes at once, because a peer has become reachable.

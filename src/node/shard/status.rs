@@ -40,7 +40,7 @@ pub struct ShardStatus {
     /// contexts, summed over partitions.
     pub behind: u64,
     /// Number of partitions for which at least one other owner has not yet reported its causal context, or the
-    /// operation IDs that this replica has asked for.
+    /// operation IDs or serial votes that this replica has asked for.
     pub unheard: u64,
     /// Number of requests that this shard is coordinating.
     pub under_way: u64,
@@ -111,7 +111,7 @@ impl Shard {
                 }
             }
             status.behind += behind;
-            status.unheard += u64::from(unheard);
+            status.unheard += u64::from(unheard || self.serial.lacks_vote(partition));
         }
         status
     }
