@@ -213,6 +213,7 @@ impl Handover {
         let released =
             outgoing.iter().filter(|(partition, waiting)| waiting.is_empty() && self.has_live_holder(cx, **partition));
         for partition in released.map(|(partition, _)| *partition).collect::<Vec<_>>() {
+            debug_assert!(!cx.view.is_holder(partition, cx.options.me), "no old or new owner deletes its copy");
             self.outgoing.remove(&partition);
             cx.replica.discard_partition(cx.overlay, partition)?;
             cx.stats.add("partitions_released_total", 1);

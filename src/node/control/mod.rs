@@ -233,6 +233,7 @@ impl Control {
         let has_released_all = before.phase() == Some(Phase::Release) && before.layout.member(me).is_none();
         // A departing member keeps a copy that has no live owner to take it over.
         self.state.is_retired = has_left && !(has_released_all && self.is_done() && !before.has_ownerless_partition());
+        debug_assert!(record.epoch > self.state.record.epoch, "the epoch of a node only grows");
         self.state.record = record;
         self.state.vote = Vote::default();
         out.must_store = true;

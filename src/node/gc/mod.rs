@@ -262,6 +262,7 @@ impl Gc {
         if !cx.view.is_owner(partition, cx.options.me) {
             return Ok(());
         }
+        debug_assert!(!cx.view.is_changing(), "garbage collection needs a fixed set of owners");
         let counts = |owner: &NodeId| !cx.fences.is_fenced(cx.view, *owner);
         let names = cx.view.owners(partition).find(counts) == Some(cx.options.me);
         let collected = cx.replica.collect(cx.overlay, cx.now, partition, &cut, &mut position, names)?;

@@ -85,6 +85,7 @@ impl Repair {
                 self.anti_entropy.end_pull(partition);
                 continue;
             }
+            debug_assert!(from != cx.options.me, "a replica pulls only from other nodes");
             cx.stats.add("pulls_total", 1);
             cx.out.send_background(from, partition, Body::Pull { have });
         }

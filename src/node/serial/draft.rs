@@ -77,6 +77,7 @@ impl Draft {
         position: u64,
         chosen_ms: u64,
     ) -> Result<Self, StoreError> {
+        debug_assert!(cx.applied(partition)? == position, "a draft builds on exactly the chosen positions");
         Ok(Self {
             partition,
             view: solo.get(cx),

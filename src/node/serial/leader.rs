@@ -409,6 +409,15 @@ impl Leader {
     ) -> Result<Stage, StoreError> {
         let round = self.next_round();
         (self.flight.proposed_in, self.must_propose) = (Some(round), false);
+        debug_assert!(
+            deltas
+                .iter()
+                .flat_map(|delta| &delta.mutations)
+                .zip(self.position + 1..)
+                .all(|(it, at)| it.dot.counter == at)
+                || !cx.has_bug(InjectedBug::None),
+            "a proposal fills the positions after its base, without a gap"
+        );
         let proposal = Proposal { round, base: self.position, time_ms, deltas };
         let seen = cx.seen(self.partition)?.clone();
         let poll = Poll::start(cx, seat, round, Question::Accept { proposal, seen })?;

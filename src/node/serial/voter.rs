@@ -124,6 +124,7 @@ impl Voter {
         if round(&vote) > round(&self.vote) {
             (self.vote.accepted, self.settle_at_us) = (vote.accepted, cx.now.mono_us + SETTLE_US);
         }
+        debug_assert!(round(&self.vote).map(|it| it.ballot) <= self.vote.promised, "an acceptance implies a promise");
         self.store(cx.overlay);
         cx.out.sync_if(!cx.has_bug(InjectedBug::SerialVotesNotSynced));
     }
@@ -200,6 +201,8 @@ impl Voter {
         question: &Question,
     ) -> Result<Consent, StoreError> {
         let (promised, mut accepted) = (Some(round.ballot), None);
+        debug_assert!(self.may_vote(), "an owner votes only while it can rely on its stored vote");
+        debug_assert!(self.vote.promised <= promised, "a voter never consents to a ballot below its promise");
         match question {
             Question::Prepare => {
                 // Even the former leader is a mere candidate again, and may give up.
