@@ -571,9 +571,9 @@ impl Knowledge {
         self.hinted.contains(&at) || self.seen.get(&at.0).is_some_and(|seen| seen.contains(at.1))
     }
 
-    /// Returns the position up to which the disk has all serial writes of a partition.
+    /// Returns the latest serial position of a partition that the disk has.
     pub(crate) fn serial_position(&self, partition: Partition) -> u64 {
-        self.seen.get(&partition).map_or(0, |seen| seen.upto(Incarnation::SERIAL))
+        self.seen.get(&partition).map_or(0, |seen| seen.greatest(Incarnation::SERIAL))
     }
 
     pub(crate) fn dots(&self) -> impl Iterator<Item = GlobalDot> + '_ {

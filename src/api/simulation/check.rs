@@ -85,6 +85,7 @@ impl Record {
                 Mode::Plain => {
                     keys.check_writes(has_all_writes).and(keys.check_jobs(has_all_writes.then_some(repeated_pops)))
                 }
+                Mode::Serial if !world.levels.votes.torn.is_empty() => keys.check_writes(false),
                 Mode::Serial if world.was_restored => keys.check_writes(false).and(keys.check_units()),
                 Mode::Serial => keys
                     .check_writes(true)

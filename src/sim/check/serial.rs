@@ -76,6 +76,7 @@ pub(crate) fn check(world: &World) -> Result<(), String> {
         }
     }
     partitions.values().try_for_each(|events| follows_real_time(events))?;
+    keys.retain(|key, _| !world.levels.votes.torn.contains(&world.partition_of(key)));
     keys.into_iter().try_for_each(|(key, events)| {
         replay(world, key, &events)
             .or_else(|error| replay(world, key, &without_lost_sets(world, key, &events)).or(Err(error)))

@@ -63,6 +63,8 @@ pub(crate) struct Votes {
     pub consented_us: BTreeMap<(Partition, NodeId), u64>,
     /// The highest GC watermark that an owner has used, and the time at which its round began.
     pub watermarks: BTreeMap<Partition, (Hlc, u64)>,
+    /// The partitions whose backup has a position without an earlier one. The leader fills such a gap with empty writes.
+    pub torn: BTreeSet<Partition>,
     polls: BTreeMap<(Partition, Round), Poll>,
     stored: BTreeMap<(usize, Partition), Stored>,
     /// The votes that `stored` has replaced, from the latest fsynced one on. A message leaves only after its own fsync, by
@@ -95,12 +97,17 @@ impl Votes {
         self.replaced.retain(|(node, _), _| *node != at);
     }
 
-    /// Records that a restore has discarded all rounds, and the positions of each partition after `last`.
-    pub fn rewind(&mut self, last: impl Fn(Partition) -> u64) {
+    /// Records that a restore has discarded all rounds, and the positions of each partition after `last`. `is_held` is true
+    /// for the positions that a restored disk has.
+    pub fn rewind(&mut self, last: impl Fn(Partition) -> u64, is_held: impl Fn(Partition, u64) -> bool) {
         let mut decided = std::mem::take(&mut self.decided);
         decided.retain(|(partition, position), _| *position <= last(*partition));
+        // The checkpoints may lack the votes, and with them the serial time.
+        decided.values_mut().for_each(|decided| decided.round = None);
+        let torn =
+            decided.keys().filter(|(partition, position)| !is_held(*partition, *position)).map(|it| it.0).collect();
         let recovering = self.stored.keys().copied().collect();
-        *self = Self { decided, recovering, ..Self::default() };
+        *self = Self { decided, recovering, torn, ..Self::default() };
     }
 
     /// Checks a message that node `at` has produced in `epoch` (rules 1 and 4).
@@ -162,7 +169,7 @@ impl Votes {
                     "position {position} of {partition:?} is {decided:?}, which {proposal:?} replaces"
                 ));
             }
-            if proposal.time_ms < decided.time_ms && !has_clock_leap(&world.plan) {
+            if decided.round.is_some() && proposal.time_ms < decided.time_ms && !has_clock_leap(&world.plan) {
                 return Err(format!("the time of {partition:?} goes back from {decided:?} to {proposal:?}"));
             }
         }
@@ -216,7 +223,7 @@ impl Votes {
         if let Some(decided) = self.decided.get(&place) {
             // A position that arrives as a row has no operation ID.
             let is_same = entry.key == decided.key && (entry.op_id.is_none() || entry.op_id == decided.op_id);
-            return if is_same {
+            return if is_same || self.torn.contains(&partition) {
                 Ok(())
             } else {
                 Err(format!("{place:?} is {decided:?}, but node {at} has {entry:?}"))

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::World;
 use super::control::Decided;
 use super::events::Event;
-use crate::data::id::StoreId;
+use crate::data::id::{Dot, Incarnation, StoreId};
 use crate::node::backup::{Coverage, HintLease, Inventory, LEASE_US, restore_batch, restored_record};
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::record::{RECORD_VERSION, Record};
@@ -158,7 +158,8 @@ impl World {
     /// the later positions anew, so the commands that had them now have an unknown outcome.
     fn rewind_serial_history(&mut self, restored: &[Knowledge]) {
         let last = |partition| restored.iter().map(|disk| disk.serial_position(partition)).max().unwrap_or(0);
-        self.levels.votes.rewind(last);
+        let dot = |counter| Dot { incarnation: Incarnation::SERIAL, counter };
+        self.levels.votes.rewind(last, |partition, at| restored.iter().any(|disk| disk.has((partition, dot(at)))));
         self.ghost.rewind_serial_dots(last);
         let base = &self.base;
         for (number, level) in self.levels.calls.iter_mut().filter(|(_, level)| level.is_serial) {
