@@ -37,6 +37,7 @@ const LISTED_MAX: usize = 12;
 pub(super) enum Plans {
     OfAim,
     Swarm,
+    Redis,
 }
 
 /// The released arguments, with those that they have no field for.
@@ -59,6 +60,7 @@ impl Run {
         match self.plans {
             Plans::OfAim => Scenario::of_aim(seed, Plan::draw(&Random::new(seed), hurt_us, self.aim), self.aim),
             Plans::Swarm => simulation::swarm_scenario(seed, hurt_us),
+            Plans::Redis => simulation::redis_scenario(seed, hurt_us),
         }
     }
 }
@@ -129,8 +131,12 @@ fn one(args: &Run, seed: u64) -> Result<ExitCode, CliError> {
 fn command(args: &Run, seed: u64, more: &str) -> String {
     let hurt = if args.hurt == SimArgs::HURT { String::new() } else { format!(" --hurt {}ms", args.hurt.as_millis()) };
     let plant = args.plant.map(|planted| format!(" --plant {}", planted.name())).unwrap_or_default();
-    let aim = if args.aim == Aim::Usual { String::new() } else { format!(" --aim {}", args.aim.name()) };
-    let aim = if args.plans == Plans::Swarm { " --swarm".into() } else { aim };
+    let aim = match args.plans {
+        Plans::Swarm => " --swarm".into(),
+        Plans::Redis => " --redis".into(),
+        Plans::OfAim if args.aim == Aim::Usual => String::new(),
+        Plans::OfAim => format!(" --aim {}", args.aim.name()),
+    };
     format!("tidewater sim --seed {seed}{aim}{hurt}{plant}{more}")
 }
 
@@ -268,7 +274,7 @@ type Unmet = (String, &'static str);
 /// The faults and rare code paths that the run should have covered but did not. A run focused with `--aim` is not
 /// expected to cover them all.
 fn unmet(args: &Run, summary: &Summary) -> Vec<Unmet> {
-    if args.aim == Aim::Usual { summary.unmet() } else { Vec::new() }
+    if args.aim == Aim::Usual && args.plans != Plans::Redis { summary.unmet() } else { Vec::new() }
 }
 
 fn summary_text(args: &Run, summary: &Summary, unmet: &[Unmet], took: Duration) -> String {

@@ -210,6 +210,8 @@ injected_bugs! {
         "a serial transaction whose commit got no reply has an unknown outcome";
     FailedWatchesIgnored = 223, "failed_watches_ignored": "no transaction commits after its WATCH has failed";
     ScriptErrorsAreRefusals = 224, "script_errors_are_refusals": "the text of a script's own error is no failure code";
+    EmptiedSoleMemberServes = 225, "emptied_sole_member_serves":
+        "an empty node whose layout lists only itself first listens for former members";
     TurnsUnordered = 210, "turns_unordered": "a unit waits for its declared keys in one fixed order";
     CyclesKept = 211, "cycles_kept": "units that wait for each other's computed keys break the cycle";
     WatchedWritesMissed = 212, "watched_writes_missed": "a write to a watched key aborts a default transaction";

@@ -137,6 +137,15 @@ pub(crate) struct Scenario {
     pub has_restore: bool,
     /// Creates the frontends from the seed, if Redis clients take part.
     pub frontends: Option<NewFrontends>,
+    pub checks: Checks,
+}
+
+/// The checkers whose findings end a run.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Checks {
+    All,
+    /// Only what a Redis client can notice: a wrong reply, or a cluster that never settles.
+    Replies,
 }
 
 pub(crate) type NewFrontends = fn(u64) -> Box<dyn Frontends>;
@@ -162,7 +171,7 @@ impl Scenario {
             Aim::LostRecords => Layouts::ChangingOnce,
             _ => Layouts::Fixed,
         };
-        Self { plan, layouts, has_restore: aim == Aim::Backups, frontends: None }
+        Self { plan, layouts, has_restore: aim == Aim::Backups, frontends: None, checks: Checks::All }
     }
 
     pub fn run(self, seed: u64, options: &SimOptions) -> Verdict {
@@ -188,10 +197,15 @@ fn report_panic(seed: u64, run: impl FnOnce() -> Verdict + UnwindSafe) -> Verdic
     })
 }
 
-fn run_world(seed: u64, Scenario { plan, layouts, has_restore, frontends }: Scenario, options: &SimOptions) -> Verdict {
+fn run_world(
+    seed: u64,
+    Scenario { plan, layouts, has_restore, frontends, checks }: Scenario,
+    options: &SimOptions,
+) -> Verdict {
     let trace = Trace::new(options.lines != Lines::None, options.lines == Lines::All);
     let hurt_us = plan.hurt_us;
     let mut world = World::start_all(seed, plan, trace, options.planted, layouts != Layouts::Fixed);
+    world.checks = checks;
     world.moves.iter_mut().for_each(|moves| moves.changes_once = layouts == Layouts::ChangingOnce);
     world.coverage.extend(swarm::workloads_of(&world.plan).map(|name| (name, 1)));
     if let Some(create) = frontends {
@@ -226,6 +240,9 @@ fn heal(world: &mut World, options: &SimOptions) -> u64 {
     world.await_frontends();
     let level_after_us = settle(world, options);
     world.check_frontends();
+    if world.checks == Checks::Replies {
+        return level_after_us;
+    }
     if world.violation.is_none()
         && let Err((checker, message)) = check::told(world)
     {

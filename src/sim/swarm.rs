@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::plan::{Aim, Fault, Kind, Plan};
 use super::random::Random;
-use super::{Layouts, NewFrontends, Scenario};
+use super::{Checks, Layouts, NewFrontends, Scenario};
 
 /// Each workload, with the letters of its keys (`load`, `typed_load`, `level_load`).
 const WORKLOADS: [(&str, &[u8]); 13] = [
@@ -63,7 +63,20 @@ pub(crate) fn draw(seed: u64, hurt_us: u64, frontends: NewFrontends) -> Scenario
     // A released `Plan` borrows its letters forever, which costs a few bytes per seed.
     plan.kinds = kinds.leak();
     switch_faults(&mut plan, draw);
-    Scenario { plan, layouts: if has_moves { Layouts::Changing } else { Layouts::Fixed }, has_restore, frontends }
+    let layouts = if has_moves { Layouts::Changing } else { Layouts::Fixed };
+    Scenario { plan, layouts, has_restore, frontends, checks: Checks::All }
+}
+
+/// Draws a scenario of Redis clients under dense faults, in which only their replies are checked.
+pub(crate) fn draw_for_redis(seed: u64, hurt_us: u64, frontends: NewFrontends) -> Scenario {
+    let random = Random::new(seed);
+    let draw = &mut random.fork("swarm");
+    let plan = Plan { kinds: b"W", clients: 1, ..Plan::draw(&random, hurt_us, Aim::Usual) }.with_dense_faults(draw);
+    let (plan, layouts) = match draw.chance(MOVES_PPM) {
+        true => (plan.of_moves(draw), Layouts::Changing),
+        false => (plan, Layouts::Fixed),
+    };
+    Scenario { plan, layouts, has_restore: false, frontends: Some(frontends), checks: Checks::Replies }
 }
 
 /// Removes the kinds of fault that are off, and adds one fault of each kind that is on.

@@ -37,8 +37,22 @@ pub fn run_swarm(seed: u64, options: &SimOptions) -> Verdict {
     swarm_scenario(seed, options.hurt_us).run(seed, options)
 }
 
+/// Runs Redis clients under faults, and checks nothing but their replies. An injected bug that breaks the checker `redis`
+/// here is one that a user can notice. The aim in `options` is not used.
+pub fn run_redis(seed: u64, options: &SimOptions) -> Verdict {
+    redis_scenario(seed, options.hurt_us).run(seed, options)
+}
+
 pub(crate) fn swarm_scenario(seed: u64, hurt_us: u64) -> Scenario {
-    swarm::draw(seed, hurt_us, |seed| Box::new(Redis::new(Random::new(seed).fork("redis"))))
+    swarm::draw(seed, hurt_us, frontends)
+}
+
+pub(crate) fn redis_scenario(seed: u64, hurt_us: u64) -> Scenario {
+    swarm::draw_for_redis(seed, hurt_us, frontends)
+}
+
+fn frontends(seed: u64) -> Box<dyn Frontends> {
+    Box::new(Redis::new(Random::new(seed).fork("redis")))
 }
 
 /// The Redis frontends of all nodes, and their clients.

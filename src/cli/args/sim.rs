@@ -106,3 +106,8 @@ fn hurt(text: &str) -> Result<Duration, String> {
         Err(format!("'{text}' is not between 100ms and 10m"))
     }
 }
+
+pub(super) fn redis_flag() -> Arg {
+    let help = "Run Redis clients against the real frontend, and check only their replies";
+    Arg::new("redis").long("redis").action(ArgAction::SetTrue).conflicts_with_all(["aim", "swarm"]).help(help)
+}

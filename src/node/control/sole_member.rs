@@ -13,6 +13,7 @@
 
 use super::{Control, ControlOutbox, TICK_US};
 use crate::data::id::NodeId;
+use crate::node::injected_bugs::InjectedBug;
 use crate::ring::record::Record;
 use crate::storage::{Batch, Space, Storage, StoreError};
 
@@ -48,7 +49,9 @@ impl Control {
     /// Makes a sole member listen if its store is empty or has a [`SupersededMark`]. Call it after
     /// [`Control::with_empty_store`].
     pub(crate) fn with_listening(self, has_mark: bool) -> Self {
-        let listens = self.is_sole_member() && (self.without_record.is_some() || has_mark);
+        let listens = self.is_sole_member()
+            && (self.without_record.is_some() || has_mark)
+            && self.bug != InjectedBug::EmptiedSoleMemberServes;
         Self { listening: listens.then_some(Listening { ticks_left: LISTEN_US / TICK_US, offered: None }), ..self }
     }
 

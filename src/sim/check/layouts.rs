@@ -14,7 +14,7 @@
 //!    sent on or applied. A member that leaves has no hints, unless all owners of their partition are evicted.
 //! 8. A node with an old copy promises no GC watermark. If a partition's first owner changes while an increment with a
 //!    client's operation ID is in flight, only the earlier first owner may add the increment to its running total.
-//! 9. After healing, the change ends, every node has the last record, and no old copy remains.
+//! 9. After healing, every command and change ends, every node has the last record, and no old copy remains.
 
 use super::super::history::{Call, End};
 use super::super::plan::Kind;
@@ -313,6 +313,10 @@ pub(crate) fn ended(world: &World) -> Result<(), String> {
         let vote = node.control.as_ref().map(|control| &control.state().vote);
         if !node.is_running() || node.placement.epoch() != latest.record.epoch {
             return Err(format!("node {at} has not reached epoch {}", latest.record.epoch));
+        }
+        let command = world.moves.as_ref().and_then(|moves| moves.commands.get(&at));
+        if let Some((_, command)) = command.filter(|(process, _)| *process == node.process) {
+            return Err(format!("node {at} has not answered {command:?}"));
         }
         if vote.is_some_and(|vote| vote.accepted.is_some()) {
             return Err(format!("node {at} has an unfinished vote: {vote:?}"));

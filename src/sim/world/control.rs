@@ -10,7 +10,7 @@ use crate::data::id::{Dot, NodeId, Partition, StoreId, hash64};
 use crate::node::control::{Control, ControlOutbox, ControlState, TICK_US};
 use crate::node::event::{Event as Input, News};
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::record::{FIRST_VERSION, Record};
+use crate::ring::record::{Command, FIRST_VERSION, Record};
 use crate::ring::view::View;
 use crate::sim::check::layouts;
 use crate::sim::level_load;
@@ -37,6 +37,8 @@ pub(crate) struct Moves {
     pub deaf_until_us: BTreeMap<usize, (u64, u64)>,
     /// The hints that each node has sent to an owner, by their last dot.
     pub hints_sent: BTreeSet<(usize, Partition, Dot)>,
+    /// The process and the command of each node that has accepted an operator's command, and has not answered it.
+    pub commands: BTreeMap<usize, (u64, Command)>,
     /// The stores that have no founder mark. An upgraded cluster starts with such stores, and a new one without.
     pub unmarked: BTreeSet<StoreId>,
     /// True if the cluster is new, or the operator has asked to finalize it.
@@ -131,6 +133,9 @@ impl World {
         let mut out = ControlOutbox::default();
         call(control, now_us, &mut out);
         let state = control.state().clone();
+        if let Some(moves) = self.moves.as_mut().filter(|_| out.outcome.is_some()) {
+            moves.commands.remove(&at);
+        }
         if let Some(moves) = self.moves.as_mut().filter(|_| out.must_delete_founder_mark) {
             moves.unmarked.insert(node.store);
         }
@@ -280,6 +285,7 @@ impl Moves {
             configured.iter().copied().filter(|_| is_old && random.chance(200_000)).collect();
         let mut history = random.fork("history");
         Self {
+            commands: BTreeMap::new(),
             unmarked: BTreeSet::new(),
             may_finalize: is_old && old_release.is_empty() && history.chance(300_000),
             disasters: history.chance(250_000).then_some(history),

@@ -73,9 +73,7 @@ impl World {
         }
         // Sometimes two operators act at once.
         for _ in 0..1 + u64::from(random.chance(300_000)) {
-            let (at, command) = (*random.pick(&survivors), Command::Recover(recovery.clone()));
-            self.trace.line(|| format!("{:>10} OPERATOR at {at}: {command:?}", self.now_us));
-            self.with_control(at, |control, now_us, out| drop(control.submit(now_us, command, out)));
+            self.command(*random.pick(&survivors), Command::Recover(recovery.clone()));
         }
         true
     }

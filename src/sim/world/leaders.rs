@@ -43,15 +43,19 @@ impl World {
     }
 
     /// Returns false if the loss of another disk could exceed what serial commands tolerate: a chosen proposal must
-    /// stay on some disk of its majority. A lone founder that is wiped cannot know that its cluster has grown.
+    /// stay on some disk of its majority. A lone founder that is wiped learns that its cluster has grown only if its peers
+    /// reach it in time.
     pub(super) fn may_lose_votes(&self) -> bool {
         if !level_load::has_serial(&self.plan) {
             return true;
         }
         let view = self.placement();
         let is_whole = view.members().all(|member| view.is_active(member.id));
-        let fewest = self.base.owner_count().min(self.fewest_owners_around(view.layout.version).into());
+        let is_calm =
+            self.plan.faults.is_empty() && self.plan.crash_at_turn_ppm == 0 && self.plan.weather.loss_ppm == 0;
+        let is_founder_safe = self.base.owner_count() > 1 || is_calm;
+        let fewest = self.fewest_owners_around(view.layout.version);
         let has_recovered = |(node, partition): &(usize, Partition)| !view.is_holder(*partition, self.nodes[*node].id);
-        is_whole && fewest > 1 && self.levels.votes.recovering.iter().all(has_recovered)
+        is_whole && is_founder_safe && fewest > 1 && self.levels.votes.recovering.iter().all(has_recovered)
     }
 }

@@ -27,6 +27,7 @@ pub(crate) mod units;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::Checks;
 use super::check::answers::Tickets;
 use super::check::full_syncs::FullSyncs;
 use super::check::snapshots::Snapshots;
@@ -97,7 +98,7 @@ pub struct Node {
     /// Counts the power cuts of the node's machine.
     boots: u64,
     /// Counts the node's starts. Events addressed to an earlier process are dropped.
-    process: u64,
+    pub(crate) process: u64,
     paused_until: u64,
     /// For each member, whether this node believes that it is up.
     up: Vec<bool>,
@@ -165,6 +166,7 @@ pub struct World {
     lanes: Random,
     scans: Scans,
     frontends: frontends::Link,
+    pub(super) checks: Checks,
     /// True once the cluster has been restored from a backup, which lacks the writes after it.
     pub(crate) was_restored: bool,
 }
@@ -268,6 +270,7 @@ impl World {
             lanes: random.fork("lanes"),
             scans: Scans::new(random.fork("scans")),
             frontends: Default::default(),
+            checks: Checks::All,
             was_restored: false,
             identity,
             plan,
@@ -386,7 +389,9 @@ impl World {
 
     pub fn violate(&mut self, checker: &'static str, message: String) {
         self.trace.line(|| format!("{:>10} VIOLATION {checker}: {message}", self.now_us));
-        self.violation.get_or_insert(Violation { checker, at_us: self.now_us, message });
+        if self.checks == Checks::All || matches!(checker, "redis" | "convergence" | "idle") {
+            self.violation.get_or_insert(Violation { checker, at_us: self.now_us, message });
+        }
     }
 
     pub fn wall_ms(&self, node: usize) -> u64 {

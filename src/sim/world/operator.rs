@@ -68,9 +68,20 @@ impl World {
                 if let Some(moves) = &mut self.moves {
                     moves.may_finalize |= command == Command::Finalize;
                 }
-                self.trace.line(|| format!("{:>10} OPERATOR at {at}: {command:?}", self.now_us));
-                self.with_control(at, |control, now_us, out| drop(control.submit(now_us, command, out)));
+                self.command(at, command);
             }
+        }
+    }
+
+    /// Gives node `at` a command, and records it if the node owes an answer.
+    pub(super) fn command(&mut self, at: usize, command: Command) {
+        self.trace.line(|| format!("{:>10} OPERATOR at {at}: {command:?}", self.now_us));
+        let (process, mut is_open) = (self.nodes[at].process, false);
+        self.with_control(at, |control, now_us, out| {
+            is_open = control.submit(now_us, command.clone(), out).is_ok() && out.outcome.is_none();
+        });
+        if let Some(moves) = self.moves.as_mut().filter(|_| is_open) {
+            moves.commands.insert(at, (process, command));
         }
     }
 

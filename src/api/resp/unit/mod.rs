@@ -25,6 +25,8 @@ mod watch;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use tokio::sync::oneshot;
+
 use super::budget::Budget;
 use super::client_state::Client;
 use super::context::Server;
@@ -32,8 +34,8 @@ use super::guarantees::{Evidence, SharedToken};
 use super::outcome::{Answer, ErrorReply, Outcome};
 use super::plan::Plan;
 use super::queue::Touched;
-use tokio::sync::oneshot;
-
+use super::session::Session;
+use super::{dispatch, namespace};
 use crate::api::backend::Backend;
 use crate::data::id::hash64;
 use crate::data::op::Key;
