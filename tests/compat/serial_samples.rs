@@ -21,6 +21,8 @@ use crate::sample_cluster::{SampleCluster, copy_of, verify_backup};
 const STORES: &[(&str, u64, u64)] = &[
     // Written by commit 6b03212.
     ("store-6b03212", 7, 8),
+    // Written by commit 4a37897.
+    ("store-4a37897", 8, 9),
 ];
 
 /// The reads of every key that `last.txt` wrote.
