@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use tidewater::api::simulation;
 use tidewater::node::injected_bugs::InjectedBug;
 use tidewater::sim::check::Violation;
 use tidewater::sim::plan::Aim;
@@ -151,6 +152,21 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::ListEndOmitted, Aim::Lists, 8),
 ];
 
+/// The bugs that a Redis client must notice, each with a seed of `tidewater sim --redis` at which it does.
+const NOTICED_BY_CLIENTS: &[(InjectedBug, u64)] = &[
+    (InjectedBug::RepliesNotStored, 0),
+    (InjectedBug::DoubtfulPopsAreEmpty, 0),
+    (InjectedBug::ScriptErrorsAreRefusals, 0),
+    (InjectedBug::PipelinesGoOn, 0),
+    (InjectedBug::FailedWatchesIgnored, 0),
+    (InjectedBug::UnknownCommitsRolledBack, 0),
+    (InjectedBug::TtlBySenderClock, 0),
+    (InjectedBug::TtlsCountFromQueueing, 0),
+    (InjectedBug::ExpiryByLocalClock, 0),
+    (InjectedBug::UndecidedCoordinatorCounts, 0),
+    (InjectedBug::EmptiedSoleMemberServes, 0),
+];
+
 /// Returns the violation that a seed finds with the bug injected, provided that the same seed passes without it.
 fn detection(bug: InjectedBug, aim: Aim, seed: u64) -> Option<Violation> {
     let options = SimOptions { aim, ..SimOptions::default() };
@@ -167,7 +183,11 @@ fn first_detection(bug: InjectedBug) -> (Aim, Option<(u64, Violation)>) {
 
 #[test]
 fn every_injected_bug_is_detected() {
-    let found = on_all_cores(&InjectedBug::ALL, |bug| (*bug, first_detection(*bug)));
+    let is_for_clients = |bug: &InjectedBug| {
+        NOTICED_BY_CLIENTS.iter().any(|(known, _)| known == bug) && DETECTED_BY.iter().all(|(known, ..)| known != bug)
+    };
+    let bugs: Vec<InjectedBug> = InjectedBug::ALL.into_iter().filter(|bug| !is_for_clients(bug)).collect();
+    let found = on_all_cores(&bugs, |bug| (*bug, first_detection(*bug)));
     let found: BTreeMap<_, _> = found.into_iter().collect();
     println!("{:<26} {:<11} {:>5}  {:<12} rule", "bug", "aim", "seeds", "checker");
     for (bug, (aim, detection)) in &found {
@@ -180,4 +200,19 @@ fn every_injected_bug_is_detected() {
     let missed: Vec<&str> =
         found.iter().filter(|(_, (_, detection))| detection.is_none()).map(|(bug, _)| bug.name()).collect();
     assert!(missed.is_empty(), "not detected within {SEEDS_MAX} seeds: {missed:?}");
+}
+
+#[test]
+fn a_redis_client_notices_every_bug_in_its_replies() {
+    let found = on_all_cores(NOTICED_BY_CLIENTS, |(bug, known)| {
+        let violation =
+            |planted, seed| simulation::run_redis(seed, &SimOptions { planted, ..SimOptions::default() }).violation;
+        let is_noticed = |seed: &u64| {
+            violation(*bug, *seed).is_some_and(|it| it.checker == "redis")
+                && violation(InjectedBug::None, *seed).is_none()
+        };
+        (bug.name(), [*known].into_iter().chain(0..SEEDS_MAX).find(is_noticed))
+    });
+    println!("{found:?}");
+    assert!(found.iter().all(|(_, seed)| seed.is_some()), "not noticed within {SEEDS_MAX} seeds: {found:?}");
 }

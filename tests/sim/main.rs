@@ -6,6 +6,7 @@ mod injected_bugs;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use tidewater::api::simulation;
 use tidewater::sim::plan::Aim;
 use tidewater::sim::summary::Summary;
 use tidewater::sim::{self, Lines, SimOptions, Verdict};
@@ -183,6 +184,8 @@ const REGRESSIONS: &[(&str, Aim, &[u64])] = &[
 const USUAL: u64 = 300;
 /// Number of new seeds for each focused scenario family.
 const AIMED: u64 = 60;
+/// Number of new seeds of the swarm plan. `make sim-soak` runs many more.
+const SWARM: u64 = 150;
 
 /// Returns the first new seed. It is derived from the commit hash, so each commit tests different seeds reproducibly.
 fn first() -> u64 {
@@ -202,24 +205,35 @@ fn on_all_cores<T: Sync, R: Send>(inputs: &[T], run: impl Fn(&T) -> R + Sync) ->
     })
 }
 
-fn describe(verdict: &Verdict, aim: Aim) -> String {
-    let violation = verdict.violation.as_ref().expect("it failed");
-    let (seed, checker, message) = (verdict.seed, violation.checker, &violation.message);
-    let replay = format!("cargo run --no-default-features -- sim --aim {} --seed {seed} --trace", aim.name());
-    format!("seed {seed} broke '{checker}' at {} us: {message}\nreplay: {replay}", violation.at_us)
-}
-
-/// Runs `count` new seeds, asserts that all pass and returns their summary.
-fn run_new_seeds(aim: Aim, count: u64) -> Summary {
-    let options = SimOptions { aim, ..SimOptions::default() };
+/// Runs `count` new seeds, asserts that all pass and returns their summary. `flag` selects the same plans on the command line.
+fn check_new_seeds(flag: &str, count: u64, run: impl Fn(u64) -> Verdict + Sync) -> Summary {
     let first = first();
     let mut summary = Summary::default();
-    for verdict in on_all_cores(&Vec::from_iter(first..first + count), |seed| sim::run(*seed, &options)) {
+    for verdict in on_all_cores(&Vec::from_iter(first..first + count), |seed| run(*seed)) {
         summary.add(verdict);
     }
-    let failures: Vec<String> = summary.failures.values().map(|verdict| describe(verdict, aim)).collect();
+    let describe = |verdict: &Verdict| {
+        let violation = verdict.violation.as_ref().expect("it failed");
+        let (seed, checker, message) = (verdict.seed, violation.checker, &violation.message);
+        let replay = format!("cargo run --no-default-features -- sim {flag} --seed {seed} --trace");
+        format!("seed {seed} broke '{checker}' at {} us: {message}\nreplay: {replay}", violation.at_us)
+    };
+    let failures: Vec<String> = summary.failures.values().map(describe).collect();
     assert!(failures.is_empty(), "{} of {} seeds failed\n{}", failures.len(), summary.seeds, failures.join("\n"));
     summary
+}
+
+fn run_new_seeds(aim: Aim, count: u64) -> Summary {
+    let options = SimOptions { aim, ..SimOptions::default() };
+    check_new_seeds(&format!("--aim {}", aim.name()), count, |seed| sim::run(seed, &options))
+}
+
+#[test]
+fn new_swarm_seeds_pass() {
+    let summary = check_new_seeds("--swarm", SWARM, |seed| simulation::run_swarm(seed, &SimOptions::default()));
+    for met in ["workload_redis", "sim_redis_answers", "sim_phase_switch", "sim_backups_made"] {
+        assert!(summary.coverage.get(met).is_some_and(|count| *count > 0), "{met} was never covered");
+    }
 }
 
 #[test]
@@ -265,9 +279,10 @@ fn regression_seeds_pass() {
 
 #[test]
 fn a_seed_replays_exactly() {
-    for seed in 0..3 {
-        let one = sim::run(seed, &SimOptions::default());
-        let two = sim::run(seed, &SimOptions { lines: Lines::Tail, ..SimOptions::default() });
+    for (run, seed) in [sim::run, simulation::run_redis].into_iter().flat_map(|run| (0..3).map(move |seed| (run, seed)))
+    {
+        let one = run(seed, &SimOptions::default());
+        let two = run(seed, &SimOptions { lines: Lines::Tail, ..SimOptions::default() });
         assert_eq!(one.trace_hash, two.trace_hash, "seed {seed}");
     }
 }

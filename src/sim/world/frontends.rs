@@ -120,6 +120,7 @@ impl World {
         self.trace.line(|| {
             format!("{:>10} {at} answers {:x} {:?} {:?}", self.now_us, reply.ticket, reply.response, reply.proof)
         });
+        self.count("sim_redis_answers", u64::from(reply.response.result.is_ok()));
         self.frontends.replies.push(reply);
         self.wake_frontends(self.now_us + 1);
     }

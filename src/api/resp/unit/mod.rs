@@ -36,10 +36,11 @@ use super::plan::Plan;
 use super::queue::Touched;
 use super::session::Session;
 use super::{dispatch, namespace};
-use crate::api::backend::Backend;
+use crate::api::backend::{Backend, has_bug};
 use crate::data::id::hash64;
 use crate::data::op::Key;
 use crate::host::runtime;
+use crate::node::injected_bugs::InjectedBug;
 pub(super) use confinement::may_compute_keys;
 use exec::Exec;
 use order::{Order, common_slot};
@@ -153,7 +154,10 @@ impl<B: Backend> Runner<B> {
         let Step { work, terms, guarantees, keys, order, .. } = step;
         let work = match work {
             // A TTL counts from the start of its command, however long the transaction has waited for its keys.
-            Work::Timed(Plan::One(key, ..), resolved, planned_ms) if planned_ms != self.backend.wall_ms() => {
+            Work::Timed(Plan::One(key, ..), resolved, planned_ms)
+                if planned_ms != self.backend.wall_ms()
+                    && !has_bug(&self.backend, InjectedBug::TtlsCountFromQueueing) =>
+            {
                 let mut session = Session::new(self.client.clone(), &self.server.options);
                 let plan = dispatch::plan_again(&resolved, &mut session, &self.server, &self.backend)?;
                 Work::Plan(namespace::moved(plan, key.namespace))
