@@ -204,6 +204,8 @@ injected_bugs! {
     RetryPopsAgain = 201, "retry_pops_again": "the retry of a pop removes no further element";
     ListCountStale = 202, "list_count_stale": "the stored length of a list follows every change of its rows";
     ListEndOmitted = 203, "list_end_omitted": "differing owners' lists are merged only as far as their replies reach";
+    IneffectiveWritesForgotten = 230, "ineffective_writes_forgotten":
+        "a retry without an effect records its operation ID";
     DoubtfulPopsAreEmpty = 220, "doubtful_pops_are_empty": "null means that a pop has taken nothing";
     PipelinesGoOn = 221, "pipelines_go_on": "no write of a pipeline follows an error on which libraries resend it";
     UnknownCommitsRolledBack = 222, "unknown_commits_rolled_back":

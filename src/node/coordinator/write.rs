@@ -217,6 +217,7 @@ impl Coordinator {
         // level. Also record the operation ID: a later attempt in flight must not act on data that arrives after
         // this reply.
         let Request { ref key, op_id, remember, .. } = running.request;
+        let op_id = op_id.filter(|_| cx.options.planted != InjectedBug::IneffectiveWritesForgotten);
         let note = cx.replica.build_delta(cx.overlay, cx.now, key, op_id, remember, Hlc(0), |mint| {
             // The last, empty mutation records that the operation had no effect. The removals before it only repair
             // replicas.
