@@ -206,6 +206,8 @@ injected_bugs! {
     ListEndOmitted = 203, "list_end_omitted": "differing owners' lists are merged only as far as their replies reach";
     IneffectiveWritesForgotten = 230, "ineffective_writes_forgotten":
         "a retry without an effect records its operation ID";
+    TrimmedRetriesNotSent = 231, "trimmed_retries_not_sent":
+        "a retry replicates the rows if the first attempt's log entries are trimmed";
     DoubtfulPopsAreEmpty = 220, "doubtful_pops_are_empty": "null means that a pop has taken nothing";
     PipelinesGoOn = 221, "pipelines_go_on": "no write of a pipeline follows an error on which libraries resend it";
     UnknownCommitsRolledBack = 222, "unknown_commits_rolled_back":

@@ -12,6 +12,7 @@ use crate::data::mutation::{Delta, Effect, Mutation};
 use crate::data::object::Object;
 use crate::data::op::Reply;
 use crate::data::row::Row;
+use crate::node::injected_bugs::InjectedBug;
 use crate::node::replies::{id_reused, reply_lost};
 use crate::node::types::facts::Found;
 use crate::node::types::traces::Traces;
@@ -82,7 +83,7 @@ impl Coordinator {
                 Payload::Delta(Arc::new(delta))
             }
             // The log may have been trimmed before every owner had the write, so replicate the current rows.
-            None if known.is_empty() => {
+            None if known.is_empty() && cx.options.planted != InjectedBug::TrimmedRetriesNotSent => {
                 let note = match surplus {
                     surplus if surplus.is_empty() => None,
                     effects => Some(cx.replica.build_delta(
