@@ -107,6 +107,7 @@ impl Coordinator {
         // A newer write arrived during the pre-read. It may be the client's next write, issued after another node
         // answered this request; a repeated pre-read then finds that node's attempt. The same applies if this node has
         // promised a GC watermark meanwhile, because the timestamp must be later than the watermark.
+        let promised = if cx.options.planted == InjectedBug::PromisesNotReread { Hlc(0) } else { promised };
         let overtaken = running.timestamping.start.is_some_and(|began| began <= above.max(promised));
         if overtaken && running.timestamping.rereads < REREADS_MAX && running.client_may_have_moved_on(cx) {
             return Ok(WriteDecision::Restart(Restart::NewerWrite(above)));
