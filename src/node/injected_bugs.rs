@@ -210,6 +210,8 @@ injected_bugs! {
         "a retry replicates the rows if the first attempt's log entries are trimmed";
     PromisesNotReread = 232, "promises_not_reread":
         "a delayed write repeats its pre-read if a GC watermark was promised meanwhile";
+    LogPagesAmidSync = 233, "log_pages_amid_sync":
+        "a log page is not applied during a full sync";
     DoubtfulPopsAreEmpty = 220, "doubtful_pops_are_empty": "null means that a pop has taken nothing";
     PipelinesGoOn = 221, "pipelines_go_on": "no write of a pipeline follows an error on which libraries resend it";
     UnknownCommitsRolledBack = 222, "unknown_commits_rolled_back":
