@@ -7,6 +7,7 @@ use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::decimal::Decimal;
 use tidewater::data::id::{NodeId, OpId};
 use tidewater::data::op::{Op, Reply, RequestError, Response};
+use tidewater::node::io::Input;
 use tidewater::ring::layout::Layout;
 use tidewater::ring::view::View;
 use tidewater::wire::message::Body;
@@ -239,4 +240,24 @@ fn a_fallback_node_stores_a_retry_that_was_partly_overwritten() {
     cluster.advance(10);
     let expected = Reply::Pairs(vec![("f1".into(), "a".into()), ("f2".into(), "c".into())]);
     assert_eq!(cluster.run_with(d, strict(), Op::HashAll).result, Ok(expected));
+}
+
+#[test]
+fn a_write_whose_forward_was_unanswered_is_not_reported_as_not_applied() {
+    let mut network = Network::new();
+    network.run(0, set("a"), None).unwrap();
+    let ticket = network.start(1, Level::Quorum, Op::Append { value: "b".into() });
+    network.deliver_except(|envelope| matches!(envelope.message.body, Body::ForwardReply { .. }));
+    assert_eq!(std::mem::take(&mut network.in_flight).len(), 1, "the first owner's reply is lost");
+
+    // Node 1 coordinates the write itself, and reaches too few owners for the pre-read.
+    let alone = network.view.with_up(network.owners[1], true);
+    network.turn(1, Some(Input::View(Arc::new(alone))));
+    for _ in 0..30 {
+        network.advance_ms(50);
+        network.turn(1, None);
+    }
+    let result = network.answer(ticket);
+    assert!(matches!(result, Err(RequestError::Timeout { needed: 1, got: 0, mutation: true, .. })), "{result:?}");
+    assert_eq!(network.run(0, Op::Get, None), Ok(text("ab")));
 }
