@@ -237,4 +237,26 @@ mod tests {
         assert_eq!(hints.of_key(&overlay, Partition(0), &key).unwrap(), [delta(&[1]), delta(&[1, 2])]);
         assert_eq!(hints.count, 2);
     }
+
+    /// A refused write is reported as not applied, so no hint may deliver it later.
+    #[test]
+    fn a_delta_is_stored_for_all_owners_or_for_none() {
+        let store = MemoryStore::default();
+        let mut overlay = Overlay::new(&store as &dyn Storage);
+        let mut hints = Hints::default();
+        let delta = |key: &'static str| Delta {
+            key: Key::new(key),
+            op_id: None,
+            remember: false,
+            made: Hlc(1),
+            basis: None,
+            mutations: vec![Mutation { dot: Dot { incarnation: Incarnation(1), counter: 1 }, effects: Vec::new() }],
+        };
+        assert!(hints.keep(&mut overlay, Partition(0), [NodeId(7)].into_iter(), &delta("a"), u64::MAX).unwrap());
+        // There is capacity for exactly one more hint.
+        let (bytes_max, owners) = (2 * hints.bytes, [NodeId(7), NodeId(8)]);
+        assert!(!hints.keep(&mut overlay, Partition(0), owners.into_iter(), &delta("b"), bytes_max).unwrap());
+        assert!(hints.of_key(&overlay, Partition(0), &Key::new("b")).unwrap().is_empty());
+        assert!(hints.keep(&mut overlay, Partition(0), [NodeId(7)].into_iter(), &delta("b"), bytes_max).unwrap());
+    }
 }
