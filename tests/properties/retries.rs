@@ -7,7 +7,7 @@ use tidewater::data::op::{Condition, DeadlineCondition, Op, Reply, RequestError,
 use tidewater::node::io::Input;
 
 use super::cluster::{Cluster, layout};
-use super::network::{Network, set};
+use super::network::{Network, add, set};
 
 fn increment() -> Op {
     Op::Increment { by: Decimal::from_integer(1), integer: true }
@@ -235,4 +235,21 @@ fn a_cancelled_write_does_not_overwrite_the_clients_next_write() {
         net.deliver_except(|_| false);
         net.assert_reads_everywhere(&Op::Get, &Reply::Value(value_held.map(Into::into)));
     }
+}
+
+#[test]
+fn a_removal_retried_at_level_one_keeps_a_later_addition() {
+    let mut net = Network::new();
+    let remove = || Op::SetRemove { members: vec!["m".into()] };
+    net.run(0, add("m"), None).unwrap();
+    let (_, op_id) = net.submit(0, "k", Level::Count(1), remove(), None);
+    net.deliver_except(|envelope| envelope.to == 2);
+    net.in_flight.clear();
+    net.run(0, add("m"), None).unwrap();
+
+    // Node 2 satisfies the level alone, but only the other owners know of the first attempt.
+    let (retry, _) = net.submit(2, "k", Level::Count(1), remove(), Some(op_id));
+    net.deliver(|_| true);
+    assert!(net.answers[&retry].receipt.duplicate);
+    net.assert_reads_everywhere(&Op::SetMembers, &Reply::Members(vec!["m".into()]));
 }
