@@ -5,9 +5,10 @@ use tidewater::data::decimal::Decimal;
 use tidewater::data::id::{NodeId, OpId};
 use tidewater::data::op::{Condition, DeadlineCondition, Op, Reply, RequestError, SetExpiry};
 use tidewater::node::io::Input;
+use tidewater::wire::message::Body;
 
 use super::cluster::{Cluster, layout};
-use super::network::{Network, add, set};
+use super::network::{Envelope, Network, add, set};
 
 fn increment() -> Op {
     Op::Increment { by: Decimal::from_integer(1), integer: true }
@@ -252,4 +253,42 @@ fn a_removal_retried_at_level_one_keeps_a_later_addition() {
     net.deliver(|_| true);
     assert!(net.answers[&retry].receipt.duplicate);
     net.assert_reads_everywhere(&Op::SetMembers, &Reply::Members(vec!["m".into()]));
+}
+
+/// Delivers the pre-read of node 0 and returns the replies, which are held back. All other messages are lost.
+fn hold_read_replies(net: &mut Network) -> Vec<Envelope> {
+    net.deliver(|envelope| envelope.from == 0 && matches!(envelope.message.body, Body::Read { .. }));
+    let mut replies = std::mem::take(&mut net.in_flight);
+    replies.retain(|envelope| envelope.to == 0 && matches!(envelope.message.body, Body::ReadReply { .. }));
+    assert!(!replies.is_empty(), "node 0 is in a pre-read");
+    replies
+}
+
+#[test]
+fn a_delete_that_stalls_in_its_second_pre_read_keeps_the_clients_next_write() {
+    let mut net = Network::new();
+    net.run(0, set("first"), None).unwrap();
+    let (late, op_id) = net.submit(0, "k", Level::Quorum, Op::Delete, None);
+    let replies = hold_read_replies(&mut net);
+
+    // Another client's write makes node 0 repeat the pre-read.
+    net.advance_ms(150);
+    net.start(1, Level::Quorum, set("other"));
+    net.deliver(|envelope| matches!(envelope.message.body, Body::Replicate { .. } | Body::ReplicateAck { .. }));
+    net.in_flight = replies;
+    net.deliver(|envelope| envelope.to == 0);
+    let replies = hold_read_replies(&mut net);
+
+    // The client retries at node 1 and writes again. Node 0 receives only that last write.
+    for (op, first_try) in [(Op::Delete, Some(op_id)), (set("new"), None)] {
+        net.in_flight.clear();
+        let (ticket, _) = net.submit(1, "k", Level::Quorum, op, first_try);
+        net.deliver_between(1, 2);
+        assert!(net.answer(ticket).is_ok());
+    }
+    net.deliver(|envelope| matches!(envelope.message.body, Body::Replicate { .. }));
+    net.in_flight = replies;
+    net.deliver(|_| true);
+    assert!(net.answers[&late].receipt.duplicate, "a third pre-read finds the retry");
+    net.assert_reads_everywhere(&Op::Get, &Reply::Value(Some("new".into())));
 }
