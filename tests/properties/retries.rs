@@ -292,3 +292,27 @@ fn a_delete_that_stalls_in_its_second_pre_read_keeps_the_clients_next_write() {
     assert!(net.answers[&late].receipt.duplicate, "a third pre-read finds the retry");
     net.assert_reads_everywhere(&Op::Get, &Reply::Value(Some("new".into())));
 }
+
+#[test]
+fn a_repeated_pre_read_keeps_the_timestamp_that_the_first_one_saw() {
+    let mut net = Network::new();
+    // Only node 1 has this write, whose timestamp is ahead of the clock.
+    net.now.wall_ms += 400;
+    net.start(1, Level::Count(1), set("ahead"));
+    net.now.wall_ms -= 400;
+    net.in_flight.clear();
+
+    let op_id = OpId::new(net.now.wall_ms, [200; 10]);
+    let (retry, _) = net.submit(0, "k", Level::Quorum, set("new"), Some(op_id));
+    net.deliver(|envelope| envelope.to != 0);
+    net.deliver(|envelope| envelope.from == 1);
+    net.deliver(|envelope| envelope.from == 2);
+    let is_repeated = net.in_flight.iter().any(|envelope| matches!(envelope.message.body, Body::Read { .. }));
+    assert!(is_repeated, "the later timestamp causes a second pre-read");
+
+    // Node 1 misses the second pre-read.
+    net.deliver_between(0, 2);
+    assert_eq!(net.answer(retry), Ok(Reply::Bool(true)));
+    net.deliver(|_| true);
+    net.assert_reads_everywhere(&Op::Get, &Reply::Value(Some("new".into())));
+}
