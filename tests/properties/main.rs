@@ -12,6 +12,7 @@ mod design_examples;
 mod fencing;
 mod gc;
 mod guarantees;
+mod late_reads;
 mod model;
 mod network;
 mod paged_delete;

@@ -1,0 +1,34 @@
+//! A read does not return a removed member, even if its messages are delayed or lost.
+
+use tidewater::data::consistency::Level;
+use tidewater::data::op::Op;
+use tidewater::wire::message::{Body, Rows};
+
+use super::network::{Network, add, members};
+
+fn remove(member: &'static str) -> Op {
+    Op::SetRemove { members: vec![member.into()] }
+}
+
+#[test]
+fn a_read_omits_a_removed_member_that_arrives_after_the_owners_have_agreed() {
+    let mut net = Network::new();
+    net.run(0, add("a"), None).unwrap();
+    net.start(0, Level::Quorum, add("m"));
+    net.deliver_except(|envelope| envelope.to == 2 && matches!(envelope.message.body, Body::Replicate { .. }));
+    let addition = std::mem::take(&mut net.in_flight);
+    assert!(!addition.is_empty());
+    net.run(0, remove("m"), Some(2)).unwrap();
+
+    let read = net.start(2, Level::Quorum, Op::SetMembers);
+    net.deliver(|envelope| envelope.to != 2);
+    let replies = std::mem::replace(&mut net.in_flight, addition);
+    let agrees = replies.iter().any(|envelope| match &envelope.message.body {
+        Body::ReadReply { result: Ok(reading), .. } => matches!(reading.rows, Rows::Same),
+        _ => false,
+    });
+    assert!(agrees, "the other owner's digest matches");
+    net.in_flight.extend(replies);
+    net.deliver(|_| true);
+    assert_eq!(net.answer(read), Ok(members(&["a"])));
+}
