@@ -32,3 +32,27 @@ fn a_read_omits_a_removed_member_that_arrives_after_the_owners_have_agreed() {
     net.deliver(|_| true);
     assert_eq!(net.answer(read), Ok(members(&["a"])));
 }
+
+#[test]
+fn an_owner_whose_full_reply_is_lost_does_not_count_toward_a_read() {
+    let mut net = Network::new();
+    net.run(0, add("a"), None).unwrap();
+    // Node 2 has no trace of m, node 1 has its addition, and only node 0 knows of its removal.
+    net.run(0, add("m"), Some(2)).unwrap();
+    let removal = net.start(0, Level::Count(1), remove("m"));
+    assert!(net.answer(removal).is_ok());
+    net.in_flight.clear();
+
+    let read = net.start(2, Level::Count(3), Op::SetMembers);
+    net.deliver(|envelope| envelope.to != 2);
+    net.deliver(|envelope| envelope.to == 2);
+    let lost = std::mem::take(&mut net.in_flight);
+    let is_reread = lost.iter().any(|one| one.to == 0 && matches!(one.message.body, Body::Read { digest: None, .. }));
+    assert!(is_reread, "node 0 is asked for its rows");
+    for _ in 0..30 {
+        net.advance_ms(50);
+        net.turn(2, None);
+        net.deliver(|_| true);
+    }
+    assert_eq!(net.answer(read), Ok(members(&["a"])));
+}
