@@ -734,3 +734,31 @@ fn concurrent_overwrites_both_clear_the_expiry() {
     net.advance_ms(61_000);
     net.assert_reads_everywhere(&Op::Get, &Reply::Value(Some("d".into())));
 }
+
+/// Read repair delivers single rows, and a replica skips a dot that it has applied. With a shared dot, it could keep
+/// the relocated increment and never receive the cancellation of the original.
+#[test]
+fn the_cancellation_of_a_relocated_increment_has_its_own_dot() {
+    let mut net = Network::new();
+    for at in [0, 2, 2] {
+        net.run(at, increment(), None).unwrap();
+    }
+    net.run(0, expire_at(net.now.wall_ms + 10_000), Some(2)).unwrap();
+    net.run(0, Op::Delete, Some(2)).unwrap();
+    let added = net.start(2, Level::Quorum, increment());
+    let counts = |effect: &&Effect| matches!(effect.put, Some(Put::Tally { .. } | Put::Floor { .. }));
+    let mut is_cancelled = false;
+    while !net.in_flight.is_empty() {
+        let Envelope { from, to, message } = net.in_flight.remove(0);
+        if let Body::Replicate { delta, .. } = &message.body {
+            let rows: Vec<usize> =
+                delta.mutations.iter().map(|one| one.effects.iter().filter(counts).count()).collect();
+            assert!(rows.iter().all(|rows| *rows <= 1), "{delta:?}");
+            is_cancelled |= rows.iter().sum::<usize>() >= 2;
+        }
+        let from = net.owners[from];
+        net.turn(to, Some(Input::Message { from, message }));
+    }
+    assert!(net.answer(added).is_ok() && is_cancelled);
+    net.assert_reads_everywhere(&Op::Get, &Reply::Value(Some("1".into())));
+}
