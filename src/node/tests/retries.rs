@@ -216,3 +216,22 @@ fn a_retry_after_the_finalization_gets_the_reply_from_before_it() {
         }
     }
 }
+
+/// A hint that was rebuilt from rows carries no operation ID. Its receiver must fetch the ID, or it could apply a retry
+/// a second time.
+#[test]
+fn a_delta_without_an_operation_id_makes_its_receiver_fetch_the_ids() {
+    let mut cluster = Cluster::new();
+    let (now, key) = (cluster.now, Key::new("k"));
+    let delta = cluster.with_replica(0, |replica, overlay| {
+        let delta = replica.build_delta(overlay, now, &key, None, false, Hlc(0), |dots| {
+            vec![Mutation { dot: dots.dot(), effects: Vec::new() }]
+        });
+        delta.unwrap()
+    });
+    cluster.with_replica(1, |replica, overlay| {
+        replica.id_gaps.clear();
+        replica.apply_delta(overlay, now, &delta, false).unwrap();
+        assert!(replica.id_gaps.contains_key(&Partition(0)));
+    });
+}
