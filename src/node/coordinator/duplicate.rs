@@ -130,3 +130,33 @@ fn extends(hint: &Delta, known: &[LogRow]) -> bool {
     known.iter().filter(|entry| entry.op_id == hint.op_id).all(is_in_hint)
         && hint.mutations.last().is_some_and(|last| known.iter().all(|entry| entry.dot != last.dot))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::id::{Dot, Incarnation, OpId};
+    use crate::data::op::Key;
+
+    #[test]
+    fn a_hint_is_preferred_only_to_a_part_of_its_own_mutations() {
+        let op_id = Some(OpId::new(1, [1; 10]));
+        let dot = |counter| Dot { incarnation: Incarnation(1), counter };
+        let mutations = [1, 2].map(|counter| Mutation { dot: dot(counter), effects: Vec::new() }).to_vec();
+        let hint = Delta { key: Key::new("k"), op_id, remember: false, made: Hlc(0), basis: None, mutations };
+        let entry = |counter: &u64| LogRow {
+            dot: dot(*counter),
+            key: Key::new("k"),
+            rows: Vec::new(),
+            removes: Vec::new(),
+            puts: true,
+            tally: false,
+            op_id,
+            remember: false,
+            made: Hlc(0),
+        };
+        for (logged, expected) in [(vec![1], true), (vec![1, 2], false), (vec![1, 3], false)] {
+            let known: Vec<LogRow> = logged.iter().map(entry).collect();
+            assert_eq!(extends(&hint, &known), expected, "{logged:?}");
+        }
+    }
+}
