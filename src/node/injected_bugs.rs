@@ -212,6 +212,8 @@ injected_bugs! {
         "a delayed write repeats its pre-read if a GC watermark was promised meanwhile";
     LogPagesAmidSync = 233, "log_pages_amid_sync":
         "a log page is not applied during a full sync";
+    ExpiredIncrementsKept = 234, "expired_increments_kept":
+        "the increments of an expired value are removed before the value is garbage-collected";
     DoubtfulPopsAreEmpty = 220, "doubtful_pops_are_empty": "null means that a pop has taken nothing";
     PipelinesGoOn = 221, "pipelines_go_on": "no write of a pipeline follows an error on which libraries resend it";
     UnknownCommitsRolledBack = 222, "unknown_commits_rolled_back":

@@ -154,6 +154,7 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::TrimmedRetriesNotSent, Aim::FullSyncs, 0),
     (InjectedBug::PromisesNotReread, Aim::Stalls, 0),
     (InjectedBug::LogPagesAmidSync, Aim::Usual, 0),
+    (InjectedBug::ExpiredIncrementsKept, Aim::OldDisks, 0),
 ];
 
 /// The bugs that a Redis client must notice, each with a seed of `tidewater sim --redis` at which it does.

@@ -497,7 +497,7 @@ impl Replica {
     ) -> Result<bool, StoreError> {
         let rows = self.read(overlay, key, &Scope::Text)?;
         let mut parts = rows.iter().filter_map(|(path, row)| generation_part(path, row, life));
-        Ok(parts.any(|part| part.counts && part.has_entries))
+        Ok(self.planted != InjectedBug::ExpiredIncrementsKept && parts.any(|part| part.counts && part.has_entries))
     }
 
     /// Returns true if the row of a retried increment refers to the tally (one node's sum of its own increments) at
