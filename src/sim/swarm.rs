@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::plan::{Aim, Fault, Kind, Plan};
+use super::plan::{Aim, Fault, Kind, NetworkConditions, Plan};
 use super::random::Random;
 use super::{Checks, Layouts, NewFrontends, Scenario};
 
@@ -72,9 +72,14 @@ pub(crate) fn draw_for_redis(seed: u64, hurt_us: u64, frontends: NewFrontends) -
     let random = Random::new(seed);
     let draw = &mut random.fork("swarm");
     let plan = Plan { kinds: b"W", clients: 1, ..Plan::draw(&random, hurt_us, Aim::Usual) }.with_dense_faults(draw);
-    let (plan, layouts) = match draw.chance(MOVES_PPM) {
-        true => (plan.of_moves(draw), Layouts::Changing),
-        false => (plan, Layouts::Fixed),
+    let (plan, layouts) = match draw.below(6) {
+        0 => (plan.of_moves(draw), Layouts::Changing),
+        // Only a cluster without other faults may lose the disk of its lone founder.
+        1 => {
+            let plan = Plan { faults: Vec::new(), weather: NetworkConditions::FAIR, crash_at_turn_ppm: 0, ..plan };
+            (plan.of_moves(draw), Layouts::ChangingOnce)
+        }
+        _ => (plan, Layouts::Fixed),
     };
     Scenario { plan, layouts, has_restore: false, frontends: Some(frontends), checks: Checks::Replies }
 }

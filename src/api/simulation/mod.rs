@@ -18,6 +18,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::data::clock::Now;
 use crate::data::id::hash64;
+use crate::data::op::RequestError;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime::SimulatedProcess;
 use crate::sim::random::Random;
@@ -129,7 +130,10 @@ impl Frontends for Redis {
         lock(&self.network).takes_load = world.takes_load();
         self.follow_nodes(world);
         for reply in world.take_replies() {
-            self.active_us = world.now_us;
+            // A node that has left the cluster may repeat a pop for minutes, but can no longer change anything.
+            if !matches!(reply.response.result, Err(RequestError::OutOfService { .. })) {
+                self.active_us = world.now_us;
+            }
             self.frontends
                 .values_mut()
                 .find(|it| it.awaits(reply.ticket))

@@ -38,6 +38,7 @@ pub(super) async fn run(mut client: Client, record: Arc<Mutex<Record>>) {
     let mut workload = Workload { client, mode, record, expired: Vec::new() };
     while workload.client.takes_load() {
         workload.client.connect().await;
+        workload.read_expired_locks().await;
         match workload.client.random.below(14) {
             0 => workload.pipeline().await,
             1 => workload.transaction().await,
@@ -172,7 +173,7 @@ impl Workload {
         lock(&self.record).of(self.mode).increments.push(id);
     }
 
-    /// Takes a new lock twice at one serial time, waits for its expiry, and reads locks that have expired before.
+    /// Takes a new lock twice at one serial time, and waits for its expiry.
     async fn lock(&mut self) {
         let key = self.key(&self.next_number().to_string());
         let replies = self.multi(["first", "second"].map(|holder| format!("SET {key} {holder} NX PX 80"))).await;
@@ -187,7 +188,10 @@ impl Workload {
                 break;
             }
         }
-        for key in self.expired.iter().rev().take(3) {
+    }
+
+    async fn read_expired_locks(&mut self) {
+        for key in self.expired.iter().rev().take(2) {
             if let Value::Text(holder) = self.client.ask(&format!("GET {key}")).await {
                 self.report(Excuse::Restore, format!("the expired lock {key} has returned to {holder}"));
             }

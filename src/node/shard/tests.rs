@@ -7,8 +7,9 @@ use bytes::Bytes;
 use super::*;
 use crate::data::id::OpId;
 use crate::data::op::{Condition, Key, Op, Request, ScanRequest, SetExpiry};
+use crate::node::io::{Input, Outbox};
 use crate::ring::record::tests::finalized;
-use crate::storage::{Batch, MemoryStore, Space, Visitor};
+use crate::storage::{Batch, MemoryStore, Space, Storage, Visitor};
 
 /// A store that counts its lookups and the bytes of rows that it scans, except in scans that bypass the cache.
 #[derive(Default)]

@@ -181,9 +181,9 @@ impl World {
     /// Checks a cluster record that node `at` has stored, and passes it to the node's shards if it is new to them.
     fn install(&mut self, at: usize, record: &Record) {
         if let Err(message) = layouts::record(self, record) {
-            return self.violate("layouts", message);
+            self.violate("layouts", message);
         }
-        let Some(moves) = &mut self.moves else { return };
+        let Some(moves) = self.moves.as_mut().filter(|_| self.violation.is_none()) else { return };
         let reached = moves.reached.entry(at).or_default();
         *reached = record.epoch.max(*reached);
         let is_new = !moves.epochs.contains_key(&record.epoch);
