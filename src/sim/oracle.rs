@@ -493,7 +493,7 @@ impl Oracle {
         count
     }
 
-    /// Forgets the serial positions of each partition after `last`, which a restored cluster uses again.
+    /// Forgets the serial positions of each partition after `last`, which the cluster will use again.
     pub(crate) fn rewind_serial_dots(&mut self, last: impl Fn(Partition) -> u64) {
         let is_kept =
             |(partition, dot): &GlobalDot| dot.incarnation != Incarnation::SERIAL || dot.counter <= last(*partition);

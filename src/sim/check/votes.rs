@@ -34,6 +34,8 @@ pub(crate) struct Decided {
     /// `None` if the only owner decided the position without a message.
     pub mutation: Option<Mutation>,
     at_us: u64,
+    /// The only owner, and the number of the commit in which it decided the position.
+    alone_in: Option<(usize, u64)>,
 }
 
 /// A round that stores votes: an election, or the acceptance of a proposal.
@@ -95,6 +97,14 @@ impl Votes {
         self.recovering.extend(self.polls.keys().map(|(partition, _)| (at, *partition)));
         self.stored.retain(|(node, _), _| *node != at);
         self.replaced.retain(|(node, _), _| *node != at);
+    }
+
+    /// Forgets the positions that node `at` has decided alone after its commit number `kept`, which a power cut has undone.
+    /// The node had not fsynced them, and so had told nobody. Returns the first such position of each partition.
+    pub fn lose_tail(&mut self, at: usize, kept: u64) -> BTreeMap<Partition, u64> {
+        let is_lost = |decided: &Decided| decided.alone_in.is_some_and(|(node, commit)| node == at && commit > kept);
+        let lost: Vec<_> = self.decided.extract_if(.., |_, decided| is_lost(decided)).map(|(place, _)| place).collect();
+        lost.into_iter().rev().collect()
     }
 
     /// Records that a restore has discarded all rounds, and the positions of each partition after `last`. `is_held` is true
@@ -251,7 +261,8 @@ impl Votes {
             return Err(format!("{place:?} is chosen below the GC watermark {watermark:?}: {entry:?}"));
         }
         let LogEntry { key, op_id, .. } = entry;
-        self.decided.insert(place, Decided { key, op_id, round, time_ms, mutation, at_us: world.now_us });
+        let alone_in = mutation.is_none().then(|| (at, world.nodes[at].disk.commits().0));
+        self.decided.insert(place, Decided { key, op_id, round, time_ms, mutation, at_us: world.now_us, alone_in });
         Ok(())
     }
 

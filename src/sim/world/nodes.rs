@@ -267,12 +267,14 @@ impl World {
         let before = self.knowledge(at);
         let unsynced = self.nodes[at].disk.unsynced();
         let keep = if self.chaos.chance(500_000) { 0 } else { self.chaos.below(unsynced as u64 + 1) as usize };
+        let undone = self.levels.votes.lose_tail(at, self.nodes[at].disk.commits().1 + keep as u64);
         self.nodes[at].disk.cut_power(keep);
         self.nodes[at].boots += 1;
         self.ghost.forgot(at, Some((unsynced - keep) as u64), self.now_us);
         self.count("power_cut_batches_lost", (unsynced - keep) as u64);
         self.trace.line(|| format!("{:>10} {at} loses the last {} batches", self.now_us, unsynced - keep));
         self.note_lost(at, &before);
+        self.ghost.rewind_serial_dots(|partition| undone.get(&partition).map_or(u64::MAX, |first| first - 1));
     }
 
     pub(super) fn wipe(&mut self, at: usize) {
