@@ -24,8 +24,9 @@ use crate::data::token::{KeyGroup, SessionToken};
 use crate::node::replies::StoredReply;
 use crate::wire::carriers::stretch::{Change, Outline, Stretch};
 use crate::wire::codec;
-use crate::wire::levels::{Bounds, LevelBody, Probe, ProbeReply, RecentReply};
+use crate::wire::levels::{Bounds, LevelBody, LevelMessage, Probe, ProbeReply, RecentReply};
 use crate::wire::message::Body;
+use crate::wire::peer_frame::PeerFrame;
 use crate::wire::proxy::{Delegation, ProxyMessage, ScriptCall, ScriptMessage, ScriptOutcome};
 use crate::wire::serial::{
     Answer, Ballot, Call, Consent, Forwarded, Objection, Place, Proposal, Question, Round, SerialBody, Task, Vote,
@@ -241,6 +242,8 @@ fn the_messages_of_version_8_keep_their_encodings() {
         RecentReply::Found { ticket: 7, copy: Some(copy) },
     ];
     pin(&mut actual, "level", replies.map(LevelBody::RecentReply).into());
+    let messages = vec![LevelMessage { partition: Partition(3), body: LevelBody::Serial(SerialBody::Ping) }];
+    pin(&mut actual, "frame", vec![PeerFrame::TracedLevels { epoch: 2, messages, traced: Vec::new() }]);
     assert!(actual == GOLDEN_8, "an encoding has changed; this build writes:\n{actual}");
 }
 
