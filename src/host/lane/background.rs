@@ -99,7 +99,9 @@ impl Lane {
     async fn install(&mut self, tables: Tables) -> Result<(), StoreError> {
         self.shared.sync().await?;
         self.shared.run_blocking("ingesting tables", move |store| store.ingest(tables)).await?;
-        let (batch, _) = self.prepare(|lane, now, overlay, out| lane.core.shard.finish_installation(now, overlay, out));
+        let (batch, out) =
+            self.prepare(|lane, now, overlay, out| lane.core.shard.finish_installation(now, overlay, out));
+        debug_assert!(out.sends.is_empty() && out.replies.is_empty(), "the end of an installation has no output");
         self.commit(batch).await
     }
 
@@ -108,7 +110,10 @@ impl Lane {
     pub(super) fn start_sync(&mut self) {
         if self.core.begin_sync() {
             let (shared, done, began_us) = (self.shared.clone(), self.background.done_sender.clone(), clock::mono_us());
-            tokio::spawn(async move { drop(done.send(Done::Sync { began_us, result: shared.sync().await })) });
+            tokio::spawn(async move {
+                let _guard = super::AbortOnPanic;
+                drop(done.send(Done::Sync { began_us, result: shared.sync().await }));
+            });
         }
     }
 
@@ -123,7 +128,9 @@ impl Lane {
 
     /// Passes the jobs of a committed batch to the worker thread.
     pub(super) fn start_jobs(&mut self) {
-        for job in self.core.shard.take_jobs() {
+        // The jobs of a batch that the store has refused must not run.
+        let has_failed = self.core.failure().is_some();
+        for job in self.core.shard.take_jobs().into_iter().filter(|_| !has_failed) {
             let Background { scheduler, jobs, done_sender, .. } = &mut self.background;
             if jobs.is_none() {
                 match worker::start(self.shared.clone(), scheduler.clone(), done_sender.clone()) {

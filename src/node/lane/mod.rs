@@ -66,7 +66,7 @@ pub(crate) enum Obstacle {
 impl Lane {
     pub fn new(shard: Shard, name: String) -> Self {
         let options = shard.options();
-        let (mut backlog, parked) = (Backlog::new(options.settle_us), Parked::new(options.me, options.planted));
+        let (mut backlog, parked) = (Backlog::new(options.settle_us), Parked::new(options.planted));
         backlog.planted = options.planted;
         Self { shard, name, backlog, parked, next_batch: Vec::new(), failure: None }
     }

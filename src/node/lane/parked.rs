@@ -4,7 +4,6 @@
 //! on the same write: a repeated vote, the reply to a durable write whose last acknowledgement arrives in a later batch, or
 //! the next question of a GC round. Only the traffic of plain requests is known to rely on none, and passes.
 
-use crate::data::id::NodeId;
 use crate::data::op::Response;
 use crate::node::effects::{ClientReply, Effects, Fsync, Outgoing};
 use crate::node::injected_bugs::InjectedBug;
@@ -18,7 +17,6 @@ const PARKED_MAX: usize = 64 << 10;
 
 /// The output of one lane that waits for an fsync.
 pub(super) struct Parked {
-    me: NodeId,
     /// The output that the running fsync covers.
     running: Option<Effects>,
     /// The output that needs an fsync which has not begun.
@@ -27,8 +25,8 @@ pub(super) struct Parked {
 }
 
 impl Parked {
-    pub fn new(me: NodeId, planted: InjectedBug) -> Self {
-        Self { me, running: None, next: None, planted }
+    pub fn new(planted: InjectedBug) -> Self {
+        Self { running: None, next: None, planted }
     }
 
     fn groups(&self) -> impl Iterator<Item = &Effects> {
@@ -53,15 +51,15 @@ impl Parked {
 
     fn hold_claims(&mut self, out: &mut Effects) {
         let holds_all = self.groups().chain([&*out]).any(|held| held.fsync == Fsync::BeforeAll);
-        let (me, checks_replies) = (self.me, self.planted != InjectedBug::DurableRepliesEarly);
+        let checks_replies = self.planted != InjectedBug::DurableRepliesEarly;
         let held = match &mut self.running {
             Some(running) if !out.needs_sync() && self.next.is_none() => running,
             _ => self.next.get_or_insert_default(),
         };
         held.fsync = held.fsync.max(std::mem::take(&mut out.fsync));
         held.progress = out.progress.take().or(held.progress);
-        held.sends.extend(out.sends.extract_if(.., |send| holds_all || !is_plain(send, me)));
-        held.replies.extend(out.replies.extract_if(.., |reply| holds_all || checks_replies && is_claim(reply, me)));
+        held.sends.extend(out.sends.extract_if(.., |send| holds_all || !is_plain(send)));
+        held.replies.extend(out.replies.extract_if(.., |reply| holds_all || checks_replies && is_claim(reply)));
         held.pages.extend(out.pages.extract_if(.., |_| holds_all));
     }
 
@@ -90,20 +88,20 @@ impl Parked {
     }
 }
 
-/// Returns true if a message belongs to a plain request, and says nothing about what the disk of `me` has fsynced.
-fn is_plain(Outgoing { traffic, message, .. }: &Outgoing, me: NodeId) -> bool {
+/// Returns true if a message belongs to a plain request, and says nothing about what this node's disk has fsynced.
+fn is_plain(Outgoing { traffic, message, .. }: &Outgoing) -> bool {
     let is_plain = match message {
         Message::Data { message, .. } => match &message.body {
             Body::Replicate { role, .. } => *role != Role::OwnerOfHint,
             Body::ReplicateAck { result, .. } => !result.as_ref().is_ok_and(|kept| kept.fsynced),
-            Body::ForwardReply { response, .. } => !lists_own_fsync(response, me),
+            Body::ForwardReply { response, .. } => !lists_fsync(response),
             Body::Read { .. } | Body::ReadReply { .. } | Body::Forward { .. } | Body::Repair { .. } => true,
             Body::AskTallied { .. } | Body::Tallied { .. } | Body::Scan { .. } | Body::ScanReply { .. } => true,
             _ => false,
         },
         Message::Level(message) => match &message.body {
             LevelBody::Serial(body) => body.is_forward(),
-            LevelBody::ForwardReply { response, .. } => !lists_own_fsync(response, me),
+            LevelBody::ForwardReply { response, .. } => !lists_fsync(response),
             LevelBody::Forward { .. } | LevelBody::DecidedRead(_) | LevelBody::RecentReply(_) => true,
             LevelBody::Probe(_) | LevelBody::ProbeReply(_) => true,
         },
@@ -113,28 +111,28 @@ fn is_plain(Outgoing { traffic, message, .. }: &Outgoing, me: NodeId) -> bool {
 }
 
 /// Returns true if a reply reports a durable write, or a serial position.
-fn is_claim(ClientReply { response, proof, .. }: &ClientReply, me: NodeId) -> bool {
-    lists_own_fsync(response, me) || proof.as_ref().is_some_and(|proof| proof.position.is_some())
+fn is_claim(ClientReply { response, proof, .. }: &ClientReply) -> bool {
+    lists_fsync(response) || proof.as_ref().is_some_and(|proof| proof.position.is_some())
 }
 
-fn lists_own_fsync(response: &Response, me: NodeId) -> bool {
-    response.receipt.acks.iter().any(|ack| ack.fsynced && ack.node == me)
+/// During a layout change a receipt lists the owners of only one layout. The write may then count on this node's fsync
+/// without naming it.
+fn lists_fsync(response: &Response) -> bool {
+    response.receipt.acks.iter().any(|ack| ack.fsynced)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::data::consistency::{Ack, Receipt};
-    use crate::data::id::Partition;
+    use crate::data::id::{NodeId, Partition};
     use crate::data::op::Reply;
     use crate::wire::serial::SerialBody;
 
-    const ME: NodeId = NodeId(1);
-
-    /// Offers a batch with one reply, and returns true if that reply may leave at once.
+    /// Offers a batch with one reply, whose receipt names only another node, and returns true if that reply may leave at once.
     fn passes(parked: &mut Parked, ticket: u64, fsync: Fsync, fsynced: bool) -> bool {
         let receipt =
-            Receipt { acks: vec![Ack { node: ME, zone: 0, stand_in_for: None, fsynced }], ..Receipt::default() };
+            Receipt { acks: vec![Ack { node: NodeId(2), zone: 0, stand_in_for: None, fsynced }], ..Receipt::default() };
         let mut out = Effects { fsync, ..Effects::default() };
         out.answer(ticket, Response { result: Ok(Reply::Bool(true)), receipt }, None);
         parked.hold(&mut out);
@@ -147,7 +145,7 @@ mod tests {
 
     #[test]
     fn a_claim_follows_an_fsync_that_began_after_its_commit() {
-        let parked = &mut Parked::new(ME, InjectedBug::None);
+        let parked = &mut Parked::new(InjectedBug::None);
         assert!(passes(parked, 0, Fsync::NotNeeded, true) && !parked.begin_sync());
         assert!(!passes(parked, 1, Fsync::BeforeClaims, true) && parked.begin_sync());
         for (ticket, fsync) in [(2, Fsync::NotNeeded), (3, Fsync::BeforeClaims), (4, Fsync::NotNeeded)] {
@@ -160,7 +158,7 @@ mod tests {
 
     #[test]
     fn plain_requests_pass_a_vote() {
-        let (mut parked, mut out) = (Parked::new(ME, InjectedBug::None), Effects::default());
+        let (mut parked, mut out) = (Parked::new(InjectedBug::None), Effects::default());
         out.sync_if(true);
         out.send_level(NodeId(2), Partition(0), LevelBody::Serial(SerialBody::Pong));
         parked.hold(&mut out);
@@ -171,7 +169,7 @@ mod tests {
 
     #[test]
     fn nothing_passes_the_vote_of_a_sole_voter() {
-        let parked = &mut Parked::new(ME, InjectedBug::None);
+        let parked = &mut Parked::new(InjectedBug::None);
         assert!(!passes(parked, 1, Fsync::BeforeAll, false) && parked.begin_sync());
         assert!(!passes(parked, 2, Fsync::NotNeeded, false));
         assert_eq!(released(parked), [1, 2]);
