@@ -79,6 +79,7 @@ pub(crate) fn draw_for_redis(seed: u64, hurt_us: u64, frontends: NewFrontends) -
             let plan = Plan { faults: Vec::new(), weather: NetworkConditions::FAIR, crash_at_turn_ppm: 0, ..plan };
             (plan.of_moves(draw), Layouts::ChangingOnce)
         }
+        2 | 3 => (plan.with_lagging_replicas(draw), Layouts::Fixed),
         _ => (plan, Layouts::Fixed),
     };
     Scenario { plan, layouts, has_restore: false, frontends: Some(frontends), checks: Checks::Replies }

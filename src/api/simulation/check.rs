@@ -27,7 +27,8 @@ pub(super) enum Mode {
 pub(super) enum Excuse {
     Never,
     Restore,
-    LostWrites,
+    /// A disk has lost writes between these two simulated times.
+    LossBetween(u64, u64),
 }
 
 /// The replies of all clients, and the final state.
@@ -73,7 +74,7 @@ impl Record {
         let is_excused = |excuse: Excuse| match excuse {
             Excuse::Never => false,
             Excuse::Restore => world.was_restored,
-            Excuse::LostWrites => !has_all_writes,
+            Excuse::LossBetween(from_us, to_us) => world.ghost.forgot_between(from_us, to_us),
         };
         if let Some((_, message)) = self.wrong_replies.iter().find(|(excuse, _)| !is_excused(*excuse)) {
             return Err(message.clone());

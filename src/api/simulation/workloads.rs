@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::check::{Excuse, Mode, Record};
 use super::client::{Client, Effect, Value};
+use crate::host::clock::mono_us;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime::sleep;
 
@@ -208,12 +209,26 @@ impl Workload {
             ["ZADD KEY 1 a 2 b 3 c 4 d 5 e", "ZREM KEY a b x", "ZCARD KEY"],
             ["RPUSH KEY a a c d e", "LREM KEY 0 a", "LLEN KEY"],
         ]);
-        for (command, expected) in [(fill, 5), (remove, 2), (count, 3), ("DEL KEY", 1), (count, 0)] {
-            let serial = if self.mode == Mode::Serial && self.client.random.chance(600_000) { "yes" } else { "no" };
+        let began_us = mono_us();
+        for (command, expected) in [(fill, 5), (count, 5), (remove, 2), (count, 3), ("DEL KEY", 1), (count, 0)] {
+            if self.client.random.chance(500_000) {
+                self.client.disconnect();
+                self.client.connect().await;
+            }
+            let serial = if self.mode == Mode::Serial
+                && self.client.random.chance(if command == count { 200_000 } else { 800_000 })
+            {
+                "yes"
+            } else {
+                "no"
+            };
             let command = format!("TW.WITH OWNERS yes SERIAL {serial} -- {}", command.replace("KEY", &key));
             let Value::Integer(actual) = self.client.ask(&command).await else { return };
             if actual != expected {
-                return self.report(Excuse::LostWrites, format!("{command} gave {actual} instead of {expected}"));
+                return self.report(
+                    Excuse::LossBetween(began_us, mono_us()),
+                    format!("{command} gave {actual} instead of {expected}"),
+                );
             }
         }
     }

@@ -111,7 +111,9 @@ impl Shard {
                 }
             }
             status.behind += behind;
-            status.unheard += u64::from(unheard || self.serial.lacks_vote(partition));
+            // A replica that lacks nothing still counts toward no strict quorum until its next round has confirmed that.
+            let is_unconfirmed = state.novice && behind == 0;
+            status.unheard += u64::from(unheard || is_unconfirmed || self.serial.lacks_vote(partition));
         }
         status
     }

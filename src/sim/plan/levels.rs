@@ -106,7 +106,7 @@ impl Plan {
     }
 
     /// Loses and delays many messages, so that a single replica is often stale.
-    fn with_lagging_replicas(mut self, draw: &mut Random) -> Self {
+    pub(in crate::sim) fn with_lagging_replicas(mut self, draw: &mut Random) -> Self {
         self.weather.loss_ppm = *draw.pick(&[20_000, 100_000]);
         (self.weather.tail_ppm, self.weather.tail_us) = (*draw.pick(&[0, 150_000]), 200_000);
         Self { keys: *draw.pick(&[1, 1, 3]), ..self }

@@ -54,7 +54,10 @@ impl World {
         let is_calm =
             self.plan.faults.is_empty() && self.plan.crash_at_turn_ppm == 0 && self.plan.weather.loss_ppm == 0;
         let is_founder_safe = self.base.owner_count() > 1 || is_calm;
-        let fewest = self.fewest_owners_around(view.layout.version);
+        let fewest = match is_calm && !view.is_changing() {
+            true => view.owner_count(),
+            false => self.fewest_owners_around(view.layout.version).into(),
+        };
         let has_recovered = |(node, partition): &(usize, Partition)| !view.is_holder(*partition, self.nodes[*node].id);
         is_whole && is_founder_safe && fewest > 1 && self.levels.votes.recovering.iter().all(has_recovered)
     }

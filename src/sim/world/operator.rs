@@ -53,7 +53,10 @@ impl World {
         }
         if record.is_stable() && record.layout.version > 1 && random.chance(if has_finished { 200_000 } else { 40_000 })
         {
-            let victim = *random.pick(&self.members());
+            // Serial commands allow few wipes in a run, and a lone founder has the most to lose.
+            let (members, is_lone) =
+                (self.members(), self.base.owner_count() == 1 && level_load::has_serial(&self.plan));
+            let victim = if is_lone { members[0] } else { *random.pick(&members) };
             return self.lose_record(victim);
         }
         if has_finished {
