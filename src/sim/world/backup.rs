@@ -127,6 +127,7 @@ impl World {
         if !is_accepted {
             self.queue.retain(|_, event| !matches!(event, Event::Deliver(_) | Event::DeliverControl { .. }));
         }
+        self.queue.retain(|_, event| !matches!(event, Event::Answer { .. }));
         let mut restored = Vec::new();
         for at in all.clone() {
             self.kill(at, false, random.between(1_000, 500_000));
