@@ -160,7 +160,9 @@ fn removed_counters_cost_later_commands_nothing() {
         assert_eq!(cluster.run(2, "k", Op::Deadline), expiry);
         cluster.run(2, "k", increment("first".into()));
         cluster.wait(30);
+        // Each owner steps over the rows once. A read alone would spare an owner that confirms it by its causal context.
         cluster.run(0, "k", Op::Exists);
+        cluster.run(0, "k", increment("second".into()));
         for op in [increment("new".into()), Op::Exists, Op::Kind, Op::Deadline] {
             cluster.take_reads();
             cluster.run(0, "k", op.clone());

@@ -56,7 +56,7 @@ fn status_page(status: &NodeStatus) -> Page {
     page.gauge("behind", "Mutations that some peer reported and this node lacks.", status.behind);
     page.gauge(
         "unheard",
-        "Partitions for which another owner has not yet reported its causal context.",
+        "Partitions in which this node has yet to compare its data or serial votes with another owner.",
         status.unheard,
     );
     page.gauge(
