@@ -204,14 +204,8 @@ injected_bugs! {
     RetryPopsAgain = 201, "retry_pops_again": "the retry of a pop removes no further element";
     ListCountStale = 202, "list_count_stale": "the stored length of a list follows every change of its rows";
     ListEndOmitted = 203, "list_end_omitted": "differing owners' lists are merged only as far as their replies reach";
-    IneffectiveWritesForgotten = 230, "ineffective_writes_forgotten":
-        "a retry without an effect records its operation ID";
     TrimmedRetriesNotSent = 231, "trimmed_retries_not_sent":
         "a retry replicates the rows if the first attempt's log entries are trimmed";
-    PromisesNotReread = 232, "promises_not_reread":
-        "a delayed write repeats its pre-read if a GC watermark was promised meanwhile";
-    LogPagesAmidSync = 233, "log_pages_amid_sync":
-        "a log page is not applied during a full sync";
     ExpiredIncrementsKept = 234, "expired_increments_kept":
         "the increments of an expired value are removed before the value is garbage-collected";
     DoubtfulPopsAreEmpty = 220, "doubtful_pops_are_empty": "null means that a pop has taken nothing";

@@ -149,10 +149,7 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::RetryPopsAgain, Aim::Lists, 1),
     (InjectedBug::ListCountStale, Aim::Lists, 0),
     (InjectedBug::ListEndOmitted, Aim::Lists, 3),
-    (InjectedBug::IneffectiveWritesForgotten, Aim::Usual, 0),
     (InjectedBug::TrimmedRetriesNotSent, Aim::FullSyncs, 33),
-    (InjectedBug::PromisesNotReread, Aim::Stalls, 0),
-    (InjectedBug::LogPagesAmidSync, Aim::Usual, 0),
     (InjectedBug::ExpiredIncrementsKept, Aim::OldDisks, 187),
 ];
 

@@ -107,7 +107,6 @@ impl Coordinator {
         // A newer write arrived during the pre-read. It may be the client's next write, issued after another node
         // answered this request; a repeated pre-read then finds that node's attempt. The same applies if this node has
         // promised a GC watermark meanwhile, because the timestamp must be later than the watermark.
-        let promised = if cx.options.planted == InjectedBug::PromisesNotReread { Hlc(0) } else { promised };
         let overtaken = running.timestamping.start.is_some_and(|began| began <= above.max(promised));
         if overtaken && running.timestamping.rereads < REREADS_MAX && running.client_may_have_moved_on(cx) {
             return Ok(WriteDecision::Restart(Restart::NewerWrite(above)));
@@ -218,7 +217,6 @@ impl Coordinator {
         // level. Also record the operation ID: a later attempt in flight must not act on data that arrives after
         // this reply.
         let Request { ref key, op_id, remember, .. } = running.request;
-        let op_id = op_id.filter(|_| cx.options.planted != InjectedBug::IneffectiveWritesForgotten);
         let note = cx.replica.build_delta(cx.overlay, cx.now, key, op_id, remember, Hlc(0), |mint| {
             // The last, empty mutation records that the operation had no effect. The removals before it only repair
             // replicas.

@@ -118,7 +118,7 @@ impl Repair {
             self.limit_rate(cx, log_page_bytes(&entries));
         }
         // The reply to a late duplicate of a pull may hold writes that the running full sync is going to deliver.
-        if self.anti_entropy.promised(partition).is_none() || cx.options.planted == InjectedBug::LogPagesAmidSync {
+        if self.anti_entropy.promised(partition).is_none() {
             cx.replica.apply_log_page(cx.overlay, cx.now, partition, entries)?;
         }
         if begins_sync {

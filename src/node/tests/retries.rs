@@ -235,3 +235,16 @@ fn a_delta_without_an_operation_id_makes_its_receiver_fetch_the_ids() {
         assert!(replica.id_gaps.contains_key(&Partition(0)));
     });
 }
+
+/// Version 6 stores no replies, so only the recorded operation ID keeps the late copy from running.
+#[test]
+fn a_late_copy_of_a_removal_without_an_effect_removes_no_later_member() {
+    let (mut cluster, members) = (Cluster::new(), vec!["m".into()]);
+    cluster.set_version(6);
+    let removal = named(&mut cluster, Op::SetRemove { members: members.clone() });
+    assert_eq!(cluster.call(0, removal.clone(), Terms::default()).0.result, Ok(Reply::Integer(0)));
+    cluster.run(0, "k", Op::SetAdd { members: members.clone() });
+    cluster.call(1, removal, Terms::default());
+    assert_eq!(cluster.count("duplicates_total"), 1);
+    assert_eq!(cluster.run(2, "k", Op::SetMembers), Reply::Members(members));
+}
