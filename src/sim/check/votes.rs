@@ -95,6 +95,7 @@ impl Votes {
     /// Records that node `at` was wiped or got an old copy of its disk.
     pub fn lose_disk(&mut self, at: usize) {
         self.recovering.extend(self.polls.keys().map(|(partition, _)| (at, *partition)));
+        self.decided.values_mut().for_each(|decided| _ = decided.alone_in.take_if(|(node, _)| *node == at));
         self.stored.retain(|(node, _), _| *node != at);
         self.replaced.retain(|(node, _), _| *node != at);
     }
@@ -112,8 +113,8 @@ impl Votes {
     pub fn rewind(&mut self, last: impl Fn(Partition) -> u64, is_held: impl Fn(Partition, u64) -> bool) {
         let mut decided = std::mem::take(&mut self.decided);
         decided.retain(|(partition, position), _| *position <= last(*partition));
-        // The checkpoints may lack the votes, and with them the serial time.
-        decided.values_mut().for_each(|decided| decided.round = None);
+        // The checkpoints may lack the votes, and with them the serial time. The new disks count their commits anew.
+        decided.values_mut().for_each(|decided| (decided.round, decided.alone_in) = (None, None));
         let torn =
             decided.keys().filter(|(partition, position)| !is_held(*partition, *position)).map(|it| it.0).collect();
         let recovering = self.stored.keys().copied().collect();
