@@ -87,8 +87,12 @@ impl SimulatedProcess {
     /// Runs the tasks at the time `now` until all of them wait. Returns false if none had anything to do.
     pub fn run(&self, now: Now) -> bool {
         let _entered = self.enter(now);
-        let due: Vec<_> = lock(&self.0).timers.extract_if(..(now.mono_us + 1, 0), |_, _| true).collect();
-        due.into_iter().for_each(|(_, waker)| waker.wake());
+        let due = {
+            let timers = &mut lock(&self.0).timers;
+            let later = timers.split_off(&(now.mono_us + 1, 0));
+            std::mem::replace(timers, later)
+        };
+        due.into_values().for_each(Waker::wake);
         for polls in 0..POLLS_MAX {
             let Some(number) = lock(&self.0).ready.pop_first() else { return polls > 0 };
             let Some(mut task) = lock(&self.0).tasks.remove(&number) else { continue };

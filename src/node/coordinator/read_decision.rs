@@ -21,7 +21,6 @@ use crate::storage::StoreError;
 use crate::wire::message::{LogRow, PAGE_BYTES, Scope};
 
 /// The next step of a request whose read phase has ended.
-#[expect(clippy::large_enum_variant, reason = "a decision is carried out at once")]
 pub(super) enum ReadDecision {
     Restart(Restart),
     /// All owners hold the same string.

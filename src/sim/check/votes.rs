@@ -104,8 +104,10 @@ impl Votes {
     /// The node had not fsynced them, and so had told nobody. Returns the first such position of each partition.
     pub fn lose_tail(&mut self, at: usize, kept: u64) -> BTreeMap<Partition, u64> {
         let is_lost = |decided: &Decided| decided.alone_in.is_some_and(|(node, commit)| node == at && commit > kept);
-        let lost: Vec<_> = self.decided.extract_if(.., |_, decided| is_lost(decided)).map(|(place, _)| place).collect();
-        lost.into_iter().rev().collect()
+        let first =
+            self.decided.iter().rev().filter(|(_, decided)| is_lost(decided)).map(|(place, _)| *place).collect();
+        self.decided.retain(|_, decided| !is_lost(decided));
+        first
     }
 
     /// Records that a restore has discarded all rounds, and the positions of each partition after `last`. `is_held` is true
