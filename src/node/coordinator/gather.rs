@@ -69,8 +69,15 @@ impl Coordinator {
             false if needs_rows || demand.is_some() => Purpose::PreRead,
             false if running.probe.for_anchor && (asks_beside || running.probe.numeric_recheck) => Purpose::Anchor,
             false if asks_beside || running.probe.numeric_recheck => Purpose::Recheck,
+            false if needs_order(cx, &running) => Purpose::Order,
             false => Purpose::Write,
         };
+        if purpose == Purpose::Order {
+            // The owners that may acknowledge the write may answer its pre-read too, even if they are catching up.
+            let at_write_level = Consistency { read: request.consistency.write, ..request.consistency };
+            (quorum, strict) = (Quorum::read(&at_write_level, owners(cx.view, partition), running.zone(cx)), false);
+            running.skips_key_lock = true;
+        }
         let ReadPlan { asks_others, finds_prior_attempt, is_best_effort, meets_all_writes } =
             ReadPlan::new(purpose, request.fresh, || {
                 let members = owners(cx.view, partition);
@@ -567,6 +574,21 @@ impl Coordinator {
         running.stage = Stage::Reading(reads);
         self.park(ticket, running);
     }
+}
+
+/// Returns true for the first attempt of a strict write that must read before it takes its timestamp.
+///
+/// A write that loses to a newer timestamp is normally sent again with a later one. A retry never is, so it must already have
+/// the right one. For example, n1 misses `SET k a`, has a slow clock, and stores `SET k b` alone before that times out. The
+/// retry would then acknowledge `b`, although `a` still wins.
+#[inline]
+fn needs_order(cx: &RequestContext, running: &InFlightRequest) -> bool {
+    let Request { consistency, fresh, .. } = &running.request;
+    let has_majority = || {
+        let write = Quorum::write(consistency, owners(cx.view, running.partition), running.zone(cx));
+        usize::from(write.least()) * 2 > cx.view.owner_count()
+    };
+    consistency.owners_only && *fresh && !running.is_sole() && running.needs.is_last_writer_wins() && has_majority()
 }
 
 /// Reads this owner's rows. `is_get` is true for a `GET`, and `alone` if no other replica will be asked.

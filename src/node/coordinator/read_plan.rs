@@ -5,6 +5,8 @@
 pub(super) enum Purpose {
     /// A write that needs no stored value.
     Write,
+    /// A write that must get a later timestamp than every write that a majority has acknowledged.
+    Order,
     /// A write that has met a doubtful local value, and checks it against the other replicas.
     Recheck,
     /// A write that looks for a live entry whose expiry it can adopt.
@@ -44,7 +46,7 @@ impl ReadPlan {
         let meets_level = counts.is_some_and(|it| it.read + it.write > it.owners);
         let meets_majorities = counts.is_some_and(|it| it.read + it.owners / 2 + 1 > it.owners);
         let is_best_effort = match purpose {
-            Purpose::Read | Purpose::PreRead => false,
+            Purpose::Read | Purpose::PreRead | Purpose::Order => false,
             Purpose::Anchor if !finds_prior_attempt => true,
             Purpose::Write | Purpose::Recheck | Purpose::Anchor => !meets_level,
         };
@@ -68,6 +70,7 @@ mod tests {
             (Write, false, (2, 2), [true, true, false, true]),
             (Write, false, (1, 1), [true, true, true, false]),
             (Write, false, (1, 3), [true, true, false, false]),
+            (Order, true, (2, 2), [true, false, false, false]),
             (Recheck, true, (2, 2), [true, false, false, false]),
             (Recheck, true, (1, 2), [true, false, true, false]),
             (Anchor, true, (2, 2), [true, false, true, false]),

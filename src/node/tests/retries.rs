@@ -1,6 +1,6 @@
 //! A retry gets the reply of the first attempt, whether a client or a node makes it. Another write under its ID is refused.
 
-use super::{Cluster, Event, put};
+use super::{ClientRequest, Cluster, Event, put};
 use crate::data::clock::Hlc;
 use crate::data::consistency::Consistency;
 use crate::data::decimal::Decimal;
@@ -247,4 +247,26 @@ fn a_late_copy_of_a_removal_without_an_effect_removes_no_later_member() {
     cluster.call(1, removal, Terms::default());
     assert_eq!(cluster.count("duplicates_total"), 1);
     assert_eq!(cluster.run(2, "k", Op::SetMembers), Reply::Members(members));
+}
+
+#[test]
+fn a_strict_write_that_succeeds_in_a_retry_replaces_an_earlier_one_from_a_faster_clock() {
+    let hset = |value: &'static str| Op::HashSet { fields: vec![("f".into(), value.into())], absent_only: false };
+    let strict = Consistency { owners_only: true, ..Consistency::default() };
+    for ([old, new], read) in [([put("old"), put("new")], Op::Get), ([hset("old"), hset("new")], Op::HashAll)] {
+        let mut cluster = Cluster::new();
+        // No view shows that the last owner is cut off, so it misses one write and tries the next.
+        (cluster.ahead_ms, cluster.isolated) = (Some((0, 300)), Some(2));
+        cluster.run(0, "k", old);
+        let request = Request { fresh: true, remember: true, ..cluster.request("k", new, strict) };
+        cluster.deliver(
+            2,
+            Event::Request(ClientRequest { ticket: 0, request: request.clone(), terms: None, sole: false }),
+        );
+        assert!(cluster.answer(0).0.result.is_err());
+        cluster.isolated = None;
+        assert!(cluster.call(2, Request { fresh: false, ..request }, Terms::default()).0.result.is_ok());
+        let value = format!("{:?}", cluster.run(1, "k", read));
+        assert!(value.contains("new"), "{value}");
+    }
 }

@@ -130,6 +130,12 @@ impl Needs {
         matches!(self.handling, Handling::Replaces { .. })
     }
 
+    /// Returns true for a write that needs no stored value, and loses to any with a later timestamp, as `SET` and `HSET` do.
+    pub fn is_last_writer_wins(self) -> bool {
+        let sets_fields = self.handling == Handling::Ordinary && self.rows == OwnRows::Of(Type::Hash);
+        self.access == Access::Write && !self.has_pre_read() && (self.replaces() || sets_fields)
+    }
+
     /// Returns true for a removal without a condition, such as `DEL` or `ZREM`.
     pub fn is_plain_removal(self) -> bool {
         self.access == Access::Remove && self.pre_read == PreRead::Observes
