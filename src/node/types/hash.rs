@@ -35,7 +35,7 @@ impl DataType for HashOp<'_> {
             Self::Set { fields, absent_only } => {
                 check_sizes(fields.iter().map(|(field, value)| field.len().max(value.len())), options)?;
                 if !absent_only {
-                    check_count(distinct(names(fields)), options)?;
+                    check_count(distinct(names(fields)), options.message_bytes_max)?;
                 }
                 check_names(names(fields))
             }

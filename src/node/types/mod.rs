@@ -127,8 +127,8 @@ pub(crate) fn check_sizes(sizes: impl IntoIterator<Item = usize>, options: &Shar
 
 /// Refuses a write if its `entries` are more than one delta can hold, whatever their sizes. It examines no further entry, so
 /// the refusal costs no more for a longer request.
-fn check_count(mut entries: impl Iterator, options: &ShardOptions) -> Result<(), RequestError> {
-    let bytes = options.message_bytes_max / 2;
+pub(crate) fn check_count(mut entries: impl Iterator, message_bytes_max: usize) -> Result<(), RequestError> {
+    let bytes = message_bytes_max / 2;
     let most = (bytes / ENTRY_BYTES_MIN).max(1);
     let may_exceed = entries.size_hint().1.is_none_or(|count| count > most);
     if may_exceed && entries.nth(most).is_some() {

@@ -41,7 +41,7 @@ impl DataType for SetOp<'_> {
         match *self {
             Self::Add(members) => {
                 check_sizes(members.iter().map(Bytes::len), options)?;
-                check_count(distinct(members), options)
+                check_count(distinct(members), options.message_bytes_max)
             }
             Self::Pick { count, repeat: true, .. } if count > PICKS_MAX => Err(RequestError::CollectionTooLarge {
                 entries: PICKS_MAX.into(),

@@ -3,6 +3,7 @@
 use super::prelude::*;
 use crate::data::list::{self, End, ListOp};
 use crate::data::op::Reply;
+use crate::node::types::check_count;
 
 const GROUP: &str = "list";
 const PUSHES: Flags = WRITE | DENYOOM | FAST;
@@ -43,6 +44,8 @@ fn unsigned(argument: &[u8], refusal: &'static str) -> Result<u64, Refusal> {
 }
 
 fn push(call: &mut Call<'_>) -> Result<Plan, Refusal> {
+    // The coordinator checks the count too, but only after the elements have been encoded and decoded.
+    check_count(call.arguments[2..].iter(), call.server.options.message_size_max).map_err(|cause| error::of(&cause))?;
     let (values, if_exists) = (call.arguments[2..].to_vec(), call.name.ends_with('x'));
     plan(call, ListOp::Push { end: end_of(call), values, if_exists }, shape::integer)
 }

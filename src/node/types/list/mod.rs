@@ -47,7 +47,7 @@ impl DataType for ListOp {
             Self::Import { first, .. } if i64::try_from(*first).is_err() => malformed(),
             Self::Push { values, .. } | Self::Import { values, .. } => {
                 check_sizes(values.iter().map(Bytes::len), options)?;
-                check_count(values.iter(), options)
+                check_count(values.iter(), options.message_bytes_max)
             }
             Self::Set { value, .. } | Self::Insert { value, .. } => check_sizes([value.len()], options),
             _ => Ok(()),

@@ -63,7 +63,7 @@ impl DataType for SortedOp {
         }
         match self {
             Self::Add { members, rule: ScoreRule::ALWAYS, .. } => {
-                check_count(distinct(members.iter().map(|(member, _)| member)), options)
+                check_count(distinct(members.iter().map(|(member, _)| member)), options.message_bytes_max)
             }
             _ => Ok(()),
         }
