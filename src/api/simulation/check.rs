@@ -14,7 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::client::Effect;
 use crate::data::id::OpId;
+use crate::ring::record::OUTCOMES_VERSION;
 use crate::sim::world::World;
+
+const LEARNING_US: u64 = 2_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Mode {
@@ -27,7 +30,7 @@ pub(super) enum Mode {
 pub(super) enum Excuse {
     Never,
     Restore,
-    /// A disk has lost writes between these two simulated times.
+    /// A disk has lost writes between these two simulated times, or the cluster was not finalized yet.
     LossBetween(u64, u64),
 }
 
@@ -74,7 +77,9 @@ impl Record {
         let is_excused = |excuse: Excuse| match excuse {
             Excuse::Never => false,
             Excuse::Restore => world.was_restored,
-            Excuse::LossBetween(from_us, to_us) => world.ghost.forgot_between(from_us, to_us),
+            Excuse::LossBetween(from_us, to_us) => {
+                world.ghost.forgot_between(from_us, to_us) || !keeps_replies(world, from_us)
+            }
         };
         if let Some((_, message)) = self.wrong_replies.iter().find(|(excuse, _)| !is_excused(*excuse)) {
             return Err(message.clone());
@@ -97,6 +102,13 @@ impl Record {
             result.map_err(|message| format!("{mode:?}: {message}"))
         })
     }
+}
+
+/// Returns true if a node that retries for its client can get the first reply at this time. A member may need a moment to
+/// learn that the cluster is finalized.
+fn keeps_replies(world: &World, at_us: u64) -> bool {
+    let earlier = world.moves.as_ref().map(|moves| &moves.at(at_us.saturating_sub(LEARNING_US)).view);
+    earlier.unwrap_or(world.placement()).version() >= OUTCOMES_VERSION
 }
 
 impl Keys {
