@@ -61,7 +61,7 @@ pub use memory::MemoryStore;
 pub(crate) use overlay::Buffered;
 pub use overlay::Overlay;
 #[cfg(feature = "rocks")]
-pub(crate) use rocks::checkpoint::ReadOnlyStore;
+pub(crate) use rocks::snapshot::ReadOnlyStore;
 #[cfg(feature = "rocks")]
 pub use rocks::{RocksOptions, RocksStore};
 

@@ -9,11 +9,11 @@
 //! without a clean-shutdown marker takes a new incarnation and syncs with its peers, which hold the writes that it
 //! acknowledged.
 
-pub(super) mod checkpoint;
+mod checkpoint;
 mod files;
 mod pacing;
 mod reclaim;
-mod snapshot;
+pub(super) mod snapshot;
 mod staging;
 mod tuning;
 mod writing;
@@ -276,13 +276,7 @@ impl Storage for RocksStore {
         }
     }
 
-    fn scan(
-        &self,
-        space: Space,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreError> {
+    fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
         if from >= to {
             return Ok(());
         }
@@ -351,7 +345,7 @@ impl Storage for RocksStore {
     }
 
     fn snapshot(&self) -> Option<SharedStorage> {
-        Some(Arc::new(snapshot::PinnedStore::new(self.db.clone())))
+        Some(Arc::new(snapshot::ReadOnlyStore::pin(self.db.clone())))
     }
 
     fn staging(&self) -> Box<dyn Staging> {

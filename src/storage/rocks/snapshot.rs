@@ -1,74 +1,91 @@
-//! A RocksDB snapshot as a read-only store that other threads can own.
+//! A snapshot or a checkpoint as a read-only store that other threads can own.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rocksdb::{DB, ReadOptions, Snapshot};
+use rocksdb::{DB, Options, ReadOptions, Snapshot};
 
+use super::files::{BLOB_BYTES, space_property};
 use super::{failed, family};
-use crate::storage::contract::{Batch, Space, Storage, StoreError};
+use crate::storage::contract::{Batch, Space, Storage, StoreError, Visitor};
+
+/// The most table files that a checkpoint reader keeps open, since the node's own store needs file descriptors too.
+const OPEN_FILES_MAX: i32 = 64;
 
 /// A database's state at one moment. Its reads do not fill the block cache, so they evict no data that requests need.
-pub(super) struct PinnedStore {
-    /// Borrows from `db`, and is declared first so that it is dropped first.
-    snapshot: Snapshot<'static>,
+pub(crate) struct ReadOnlyStore {
+    /// Set if `db` is a live store. It borrows from `db`, and is declared first so that it is dropped first.
+    snapshot: Option<Snapshot<'static>>,
     db: Arc<DB>,
 }
 
-impl PinnedStore {
-    pub(super) fn new(db: Arc<DB>) -> Self {
+impl ReadOnlyStore {
+    pub(super) fn pin(db: Arc<DB>) -> Self {
         // SAFETY: the `Arc` keeps the database at a fixed address for as long as this struct lives. The only reference is
         // stored in `snapshot`, which never leaves the struct and is dropped before the `Arc`.
         let borrowed: &'static DB = unsafe { &*Arc::as_ptr(&db) };
-        Self { snapshot: borrowed.snapshot(), db }
+        Self { snapshot: Some(borrowed.snapshot()), db }
+    }
+
+    /// Opens a checkpoint or a closed store, without changing its files.
+    pub(crate) fn open(path: &Path) -> Result<Self, StoreError> {
+        let mut options = Options::default();
+        options.set_max_open_files(OPEN_FILES_MAX);
+        // This must match the store's own option. Otherwise RocksDB tries to edit the manifest of a read-only database if
+        // that lists a log, and crashes.
+        options.set_track_and_verify_wals_in_manifest(true);
+        let db = DB::open_cf_for_read_only(&options, path, Space::ALL.map(Space::name), false);
+        db.map(|db| Self { snapshot: None, db: db.into() }).map_err(|error| failed("opening a checkpoint", error))
     }
 
     fn options(&self) -> ReadOptions {
         let mut options = ReadOptions::default();
-        options.set_snapshot(&self.snapshot);
+        self.snapshot.iter().for_each(|snapshot| options.set_snapshot(snapshot));
         options.fill_cache(false);
         options
     }
+
+    fn unreadable(&self, error: rocksdb::Error) -> StoreError {
+        failed(if self.snapshot.is_some() { "reading a snapshot" } else { "reading a checkpoint" }, error)
+    }
 }
 
-impl Storage for PinnedStore {
+impl Storage for ReadOnlyStore {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let value = self.db.get_cf_opt(family(&self.db, space), key, &self.options());
-        Ok(value.map_err(|error| failed("reading a snapshot", error))?.map(Bytes::from))
+        Ok(value.map_err(|error| self.unreadable(error))?.map(Bytes::from))
     }
 
-    fn scan(
-        &self,
-        space: Space,
-        from: &[u8],
-        to: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), StoreError> {
-        scan_in_total_order(&self.db, self.options(), space, (from, to), visit)
-            .map_err(|error| failed("scanning a snapshot", error))
+    fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
+        scan_in_total_order(&self.db, self.options(), space, (from, to), visit).map_err(|error| self.unreadable(error))
     }
 
     fn commit(&self, _: &Batch, _: bool) -> Result<(), StoreError> {
-        Err(StoreError::Invalid { what: "a snapshot is read-only".into() })
+        Err(StoreError::Invalid { what: "a snapshot or checkpoint is read-only".into() })
     }
 
     fn sync(&self) -> Result<(), StoreError> {
         Ok(())
     }
 
-    /// Returns 0, because a snapshot has no files of its own.
+    /// Returns 0 for a snapshot, which has no files of its own.
     fn size_bytes(&self) -> u64 {
-        0
+        if self.snapshot.is_some() {
+            return 0;
+        }
+        let files = self.db.live_files().unwrap_or_default();
+        files.iter().map(|file| file.size as u64).sum::<u64>() + space_property(&self.db, Space::Rows, BLOB_BYTES)
     }
 }
 
 /// Scans `from <= key < to` without the prefix filters, as [`Storage::scan`] describes.
-pub(super) fn scan_in_total_order(
+fn scan_in_total_order(
     db: &DB,
     mut options: ReadOptions,
     space: Space,
     (from, to): (&[u8], &[u8]),
-    visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
+    visit: Visitor,
 ) -> Result<(), rocksdb::Error> {
     if from >= to {
         return Ok(());
