@@ -27,7 +27,7 @@
 //! A layer imports only layers to its left. `tests/architecture.rs` enforces this order:
 //!
 //! ```text
-//! data < ring < wire < storage < node < net < {host, sim, client} < api < admin < config < {devcluster, transfer} < cli
+//! data < ring < wire < storage < node < net < {host, client} < api < {admin, sim} < config < {devcluster, transfer} < cli
 //! ```
 //!
 //! | Layer | Job |
@@ -39,10 +39,10 @@
 //! | `node` | a node's decisions: coordination, replication, repair, garbage collection, membership |
 //! | `net` | QUIC connections with mutual TLS |
 //! | `host` | runs `node` on a real machine: tasks, clocks, commits and peer connections |
-//! | `sim` | runs `node` in a deterministic simulator with injected faults |
 //! | `client` | the Rust client library |
 //! | `api` | the Redis protocol and HTTP frontends |
 //! | `admin` | code shared by the operator tools: cluster status, certificates, error reporting |
+//! | `sim` | runs `node` and the Redis frontend in a deterministic simulator with injected faults |
 //! | `config` | reads and validates `node.toml` |
 //! | `devcluster` | starts and stops a cluster of local processes |
 //! | `transfer` | import and export |

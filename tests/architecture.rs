@@ -16,9 +16,9 @@ const LAYERS: &[&[&str]] = &[
     &["storage"],
     &["node"],
     &["net"],
-    &["host", "sim", "client"],
+    &["host", "client"],
     &["api"],
-    &["admin"],
+    &["admin", "sim"],
     &["config"],
     &["devcluster", "transfer"],
     &["cli"],
@@ -73,8 +73,19 @@ const CLOCKS: &[&str] = &["host/clock.rs", "net/entropy.rs"];
 const CLOCK_WORDS: &[&str] = &["Instant::now", "SystemTime::now", "SysRng", "OsRng", "thread_rng", "rand::rng("];
 
 /// Names that must not appear in a pure layer.
-const IMPURE_WORDS: &[&str] =
-    &["tokio", "std::thread", "std::net", "std::fs", "std::env", "std::process", "RandomState", "rocksdb"];
+const IMPURE_WORDS: &[&str] = &[
+    "tokio",
+    "std::thread",
+    "std::net",
+    "std::fs",
+    "std::env",
+    "std::process",
+    "RandomState",
+    "rocksdb",
+    "crate::net",
+    "crate::host",
+    "crate::api",
+];
 
 struct Source {
     /// The path relative to `src`, with forward slashes.
@@ -204,8 +215,12 @@ fn libraries_are_imported_only_by_their_wrappers() {
 fn pure_layers_do_no_io() {
     let mut violations = Vec::new();
     for source in sources().iter().filter(|source| source.layer().is_some_and(|layer| PURE.contains(&layer))) {
+        // The frontends run on a deterministic executor, with Tokio's channels and in-memory streams.
+        let is_allowed = |word: &str| {
+            source.name.starts_with("sim/redis/") && ["tokio", "crate::host", "crate::api"].contains(&word)
+        };
         for (at, line) in source.code() {
-            for word in IMPURE_WORDS.iter().filter(|word| contains_word(line, word)) {
+            for word in IMPURE_WORDS.iter().filter(|word| contains_word(line, word) && !is_allowed(word)) {
                 violations.push(format!(
                     "src/{}:{at}: {word} is used in a pure layer; pass the value in, or move the I/O to host",
                     source.name

@@ -227,12 +227,12 @@ pub(super) fn has_bug(backend: &impl Backend, bug: InjectedBug) -> bool {
 }
 
 /// See [`Backend::layout`].
-pub(super) fn layout_of(view: &View) -> (Arc<Layout>, Vec<bool>) {
+pub(crate) fn layout_of(view: &View) -> (Arc<Layout>, Vec<bool>) {
     (view.layout.clone(), view.layout.members.iter().map(|member| view.is_up(member.id)).collect())
 }
 
 /// See [`Backend::owners`].
-pub(super) fn owners_in(view: &View, partition: Partition) -> Vec<usize> {
+pub(crate) fn owners_in(view: &View, partition: Partition) -> Vec<usize> {
     view.owners(partition).filter_map(|owner| view.layout.index_of(owner)).collect()
 }
 

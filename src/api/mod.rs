@@ -12,7 +12,6 @@
 pub mod backend;
 pub mod http;
 pub mod resp;
-pub mod simulation;
 mod stream;
 
 // Module path used by the first release.

@@ -16,14 +16,13 @@ use super::args::sim::SimArgs;
 use super::render::{self, columns};
 use super::{CliError, emit, exit_code, print};
 use crate::admin::progress::Progress;
-use crate::api::simulation;
 use crate::net::entropy;
 use crate::sim::check::Violation;
 use crate::sim::plan::{Aim, Plan};
 use crate::sim::random::Random;
 use crate::sim::shrink::{Shrunk, shrink_scenario};
 use crate::sim::summary::{FaultCount, SEEDS_THAT_MEET_ALL, Summary, rare};
-use crate::sim::swarm::Meetings;
+use crate::sim::swarm::{self, Meetings};
 use crate::sim::{Lines, Scenario, SimOptions, Verdict};
 use crate::wire::counters::meaning;
 
@@ -59,8 +58,8 @@ impl Run {
         let hurt_us = options(self, Lines::None).hurt_us;
         match self.plans {
             Plans::OfAim => Scenario::of_aim(seed, Plan::draw(&Random::new(seed), hurt_us, self.aim), self.aim),
-            Plans::Swarm => simulation::swarm_scenario(seed, hurt_us),
-            Plans::Redis => simulation::redis_scenario(seed, hurt_us),
+            Plans::Swarm => swarm::draw(seed, hurt_us),
+            Plans::Redis => swarm::draw_for_redis(seed, hurt_us),
         }
     }
 }

@@ -4,14 +4,14 @@
 //! |---|---|
 //! | `S`, `L`, `N` | a serial string; a lock with a lease; a source of IDs |
 //! | `C` | a serial key that changes between a set, a hash and a string, and expires |
-//! | `M` | not a key: a transaction over several of the above in one slot |
 //! | `P` | like `C`, but made serial by a policy |
 //! | `W` | a key that gets one plain strict write, and then only serial commands |
 //! | `Z` | a key that gets one serial write, and then plain strict requests |
 //! | `V`, `G` | a string and a set that sessions use |
 //! | `U` | like `G` under a policy, of which most reads opt out |
 //! | `A`, `B` | a string and a set with plain writes, which are read with a maximum age |
-//! | `Q`, `D`, `R`, `X` | lists (`list_load`) |
+//! | `Q`, `R`, `X` | lists (`list_load`) |
+//! | `M`, `D` | not keys: Redis clients (`redis`) |
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
 use crate::data::id::Namespace;
 use crate::data::op::{Condition, DeadlineCondition, Key, Op, Reply, SetExpiry};
-use crate::data::terms::{Terms, UnitAction, UnitStep};
+use crate::data::terms::Terms;
 use crate::ring::policy::Policy;
 
 /// The letters of the keys whose serial commands are replayed on a model.
@@ -48,7 +48,7 @@ pub(crate) fn policies(plan: &Plan) -> impl Iterator<Item = Policy> {
     kinds.map(|kind| Policy::serial(Namespace::default(), vec![kind]))
 }
 
-/// A request that a client is going to send. The client fills in its session token and its watched keys.
+/// A request that a client is going to send. The client fills in its session token.
 #[derive(Clone)]
 pub(crate) struct Step {
     pub key: Key,
@@ -74,10 +74,9 @@ impl Script<'_> {
     pub fn draw(&mut self, kind: u8) -> Vec<Step> {
         let slot = self.random.skewed(self.plan.keys);
         match kind {
-            b'M' => self.unit(slot),
             b'W' if self.random.chance(300_000) => self.after_plain_write(slot),
             b'W' if self.random.chance(300_000) => self.after_serial_write(slot),
-            b'Q' | b'D' | b'R' | b'X' => vec![self.on_list(key(kind, slot))],
+            b'Q' | b'R' | b'X' => vec![self.on_list(key(kind, slot))],
             b'A' | b'B' => vec![self.bounded(key(kind, slot))],
             b'U' if !self.has_policies => vec![self.serial(key(b'S', slot))],
             b'V' | b'G' | b'U' => (0..self.random.between(1, 3)).map(|_| self.in_session(key(kind, slot))).collect(),
@@ -143,27 +142,6 @@ impl Script<'_> {
             _ => Op::HashAll,
         };
         Step { key, op, consistency: self.any_consistency(), terms }
-    }
-
-    /// Draws a transaction, which may begin with the `EXISTS` by which a client watches a key.
-    fn unit(&mut self, slot: u64) -> Vec<Step> {
-        let unit = self.number as u64;
-        let in_unit = |mut step: Step, action| {
-            step.terms.step = Some(UnitStep { unit, action });
-            step
-        };
-        let (watched, terms) = (*self.random.pick(b"SLNC"), Terms { serial: Some(true), ..Terms::default() });
-        let exists = Step { key: key(watched, slot), op: Op::Exists, consistency: self.any_consistency(), terms };
-        let mut steps = Vec::from_iter(self.random.chance(500_000).then(|| exists.clone()));
-        steps.push(in_unit(exists.clone(), UnitAction::Begin(Vec::new())));
-        for _ in 0..self.random.between(1, 4) {
-            let kind = *self.random.pick(b"SLNC");
-            let command = Step { consistency: exists.consistency, ..self.serial(key(kind, slot)) };
-            steps.push(in_unit(command, UnitAction::Run));
-            steps.extend(self.random.chance(50_000).then(|| in_unit(exists.clone(), UnitAction::Renew)));
-        }
-        steps.push(in_unit(exists, if self.random.chance(900_000) { UnitAction::Commit } else { UnitAction::Abort }));
-        steps
     }
 
     fn after_plain_write(&mut self, slot: u64) -> Vec<Step> {

@@ -2,20 +2,17 @@
 //!
 //! | Letter | Key |
 //! |---|---|
-//! | `Q` | a queue of unique values, which are pushed on the right, and popped or moved on the left |
-//! | `D` | the queue to which values are moved |
+//! | `Q` | a queue of unique values, which are pushed on the right, and popped on the left |
 //! | `R` | a serial list with every operation and with expiry |
 //! | `X` | like `R` but not serial, with sessions and maximum ages; only its final state and its index are checked |
 
 use bytes::Bytes;
 
-use super::history::Call;
 use super::level_load::{Script, Step};
-use crate::data::list::{self, End, ListOp};
+use crate::data::list::{End, ListOp};
 use crate::data::op::{DeadlineCondition, Key, Op};
 use crate::data::operation::Operation;
 use crate::data::terms::Terms;
-use crate::node::injected_bugs::InjectedBug;
 use crate::wire::carriers::op::Decoded;
 
 pub(crate) fn list_op(op: &Op) -> Option<ListOp> {
@@ -24,26 +21,10 @@ pub(crate) fn list_op(op: &Op) -> Option<ListOp> {
     Some(op.clone())
 }
 
-fn enqueue(values: Vec<Bytes>) -> ListOp {
-    ListOp::Push { end: End::Right, values, if_exists: false }
-}
-
-/// If `peek` has found the element that a client wants to move, returns the remaining requests of that `LMOVE`.
-pub(crate) fn rest_of_move(peek: &Call, bug: InjectedBug) -> Option<[Step; 2]> {
-    let (source, consistency) = (&peek.request.key, peek.request.consistency);
-    let destination = Key::new([b"D", source.bytes.strip_prefix(b"Q")?].concat());
-    let element = list::page_of(peek.reply.as_ref()?)?.0.pop()?;
-    let step = |key, op: ListOp| Step { key, op: op.into_op(), consistency, terms: Terms::default() };
-    let push = step(destination, enqueue(vec![element.value]));
-    let remove = step(source.clone(), ListOp::RemoveId { id: element.id });
-    Some(if bug == InjectedBug::MoveRemovesFirst { [remove, push] } else { [push, remove] })
-}
-
 impl Script<'_> {
     pub(super) fn on_list(&mut self, key: Key) -> Step {
         let op = match key.bytes[0] {
             b'Q' => self.queue_op().into_op(),
-            b'D' => ListOp::Pop { end: End::Left, count: 2 }.into_op(),
             _ => self.any_list_op(key.bytes[0] == b'R'),
         };
         let terms = match (key.bytes[0], self.random.below(4)) {
@@ -58,12 +39,12 @@ impl Script<'_> {
     /// The queue grows and drains in alternate seconds.
     fn queue_op(&mut self) -> ListOp {
         let is_growing = (self.wall_ms / 1_000).is_multiple_of(2);
-        match self.random.below(12) {
+        match self.random.below(11) {
             0 => ListOp::Length,
             1 => ListOp::Range { start: 0, stop: -1 },
-            2 => ListOp::peek(End::Left),
-            choice if choice < if is_growing { 9 } else { 6 } => {
-                enqueue((0..self.random.between(1, 2)).map(|_| self.value()).collect())
+            choice if choice < if is_growing { 8 } else { 5 } => {
+                let values = (0..self.random.between(1, 2)).map(|_| self.value()).collect();
+                ListOp::Push { end: End::Right, values, if_exists: false }
             }
             _ => ListOp::Pop { end: End::Left, count: *self.random.pick(&[1, 1, 3]) },
         }

@@ -10,7 +10,7 @@
 //! | `h`, `i`, `u` | a hash of strings; of counters; of counters that are set to 0 |
 //! | `k` | a key that alternates between a string and a set |
 //! | `l` | a rate limiter |
-//! | `q`, `n` | a counter and a rate limiter that only transactions and scripts write (`world::units`) |
+//! | `j`, `q`, `n` | not keys: Redis clients (`redis`) |
 //! | `z`, `w`, `p`, `g`, `y` | sorted sets and HyperLogLogs (`typed_load`) |
 //! | `v` | a hash that is emptied, refilled and given a TTL |
 //! | `x` | any operation, with expiry; only convergence is checked |

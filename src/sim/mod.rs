@@ -6,6 +6,7 @@
 //!             │
 //! event queue ──> world ──┬── nodes: real shards, each with a simulated disk and clocks
 //!             ^           ├── network: loss, delay, duplication, partitions
+//!             │           ├── redis: real frontends, and clients that send them commands
 //!             └───────────┴── clients: operations and retries ──> history
 //!                             every commit ──> oracle (which disk held which write, and when)
 //!
@@ -28,6 +29,7 @@ pub mod load;
 pub mod oracle;
 pub mod plan;
 pub mod random;
+mod redis;
 pub mod shrink;
 pub mod summary;
 pub(crate) mod swarm;
@@ -53,7 +55,6 @@ use check::{Violation, convergence};
 use plan::{Aim, Plan};
 use random::Random;
 use trace::Trace;
-use world::frontends::Frontends;
 use world::{Node, World};
 
 /// Time limit for a scrub of all partitions, including the repeated comparisons of a mismatch.
@@ -128,6 +129,18 @@ pub fn run_plan(seed: u64, plan: Plan, options: &SimOptions) -> Verdict {
     Scenario::of_aim(seed, plan, options.aim).run(seed, options)
 }
 
+/// Runs the swarm plan of a seed, which switches every workload, kind of fault, layout changes and backups on or off
+/// independently. The aim in `options` is not used.
+pub fn run_swarm(seed: u64, options: &SimOptions) -> Verdict {
+    swarm::draw(seed, options.hurt_us).run(seed, options)
+}
+
+/// Runs Redis clients under faults, and checks nothing but their replies. An injected bug that breaks the checker `redis`
+/// here is one that a user can notice. The aim in `options` is not used.
+pub fn run_redis(seed: u64, options: &SimOptions) -> Verdict {
+    swarm::draw_for_redis(seed, options.hurt_us).run(seed, options)
+}
+
 /// A plan, and what the operator does during it.
 #[derive(Clone, Debug)]
 pub(crate) struct Scenario {
@@ -135,8 +148,6 @@ pub(crate) struct Scenario {
     pub layouts: Layouts,
     /// True if the operator makes a backup, loses every disk and restores the cluster.
     pub has_restore: bool,
-    /// Creates the frontends from the seed, if Redis clients take part.
-    pub frontends: Option<NewFrontends>,
     pub checks: Checks,
 }
 
@@ -147,8 +158,6 @@ pub(crate) enum Checks {
     /// Only what a Redis client can notice: a wrong reply, or a cluster that never settles.
     Replies,
 }
-
-pub(crate) type NewFrontends = fn(u64) -> Box<dyn Frontends>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Layouts {
@@ -171,7 +180,7 @@ impl Scenario {
             Aim::LostRecords => Layouts::ChangingOnce,
             _ => Layouts::Fixed,
         };
-        Self { plan, layouts, has_restore: aim == Aim::Backups, frontends: None, checks: Checks::All }
+        Self { plan, layouts, has_restore: aim == Aim::Backups, checks: Checks::All }
     }
 
     pub fn run(self, seed: u64, options: &SimOptions) -> Verdict {
@@ -197,21 +206,14 @@ fn report_panic(seed: u64, run: impl FnOnce() -> Verdict + UnwindSafe) -> Verdic
     })
 }
 
-fn run_world(
-    seed: u64,
-    Scenario { plan, layouts, has_restore, frontends, checks }: Scenario,
-    options: &SimOptions,
-) -> Verdict {
+fn run_world(seed: u64, Scenario { plan, layouts, has_restore, checks }: Scenario, options: &SimOptions) -> Verdict {
     let trace = Trace::new(options.lines != Lines::None, options.lines == Lines::All);
     let hurt_us = plan.hurt_us;
     let mut world = World::start_all(seed, plan, trace, options.planted, layouts != Layouts::Fixed);
     world.checks = checks;
     world.moves.iter_mut().for_each(|moves| moves.changes_once = layouts == Layouts::ChangingOnce);
     world.coverage.extend(swarm::workloads_of(&world.plan).map(|name| (name, 1)));
-    if let Some(create) = frontends {
-        world.count("workload_redis", 1);
-        world.attach(create(seed));
-    }
+    world.start_frontends(seed);
     let restore = if has_restore { world.run_with_restore(seed) } else { None };
     world.run_until(hurt_us);
     let level_after_us = heal(&mut world, options);

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::plan::{Aim, Fault, Kind, NetworkConditions, Plan};
 use super::random::Random;
-use super::{Checks, Layouts, NewFrontends, Scenario};
+use super::{Checks, Layouts, Scenario, redis};
 
-/// Each workload, with the letters of its keys (`load`, `typed_load`, `level_load`).
-const WORKLOADS: [(&str, &[u8]); 13] = [
+/// Each workload, with the letters of its keys (`load`, `typed_load`, `level_load`, `redis`).
+const WORKLOADS: [(&str, &[u8]); 14] = [
     ("counters", b"cdt"),
     ("strings", b"r"),
     ("sets", b"s"),
@@ -19,11 +19,12 @@ const WORKLOADS: [(&str, &[u8]); 13] = [
     ("flags", b"f"),
     ("changing_types", b"x"),
     ("sorted_sets", b"zwpgy"),
-    ("transactions", b"qn"),
-    ("serial", b"SLNCMPWU"),
+    ("redis", b"jjjD"),
+    ("transactions", b"qqnM"),
+    ("serial", b"SLNCPWU"),
     ("sessions", b"VG"),
     ("max_age", b"AB"),
-    ("lists", b"QQDRX"),
+    ("lists", b"QQRX"),
 ];
 
 /// The aims whose plans take any workload and any further fault. The checkers of the others rely on their exact plans.
@@ -33,13 +34,12 @@ const BASES: [Aim; 8] =
 /// The shares of the seeds, in parts per million, that run one aim as it is, and that have each feature.
 const AIMED_PPM: u32 = 250_000;
 const WORKLOAD_PPM: u32 = 250_000;
-const REDIS_PPM: u32 = 400_000;
 const FAULT_PPM: u32 = 300_000;
 const MOVES_PPM: u32 = 250_000;
 const BACKUP_PPM: u32 = 120_000;
 
-/// Draws the scenario of a seed. `frontends` serves the workload of Redis clients.
-pub(crate) fn draw(seed: u64, hurt_us: u64, frontends: NewFrontends) -> Scenario {
+/// Draws the scenario of a seed.
+pub(crate) fn draw(seed: u64, hurt_us: u64) -> Scenario {
     let random = Random::new(seed);
     let draw = &mut random.fork("swarm");
     if draw.chance(AIMED_PPM) {
@@ -48,9 +48,8 @@ pub(crate) fn draw(seed: u64, hurt_us: u64, frontends: NewFrontends) -> Scenario
     }
     let mut kinds = draw.pick(&WORKLOADS).1.to_vec();
     kinds.extend(WORKLOADS.iter().filter(|_| draw.chance(WORKLOAD_PPM)).flat_map(|(_, letters)| *letters));
-    let frontends = draw.chance(REDIS_PPM).then_some(frontends);
     // Redis clients send serial commands, so the run must have their cluster version and stay within their limits.
-    kinds.extend(frontends.map(|_| b'W'));
+    kinds.extend(kinds.iter().any(redis::is_redis).then_some(b'W'));
     let (has_moves, has_restore) = (draw.chance(MOVES_PPM), draw.chance(BACKUP_PPM));
     let mut plan = Plan::draw(&random, hurt_us, *draw.pick(&BASES));
     if kinds.iter().any(u8::is_ascii_uppercase) {
@@ -64,14 +63,14 @@ pub(crate) fn draw(seed: u64, hurt_us: u64, frontends: NewFrontends) -> Scenario
     plan.kinds = kinds.leak();
     switch_faults(&mut plan, draw);
     let layouts = if has_moves { Layouts::Changing } else { Layouts::Fixed };
-    Scenario { plan, layouts, has_restore, frontends, checks: Checks::All }
+    Scenario { plan, layouts, has_restore, checks: Checks::All }
 }
 
 /// Draws a scenario of Redis clients under dense faults, in which only their replies are checked.
-pub(crate) fn draw_for_redis(seed: u64, hurt_us: u64, frontends: NewFrontends) -> Scenario {
+pub(crate) fn draw_for_redis(seed: u64, hurt_us: u64) -> Scenario {
     let random = Random::new(seed);
     let draw = &mut random.fork("swarm");
-    let plan = Plan { kinds: b"W", clients: 1, ..Plan::draw(&random, hurt_us, Aim::Usual) }.with_dense_faults(draw);
+    let plan = Plan { kinds: b"jW", clients: 1, ..Plan::draw(&random, hurt_us, Aim::Usual) }.with_dense_faults(draw);
     let (plan, layouts) = match draw.below(6) {
         0 => (plan.of_moves(draw), Layouts::Changing),
         // Only a cluster without other faults may lose the disk of its lone founder.
@@ -82,7 +81,7 @@ pub(crate) fn draw_for_redis(seed: u64, hurt_us: u64, frontends: NewFrontends) -
         2 | 3 => (plan.with_lagging_replicas(draw), Layouts::Fixed),
         _ => (plan, Layouts::Fixed),
     };
-    Scenario { plan, layouts, has_restore: false, frontends: Some(frontends), checks: Checks::Replies }
+    Scenario { plan, layouts, has_restore: false, checks: Checks::Replies }
 }
 
 /// Removes the kinds of fault that are off, and adds one fault of each kind that is on.
@@ -112,10 +111,7 @@ impl Meetings {
     fn features() -> Vec<String> {
         let workloads = WORKLOADS.iter().map(|(name, _)| format!("workload_{name}"));
         let faults = Kind::ALL.iter().map(|kind| format!("fault_{}", kind.name()));
-        workloads
-            .chain(faults)
-            .chain(["workload_redis", "sim_phase_switch", "sim_backups_made"].map(String::from))
-            .collect()
+        workloads.chain(faults).chain(["sim_phase_switch", "sim_backups_made"].map(String::from)).collect()
     }
 
     pub fn add(&mut self, coverage: &BTreeMap<String, u64>) {

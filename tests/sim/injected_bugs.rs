@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use tidewater::api::simulation;
 use tidewater::node::injected_bugs::InjectedBug;
 use tidewater::sim::check::Violation;
 use tidewater::sim::plan::Aim;
@@ -207,7 +206,7 @@ fn every_injected_bug_is_detected() {
 fn a_redis_client_notices_every_bug_in_its_replies() {
     let found = on_all_cores(NOTICED_BY_CLIENTS, |(bug, known)| {
         let violation =
-            |planted, seed| simulation::run_redis(seed, &SimOptions { planted, ..SimOptions::default() }).violation;
+            |planted, seed| sim::run_redis(seed, &SimOptions { planted, ..SimOptions::default() }).violation;
         let is_noticed = |seed: &u64| {
             violation(*bug, *seed).is_some_and(|it| it.checker == "redis")
                 && violation(InjectedBug::None, *seed).is_none()

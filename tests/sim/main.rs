@@ -6,7 +6,6 @@ mod injected_bugs;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tidewater::api::simulation;
 use tidewater::sim::plan::Aim;
 use tidewater::sim::summary::Summary;
 use tidewater::sim::{self, Lines, SimOptions, Verdict};
@@ -61,7 +60,7 @@ fn run_new_seeds(aim: Aim, count: u64) -> Summary {
 
 #[test]
 fn new_swarm_seeds_pass() {
-    let summary = check_new_seeds("--swarm", SWARM, |seed| simulation::run_swarm(seed, &SimOptions::default()));
+    let summary = check_new_seeds("--swarm", SWARM, |seed| sim::run_swarm(seed, &SimOptions::default()));
     for met in ["workload_redis", "sim_redis_answers", "sim_phase_switch", "sim_backups_made"] {
         assert!(summary.coverage.get(met).is_some_and(|count| *count > 0), "{met} was never covered");
     }
@@ -100,8 +99,7 @@ fn new_seeds_of_every_aim_pass() {
 
 #[test]
 fn a_seed_replays_exactly() {
-    for (run, seed) in [sim::run, simulation::run_redis].into_iter().flat_map(|run| (0..3).map(move |seed| (run, seed)))
-    {
+    for (run, seed) in [sim::run, sim::run_redis].into_iter().flat_map(|run| (0..3).map(move |seed| (run, seed))) {
         let one = run(seed, &SimOptions::default());
         let two = run(seed, &SimOptions { lines: Lines::Tail, ..SimOptions::default() });
         assert_eq!(one.trace_hash, two.trace_hash, "seed {seed}");

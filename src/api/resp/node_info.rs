@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::api::backend::Backend;
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, KeyLocation};
+use crate::node::injected_bugs::InjectedBug;
 use crate::ring::layout::Layout;
 
 /// The synchronous part of [`Backend`], as an object-safe trait so that command handlers need not be generic.
@@ -19,6 +20,11 @@ pub trait NodeInfo {
     /// Returns true if the node rejects all requests because of a configuration error.
     fn is_misconfigured(&self) -> bool {
         false
+    }
+
+    /// Returns the bug that the simulator has injected into the node.
+    fn injected_bug(&self) -> InjectedBug {
+        InjectedBug::None
     }
 }
 
@@ -49,5 +55,9 @@ impl<B: Backend> NodeInfo for B {
 
     fn is_misconfigured(&self) -> bool {
         Backend::misfit(self).is_some()
+    }
+
+    fn injected_bug(&self) -> InjectedBug {
+        self.member().map_or(InjectedBug::None, |node| node.injected_bug())
     }
 }

@@ -138,7 +138,7 @@ impl<'a> Story<'a> {
         let facts: Vec<_> = writes.filter_map(|(_, call, _)| Some((self.written(world, call)?, *call))).collect();
         for (number, read, level) in &self.answered {
             let Some(age_ms) = level.answer.as_ref().and_then(|answer| answer.proof.age_ms) else { continue };
-            let mut due = facts.iter().filter(|(_, write)| write.ended_us + age_ms * 1_000 < level.sent.1);
+            let mut due = facts.iter().filter(|(_, write)| write.ended_us + age_ms * 1_000 < level.sent_us);
             if let Some((fact, write)) = due.find(|(fact, _)| self.contradicts(world, read, *fact)) {
                 return Err(format!(
                     "call {number} claims an age of {age_ms} ms, but omits {fact:?} of {write:?}: {read:?}"

@@ -1,7 +1,7 @@
 //! Checks the queues of `sim::list_load`. Serial lists are replayed on a model instead (`serial`).
 //!
-//! 1. The value of an acknowledged push is present, was returned by a pop, or was pushed to another list by its move.
-//!    Otherwise a pop whose reply no client received must have taken it.
+//! 1. The value of an acknowledged push is present, or was returned by a pop. Otherwise a pop whose reply no client
+//!    received must have taken it.
 //! 2. No coordinator runs a push or a pop twice, unless it has lost data.
 //! 3. Two pops return one value only if two coordinators were involved, and never if their quorums intersect. A popped
 //!    value does not return.
@@ -61,30 +61,20 @@ fn returned(call: &Call) -> &[Bytes] {
 
 pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
     let mut queues: BTreeMap<&Key, Vec<(&Call, ListOp)>> = BTreeMap::new();
-    let mut moved = BTreeSet::new();
-    for call in world.history.calls.iter().filter(|call| b"QD".contains(&call.request.key.bytes[0])) {
+    for call in world.history.calls.iter().filter(|call| call.request.key.bytes[0] == b'Q') {
         let Some(op) = list_op(call.op()) else { continue };
-        if let (ListOp::Push { values, .. }, b'D', End::Acked) = (&op, call.request.key.bytes[0], call.end) {
-            moved.extend(values.clone());
-        }
         runs_once(world, call)?;
         queues.entry(&call.request.key).or_default().push((call, op));
     }
     for (key, calls) in queues {
         let elements = objects.get(key).into_iter().flat_map(|object| list::elements(object, Side::Left, 0));
         let present: Vec<Bytes> = elements.map(|element| element.value).collect();
-        let (jobs, is_source) = (jobs(world, &calls), key.bytes[0] == b'Q');
-        for job in jobs.iter().filter(|job| !(present.contains(&job.value) || is_source && moved.contains(&job.value)))
-        {
-            is_accounted_for(world, job)?;
-        }
-        // Concurrent moves may push one value twice, so only the values of a source are unique.
-        if is_source {
-            jobs.iter().try_for_each(|job| is_handed_out_once(world, job, &present))?;
-            let jobs = jobs.iter().map(|job| (&job.value, job)).collect();
-            for (call, op) in calls.iter().filter(|(call, _)| call.end == End::Acked) {
-                is_plausible(world, &jobs, call, op).map_err(|message| format!("{op:?} {message}: {call:?}"))?;
-            }
+        let jobs = jobs(world, &calls);
+        jobs.iter().filter(|job| !present.contains(&job.value)).try_for_each(|job| is_accounted_for(world, job))?;
+        jobs.iter().try_for_each(|job| is_handed_out_once(world, job, &present))?;
+        let jobs = jobs.iter().map(|job| (&job.value, job)).collect();
+        for (call, op) in calls.iter().filter(|(call, _)| call.end == End::Acked) {
+            is_plausible(world, &jobs, call, op).map_err(|message| format!("{op:?} {message}: {call:?}"))?;
         }
     }
     Ok(())
@@ -114,11 +104,10 @@ fn jobs<'a>(world: &World, calls: &[(&'a Call, ListOp)]) -> Vec<Job<'a>> {
     jobs
 }
 
-/// Checks rule 1 for a value that is neither present nor moved.
+/// Checks rule 1 for a value that is not present.
 fn is_accounted_for(world: &World, job: &Job) -> Result<(), String> {
     let has_lost_reply = |(call, _): &(&Call, u64)| {
-        matches!(list_op(call.op()), Some(ListOp::Pop { .. }))
-            && (call.end == End::Unknown || call.end == End::Acked && !world.ghost.is_single(call.op_id()))
+        call.end == End::Unknown || call.end == End::Acked && !world.ghost.is_single(call.op_id())
     };
     if Look::last(world).must_meet(job.push) && job.pops.is_empty() && !job.removals.iter().any(has_lost_reply) {
         return Err(format!("{:?} is lost: pushed by {:?}, removed by {:?}", job.value, job.push, job.removals));

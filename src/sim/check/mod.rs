@@ -78,7 +78,6 @@ pub fn final_state(world: &World) -> Result<(), (&'static str, String)> {
 pub fn told(world: &World) -> Result<(), (&'static str, String)> {
     counters::reads(world).map_err(|message| ("counters", message))?;
     inclusion::check(world)?;
-    units::check(world).map_err(|message| ("units", message))?;
     sorted_sets::reads(world).map_err(|message| ("sorted_sets", message))?;
     late_writes::check(world).map_err(|message| ("late_writes", message))?;
     // This must precede the final requests, which write to every key.

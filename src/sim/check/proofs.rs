@@ -9,7 +9,7 @@
 
 use crate::data::consistency::Level;
 use crate::data::op::{Op, Response};
-use crate::data::terms::{Proof, UnitAction};
+use crate::data::terms::Proof;
 use crate::data::token::KeyGroup;
 use crate::node::replies::reply_lost;
 use crate::sim::history::Call;
@@ -79,8 +79,7 @@ impl Sent<'_> {
 
     fn is_backed(&self, world: &World, answer: &Evaluated) -> bool {
         let (receipt, request) = (&self.response.receipt, &self.call.request);
-        let action = self.level.terms.step.as_ref().map(|step| &step.action);
-        let writes = !answer.unchanged && action.map_or(!request.op.is_read(), |action| *action == UnitAction::Commit);
+        let writes = !answer.unchanged && !request.op.is_read();
         let owners = world.fewest_owners_around(receipt.layout);
         let needed = if writes && request.consistency.write == Level::All { owners } else { owners / 2 + 1 };
         let has_votes = if writes { receipt.fsynced() } else { receipt.owners() } >= usize::from(needed);
@@ -90,8 +89,7 @@ impl Sent<'_> {
         let times = world.wall_at(self.call.begun_us) - slack_ms..=world.true_ms() + slack_ms;
         let is_recent = (owners == 1 || consented_us >= Some(&self.admitted_us))
             && (has_clock_leap(&world.plan) || answer.proof.time_ms.is_some_and(|time_ms| times.contains(&time_ms)));
-        // The later steps of a transaction rest on its `Begin`.
-        has_votes && (is_recent || !matches!(action, None | Some(UnitAction::Begin(_))))
+        has_votes && is_recent
     }
 
     fn contradicts_first(&self, world: &World, answer: &Evaluated) -> bool {

@@ -1,15 +1,14 @@
 //! Checks that serial commands are linearizable, by replaying them in the order of their positions on a sequential model.
 //!
 //! 1. An acknowledged write is chosen exactly once, at the position of its proof. A refused write is never chosen.
-//! 2. A transaction is chosen whole or not at all, with no other write amid it, and only if no watched key was written.
-//! 3. A command that began after another had ended has no lower position, and a higher one if it writes.
-//! 4. Every reply equals the model's. A key that one command saw expired stays expired for all later ones.
-//! 5. A serial command sees a plain write that a majority had acknowledged, unless a node has lost data since.
-//! 6. An expiry that a write stores is as far from the serial time as the requested one is from the client's clock.
+//! 2. A command that began after another had ended has no lower position, and a higher one if it writes.
+//! 3. Every reply equals the model's. A key that one command saw expired stays expired for all later ones.
+//! 4. A serial command sees a plain write that a majority had acknowledged, unless a node has lost data since.
+//! 5. An expiry that a write stores is as far from the serial time as the requested one is from the client's clock.
 //!
 //! A write with an unknown outcome is replayed if it was chosen, which `votes` knows from the disks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use super::model::Model;
 use super::proofs::DRIFT_MS;
@@ -17,11 +16,9 @@ use super::votes::Decided;
 use crate::data::id::{OpId, Partition};
 use crate::data::op::{Key, Op, Reply, RequestError, SetExpiry};
 use crate::data::row::Put;
-use crate::data::terms::UnitAction;
 use crate::sim::history::End;
 use crate::sim::level_load::{SERIAL_KEYS, has_clock_leap};
 use crate::sim::world::World;
-use crate::sim::world::level_clients::Evaluated;
 
 /// The positions that carry each operation ID.
 type Chosen<'a> = BTreeMap<OpId, Vec<(u64, &'a Decided)>>;
@@ -54,15 +51,9 @@ pub(crate) fn check(world: &World) -> Result<(), String> {
     for ((_, position), decided) in &world.levels.votes.decided {
         decided.op_id.into_iter().for_each(|op_id| chosen.entry(op_id).or_default().push((*position, decided)));
     }
-    let (mut events, mut units) = (Vec::new(), BTreeMap::<u64, Vec<usize>>::new());
-    for (number, level) in world.levels.calls.iter().filter(|(_, level)| level.is_serial) {
-        match &level.terms.step {
-            Some(step) => units.entry(step.unit).or_default().push(*number),
-            None => events.extend(event(world, &chosen, *number)?),
-        }
-    }
-    for steps in units.values() {
-        events.extend(unit(world, &chosen, steps).map_err(|message| format!("the transaction {steps:?} {message}"))?);
+    let mut events = Vec::new();
+    for (number, _) in world.levels.calls.iter().filter(|(_, level)| level.is_serial) {
+        events.extend(event(world, &chosen, *number)?);
     }
     events.sort_by_key(|event| (event.rank(), event.time_ms));
     let mut partitions = BTreeMap::<Partition, Vec<&Event>>::new();
@@ -125,7 +116,6 @@ fn event(world: &World, chosen: &Chosen, number: usize) -> Result<Option<Event>,
     if let Some((asked_ms, stored_ms)) = expiry_of(&mut call.op().clone()).copied().zip(expiry_ms)
         && call.tries == 1
         && !call.request.alike
-        && level.terms.step.is_none()
     {
         let ttl_ms = asked_ms.saturating_sub(call.op_id().wall_ms());
         if stored_ms.saturating_sub(time_ms).abs_diff(ttl_ms) > ttl_ms / 100 {
@@ -153,49 +143,7 @@ fn agrees(world: &World, event: &Event, expected: &Result<Reply, RequestError>) 
     }
 }
 
-/// Returns the events of a transaction with the calls `steps`, if it has committed (rule 2).
-fn unit(world: &World, chosen: &Chosen, steps: &[usize]) -> Result<Vec<Event>, String> {
-    let action = |call: usize| world.levels.calls[&call].terms.step.as_ref().map(|step| &step.action);
-    let own: BTreeSet<OpId> = steps.iter().map(|call| world.history.calls[*call].op_id()).collect();
-    let (first, last) = (steps[0], steps[steps.len() - 1]);
-    let may_commit = action(last) == Some(&UnitAction::Commit) && world.history.calls[last].end != End::NotApplied;
-    let commit: Option<&Evaluated> = world.levels.calls[&last].first.as_ref().filter(|_| may_commit);
-    if commit.is_none() && !own.iter().any(|op_id| chosen.contains_key(op_id)) {
-        return Ok(Vec::new());
-    }
-    let (true, Some(begin), Some(UnitAction::Begin(watches))) =
-        (may_commit, event(world, chosen, first)?, action(first))
-    else {
-        return Err("has not committed, but some of its writes are chosen".into());
-    };
-    let (begun_us, ended_us) = (begin.begun_us, commit.map_or(u64::MAX, |commit| commit.at_us));
-    let mut events = Vec::new();
-    for call in steps.iter().filter(|call| action(**call) == Some(&UnitAction::Run)) {
-        events.extend(event(world, chosen, *call)?.map(|event| Event { begun_us, ended_us, ..event }));
-    }
-    let end = events.last().map_or(begin.position, |event| event.position);
-    let partition = world.partition_of(&world.history.calls[first].request.key);
-    let writes = |base, last| {
-        let between = world.levels.votes.after(partition, base).take_while(move |(position, _)| *position <= last);
-        between.filter(|(_, held)| held.op_id.is_some_and(|op_id| !own.contains(&op_id)))
-    };
-    if let Some(other) = writes(begin.position, end).next() {
-        return Err(format!("is interleaved with {other:?}"));
-    }
-    if commit.is_some_and(|commit| commit.proof.position != Some(end)) {
-        return Err(format!("ends at position {end}, but reports {commit:?}"));
-    }
-    for watch in watches {
-        if let Some(other) = writes(watch.position, begin.position).find(|(_, held)| held.key == watch.key) {
-            return Err(format!("has committed despite {watch:?} and {other:?}"));
-        }
-        // `Begin` carries an `EXISTS` of the watched key, which must not have expired either.
-        events.push(Event { result: Some(Ok(Reply::Bool(watch.existed))), ended_us, ..begin.clone() });
-    }
-    Ok(events)
-}
-
-/// Checks rule 3 for the ordered events of one partition.
+/// Checks rule 2 for the ordered events of one partition.
 fn follows_real_time(events: &[&Event]) -> Result<(), String> {
     let mut latest: Option<&Event> = None;
     for group in events.chunk_by(|one, two| one.rank() == two.rank()) {
@@ -207,7 +155,7 @@ fn follows_real_time(events: &[&Event]) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks rules 4 and 5 for the ordered events of one key.
+/// Checks rules 3 and 4 for the ordered events of one key.
 fn replay(world: &World, key: &Key, events: &[&Event]) -> Result<(), String> {
     let mut model = Model::default();
     let plain = world.history.calls.iter().find(|call| call.request.key == *key).filter(|_| key.bytes[0] == b'W');

@@ -5,9 +5,6 @@ use crate::sim::load::KINDS;
 use crate::sim::random::Random;
 use crate::sim::typed_load;
 
-/// The key letters (see `sim::load`) of a run with transactions and scripts. A repeated letter is drawn more often.
-pub(in crate::sim) const UNIT_KINDS: &[u8] = b"qqqnncdtsrhixzwg";
-
 impl Plan {
     /// Turns the plan into a test of write ordering: message loss is the only fault, clocks are far apart, and all
     /// clients write the same few keys.
@@ -186,13 +183,12 @@ impl Plan {
             Kind::LinkReset,
         ];
         let delay_max_us = *draw.pick(&[600, 5_000]);
-        let aimed = Self { kinds: UNIT_KINDS, ..self.aimed(draw, delay_max_us, &kinds) };
+        let aimed = Self { kinds: *draw.pick(&[&b"q"[..], b"qnn"]), ..self.aimed(draw, delay_max_us, &kinds) };
         if draw.chance(650_000) {
             return aimed;
         }
         // A healthy cluster, in which units must be exact. The run is short and busy.
         Self {
-            kinds: *draw.pick(&[&b"q"[..], b"qnn", UNIT_KINDS]),
             faults: Vec::new(),
             weather: NetworkConditions { delay_max_us, ..NetworkConditions::FAIR },
             hurt_us: 1_000_000,

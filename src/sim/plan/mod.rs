@@ -6,7 +6,6 @@ mod levels;
 
 use super::load::KINDS;
 use super::random::Random;
-pub(super) use families::UNIT_KINDS;
 
 /// Defines an enum, its `ALL` and its `name` from one list, so that they cannot disagree.
 macro_rules! named_enum {
@@ -133,9 +132,6 @@ named_enum! {
     }
 }
 
-/// The keys of [`Aim::Turns`]: only the counters that units read and write.
-pub(crate) const TURN_KINDS: &[u8] = b"qq";
-
 /// One planned fault: its start time, kind, affected nodes (numbered from 0) and duration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fault {
@@ -255,8 +251,8 @@ impl Plan {
             Aim::Lists => usual.of_lists(&mut draw),
             Aim::ListMoves => usual.with_moves(&mut draw).with_lists(&mut draw),
             Aim::Units => usual.of_units(&mut draw),
-            Aim::Turns => Self { kinds: TURN_KINDS, keys: 4, ..usual.of_units(&mut draw) },
-            Aim::UnitMoves => Self { kinds: UNIT_KINDS, ..usual.of_moves(&mut draw) },
+            Aim::Turns => Self { kinds: b"q", keys: 4, ..usual.of_units(&mut draw) },
+            Aim::UnitMoves => Self { kinds: b"qqnr", ..usual.of_moves(&mut draw) },
         }
     }
 

@@ -3,7 +3,6 @@
 
 use super::events::Event;
 use super::frontends::is_frontend_ticket;
-use super::units::{COUNTER, LIMITER};
 use super::{Client, SLACK_US, TRIES_MAX, WALL_START_MS, World};
 use crate::data::consistency::Consistency;
 use crate::data::id::OpId;
@@ -12,8 +11,7 @@ use crate::node::event::{ClientRequest, Event as Input};
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::sim::check::{availability, layouts};
 use crate::sim::history::{Call, End};
-use crate::sim::load;
-use crate::sim::plan::UNIT_KINDS;
+use crate::sim::{load, redis};
 
 /// The timeout of the final requests, which are sent after all faults have ended.
 const FINAL_TIMEOUT_US: u64 = 500_000;
@@ -97,34 +95,18 @@ impl World {
         self.attempts.range(first..=first | 0xff).map(|(_, attempt)| attempt.deadline_us).max()
     }
 
-    /// Returns the letters of the keys that a client uses. If a plan mixes transactions with workloads that they cannot
-    /// contain, every second client runs the transactions.
-    pub(super) fn kinds_of(&self, client: usize) -> Vec<u8> {
-        let all = self.plan.kinds.iter().copied();
-        if !self.plan.kinds.contains(&COUNTER) || all.clone().all(|kind| UNIT_KINDS.contains(&kind)) {
-            return all.collect();
-        }
-        match client % 2 {
-            0 => all.filter(|kind| UNIT_KINDS.contains(kind)).collect(),
-            _ => all.filter(|kind| ![COUNTER, LIMITER].contains(kind)).collect(),
-        }
-    }
-
     pub(super) fn begin_call(&mut self, client: usize) {
-        let follow_up = self.clients[client].follow_up.take().or_else(|| self.draw_among_units(client));
-        let step = self.draw_among_levels(client);
+        let kinds: Vec<u8> = self.plan.kinds.iter().copied().filter(|kind| !redis::is_redis(kind)).collect();
+        let (follow_up, step) = (self.clients[client].follow_up.take(), self.draw_among_levels(client, &kinds));
         let follow_up = follow_up.or_else(|| step.as_ref().map(|step| (step.key.clone(), step.op.clone())));
-        if follow_up.is_none() && (self.healed || self.now_us >= self.plan.hurt_us) {
+        if follow_up.is_none() && (kinds.is_empty() || !self.takes_load()) {
             return;
         }
         let number = self.history.calls.len();
         let wall_ms = WALL_START_MS + self.now_us / 1_000;
         let (key, op, read) = match follow_up {
             Some((key, op)) => (key, op, Vec::new()),
-            None => {
-                let kinds = self.kinds_of(client);
-                load::draw(&mut self.load, &kinds, self.plan.keys, number, wall_ms, &self.clients[client].read)
-            }
+            None => load::draw(&mut self.load, &kinds, self.plan.keys, number, wall_ms, &self.clients[client].read),
         };
         let mut random = [0; 10];
         random[..8].copy_from_slice(&self.load.draw().to_be_bytes());
@@ -147,10 +129,9 @@ impl World {
             request.consistency = Consistency::default();
             request.timeout_us = 2_000_000;
         }
-        // Imitate a Redis client: the node chooses the operation ID, so the request cannot be retried.
-        let sole = self.units.adapt(number, &mut request)
-            || step.is_some_and(|step| self.levels.adapt(number, &step, &mut request))
-            || !request.remember && !request.op.is_read();
+        step.iter().for_each(|step| self.levels.adapt(number, step, &mut request));
+        // The node chooses the operation ID, as for a Redis client, so the request cannot be retried.
+        let sole = !request.remember && !request.op.is_read();
         self.history.calls.push(Call { sole, read, ..Call::new(client, request, self.now_us) });
         self.clients[client].call = Some(number);
         self.send_try(number);
@@ -184,7 +165,6 @@ impl World {
             let members = self.members();
             node = *self.load.pick(&members);
         }
-        let node = self.levels.pinned_node(call).unwrap_or(node);
         let held = &mut self.history.calls[call];
         held.tries += 1;
         held.given_up = false;
@@ -204,13 +184,12 @@ impl World {
         // Any later attempt is a retry of one that may have taken effect.
         held.request.fresh = false;
         request.timeout_us = held.request.timeout_us;
-        request.op = self.units.enclose(call, request.op);
         let ticket = ((call as u64) << 8) | u64::from(tries);
         let wait = self.net.between(50, 500);
         let timeout_us = request.timeout_us;
         self.trace.line(|| format!("{:>10} call {call} try {tries} to {node} {request:?}", self.now_us));
         if let Some(level) = self.levels.calls.get_mut(&call) {
-            level.sent = (node, self.now_us);
+            level.sent_us = self.now_us;
             self.trace.line(|| format!("{:>10} call {call} has {:?}", self.now_us, level.terms));
         }
         let process = self.nodes[node].process;
@@ -306,7 +285,7 @@ impl World {
             1,
         );
         let rest_us = if self.levels.is_scripted(Some(client)) { 500 } else { self.plan.rest_us };
-        let rest = self.pause_in_unit(client).unwrap_or_else(|| self.load.below(rest_us));
+        let rest = self.load.below(rest_us);
         self.after(rest, Event::Client { client });
     }
 }

@@ -1,4 +1,4 @@
-//! Connects the world to real frontends and their clients, which a higher layer runs (`api::simulation`).
+//! Connects the world to real frontends and their clients, which `sim::redis` runs.
 //!
 //! Their requests are not calls in the history: their own clients check the replies, as users see them.
 
@@ -14,26 +14,16 @@ use crate::node::effects::ClientReply;
 use crate::node::event::{ClientRequest, Event as Input};
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::view::View;
+use crate::sim::check::units::Isolation;
+use crate::sim::plan::NetworkConditions;
+use crate::sim::redis::Redis;
+use crate::wire::carriers::op::Decoded;
+use crate::wire::unit::Action;
 
 /// The tickets of the frontends' requests start here, above those of calls and below those of scans.
 const FIRST_TICKET: u64 = 1 << 62;
 /// The time within which the clients must finish, and then read the final state, once the faults have ended.
 const FINISHED_WITHIN_US: u64 = 120_000_000;
-
-/// The frontends of all nodes, and their clients.
-pub(crate) trait Frontends {
-    /// Runs everything that can run now. Returns the simulated time of the next timer.
-    fn run(&mut self, world: &mut World) -> Option<u64>;
-
-    /// Returns true while a client or a node's frontend has work left.
-    fn is_busy(&self) -> bool;
-
-    /// Starts a client that reads the final state.
-    fn read_final_state(&mut self);
-
-    /// Compares the replies with the final state.
-    fn check(&self, world: &World) -> Result<(), String>;
-}
 
 /// What a node's frontend can know of its node.
 pub(crate) struct Process {
@@ -48,7 +38,8 @@ pub(crate) struct Process {
 
 #[derive(Default)]
 pub(super) struct Link {
-    frontends: Option<Box<dyn Frontends>>,
+    frontends: Option<Box<Redis>>,
+    isolation: Isolation,
     replies: Vec<ClientReply>,
     tickets: u64,
     written: BTreeSet<Key>,
@@ -61,8 +52,9 @@ pub(super) fn is_frontend_ticket(ticket: u64) -> bool {
 }
 
 impl World {
-    pub(crate) fn attach(&mut self, frontends: Box<dyn Frontends>) {
-        self.frontends.frontends = Some(frontends);
+    /// Starts the frontends and their clients, if the plan has Redis clients.
+    pub(crate) fn start_frontends(&mut self, seed: u64) {
+        self.frontends.frontends = Redis::new(seed, &self.plan).map(Box::new);
         self.wake_frontends(self.now_us);
     }
 
@@ -77,6 +69,14 @@ impl World {
         });
         let (now, view) = (self.now_of(at), core.shard.view().clone());
         Some(Process { number: node.process, now, view, paused_until_us: node.paused_until, failure })
+    }
+
+    /// Returns true if the run has no faults, no unreliable network and no layout changes, so that all nodes always
+    /// agree on a key's first reachable owner.
+    pub(crate) fn is_healthy(&self) -> bool {
+        let fair = NetworkConditions { delay_max_us: self.plan.weather.delay_max_us, ..NetworkConditions::FAIR };
+        let has_faults = !self.plan.faults.is_empty() || self.plan.crash_at_turn_ppm > 0 || self.was_restored;
+        !has_faults && self.plan.weather == fair && self.moves.is_none()
     }
 
     pub(crate) fn injected_bug(&self) -> InjectedBug {
@@ -94,6 +94,14 @@ impl World {
         self.frontends.written.extend((!request.op.is_read()).then(|| request.key.clone()));
         let ticket = FIRST_TICKET | self.frontends.tickets;
         self.trace.line(|| format!("{:>10} frontend {at} submits {ticket:x} {request:?} {terms:?}", self.now_us));
+        let (key, now_us) = (request.key.clone(), self.now_us);
+        match Decoded::open(&request.op).ok().and_then(|(_, action)| action).as_deref() {
+            None => self.frontends.isolation.begin(ticket, key, None, now_us),
+            Some(Action::Run(hold)) => self.frontends.isolation.begin(ticket, key, Some(*hold), now_us),
+            Some(Action::Visit { .. }) => self.count("sim_unit_visits", 1),
+            Some(Action::Changed { .. }) => self.count("sim_watches_checked", 1),
+            Some(_) => {}
+        }
         let slow_us = if self.nodes[at].slow_until > self.now_us { 100_000 } else { 0 };
         self.nodes[at].pending_requests.insert(ticket, self.now_us + request.timeout_us + SLACK_US + slow_us);
         self.push_input(at, Input::Request(ClientRequest { ticket, request, terms, sole }));
@@ -121,6 +129,9 @@ impl World {
             format!("{:>10} {at} answers {:x} {:?} {:?}", self.now_us, reply.ticket, reply.response, reply.proof)
         });
         self.count("sim_redis_answers", u64::from(reply.response.result.is_ok()));
+        if let Err(message) = self.frontends.isolation.end(reply.ticket, &reply.response, self.now_us) {
+            self.violate("units", message);
+        }
         self.frontends.replies.push(reply);
         self.wake_frontends(self.now_us + 1);
     }

@@ -1,4 +1,4 @@
-//! The clients of `sim::level_load`: they send terms, keep session tokens and drive transactions step by step.
+//! The clients of `sim::level_load`: they send terms and keep session tokens.
 //!
 //! Each request is a call in the history. `Call` cannot grow, so its terms and its proof are kept here.
 
@@ -7,21 +7,19 @@ use std::collections::{BTreeMap, VecDeque};
 use super::World;
 use crate::data::id::Partition;
 use crate::data::op::{Key, Op, Reply, Request, RequestError, Response};
-use crate::data::terms::{Proof, Terms, TermsError, UnitAction, Watch};
+use crate::data::terms::{Proof, Terms, TermsError};
 use crate::data::token::SessionToken;
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::ring::view::View;
 use crate::sim::check::proofs;
 use crate::sim::check::votes::Votes;
 use crate::sim::level_load::{self, SERIAL_KEYS, Script, Step};
+use crate::sim::load;
 use crate::sim::random::Random;
-use crate::sim::{list_load, load};
 use crate::wire::carriers::op::finish_delete;
 
 /// The rate, in parts per million, at which the reply to a write is lost on its way to the client.
 const LOST_REPLY_PPM: u32 = 50_000;
-/// The rate at which a client vanishes between two steps of a transaction, in the runs in which nodes crash at random.
-const ABANDON_PPM: u32 = 3_000;
 
 /// The parts of a call that the history has no field for.
 #[derive(Clone, Debug, Default)]
@@ -33,8 +31,8 @@ pub(crate) struct LevelCall {
     pub is_finalized: bool,
     /// The number of sessions that the client had ended before the call.
     pub session: u64,
-    /// The node and the time of the latest attempt.
-    pub sent: (usize, u64),
+    /// The time of the latest attempt.
+    pub sent_us: u64,
     /// The first answer that any node sent, which the client may not have received.
     pub first: Option<Evaluated>,
     /// The answer that the client received.
@@ -105,12 +103,6 @@ impl Levels {
         self.clients.iter().any(|(one, held)| client.is_none_or(|client| client == *one) && !held.script.is_empty())
     }
 
-    /// Returns the node that must get `call`, because it has received the earlier steps of the transaction.
-    pub(super) fn pinned_node(&self, call: usize) -> Option<usize> {
-        let call = self.calls.get(&call)?;
-        (!matches!(call.terms.step.as_ref()?.action, UnitAction::Begin(_))).then_some(call.sent.0)
-    }
-
     /// Makes a final request serial if the workload's requests for its key were.
     pub(super) fn note_final(&mut self, call: usize, key: &Key) {
         if key.bytes.first().is_some_and(|kind| SERIAL_KEYS.contains(kind) || *kind == b'U') {
@@ -119,62 +111,36 @@ impl Levels {
         }
     }
 
-    /// Gives a request the options of its step. Returns true if the client will never send it twice.
-    pub(super) fn adapt(&mut self, call: usize, step: &Step, request: &mut Request) -> bool {
+    /// Gives a request the options of its step.
+    pub(super) fn adapt(&mut self, call: usize, step: &Step, request: &mut Request) {
         (request.consistency, request.mixes) = (step.consistency, false);
         if self.calls[&call].is_serial {
-            request.remember = step.terms.step.is_none() && self.load.chance(500_000);
+            request.remember = self.load.chance(500_000);
             request.timeout_us = *self.load.pick(&[500_000, 2_000_000]);
         }
-        step.terms.step.is_some()
     }
 }
 
 impl World {
     /// Returns a client's next request in a run with levels. Returns `None` in other runs, and once the workload is over.
-    pub(super) fn draw_among_levels(&mut self, client: usize) -> Option<Step> {
-        let kinds = self.kinds_of(client);
+    pub(super) fn draw_among_levels(&mut self, client: usize, kinds: &[u8]) -> Option<Step> {
         if !kinds.iter().any(u8::is_ascii_uppercase) {
             return None;
         }
         let mut held = self.levels.clients.remove(&client).unwrap_or_default();
-        let previous = held.previous.map(|call| self.levels.calls[&call].clone()).unwrap_or_default();
-        let moving = held.previous.and_then(|call| list_load::rest_of_move(&self.history.calls[call], self.planted));
-        held.script.extend(moving.into_iter().flatten());
-        let is_abandoned = self.plan.crash_at_turn_ppm > 0 && self.levels.load.chance(ABANDON_PPM);
-        if !continues_script(&previous) || is_abandoned {
-            // Like the RESP frontend, the client aborts a transaction whose command has failed, unless nodes crash.
-            let has_run = previous.terms.step.as_ref().is_some_and(|step| step.action == UnitAction::Run);
-            let mut last = held.script.pop_back().filter(|_| has_run && self.plan.crash_at_turn_ppm == 0);
-            if let Some(step) = last.as_mut().and_then(|last| last.terms.step.as_mut()) {
-                step.action = UnitAction::Abort;
-            }
-            held.script = last.into_iter().collect();
+        if held.previous.is_some_and(|call| self.levels.calls[&call].answer.is_none()) {
+            held.script.clear();
         }
-        let watched = previous.answer.as_ref().filter(|_| !held.script.is_empty());
-        if held.script.is_empty() && !self.healed && self.now_us < self.plan.hurt_us {
-            held.script = self.draw_script(&held, &kinds).into();
+        if held.script.is_empty() && self.takes_load() {
+            held.script = self.draw_script(&held, kinds).into();
         }
         let step = held.script.pop_front()?;
         let mut terms = step.terms.clone();
         terms.session = terms.session.map(|_| held.token.clone());
-        if let (Some(UnitAction::Begin(watches)), Some(exists)) =
-            (terms.step.as_mut().map(|it| &mut it.action), watched)
-        {
-            let (position, existed) = (exists.proof.position.unwrap_or(0), exists.result == Ok(Reply::Bool(true)));
-            watches.push(Watch { key: step.key.clone(), position, existed });
-        }
         let (number, is_serial) =
             (self.history.calls.len(), terms.serial.unwrap_or(self.placement().is_serial(&step.key)));
         let is_finalized = self.all_views(|view| view.version() >= SNAPSHOTS_VERSION);
-        let call = LevelCall {
-            terms,
-            is_serial,
-            is_finalized,
-            session: held.session,
-            sent: previous.sent,
-            ..LevelCall::default()
-        };
+        let call = LevelCall { terms, is_serial, is_finalized, session: held.session, ..LevelCall::default() };
         self.levels.calls.insert(number, call);
         self.levels.clients.insert(client, LevelClient { previous: Some(number), ..held });
         Some(step)
@@ -235,10 +201,11 @@ impl World {
     /// Passes the proof of a reply to its waiting client. Returns false if the reply is lost instead.
     pub(super) fn take_proof(&mut self, ticket: u64, response: &Response) -> bool {
         let number = (ticket >> 8) as usize;
-        let Some(terms) = self.levels.calls.get(&number).map(|call| &call.terms) else { return true };
+        if !self.levels.calls.contains_key(&number) {
+            return true;
+        }
         let call = &self.history.calls[number];
-        let writes = terms.step.as_ref().map_or(!call.op().is_read(), |step| step.action == UnitAction::Commit);
-        if writes && !self.healed && self.levels.net.chance(LOST_REPLY_PPM) {
+        if !call.op().is_read() && !self.healed && self.levels.net.chance(LOST_REPLY_PPM) {
             return false;
         }
         let answer = self.evaluated(ticket, response);
@@ -266,10 +233,4 @@ impl World {
         self.count(outcome, 1);
         true
     }
-}
-
-/// Returns false if the cluster could not run `call`, or if it was a `Begin` that found a watched key changed.
-fn continues_script(call: &LevelCall) -> bool {
-    let is_begin = call.terms.step.as_ref().is_some_and(|step| matches!(step.action, UnitAction::Begin(_)));
-    call.answer.as_ref().is_some_and(|answer| !is_begin || answer.result == Ok(Reply::Bool(true)))
 }

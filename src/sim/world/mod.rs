@@ -22,7 +22,6 @@ mod operator;
 mod promises;
 mod read_contexts;
 mod scans;
-pub(crate) mod units;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -129,7 +128,6 @@ pub struct World {
     /// Set if the layout changes during the run.
     pub(crate) moves: Option<Moves>,
     pub history: History,
-    pub(crate) units: units::Units,
     pub(crate) levels: Levels,
     pub ghost: Oracle,
     pub coverage: BTreeMap<String, u64>,
@@ -241,7 +239,6 @@ impl World {
             base,
             moves,
             history: History::default(),
-            units: units::Units::default(),
             levels: Levels::new(random.fork("levels")),
             full_syncs: FullSyncs::default(),
             ghost: Oracle::default(),
@@ -378,8 +375,7 @@ impl World {
 
     /// Returns true if any client still has an operation to finish.
     pub fn is_calling(&self) -> bool {
-        self.units.has_open()
-            || self.levels.is_scripted(None)
+        self.levels.is_scripted(None)
             || self.clients.iter().any(|client| client.call.is_some() || client.follow_up.is_some())
     }
 
@@ -559,7 +555,11 @@ fn first_record(layout: Layout, plan: &Plan, has_moves: bool, random: &mut Rando
     let version = match has_moves {
         true if level_load::has_levels(plan) => FIRST_VERSION,
         true => *random.pick(&[FIRST_VERSION, FIRST_VERSION, RECORD_VERSION]),
-        false if random.chance(650_000) || plan.kinds == super::plan::TURN_KINDS || level_load::has_levels(plan) => {
+        false
+            if random.chance(650_000)
+                || plan.kinds.iter().any(super::redis::is_redis)
+                || level_load::has_levels(plan) =>
+        {
             LATEST_VERSION
         }
         false if needs_record => RECORD_VERSION,

@@ -12,6 +12,7 @@ use crate::api::resp::pop::{Pop, Side, Take, is_empty};
 use crate::data::list::{self, End, ListOp};
 use crate::data::op::{Key, Reply};
 use crate::data::sorted;
+use crate::node::injected_bugs::InjectedBug;
 
 const WAITS: Flags = WRITE | BLOCKING;
 const MOVES: Flags = WRITE | DENYOOM | ISOLATED;
@@ -138,7 +139,7 @@ fn take(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         return Err(format!("ERR TW.ID cannot cover {name}, because a retry could find another element").into());
     }
     Ok(match destination {
-        Some(destination) => move_element(sources.remove(0), pop, destination),
+        Some(destination) => move_element(sources.remove(0), pop, destination, call.facts.injected_bug()),
         None => pop_first(sources[1..].to_vec(), sources.into_iter(), pop),
     })
 }
@@ -157,7 +158,7 @@ fn pop_first(later: Vec<Bytes>, mut keys: std::vec::IntoIter<Bytes>, pop: Pop) -
 }
 
 /// Plans a move. It pushes before it removes, so that a failure in between leaves the element in both lists.
-fn move_element(source: Bytes, pop: Pop, (destination, end): (Bytes, End)) -> Plan {
+fn move_element(source: Bytes, pop: Pop, (destination, end): (Bytes, End), bug: InjectedBug) -> Plan {
     let written = vec![source.clone(), destination.clone()];
     Plan::with_results(vec![(Key::new(source.clone()), pop.probe())], written, move |mut results| {
         let element = match results.remove(0) {
@@ -166,8 +167,11 @@ fn move_element(source: Bytes, pop: Pop, (destination, end): (Bytes, End)) -> Pl
         };
         let Some(list::Element { id, value }) = element else { return Plan::Now(Frame::Null) };
         let push = ListOp::Push { end, values: vec![value.clone()], if_exists: false };
-        Plan::then(&destination, push.into_op(), move |_| {
-            Plan::one_with(&source, ListOp::RemoveId { id }.into_op(), move |_| Frame::Bulk(value))
+        let mut steps = [(destination, push), (source, ListOp::RemoveId { id })];
+        steps.rotate_left(usize::from(bug == InjectedBug::MoveRemovesFirst));
+        let [(first_key, first), (second_key, second)] = steps;
+        Plan::then(&first_key, first.into_op(), move |_| {
+            Plan::one_with(&second_key, second.into_op(), move |_| Frame::Bulk(value))
         })
     })
 }

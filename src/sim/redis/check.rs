@@ -6,6 +6,8 @@
 //! 4. Each acknowledged job is popped or present, unless a pop had an unknown outcome or ran at two coordinators. No serial
 //!    job appears twice.
 //! 5. A lock has one holder, and stays expired. No transaction commits after its `WATCH` has failed.
+//! 6. No serial script loses an update. In a healthy cluster, plain scripts and transactions lose none either, do not
+//!    fail, and keep the expiry of a rate limiter.
 //!
 //! Rules that need an acknowledged plain write are not checked in a run in which a disk has lost writes. Only a restore
 //! from a backup loses serial writes.
@@ -15,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::client::Effect;
 use crate::data::id::OpId;
 use crate::ring::record::OUTCOMES_VERSION;
+use crate::sim::plan::NetworkConditions;
 use crate::sim::world::World;
 
 const LEARNING_US: u64 = 2_000_000;
@@ -30,6 +33,10 @@ pub(super) enum Mode {
 pub(super) enum Excuse {
     Never,
     Restore,
+    /// The cluster is not healthy.
+    Fault,
+    /// The cluster is not healthy, or has a slow network or inexact clocks.
+    Delay,
     /// A disk has lost writes between these two simulated times, or the cluster was not finalized yet.
     LossBetween(u64, u64),
 }
@@ -41,6 +48,8 @@ pub(super) struct Record {
     modes: BTreeMap<Mode, Keys>,
     /// The replies that a client has found wrong at once.
     pub wrong_replies: Vec<(Excuse, String)>,
+    /// Each counter and value to which a script has added one.
+    pub overwritten: BTreeSet<(String, u64)>,
     /// The operation IDs of the removals that the frontends have sent.
     pub operations: Vec<OpId>,
 }
@@ -77,6 +86,10 @@ impl Record {
         let is_excused = |excuse: Excuse| match excuse {
             Excuse::Never => false,
             Excuse::Restore => world.was_restored,
+            Excuse::Fault => !world.is_healthy(),
+            Excuse::Delay => {
+                !world.is_healthy() || world.plan.weather != NetworkConditions::FAIR || world.plan.skew_ms > 0
+            }
             Excuse::LossBetween(from_us, to_us) => {
                 world.ghost.forgot_between(from_us, to_us) || !keeps_replies(world, from_us)
             }
@@ -88,9 +101,10 @@ impl Record {
         let repeated_pops = self.operations.iter().filter(ran_twice).count();
         self.modes.iter().try_for_each(|(mode, keys)| {
             let result = match mode {
-                Mode::Plain => {
-                    keys.check_writes(has_all_writes).and(keys.check_jobs(has_all_writes.then_some(repeated_pops)))
-                }
+                Mode::Plain => keys
+                    .check_writes(has_all_writes)
+                    .and(keys.check_jobs(has_all_writes.then_some(repeated_pops)))
+                    .and(if world.is_healthy() { keys.check_units() } else { Ok(()) }),
                 Mode::Serial if !world.levels.votes.torn.is_empty() => keys.check_writes(false),
                 Mode::Serial if world.was_restored => keys.check_writes(false).and(keys.check_units()),
                 Mode::Serial => keys

@@ -1,4 +1,4 @@
-//! Runs the real Redis frontend on the nodes of the [simulator](crate::sim), with clients that send it commands.
+//! Runs the real Redis frontend on the simulated nodes, with clients that send it commands.
 //!
 //! ```text
 //! workloads ─> client ─ bytes ─> resp::connection ─> node ─ requests ─> the world's lanes
@@ -11,6 +11,7 @@
 mod check;
 mod client;
 mod node;
+mod units;
 mod workloads;
 
 use std::collections::BTreeMap;
@@ -21,43 +22,19 @@ use crate::data::id::hash64;
 use crate::data::op::RequestError;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime::SimulatedProcess;
+use crate::sim::plan::Plan;
 use crate::sim::random::Random;
 use crate::sim::world::World;
-use crate::sim::world::frontends::Frontends;
-use crate::sim::{Scenario, SimOptions, Verdict, swarm};
 use check::Record;
 use client::{Client, Network};
 use node::Frontend;
+pub(crate) use workloads::is_redis;
 
 /// The frontends have finished once they have sent no request for this long. A node that recovers a pop pauses for less.
 const QUIET_US: u64 = 2_500_000;
 
-/// Runs the swarm plan of a seed, which switches every workload, kind of fault, layout changes and backups on or off
-/// independently. The aim in `options` is not used.
-pub fn run_swarm(seed: u64, options: &SimOptions) -> Verdict {
-    swarm_scenario(seed, options.hurt_us).run(seed, options)
-}
-
-/// Runs Redis clients under faults, and checks nothing but their replies. An injected bug that breaks the checker `redis`
-/// here is one that a user can notice. The aim in `options` is not used.
-pub fn run_redis(seed: u64, options: &SimOptions) -> Verdict {
-    redis_scenario(seed, options.hurt_us).run(seed, options)
-}
-
-pub(crate) fn swarm_scenario(seed: u64, hurt_us: u64) -> Scenario {
-    swarm::draw(seed, hurt_us, frontends)
-}
-
-pub(crate) fn redis_scenario(seed: u64, hurt_us: u64) -> Scenario {
-    swarm::draw_for_redis(seed, hurt_us, frontends)
-}
-
-fn frontends(seed: u64) -> Box<dyn Frontends> {
-    Box::new(Redis::new(Random::new(seed).fork("redis")))
-}
-
 /// The Redis frontends of all nodes, and their clients.
-struct Redis {
+pub(crate) struct Redis {
     random: Random,
     clients: SimulatedProcess,
     network: Arc<Mutex<Network>>,
@@ -70,15 +47,17 @@ struct Redis {
 }
 
 impl Redis {
-    fn new(random: Random) -> Self {
+    /// Returns `None` if the plan has no Redis clients.
+    pub fn new(seed: u64, plan: &Plan) -> Option<Self> {
+        plan.kinds.iter().find(|kind| is_redis(kind))?;
         let (clients, network, record, frontends) = Default::default();
-        let now = Now { mono_us: 0, wall_ms: 0 };
+        let (random, now) = (Random::new(seed).fork("redis"), Now { mono_us: 0, wall_ms: 0 });
         let mut redis = Self { random, clients, network, record, frontends, now, active_us: 0 };
         for _ in 0..redis.random.between(2, 5) {
             let client = redis.client();
-            redis.clients.spawn(workloads::run(client, redis.record.clone()));
+            redis.clients.spawn(workloads::run(client, plan.clone(), redis.record.clone()));
         }
-        redis
+        Some(redis)
     }
 
     fn client(&mut self) -> Client {
@@ -104,11 +83,9 @@ impl Redis {
     fn run_frontends(&mut self, world: &mut World) -> bool {
         for (at, stream) in std::mem::take(&mut lock(&self.network).connecting) {
             // Dropping the stream refuses the connection.
-            self.frontends
-                .get(&(at % world.nodes.len()))
-                .into_iter()
-                .zip([stream])
-                .for_each(|(it, stream)| it.accept(stream));
+            if let Some(frontend) = self.frontends.get(&(at % world.nodes.len())) {
+                frontend.accept(stream);
+            }
         }
         let (mut has_run, mut written) = (false, Vec::new());
         for frontend in self.frontends.values_mut() {
@@ -122,10 +99,9 @@ impl Redis {
         }
         has_run
     }
-}
 
-impl Frontends for Redis {
-    fn run(&mut self, world: &mut World) -> Option<u64> {
+    /// Runs everything that can run now. Returns the simulated time of the next timer.
+    pub fn run(&mut self, world: &mut World) -> Option<u64> {
         self.now = Now { mono_us: world.now_us, wall_ms: world.true_ms() };
         lock(&self.network).takes_load = world.takes_load();
         self.follow_nodes(world);
@@ -134,12 +110,9 @@ impl Frontends for Redis {
             if !matches!(reply.response.result, Err(RequestError::OutOfService { .. })) {
                 self.active_us = world.now_us;
             }
-            self.frontends
-                .values_mut()
-                .find(|it| it.awaits(reply.ticket))
-                .into_iter()
-                .zip([reply])
-                .for_each(|(it, reply)| it.receive(reply));
+            if let Some(frontend) = self.frontends.values_mut().find(|it| it.awaits(reply.ticket)) {
+                frontend.receive(reply);
+            }
         }
         while self.clients.run(self.now) | self.run_frontends(world) {}
         for line in std::mem::take(&mut lock(&self.network).lines) {
@@ -151,18 +124,20 @@ impl Frontends for Redis {
         timers.chain(self.clients.due_us()).chain(quiet_us).min()
     }
 
-    fn is_busy(&self) -> bool {
+    /// Returns true while a client or a node's frontend has work left.
+    pub fn is_busy(&self) -> bool {
         !self.clients.is_finished()
             || self.now.mono_us < self.active_us + QUIET_US
             || self.frontends.values().any(Frontend::has_requests)
     }
 
-    fn read_final_state(&mut self) {
+    pub fn read_final_state(&mut self) {
         let client = self.client();
         self.clients.spawn(workloads::read_final_state(client, self.record.clone()));
     }
 
-    fn check(&self, world: &World) -> Result<(), String> {
+    /// Compares the replies with the final state.
+    pub fn check(&self, world: &World) -> Result<(), String> {
         lock(&self.record).check(world)
     }
 }

@@ -1,5 +1,12 @@
 //! The commands of the simulated Redis clients. A client is either plain or serial, and each kind has its own keys.
 //!
+//! | Letter of the plan | Commands |
+//! |---|---|
+//! | `j` | pipelines, transactions, scripts, `WATCH`, locks, collections and queues |
+//! | `q`, `n` | plain scripts and transactions on counters; on a rate limiter |
+//! | `M` | serial scripts and transactions |
+//! | `D` | pushes, pops and moves |
+//!
 //! Every write carries a number that no other write has, so the final state shows how often it was applied.
 
 use std::sync::{Arc, Mutex};
@@ -10,48 +17,56 @@ use super::client::{Client, Effect, Value};
 use crate::host::clock::mono_us;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime::sleep;
+use crate::sim::level_load::has_serial;
+use crate::sim::plan::Plan;
 
 /// The hashes in which writes count themselves. The first two share a slot with each other and with the counter.
-const LEDGERS: [&str; 4] = ["{a}first", "{a}second", "{b}third", "{c}fourth"];
-const COUNTER: &str = "{a}counter";
+pub(super) const LEDGERS: [&str; 4] = ["{a}first", "{a}second", "{b}third", "{c}fourth"];
+pub(super) const COUNTER: &str = "{a}counter";
 const QUEUE: &str = "{q}ready";
 const MOVED: &str = "{q}moved";
 
-/// An error that a script returns after its writes, and that looks like a refusal.
-const OWN_ERROR: &str = "OVERLOADED by the script";
-const SCRIPT: &str = "redis.call('HINCRBY', KEYS[1], ARGV[1], 1) redis.call('HINCRBY', KEYS[2], ARGV[1], 1) \
-    if ARGV[2] then return redis.error_reply(ARGV[2]) end";
+/// Returns true if this letter of a plan stands for Redis clients.
+pub(crate) fn is_redis(kind: &u8) -> bool {
+    b"jqnMD".contains(kind)
+}
 
-struct Workload {
-    client: Client,
-    mode: Mode,
-    record: Arc<Mutex<Record>>,
+pub(super) struct Workload {
+    pub client: Client,
+    pub mode: Mode,
+    pub record: Arc<Mutex<Record>>,
     /// The locks that this client has taken, and then seen expired.
     expired: Vec<String>,
 }
 
 /// Sends random commands until the workload is over.
-pub(super) async fn run(mut client: Client, record: Arc<Mutex<Record>>) {
-    let mode = *client.random.pick(&[Mode::Plain, Mode::Serial]);
-    let (timeout_ms, owners) = (*client.random.pick(&[300, 2_000]), *client.random.pick(&["yes", "no"]));
-    let serial = if mode == Mode::Serial { "yes" } else { "auto" };
+pub(super) async fn run(mut client: Client, plan: Plan, record: Arc<Mutex<Record>>) {
+    let kind = *client.random.pick(&Vec::from_iter(plan.kinds.iter().copied().filter(is_redis)));
+    let is_serial = kind == b'M' || b"jD".contains(&kind) && has_serial(&plan) && client.random.chance(500_000);
+    let (mode, serial) = if is_serial { (Mode::Serial, "yes") } else { (Mode::Plain, "auto") };
+    let timeout_ms = if kind == b'q' { 2_000 } else { *client.random.pick(&[300, 2_000]) };
+    let owners = *client.random.pick(&["yes", "no"]);
     client.consistency = format!("TIMEOUT {timeout_ms} OWNERS {owners} SERIAL {serial}");
     let mut workload = Workload { client, mode, record, expired: Vec::new() };
     while workload.client.takes_load() {
         workload.client.connect().await;
         workload.read_expired_locks().await;
-        match workload.client.random.below(14) {
-            0 => workload.pipeline().await,
-            1 => workload.transaction().await,
-            2 => workload.script().await,
-            3 => workload.watch().await,
-            4 | 5 => workload.collection().await,
-            6 | 7 => workload.push().await,
-            8..=10 => workload.pop().await,
-            11 | 12 if mode == Mode::Serial => workload.lock().await,
+        match (kind, workload.client.random.below(14)) {
+            (_, 13) => workload.client.disconnect(),
+            (b'n', _) => workload.limit().await,
+            (b'q', 0..=2) | (b'M', 4..=6) | (b'j', 3) => workload.watch().await,
+            (b'q', 3 | 4) => workload.read_counter(plan.keys).await,
+            (b'q', _) | (b'M', 7..) => workload.increment(plan.keys).await,
+            (b'M', 0 | 1) | (b'j', 1) => workload.transaction().await,
+            (b'M', _) | (b'j', 2) => workload.script().await,
+            (b'D', 0..=5) | (_, 6 | 7) => workload.push().await,
+            (b'D', _) | (_, 8..=10) => workload.pop().await,
+            (_, 0) => workload.pipeline().await,
+            (_, 4 | 5) => workload.collection().await,
+            _ if is_serial => workload.lock().await,
             _ => workload.client.disconnect(),
         }
-        sleep(Duration::from_micros(workload.client.random.below(80_000))).await;
+        sleep(Duration::from_micros(workload.client.random.below((4 * plan.rest_us).min(80_000)))).await;
     }
 }
 
@@ -86,24 +101,24 @@ fn key(mode: Mode, name: &str) -> String {
     format!("j:{mode:?}:{name}")
 }
 
-fn number(text: &str) -> u64 {
+pub(super) fn number(text: &str) -> u64 {
     text.parse().expect("the clients write only numbers")
 }
 
 impl Workload {
-    fn key(&self, name: &str) -> String {
+    pub fn key(&self, name: &str) -> String {
         key(self.mode, name)
     }
 
-    fn next_number(&self) -> u64 {
+    pub fn next_number(&self) -> u64 {
         lock(&self.record).next_number()
     }
 
-    fn count(&self, ledger: usize, id: u64) -> String {
+    pub fn count(&self, ledger: usize, id: u64) -> String {
         format!("HINCRBY {} {id} 1", self.key(LEDGERS[ledger]))
     }
 
-    fn note_count(&self, ledger: usize, id: u64, effect: Effect) {
+    pub fn note_count(&self, ledger: usize, id: u64, effect: Effect) {
         lock(&self.record).of(self.mode).writes.insert((ledger, id), effect);
     }
 
@@ -120,58 +135,8 @@ impl Workload {
         ledgers.into_iter().zip(replies).for_each(|(ledger, reply)| self.note_count(ledger, id, reply.effect()));
     }
 
-    /// Runs `commands` in a transaction, and returns the reply to `EXEC`.
-    async fn multi(&mut self, commands: [String; 2]) -> Value {
-        let commands = [&["MULTI".into()][..], &commands, &["EXEC".into()]].concat();
-        self.client.pipeline(&commands).await.remove(3)
-    }
-
-    /// Runs `commands` in a transaction, and returns the effect of each.
-    async fn exec(&mut self, commands: [String; 2]) -> [Effect; 2] {
-        match self.multi(commands).await {
-            Value::Array(replies) => [0, 1].map(|at| replies[at].effect()),
-            Value::Null => [Effect::NotApplied; 2],
-            reply => [reply.effect(); 2],
-        }
-    }
-
-    fn report(&self, excuse: Excuse, message: String) {
+    pub fn report(&self, excuse: Excuse, message: String) {
         lock(&self.record).wrong_replies.push((excuse, message));
-    }
-
-    fn note_unit(&self, id: u64, effects: [Effect; 2]) {
-        effects.into_iter().enumerate().for_each(|(ledger, effect)| self.note_count(ledger, id, effect));
-        lock(&self.record).of(self.mode).units.push(id);
-    }
-
-    async fn transaction(&mut self) {
-        let id = self.next_number();
-        let effects = self.exec([0, 1].map(|ledger| self.count(ledger, id))).await;
-        self.note_unit(id, effects);
-    }
-
-    async fn script(&mut self) {
-        let (id, [first, second]) = (self.next_number(), [0, 1].map(|ledger| self.key(LEDGERS[ledger])));
-        let ending = if self.client.random.chance(300_000) { format!(" \"{OWN_ERROR}\"") } else { String::new() };
-        let reply = self.client.ask(&format!("EVAL \"{SCRIPT}\" 2 {first} {second} {id}{ending}")).await;
-        self.note_unit(id, [if reply.is_error(OWN_ERROR) { Effect::Applied } else { reply.effect() }; 2]);
-    }
-
-    /// Adds one to the counter by a read and a write. Like an asynchronous library, the client ignores the reply to `WATCH`.
-    async fn watch(&mut self) {
-        let (id, counter) = (self.next_number(), self.key(COUNTER));
-        let replies = self.client.pipeline(&[format!("WATCH {counter}"), format!("GET {counter}")]).await;
-        let [watch, read] = [&replies[0], &replies[1]];
-        if read.effect() != Effect::Applied {
-            return self.client.disconnect();
-        }
-        let next = read.texts().first().map_or(0, |text| number(text)) + 1;
-        let [_, effect] = self.exec([format!("SET {counter} {next}"), self.count(0, id)]).await;
-        if effect == Effect::Applied && watch.effect() != Effect::Applied {
-            self.report(Excuse::Never, format!("a transaction has committed after its WATCH got {watch:?}"));
-        }
-        self.note_count(0, id, effect);
-        lock(&self.record).of(self.mode).increments.push(id);
     }
 
     /// Takes a new lock twice at one serial time, and waits for its expiry.

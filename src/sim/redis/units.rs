@@ -1,0 +1,107 @@
+//! The transactions and scripts (*units*) of the simulated Redis clients.
+
+use super::check::{Excuse, Mode};
+use super::client::{Effect, Value};
+use super::workloads::{COUNTER, LEDGERS, Workload, number};
+use crate::host::locks::lock_anyway as lock;
+
+/// An error that a script returns after its writes, and that looks like a refusal.
+const OWN_ERROR: &str = "OVERLOADED by the script";
+const SCRIPT: &str = "redis.call('HINCRBY', KEYS[1], ARGV[1], 1) redis.call('HINCRBY', KEYS[2], ARGV[1], 1) \
+    if ARGV[2] then return redis.error_reply(ARGV[2]) end";
+/// Adds one to each declared key and to each key in `ARGV`, and returns the old values.
+const INCREMENT: &str = "local old = {} for _, keys in ipairs({KEYS, ARGV}) do for _, key in ipairs(keys) do \
+    table.insert(old, redis.call('GET', key) or '0') redis.call('SET', key, old[#old] + 1) end end return old";
+
+impl Workload {
+    /// Runs `commands` in a transaction, and returns the reply to `EXEC`.
+    pub async fn multi<const N: usize>(&mut self, commands: [String; N]) -> Value {
+        let commands = [&["MULTI".into()][..], &commands, &["EXEC".into()]].concat();
+        self.client.pipeline(&commands).await.remove(N + 1)
+    }
+
+    /// Runs `commands` in a transaction, and returns the effect of each.
+    async fn exec(&mut self, commands: [String; 2]) -> [Effect; 2] {
+        match self.multi(commands).await {
+            Value::Array(replies) => [0, 1].map(|at| replies[at].effect()),
+            Value::Null => [Effect::NotApplied; 2],
+            reply => [reply.effect(); 2],
+        }
+    }
+
+    fn note_unit(&self, id: u64, effects: [Effect; 2]) {
+        effects.into_iter().enumerate().for_each(|(ledger, effect)| self.note_count(ledger, id, effect));
+        lock(&self.record).of(self.mode).units.push(id);
+    }
+
+    pub async fn transaction(&mut self) {
+        let id = self.next_number();
+        let effects = self.exec([0, 1].map(|ledger| self.count(ledger, id))).await;
+        self.note_unit(id, effects);
+    }
+
+    pub async fn script(&mut self) {
+        let (id, [first, second]) = (self.next_number(), [0, 1].map(|ledger| self.key(LEDGERS[ledger])));
+        let ending = if self.client.random.chance(300_000) { format!(" \"{OWN_ERROR}\"") } else { String::new() };
+        let reply = self.client.ask(&format!("EVAL \"{SCRIPT}\" 2 {first} {second} {id}{ending}")).await;
+        self.note_unit(id, [if reply.is_error(OWN_ERROR) { Effect::Applied } else { reply.effect() }; 2]);
+    }
+
+    /// Adds one to the counter by a read and a write. Like an asynchronous library, the client ignores the reply to `WATCH`.
+    pub async fn watch(&mut self) {
+        let (id, counter) = (self.next_number(), self.key(COUNTER));
+        let replies = self.client.pipeline(&[format!("WATCH {counter}"), format!("GET {counter}")]).await;
+        let [watch, read] = [&replies[0], &replies[1]];
+        if read.effect() != Effect::Applied {
+            return self.client.disconnect();
+        }
+        let next = read.texts().first().map_or(0, |text| number(text)) + 1;
+        let [_, effect] = self.exec([format!("SET {counter} {next}"), self.count(0, id)]).await;
+        if effect == Effect::Applied && watch.effect() != Effect::Applied {
+            self.report(Excuse::Never, format!("a transaction has committed after its WATCH got {watch:?}"));
+        }
+        self.note_count(0, id, effect);
+        lock(&self.record).of(self.mode).increments.push(id);
+    }
+
+    /// Returns the name of one of `count` counters. Plain counters are in different slots.
+    fn any_counter(&mut self, family: &str, count: u64) -> String {
+        let (slot, number) = (if self.mode == Mode::Serial { "{a}" } else { "" }, self.client.random.below(count));
+        self.key(&format!("{slot}{family}{number}"))
+    }
+
+    pub async fn read_counter(&mut self, count: u64) {
+        let key = self.any_counter("declared", count);
+        self.client.ask(&format!("GET {key}")).await;
+    }
+
+    /// Runs a script that reads and writes some counters. A visit can lose an update, so the scripts that compute a key
+    /// have counters of their own.
+    pub async fn increment(&mut self, count: u64) {
+        let (computes, mut keys) = (self.client.random.chance(400_000), Vec::new());
+        for _ in 0..self.client.random.between(1, 4) {
+            let key = self.any_counter(if computes { "computed" } else { "declared" }, count);
+            keys.extend((!keys.contains(&key)).then_some(key));
+        }
+        let declared = (keys.len() - usize::from(computes)).max(1);
+        let reply = self.client.ask(&format!("EVAL \"{INCREMENT}\" {declared} {}", keys.join(" "))).await;
+        if reply.effect() != Effect::Applied && self.mode == Mode::Plain {
+            self.report(Excuse::Fault, format!("a script on {keys:?} got {reply:?}"));
+        }
+        let excuse = if self.mode == Mode::Serial { Excuse::Restore } else { Excuse::Fault };
+        for (key, old) in keys.into_iter().zip(reply.texts()).filter(|_| !computes || self.mode == Mode::Serial) {
+            if !lock(&self.record).overwritten.insert((key.clone(), number(&old))) {
+                self.report(excuse, format!("two scripts have added one to {key} when it was {old}"));
+            }
+        }
+    }
+
+    /// Counts a request in the current window of a rate limiter.
+    pub async fn limit(&mut self) {
+        let key = self.key("limiter");
+        let reply = self.multi([format!("SET {key} 0 NX PX 60"), format!("INCR {key}"), format!("PTTL {key}")]).await;
+        if matches!(&reply, Value::Array(replies) if replies[2] == Value::Integer(-1)) {
+            self.report(Excuse::Delay, format!("{key} expired inside a transaction, and has no expiry: {reply:?}"));
+        }
+    }
+}
