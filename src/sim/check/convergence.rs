@@ -133,6 +133,12 @@ pub fn idle(world: &World) -> Result<(), String> {
             is_idle(world, at, shard, may_lack)?;
         }
     }
+    // A fenced member that owns nothing can rejoin after all other work has ended.
+    for at in world.members() {
+        if let Some(of) = world.members().into_iter().find(|of| !world.accepts(at, *of)) {
+            return Err(format!("node {at} has not accepted node {of} yet"));
+        }
+    }
     Ok(())
 }
 

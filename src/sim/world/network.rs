@@ -107,6 +107,12 @@ impl World {
         other.is_running() && other.paused_until <= self.now_us && passes
     }
 
+    /// Returns true if node `at` believes that node `of` is up with its present store, and accepts that store.
+    pub(crate) fn accepts(&self, at: usize, of: usize) -> bool {
+        let (node, other) = (&self.nodes[at], &self.nodes[of]);
+        at == of || node.up[of] && node.stores[of] == other.store && !node.has_fenced(other.id, other.store)
+    }
+
     /// Makes every other node learn this node's current liveness after a random delay.
     pub(super) fn announce_liveness(&mut self, of: usize) {
         for at in (0..self.nodes.len()).filter(|at| *at != of) {
