@@ -151,10 +151,12 @@ pub fn meets(world: &World, read: &Call, call: &Call) -> bool {
         && (!world.ghost.forgot_between(call.begun_us, read.ended_us) || survives_one_loss(world, read, call))
 }
 
-/// Returns true if two owners held the write, and at most one node lost data between then and the end of the read.
+/// Returns true if two owners held the write, the key still has several owners, and at most one node lost data between
+/// then and the end of the read.
 fn survives_one_loss(world: &World, read: &Call, call: &Call) -> bool {
     let losses = world.ghost.losses.iter().filter(|(at_us, _)| (call.ended_us..=read.ended_us).contains(at_us));
     call.owner_acks() > 1
+        && read.receipt.as_ref().is_none_or(|receipt| world.fewest_owners_around(receipt.layout) > 1)
         && !world.ghost.forgot_between(call.begun_us, call.ended_us)
         && losses.map(|(_, node)| node).collect::<BTreeSet<_>>().len() <= 1
 }
