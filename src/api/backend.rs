@@ -221,9 +221,13 @@ impl Backend for Handle {
     }
 }
 
-/// Returns true if the simulator has injected this bug into the backend's node.
+/// Returns the bug that the simulator has injected into the backend's node.
+pub(super) fn injected_bug(backend: &impl Backend) -> InjectedBug {
+    backend.member().map_or(InjectedBug::None, |node| node.injected_bug())
+}
+
 pub(super) fn has_bug(backend: &impl Backend, bug: InjectedBug) -> bool {
-    backend.member().is_some_and(|node| node.injected_bug() == bug)
+    injected_bug(backend) == bug
 }
 
 /// See [`Backend::layout`].

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::api::backend::Backend;
+use crate::api::backend::{Backend, injected_bug};
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, KeyLocation};
 use crate::node::injected_bugs::InjectedBug;
@@ -58,6 +58,6 @@ impl<B: Backend> NodeInfo for B {
     }
 
     fn injected_bug(&self) -> InjectedBug {
-        self.member().map_or(InjectedBug::None, |node| node.injected_bug())
+        injected_bug(self)
     }
 }

@@ -85,8 +85,9 @@ impl Turns {
 
     /// Starts to take distinct keys, while the unit holds none.
     pub fn declare(&mut self, mut keys: Vec<Key>, now_us: u64) {
-        if self.bug != InjectedBug::TurnsUnordered {
-            keys.sort_unstable();
+        keys.sort_unstable();
+        if self.bug == InjectedBug::TurnsUnordered && self.unit.is_multiple_of(2) {
+            keys.reverse();
         }
         keys.truncate(HOLDS_MAX);
         let phase = if keys.is_empty() { Phase::Ready } else { Phase::Reserving(0) };

@@ -38,10 +38,10 @@ impl Isolation {
             return Err(format!("{command:?} on {key:?} ran at {coordinator:?}"));
         }
         let done = self.done.entry((coordinator, key.clone())).or_default();
-        if let Some(previous) = command.hold.and_then(|_| done.iter().rposition(|other| other.hold == command.hold)) {
-            let is_between = |it: &&Command| it.begun_us > done[previous].ended_us && it.ended_us < command.begun_us;
-            if let Some(other) = done[previous..].iter().find(is_between) {
-                return Err(format!("{other:?} on {key:?} ran between {:?} and {command:?}", done[previous]));
+        if let Some(first) = command.hold.and_then(|_| done.iter().find(|other| other.hold == command.hold)) {
+            let is_between = |it: &&Command| it.begun_us > first.begun_us && it.ended_us < command.begun_us;
+            if let Some(other) = done.iter().filter(|other| other.hold != command.hold).find(is_between) {
+                return Err(format!("{other:?} on {key:?} ran between {first:?} and {command:?}"));
             }
         }
         done.push(command);

@@ -8,7 +8,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::sync::oneshot;
 
 use super::order::has_policy;
-use crate::api::backend::Backend;
+use crate::api::backend::{Backend, injected_bug};
 use crate::api::resp::execute::send_action;
 use crate::api::resp::plan::RequestOptions;
 use crate::data::op::{Key, Request, RequestError, Response};
@@ -18,7 +18,6 @@ use crate::host::reply::HungUp;
 use crate::host::runtime;
 use crate::node::coordinator::LEASE_US;
 use crate::node::coordinator::unit_turns::Turns;
-use crate::node::injected_bugs::InjectedBug;
 use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
 use crate::wire::unit::{Action, Envelope};
 
@@ -54,7 +53,7 @@ impl Lease {
         hung_up: &HungUp,
     ) -> Result<Self, RequestError> {
         let grows = has_multi_key_units(backend);
-        let mut turns = Turns::new(backend.random_u64(), terms.timeout_us, InjectedBug::None);
+        let mut turns = Turns::new(backend.random_u64(), terms.timeout_us, injected_bug(backend));
         match keys.first() {
             Some(key) if !grows => turns.begin(key.clone()),
             _ => turns.declare(keys, mono_us()),
