@@ -3,14 +3,17 @@
 //! A leader stores its own vote before it asks for others. Whatever a node once voted for is therefore in some other
 //! owner's vote, but a node that has lost its vote cannot know in whose. It must hear from all of them.
 //!
+//! After a restore, a replica can have positions that no vote shows, because the checkpoints were made at different times. A
+//! node without a vote therefore also fetches such positions first, so that no majority gives them to other writes.
+//!
 //! A restarted node has its fsynced votes, unless its disk is an old copy. It copies the votes of the owners that answer,
 //! and does not wait for the others.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use super::voter::{Trust, Voter};
 use super::{Register, Serial, SerialContext};
-use crate::data::id::{NodeId, Partition};
+use crate::data::id::{Incarnation, NodeId, Partition};
 use crate::node::fence::Fences;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
@@ -19,7 +22,7 @@ use crate::ring::record::{Phase, SNAPSHOTS_VERSION};
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
-use crate::wire::serial::{SerialBody, Vote};
+use crate::wire::serial::{Proposal, SerialBody, Vote};
 
 /// The pause before an unanswered request for a vote is repeated. It doubles between these bounds.
 const PAUSE_US_MIN: u64 = 100_000;
@@ -30,7 +33,8 @@ const CHECK_US: u64 = 1_500_000;
 /// The collection of all other votes of one partition, within one epoch.
 pub(super) struct Inquiry {
     pub ticket: Ticket,
-    answered: BTreeSet<NodeId>,
+    /// The nodes that have answered, each with the lowest position up to which it has reported its replica complete.
+    answered: BTreeMap<NodeId, u64>,
     pause_us: u64,
     repeat_at_us: u64,
     /// The time from which a restarted owner votes without the remaining answers.
@@ -41,7 +45,7 @@ pub(super) struct Inquiry {
 
 impl Inquiry {
     fn new(ticket: Ticket, takes_over: bool) -> Self {
-        let answered = BTreeSet::new();
+        let answered = BTreeMap::new();
         Self { ticket, answered, pause_us: PAUSE_US_MIN, repeat_at_us: 0, check_until_us: None, takes_over }
     }
 
@@ -65,8 +69,13 @@ impl Inquiry {
             && cx.applied(voter.partition)? < own.last().min(applied)
         {
             cx.pull(from, voter.partition);
-        } else if self.answered.insert(from) && vote.promised.is_some() && vote != voter.vote {
-            voter.raise(cx, vote);
+        } else if let Some(lowest) = self.answered.get_mut(&from) {
+            *lowest = applied.min(*lowest);
+        } else {
+            self.answered.insert(from, applied);
+            if vote.promised.is_some() && vote != voter.vote {
+                voter.raise(cx, vote);
+            }
         }
         Ok(())
     }
@@ -76,7 +85,10 @@ impl Inquiry {
         let mut missing = cx.other_voters(voter.partition);
         let skips = cx.has_bug(InjectedBug::WipedOwnersVote) && !voter.may_vote()
             || cx.has_bug(InjectedBug::VotesNotMoved) && cx.view.phase().is_some();
-        missing.retain(|node| !self.answered.contains(node) && !skips);
+        let held = cx.replica.loaded(voter.partition).map_or(0, |state| state.seen.upto(Incarnation::SERIAL));
+        let known = voter.vote.accepted.as_ref().map_or(0, Proposal::last).max(held);
+        let is_ahead = |applied: &u64| voter.trust == Trust::Lost && *applied > known;
+        missing.retain(|node| self.answered.get(node).is_none_or(is_ahead) && !skips);
         if missing.is_empty() {
             // A crash must not bring the doubt back, because an owner may be down by then.
             cx.out.sync_if(voter.trust == Trust::Lost);
@@ -84,7 +96,7 @@ impl Inquiry {
             voter.store(cx.overlay);
             return true;
         }
-        let has_answered = |node| node == cx.options.me || self.answered.contains(&node);
+        let has_answered = |node| node == cx.options.me || self.answered.contains_key(&node);
         if voter.trust == Trust::Unchecked && cx.is_majority(voter.partition, has_answered) {
             let until_us = *self.check_until_us.get_or_insert(cx.now.mono_us + CHECK_US);
             self.repeat_at_us = self.repeat_at_us.min(cx.now.mono_us + CHECK_US / 6);

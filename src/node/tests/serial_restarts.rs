@@ -137,3 +137,27 @@ fn a_restored_backup_waits_for_all_owners() {
     cluster.isolate(None);
     assert_eq!(cluster.serially(0, increment()), Ok(Reply::Integer(3)));
 }
+
+#[test]
+fn a_restored_majority_reuses_no_position_that_only_a_later_checkpoint_has() {
+    let mut cluster = Cluster::new();
+    cluster.serially(0, increment()).unwrap();
+    cluster.isolate(Some(2));
+    let early = [cluster.copy_disk(0), cluster.copy_disk(1)];
+    assert_eq!(cluster.serially(0, increment()), Ok(Reply::Integer(2)));
+    // Anti-entropy brings the write to the third owner, whose vote does not show it.
+    cluster.isolate(None);
+    cluster.repairs = false;
+    for (node, store) in early.into_iter().chain([cluster.copy_disk(2)]).enumerate() {
+        store.commit(&restore_batch(&store, Record::first((*cluster.view.layout).clone())).unwrap(), true).unwrap();
+        cluster.nodes[node].2 = store;
+        cluster.restart(node);
+    }
+    cluster.wait(3);
+    cluster.isolate(Some(2));
+    assert!(cluster.serially(0, increment()).is_err());
+    cluster.repairs = true;
+    cluster.isolate(None);
+    cluster.wait(10);
+    assert_eq!(cluster.serially(0, increment()), Ok(Reply::Integer(3)));
+}
