@@ -329,6 +329,15 @@ fn scrub(world: &mut World) {
     if findings(world, &|_| true) > 0 {
         return world.violate("scrub", "a scrub found a mismatch in a converged cluster".into());
     }
+    // A log over its limit of entries or bytes is trimmed early, and the next full sync would spread a missing row.
+    let until_us = world.now_us + REPAIRED_WITHIN_US;
+    let is_long = |world: &World| {
+        world.nodes.iter().flat_map(Node::statuses).any(|status| status.log_entries > world.plan.log_entries_max / 4)
+    };
+    while world.violation.is_none() && world.now_us < until_us && (is_long(world) || convergence::equal(world).is_err())
+    {
+        world.run_until(world.now_us + 500_000);
+    }
     let Some(victim) = world.damage() else { return };
     if !run_scrub(world) {
         return;

@@ -285,6 +285,10 @@ impl Shard {
         &self.view
     }
 
+    pub(crate) fn is_pulling(&self, partition: Partition) -> bool {
+        self.background.repair.anti_entropy.is_pulling(partition)
+    }
+
     pub(crate) fn replica(&self) -> &Replica {
         &self.replica
     }

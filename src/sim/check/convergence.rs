@@ -185,6 +185,9 @@ fn is_idle(world: &World, at: usize, shard: &Shard, may_lack: bool) -> Result<()
     if status.unsure > 0 {
         return Err(format!("node {at} still has leftover full-sync rows in {} partitions", status.unsure));
     }
+    if (0..world.plan.partitions).any(|partition| shard.is_pulling(Partition(partition))) {
+        return Err(format!("node {at} waits for the reply to a pull"));
+    }
     if status.under_way > 0 {
         return Err(format!("node {at} has {} requests in flight", status.under_way));
     }

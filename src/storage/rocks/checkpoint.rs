@@ -17,7 +17,6 @@ pub(super) fn create(db: &DB, to: &Path) -> Result<(), StoreError> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::storage::{Batch, ReadOnlyStore, RocksOptions, RocksStore, Space, Storage};
 
     /// Commits use `sync`, so that RocksDB adds write-ahead logs to its manifest while a checkpoint is flushing.
