@@ -11,8 +11,11 @@ use std::collections::BTreeSet;
 use super::super::history::End;
 use super::super::oracle::{GlobalDot, Knowledge};
 use super::super::world::World;
-use super::floors;
-use crate::data::id::Incarnation;
+use super::{floors, rows_on};
+use crate::data::id::{Incarnation, Partition};
+use crate::data::row::Row;
+use crate::storage::Storage;
+use crate::wire::codec;
 
 /// Returns the dots that a backup must contain, each with the index of its operation in the history. `held` has one
 /// element per disk: the dots that were on that disk when the backup began.
@@ -49,6 +52,16 @@ pub(crate) fn contains(world: &World, restored: &[Knowledge], due: &[(GlobalDot,
     }
 }
 
+/// Returns the dots of a disk's rows. An unfinished full sync leaves rows whose dots enter the causal context only later.
+pub(crate) fn dots_in_rows(disk: &dyn Storage, partitions: u16) -> Vec<GlobalDot> {
+    let of = |partition| {
+        let rows = rows_on(disk, partition).expect("the copy has no faults").into_values();
+        let rows = rows.filter_map(|value| codec::decode::<Row>(&value, 1 << 20).ok());
+        rows.flat_map(|row| row.dots()).map(move |dot| (partition, dot))
+    };
+    (0..partitions).map(Partition).flat_map(of).collect()
+}
+
 /// Checks that a write of the old cluster that is missing from the backup never reaches the restored cluster.
 pub(crate) struct RestoreChecker {
     /// The dots that the old cluster held and the backup lacks, except serial positions, which are used again.
@@ -56,9 +69,14 @@ pub(crate) struct RestoreChecker {
 }
 
 impl RestoreChecker {
-    pub(crate) fn new(destroyed: &[Knowledge], restored: &[Knowledge]) -> Self {
+    /// `in_rows` holds the [dots of the restored rows](dots_in_rows).
+    pub(crate) fn new(destroyed: &[Knowledge], restored: &[Knowledge], in_rows: &BTreeSet<GlobalDot>) -> Self {
         let dots = destroyed.iter().flat_map(Knowledge::dots).filter(|(_, dot)| dot.incarnation != Incarnation::SERIAL);
-        Self { abandoned: dots.filter(|dot| !restored.iter().any(|disk| disk.has(*dot))).collect() }
+        Self {
+            abandoned: dots
+                .filter(|dot| !in_rows.contains(dot) && !restored.iter().any(|disk| disk.has(*dot)))
+                .collect(),
+        }
     }
 
     pub(crate) fn check(&self, world: &World) -> Result<(), String> {

@@ -128,7 +128,7 @@ impl World {
             self.queue.retain(|_, event| !matches!(event, Event::Deliver(_) | Event::DeliverControl { .. }));
         }
         self.queue.retain(|_, event| !matches!(event, Event::Answer { .. }));
-        let mut restored = Vec::new();
+        let (mut restored, mut in_rows) = (Vec::new(), BTreeSet::new());
         for at in all.clone() {
             self.kill(at, false, random.between(1_000, 500_000));
             let disk = backup.checkpoints.remove(&at).unwrap_or_default();
@@ -138,6 +138,7 @@ impl World {
             }
             disk.commit(&batch, true).expect("the copy has no faults");
             restored.push(Knowledge::read(&disk, self.plan.partitions).expect("the copy has no faults"));
+            in_rows.extend(backups::dots_in_rows(&disk, self.plan.partitions));
             if survivor != Some(at) {
                 self.replace_disk(at, disk);
             }
@@ -152,7 +153,7 @@ impl World {
         if let Err(message) = backups::contains(self, &restored, &due) {
             self.violate("backups", message);
         }
-        RestoreChecker::new(&before, &restored)
+        RestoreChecker::new(&before, &restored, &in_rows)
     }
 
     /// Ends the serial history of each partition at the last position that a restored disk has. The restored cluster fills
