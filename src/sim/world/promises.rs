@@ -13,7 +13,7 @@ use crate::sim::disk::Broken;
 use crate::sim::oracle::Knowledge;
 use crate::storage::{Batch, Op, Space};
 use crate::wire::control::HandoverBody;
-use crate::wire::message::{Body, PeerMessage, Role};
+use crate::wire::message::{Body, PeerMessage, Refusal, Role};
 use crate::wire::shard_message::Message;
 use crate::wire::snapshot::SnapshotBody;
 
@@ -160,6 +160,7 @@ impl World {
         for (input, obstacle) in inputs.iter().zip(obstacles) {
             match obstacle {
                 Some(Obstacle::Outdated) => self.count("sim_messages_of_other_epochs", 1),
+                Some(Obstacle::Refused(Refusal::Busy { .. })) => self.count("sim_inputs_without_room", 1),
                 Some(Obstacle::Refused(_)) => self.count("sim_inputs_refused", 1),
                 None => passing.push(input),
             }
