@@ -7,7 +7,7 @@ use crate::data::id::NodeId;
 use crate::data::object::Object;
 use crate::data::path::{Path, key_prefix, parse_row_key};
 use crate::data::row::Row;
-use crate::node::replica::{inspect, upper_bound};
+use crate::node::replica::upper_bound;
 use crate::sim::disk::Broken;
 use crate::storage::{Space, Storage};
 use crate::wire::codec;
@@ -58,9 +58,10 @@ impl World {
             object.rows.extend(parse_row_key(at).map(|(.., path)| path).zip(codec::decode(value, usize::MAX).ok()));
             true
         });
-        let stored = scanned.and_then(|()| inspect(&node.disk, partition)).expect("injected errors are disabled");
+        scanned.expect("injected errors are disabled");
         node.disk.set_broken(broken);
-        if let Some(dot) = object.rows.values().flat_map(Row::dots).find(|dot| !stored.seen.contains(*dot)) {
+        let seen = node.lanes[lane].core.shard.seen(partition)?;
+        if let Some(dot) = object.rows.values().flat_map(Row::dots).find(|dot| !seen.contains(*dot)) {
             self.violate("contexts", format!("node {at} describes {key:?} by a causal context that lacks {dot:?}"));
         }
         let live =
