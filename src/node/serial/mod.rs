@@ -234,10 +234,7 @@ impl Serial {
             (SerialBody::Ask { round, question }, ..) => voter.handle(cx, &self.peers, round, question)?,
             (SerialBody::Chosen(round), ..) => voter.apply(cx, round)?,
             (SerialBody::Reply { round, result }, Some(leader), _) => leader.handle_reply(cx, node, round, result)?,
-            (SerialBody::Inquire { ticket }, ..) => {
-                let applied = cx.applied(partition)?;
-                cx.send(node, partition, SerialBody::Vote { ticket, vote: voter.vote.clone(), applied });
-            }
+            (SerialBody::Inquire { ticket }, ..) => recover::answer(cx, voter, node, ticket)?,
             (SerialBody::Vote { ticket, vote, applied }, _, Some(inquiry)) if inquiry.ticket == ticket => {
                 if voter.has_forgotten(cx.options.me, &vote) {
                     // The disk is an old copy, so the votes of the other partitions are outdated too.

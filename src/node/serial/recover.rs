@@ -119,6 +119,19 @@ impl Inquiry {
     }
 }
 
+/// Answers an inquiry, unless the replica may have positions that neither the answer nor the inquirer's report shows: beyond
+/// a gap, or in the rows of an unfinished full sync. The inquirer gets those by anti-entropy, and asks again.
+pub(super) fn answer(cx: &mut SerialContext, voter: &Voter, to: NodeId, ticket: Ticket) -> Result<(), StoreError> {
+    let (partition, applied) = (voter.partition, cx.applied(voter.partition)?);
+    let reported = cx.exchange.seen_by(to, partition).map_or(0, |theirs| theirs.greatest(Incarnation::SERIAL));
+    let shown = voter.vote.accepted.as_ref().map_or(0, Proposal::last).max(applied).max(reported);
+    let state = cx.replica.state(cx.overlay, partition)?;
+    if state.seen.greatest(Incarnation::SERIAL) <= shown && !(state.unsure && voter.trust == Trust::Lost) {
+        cx.send(to, partition, SerialBody::Vote { ticket, vote: voter.vote.clone(), applied });
+    }
+    Ok(())
+}
+
 /// Returns true if the new owners of the partition must copy its votes in the current phase. By then, no proposal can
 /// be chosen without them.
 fn is_moving(view: &View, partition: Partition) -> bool {

@@ -140,24 +140,31 @@ fn a_restored_backup_waits_for_all_owners() {
 
 #[test]
 fn a_restored_majority_reuses_no_position_that_only_a_later_checkpoint_has() {
-    let mut cluster = Cluster::new();
-    cluster.serially(0, increment()).unwrap();
-    cluster.isolate(Some(2));
-    let early = [cluster.copy_disk(0), cluster.copy_disk(1)];
-    assert_eq!(cluster.serially(0, increment()), Ok(Reply::Integer(2)));
-    // Anti-entropy brings the write to the third owner, whose vote does not show it.
-    cluster.isolate(None);
-    cluster.repairs = false;
-    for (node, store) in early.into_iter().chain([cluster.copy_disk(2)]).enumerate() {
-        store.commit(&restore_batch(&store, Record::first((*cluster.view.layout).clone())).unwrap(), true).unwrap();
-        cluster.nodes[node].2 = store;
-        cluster.restart(node);
+    for has_gap in [false, true] {
+        let mut cluster = Cluster::new();
+        cluster.serially(0, increment()).unwrap();
+        cluster.isolate(Some(2));
+        let early = [cluster.copy_disk(0), cluster.copy_disk(1)];
+        cluster.serially(0, increment()).unwrap();
+        // The third owner gets the last write without a vote: by anti-entropy, or with the leader's announcement.
+        cluster.repairs = !has_gap;
+        cluster.isolate(None);
+        if has_gap {
+            cluster.serially(0, increment()).unwrap();
+        }
+        cluster.repairs = false;
+        for (node, store) in early.into_iter().chain([cluster.copy_disk(2)]).enumerate() {
+            let record = Record::first((*cluster.view.layout).clone());
+            store.commit(&restore_batch(&store, record).unwrap(), true).unwrap();
+            cluster.nodes[node].2 = store;
+            cluster.restart(node);
+        }
+        cluster.wait(3);
+        cluster.isolate(Some(2));
+        assert!(cluster.serially(0, increment()).is_err(), "{has_gap}");
+        cluster.repairs = true;
+        cluster.isolate(None);
+        cluster.wait(10);
+        assert_eq!(cluster.serially(0, increment()), Ok(Reply::Integer(3 + i64::from(has_gap))));
     }
-    cluster.wait(3);
-    cluster.isolate(Some(2));
-    assert!(cluster.serially(0, increment()).is_err());
-    cluster.repairs = true;
-    cluster.isolate(None);
-    cluster.wait(10);
-    assert_eq!(cluster.serially(0, increment()), Ok(Reply::Integer(3)));
 }

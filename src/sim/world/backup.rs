@@ -16,7 +16,7 @@ use crate::ring::record::{RECORD_VERSION, Record};
 use crate::ring::view::View;
 use crate::sim::check::backups::{self, RestoreChecker};
 use crate::sim::disk::SimDisk;
-use crate::sim::oracle::Knowledge;
+use crate::sim::oracle::{GlobalDot, Knowledge};
 use crate::sim::plan::{Kind, Plan};
 use crate::sim::random::Random;
 use crate::storage::{Space, Storage};
@@ -146,7 +146,7 @@ impl World {
         for (at, before) in all.zip(&before) {
             self.note_lost(at, before);
         }
-        self.rewind_serial_history(&restored);
+        self.rewind_serial_history(&restored, &in_rows);
         self.install_restored_record(record);
         // The procedure restarts the clients, because their causal contexts name writes that no longer exist.
         self.clients.iter_mut().for_each(|client| client.read = Default::default());
@@ -158,9 +158,12 @@ impl World {
 
     /// Ends the serial history of each partition at the last position that a restored disk has. The restored cluster fills
     /// the later positions anew, so the commands that had them now have an unknown outcome.
-    fn rewind_serial_history(&mut self, restored: &[Knowledge]) {
-        let last = |partition| restored.iter().map(|disk| disk.serial_position(partition)).max().unwrap_or(0);
+    fn rewind_serial_history(&mut self, restored: &[Knowledge], in_rows: &BTreeSet<GlobalDot>) {
         let dot = |counter| Dot { incarnation: Incarnation::SERIAL, counter };
+        let last = |partition| {
+            let rows = in_rows.range((partition, dot(0))..=(partition, dot(u64::MAX))).map(|(_, dot)| dot.counter);
+            restored.iter().map(|disk| disk.serial_position(partition)).chain(rows).max().unwrap_or(0)
+        };
         self.levels.votes.rewind(last, |partition, at| restored.iter().any(|disk| disk.has((partition, dot(at)))));
         self.ghost.rewind_serial_dots(last);
         let base = &self.base;
