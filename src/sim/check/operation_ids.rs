@@ -2,7 +2,7 @@
 //! that another owner stores. Otherwise the loss of one disk would let a retry be applied a second time.
 //!
 //! IDs near the end of their window are exempt, and so are clusters at version 5, which cannot transfer IDs. So is a write
-//! that no second owner acknowledged, if its coordinator has lost data: a late hint may then give one owner the ID, after
+//! whose coordinator, and every owner that acknowledged it, has lost data: a late hint may then give one owner the ID, after
 //! the others have got the row by read repair and have compared their IDs.
 
 use super::super::plan::Kind;
@@ -25,8 +25,10 @@ pub(crate) fn replicated(world: &World) -> Result<(), String> {
         let owners = view.owners(partition).filter_map(|owner| world.number_of(owner));
         let (with, without): (Vec<usize>, Vec<usize>) =
             owners.partition(|node| floors::read(world, *node, |disk| stores_operation(disk, partition, op_id)));
-        let is_orphan = call.owner_acks() < 2
-            && world.ghost.minted(op_id).any(|(_, coordinator)| world.ghost.forgot_since(coordinator, call.begun_us));
+        let has_forgotten = |node| world.ghost.forgot_since(node, call.begun_us);
+        let acks = call.receipt.iter().flat_map(|receipt| &receipt.acks).filter(|ack| ack.stand_in_for.is_none());
+        let is_orphan = (call.owner_acks() < 2 || acks.filter_map(|ack| world.number_of(ack.node)).all(has_forgotten))
+            && world.ghost.minted(op_id).any(|(_, coordinator)| has_forgotten(coordinator));
         if !with.is_empty() && !without.is_empty() && !world.ghost.is_lost(op_id) && !is_orphan {
             return Err(format!("the owners {without:?} lack the operation ID that {with:?} store for {call:?}"));
         }
