@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::plan::{Aim, Fault, Kind, NetworkConditions, Plan};
 use super::random::Random;
-use super::{Checks, Layouts, Scenario, redis};
+use super::redis::is_redis;
+use super::{Checks, Layouts, Scenario};
 
 /// Each workload, with the letters of its keys (`load`, `typed_load`, `level_load`, `redis`).
 const WORKLOADS: [(&str, &[u8]); 14] = [
@@ -49,7 +50,7 @@ pub(crate) fn draw(seed: u64, hurt_us: u64) -> Scenario {
     let mut kinds = draw.pick(&WORKLOADS).1.to_vec();
     kinds.extend(WORKLOADS.iter().filter(|_| draw.chance(WORKLOAD_PPM)).flat_map(|(_, letters)| *letters));
     // Redis clients send serial commands, so the run must have their cluster version and stay within their limits.
-    kinds.extend(kinds.iter().any(redis::is_redis).then_some(b'W'));
+    kinds.extend(kinds.iter().any(is_redis).then_some(b'W'));
     let (has_moves, has_restore) = (draw.chance(MOVES_PPM), draw.chance(BACKUP_PPM));
     let mut plan = Plan::draw(&random, hurt_us, *draw.pick(&BASES));
     if kinds.iter().any(u8::is_ascii_uppercase) {

@@ -11,7 +11,8 @@ use crate::node::event::{ClientRequest, Event as Input};
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::sim::check::{availability, layouts};
 use crate::sim::history::{Call, End};
-use crate::sim::{load, redis};
+use crate::sim::load;
+use crate::sim::redis::is_redis;
 
 /// The timeout of the final requests, which are sent after all faults have ended.
 const FINAL_TIMEOUT_US: u64 = 500_000;
@@ -96,7 +97,7 @@ impl World {
     }
 
     pub(super) fn begin_call(&mut self, client: usize) {
-        let kinds: Vec<u8> = self.plan.kinds.iter().copied().filter(|kind| !redis::is_redis(kind)).collect();
+        let kinds: Vec<u8> = self.plan.kinds.iter().copied().filter(|kind| !is_redis(kind)).collect();
         let (follow_up, step) = (self.clients[client].follow_up.take(), self.draw_among_levels(client, &kinds));
         let follow_up = follow_up.or_else(|| step.as_ref().map(|step| (step.key.clone(), step.op.clone())));
         if follow_up.is_none() && (kinds.is_empty() || !self.takes_load()) {
