@@ -6,6 +6,9 @@
 //!
 //! The check applies to runs whose only faults are two-way partitions, and to attempts that have the default timeout
 //! and during which no partition begins or ends. Conditional writes, zone levels and `durable` are not checked.
+//!
+//! A retry may report that it cannot find the first attempt's reply, but only while an owner is unreachable. For
+//! example, the count of a `SADD` may be stored only on the other side of the partition, and a guess could be false.
 
 use super::super::history::Call;
 use super::super::plan::{Kind, NetworkConditions};
@@ -13,6 +16,7 @@ use super::super::world::World;
 use crate::data::consistency::Level;
 use crate::data::op::RequestError;
 use crate::node::coordinator::plan;
+use crate::node::replies::reply_lost;
 
 const DEFAULT_TIMEOUT_US: u64 = 2_000_000;
 /// The time that nodes need to learn that a partition has ended.
@@ -50,9 +54,13 @@ pub(crate) fn check(
     }
     let reachable: Vec<usize> = (0..world.nodes.len()).filter(|node| world.is_reachable(at, *node)).collect();
     let (view, partition) = (world.view_of(at), world.partition_of(&call.request.key));
+    let is_owner = |node: usize| view.is_owner(partition, world.nodes[node].id);
+    let misses_owner = (0..world.nodes.len()).any(|node| is_owner(node) && !reachable.contains(&node));
+    if misses_owner && *error == reply_lost() {
+        return Ok(());
+    }
     let has_enough = |level: Level| reachable.len() >= usize::from(level.needed(run.replicas));
-    let can_read =
-        has_enough(consistency.read) && reachable.iter().any(|node| view.is_owner(partition, world.nodes[*node].id));
+    let can_read = has_enough(consistency.read) && reachable.iter().any(|node| is_owner(*node));
     let can_succeed = match call.op() {
         op if op.is_read() => can_read,
         op => has_enough(consistency.write) && (can_read || !plan::needs_pre_read(op)),
