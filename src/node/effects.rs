@@ -85,7 +85,7 @@ impl Effects {
     }
 
     pub fn send_level(&mut self, to: NodeId, partition: Partition, body: LevelBody) {
-        self.send(to, Traffic::Foreground, Message::Level(LevelMessage { partition, body }));
+        self.send(to, Traffic::Foreground, LevelMessage { partition, body });
     }
 
     pub fn send_handover(&mut self, to: NodeId, partition: Partition, ticket: Ticket, body: HandoverBody) {

@@ -94,7 +94,7 @@ impl Outbox {
         self.sync |= out.needs_sync();
         for Outgoing { to, traffic, message, .. } in out.sends {
             if let Message::Data { message, .. } = message {
-                self.sends.push((to, traffic, message));
+                self.sends.push((to, traffic, *message));
             }
         }
         self.replies.extend(out.replies.into_iter().map(|reply| (reply.ticket, reply.response)));

@@ -20,13 +20,16 @@ use super::users::UsersMessage;
 use crate::data::shared_bytes;
 use crate::ring::record::{OUTCOMES_VERSION, SNAPSHOTS_VERSION};
 
+/// A frame's messages stay in the boxes that they have in a [`Message`]. A box does not change the encoding.
+pub(crate) type DataMessages = Vec<Box<PeerMessage>>;
+
 /// One frame from a peer. Like all messages, it is encoded by position: a later release may only append variants.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum PeerFrame {
     /// Messages from one shard. `epoch` is the revision of the cluster record that the shard used.
     Data {
         epoch: u64,
-        messages: Vec<PeerMessage>,
+        messages: DataMessages,
     },
     Handover {
         epoch: u64,
@@ -38,19 +41,19 @@ pub(crate) enum PeerFrame {
     /// Like `Data`, when some of the messages belong to sampled traces.
     Traced {
         epoch: u64,
-        messages: Vec<PeerMessage>,
+        messages: DataMessages,
         traced: Vec<TracedTicket>,
     },
     /// Like `Data`, when an owner may confirm some of the reads by its causal context. Needs cluster version 7.
     WithContexts {
         epoch: u64,
-        messages: Vec<PeerMessage>,
+        messages: DataMessages,
         contexts: Vec<ReadContext>,
     },
     /// Like `Data`, with `acks` following the messages. Needs cluster version 7.
     WithAcks {
         epoch: u64,
-        messages: Vec<PeerMessage>,
+        messages: DataMessages,
         acks: PlainAcks,
     },
     /// Messages of serial, bounded-staleness and session requests. Needs cluster version 7.
@@ -108,7 +111,7 @@ impl PeerFrame {
                     }
                     messages.push(message);
                 }
-                Message::Level(message) => levels.push(message),
+                Message::Level(message) => levels.push(*message),
                 Message::Handover(message) => return Self::Handover { epoch, message },
             }
         }
@@ -132,19 +135,20 @@ impl PeerFrame {
 
     /// Returns the messages between shards that the frame carries. Other frames give an empty parcel.
     pub(crate) fn into_parcel(self) -> Parcel {
-        let data = |messages: Vec<PeerMessage>| messages.into_iter().map(Message::from).collect();
-        let levels = |messages: Vec<LevelMessage>| messages.into_iter().map(Message::Level).collect();
+        let plain = |message| Message::Data { message, context: None };
+        let data = |messages: DataMessages| messages.into_iter().map(plain).collect();
+        let levels = |messages: Vec<LevelMessage>| messages.into_iter().map(Message::from).collect();
         let (epoch, messages, traced) = match self {
             Self::Data { epoch, messages } => (epoch, data(messages), Vec::new()),
             Self::Traced { epoch, messages, traced } => (epoch, data(messages), traced),
             Self::WithAcks { epoch, mut messages, acks } => {
-                acks.append_to(&mut messages);
+                messages.extend(acks.into_messages().map(Box::new));
                 (epoch, data(messages), Vec::new())
             }
             Self::WithContexts { epoch, messages, contexts } => {
                 // The contexts are in the order of their reads.
                 let mut contexts = contexts.into_iter().peekable();
-                let attach = |message: PeerMessage| {
+                let attach = |message: Box<PeerMessage>| {
                     let is_own =
                         |one: &ReadContext| matches!(message.body, Body::Read { ticket, .. } if ticket == one.ticket);
                     Message::Data { context: contexts.next_if(is_own).map(|context| context.digest), message }
@@ -203,8 +207,12 @@ mod tests {
 
     const STAMP: Stamp = Stamp { hlc: Hlc(5), incarnation: Incarnation(1) };
 
-    fn parcel(messages: &[PeerMessage]) -> Parcel {
-        Parcel { epoch: 9, messages: messages.iter().cloned().map(Message::from).collect(), traced: Vec::new() }
+    fn parcel(messages: &[Box<PeerMessage>]) -> Parcel {
+        Parcel {
+            epoch: 9,
+            messages: messages.iter().map(|message| Message::from(*message.clone())).collect(),
+            traced: Vec::new(),
+        }
     }
 
     #[test]
@@ -224,7 +232,7 @@ mod tests {
         ];
         let ack =
             |(result, ticket)| PeerMessage { partition: Partition(3), body: Body::ReplicateAck { ticket, result } };
-        let mut messages: Vec<PeerMessage> = results.into_iter().zip(0..).map(ack).collect();
+        let mut messages: DataMessages = results.into_iter().zip(0..).map(ack).map(Box::new).collect();
         assert_eq!(PeerFrame::of(parcel(&messages), 6), PeerFrame::Data { epoch: 9, messages: messages.clone() });
         let frame = PeerFrame::of(parcel(&messages), 7);
         assert!(matches!(&frame, PeerFrame::WithAcks { messages: others, .. } if *others == messages[2..]));
@@ -236,7 +244,7 @@ mod tests {
     fn each_read_keeps_its_own_context() {
         let read = |(ticket, context)| {
             let body = Body::Read { ticket, key: Key::new("k"), scope: Scope::Text, digest: Some(1), op_id: None };
-            Message::Data { message: PeerMessage { partition: Partition(3), body }, context }
+            Message::Data { message: Box::new(PeerMessage { partition: Partition(3), body }), context }
         };
         let messages = [(5, None), (4, Some(40)), (6, None), (2, Some(20))].map(read).into();
         let parcel = Parcel { epoch: 9, messages, traced: Vec::new() };
@@ -254,7 +262,8 @@ mod tests {
             vec![Mutation { dot: Dot { incarnation: Incarnation(1), counter: 1 }, effects: effects.into() }];
         let delta = Delta { key: Key::new("k"), op_id: None, remember: false, made: Hlc(5), basis: None, mutations };
         let body = Body::Replicate { ticket: 1, delta: Arc::new(delta), role: Role::Owner, sync: false };
-        let frame = PeerFrame::Data { epoch: 9, messages: vec![PeerMessage { partition: Partition(3), body }] };
+        let frame =
+            PeerFrame::Data { epoch: 9, messages: vec![Box::new(PeerMessage { partition: Partition(3), body })] };
         let bytes = frame.encode_for(7);
         assert!((0..bytes.len()).all(|end| PeerFrame::decode_shared(&bytes.slice(..end), usize::MAX).is_err()));
         let decoded = PeerFrame::decode_shared(&bytes, usize::MAX).unwrap();

@@ -35,12 +35,12 @@ impl PlainAcks {
         self.acks.is_empty()
     }
 
-    /// Appends the original messages to `messages`.
-    pub fn append_to(self, messages: &mut Vec<PeerMessage>) {
-        messages.extend(self.acks.into_iter().map(|(partition, ticket, has_report)| {
+    /// Returns the original messages.
+    pub fn into_messages(self) -> impl Iterator<Item = PeerMessage> {
+        self.acks.into_iter().map(move |(partition, ticket, has_report)| {
             let counted = self.incarnation.filter(|_| has_report).map(Counted::nothing);
             let result = Ok(Kept { fsynced: false, newer: None, strays: None, counted });
             PeerMessage { partition, body: Body::ReplicateAck { ticket, result } }
-        }));
+        })
     }
 }

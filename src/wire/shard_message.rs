@@ -11,22 +11,30 @@ use crate::data::id::Partition;
 use crate::data::op::{Request, Response};
 
 /// A message between two shards. Its own encoding is never sent; the simulator hashes it.
+///
+/// Every kind is boxed, because a message is moved a dozen times between the shard and the socket.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub(crate) enum Message {
     Data {
-        message: PeerMessage,
+        message: Box<PeerMessage>,
         /// For a read, the digest of the causal context under which the coordinator read its own rows. It is only a
         /// shortcut: an owner that gets none, or has another context, compares the rows.
         context: Option<u128>,
     },
-    Level(LevelMessage),
+    Level(Box<LevelMessage>),
     Handover(Box<HandoverMessage>),
 }
 
 impl From<PeerMessage> for Message {
     #[inline]
     fn from(message: PeerMessage) -> Self {
-        Self::Data { message, context: None }
+        Self::Data { message: Box::new(message), context: None }
+    }
+}
+
+impl From<LevelMessage> for Message {
+    fn from(message: LevelMessage) -> Self {
+        Self::Level(Box::new(message))
     }
 }
 
@@ -50,8 +58,23 @@ impl Message {
         self.data().map(|message| &message.body)
     }
 
+    #[inline]
+    pub fn level(&self) -> Option<&LevelBody> {
+        if let Self::Level(message) = self { Some(&message.body) } else { None }
+    }
+
+    /// Returns the results of [`Message::body`] and [`Message::level`], for modification.
+    #[inline]
+    pub fn bodies_mut(&mut self) -> (Option<&mut Body>, Option<&mut LevelBody>) {
+        match self {
+            Self::Data { message, .. } => (Some(&mut message.body), None),
+            Self::Level(message) => (None, Some(&mut message.body)),
+            Self::Handover(_) => (None, None),
+        }
+    }
+
     pub fn serial(&self) -> Option<&SerialBody> {
-        if let Self::Level(LevelMessage { body: LevelBody::Serial(body), .. }) = self { Some(body) } else { None }
+        if let LevelBody::Serial(body) = self.level()? { Some(body) } else { None }
     }
 
     /// Returns true if the message passes on a client's request, which a link must not deliver twice.
@@ -62,9 +85,9 @@ impl Message {
     /// Returns the request that the message passes on to a coordinator.
     #[inline]
     pub fn forwarded(&self) -> Option<&Request> {
-        match self {
-            Self::Data { message: PeerMessage { body: Body::Forward { request, .. }, .. }, .. } => Some(request),
-            Self::Level(LevelMessage { body: LevelBody::Forward { request, .. }, .. }) => Some(request),
+        match (self.body(), self.level()) {
+            (Some(Body::Forward { request, .. }), _) => Some(request),
+            (_, Some(LevelBody::Forward { request, .. })) => Some(request),
             _ => None,
         }
     }
@@ -72,13 +95,10 @@ impl Message {
     /// Returns the time that the sender has left for a forwarded request or a scan.
     #[inline]
     pub fn timeout_us(&mut self) -> Option<&mut u64> {
-        match self {
-            Self::Data { message, .. } => match &mut message.body {
-                Body::Forward { request, .. } => Some(&mut request.timeout_us),
-                Body::Scan { scan, .. } => Some(&mut scan.timeout_us),
-                _ => None,
-            },
-            Self::Level(LevelMessage { body: LevelBody::Forward { request, .. }, .. }) => Some(&mut request.timeout_us),
+        match self.bodies_mut() {
+            (Some(Body::Forward { request, .. }), _) => Some(&mut request.timeout_us),
+            (Some(Body::Scan { scan, .. }), _) => Some(&mut scan.timeout_us),
+            (_, Some(LevelBody::Forward { request, .. })) => Some(&mut request.timeout_us),
             _ => None,
         }
     }
@@ -86,12 +106,11 @@ impl Message {
     /// Returns the response to a forwarded request, if the message carries one.
     #[inline]
     pub fn response(&self) -> Option<&Response> {
-        match self {
-            Self::Data { message: PeerMessage { body: Body::ForwardReply { response, .. }, .. }, .. }
-            | Self::Level(LevelMessage { body: LevelBody::ForwardReply { response, .. }, .. }) => Some(response),
-            Self::Level(LevelMessage { body: LevelBody::Serial(SerialBody::Answer { answer, .. }), .. }) => {
-                Some(&answer.response)
+        match (self.body(), self.level()) {
+            (Some(Body::ForwardReply { response, .. }), _) | (_, Some(LevelBody::ForwardReply { response, .. })) => {
+                Some(response)
             }
+            (_, Some(LevelBody::Serial(SerialBody::Answer { answer, .. }))) => Some(&answer.response),
             _ => None,
         }
     }
@@ -121,28 +140,32 @@ impl Message {
 
     /// Returns the reply with which the node called `name` rejects this message, or `None` if the sender expects none.
     pub fn refused(self, name: &str, refusal: Refusal) -> Option<Self> {
-        match self {
-            Self::Data { message, .. } => message.refused(name, refusal).map(Self::from),
-            Self::Level(LevelMessage { partition, body: LevelBody::DecidedRead(body) }) => {
+        let LevelMessage { partition, body } = match self {
+            Self::Data { message, .. } => return message.refused(name, refusal).map(Self::from),
+            Self::Level(message) => *message,
+            Self::Handover(_) => return None,
+        };
+        match body {
+            LevelBody::DecidedRead(body) => {
                 PeerMessage { partition, body: *body }.refused(name, refusal).map(Self::from)
             }
-            Self::Level(LevelMessage { partition, body: LevelBody::Forward { ticket, .. } }) => {
+            LevelBody::Forward { ticket, .. } => {
                 let response = Box::new(Response { result: Err(refusal.error(name)), receipt: Default::default() });
                 let body = LevelBody::ForwardReply { ticket, response, proof: Box::default() };
-                Some(Self::Level(LevelMessage { partition, body }))
+                Some(LevelMessage { partition, body }.into())
             }
-            Self::Level(_) | Self::Handover(_) => None,
+            _ => None,
         }
     }
 
     /// Replaces a reply by the error that it exceeds `bytes_max`. Returns false for a message without such a substitute.
     pub fn shorten(&mut self, bytes_max: usize) -> bool {
-        let response = match self {
-            Self::Data { message, .. } => return message.too_large(bytes_max).map(|error| *message = error).is_some(),
-            Self::Level(LevelMessage { body: LevelBody::ForwardReply { response, .. }, .. }) => &mut **response,
-            Self::Level(LevelMessage { body: LevelBody::Serial(SerialBody::Answer { answer, .. }), .. }) => {
-                &mut answer.response
-            }
+        if let Self::Data { message, .. } = self {
+            return message.too_large(bytes_max).map(|error| **message = error).is_some();
+        }
+        let response = match self.bodies_mut().1 {
+            Some(LevelBody::ForwardReply { response, .. }) => &mut **response,
+            Some(LevelBody::Serial(SerialBody::Answer { answer, .. })) => &mut answer.response,
             _ => return false,
         };
         std::mem::replace(response, response.too_large(bytes_max as u64)).result.is_ok()

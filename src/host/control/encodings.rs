@@ -65,7 +65,7 @@ fn peer_frames() -> Vec<(&'static str, PeerFrame)> {
         operations: vec![(OpId([1; 16]), Dot { incarnation: Incarnation(24), counter: 25 }, true)],
         next_operation: Some(OpId([2; 16])),
     };
-    let messages = vec![PeerMessage { partition: Partition(2), body: Body::SyncPull { after: None } }];
+    let messages = vec![Box::new(PeerMessage { partition: Partition(2), body: Body::SyncPull { after: None } })];
     vec![
         ("data-of-epoch-0", PeerFrame::Data { epoch: 0, messages: messages.clone() }),
         ("data", PeerFrame::Data { epoch: 9, messages }),
@@ -162,7 +162,7 @@ fn users_encodings() -> [(&'static str, Bytes); 4] {
 
 fn traced_frame() -> PeerFrame {
     let traced = vec![TracedTicket { ticket: 7, parent: TraceContext { trace_id: [1; 16], span_id: [2; 8] } }];
-    let messages = vec![PeerMessage { partition: Partition(2), body: Body::SyncPull { after: None } }];
+    let messages = vec![Box::new(PeerMessage { partition: Partition(2), body: Body::SyncPull { after: None } })];
     PeerFrame::Traced { epoch: 9, messages, traced }
 }
 

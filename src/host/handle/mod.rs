@@ -441,7 +441,8 @@ impl Handle {
     pub(super) fn refuse_while_starting(&self, from: NodeId, messages: Vec<Message>) -> Vec<Message> {
         let (refusals, rest) = split_refusals(self.name(), messages);
         if !refusals.is_empty() {
-            let frame = PeerFrame::Data { epoch: self.view().epoch(), messages: refusals };
+            let frame =
+                PeerFrame::Data { epoch: self.view().epoch(), messages: refusals.into_iter().map(Box::new).collect() };
             // If the send fails, the peer's request times out as it would for any lost message.
             let _ = self.inner.shared.peers.send(from, Class::Foreground, &frame.encode());
         }

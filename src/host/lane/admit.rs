@@ -21,7 +21,7 @@ use crate::node::io::Traffic;
 use crate::node::lane::EXPIRED;
 use crate::node::replica::Overlay;
 use crate::storage::StoreError;
-use crate::wire::levels::{LevelBody, LevelMessage};
+use crate::wire::levels::LevelBody;
 use crate::wire::message::{Body, Refusal, Ticket};
 use crate::wire::shard_message::Message;
 use crate::wire::unit::Envelope;
@@ -164,9 +164,9 @@ impl Admission {
     /// If `message`, sent to the peer `to`, answers a read by that peer, releases the reply bytes reserved for the
     /// read. Returns false if it answers no such read.
     pub(super) fn finish_peer_read(&mut self, to: NodeId, message: &Message) -> bool {
-        let ticket = match (message.body(), message) {
+        let ticket = match (message.body(), message.level()) {
             (Some(Body::ForwardReply { ticket, .. } | Body::ReadReply { ticket, .. }), _)
-            | (_, Message::Level(LevelMessage { body: LevelBody::ForwardReply { ticket, .. }, .. })) => ticket,
+            | (_, Some(LevelBody::ForwardReply { ticket, .. })) => ticket,
             _ => return false,
         };
         let Some((read, _)) = self.peer_reads.remove(&(to, *ticket)) else { return false };
@@ -490,9 +490,8 @@ impl Lane {
 /// coordinator has already reserved the reply bytes.
 #[inline]
 fn peer_read(message: &Message) -> Option<(Ticket, u64)> {
-    match (message.body(), message) {
-        (Some(Body::Forward { ticket, .. }), _)
-        | (_, Message::Level(LevelMessage { body: LevelBody::Forward { ticket, .. }, .. })) => {
+    match (message.body(), message.level()) {
+        (Some(Body::Forward { ticket, .. }), _) | (_, Some(LevelBody::Forward { ticket, .. })) => {
             Some((*ticket, request_fingerprint(message.forwarded()?)?))
         }
         (Some(Body::Read { ticket, key, scope, digest: None, .. }), _) => {

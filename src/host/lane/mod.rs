@@ -283,7 +283,7 @@ impl Lane {
     async fn run_batch(&mut self, mut input: Option<Arrival>) -> bool {
         let mut stop = false;
         let (batch, mut out) = self.prepare(|lane, now, overlay, out| {
-            // Messages and responses are large, so growing these lists would copy much. The last batch predicts their size.
+            // Responses are large, so growing these lists would copy much. The last batch predicts their size.
             let expected = lane.taken.min(BATCH_INPUTS_MAX / 8);
             out.sends.reserve_exact(expected);
             out.replies.reserve_exact(expected / 2);

@@ -17,8 +17,8 @@ use crate::node::effects::{ClientReply, Effects, Outgoing};
 use crate::node::io::Traffic;
 use crate::node::scheduler::Work;
 use crate::wire::frame::{Class, FrameError};
-use crate::wire::levels::{LevelBody, LevelMessage};
-use crate::wire::message::{Body, PeerMessage, Refusal, Rows, row_bytes};
+use crate::wire::levels::LevelBody;
+use crate::wire::message::{Body, Refusal, Rows, row_bytes};
 use crate::wire::peer_frame::{Parcel, PeerFrame};
 use crate::wire::serial::{Forwarded, Question, SerialBody};
 use crate::wire::shard_message::Message;
@@ -162,12 +162,11 @@ impl Lane {
 
 /// Replaces the reply to a read by a refusal from the node called `name`.
 fn replace_by_refusal(name: &str, message: &mut Message) {
-    match message {
-        Message::Data { message: PeerMessage { body: Body::ReadReply { result, .. }, .. }, .. } => {
+    match message.bodies_mut() {
+        (Some(Body::ReadReply { result, .. }), _) => {
             *result = Err(Refusal::Busy { cause: TOO_MANY_LARGE_READS.into() });
         }
-        Message::Data { message: PeerMessage { body: Body::ForwardReply { response, .. }, .. }, .. }
-        | Message::Level(LevelMessage { body: LevelBody::ForwardReply { response, .. }, .. }) => {
+        (Some(Body::ForwardReply { response, .. }), _) | (_, Some(LevelBody::ForwardReply { response, .. })) => {
             let result = Err(RequestError::Overloaded(format!("{name}: {TOO_MANY_LARGE_READS}")));
             **response = Response { result, receipt: Default::default() };
         }

@@ -314,7 +314,7 @@ impl Coordinator {
             return cx.out.send_level(to, running.partition, LevelBody::DecidedRead(Box::new(body)));
         }
         let context = reads.local.as_ref().and_then(|local| local.context).filter(|_| digest.is_some());
-        let message = PeerMessage { partition: running.partition, body };
+        let message = Box::new(PeerMessage { partition: running.partition, body });
         cx.out.send(to, Traffic::Foreground, Message::Data { message, context });
     }
 

@@ -22,7 +22,7 @@ use crate::data::clock::Now;
 use crate::data::id::NodeId;
 use crate::data::op::RequestError;
 use crate::storage::StoreError;
-use crate::wire::levels::{LevelBody, LevelMessage};
+use crate::wire::levels::LevelBody;
 use crate::wire::message::Refusal;
 use crate::wire::shard_message::Message;
 use parked::Parked;
@@ -44,10 +44,6 @@ pub(crate) struct Lane {
 }
 
 /// The place of a message that has just arrived.
-#[expect(
-    clippy::large_enum_variant,
-    reason = "the value is never stored, and a box would cost an allocation per message"
-)]
 pub(crate) enum Placed {
     /// The message belongs in the current batch.
     Foreground(Received),
@@ -161,7 +157,8 @@ impl Lane {
             Some(Obstacle::Outdated) => {
                 out.greets.extend(event.sender().filter(|from| out.greets.last() != Some(from)))
             }
-            None => return self.run(now, event, overlay, out),
+            None if self.lets_in(now, &event, out) => return self.shard.handle_event(now, event, overlay, out),
+            None => {}
         }
         Ok(())
     }
@@ -179,25 +176,27 @@ impl Lane {
         (*timeout_us == 0).then(|| Obstacle::Refused(Refusal::Busy { cause: EXPIRED.into() }))
     }
 
+    /// Notes what an event tells the lane. Returns false if the event has been kept for the next batch.
     #[inline]
-    fn run(&mut self, now: Now, event: Event, overlay: &mut Overlay, out: &mut Effects) -> Result<(), StoreError> {
-        match &event {
+    fn lets_in(&mut self, now: Now, event: &Event, out: &mut Effects) -> bool {
+        match event {
             Event::News(News::View(view)) => self.backlog.forget_replaced_stores(self.shard.view(), view),
-            Event::Peer(received @ Received { message: Message::Level(LevelMessage { body, .. }), .. }) => {
+            Event::Peer(received @ Received { message: Message::Level(level), .. }) => {
                 // Votes count only within one epoch.
                 if received.epoch != self.shard.epoch() && out.greets.last() != Some(&received.from) {
                     out.greets.push(received.from);
                 }
                 // The shard measures a reply's age at `now`, which must not precede the read.
-                let has_max_age = matches!(body, LevelBody::Forward { bounds, .. } if bounds.max_age_ms.is_some());
+                let has_max_age =
+                    matches!(&level.body, LevelBody::Forward { bounds, .. } if bounds.max_age_ms.is_some());
                 if has_max_age && received.arrived_us > now.mono_us {
                     self.next_batch.push(received.clone());
-                    return Ok(());
+                    return false;
                 }
             }
             _ => {}
         }
-        self.shard.handle_event(now, event, overlay, out)
+        true
     }
 
     /// Runs the timers of requests that are due. A foreground batch does this after its events, so that a reply that has

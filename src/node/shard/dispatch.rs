@@ -34,19 +34,19 @@ impl Shard {
         &mut self,
         now: Now,
         from: NodeId,
-        message: PeerMessage,
+        message: Box<PeerMessage>,
         context: Option<u128>,
         overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
-        let PeerMessage { partition, body } = message;
+        let partition = message.partition;
         self.coordinator.heard(from, now.mono_us);
         self.serial.heard(from, now.mono_us);
         if partition.0 >= self.view.layout.partitions {
             self.stats.add("messages_refused_total", 1);
             return Ok(());
         }
-        if let Body::Fenced { store } = body {
+        if let Body::Fenced { store } = message.body {
             // Never reply to this message: two nodes that have fenced each other would reply forever.
             if store == self.options.store {
                 self.fence_out(now, from, out);
@@ -61,12 +61,12 @@ impl Shard {
             }
             let name = self.view.name_of(self.options.me);
             let refusal = Refusal::Busy { cause: "the sender is fenced".to_string() };
-            let refused = PeerMessage { partition, body }.refused(name, refusal);
+            let refused = message.refused(name, refusal);
             refused.into_iter().for_each(|message| out.send(from, Traffic::Foreground, message));
             return Ok(());
         }
-        let Some(body) = self.pass_message(now, from, partition, body) else { return Ok(()) };
-        if let Body::Read { ticket, digest: Some(_), op_id: None, .. } = body
+        let Some(message) = self.pass_message(now, from, message) else { return Ok(()) };
+        if let Body::Read { ticket, digest: Some(_), op_id: None, .. } = message.body
             && self.can_confirm(partition, context)
         {
             self.stats.add("reads_confirmed_by_context_total", 1);
@@ -75,7 +75,7 @@ impl Shard {
             reply(out, from, partition, Body::ReadReply { ticket, result });
             return Ok(());
         }
-        self.dispatch(now, from, partition, body, overlay, out)
+        self.dispatch(now, from, partition, message.body, overlay, out)
     }
 
     /// Returns true if a coordinator has read its rows under this replica's causal context, whose digest is `context`.

@@ -15,7 +15,6 @@ use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::storage::StoreError;
 use crate::wire::levels::{Bounds, LevelBody, LevelMessage};
 use crate::wire::message::PeerMessage;
-use crate::wire::shard_message::Message;
 
 impl Shard {
     /// Makes the session tokens of this shard's replies fold at `count` entries, so that short tests reach the floor.
@@ -114,7 +113,14 @@ impl Shard {
                 return coordinator.handle_recent_reply(&mut cx, from, partition, message);
             }
             LevelBody::DecidedRead(body) => {
-                return self.handle_message(now, from, PeerMessage { partition, body: *body }, None, overlay, out);
+                return self.handle_message(
+                    now,
+                    from,
+                    Box::new(PeerMessage { partition, body: *body }),
+                    None,
+                    overlay,
+                    out,
+                );
             }
             // In another epoch, the two nodes may count different majorities.
             LevelBody::Probe(_) | LevelBody::ProbeReply(_) if epoch != self.view.epoch() => return Ok(()),
@@ -138,7 +144,7 @@ impl Shard {
     pub(super) fn send_probes(&mut self, now: Now, out: &mut Effects) {
         let probes = self.coordinator.freshness.probe(now, &self.view, &self.options, &mut self.replica);
         self.stats.add("freshness_probes_total", probes.len() as u64);
-        probes.into_iter().for_each(|(to, message)| out.send(to, Traffic::Foreground, Message::Level(message)));
+        probes.into_iter().for_each(|(to, message)| out.send(to, Traffic::Foreground, message));
     }
 }
 

@@ -12,7 +12,7 @@ use crate::node::effects::Effects;
 use crate::node::io::RequestTicket;
 use crate::node::replica::Overlay;
 use crate::storage::StoreError;
-use crate::wire::message::{Body, Role};
+use crate::wire::message::{Body, PeerMessage, Role};
 
 /// The most inputs and bytes that one shard holds, and the longest wait. A message beyond a limit gets no reply.
 const HELD_MAX: usize = 1_024;
@@ -104,13 +104,20 @@ impl Shard {
     /// Returns a peer's message if it can be handled at once. Otherwise keeps it until the writes that are undecided at
     /// this moment are decided.
     #[inline]
-    pub(super) fn pass_message(&mut self, now: Now, from: NodeId, partition: Partition, body: Body) -> Option<Body> {
+    pub(super) fn pass_message(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        message: Box<PeerMessage>,
+    ) -> Option<Box<PeerMessage>> {
         if self.serial.is_idle() {
-            return Some(body);
+            return Some(message);
         }
-        let Some(position) = subject(&body).and_then(|key| self.await_position(now, partition, key)) else {
-            return Some(body);
+        let Some(position) = subject(&message.body).and_then(|key| self.await_position(now, message.partition, key))
+        else {
+            return Some(message);
         };
+        let PeerMessage { partition, body } = *message;
         let (bytes, since_us) = (payload_bytes(&body), now.mono_us);
         self.stats.add("serial_decisions_awaited_total", 1);
         if self.held.inputs.len() < HELD_MAX && self.held.bytes + bytes <= HELD_BYTES_MAX {

@@ -184,7 +184,8 @@ impl World {
         }
         self.check_context(at, *from, message);
         match message {
-            Message::Data { message: data @ PeerMessage { partition, body: Body::SyncPage { seen, .. } }, .. } => {
+            Message::Data { message: data, .. } => {
+                let PeerMessage { partition, body: Body::SyncPage { seen, .. } } = &**data else { return };
                 let mut full_syncs = std::mem::take(&mut self.full_syncs);
                 full_syncs.receives(self, at, data);
                 self.full_syncs = full_syncs;
