@@ -213,15 +213,15 @@ pub type KeyPrefix = SmallVec<[u8; 64]>;
 pub fn key_prefix(partition: Partition, key: &Key) -> KeyPrefix {
     let length =
         u16::try_from(key.bytes.len()).expect("the key was checked against key_size_max, which is below 64 KiB");
-    let mut head = [0; 14];
-    head[..2].copy_from_slice(&partition.0.to_be_bytes());
-    head[2..10].copy_from_slice(&key_hash(key).to_be_bytes());
-    head[10..12].copy_from_slice(&key.namespace.0.to_be_bytes());
-    head[12..].copy_from_slice(&length.to_be_bytes());
-    let mut prefix = KeyPrefix::with_capacity(head.len() + key.bytes.len());
-    prefix.extend_from_slice(&head);
-    prefix.extend_from_slice(&key.bytes);
-    prefix
+    let mut inline = [0; 64];
+    inline[..2].copy_from_slice(&partition.0.to_be_bytes());
+    inline[2..10].copy_from_slice(&key_hash(key).to_be_bytes());
+    inline[10..12].copy_from_slice(&key.namespace.0.to_be_bytes());
+    inline[12..14].copy_from_slice(&length.to_be_bytes());
+    let end = 14 + key.bytes.len();
+    let Some(name) = inline.get_mut(14..end) else { return [&inline[..14], &key.bytes].concat().into() };
+    name.copy_from_slice(&key.bytes);
+    KeyPrefix::from_buf_and_len(inline, end)
 }
 
 /// Returns the on-disk key of the row at `path`, given its [`key_prefix`].

@@ -19,12 +19,13 @@ pub(super) fn simulate(now: Option<Now>) {
 
 /// Monotonic microseconds since the first call in this process.
 pub fn mono_us() -> u64 {
-    static START: OnceLock<Instant> = OnceLock::new();
+    static START_US: OnceLock<u64> = OnceLock::new();
     if let Some(now) = SIMULATED.get() {
         return now.mono_us;
     }
-    let elapsed = START.get_or_init(Instant::now).elapsed();
-    u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX)
+    // A request reads this clock several times, and the arithmetic of `Instant` costs more than the reading.
+    let start_us = *START_US.get_or_init(|| read_us(libc::CLOCK_MONOTONIC));
+    read_us(libc::CLOCK_MONOTONIC) - start_us
 }
 
 /// Monotonic microseconds that, unlike [`mono_us`], keep counting while the machine is suspended.

@@ -135,7 +135,7 @@ impl View {
 
     /// Returns true if `node` is a member and is not evicted (declared dead by an operator).
     pub(crate) fn is_active(&self, node: NodeId) -> bool {
-        self.member(node).is_some() && !self.is_evicted(node)
+        self.index_of(node).is_some() && !self.is_evicted(node)
     }
 
     /// Returns true if `node` may coordinate requests and accept hints, which needs a member that is not evicted. A

@@ -198,12 +198,16 @@ impl View {
         self.lookup.owners.get(from..from + count).unwrap_or_default()
     }
 
-    fn index_of(&self, node: NodeId) -> Option<usize> {
+    #[inline]
+    pub(super) fn index_of(&self, node: NodeId) -> Option<usize> {
         let index = &self.lookup.index;
-        match index.binary_search_by_key(&node, |(id, _)| *id) {
-            Ok(at) => Some(usize::from(index[at].1)),
-            Err(_) => Some(index.len() + self.epoch.extra_members.iter().position(|member| member.id == node)?),
-        }
+        // A request asks this a dozen times, and a few members are found sooner one by one.
+        let found = match index.len() <= 8 {
+            true => index.iter().find(|(id, _)| *id == node),
+            false => index.binary_search_by_key(&node, |(id, _)| *id).ok().map(|at| &index[at]),
+        };
+        let extra = || Some(index.len() + self.epoch.extra_members.iter().position(|member| member.id == node)?);
+        found.map(|(_, at)| usize::from(*at)).or_else(extra)
     }
 }
 

@@ -17,7 +17,10 @@ impl<V> Default for NodeMap<V> {
 
 impl<V> NodeMap<V> {
     fn find(&self, node: NodeId) -> Result<usize, usize> {
-        self.entries.binary_search_by_key(&node, |(node, _)| *node)
+        match self.entries.iter().position(|(other, _)| *other >= node) {
+            Some(at) if self.entries[at].0 == node => Ok(at),
+            at => Err(at.unwrap_or(self.entries.len())),
+        }
     }
 
     /// Inserts a value and returns the node's previous value, if any.
