@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::api::backend::Backend;
 use crate::api::resp::execute::send_action;
 use crate::api::resp::frame::Frame;
-use crate::api::resp::lua::{self, Failure, Meter, TimeSlices};
+use crate::api::resp::lua::{self, Failure, Meter, Pool, TimeSlices};
 use crate::api::resp::memory::{self, ClientMemory};
 use crate::api::resp::options::UnitSettings;
 use crate::api::resp::outcome::{Answer, ErrorReply};
@@ -35,6 +35,7 @@ pub(super) struct Scripts {
     cache: Mutex<ScriptCache>,
     threads: Arc<Semaphore>,
     slices: Arc<TimeSlices>,
+    pub pool: Arc<Pool>,
     memory: Arc<ClientMemory>,
 }
 
@@ -58,6 +59,7 @@ impl Scripts {
             cache: Mutex::default(),
             threads: Arc::new(Semaphore::new(RUNNING_MAX)),
             slices: Arc::default(),
+            pool: Arc::default(),
             memory,
         }
     }

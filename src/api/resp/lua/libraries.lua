@@ -1,7 +1,7 @@
 -- Builds `bit`, `cmsgpack` or `struct` from its Rust functions, when a script first names the library.
 -- Rust can refer to only a few thousand values at once, so lists of arguments and results travel as a table and a count.
-local name, natives = ...
-local select, unpack = select, unpack
+-- The chunk uses no global variable, because the script may have replaced one, and the library outlives its run.
+local name, natives, ipairs, select, unpack = ...
 
 local function spread(values, count)
   return unpack(values, 1, count)

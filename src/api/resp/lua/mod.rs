@@ -1,7 +1,7 @@
 //! Runs one Lua 5.1 script in a sandbox. This module is the only user of `mlua`, and knows nothing of keys or nodes.
 //!
-//! Every run gets a new interpreter, so no script can leave state for another. The functions here block, and must run
-//! on a thread of their own.
+//! An interpreter serves another run only if the last one has changed no table that scripts share (`pool`), so no script
+//! can leave state for another. The functions here block, and must run on a thread of their own.
 //!
 //! A run ends early through its [`Meter`], which an instruction hook consults. `sandbox.lua` removes or replaces every
 //! library function that could ignore the hook's error or run for long without executing an instruction.
@@ -13,13 +13,16 @@ mod json;
 mod meter;
 mod msgpack;
 mod pattern;
+mod pool;
 mod random;
+mod state;
 mod structs;
 #[cfg(test)]
 mod tests;
 mod time_slices;
 
 use std::cell::Cell;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -34,7 +37,10 @@ pub(super) use convert::status;
 use errors::{NO_MEMORY, message, stopped};
 pub(super) use meter::Meter;
 use pattern::Capture;
+use pool::Interpreter;
+pub(super) use pool::Pool;
 use random::Generator;
+use state::Run;
 pub(super) use time_slices::TimeSlices;
 
 const SANDBOX: &str = include_str!("sandbox.lua");
@@ -46,10 +52,12 @@ const MATCHER_STEPS: u64 = 256;
 
 /// A script with its inputs and limits.
 pub(super) struct Job {
+    pub id: ScriptId,
     pub source: Bytes,
     pub keys: Vec<Bytes>,
     pub arguments: Vec<Bytes>,
     pub meter: Arc<Meter>,
+    pub pool: Arc<Pool>,
 }
 
 /// The reason why a script returned no value.
@@ -86,7 +94,17 @@ pub(super) fn check(source: &[u8], meter: &Meter) -> Result<(), Failure> {
 
 /// Runs a script and returns its reply. `call` runs one command for the script; `None` ends the script.
 pub(super) fn run(job: &Job, call: impl Fn(Vec<Bytes>) -> Option<Frame> + Send + 'static) -> Result<Frame, Failure> {
-    let result = interpret(job, call).map_err(failure).and_then(|result| result);
+    let run = Run { meter: job.meter.clone(), call: Box::new(call), random: Generator::new(random_u64()) };
+    let result = job.pool.take().map_or_else(new_interpreter, Ok).and_then(|mut interpreter| {
+        interpreter.lua.set_app_data(run);
+        let result = interpret(&mut interpreter, job)?;
+        interpreter.lua.remove_app_data::<Run>();
+        if !job.meter.is_stopped() {
+            job.pool.keep(interpreter);
+        }
+        Ok(result)
+    });
+    let result = result.map_err(failure).and_then(|result| result);
     job.meter.finish(result.as_ref().map_or(0, Frame::weight));
     match (job.meter.is_denied(), job.meter.is_stopped()) {
         (true, _) => Err(Failure::Overloaded),
@@ -95,21 +113,27 @@ pub(super) fn run(job: &Job, call: impl Fn(Vec<Bytes>) -> Option<Frame> + Send +
     }
 }
 
-fn interpret(
-    job: &Job,
-    call: impl Fn(Vec<Bytes>) -> Option<Frame> + Send + 'static,
-) -> mlua::Result<Result<Frame, Failure>> {
+/// Builds the sandbox. It has a small, fixed size, so that needs no time slice.
+fn new_interpreter() -> mlua::Result<Interpreter> {
     let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
-    lua.set_memory_limit(job.meter.bytes_max)?;
-    // The sandbox has a small, fixed size, so building it needs no time slice.
-    let protected_call: Function = lua.load(SANDBOX).set_name("=sandbox").call(natives(&lua, &job.meter, call)?)?;
-    job.meter.checkpoint(&lua, 0)?;
-    let script = compile(&lua, &job.source)?;
+    let (protected_call, reset) = lua.load(SANDBOX).set_name("=sandbox").call(natives(&lua)?)?;
+    Ok(Interpreter { lua, protected_call, reset, compiled: Default::default() })
+}
+
+fn interpret(interpreter: &mut Interpreter, job: &Job) -> mlua::Result<Result<Frame, Failure>> {
+    let Interpreter { lua, protected_call, compiled, .. } = interpreter;
+    // What earlier runs have left does not count against the limit.
+    lua.set_memory_limit(job.meter.bytes_max.saturating_add(lua.used_memory()))?;
+    job.meter.checkpoint(lua, 0)?;
+    let script = match compiled.entry(job.id) {
+        Entry::Occupied(known) => known.get().clone(),
+        Entry::Vacant(new) => new.insert(compile(lua, &job.source)?).clone(),
+    };
     for (name, values) in [("KEYS", &job.keys), ("ARGV", &job.arguments)] {
         let table = lua.create_table_with_capacity(values.len(), 0)?;
         for value in values {
             table.raw_push(lua.create_string(value)?)?;
-            job.meter.checkpoint(&lua, 0)?;
+            job.meter.checkpoint(lua, 0)?;
         }
         lua.globals().raw_set(name, table)?;
     }
@@ -118,6 +142,7 @@ fn interpret(
         meter.checkpoint(lua, 0).map(|()| VmState::Continue)
     })?;
     let (is_ok, value): (bool, Value) = protected_call.call(script)?;
+    lua.remove_global_hook();
     if is_ok {
         let mut capacity = job.meter.bytes_max;
         return Ok(Ok(convert::to_frame(&value, 0, &mut capacity)?));
@@ -144,18 +169,14 @@ fn compile(lua: &Lua, source: &[u8]) -> mlua::Result<Function> {
 }
 
 /// Returns the Rust functions from which `sandbox.lua` builds the script's libraries.
-fn natives(
-    lua: &Lua,
-    shared: &Arc<Meter>,
-    call: impl Fn(Vec<Bytes>) -> Option<Frame> + Send + 'static,
-) -> mlua::Result<Table> {
+fn natives(lua: &Lua) -> mlua::Result<Table> {
     let natives = lua.create_table()?;
     natives.raw_set("version", REDIS_VERSION)?;
     // As in Redis, each part of the version takes one byte.
     let parts = REDIS_VERSION.split('.').filter_map(|part| part.parse::<u32>().ok());
     natives.raw_set("version_number", parts.fold(0, |number, part| number << 8 | part))?;
-    let meter = shared.clone();
-    let call = move |lua: &Lua, (arguments, count): (Table, usize)| -> mlua::Result<Value> {
+    let call = |lua: &Lua, (arguments, count): (Table, usize)| -> mlua::Result<Value> {
+        let Run { meter, call, .. } = &*Run::of(lua);
         let reply = match convert::to_arguments(&arguments, count, meter.bytes_max)? {
             Ok(arguments) => {
                 meter.pause(lua, arguments.iter().map(Bytes::len).sum())?;
@@ -171,41 +192,35 @@ fn natives(
         convert::to_value(lua, reply, &|| meter.checkpoint(lua, reply_bytes))
     };
     natives.raw_set("call", lua.create_function(call)?)?;
-    let meter = shared.clone();
-    natives.raw_set("is_stopped", lua.create_function(move |_, ()| Ok(meter.is_stopped()))?)?;
-    let meter = shared.clone();
-    natives.raw_set("find", lua.create_function(move |lua, arguments: FindArguments| find(lua, arguments, &meter))?)?;
+    natives.raw_set("is_stopped", lua.create_function(|lua, ()| Ok(Run::of(lua).meter.is_stopped()))?)?;
+    natives.raw_set("find", lua.create_function(|lua, arguments| find(lua, arguments, &Run::of(lua).meter))?)?;
     let sha1hex = |_: &Lua, text: LuaString| Ok(hex::encode(digest(&text.as_bytes())));
     natives.raw_set("sha1hex", lua.create_function(sha1hex)?)?;
-    let meter = shared.clone();
-    let encode = move |lua: &Lua, value: Value| lua.create_string(json::encode(lua, &value, &meter)?);
+    let encode = |lua: &Lua, value: Value| lua.create_string(json::encode(lua, &value, &Run::of(lua).meter)?);
     natives.raw_set("encode", lua.create_function(encode)?)?;
-    let meter = shared.clone();
-    let decode = move |lua: &Lua, text: LuaString| json::decode(lua, &text.as_bytes(), &meter);
+    let decode = |lua: &Lua, text: LuaString| json::decode(lua, &text.as_bytes(), &Run::of(lua).meter);
     natives.raw_set("decode", lua.create_function(decode)?)?;
-    let generator = Arc::new(Generator::new(random_u64()));
-    let seeded = generator.clone();
-    natives.raw_set("random", lua.create_function(move |_, bounds: Variadic<f64>| generator.draw(&bounds))?)?;
-    let randomseed = move |_: &Lua, seed: f64| {
-        seeded.seed(seed);
+    natives.raw_set("random", lua.create_function(|lua, bounds: Variadic<f64>| Run::of(lua).random.draw(&bounds))?)?;
+    let randomseed = |lua: &Lua, seed: f64| {
+        Run::of(lua).random.seed(seed);
         Ok(())
     };
     natives.raw_set("randomseed", lua.create_function(randomseed)?)?;
     natives.raw_set("null", Value::NULL)?;
-    let meter = shared.clone();
-    natives.raw_set("library", lua.create_function(move |lua, name: LuaString| library(lua, name, &meter))?)?;
+    natives.raw_set("library", lua.create_function(library)?)?;
     Ok(natives)
 }
 
 /// Builds the library `name`, if there is one. Few scripts use these libraries, so a new interpreter lacks them.
-fn library(lua: &Lua, name: LuaString, meter: &Arc<Meter>) -> mlua::Result<Option<Table>> {
+/// `functions` are the base functions that the library uses.
+fn library(lua: &Lua, (name, functions): (LuaString, Variadic<Function>)) -> mlua::Result<Option<Table>> {
     let natives = match &name.as_bytes()[..] {
         b"bit" => bit::library(lua)?,
-        b"cmsgpack" => msgpack::library(lua, meter)?,
-        b"struct" => structs::library(lua, meter)?,
+        b"cmsgpack" => msgpack::library(lua)?,
+        b"struct" => structs::library(lua)?,
         _ => return Ok(None),
     };
-    lua.load(LIBRARIES).set_name("=library").call((name, natives))
+    lua.load(LIBRARIES).set_name("=library").call((name, natives, functions))
 }
 
 type FindArguments = (LuaString, LuaString, Option<i64>, Option<bool>);

@@ -1,30 +1,28 @@
 //! The `cmsgpack` library, with the encoding choices and error texts of Redis's.
 
-use std::sync::Arc;
-
 use mlua::{Error, Lua, LuaString, Table, Value};
 use rmp::{Marker, decode, encode};
 
 use super::meter::Meter;
+use super::state::Run;
 
 /// A table at this depth is packed as `nil`, which also ends a cycle.
 const PACK_DEPTH_MAX: usize = 16;
 const UNPACK_DEPTH_MAX: usize = 128;
 
 /// Returns the functions from which `libraries.lua` builds the library.
-pub(super) fn library(lua: &Lua, shared: &Arc<Meter>) -> mlua::Result<Table> {
-    let meter = shared.clone();
-    let pack = move |lua: &Lua, (values, count): (Table, usize)| {
+pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
+    let pack = |lua: &Lua, (values, count): (Table, usize)| {
         if count == 0 {
             return Err(Error::runtime("MessagePack pack needs input."));
         }
-        let mut packer = Packer { lua, meter: &meter, out: Vec::new() };
+        let run = Run::of(lua);
+        let mut packer = Packer { lua, meter: &run.meter, out: Vec::new() };
         (1..=count).try_for_each(|at| packer.value(&values.raw_get(at)?, 0))?;
         lua.create_string(packer.out)
     };
-    let meter = shared.clone();
-    let unpack = move |lua: &Lua, (data, limit, offset): (LuaString, i64, i64)| {
-        unpack(lua, &meter, &data.as_bytes(), limit, offset)
+    let unpack = |lua: &Lua, (data, limit, offset): (LuaString, i64, i64)| {
+        unpack(lua, &Run::of(lua).meter, &data.as_bytes(), limit, offset)
     };
     lua.create_table_from([("pack", lua.create_function(pack)?), ("unpack", lua.create_function(unpack)?)])
 }

@@ -1,5 +1,5 @@
 -- Turns a new interpreter into the environment of a script. The argument is the table of Rust functions from `mod.rs`.
--- The chunk returns the function that runs the script.
+-- The chunk returns two functions: one runs a script, and the other prepares the interpreter for the next run.
 local natives = ...
 
 local error, rawget, select, tonumber, tostring, type = error, rawget, select, tonumber, tostring, type
@@ -202,18 +202,64 @@ redis = {
 
 cjson = { encode = natives.encode, decode = natives.decode, null = natives.null }
 
+-- State between runs ---------------------------------------------------------------------------------------------------
+
+local globals, getmetatable, next, rawequal, rawset = _G, getmetatable, next, rawequal, rawset
+local ipairs, checked_unpack = ipairs, unpack
+
+-- A copy of each table that every run can reach. A script cannot reach the upvalues of any function.
+local originals = {}
+
+local function remember(shared)
+  local entries = {}
+  for key, value in next, shared do entries[key] = value end
+  originals[shared] = { entries = entries, metatable = getmetatable(shared) }
+end
+
+local function is_unchanged(shared, original)
+  local entries = original.entries
+  for key, value in next, shared do
+    if not rawequal(entries[key], value) then return false end
+  end
+  for key in next, entries do
+    if rawget(shared, key) == nil then return false end
+  end
+  return rawequal(getmetatable(shared), original.metatable)
+end
+
+-- Removes the inputs of a run. Returns false if the run has changed a shared table.
+local function reset()
+  rawset(globals, "KEYS", nil)
+  rawset(globals, "ARGV", nil)
+  for shared, original in next, originals do
+    if not is_unchanged(shared, original) then return false end
+  end
+  return true
+end
+
 setmetatable(_G, {
-  __index = function(globals, name)
-    local library = type(name) == "string" and natives.library(name)
-    if library then return rawset(globals, name, library)[name] end
+  __index = function(_, name)
+    local library = type(name) == "string" and natives.library(name, ipairs, select, checked_unpack)
+    if library then
+      remember(library)
+      originals[globals].entries[name] = library
+      return rawset(globals, name, library)[name]
+    end
     error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
   end,
   __newindex = function() error("Attempt to modify a readonly table", 2) end,
   __metatable = false,
 })
 
-return function(script)
+remember(getmetatable(""))
+for _, value in next, globals do
+  if type(value) == "table" then remember(value) end
+end
+
+local function protected_call(script)
   local is_ok, value = raw_pcall(script)
   if is_ok then return true, value end
   return false, plain_error(value)
 end
+
+return protected_call, reset

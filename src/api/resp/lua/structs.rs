@@ -1,26 +1,22 @@
 //! The `struct` library, as Redis has it on a little-endian 64-bit machine.
 
-use std::sync::Arc;
-
 use mlua::{Error, FromLua, Lua, LuaString, Table};
 
 use super::meter::Meter;
+use super::state::Run;
 
 const INTEGER_BYTES_MAX: usize = 32;
 
 /// Returns the functions from which `libraries.lua` builds the library.
-pub(super) fn library(lua: &Lua, shared: &Arc<Meter>) -> mlua::Result<Table> {
-    let meter = shared.clone();
-    let pack = lua.create_function(move |lua, (format, values): (LuaString, Table)| {
-        lua.create_string(Format::new(lua, &meter, &format.as_bytes()).pack(&values)?)
+pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
+    let pack = lua.create_function(|lua, (format, values): (LuaString, Table)| {
+        lua.create_string(Format::new(lua, &Run::of(lua).meter, &format.as_bytes()).pack(&values)?)
     })?;
-    let meter = shared.clone();
-    let unpack = lua.create_function(move |lua, (format, data, position): (LuaString, LuaString, i64)| {
-        Format::new(lua, &meter, &format.as_bytes()).unpack(&data.as_bytes(), position)
+    let unpack = lua.create_function(|lua, (format, data, position): (LuaString, LuaString, i64)| {
+        Format::new(lua, &Run::of(lua).meter, &format.as_bytes()).unpack(&data.as_bytes(), position)
     })?;
-    let meter = shared.clone();
     let size =
-        lua.create_function(move |lua, format: LuaString| Format::new(lua, &meter, &format.as_bytes()).size())?;
+        lua.create_function(|lua, format: LuaString| Format::new(lua, &Run::of(lua).meter, &format.as_bytes()).size())?;
     lua.create_table_from([("pack", pack), ("unpack", unpack), ("size", size)])
 }
 

@@ -24,6 +24,8 @@ fn job(source: &str) -> Job {
 
 fn job_on(source: &str, memory: &Arc<ClientMemory>, slices: &Arc<TimeSlices>) -> Job {
     Job {
+        id: digest(source.as_bytes()),
+        pool: Arc::default(),
         source: Bytes::copy_from_slice(source.as_bytes()),
         keys: vec!["key".into()],
         arguments: vec!["one".into(), "2".into()],
@@ -142,8 +144,43 @@ fn a_script_reaches_nothing_outside_the_interpreter() {
         assert!(raised(&format!("return {name}")).contains(&format!("nonexistent global variable '{name}'")));
     }
     assert_eq!(reply("return string.dump == nil and ('').gfind == nil"), ":1");
-    assert_eq!(reply("string.left = 1 return string.left"), ":1");
-    assert_eq!(reply("return string.left"), "$-1", "a run leaves no state");
+}
+
+#[test]
+fn an_interpreter_is_reused_unless_its_run_has_changed_it() {
+    for (source, is_reused) in [
+        ("KEYS[1], ARGV.x = 1, 2 math.randomseed(1) return cmsgpack.pack(bit.tobit(1), struct.size('i'))", true),
+        ("local a, b = select, ipairs select, ipairs = error, error local _ = bit select, ipairs = a, b", true),
+        ("redis.call('fail')", true),
+        ("local s = string.rep('x', 2^21)", true),
+        ("string.left = 1", false),
+        ("math.pi = nil", false),
+        ("redis.call = redis.pcall", false),
+        ("cjson.null = false", false),
+        ("bit.band = nil", false),
+        ("rawset(_G, 'left', false)", false),
+        ("next, rawget, rawequal, getmetatable = type, type, type, type", false),
+        ("setmetatable(table, {})", false),
+        ("setmetatable(math, {__metatable = false})", false),
+        ("getmetatable('').__add = type", false),
+        ("table.insert(string, 1) error('after the change')", false),
+        ("pcall(redis.call, 'stop')", false),
+    ] {
+        let first = job(source);
+        drop(run(&first, echo));
+        let kept = first.pool.take();
+        assert_eq!(kept.is_some(), is_reused, "{source}");
+        kept.into_iter().for_each(|interpreter| first.pool.keep(interpreter));
+        let second = Job { pool: first.pool, ..job("return redis.call(KEYS[1], ARGV.x or bit.band(3, 6))") };
+        assert_eq!(run(&second, echo), Ok(Frame::Array(Frame::bulks(vec!["key".into(), "2".into()]))), "{source}");
+    }
+}
+
+#[test]
+fn a_reused_interpreter_draws_other_numbers() {
+    let seeded = job("local first = math.random(2^30) math.randomseed(1) return first");
+    let draws: Vec<_> = (0..4).map(|_| run(&seeded, echo).unwrap()).collect();
+    assert!(draws[1] != draws[2] || draws[2] != draws[3], "{draws:?}");
 }
 
 /// Compares the sandbox's pattern matcher with Lua's own C matcher, run in an interpreter without the sandbox.

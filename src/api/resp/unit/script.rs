@@ -368,6 +368,8 @@ impl<B: Backend> Runner<B> {
         let permit = self.take_keys_and_thread(isolation, invocation.terms).await?;
         let _stop = StopOnDrop(meter.clone());
         let job = Job {
+            id,
+            pool: server.scripts.pool.clone(),
             source,
             keys: std::mem::take(&mut invocation.keys),
             arguments: std::mem::take(&mut invocation.arguments),
