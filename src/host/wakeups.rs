@@ -3,6 +3,8 @@
 //! A node with a waiter announces the key's hash to all members. The node that answers a write to that key notifies the
 //! nodes that announced it, and each of those wakes only its oldest waiter. A wake-up is only a hint: it may be lost or
 //! spurious, so the oldest waiter also polls, and no element depends on one.
+//!
+//! A node remembers for a second that an announced key is empty, unless a wake-up for it arrives. New waiters skip such keys.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -21,6 +23,8 @@ use crate::wire::relay::RelayMessage;
 const RENEW_US: u64 = 4_000_000;
 /// An announcement expires after this time.
 const LEASE_US: u64 = 10_000_000;
+/// For this long after a read has found a key empty, new waiters do not read it.
+const EMPTY_US: u64 = 1_000_000;
 /// The most announced keys that a node remembers, of its own and of its peers each. Further keys rely on polling.
 const ANNOUNCED_MAX: usize = 500_000;
 
@@ -29,6 +33,13 @@ struct Waiter {
     /// The hashes of the keys that the waiter has to check.
     ready: Mutex<BTreeSet<u64>>,
     woken: Notify,
+}
+
+/// What a node knows of a key for which no wake-up has arrived since `since_us`.
+struct Quiet {
+    since_us: u64,
+    /// The start of the latest read that has found the key empty.
+    empty_us: Option<u64>,
 }
 
 /// All maps are by the hash of a key, and all times are monotonic.
@@ -40,13 +51,16 @@ struct Table {
     waiters: u64,
     /// When this node last announced each key.
     announced: HashMap<u64, u64>,
+    /// The announced keys that a waiter has begun to read since their last wake-up.
+    quiet: HashMap<u64, Quiet>,
     /// When each peer last announced each key.
     interested: HashMap<u64, BTreeMap<NodeId, u64>>,
     swept_us: u64,
 }
 
 impl Table {
-    fn wake(&self, hash: u64) {
+    fn wake(&mut self, hash: u64) {
+        self.quiet.remove(&hash);
         if let Some((_, oldest)) = self.lines.get(&hash).and_then(BTreeMap::first_key_value) {
             lock(&oldest.ready).insert(hash);
             oldest.woken.notify_one();
@@ -59,6 +73,7 @@ impl Table {
         }
         self.swept_us = now_us;
         self.announced.retain(|_, at_us| now_us < *at_us + RENEW_US);
+        self.quiet.retain(|hash, _| self.announced.contains_key(hash));
         self.interested.retain(|_, peers| {
             peers.retain(|_, at_us| now_us < *at_us + LEASE_US);
             !peers.is_empty()
@@ -81,8 +96,15 @@ impl Wakeups {
     fn change<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
         let mut table = lock(&self.table);
         let result = change(&mut table);
-        self.is_used.store(!table.lines.is_empty() || !table.interested.is_empty(), Ordering::SeqCst);
+        let is_idle = table.lines.is_empty() && table.interested.is_empty() && table.quiet.is_empty();
+        self.is_used.store(!is_idle, Ordering::SeqCst);
         result
+    }
+
+    /// Returns true if some node waits for a key, or this node remembers an empty one.
+    #[inline]
+    pub(super) fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::SeqCst)
     }
 
     /// Adds a waiter behind the earlier waiters of each key. It must check its keys afterwards.
@@ -99,7 +121,7 @@ impl Wakeups {
     }
 
     /// Returns those keys of a waiter that this node must announce now.
-    pub(super) fn take_due(&self, place: &Place, now_us: u64) -> Vec<u64> {
+    pub(crate) fn take_due(&self, place: &Place, now_us: u64) -> Vec<u64> {
         self.change(|table| {
             table.forget_expired(now_us);
             let is_due = |hash: &u64| table.announced.get(hash).is_none_or(|at_us| now_us >= at_us + RENEW_US);
@@ -125,14 +147,14 @@ impl Wakeups {
 
     /// Wakes the oldest waiter of each key.
     pub(crate) fn wake(&self, hashes: &[u64]) {
-        let table = lock(&self.table);
+        let mut table = lock(&self.table);
         hashes.iter().for_each(|hash| table.wake(*hash));
     }
 
     /// Wakes this node's waiters after writes to these keys. Returns the keys to report to each peer.
     pub(super) fn record_writes(&self, hashes: &[u64], now_us: u64) -> BTreeMap<NodeId, Vec<u64>> {
         let mut reports = BTreeMap::<NodeId, Vec<u64>>::new();
-        if self.is_used.load(Ordering::SeqCst) {
+        if self.is_used() {
             self.change(|table| {
                 table.forget_expired(now_us);
                 for hash in hashes {
@@ -177,6 +199,29 @@ impl Place {
     pub(crate) async fn woken(&mut self) {
         self.waiter.woken.notified().await;
         self.unchecked.append(&mut lock(&self.waiter.ready));
+    }
+
+    /// Marks as checked the keys that a recent read has found empty.
+    pub(crate) fn skip_empty_keys(&mut self, now_us: u64) {
+        let table = lock(&self.wakeups.table);
+        let empty_us = |hash: &u64| table.quiet.get(hash)?.empty_us;
+        self.unchecked.retain(|hash| empty_us(hash).is_none_or(|at_us| now_us >= at_us + EMPTY_US));
+    }
+
+    /// Records that the waiter starts to read a key.
+    pub(crate) fn begin_read(&self, hash: u64, now_us: u64) {
+        self.wakeups.change(|table| {
+            if table.announced.contains_key(&hash) {
+                table.quiet.entry(hash).or_insert(Quiet { since_us: now_us, empty_us: None });
+            }
+        });
+    }
+
+    /// Records the result of a read that began at `began_us`, unless a wake-up has arrived since.
+    pub(crate) fn end_read(&self, hash: u64, began_us: u64, is_empty: bool) {
+        if let Some(quiet) = lock(&self.wakeups.table).quiet.get_mut(&hash).filter(|quiet| quiet.since_us <= began_us) {
+            quiet.empty_us = is_empty.then_some(began_us);
+        }
     }
 
     /// Marks as unchecked the keys that have no older waiter on this node.
@@ -225,6 +270,27 @@ mod tests {
         assert_eq!(second.unchecked, [2, 3].into());
         drop(second);
         assert!(!wakeups.is_used.load(Ordering::SeqCst));
+    }
+
+    #[test]
+    fn a_new_waiter_skips_a_key_that_was_empty_within_a_second_and_since_its_last_write() {
+        let wakeups = Arc::<Wakeups>::default();
+        let mut first = wakeups.join([1, 2, 3, 4].into());
+        wakeups.take_due(&first, 0);
+        for hash in [1, 2, 3, 4] {
+            first.begin_read(hash, 0);
+            wakeups.record_writes(&[2], 0);
+            first.end_read(hash, 0, hash != 4);
+        }
+        first.unchecked.clear();
+        drop(first);
+        wakeups.record_writes(&[3], 0);
+        let unchecked = [EMPTY_US - 1, EMPTY_US].map(|now_us| {
+            let mut next = wakeups.join([1, 2, 3, 4].into());
+            next.skip_empty_keys(now_us);
+            std::mem::take(&mut next.unchecked)
+        });
+        assert_eq!(unchecked, [[2, 3, 4].into(), [1, 2, 3, 4].into()]);
     }
 
     #[test]

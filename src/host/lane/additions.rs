@@ -29,8 +29,8 @@ pub(super) struct Additions {
 impl Additions {
     #[inline]
     pub fn start(&mut self, ticket: u64, Request { key, op, .. }: &Request, terms: Option<&Terms>, now_us: u64) {
-        // A needless wake-up costs less than decoding every operation.
-        let may_add = is_carrier(op) && !op.is_read() && !op.only_removes();
+        // A needless wake-up costs less than decoding every operation. A value of another type ends a key's emptiness too.
+        let may_add = (is_carrier(op) || self.wakeups.is_used()) && !op.is_read() && !op.only_removes();
         match terms.and_then(|terms| terms.step.as_ref()).map(|step| (step.unit, &step.action)) {
             None if may_add => drop(self.running.insert(ticket, vec![key_hash(key)])),
             Some((unit, UnitAction::Run)) if may_add => {

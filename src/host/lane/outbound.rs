@@ -53,8 +53,10 @@ impl Lane {
             observer.finish_peers(&answered);
         }
         let now_us = if replies.is_empty() { 0 } else { clock::mono_us() };
+        // A client's next command must not find its key remembered as empty.
+        replies.iter().for_each(|reply| self.additions.finish(reply.ticket));
+        self.additions.flush(&self.shared.peers, now_us);
         for ClientReply { ticket, response, proof } in replies {
-            self.additions.finish(ticket);
             if let Some(mut running) = self.replies.remove(&ticket) {
                 if let Some(observer) = &mut self.observer {
                     observer.finish_client(ticket, &mut running.requester.reply, &response, running.started_us, now_us);
@@ -63,7 +65,6 @@ impl Lane {
                 self.admission.finish(running, &response, self.began_us).answer(response, proof, now_us);
             }
         }
-        self.additions.flush(&self.shared.peers, now_us);
         for (ticket, page) in pages {
             if let Some(reply) = self.scans.remove(&ticket) {
                 reply.answer(page);

@@ -210,8 +210,10 @@ impl Member for Node {
         &self.0.wakeups
     }
 
-    /// Does nothing, because the simulation offers every wake-up to every node.
-    fn announce(&self, _: &Place) {}
+    /// Sends nothing, because the simulation offers every wake-up to every node.
+    fn announce(&self, place: &Place) {
+        self.0.wakeups.take_due(place, clock::mono_us());
+    }
 
     fn injected_bug(&self) -> InjectedBug {
         self.0.injected_bug

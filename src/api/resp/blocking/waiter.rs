@@ -15,14 +15,14 @@ use crate::api::resp::context::{AWAITED_KEYS_MAX, Server};
 use crate::api::resp::dispatch::{self, Resolved};
 use crate::api::resp::execute::request;
 use crate::api::resp::frame::Frame;
-use crate::api::resp::guarantees::{Evidence, Overrides};
+use crate::api::resp::guarantees::{Evidence, Guarantees, Overrides};
 use crate::api::resp::outcome::{Answer, Applied, Code, ErrorReply, Outcome};
 use crate::api::resp::pop::{Source, Take, is_empty};
 use crate::api::resp::recovery::{OpenPop, RETRY_PAUSE};
 use crate::api::resp::sender::Sender;
 use crate::api::resp::unit::guarantees_of;
 use crate::api::resp::unit::transaction::{Dispatched, single};
-use crate::data::consistency::Receipt;
+use crate::data::consistency::{Consistency, Receipt};
 use crate::data::op::{Key, Op, Reply, Request, Response};
 use crate::data::path::key_hash;
 use crate::host::clock;
@@ -68,6 +68,7 @@ pub(in crate::api::resp) struct Waiter<B> {
     began_us: u64,
     /// True once the command has slept. As in Redis, a key of another type then counts as empty.
     has_waited: bool,
+    shares_reads: bool,
     /// The pop that has succeeded, with its elements.
     taken: Option<(OpenPop<B>, Reply)>,
     has_written: bool,
@@ -108,6 +109,7 @@ impl<B: Backend> Waiter<B> {
             delivered,
             began_us: clock::mono_us(),
             has_waited: false,
+            shares_reads: false,
             taken: None,
             has_written: false,
             _permit: permit,
@@ -152,6 +154,13 @@ impl<B: Backend> Waiter<B> {
         self.take.timeout.map_or(Duration::MAX, |timeout| (timeout + GRACE).saturating_sub(elapsed))
     }
 
+    /// Returns true if the command may rely on another waiter's read of a key, and that waiter on its own.
+    fn may_share_reads(&self) -> bool {
+        let Guarantees { session, max_age_ms, .. } = &self.sender.guarantees;
+        let is_ordinary = self.resolved.terms.consistency == Consistency::default();
+        is_ordinary && session.is_none() && max_age_ms.is_none() && !self.is_serial()
+    }
+
     fn returns_token(&self) -> bool {
         self.resolved.overrides.as_deref().is_some_and(Overrides::has_token)
     }
@@ -159,6 +168,14 @@ impl<B: Backend> Waiter<B> {
     async fn wait(&mut self, ticket: u64, budget: &Budget) -> Answer {
         let (node, keys) = (self.node.clone(), self.keys());
         let mut place = node.wakeups().join(keys.iter().map(key_hash).collect());
+        self.shares_reads = self.may_share_reads();
+        if self.shares_reads {
+            place.skip_empty_keys(clock::mono_us());
+            // The node remembers only announced keys, and a busy worker never sleeps.
+            if keys.len() > 1 {
+                node.announce(&place);
+            }
+        }
         let mut timeout = pin!(sleep(self.take.timeout.unwrap_or(Duration::MAX)));
         let mut pause = POLL_INTERVAL;
         loop {
@@ -195,7 +212,7 @@ impl<B: Backend> Waiter<B> {
         for key in keys {
             let hash = key_hash(key);
             if place.unchecked.contains(&hash) {
-                match self.try_key(key, ticket, budget).await {
+                match self.try_key(key, place, ticket, budget).await {
                     Attempt::Empty => _ = place.unchecked.remove(&hash),
                     Attempt::Failed if self.time_left().is_zero() => return Attempt::Failed,
                     Attempt::Failed => result = Attempt::Failed,
@@ -207,8 +224,11 @@ impl<B: Backend> Waiter<B> {
     }
 
     /// Reads before it pops, because an empty serial pop is a write, and the client may leave meanwhile.
-    async fn try_key(&mut self, key: &Key, ticket: u64, budget: &Budget) -> Attempt {
+    async fn try_key(&mut self, key: &Key, place: &Place, ticket: u64, budget: &Budget) -> Attempt {
+        let (hash, began_us) = (key_hash(key), clock::mono_us());
+        place.begin_read(hash, began_us);
         let probed = self.probe(key).await;
+        place.end_read(hash, began_us, probed.as_ref().is_ok_and(is_empty) && self.shares_reads);
         if self.delivered.try_recv() != Err(TryRecvError::Empty) {
             return Attempt::Finished(Ok(Frame::NullArray));
         }
