@@ -217,6 +217,8 @@ injected_bugs! {
     EmptiedSoleMemberServes = 225, "emptied_sole_member_serves":
         "an empty node whose layout lists only itself first listens for former members";
     TtlsCountFromQueueing = 226, "ttls_count_from_queueing": "a TTL in a transaction counts from the start of its command";
+    OvertakingWritesMissed = 240, "overtaking_writes_missed":
+        "a write follows the writes that its coordinator has stored during its pre-read";
     TurnsUnordered = 210, "turns_unordered": "a unit waits for its declared keys in one fixed order";
     CyclesKept = 211, "cycles_kept": "units that wait for each other's computed keys break the cycle";
     WatchedWritesMissed = 212, "watched_writes_missed": "a write to a watched key aborts a default transaction";

@@ -145,6 +145,7 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::TokenOmitsLaterRounds, Aim::Sessions, 0),
     (InjectedBug::EvictionWithoutFloor, Aim::Sessions, 6),
     (InjectedBug::MoveRemovesFirst, Aim::Lists, 16),
+    (InjectedBug::OvertakingWritesMissed, Aim::Lists, 0),
     (InjectedBug::RetryPopsAgain, Aim::Lists, 1),
     (InjectedBug::ListCountStale, Aim::Lists, 0),
     (InjectedBug::ListEndOmitted, Aim::Lists, 14),

@@ -93,6 +93,7 @@ impl Coordinator {
             receipt: Receipt { coordinator: Some(cx.options.me), layout: cx.view.layout.version, ..Receipt::default() },
             holds_key_lock: false,
             skips_key_lock: false,
+            has_reread_for_lock: false,
             skips_digests: false,
             skip_local_apply: false,
             unanswered_forward: None,

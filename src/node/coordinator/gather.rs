@@ -173,9 +173,10 @@ impl Coordinator {
             scope,
             demand,
         });
-        if !alone && !needs.is_read() && !running.holds_key_lock && !running.skips_key_lock {
-            let Some(locked) = self.lock_key(cx, running) else { return Ok(()) };
-            running = locked;
+        // A fallback node reads its hints only here, so it would miss a write that it stores during the phase.
+        if !alone && (!owner || running.spans_phases()) && !self.try_lock_key(&mut running) {
+            self.await_key(cx, running, None);
+            return Ok(());
         }
         if owner {
             reads.local = Some(read_locally(cx, &running, &reads.scope, is_get, alone)?);

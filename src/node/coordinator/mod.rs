@@ -11,7 +11,7 @@
 //! ```
 //!
 //! A first attempt of `SET` on a plain string skips the read phase. Other writes that do not depend on the stored value
-//! read only the local replica. Writes that must first read other replicas (a *pre-read*) run one at a time per key.
+//! read only the local replica. Writes that must first read other replicas (a *pre-read*) do so concurrently.
 //! `docs/design/write-path.md` and `docs/design/read-path.md` describe both paths with examples.
 //!
 //! The coordinator names no data type. It decodes the operation once, at admission, and leaves every decision that
@@ -162,7 +162,7 @@ pub enum Origin {
 pub struct Coordinator {
     running: BTreeMap<Ticket, Box<InFlightRequest>>,
     wakes: BTreeSet<(u64, Ticket)>,
-    /// The keys that are locked by a write in its pre-read, each with the queue of requests that wait for the lock.
+    /// The keys that are locked by a write between its read phases, each with the queue of requests that wait for the lock.
     busy: BTreeMap<Key, VecDeque<Ticket>>,
     /// The keys that transactions and scripts hold or wait for.
     units: UnitLocks,

@@ -49,7 +49,7 @@ pub(super) fn scope(
         && let Some(mut walk) = operation.walk(limits)
     {
         if owner {
-            walk.start(|| cx.replica.has_more_entries(cx.overlay, key, whole_rows, PAGE_BYTES))?;
+            walk.start(|rows| cx.replica.has_more_entries(cx.overlay, key, rows, PAGE_BYTES))?;
         }
         paging.walk = Some(walk);
     }
@@ -131,7 +131,7 @@ impl Coordinator {
         {
             return self.run_phases(cx, running);
         }
-        running.stage = Stage::Queued;
+        running.stage = Stage::Queued(None);
         running.wake_us = running.deadline_us.min(cx.now.mono_us + 1);
         let ticket = self.ticket();
         self.park(ticket, running);

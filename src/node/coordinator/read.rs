@@ -36,6 +36,10 @@ impl Coordinator {
         mut running: Box<InFlightRequest>,
         reads: Box<ReadPhase>,
     ) -> Result<(), StoreError> {
+        if !reads.asked.is_empty() && !self.try_lock_key(&mut running) {
+            self.await_key(cx, running, Some(reads));
+            return Ok(());
+        }
         if running.bounded.is_some() {
             running.note_read(cx, Some(&reads))?;
         }

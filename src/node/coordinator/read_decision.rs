@@ -13,6 +13,7 @@ use crate::data::id::NodeId;
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::Reply;
+use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::read;
 use crate::node::types::facts::Reach;
 use crate::node::types::generation::rows_worth_reading;
@@ -99,6 +100,7 @@ pub(super) fn merge_replies(
         // The local rows may have changed since the other replicas were asked, even if none has replied.
         let overtaken = !agreed
             && !asked_others.is_empty()
+            && cx.options.planted != InjectedBug::OvertakingWritesMissed
             && !cx.replica.is_unchanged(cx.overlay, &running.request.key, version)?;
         let mut now = if overtaken {
             let end = scope.end(asked.rows.iter());

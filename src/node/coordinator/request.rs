@@ -50,6 +50,8 @@ pub struct InFlightRequest {
     pub holds_key_lock: bool,
     /// True if the request has stopped waiting for the key lock and runs without it.
     pub skips_key_lock: bool,
+    /// True if the request has repeated a read phase whose replies grew old while it waited for the key lock.
+    pub has_reread_for_lock: bool,
     /// True if the read phase asks every owner for its rows, instead of offering a digest of the local ones.
     pub skips_digests: bool,
     /// True if this owner must not apply the operation's rows now, because a full sync in progress will deliver them.
@@ -153,6 +155,13 @@ impl InFlightRequest {
         self.decoded.operation(&self.request.op)
     }
 
+    /// Returns true if the next read phase will be combined with another one.
+    pub fn spans_phases(&self) -> bool {
+        !self.paging.sampled_rows.rows.is_empty()
+            || self.paging.walk.as_ref().is_some_and(Walk::spans_phases)
+            || !matches!(self.probe.state, ProbeState::Local)
+    }
+
     /// Returns true if a peer forwarded the request. Such a request is not forwarded again.
     pub fn is_forwarded(&self) -> bool {
         matches!(self.origin, Origin::Peer { .. })
@@ -252,7 +261,8 @@ pub enum ProbeState {
 
 pub enum Stage {
     Starting,
-    Queued,
+    /// The request waits for the key lock, perhaps with the replies of its read phase, or has yielded to other work.
+    Queued(Option<Box<ReadPhase>>),
     /// The request waits for a transaction or script on its key. The queue is sorted by `place_us`, its deadline.
     AwaitingUnit {
         place_us: u64,
@@ -294,7 +304,7 @@ impl Stage {
     /// Returns the nodes that were asked and have not replied.
     pub fn awaited(&self) -> Vec<NodeId> {
         match self {
-            Stage::Starting | Stage::Queued | Stage::AwaitingUnit { .. } | Stage::AwaitingClock => Vec::new(),
+            Stage::Starting | Stage::Queued(_) | Stage::AwaitingUnit { .. } | Stage::AwaitingClock => Vec::new(),
             Stage::Recalling(recall) => recall.awaited.iter().collect(),
             Stage::Forwarded { to, .. } => vec![*to],
             Stage::Reading(reads) => reads.awaited().collect(),

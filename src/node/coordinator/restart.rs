@@ -45,6 +45,11 @@ impl Coordinator {
         cx: &mut RequestContext,
         has_new_owners: impl Fn(Partition) -> bool,
     ) -> Result<(), StoreError> {
+        for running in self.running.values_mut().filter(|running| has_new_owners(running.partition)) {
+            if let Stage::Queued(replies) = &mut running.stage {
+                *replies = None;
+            }
+        }
         let reading = self.running.iter().filter(|(_, running)| matches!(running.stage, Stage::Reading(_)));
         let moved = reading.filter(|(_, running)| has_new_owners(running.partition));
         for ticket in moved.map(|(ticket, _)| *ticket).collect::<Vec<_>>() {
@@ -81,6 +86,9 @@ impl Coordinator {
             Restart::SkipKeyLock => running.skips_key_lock = true,
             Restart::TreatAsRetry => running.request.fresh = false,
             Restart::RecheckNumber => running.probe.numeric_recheck = true,
+        }
+        if !running.spans_phases() {
+            self.release_key(cx, &mut running)?;
         }
         self.begin(cx, running)
     }

@@ -132,7 +132,7 @@ impl Coordinator {
             Stage::Replicating(replicating) if replicating.quorum.met(&replicating.acks) => {
                 self.acknowledged(cx, ticket, running, replicating)
             }
-            Stage::Queued => {
+            Stage::Queued(_) => {
                 if let Some(queue) = self.busy.get_mut(&running.request.key) {
                     queue.retain(|waiting| *waiting != ticket);
                 }
@@ -164,7 +164,7 @@ impl Coordinator {
             Stage::Reading(reads) => (reads.quorum.needed(), reads.acks, false),
             Stage::Deduplicating(dedup) => return self.finish_dedup(cx, running, *dedup),
             Stage::Replicating(replicating) => (replicating.quorum.needed(), replicating.acks, true),
-            Stage::Queued => {
+            Stage::Queued(_) => {
                 if let Some(queue) = self.busy.get_mut(&running.request.key) {
                     queue.retain(|waiting| *waiting != ticket);
                 }

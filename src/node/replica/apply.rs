@@ -253,7 +253,8 @@ impl Replica {
                 self.scores.note(partition, &effect.path);
             }
             None if had => overlay.delete(Space::Rows, at),
-            None => {}
+            // A removal that precedes its row changes what a read of a list reports.
+            None => self.partitions[partition.0 as usize].iter_mut().for_each(|state| state.rows_version += 1),
         }
         Ok(newer)
     }

@@ -213,6 +213,19 @@ fn rank_ranges_from_either_end_select_the_right_members() {
 }
 
 #[test]
+fn a_short_range_reads_few_rows_of_a_set_of_any_size() {
+    for size in [20, 200, 2_000] {
+        let mut cluster = Cluster::new();
+        cluster.run(0, "k", zadd(names(0..size)));
+        cluster.take_reads();
+        let reply = cluster.run(0, "k", SortedOp::Range { selection: Selection::new(Range::Rank(0, 9)) }.into_op());
+        let (Reply::Pairs(pairs), reads) = (reply, cluster.take_reads()) else { panic!("no pairs") };
+        assert_eq!(pairs.into_iter().map(|(name, _)| name).collect::<Vec<_>>(), names(0..10));
+        assert!(reads <= 120, "{reads} reads in a set of {size}");
+    }
+}
+
+#[test]
 fn a_set_beyond_the_limit_of_one_command_can_be_trimmed() {
     let mut cluster = Cluster::new();
     for number in 1..=44_u8 {

@@ -66,10 +66,11 @@ impl Narrowed {
 }
 
 impl Walk {
-    /// Skips the attempt to read the collection whole, if the walk would make one and `is_large` says that it would fail.
-    pub fn start<E>(&mut self, is_large: impl FnOnce() -> Result<bool, E>) -> Result<(), E> {
+    /// Skips the attempt to read the collection whole, if the walk would make one and `exceeds` its limit on the entries.
+    pub fn start<E>(&mut self, exceeds: impl FnOnce(usize) -> Result<bool, E>) -> Result<(), E> {
         if let Self::Sorted(walk) = self
-            && is_large()?
+            && let Some(limit) = walk.whole_limit()
+            && exceeds(limit as usize)?
         {
             walk.start_large();
         }
@@ -105,6 +106,14 @@ impl Walk {
     /// Returns the number of entries outside the aligned replies, if the owners have reported it, and otherwise 0.
     pub fn unlisted(&self) -> u64 {
         if let Self::List(walk) = self { walk.unlisted() } else { 0 }
+    }
+
+    /// Returns true if the next phase builds on an earlier one, or cannot complete the walk.
+    pub fn spans_phases(&self) -> bool {
+        match self {
+            Self::Sorted(walk) => walk.whole_limit().is_none(),
+            Self::List(walk) => walk.has_progress(),
+        }
     }
 
     /// Returns true if the walk has selected no entry yet, so that other writes may run before its next phase.

@@ -83,7 +83,7 @@ pub(crate) struct Selection {
     pub(super) length: u64,
     /// The remainder of the current pass.
     pub(super) pass: Pass,
-    pass_number: usize,
+    pub(super) pass_number: usize,
     /// The number of elements that the current pass has met.
     met: u64,
     /// The picked elements, each with its distance from the end at which its pass began.

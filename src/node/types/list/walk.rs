@@ -83,6 +83,11 @@ impl ListWalk {
         self.selection.picked.is_empty()
     }
 
+    /// Returns true if the walk has counted or selected elements that its next phase does not read again.
+    pub fn has_progress(&self) -> bool {
+        self.has_begun || self.selection.pass_number > 0 || !self.selection.picked.is_empty()
+    }
+
     fn spare(&self) -> u64 {
         SPARE.min(self.limits.whole_entries).into()
     }
@@ -103,6 +108,8 @@ impl ListWalk {
 
     /// Advances the walk with the merged `rows` of a read phase. `evaluated` has their expiries as they apply.
     pub fn absorb(&mut self, rows: &Object, evaluated: &Object, wall_ms: u64) -> Result<Progress, RequestError> {
+        // Other writes may have run since an earlier phase that made no progress.
+        self.witness = self.witness.take().filter(|_| self.has_progress());
         let aligned = Outline::of(&rows.rows).map(Aligned::agreed).or(self.aligned.take());
         let Some(Aligned { end, count, unlisted, is_exact, context }) = aligned else {
             return Err(RequestError::Protocol("an owner answered a read of a list without an outline".into()));

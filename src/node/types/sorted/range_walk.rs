@@ -42,6 +42,8 @@ const STRIDE_MAX: u64 = 32_768;
 const STRIDE_MIN: u64 = 512;
 /// If at most this many members remain to be skipped, they are fetched with their rows instead of being counted.
 const SKIPS_LISTED: u64 = 32;
+/// A read of a few members fetches the whole set only if that has fewer than this many, or twice as many as it needs.
+const WHOLE_MIN: u64 = 32;
 /// The minimum number of members from which a random pick chooses.
 const SAMPLE_MIN: u64 = 64;
 
@@ -156,6 +158,10 @@ impl RangeWalk {
             }
             _ => return None,
         };
+        // A write keeps the higher limit, because it needs two phases and the key lock for a set that it does not read whole.
+        let is_bounded = matches!(op, SortedOp::Range { .. }) && borders.is_none();
+        let needed = if is_bounded { skip.saturating_add(take).saturating_mul(2).max(WHOLE_MIN) } else { u64::MAX };
+        let whole_max = needed.min(whole_max.into()) as u32;
         let (after, before, expired) = (None, None, Vec::new());
         Some(Self {
             op: op.clone(),
@@ -198,6 +204,11 @@ impl RangeWalk {
     /// Returns true if the next read counts or lists members in score order. Its replies go to [`RangeWalk::compare`].
     pub fn reads_window(&self) -> bool {
         matches!(self.step, Step::Count | Step::List)
+    }
+
+    /// Returns the limit on the members of the next read, if that tries to fetch the whole set.
+    pub fn whole_limit(&self) -> Option<u32> {
+        if let Step::Whole(limit) = self.step { Some(limit) } else { None }
     }
 
     /// Returns true if the next read only counts members, so the walk has not selected any yet.
