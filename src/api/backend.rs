@@ -14,7 +14,7 @@ use crate::host::reply::{HungUp, Reply};
 use crate::host::stall_detector::Absence;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::layout::Layout;
-use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::ring::record::{OUTCOMES_VERSION, SNAPSHOTS_VERSION};
 use crate::ring::view::View;
 use crate::wire::status::NodeStatus;
 
@@ -99,6 +99,12 @@ pub trait Backend: Clone + Send + Sync + 'static {
     #[doc(hidden)]
     fn stores_replies(&self) -> bool {
         self.member().is_some_and(|node| node.view().version() >= SNAPSHOTS_VERSION)
+    }
+
+    /// Returns true if every member knows the operations of cluster version 8.
+    #[doc(hidden)]
+    fn has_version_8(&self) -> bool {
+        self.member().is_some_and(|node| node.view().version() >= OUTCOMES_VERSION)
     }
 
     /// Returns this node's ID.

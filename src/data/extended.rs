@@ -29,6 +29,8 @@ impl Tag {
     pub const TRANSACTION: Self = Self(2);
     /// The last step of the deletion of a large collection. It has no payload.
     pub const FINISH_DELETE: Self = Self(3);
+    /// The count of a set or hash within one request. The payload is `s` or `h`.
+    pub const QUICK_LENGTH: Self = Self(4);
 }
 
 /// What an extended operation may do to its key.

@@ -85,6 +85,10 @@ pub(crate) enum ListOp {
     /// Writes the elements number `first`, `first + 1`, ... of an imported list, and returns `Reply::Bool(true)`. An
     /// element's ID depends only on its number, so these writes may be repeated and reordered.
     Import { first: u64, values: Vec<Bytes> },
+    /// Like `Remove`, but fails with `CollectionTooLarge` instead of searching a long list. Needs cluster version 8.
+    QuickRemove { count: i64, value: Bytes },
+    /// Like `RemoveIds`, for those of the elements that still have this value. Needs cluster version 8.
+    RemoveEqual { ids: Vec<Bytes>, value: Bytes },
 }
 
 impl ListOp {
@@ -100,6 +104,8 @@ impl ListOp {
             | Self::Remove { .. }
             | Self::Trim { .. }
             | Self::RemoveId { .. }
+            | Self::QuickRemove { .. }
+            | Self::RemoveEqual { .. }
             | Self::RemoveIds { .. } => Access::Remove,
             Self::Length | Self::Range { .. } | Self::Index { .. } | Self::Positions { .. } | Self::Page { .. } => {
                 Access::Read
@@ -145,10 +151,9 @@ pub(crate) fn id_at(path: &Path) -> Option<Bytes> {
 
 /// Returns the live elements of `object`, starting at the end `from`.
 pub(crate) fn elements(object: &Object, from: End, wall_ms: u64) -> Vec<Element> {
-    let element = |path: &Path| {
-        Some(Element { id: id_at(path)?, value: object.register(Some(&path.member), wall_ms)?.payload.clone()? })
-    };
-    let mut all: Vec<Element> = object.of(Component::Field).filter_map(|(path, _)| element(path)).collect();
+    let element =
+        |(path, row)| Some(Element { id: id_at(path)?, value: object.register_in(row, wall_ms)?.payload.clone()? });
+    let mut all: Vec<Element> = object.of(Component::Field).filter_map(element).collect();
     if from == End::Right {
         all.reverse();
     }

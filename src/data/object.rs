@@ -113,14 +113,19 @@ impl Object {
 
     /// Returns the live last-writer-wins value of the hash field `field`, or of the key's string if `field` is `None`.
     pub fn register(&self, field: Option<&[u8]>, wall_ms: u64) -> Option<&Register> {
-        let shows = |register: &&Register| {
-            register.payload.is_some() && self.is_alive(register.life, register.deadline_ms, wall_ms)
-        };
         let path = match field {
             None => Path::new(Component::Register, Bytes::new()),
             Some(field) => Path::new(Component::Field, Bytes::copy_from_slice(field)),
         };
-        match self.rows.get(&path)? {
+        self.register_in(self.rows.get(&path)?, wall_ms)
+    }
+
+    /// Returns the live last-writer-wins value in one of the key's rows.
+    pub(crate) fn register_in<'a>(&self, row: &'a Row, wall_ms: u64) -> Option<&'a Register> {
+        let shows = |register: &&Register| {
+            register.payload.is_some() && self.is_alive(register.life, register.deadline_ms, wall_ms)
+        };
+        match row {
             Row::Register(register) => Some(register).filter(shows),
             Row::Field(entries) => entries.iter().filter(shows).max_by_key(|entry| entry.stamp),
             _ => None,

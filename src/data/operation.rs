@@ -67,18 +67,38 @@ pub(crate) enum SetOp<'a> {
     Contains(&'a [Bytes]),
     Members,
     Length,
-    Page { from: u64, limit: u32, remove: bool },
-    Pick { count: u32, repeat: bool, remove: bool, seed: u64 },
+    /// Like `Length`, but replies with no value if it would have to read more than one page.
+    QuickLength,
+    Page {
+        from: u64,
+        limit: u32,
+        remove: bool,
+    },
+    Pick {
+        count: u32,
+        repeat: bool,
+        remove: bool,
+        seed: u64,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(crate) enum HashOp<'a> {
-    Set { fields: &'a [(Bytes, Bytes)], absent_only: bool },
+    Set {
+        fields: &'a [(Bytes, Bytes)],
+        absent_only: bool,
+    },
     Get(&'a [Bytes]),
     Remove(&'a [Bytes]),
     All,
     Length,
-    Page { from: u64, limit: u32, remove: bool },
+    /// Like `Length`, but replies with no value if it would have to read more than one page.
+    QuickLength,
+    Page {
+        from: u64,
+        limit: u32,
+        remove: bool,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Debug)]

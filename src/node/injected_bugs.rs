@@ -219,6 +219,11 @@ injected_bugs! {
     TtlsCountFromQueueing = 226, "ttls_count_from_queueing": "a TTL in a transaction counts from the start of its command";
     OvertakingWritesMissed = 240, "overtaking_writes_missed":
         "a write follows the writes that its coordinator has stored during its pre-read";
+    ContextsUncompared = 241, "contexts_uncompared": "a replica answers for a quorum only if it has all of that quorum's dots";
+    StepsUnordered = 242, "steps_unordered": "commands that a transaction sends together run in their order";
+    CountsUnchanged = 243, "counts_unchanged": "the kept count of a collection follows its rows";
+    AcceptedWritesUnawaited = 244, "accepted_writes_unawaited":
+        "an owner answers a serial read only after it has applied what a majority has accepted";
     TurnsUnordered = 210, "turns_unordered": "a unit waits for its declared keys in one fixed order";
     CyclesKept = 211, "cycles_kept": "units that wait for each other's computed keys break the cycle";
     WatchedWritesMissed = 212, "watched_writes_missed": "a write to a watched key aborts a default transaction";

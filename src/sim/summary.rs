@@ -26,6 +26,7 @@ const RARE_IN_NODES: &[&str] = &[
     "logs_too_long_total",
     "hedges_total",
     "reads_confirmed_by_context_total",
+    "confirmed_requests_total",
     "reads_doubted_total",
     "hints_delivered_total",
     "hints_kept_total",

@@ -100,6 +100,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("commit_steps_total", "records written to or deleted from the store"),
     ("commits_total", "batches committed to the store"),
     ("counter_rows_dropped_total", "removed counter rows garbage-collected"),
+    ("confirmed_requests_total", "read phases in which this owner's confirmed copy stood for a quorum"),
     ("counts_reset_total", "overwrites that needed a second write to remove increments held by other owners"),
     ("deadlines_dropped_total", "expiry rows garbage-collected"),
     (DEFAULT_USER_OPEN, "1 if other users exist while the user `default` has every right and needs no password"),
@@ -175,6 +176,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("serial_decisions_awaited_total", "plain requests and messages that waited for a serial write to their key"),
     ("serial_elections_total", "attempts of this node to become the leader of a partition's serial commands"),
     ("serial_old_disks_total", "times another owner's serial vote showed that this node's disk is an old copy"),
+    ("serial_owner_reads_total", "serial reads that this owner answered without a leader"),
     (SERIAL_STOPPED, "partitions in which this node sees no majority of owners that can vote on serial commands"),
     (
         SERIAL_VOTES_WAITING,

@@ -9,7 +9,7 @@ use super::serial::SerialBody;
 use crate::data::clock::Stamp;
 use crate::data::context::Context;
 use crate::data::id::{OpId, Partition};
-use crate::data::op::{Request, Response};
+use crate::data::op::{Key, Request, Response};
 use crate::data::terms::Proof;
 use crate::data::token::SessionToken;
 
@@ -42,6 +42,16 @@ pub(crate) enum LevelBody {
     DecidedRead(Box<Body>),
     /// Needs cluster version 8.
     RecentReply(RecentReply),
+    /// Asks an owner for its causal context, with which the sender confirms its own copy of `key`. Needs cluster version 8.
+    AskContext {
+        ticket: Ticket,
+        key: Key,
+    },
+    /// Answers `AskContext`. The context is `None` if it may not show all that the owner has acknowledged for the key.
+    Context {
+        ticket: Ticket,
+        seen: Option<Context>,
+    },
 }
 
 /// A message about the reply to a write that a node may repeat for its client (see `node::replies`). Each copy of the

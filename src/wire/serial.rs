@@ -77,6 +77,14 @@ pub(crate) struct Consent {
     pub accepted: Option<Proposal>,
 }
 
+/// A voter's state, as far as a read depends on it.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Report {
+    /// The highest position that the voter has accepted or applied, and the serial time by its clock.
+    pub place: Place,
+    pub consent: Consent,
+}
+
 /// A voter's negative answer to a [`Question`].
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum Objection {
@@ -179,6 +187,15 @@ pub(crate) enum SerialBody {
     DatedForward {
         command: Forwarded,
         sender_ms: u64,
+    },
+    /// Asks how far the receiver's vote and replica have come, for reads that the sender answers. Needs cluster version 8.
+    Survey {
+        ticket: Ticket,
+    },
+    /// Answers `Survey`. There is no report if the sender cannot rely on its vote.
+    Report {
+        ticket: Ticket,
+        report: Option<Report>,
     },
 }
 

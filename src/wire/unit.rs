@@ -64,6 +64,11 @@ pub(crate) enum Action {
     Context { node: NodeId },
     /// Returns true if the owner `node` may have applied a write to the key that the encoded context `since` lacks.
     Changed { node: NodeId, since: Bytes },
+    /// Like `Lock`, and has the owner confirm its copy of the key when it grants the lock. Needs cluster version 8.
+    LockAndConfirm { unit: u64, claim: Claim, waited_us: u64, wait_us: u64 },
+    /// Like `Run`, for the command `number` of a transaction. The driver has sent it without waiting for the reply to the
+    /// command before it, unless it `is_first`. The owner declines it unless it can keep their order. Needs cluster version 8.
+    Step { hold: Hold, number: u32, is_first: bool },
 }
 
 impl Action {
@@ -72,6 +77,7 @@ impl Action {
     pub fn hold(&self) -> Option<Hold> {
         match self {
             Action::Run(hold) | Action::Renew(hold) | Action::End(hold) | Action::Blocked { hold, .. } => Some(*hold),
+            Action::Step { hold, .. } => Some(*hold),
             Action::Context { node } | Action::Changed { node, .. } => Some(Hold { unit: 0, node: *node }),
             _ => None,
         }
@@ -79,7 +85,7 @@ impl Action {
 
     /// Returns true if the action executes the operation of its envelope.
     pub fn is_command(&self) -> bool {
-        matches!(self, Action::Run(_) | Action::Visit { .. })
+        matches!(self, Action::Run(_) | Action::Step { .. } | Action::Visit { .. })
     }
 
     /// Encodes this action as an [`Op`], in an envelope that has no operation to run.

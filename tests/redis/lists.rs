@@ -103,3 +103,19 @@ fn a_range_that_exceeds_one_message_is_read_in_pages() {
     }
     pushes.join().expect("the pushes finish");
 }
+
+#[test]
+fn a_list_that_is_too_long_for_one_request_is_searched_and_trimmed() {
+    let cluster = Cluster::start("");
+    cluster.until_all_answer();
+    let mut resp = cluster.patient(1);
+    for first in (0..102_000).step_by(2_000) {
+        let values: Vec<String> = (first..first + 2_000).map(|number| number.to_string()).collect();
+        assert_starts(&resp.line(&format!("RPUSH log {}", values.join(" "))), ":");
+    }
+    resp.check(&[
+        ("LREM log 1 5000", ":1"),
+        ("LTRIM log 100500 100502", "+OK"),
+        ("LRANGE log 0 -1", "[100501, 100502, 100503]"),
+    ]);
+}

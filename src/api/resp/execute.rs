@@ -182,7 +182,7 @@ pub(super) async fn submit_unpaged<B: Backend>(
 
 /// Returns the response to a request that must not start: the user's rights have changed since the command began, or the
 /// client may have sent the write to another node.
-fn refusal(key: &Key, op: &Op, terms: &RequestOptions, budget: &Budget) -> Option<Response> {
+pub(super) fn refusal(key: &Key, op: &Op, terms: &RequestOptions, budget: &Budget) -> Option<Response> {
     let error = match budget.caller().map(|caller| submit::authorize(caller, key, op, None)) {
         Some(Err(denial)) => Failure::Denied(denial).into(),
         _ if !op.is_read() && terms.op_id.is_none() && budget.hung_up.has_given_up() => RequestError::given_up(),

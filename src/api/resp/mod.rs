@@ -47,6 +47,7 @@ mod observer;
 mod options;
 mod outcome;
 pub mod paged_read;
+mod paged_removal;
 pub mod parser;
 mod placement;
 pub mod plan;

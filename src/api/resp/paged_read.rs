@@ -1,5 +1,5 @@
 //! Reads a whole set or hash page by page, so that no replica is busy with it for longer than one page takes. Large
-//! deletes and ranges of lists are paged in the same way.
+//! deletes and ranges of lists are paged in the same way, and `paged_removal` does so for `LTRIM` and `LREM`.
 //!
 //! A collection that fits in one page (10,000 entries or 1 MiB) is read atomically. In a larger one, an entry that
 //! exists throughout the read is returned once; an entry added or removed during the read may or may not be returned.
@@ -8,14 +8,15 @@ use bytes::Bytes;
 
 use crate::api::backend::{Backend, Through};
 use crate::api::resp::budget::{BYTES_MAX, Budget, ENTRIES_MAX};
+use crate::api::resp::paged_removal;
 use crate::data::consistency::Receipt;
 use crate::data::list::{self, End, ListOp};
 use crate::data::op::{Op, Reply, Request, RequestError, Response};
 use crate::data::operation::Operation;
 use crate::data::types::Type;
 use crate::host::submit;
-use crate::wire::carriers::op::{Decoded, carried_type};
-use crate::wire::message::PAGE_PLACES;
+use crate::wire::carriers::op::{Decoded, carried_type, quick_length};
+use crate::wire::message::{Collection, PAGE_PLACES};
 
 /// A set or hash that is read in full is sorted by member or field name if it has at most this many entries; a larger
 /// one stays in hash order. Either order is the same on all nodes.
@@ -23,7 +24,9 @@ const SORTED_MAX: usize = 100_000;
 
 /// Returns true if `op` covers a whole collection and so may need several requests.
 pub fn is_whole(op: &Op) -> bool {
-    matches!(op, Op::SetMembers | Op::SetLength | Op::HashAll | Op::HashLength | Op::Delete) || list_range(op).is_some()
+    matches!(op, Op::SetMembers | Op::SetLength | Op::HashAll | Op::HashLength | Op::Delete)
+        || list_range(op).is_some()
+        || paged_removal::applies(op)
 }
 
 /// Returns the indexes of an `LRANGE`.
@@ -37,6 +40,9 @@ fn list_range(op: &Op) -> Option<(i64, i64)> {
 /// each page, so the total time is not limited.
 pub async fn submit<B: Backend>(backend: &B, request: Request, budget: &Budget) -> Response {
     let is_delete = matches!(request.op, Op::Delete);
+    if paged_removal::applies(&request.op) {
+        return Box::pin(paged_removal::submit(backend, request, &budget.hung_up)).await;
+    }
     if is_whole(&request.op) && !is_delete {
         return Box::pin(read_pages(backend, request, budget, true)).await;
     }
@@ -52,7 +58,9 @@ pub async fn submit<B: Backend>(backend: &B, request: Request, budget: &Budget) 
 /// Like [`submit`] for a request that [`is_whole`], but returns `None` if the collection needs several requests.
 pub(super) async fn submit_unpaged<B: Backend>(backend: &B, request: Request, budget: &Budget) -> Option<Response> {
     let response = match request.op {
-        Op::Delete => backend.submit(request, &budget.hung_up).await,
+        ref op if !op.is_read() => {
+            backend.submit(paged_removal::first_attempt(backend, request), &budget.hung_up).await
+        }
         _ => read_pages(backend, request, budget, false).await,
     };
     Some(response).filter(|response| !matches!(response.result, Err(RequestError::CollectionTooLarge { .. })))
@@ -70,6 +78,16 @@ async fn read_pages<B: Backend>(backend: &B, request: Request, budget: &Budget, 
     let counts = matches!(request.op, Op::SetLength | Op::HashLength);
     let of_set = matches!(request.op, Op::SetMembers | Op::SetLength);
     let (mut from, mut receipt): (u64, Option<Receipt>) = (0, None);
+    if counts && backend.has_version_8() {
+        let op = quick_length(if of_set { Collection::Members } else { Collection::Fields });
+        let mut response = backend.submit(Request { op, ..request.clone() }, &budget.hung_up).await;
+        if response.result == Ok(Reply::Value(None)) && !allows_several {
+            response.result = Err(RequestError::CollectionTooLarge { entries: PAGE_PLACES.into(), bytes: 0 });
+        }
+        if response.result != Ok(Reply::Value(None)) {
+            return response;
+        }
+    }
     let result = loop {
         let limit = PAGE_PLACES;
         let op = if of_set { Op::SetPage { from, limit } } else { Op::HashPage { from, limit } };

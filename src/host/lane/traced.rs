@@ -41,6 +41,9 @@ impl<'a> Asked<'a> {
                 LevelBody::Serial(SerialBody::Ask { round, .. }) => {
                     return Some(asked(round_ticket(round), None, None, ("poll", "vote")));
                 }
+                LevelBody::Serial(SerialBody::Survey { ticket }) => {
+                    return Some(asked(ticket ^ SERIAL_TICKET, None, None, ("survey", "report")));
+                }
                 LevelBody::Serial(body) => {
                     let command = body.forwarded()?;
                     return Some(forward(command.ticket ^ SERIAL_TICKET, command.request()?));
@@ -84,6 +87,9 @@ impl<'a> Outcome<'a> {
                 LevelBody::ForwardReply { ticket, response, .. } => (*ticket, Self::Response(response)),
                 LevelBody::Serial(SerialBody::Answer { ticket, answer }) => {
                     (ticket ^ SERIAL_TICKET, Self::Response(&answer.response))
+                }
+                LevelBody::Serial(SerialBody::Report { ticket, report }) => {
+                    (ticket ^ SERIAL_TICKET, report.as_ref().map_or(Self::Failed("RECOVERING"), |_| Self::Voted))
                 }
                 LevelBody::Serial(SerialBody::Reply { round, result }) => (
                     round_ticket(round),

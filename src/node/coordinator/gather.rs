@@ -43,6 +43,10 @@ impl Coordinator {
                 return Ok(());
             }
         };
+        if running.unit.action.is_some() || running.needs.handling == Handling::Counts {
+            let Some(passed) = self.pass_confirmation(cx, running, demand.is_some())? else { return Ok(()) };
+            running = passed;
+        }
         let me = cx.options.me;
         let partition = running.partition;
         let (request, needs) = (&running.request, running.needs);
@@ -84,13 +88,16 @@ impl Coordinator {
                 let (count, write) = (members.len(), Quorum::write(&request.consistency, members, running.zone(cx)));
                 Counts { owners: count, read: quorum.needed().into(), write: write.least().into() }
             });
+        let asks_others = asks_others && running.confirmed.is_none();
         if asks_others && !needs.is_read() && running.timestamping.start.is_none() {
             running.timestamping.start = Some(cx.replica.clock.tick(cx.now, running.timestamping.min));
         }
         running.timestamping.retry_read_is_quorum =
             meets_all_writes && cx.options.planted != InjectedBug::StampedAgainLate;
         let (mut acks, mut bootstrapping) = (NodeMap::default(), NodeMap::default());
-        if owner {
+        if let Some(confirmed) = &running.confirmed {
+            acks = confirmed.acks.clone();
+        } else if owner {
             let novice =
                 is_lagging || running.undecided.is_some() || cx.replica.is_bootstrapping(cx.overlay, partition)?;
             let own = if novice { &mut bootstrapping } else { &mut acks };
@@ -112,6 +119,13 @@ impl Coordinator {
             }
             return self.finish(cx, running, Ok(Reply::Value(text)));
         }
+        if owner && alone && needs.handling == Handling::Counts && !asks_beside {
+            running.receipt.needed = quorum.needed();
+            running.receipt.acks = acks.values().cloned().collect();
+            let Some(uncounted) = self.count_locally(cx, running)? else { return Ok(()) };
+            running = uncounted;
+        }
+        let request = &running.request;
         if owner && alone && self.is_blind(cx, &running)? {
             // The key holds at most a register, so a timestamp later than every row of the partition replaces it.
             running.timestamping.min = running.timestamping.min.max(cx.replica.state(cx.overlay, partition)?.newest);
@@ -615,10 +629,10 @@ fn read_locally(
     let version = cx.replica.rows_version(cx.overlay, partition)?;
     let resets = cx.replica.state(cx.overlay, partition)?.forgotten;
     let held = ReplicaRows::new(rows, Default::default());
-    // A key that is cached here is probably cached on the other owners too, where its rows are as cheap to
-    // compare. A write's pre-read needs more than live rows: it also acts on tombstones and operation IDs.
-    let is_uncached_read = !alone && running.needs.is_read() && cx.replica.objects.misses != misses;
-    let by_context = is_uncached_read && cx.view.version() >= SNAPSHOTS_VERSION;
+    // A key that is cached here is probably cached on the other owners too, where its rows are as cheap to compare, unless
+    // an index must find them. A write's pre-read needs more than live rows: it also acts on tombstones and operation IDs.
+    let is_costly = cx.replica.objects.misses != misses || running.paging.walk.is_some();
+    let by_context = is_costly && !alone && running.needs.is_read() && cx.view.version() >= SNAPSHOTS_VERSION;
     let context = if by_context { cx.replica.context_digest(partition) } else { None };
     Ok(LocalRead { held, plain, digest, context, version, resets })
 }

@@ -22,6 +22,8 @@
 
 mod admit;
 mod bounds;
+mod confirmation;
+mod count;
 mod counter_dedup;
 mod counter_reset;
 mod decision;
@@ -53,6 +55,7 @@ mod restart;
 mod timers;
 mod unit_lock;
 mod unit_routing;
+mod unit_steps;
 pub(crate) mod unit_turns;
 pub(crate) mod unit_watch;
 mod write;
@@ -88,6 +91,7 @@ use provisional::ProvisionalWrites;
 use request::{InFlightRequest, Stage};
 pub(crate) use unit_lock::LEASE_US;
 use unit_lock::UnitLocks;
+pub(crate) use unit_steps::is_declined;
 
 pub use super::released::CoordinatorContext;
 #[doc(hidden)]
@@ -166,6 +170,7 @@ pub struct Coordinator {
     busy: BTreeMap<Key, VecDeque<Ticket>>,
     /// The keys that transactions and scripts hold or wait for.
     units: UnitLocks,
+    questions: confirmation::Questions,
     /// The requests that wait for the decision about a serial write to their key.
     awaiting_decisions: Vec<Ticket>,
     peers: PeerLatency,
@@ -193,6 +198,7 @@ impl Coordinator {
             wakes: BTreeSet::new(),
             busy: BTreeMap::new(),
             units: UnitLocks::default(),
+            questions: Default::default(),
             awaiting_decisions: Vec::new(),
             peers: PeerLatency::default(),
             next: first,
@@ -263,7 +269,7 @@ impl Coordinator {
         }
         self.wakes.clear();
         self.busy.clear();
-        self.units = UnitLocks::default();
+        (self.units, self.questions) = Default::default();
     }
 
     fn ticket(&mut self) -> Ticket {
@@ -290,6 +296,9 @@ impl Coordinator {
         result: Result<Reply, RequestError>,
     ) -> Result<(), StoreError> {
         self.release_key(cx, &mut running)?;
+        if result.is_ok() {
+            self.complete_step(&mut running);
+        }
         self.units.note_finished(&running, cx.now.mono_us);
         self.leaning.end(running.partition, &running.provisional.dots);
         running.receipt.took_us = cx.now.mono_us.saturating_sub(running.started_us);

@@ -79,6 +79,11 @@ impl PeerLatency {
         self.is_silent(node, now_us) && since_us.is_some_and(|since_us| now_us - since_us >= for_us)
     }
 
+    /// Returns true if the peer is responsive, and usually replies within `limit_us`.
+    pub(super) fn answers_within(&self, node: NodeId, now_us: u64, limit_us: u64) -> bool {
+        !self.is_silent(node, now_us) && self.peers.get(&node).map_or(HIGH_FIRST_US, |peer| peer.high_us) < limit_us
+    }
+
     /// Returns how long to wait for the `asked` peers before a read is also sent to other owners.
     pub(super) fn hedge_us(&self, asked: impl IntoIterator<Item = NodeId>) -> u64 {
         let high_us = |node| self.peers.get(&node).map_or(HIGH_FIRST_US, |peer| peer.high_us);

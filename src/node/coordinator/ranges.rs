@@ -131,11 +131,16 @@ impl Coordinator {
         {
             return self.run_phases(cx, running);
         }
+        self.pause(cx, running);
+        Ok(())
+    }
+
+    /// Lets the shard's other work run before the request's next read phase.
+    pub(super) fn pause(&mut self, cx: &RequestContext, mut running: Box<InFlightRequest>) {
         running.stage = Stage::Queued(None);
         running.wake_us = running.deadline_us.min(cx.now.mono_us + 1);
         let ticket = self.ticket();
         self.park(ticket, running);
-        Ok(())
     }
 
     /// Runs a request's read phases until it finishes or waits, or passes it back to the loop that is doing so.

@@ -121,6 +121,9 @@ pub(super) fn merge_replies(
             }
             return Ok(ReadDecision::Agreed(now));
         }
+        if agreed && running.confirmed.is_some() {
+            return Ok(ReadDecision::Restart(Restart::Unconfirmed));
+        }
         // These owners hold the rows that were read here at the start, and the local causal context covers theirs.
         let equal = || if overtaken { asked.rows.clone() } else { now.rows.clone() };
         replies.extend(same.iter().map(|node| (node, ReplicaRows { rows: equal(), context: Context::default() })));

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::bounds::Bounded;
+use super::confirmation::{Confirmation, Confirmed};
 use super::counter_dedup::CounterDedup;
 use super::counter_reset::Counts;
 use super::first_reply::{FirstReply, Recall};
@@ -25,7 +26,7 @@ use crate::node::types::facts::Reach;
 use crate::node::types::needs::{Handling, Needs};
 use crate::node::types::walk::{Narrowed, Walk};
 use crate::wire::carriers::op::Decoded;
-use crate::wire::message::{LogRow, RepairRow, Scope};
+use crate::wire::message::{LogRow, RepairRow, Scope, Ticket};
 
 /// A request between admission and reply.
 pub struct InFlightRequest {
@@ -67,6 +68,10 @@ pub struct InFlightRequest {
     pub provisional: Provisional,
     pub counter_reset: CounterReset,
     pub unit: UnitRole,
+    /// The request's own confirmation. While this is unasked, the request uses that of its transaction or script.
+    pub(super) confirmation: Confirmation,
+    /// Set if the current read phase uses the local replica in place of a quorum.
+    pub(super) confirmed: Option<Arc<Confirmed>>,
     /// Set if the request has a session token or a maximum age.
     pub(super) bounded: Option<Box<Bounded>>,
     /// The position of a serial write to the key that this node had accepted when the request began, until it is decided.
@@ -269,6 +274,8 @@ pub enum Stage {
     },
     /// The request waits until this node's clock has reached the time of its session token, or for a serial decision.
     AwaitingClock,
+    /// The request waits for the answers to the question with this ticket.
+    Confirming(Ticket),
     Forwarded {
         to: NodeId,
         tried: NodeSet,
@@ -305,6 +312,7 @@ impl Stage {
     pub fn awaited(&self) -> Vec<NodeId> {
         match self {
             Stage::Starting | Stage::Queued(_) | Stage::AwaitingUnit { .. } | Stage::AwaitingClock => Vec::new(),
+            Stage::Confirming(_) => Vec::new(),
             Stage::Recalling(recall) => recall.awaited.iter().collect(),
             Stage::Forwarded { to, .. } => vec![*to],
             Stage::Reading(reads) => reads.awaited().collect(),

@@ -1,5 +1,6 @@
 //! Every reason for which a request repeats its read phase, and the state that each reason changes.
 
+use super::confirmation::Confirmation;
 use super::request::{InFlightRequest, ProbeState, Stage};
 use super::{Coordinator, RequestContext};
 use crate::data::clock::Hlc;
@@ -36,6 +37,8 @@ pub(super) enum Restart {
     RereadFailed,
     /// The request has waited too long for the key lock.
     SkipKeyLock,
+    /// The rows hold a retried increment, which another owner may know to be counted twice.
+    Unconfirmed,
 }
 
 impl Coordinator {
@@ -84,6 +87,7 @@ impl Coordinator {
             }
             Restart::RereadFailed => running.skips_digests = true,
             Restart::SkipKeyLock => running.skips_key_lock = true,
+            Restart::Unconfirmed => running.confirmation = Confirmation::Refused,
             Restart::TreatAsRetry => running.request.fresh = false,
             Restart::RecheckNumber => running.probe.numeric_recheck = true,
         }

@@ -132,6 +132,10 @@ impl Coordinator {
             Stage::Replicating(replicating) if replicating.quorum.met(&replicating.acks) => {
                 self.acknowledged(cx, ticket, running, replicating)
             }
+            Stage::Confirming(question) => {
+                self.park(ticket, running);
+                self.end_question(cx, question)
+            }
             Stage::Queued(_) => {
                 if let Some(queue) = self.busy.get_mut(&running.request.key) {
                     queue.retain(|waiting| *waiting != ticket);
@@ -160,7 +164,7 @@ impl Coordinator {
         let (needed, acks, mutation) = match std::mem::replace(&mut running.stage, Stage::Starting) {
             Stage::Reading(reads) if reads.is_behind() => return self.fail_behind(cx, running, &reads),
             Stage::Recalling(recall) => return self.finish_recall(cx, running, *recall),
-            Stage::AwaitingClock => (0, NodeMap::default(), false),
+            Stage::AwaitingClock | Stage::Confirming(_) => (0, NodeMap::default(), false),
             Stage::Reading(reads) => (reads.quorum.needed(), reads.acks, false),
             Stage::Deduplicating(dedup) => return self.finish_dedup(cx, running, *dedup),
             Stage::Replicating(replicating) => (replicating.quorum.needed(), replicating.acks, true),

@@ -9,7 +9,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::confirmation::Confirmation;
 use super::request::{InFlightRequest, Stage};
+use super::unit_steps::Step;
 use super::{Coordinator, Origin, RequestContext, unit_watch};
 use crate::data::id::Partition;
 use crate::data::object::Object;
@@ -45,6 +47,29 @@ pub struct UnitRole {
     pub(super) action: Option<Box<Action>>,
     /// True once the request has passed the lock, and runs on this node.
     pub(super) has_started: bool,
+    /// True if the grant of this `Lock` starts a confirmation.
+    confirms: bool,
+    /// Set if this `Run` was sent together with other commands.
+    pub(super) step: Option<Step>,
+}
+
+impl UnitRole {
+    /// Returns the role of a request, in which the variants of `Lock` and `Run` have their basic form.
+    pub(super) fn new(mut action: Option<Box<Action>>) -> Self {
+        let (mut confirms, mut step) = (false, None);
+        if let Some(action) = action.as_deref_mut() {
+            match *action {
+                Action::LockAndConfirm { unit, claim, waited_us, wait_us } => {
+                    (*action, confirms) = (Action::Lock { unit, claim, waited_us, wait_us }, claim != Claim::Reserved);
+                }
+                Action::Step { hold, number, is_first } => {
+                    (*action, step) = (Action::Run(hold), Some(Step::Offered { number, is_first }));
+                }
+                _ => {}
+            }
+        }
+        Self { action, has_started: false, confirms, step }
+    }
 }
 
 /// One shard's key locks for transactions and scripts, and the script cache that other nodes ask on a miss.
@@ -85,11 +110,16 @@ struct Holder {
     claim: Claim,
     /// The unit for which the holder has last waited at another key.
     blocked_by: Option<u64>,
+    confirmation: Confirmation,
+    /// The step that may run next without being the first of its group.
+    next_step: Option<u32>,
 }
 
 impl KeyLock {
     fn grant(&mut self, unit: u64, claim: Claim, now_us: u64) {
-        (self.holder, self.active_us) = (Some(Holder { unit, since_us: now_us, claim, blocked_by: None }), now_us);
+        let (blocked_by, confirmation, next_step) = Default::default();
+        self.holder = Some(Holder { unit, since_us: now_us, claim, blocked_by, confirmation, next_step });
+        self.active_us = now_us;
     }
 
     fn vacate(&mut self) -> Option<Holder> {
@@ -185,6 +215,20 @@ impl UnitLocks {
         Some(lock)
     }
 
+    fn holder(&mut self, key: &Key, unit: u64) -> Option<&mut Holder> {
+        self.keys.get_mut(key)?.holder.as_mut().filter(|holder| holder.unit == unit)
+    }
+
+    /// Returns the confirmation of the hold that `unit` has on `key`.
+    pub(super) fn confirmation(&mut self, key: &Key, unit: u64) -> Option<&mut Confirmation> {
+        Some(&mut self.holder(key, unit)?.confirmation)
+    }
+
+    /// Returns the number of the step that may run next under the request's hold.
+    pub(super) fn next_step(&mut self, running: &InFlightRequest) -> Option<&mut Option<u32>> {
+        Some(&mut self.holder(&running.request.key, running.hold()?.unit)?.next_step)
+    }
+
     fn expiry_margin_us(&self) -> u64 {
         (2 * self.recent_hold_us).clamp(EXPIRY_MARGIN_US_MIN, EXPIRY_MARGIN_US_MAX)
     }
@@ -240,7 +284,10 @@ impl Coordinator {
                 running.unit.has_started = true;
                 return Ok(Some(running));
             }
-            Some(&Action::Lock { unit, claim, .. }) if self.change_claim(cx, &running, unit, claim)? => Ok(DONE),
+            Some(&Action::Lock { unit, claim, .. }) if self.change_claim(cx, &running, unit, claim)? => {
+                self.confirm_hold(cx, &running)?;
+                Ok(DONE)
+            }
             None | Some(Action::Begin { .. } | Action::Lock { .. } | Action::Visit { .. }) => {
                 self.wait_for_key(cx, running);
                 return Ok(None);
@@ -256,6 +303,7 @@ impl Coordinator {
                 }
                 Err(lost())
             }
+            Some(Action::LockAndConfirm { .. } | Action::Step { .. }) => unreachable!("a role holds the basic form"),
             Some(Action::Renew(hold)) => self.units.renew(key, *hold, now_us).map(|_| DONE).ok_or_else(lost),
             Some(Action::Blocked { hold, by }) => {
                 self.units.schedule(key, Some(now_us));
@@ -354,6 +402,8 @@ impl Coordinator {
         let result = match running.unit.action.as_deref() {
             Some(Action::Visit { .. }) => {
                 lock.running += 1;
+                // A confirmation takes all of this node's writes to the key for those of the holder.
+                lock.holder.iter_mut().for_each(|holder| holder.confirmation = Confirmation::Refused);
                 return self.resume(cx, running);
             }
             // On a busy node, a brief wait can end before the lock has been examined.
@@ -435,11 +485,24 @@ impl Coordinator {
         self.unpark(ticket).map_or(Ok(()), |next| self.resume(cx, next))
     }
 
+    /// Starts the confirmation of the hold that has just been granted to `running`, if that request asks for one.
+    fn confirm_hold(&mut self, cx: &mut RequestContext, running: &InFlightRequest) -> Result<(), StoreError> {
+        let (key, action) = (&running.request.key, running.unit.action.as_deref().filter(|_| running.unit.confirms));
+        if let Some(&Action::Lock { unit, .. }) = action
+            && matches!(self.units.confirmation(key, unit), Some(Confirmation::Unasked))
+        {
+            let asked = self.ask_contexts(cx, running, Some(unit))?;
+            self.units.confirmation(key, unit).into_iter().for_each(|held| *held = asked.clone());
+        }
+        Ok(())
+    }
+
     /// Starts a command that has waited, or tells a unit that it has got the key.
     fn resume(&mut self, cx: &mut RequestContext, mut next: Box<InFlightRequest>) -> Result<(), StoreError> {
         next.stage = Stage::Starting;
         if !next.is_command() {
             cx.stats.add("units_total", 1);
+            self.confirm_hold(cx, &next)?;
             return self.finish(cx, next, Ok(DONE));
         }
         next.unit.has_started = true;

@@ -8,7 +8,7 @@ use super::read::with_expiry;
 use super::request::{ExistingState, InFlightRequest, Payload, ProbeState};
 use super::restart::Restart;
 use super::write_decision::{Situation, WriteDecision};
-use super::{Coordinator, RequestContext, merge};
+use super::{Coordinator, ROUNDS_MAX, RequestContext, merge};
 use crate::data::clock::Hlc;
 use crate::data::extended::Access;
 use crate::data::id::{Dot, Partition};
@@ -177,7 +177,7 @@ impl Coordinator {
         let (began, op_id, remember) = (running.timestamping.start.take(), request.op_id, request.remember);
         let mut delta =
             cx.replica.build_delta_at(cx.overlay, cx.now, began, &request.key, op_id, remember, above, make)?;
-        if owner && needs.is_relocatable() {
+        if owner && needs.is_relocatable() && running.confirmed.is_none() {
             let mut basis = basis(&facts, &delta);
             if let Some(beside) = &mut basis.beside {
                 running.provisional.await_all_owners = matches!(running.probe.state, ProbeState::Done(_))
@@ -256,7 +256,13 @@ impl Coordinator {
             }
         }
         self.release_key(cx, &mut running)?;
-        self.replicate(cx, running, Payload::Delta(Arc::new(delta)), reply, 0)
+        // Whatever the owners report about a confirmed write is concurrent with it, and later commands may build on it.
+        let rounds = if running.confirmed.is_some() { ROUNDS_MAX } else { 0 };
+        if running.confirmed.is_some() {
+            running.counter_reset.applied = true;
+            self.complete_step(&mut running);
+        }
+        self.replicate(cx, running, Payload::Delta(Arc::new(delta)), reply, rounds)
     }
 
     /// Searches all local members and fields of the key for a live entry whose expiry an addition can adopt. Returns

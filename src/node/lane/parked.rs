@@ -104,6 +104,7 @@ fn is_plain(Outgoing { traffic, message, .. }: &Outgoing) -> bool {
             LevelBody::ForwardReply { response, .. } => !lists_fsync(response),
             LevelBody::Forward { .. } | LevelBody::DecidedRead(_) | LevelBody::RecentReply(_) => true,
             LevelBody::Probe(_) | LevelBody::ProbeReply(_) => true,
+            LevelBody::AskContext { .. } | LevelBody::Context { .. } => true,
         },
         Message::Handover(_) => false,
     };

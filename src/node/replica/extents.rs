@@ -9,6 +9,7 @@ use super::score_index::sorted_section;
 use crate::data::op::{Key, Request};
 use crate::data::path::{Component, Path, field_prefix, key_prefix, place_start, row_key};
 use crate::node::types::facts::Reach;
+use crate::node::types::needs::Handling;
 use crate::node::types::walk::{Walk, WalkLimits};
 use crate::storage::{Extent, Space};
 use crate::wire::carriers::op::Decoded;
@@ -36,6 +37,7 @@ impl Replica {
             let operation = decoded.operation(&request.op);
             let needs = operation.needs();
             match operation.walk(WalkLimits::default()) {
+                _ if needs.handling == Handling::Counts && self.censuses.has(&prediction.prefix) => {}
                 Some(Walk::Sorted(_)) => prediction.add_score_index(),
                 // Each link of a list is found through the previous one, so none can be predicted.
                 Some(Walk::List(_)) => {}

@@ -117,7 +117,9 @@ impl Replica {
     ) -> Result<Option<(Path, Row)>, StoreError> {
         let path = list::path(id);
         let row = self.row(overlay, &row_key(prefix, &path))?;
-        Ok(row.filter(|row| is_live(&Indexed::of(row).generations, stretch)).map(|row| (path, row)))
+        Ok(row
+            .filter(|row| stretch.expired.is_empty() || is_live(&Indexed::of(row).generations, stretch))
+            .map(|row| (path, row)))
     }
 
     /// Returns the changes to a list whose dots `since` lacks, or `None` if they are many or not all in the log.

@@ -30,6 +30,7 @@ mod aliases;
 mod allocate;
 mod apply;
 mod bulk_removal;
+pub(crate) mod census;
 mod checkpoint;
 mod context_digest;
 mod counter_dedup;
@@ -121,6 +122,7 @@ pub struct Replica {
     kinds: KindIndex,
     scores: ScoreIndex,
     bookmarks: Bookmarks,
+    censuses: census::Censuses,
     pub recent: RecentOps,
     /// Partitions whose checkpoint must be written in the current batch.
     due: BTreeSet<Partition>,
@@ -167,6 +169,7 @@ impl Replica {
             context_digests: Default::default(),
             scores: ScoreIndex::default(),
             bookmarks: Bookmarks::default(),
+            censuses: Default::default(),
             due: BTreeSet::new(),
             resets: BTreeMap::new(),
             id_gaps: BTreeMap::new(),
@@ -211,6 +214,7 @@ impl Replica {
     /// Updates the indexes and caches for the rows that the batch has changed.
     fn follow_rows(&mut self, overlay: &mut Overlay) {
         self.update_score_index(overlay);
+        self.follow_censuses(overlay);
         for (key, value) in overlay.written(Space::Rows) {
             let partition = key.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes));
             let Some((prefix, component, member)) = split_row_key(key) else { continue };

@@ -324,7 +324,7 @@ fn range(
 
 /// Appends one page of a key's rows of the kind `component` to `rows`. The page covers up to `limit` distinct member or
 /// field hashes in `from..upto`. If the range has more rows, the next one is appended too, to signal that.
-fn page(
+pub(super) fn page(
     overlay: &Overlay,
     prefix: &[u8],
     component: Component,

@@ -209,7 +209,7 @@ impl Replica {
             self.objects.forget(partitions);
             partitions.iter().for_each(|partition| self.kinds.forget(*partition));
             self.scores.forget(partitions);
-            self.bookmarks = Default::default();
+            (self.bookmarks, self.censuses) = Default::default();
         }
     }
 

@@ -219,6 +219,17 @@ impl Replica {
         Ok(state.novice || state.tail_lost)
     }
 
+    /// Returns the partition's causal context, unless the replica may lack writes that it has acknowledged, or a full sync
+    /// has brought rows ahead of the context.
+    pub(crate) fn complete_context(
+        &mut self,
+        overlay: &Overlay,
+        partition: Partition,
+    ) -> Result<Option<&Context>, StoreError> {
+        let state = self.state(overlay, partition)?;
+        Ok((!state.novice && !state.tail_lost && !state.unsure).then_some(&state.seen))
+    }
+
     /// Marks the partitions selected by `is_shared` as possibly stale, because another of their owners has come back
     /// and may hold writes that this replica missed.
     pub fn may_lack(&mut self, is_shared: impl Fn(Partition) -> bool) {

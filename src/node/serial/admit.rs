@@ -59,7 +59,7 @@ impl Serial {
         if command.asks_for_room() {
             self.peers.set_room(cx.options.me, true, cx.now.mono_us);
         }
-        self.route(cx, command)
+        self.survey_or_route(cx, command)
     }
 }
 

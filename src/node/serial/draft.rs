@@ -6,13 +6,13 @@
 use std::sync::{Arc, OnceLock};
 
 use super::SerialContext;
-use super::time::{Clocks, serial_time_ms};
+use super::time::Clocks;
 use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::consistency::{Consistency, Receipt};
 use crate::data::id::{Incarnation, Partition};
 use crate::data::mutation::{Delta, Effect, Mutation};
 use crate::data::object::Object;
-use crate::data::op::{Key, Op, Reply, Request, RequestError, Response};
+use crate::data::op::{DeadlineCondition, Key, Op, Reply, Request, RequestError, Response};
 use crate::data::path::Path;
 use crate::data::row::{Deadline, Generation, Put, Row};
 use crate::node::coordinator::{Coordinator, Origin, RequestContext, check_op_id};
@@ -26,11 +26,14 @@ use crate::ring::layout::{Layout, Member};
 use crate::ring::record::Record;
 use crate::ring::view::View;
 use crate::storage::{Buffered, Space, StoreError};
+use crate::wire::message::PAGE_BYTES;
 use crate::wire::message::Scope;
 use crate::wire::serial::{Answer, Call, Place};
 
 /// The expiry that marks a TTL generation as ended by every clock.
 const ENDED_MS: u64 = 0;
+/// A deletion under a policy lists at most this many entries.
+const LISTED_ENTRIES_MAX: usize = 4_096;
 /// A message has room for a reply of this size even beside the largest write.
 const SMALL_REPLY_BYTES: usize = 1_024;
 
@@ -69,13 +72,13 @@ pub(super) struct Draft {
 }
 
 impl Draft {
-    /// Forks the replica, which must hold exactly the positions up to `position`.
+    /// Forks the replica, which must hold exactly the positions up to `position`. `time_ms` is the serial time.
     pub fn new(
         cx: &mut SerialContext,
         solo: &SoloView,
         partition: Partition,
         position: u64,
-        chosen_ms: u64,
+        time_ms: u64,
     ) -> Result<Self, StoreError> {
         debug_assert!(cx.applied(partition)? == position, "a draft builds on exactly the chosen positions");
         Ok(Self {
@@ -87,7 +90,7 @@ impl Draft {
             deltas: Vec::new(),
             bytes: 0,
             position,
-            time_ms: serial_time_ms(cx, chosen_ms),
+            time_ms,
             repeats_write: false,
         })
     }
@@ -182,7 +185,23 @@ impl Draft {
         }
         let mut request = call.request.clone();
         clocks.to_serial(&mut request.op);
+        // The expiry removes all entries at one position, and garbage collection frees their space. It would also hide a
+        // concurrent plain write, which only a policy rules out.
+        if request.op == Op::Delete && cx.view.is_serial(&request.key) && self.is_large(cx, &request.key)? {
+            request.op = Op::SetDeadline { at_ms: Some(ENDED_MS), condition: DeadlineCondition::Always };
+        }
         self.execute(cx, request)
+    }
+
+    /// Returns true if the key has too many entries to list in one proposal without delaying other commands.
+    fn is_large(&mut self, cx: &SerialContext, key: &Key) -> Result<bool, StoreError> {
+        let (most, mut is_large) = (LISTED_ENTRIES_MAX.min(cx.options.entries_max), false);
+        self.with_fork(cx, |draft, overlay, _| {
+            is_large = !draft.fork.is_plain_text(overlay, key)?
+                && draft.fork.has_more_entries(overlay, key, most, PAGE_BYTES)?;
+            Ok(())
+        })?;
+        Ok(is_large)
     }
 
     fn execute(&mut self, cx: &SerialContext, request: Request) -> Result<Result<Reply, RequestError>, StoreError> {

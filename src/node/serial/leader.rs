@@ -16,7 +16,8 @@ use super::command::Command;
 use super::context::missed;
 use super::draft::{Draft, SoloView};
 use super::peers::Peers;
-use super::poll::{Poll, ack};
+use super::poll::{Poll, ack, has_majority_writes};
+use super::time::serial_time_ms;
 use super::unit::{Unit, unit_lost};
 use super::voter::{LOYALTY_US, Voter};
 use crate::data::consistency::Ack;
@@ -350,7 +351,7 @@ impl Leader {
         if !self.must_propose && !self.queue.front().is_some_and(|command| may_run(self, cx, command)) {
             return self.confirm(cx, seat);
         }
-        let mut draft = Draft::new(cx, seat.solo, self.partition, self.position, self.time_ms)?;
+        let mut draft = Draft::new(cx, seat.solo, self.partition, self.position, serial_time_ms(cx, self.time_ms))?;
         while self.flight.commands.len() < COMMANDS_MAX
             && draft.bytes < BYTES_MAX
             && self.queue.front().is_some_and(|command| may_run(self, cx, command))
@@ -452,7 +453,9 @@ impl Leader {
         let awaited = self.decided..poll.round.number;
         let checks = !cx.has_bug(InjectedBug::PlainWritesMissed);
         let needs_check = |one: &&Command| checks && awaited.contains(&one.rounds_before) && one.sees_plain_writes();
-        if self.commands().any(|command| needs_check(&command)) && !poll.has_majority_writes(cx)? {
+        if self.commands().any(|command| needs_check(&command))
+            && !has_majority_writes(cx, self.partition, &poll.consents)?
+        {
             poll.pull(cx)?;
             return Ok(None);
         }

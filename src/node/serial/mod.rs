@@ -13,6 +13,7 @@
 //! | `command` | holds a command from its arrival to its answer |
 //! | `route`, `peers` | bring a command to the leader, past nodes that do not answer |
 //! | `leader`, `election`, `unit` | turn commands and transactions into proposals |
+//! | `survey` | answers reads at any owner |
 //! | `draft` | runs commands on a fork of the replica |
 //! | `time` | gives the serial time, and counts TTLs from it |
 //! | `poll` | asks the voters and counts their answers |
@@ -29,6 +30,7 @@ mod peers;
 mod poll;
 mod recover;
 mod route;
+mod survey;
 mod time;
 mod unit;
 mod voter;
@@ -83,13 +85,14 @@ struct Register {
     voter: Voter,
     leader: Option<Box<Leader>>,
     inquiry: Option<Inquiry>,
+    reads: survey::Reads,
     /// The time of this register's entry in `wakes`, or `u64::MAX`.
     due_us: u64,
 }
 
 impl Register {
     fn new(voter: Voter) -> Self {
-        Self { voter, leader: None, inquiry: None, due_us: u64::MAX }
+        Self { voter, leader: None, inquiry: None, reads: Default::default(), due_us: u64::MAX }
     }
 }
 
@@ -195,6 +198,7 @@ impl Serial {
             cx.send(node, partition, SerialBody::NoRoom);
         }
         if matches!(body, SerialBody::Answer { .. } | SerialBody::Reply { .. } | SerialBody::Pong | SerialBody::NoRoom)
+            || matches!(body, SerialBody::Report { .. })
         {
             if !self.peers.has_answered_lately(node, cx.now.mono_us) {
                 self.router.resume(cx);
@@ -229,11 +233,21 @@ impl Serial {
         Sender { node, partition, .. }: Sender,
         body: SerialBody,
     ) -> Result<(), StoreError> {
-        let Some(Register { voter, leader, inquiry, .. }) = self.registers.get_mut(&partition) else { return Ok(()) };
+        let Some(Register { voter, leader, inquiry, reads, .. }) = self.registers.get_mut(&partition) else {
+            return Ok(());
+        };
         match (body, leader, inquiry) {
             (SerialBody::Ask { round, question }, ..) => voter.handle(cx, &self.peers, round, question)?,
             (SerialBody::Chosen(round), ..) => voter.apply(cx, round)?,
             (SerialBody::Reply { round, result }, Some(leader), _) => leader.handle_reply(cx, node, round, result)?,
+            (SerialBody::Survey { ticket }, ..) => {
+                let report = voter.report(cx, &self.peers)?;
+                cx.send(node, partition, SerialBody::Report { ticket, report });
+                return Ok(());
+            }
+            (SerialBody::Report { ticket, report }, ..) => {
+                reads.handle_report(cx, (node, partition), ticket, report)?
+            }
             (SerialBody::Inquire { ticket }, ..) => recover::answer(cx, voter, node, ticket)?,
             (SerialBody::Vote { ticket, vote, applied }, _, Some(inquiry)) if inquiry.ticket == ticket => {
                 if voter.has_forgotten(cx.options.me, &vote) {
@@ -262,7 +276,9 @@ impl Serial {
     }
 
     fn advance(&mut self, cx: &mut SerialContext, partition: Partition) -> Result<(), StoreError> {
-        let Some(Register { voter, leader, inquiry, .. }) = self.registers.get_mut(&partition) else { return Ok(()) };
+        let Some(Register { voter, leader, inquiry, reads, .. }) = self.registers.get_mut(&partition) else {
+            return Ok(());
+        };
         inquiry.take_if(|inquiry| inquiry.advance(cx, voter));
         // The consents of a restarted owner depend on whether the others respond, which the failure detector cannot tell.
         if voter.vote.promised.is_some() && cx.replica.loaded(partition).is_some_and(|state| state.tail_lost) {
@@ -280,10 +296,12 @@ impl Serial {
             }
         }
         homeless.extend(voter.advance(cx, &self.peers)?);
+        let unanswered = reads.advance(cx, (voter, &mut self.peers, &self.solo), &mut self.next)?;
         let due_us = leader.iter().map(|leader| leader.due_us(cx)).chain(inquiry.iter().map(Inquiry::due_us));
-        let due_us = due_us.fold(voter.due_us(cx), u64::min);
+        let due_us = due_us.fold(voter.due_us(cx), u64::min).min(reads.due_us(cx.now.mono_us));
         self.wake(partition, due_us);
         self.relieve_stuck_leader(cx, partition)?;
+        unanswered.into_iter().try_for_each(|command| self.route(cx, command))?;
         homeless.into_iter().try_for_each(|command| self.route_again(cx, command))
     }
 
@@ -296,7 +314,8 @@ impl Serial {
     /// Ends all leaderships, because the voters may have changed. `before` is the previous view.
     pub fn change_epoch(&mut self, cx: &mut SerialContext, before: &View) -> Result<(), StoreError> {
         let mut homeless = Vec::new();
-        for (partition, Register { voter, leader, .. }) in &mut self.registers {
+        for (partition, Register { voter, leader, reads, .. }) in &mut self.registers {
+            homeless.extend(reads.take_commands());
             voter.forget_any_leader();
             let may_lead = cx.view.is_owner(*partition, cx.options.me);
             if let Some(mut former) = leader.take_if(|leader| !may_lead || !leader.has_commands()) {
@@ -314,8 +333,11 @@ impl Serial {
 
     /// Fails every command. `error` receives true if the command may have written data.
     pub fn fail_all(&mut self, out: &mut Effects, error: impl Fn(bool) -> RequestError) {
+        let reads: Vec<_> = self.registers.values_mut().flat_map(|register| register.reads.take_commands()).collect();
         let leaders = self.registers.values_mut().filter_map(|register| register.leader.take());
-        for command in leaders.flat_map(|mut leader| leader.take_commands()).chain(self.router.take_commands()) {
+        for command in
+            leaders.flat_map(|mut leader| leader.take_commands()).chain(reads).chain(self.router.take_commands())
+        {
             let error = error(command.is_in_doubt);
             command.abandon(out, error);
         }

@@ -31,7 +31,7 @@ pub(super) struct Poll {
     partition: Partition,
     pub round: Round,
     question: Question,
-    pub consents: BTreeMap<NodeId, Consent>,
+    pub consents: Consents,
     pub recovering: BTreeSet<NodeId>,
     began_us: u64,
     repeat_at_us: u64,
@@ -97,26 +97,8 @@ impl Poll {
         cx.is_majority(self.partition, |node| self.consents.contains_key(&node))
     }
 
-    /// Returns true if the replica has every write that a majority of the owners held when the round began. As in a
-    /// strict read, an owner that is catching up counts only if all owners have answered.
-    pub fn has_majority_writes(&self, cx: &mut SerialContext) -> Result<bool, StoreError> {
-        let (view, majority) = (cx.view, usize::from(cx.majority()));
-        let mine = cx.seen(self.partition)?;
-        let consents = view.owners(self.partition).filter_map(|node| self.consents.get(&node));
-        let covered = consents.filter(|consent| mine.covers(&consent.seen));
-        Ok(covered.clone().filter(|consent| !consent.is_bootstrapping).count() >= majority
-            || covered.count() == view.owner_count())
-    }
-
-    /// Fetches the writes that the consenting voters have reported and the replica lacks.
     pub fn pull(&self, cx: &mut SerialContext) -> Result<(), StoreError> {
-        for (node, consent) in &self.consents {
-            let is_due = *node != cx.options.me && self.age_us(cx) >= PULL_AFTER_US;
-            if is_due && !cx.seen(self.partition)?.covers(&consent.seen) {
-                cx.pull(*node, self.partition);
-            }
-        }
-        Ok(())
+        pull(cx, self.partition, &self.consents, self.age_us(cx))
     }
 
     pub fn acks(&self, cx: &SerialContext) -> Vec<Ack> {
@@ -133,6 +115,39 @@ impl Poll {
             None => Some("no vote"),
         })
     }
+}
+
+/// The voters' consents to one question.
+pub(super) type Consents = BTreeMap<NodeId, Consent>;
+
+/// Returns true if the replica has every write that a majority of the owners held when they consented. As in a strict read,
+/// an owner that is catching up counts only if all owners have answered.
+pub(super) fn has_majority_writes(
+    cx: &mut SerialContext,
+    partition: Partition,
+    consents: &Consents,
+) -> Result<bool, StoreError> {
+    let (view, majority) = (cx.view, usize::from(cx.majority()));
+    let mine = cx.seen(partition)?;
+    let consents = view.owners(partition).filter_map(|node| consents.get(&node));
+    let covered = consents.filter(|consent| mine.covers(&consent.seen));
+    Ok(covered.clone().filter(|consent| !consent.is_bootstrapping).count() >= majority
+        || covered.count() == view.owner_count())
+}
+
+/// Fetches the writes that the voters have reported and the replica lacks, if it has waited `waited_us` for them.
+pub(super) fn pull(
+    cx: &mut SerialContext,
+    partition: Partition,
+    consents: &Consents,
+    waited_us: u64,
+) -> Result<(), StoreError> {
+    for (node, consent) in consents {
+        if *node != cx.options.me && waited_us >= PULL_AFTER_US && !cx.seen(partition)?.covers(&consent.seen) {
+            cx.pull(*node, partition);
+        }
+    }
+    Ok(())
 }
 
 /// Returns the acknowledgement of an owner that has accepted a proposal.

@@ -10,7 +10,7 @@ use super::context::missed;
 use super::leader::Leader;
 use super::peers::PING_US;
 use super::unit::unit_lost;
-use super::{Sender, Serial, SerialContext};
+use super::{Register, Sender, Serial, SerialContext};
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Outcome, RequestError};
 use crate::ring::record::OUTCOMES_VERSION;
@@ -104,7 +104,31 @@ impl Serial {
         if let Some(register) = self.registers.get_mut(&command.partition) {
             register.voter.forget_leader(from);
         }
-        self.route_or_pause(cx, command)
+        self.survey_or_route(cx, command)
+    }
+
+    /// Starts a command that has just arrived. The first owner that gets a read answers it, unless it is leading a round,
+    /// which the read can share.
+    pub(super) fn survey_or_route(&mut self, cx: &mut SerialContext, command: Command) -> Result<(), StoreError> {
+        let (partition, view) = (command.partition, cx.view);
+        let is_first_owner =
+            view.is_owner(partition, cx.options.me) && command.path.iter().all(|node| !view.is_owner(partition, *node));
+        let may_survey = is_first_owner && view.version() >= OUTCOMES_VERSION && view.owner_count() > 1;
+        let is_free = |register: &&mut Register| {
+            register.voter.may_vote() && register.leader.as_ref().is_none_or(|leader| leader.is_idle())
+        };
+        match self.registers.get_mut(&partition).filter(is_free) {
+            Some(Register { reads, .. })
+                if may_survey
+                    && reads.takes(&command)
+                    && cx.is_majority(partition, |node| self.peers.responds(cx, node)) =>
+            {
+                reads.push(command);
+                self.ready.push(partition);
+                Ok(())
+            }
+            _ => self.route_or_pause(cx, command),
+        }
     }
 
     /// Routes a command that the local leader has given up.

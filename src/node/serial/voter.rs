@@ -3,13 +3,14 @@
 use super::SerialContext;
 use super::command::{Command, Origin};
 use super::peers::Peers;
-use crate::data::id::{NodeId, Partition};
+use super::time::serial_time_ms;
+use crate::data::id::{Incarnation, NodeId, Partition};
 use crate::data::mutation::Delta;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::{Overlay, corrupt, decode, try_scan};
 use crate::storage::{Batch, Space, Storage, StoreError};
 use crate::wire::codec;
-use crate::wire::serial::{Consent, Objection, Proposal, Question, Round, SerialBody, Task, Vote};
+use crate::wire::serial::{Consent, Objection, Place, Proposal, Question, Report, Round, SerialBody, Task, Vote};
 
 /// The first byte of a vote's key in the `Meta` space. The partition follows. The value is the vote and its trust.
 const TAG: u8 = b'v';
@@ -216,12 +217,29 @@ impl Voter {
                 self.raise(cx, Vote { promised, accepted: Some(proposal.clone()) });
             }
         }
+        Ok(Consent { accepted, ..self.plain_consent(cx, peers)? })
+    }
+
+    /// Answers a survey. The voter promises nothing, and stores nothing.
+    pub fn report(&self, cx: &mut SerialContext, peers: &Peers) -> Result<Option<Report>, StoreError> {
+        let consent = self.plain_consent(cx, peers)?;
+        let (last, time_ms) =
+            self.vote.accepted.as_ref().map_or((0, 0), |proposal| (proposal.last(), proposal.time_ms));
+        let place = Place {
+            position: last.max(consent.seen.greatest(Incarnation::SERIAL)),
+            time_ms: serial_time_ms(cx, time_ms),
+        };
+        Ok(self.may_vote().then_some(Report { place, consent }))
+    }
+
+    /// Returns a consent that tells only which writes the replica has.
+    fn plain_consent(&self, cx: &mut SerialContext, peers: &Peers) -> Result<Consent, StoreError> {
         // A restarted owner catches up only once all others respond. Until then, a leader must not wait for the plain
         // writes that the owner may have lost with its power, or a majority could not serve.
         let can_catch_up = cx.view.owners(self.partition).all(|node| peers.responds(cx, node));
         let state = cx.replica.state(cx.overlay, self.partition)?;
         let is_bootstrapping = state.novice || state.tail_lost && can_catch_up;
-        Ok(Consent { seen: cx.seen(self.partition)?.clone(), is_bootstrapping, accepted })
+        Ok(Consent { seen: cx.seen(self.partition)?.clone(), is_bootstrapping, accepted: None })
     }
 
     /// Renews the loyalty to a leader. A repeated question does not count, because its leader may hear no answers.

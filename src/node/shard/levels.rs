@@ -122,6 +122,17 @@ impl Shard {
                     out,
                 );
             }
+            LevelBody::AskContext { ticket, key } => {
+                let may_vouch = epoch == self.view.epoch()
+                    && self.view.is_owner(partition, self.options.me)
+                    && self.undecided_for(now, &key).is_none();
+                let seen = if may_vouch { self.replica.complete_context(overlay, partition)?.cloned() } else { None };
+                LevelBody::Context { ticket, seen }
+            }
+            LevelBody::Context { ticket, seen } => {
+                let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
+                return coordinator.take_context(&mut cx, from, ticket, seen);
+            }
             // In another epoch, the two nodes may count different majorities.
             LevelBody::Probe(_) | LevelBody::ProbeReply(_) if epoch != self.view.epoch() => return Ok(()),
             LevelBody::Probe(probe) => LevelBody::ProbeReply(freshness::answer(

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::Cluster;
+use super::{Cluster, ROUND_TRIP_US};
 use crate::data::consistency::Consistency;
 use crate::data::list::{End, ListOp};
 use crate::data::op::{Condition, Op, Reply, SetExpiry};
@@ -12,11 +12,6 @@ use crate::data::sorted::{ScoreRule, SortedOp};
 use crate::data::terms::Terms;
 
 const CLIENTS: usize = 30;
-const ROUND_TRIP_US: u64 = 60_000;
-
-fn distant_owners() -> Cluster {
-    Cluster { delay_us: ROUND_TRIP_US / 2, ..Cluster::of(&["a", "b", "c"], 1) }
-}
 
 fn values(count: usize) -> Vec<Bytes> {
     (0..count).map(|number| format!("v{number}").into()).collect()
@@ -51,7 +46,7 @@ impl Cluster {
 
 #[test]
 fn pushes_and_pops_take_two_round_trips_however_many_wait() {
-    let mut cluster = distant_owners();
+    let mut cluster = Cluster::distant();
     let (lengths, round_trips) = cluster.run_together(values(CLIENTS).into_iter().map(|value| push(vec![value])));
     assert_eq!((lengths, round_trips), ((1..=CLIENTS as i64).map(Reply::Integer).collect(), 2));
     let (popped, round_trips) = cluster.run_together(vec![pop(1); CLIENTS + 3]);
@@ -61,7 +56,7 @@ fn pushes_and_pops_take_two_round_trips_however_many_wait() {
 #[test]
 fn one_of_many_conditional_writes_succeeds() {
     let claim = |value| Op::Set { value, expiry: SetExpiry::Never, condition: Condition::Absent, old: false };
-    let mut cluster = distant_owners();
+    let mut cluster = Cluster::distant();
     for ops in [values(CLIENTS).into_iter().map(claim).collect(), vec![Op::Delete; CLIENTS]] {
         let (replies, round_trips) = cluster.run_together(ops);
         let successes = replies.iter().filter(|reply| matches!(reply, Reply::Bool(true) | Reply::Integer(1))).count();
@@ -73,13 +68,13 @@ fn one_of_many_conditional_writes_succeeds() {
 fn additions_to_a_sorted_set_take_two_round_trips_however_many_wait() {
     let add = |member| SortedOp::Add { members: vec![(member, 1.0)], rule: ScoreRule::ALWAYS, counts_changes: false };
     let (replies, round_trips) =
-        distant_owners().run_together(values(CLIENTS).into_iter().map(|one| add(one).into_op()));
+        Cluster::distant().run_together(values(CLIENTS).into_iter().map(|one| add(one).into_op()));
     assert!(replies.iter().all(|reply| *reply == Reply::Integer(1)) && round_trips <= 2, "{round_trips}: {replies:?}");
 }
 
 #[test]
 fn an_owner_that_has_missed_many_writes_pops_each_element_once() {
-    let mut cluster = distant_owners();
+    let mut cluster = Cluster::distant();
     cluster.run(0, "k", push(values(600)));
     cluster.repairs = false;
     cluster.isolate(Some(0));
@@ -92,7 +87,7 @@ fn an_owner_that_has_missed_many_writes_pops_each_element_once() {
 
 #[test]
 fn no_write_takes_an_element_that_a_longer_one_has_selected() {
-    let mut cluster = distant_owners();
+    let mut cluster = Cluster::distant();
     cluster.run(0, "k", push(values(3_000)));
     // The second pop needs two read phases, and the later pops are answered between them.
     let (popped, _) = cluster.run_together([1, 2_500].into_iter().chain([1; CLIENTS]).map(pop));

@@ -7,6 +7,9 @@ use crate::data::list::{End, ListOp};
 use crate::data::op::{Op, Reply, RequestError};
 use crate::data::sorted::{ScoreRule, SortedOp};
 use crate::data::terms::Terms;
+use crate::ring::policy::Policy;
+use crate::ring::record::{LATEST_VERSION, Record};
+use crate::ring::view::View;
 
 const TOO_MANY: u32 = 120_000;
 
@@ -50,4 +53,32 @@ fn a_removal_of_too_many_elements_is_refused_from_the_length_of_the_list() {
         let reads = cluster.take_reads();
         assert!(reads < 20_000, "{reads} entries were read");
     }
+}
+
+#[test]
+fn a_large_key_under_a_policy_is_deleted_at_one_position() {
+    let mut cluster = Cluster::new();
+    let policies = [Policy::serial(Default::default(), "k")].into();
+    let record =
+        Record { version: LATEST_VERSION, epoch: 1, policies, ..Record::first((*cluster.view.layout).clone()) };
+    cluster.view = View::of_record(&record).all_up();
+    cluster.isolate(None);
+    cluster.run(0, "k", push(vec!["job".into(); 5_000]));
+    let mut positions = Vec::new();
+    for (op, expected) in [
+        (ListOp::Length.into_op(), Reply::Integer(5_000)),
+        (Op::Delete, Reply::Bool(true)),
+        (Op::Delete, Reply::Bool(false)),
+        (push(vec!["new".into()]), Reply::Integer(1)),
+        (Op::Deadline, Reply::Deadline(Some(None))),
+        (Op::Delete, Reply::Bool(true)),
+        (ListOp::Length.into_op(), Reply::Integer(0)),
+    ] {
+        let (response, proof) = cluster.run_with(0, "k", op, Terms::default());
+        assert_eq!(response.result, Ok(expected));
+        positions.extend(proof.position);
+    }
+    assert_eq!(positions[1], positions[0] + 1);
+    cluster.wait(120);
+    assert!(cluster.rows(1) < 10, "garbage collection has left {} rows", cluster.rows(1));
 }

@@ -1,6 +1,8 @@
 //! Tests of whole shards that need the private operations, with a harness that delays messages and counts store reads.
 
 mod busy_key;
+mod confirmations;
+mod counts;
 mod first_owner;
 mod freshness;
 mod limits;
@@ -9,6 +11,7 @@ mod progress;
 mod replacements;
 mod retries;
 mod serial;
+mod serial_reads;
 mod serial_restarts;
 mod serial_then_plain;
 mod serial_time;
@@ -115,6 +118,9 @@ struct Cluster {
     pages: Vec<ScanPage>,
 }
 
+/// The round trip between the nodes of [`Cluster::distant`].
+const ROUND_TRIP_US: u64 = 60_000;
+
 fn put(value: &str) -> Op {
     Op::Set { value: value.to_string().into(), expiry: SetExpiry::Never, condition: Condition::Always, old: false }
 }
@@ -127,6 +133,11 @@ impl Cluster {
     /// Starts the three owners of one partition.
     fn new() -> Self {
         Self::of(&["z"; 3], 1)
+    }
+
+    /// Starts three owners that are [`ROUND_TRIP_US`] apart.
+    fn distant() -> Self {
+        Self { delay_us: ROUND_TRIP_US / 2, ..Self::of(&["a", "b", "c"], 1) }
     }
 
     /// Starts one node for each item of `zones`.

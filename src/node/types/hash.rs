@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::generation::generation_for_addition;
-use super::needs::{OwnRows, PreRead};
+use super::needs::{Handling, OwnRows, PreRead};
 use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_count, check_sizes, distinct, page};
 use crate::data::failure::{Failure, Invalid};
 use crate::data::object::Object;
@@ -14,7 +14,7 @@ use crate::data::operation::HashOp;
 use crate::data::path::{Component, Path, place_order};
 use crate::data::types::{RESERVED, Type};
 use crate::node::io::ShardOptions;
-use crate::wire::message::{Collection, Scope};
+use crate::wire::message::{Collection, PAGE_PLACES, Scope};
 
 const ROWS: OwnRows = OwnRows::Of(Type::Hash);
 
@@ -26,7 +26,8 @@ impl DataType for HashOp<'_> {
             Self::Remove(_) => Needs::removal(ROWS, PreRead::Observes),
             // Removing a page is a step of deleting a large key, so it covers the reserved fields too.
             Self::Page { from, remove, .. } => Needs::page(if remove { OwnRows::Fields } else { ROWS }, from, remove),
-            Self::Get(_) | Self::All | Self::Length => Needs::read(ROWS),
+            Self::Length | Self::QuickLength => Needs::read(ROWS).with(Handling::Counts),
+            Self::Get(_) | Self::All => Needs::read(ROWS),
         }
     }
 
@@ -40,7 +41,7 @@ impl DataType for HashOp<'_> {
                 check_names(names(fields))
             }
             Self::Get(fields) | Self::Remove(fields) => check_names(fields),
-            Self::All | Self::Length | Self::Page { .. } => Ok(()),
+            Self::All | Self::Length | Self::QuickLength | Self::Page { .. } => Ok(()),
         }
     }
 
@@ -49,6 +50,7 @@ impl DataType for HashOp<'_> {
             Self::Set { fields, .. } => Scope::Fields(names(fields).cloned().collect()),
             Self::Get(fields) | Self::Remove(fields) => Scope::Fields(fields.to_vec()),
             Self::All | Self::Length => Scope::AllFields,
+            Self::QuickLength => page(Collection::Fields, 0, PAGE_PLACES),
             Self::Page { from, limit, .. } => page(Collection::Fields, from, limit),
         }
     }
@@ -58,7 +60,9 @@ impl DataType for HashOp<'_> {
         match *self {
             Self::Set { fields, absent_only } => absent_only && names(fields).any(is_absent),
             Self::Get(fields) | Self::Remove(fields) => fields.iter().any(is_absent),
-            Self::All | Self::Length | Self::Page { .. } => self.needs().finds_nothing(object, wall_ms),
+            Self::All | Self::Length | Self::QuickLength | Self::Page { .. } => {
+                self.needs().finds_nothing(object, wall_ms)
+            }
         }
     }
 
@@ -71,7 +75,8 @@ impl DataType for HashOp<'_> {
         match *self {
             Self::Get(fields) => Reply::Values(fields.iter().map(|field| object.text(Some(field), wall_ms)).collect()),
             Self::All => Reply::Pairs(unreserved()),
-            Self::Length => Reply::Integer(unreserved().len() as i64),
+            Self::QuickLength if next.is_some() => Reply::Value(None),
+            Self::Length | Self::QuickLength => Reply::Integer(unreserved().len() as i64),
             Self::Page { remove, .. } => {
                 let mut pairs = if remove { object.fields(wall_ms) } else { unreserved() };
                 pairs.sort_by_cached_key(|(field, _)| place_order(field));
@@ -103,7 +108,7 @@ impl DataType for HashOp<'_> {
                 return Ok(Reply::Integer(gone.into_iter().filter(|field| has(field)).count() as i64));
             }
             Self::Page { remove: true, .. } => out.remove_all(facts.object),
-            Self::Get(_) | Self::All | Self::Length | Self::Page { .. } => {}
+            Self::Get(_) | Self::All | Self::Length | Self::QuickLength | Self::Page { .. } => {}
         }
         Ok(self.answer(&facts.found()))
     }

@@ -53,6 +53,8 @@ pub(crate) enum Handling {
     Ordinary,
     /// The reply is the key's text, which the object cache may hold.
     ReturnsText,
+    /// The reply is the number of a collection's entries, which the replica may keep.
+    Counts,
     /// The operation continues a scan of a collection, even if the key has gained another data type meanwhile.
     ContinuesScan,
     /// The write replaces the key's value of any data type.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::generation::generation_for_addition;
-use super::needs::{OwnRows, PreRead};
+use super::needs::{Handling, OwnRows, PreRead};
 use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_count, check_sizes, distinct, page};
 use crate::data::id::mix64;
 use crate::data::object::Object;
@@ -33,7 +33,8 @@ impl DataType for SetOp<'_> {
             Self::Remove(_) => Needs::removal(ROWS, PreRead::Observes),
             Self::Page { from, remove, .. } => Needs::page(ROWS, from, remove),
             Self::Pick { remove: true, .. } => Needs::removal(ROWS, PreRead::Conditional),
-            Self::Contains(_) | Self::Members | Self::Length | Self::Pick { .. } => Needs::read(ROWS),
+            Self::Length | Self::QuickLength => Needs::read(ROWS).with(Handling::Counts),
+            Self::Contains(_) | Self::Members | Self::Pick { .. } => Needs::read(ROWS),
         }
     }
 
@@ -55,6 +56,7 @@ impl DataType for SetOp<'_> {
         match *self {
             Self::Add(members) | Self::Remove(members) | Self::Contains(members) => Scope::Members(members.to_vec()),
             Self::Page { from, limit, .. } => page(Collection::Members, from, limit),
+            Self::QuickLength => page(Collection::Members, 0, PAGE_PLACES),
             Self::Pick { count, seed, .. } if reach != Reach::Whole && count <= PAGE_PLACES / 2 => {
                 let somewhere = mix64(seed) % PLACES;
                 match reach {
@@ -104,7 +106,8 @@ impl DataType for SetOp<'_> {
             Self::Remove(members) => Reply::Integer(distinct(members).filter(|member| has(member)).count() as i64),
             Self::Contains(members) => Reply::Bools(members.iter().map(has).collect()),
             Self::Members => Reply::Members(all()),
-            Self::Length => Reply::Integer(object.members(wall_ms).count() as i64),
+            Self::QuickLength if next.is_some() => Reply::Value(None),
+            Self::Length | Self::QuickLength => Reply::Integer(object.members(wall_ms).count() as i64),
             Self::Page { .. } => {
                 let mut members = all();
                 members.sort_by_cached_key(|member| place_order(member));
@@ -124,7 +127,8 @@ impl DataType for SetOp<'_> {
             (Self::Remove(members), _) => out.remove(distinct(members).map(path).collect(), facts.object),
             (Self::Pick { .. }, Reply::Members(picked)) => out.remove(picked.iter().map(path).collect(), facts.object),
             (Self::Page { remove: true, .. }, _) => out.remove_all(facts.object),
-            (Self::Contains(_) | Self::Members | Self::Length | Self::Page { .. } | Self::Pick { .. }, _) => {}
+            (Self::Contains(_) | Self::Members | Self::Page { .. } | Self::Pick { .. }, _) => {}
+            (Self::Length | Self::QuickLength, _) => {}
         }
         Ok(reply)
     }

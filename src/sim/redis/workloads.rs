@@ -168,34 +168,50 @@ impl Workload {
     /// serial client sends some of these commands as plain ones.
     async fn collection(&mut self) {
         let key = self.key(&self.next_number().to_string());
-        let [fill, remove, count] = *self.client.random.pick(&[
-            ["SADD KEY a b c d e", "SREM KEY a b x", "SCARD KEY"],
-            ["HSET KEY a 1 b 1 c 1 d 1 e 1", "HDEL KEY a b x", "HLEN KEY"],
-            ["ZADD KEY 1 a 2 b 3 c 4 d 5 e", "ZREM KEY a b x", "ZCARD KEY"],
-            ["RPUSH KEY a a c d e", "LREM KEY 0 a", "LLEN KEY"],
+        let long = format!("RPUSH KEY a{} a", " b".repeat(38));
+        let ([fill, remove, count], size) = *self.client.random.pick(&[
+            (["SADD KEY a b c d e", "SREM KEY a b x", "SCARD KEY"], 5),
+            (["HSET KEY a 1 b 1 c 1 d 1 e 1", "HDEL KEY a b x", "HLEN KEY"], 5),
+            (["ZADD KEY 1 a 2 b 3 c 4 d 5 e", "ZREM KEY a b x", "ZCARD KEY"], 5),
+            (["RPUSH KEY a a c d e", "LREM KEY 0 a", "LLEN KEY"], 5),
+            ([&long[..], "LREM KEY 0 a", "LLEN KEY"], 40),
         ]);
         let began_us = mono_us();
-        for (command, expected) in [(fill, 5), (count, 5), (remove, 2), (count, 3), ("DEL KEY", 1), (count, 0)] {
+        for (write, expected) in [(fill, [size, size]), (remove, [2, size - 2]), ("DEL KEY", [1, 0])] {
+            let commands = [(write, 800_000), (count, 200_000)].map(|(command, serial_ppm)| {
+                let serial =
+                    if self.mode == Mode::Serial && self.client.random.chance(serial_ppm) { "yes" } else { "no" };
+                format!("TW.WITH OWNERS yes SERIAL {serial} -- {}", command.replace("KEY", &key))
+            });
+            let replies = self.ask_anywhere(commands.clone()).await;
+            for ((command, expected), at) in commands.iter().zip(expected).zip(0..) {
+                let Some(&Value::Integer(actual)) = replies.get(at) else { return };
+                if actual != expected {
+                    let message = format!("{command} gave {actual} instead of {expected}");
+                    return self.report(Excuse::LossBetween(began_us, mono_us()), message);
+                }
+            }
+        }
+    }
+
+    /// Sends two commands in a transaction or one after the other, often through another node than before.
+    async fn ask_anywhere(&mut self, commands: [String; 2]) -> Vec<Value> {
+        let (is_transaction, mut replies) =
+            (self.mode == Mode::Plain && self.client.random.chance(400_000), Vec::new());
+        for command in &commands {
             if self.client.random.chance(500_000) {
                 self.client.disconnect();
                 self.client.connect().await;
             }
-            let serial = if self.mode == Mode::Serial
-                && self.client.random.chance(if command == count { 200_000 } else { 800_000 })
-            {
-                "yes"
-            } else {
-                "no"
-            };
-            let command = format!("TW.WITH OWNERS yes SERIAL {serial} -- {}", command.replace("KEY", &key));
-            let Value::Integer(actual) = self.client.ask(&command).await else { return };
-            if actual != expected {
-                return self.report(
-                    Excuse::LossBetween(began_us, mono_us()),
-                    format!("{command} gave {actual} instead of {expected}"),
-                );
+            if is_transaction {
+                return if let Value::Array(replies) = self.multi(commands.clone()).await { replies } else { replies };
+            }
+            replies.push(self.client.ask(command).await);
+            if !matches!(replies.last(), Some(Value::Integer(_))) {
+                break;
             }
         }
+        replies
     }
 
     async fn push(&mut self) {

@@ -5,7 +5,7 @@
 //!
 //! | Module | Meaning | Travels as |
 //! |---|---|---|
-//! | `op` | an operation on a sorted set, a HyperLogLog or a list; the end of a paged delete | `Op::SiblingsPut` with a reserved context |
+//! | `op` | an operation on a sorted set, a HyperLogLog or a list; the end of a paged delete; a count | `Op::SiblingsPut` with a reserved context |
 //! | `unit` | a step of a transaction or script | the same |
 //! | `reply` | the exact type of a key | `Reply::Siblings` with a reserved context |
 //! | `scope` | a range of a sorted set, and its summary | a reserved name in `Scope::Fields`, and a sibling row |

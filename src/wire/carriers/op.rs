@@ -16,10 +16,14 @@ use crate::data::sorted::SortedOp;
 use crate::data::types::Type;
 use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
 use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
+use crate::wire::message::Collection;
 use crate::wire::unit::{Action, Envelope};
 
 /// The encoding of [`KeyOp::FinishDelete`], which nodes know from cluster version 7.
 const FINISH_DELETE: Extended = Extended { tag: Tag::FINISH_DELETE, access: Access::Remove, payload: &[] };
+/// The encodings of [`SetOp::QuickLength`] and [`HashOp::QuickLength`], which nodes know from cluster version 8.
+const SET_LENGTH: Extended = Extended { tag: Tag::QUICK_LENGTH, access: Access::Read, payload: b"s" };
+const HASH_LENGTH: Extended = Extended { tag: Tag::QUICK_LENGTH, access: Access::Read, payload: b"h" };
 
 /// The operation that is encoded inside an [`Op`], if any. For an ordinary `Op` this is empty and allocates nothing.
 #[derive(Default)]
@@ -32,6 +36,7 @@ enum Carried {
     HyperLogLog(SketchOp),
     List(ListOp),
     FinishDelete,
+    QuickLength(Collection),
     /// An `Op` whose inner operation cannot be decoded, or does not have the access (read, remove, write) it declares.
     Malformed(Op),
 }
@@ -42,6 +47,8 @@ impl Decoded {
         let carried = match Extended::of(op) {
             None => None,
             Some(FINISH_DELETE) => Some(Carried::FinishDelete),
+            Some(SET_LENGTH) => Some(Carried::QuickLength(Collection::Members)),
+            Some(HASH_LENGTH) => Some(Carried::QuickLength(Collection::Fields)),
             Some(_) => carried_type(op).map(|of| decode(op, of).unwrap_or_else(|| Carried::Malformed(op.clone()))),
         };
         Self(carried.map(Box::new))
@@ -64,6 +71,8 @@ impl Decoded {
             Some(Carried::HyperLogLog(op)) => Operation::HyperLogLog(op),
             Some(Carried::List(op)) => Operation::List(op),
             Some(Carried::FinishDelete) => Operation::Key(KeyOp::FinishDelete),
+            Some(Carried::QuickLength(Collection::Members)) => Operation::Set(SetOp::QuickLength),
+            Some(Carried::QuickLength(Collection::Fields)) => Operation::Hash(HashOp::QuickLength),
         }
     }
 
@@ -170,6 +179,11 @@ pub(crate) fn carried_type(op: &Op) -> Option<Type> {
 /// Encodes [`KeyOp::FinishDelete`] inside an [`Op`], which has no variant for it.
 pub(crate) fn finish_delete() -> Op {
     FINISH_DELETE.into_op()
+}
+
+/// Encodes the `QuickLength` of a set or hash inside an [`Op`], which has no variant for it.
+pub(crate) fn quick_length(of: Collection) -> Op {
+    if of == Collection::Members { SET_LENGTH.into_op() } else { HASH_LENGTH.into_op() }
 }
 
 pub(crate) fn is_finish_delete(op: &Op) -> bool {

@@ -42,7 +42,8 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("set", "Accepts `IFEQ value` if [serial](consistency.md#serial)."),
     ("rename renamenx move msetnx lmove rpoplpush setbit bitfield", "No `TW.ID`."),
     ("lmove rpoplpush", "Unless serial, a fault can leave the element in both lists."),
-    ("lpop rpop lmpop lrem ltrim", "Removes a [limited number](errors-and-limits.md#limits) of elements."),
+    ("lpop rpop lmpop", "Removes a [limited number](errors-and-limits.md#limits) of elements."),
+    ("lrem ltrim", "[Not atomic](data-types.md#lists) on a long list, unless serial."),
     ("blpop brpop blmpop blmove brpoplpush bzpopmin bzpopmax bzmpop", "See [Blocking commands](blocking-commands.md)."),
     ("setbit bitfield setrange", "Rewrites the whole string. In a partition, one side's changes are lost."),
     (

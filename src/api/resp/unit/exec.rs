@@ -1,10 +1,13 @@
 //! Decides the isolation of a transaction, and runs its commands.
 
+use std::collections::VecDeque;
+
 use super::lease::has_multi_key_units;
 use super::order::{self, CANNOT_OPT_OUT, Leeway, Order, common_slot, cross_slot, has_policy};
 use super::runner::{HeldMessage, Isolation, Runner};
 use super::serial::SerialScope;
 use super::step::{Step, Work};
+use super::together::Together;
 use crate::api::backend::Backend;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::guarantees::Guarantees;
@@ -173,14 +176,19 @@ impl<B: Backend> Runner<B> {
 
     /// Runs commands in order, and puts their replies into `replies`. `is_first` is true if no command has run yet.
     async fn steps(&mut self, steps: Vec<(usize, Step)>, mut replies: Vec<Frame>, mut is_first: bool) -> Answer {
-        let mut steps = steps.into_iter();
-        while let Some((at, step)) = steps.next() {
-            let reply = match step {
-                Step { work: Work::Publish(request), terms, .. } if self.is_serial() => {
-                    self.held_messages.push(HeldMessage { request, terms, reply_at: Some(at) });
-                    Ok(Frame::Null)
-                }
-                step => Box::pin(self.step(step)).await,
+        let (mut steps, mut together) = (VecDeque::from(steps), Together::default());
+        loop {
+            Box::pin(self.send_together(&mut steps, &mut together)).await;
+            let (at, reply) = match together.answers.pop_front() {
+                Some(answered) => answered,
+                None => match steps.pop_front() {
+                    Some((at, Step { work: Work::Publish(request), terms, .. })) if self.is_serial() => {
+                        self.held_messages.push(HeldMessage { request, terms, reply_at: Some(at) });
+                        (at, Ok(Frame::Null))
+                    }
+                    Some((at, step)) => (at, Box::pin(self.step(step)).await),
+                    None => break,
+                },
             };
             let (applied, bytes) = (cluster_failure(&reply).map(|failure| failure.applied), outcome::weight(&reply));
             let has_failed = applied.is_some();
@@ -195,7 +203,7 @@ impl<B: Backend> Runner<B> {
             if has_failed {
                 let skipped =
                     Frame::error(format!("ERR not executed, because command {} of the transaction failed", at + 1));
-                steps.by_ref().for_each(|(later, _)| replies[later] = skipped.clone());
+                steps.drain(..).for_each(|(later, _)| replies[later] = skipped.clone());
             }
         }
         Ok(Frame::Array(replies))

@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::sync::oneshot;
 
-use super::order::has_policy;
+use super::order::{common_slot, has_policy};
 use crate::api::backend::{Backend, injected_bug};
 use crate::api::resp::execute::send_action;
 use crate::api::resp::plan::RequestOptions;
@@ -19,7 +19,7 @@ use crate::host::runtime;
 use crate::node::coordinator::LEASE_US;
 use crate::node::coordinator::unit_turns::Turns;
 use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
-use crate::wire::unit::{Action, Envelope};
+use crate::wire::unit::{Action, Envelope, Hold};
 
 const RENEW_INTERVAL: Duration = Duration::from_micros(LEASE_US / 4);
 /// The most requests for turns or watched keys that one unit sends at once.
@@ -53,12 +53,13 @@ impl Lease {
         hung_up: &HungUp,
     ) -> Result<Self, RequestError> {
         let grows = has_multi_key_units(backend);
+        let confirmed_slot = common_slot(&keys).filter(|_| backend.has_version_8());
         let mut turns = Turns::new(backend.random_u64(), terms.timeout_us, injected_bug(backend));
         match keys.first() {
             Some(key) if !grows => turns.begin(key.clone()),
             _ => turns.declare(keys, mono_us()),
         }
-        let shared = Arc::new(Shared { turns: Mutex::new(turns), reaching: Default::default(), terms });
+        let shared = Arc::new(Shared { turns: Mutex::new(turns), reaching: Default::default(), terms, confirmed_slot });
         let (renewing, released) = oneshot::channel();
         runtime::spawn(shared.clone().keep(backend.clone(), released));
         shared.acquire(backend, hung_up).await?;
@@ -84,6 +85,14 @@ impl LeaseRoute {
         true
     }
 
+    /// Returns the hold on `key` if commands may be sent together under it. Those on a dispensable key may not, because each
+    /// must be retried before the next one runs.
+    pub fn hold_for_steps(&self, key: &Key) -> Option<Hold> {
+        let is_confirmed = common_slot([key]) == self.shared.confirmed_slot;
+        let action = lock(&self.shared.turns).action_for(key)?;
+        action.hold().filter(|_| is_confirmed && self.dispensable.binary_search(key).is_err())
+    }
+
     pub async fn enclose<B: Backend>(&self, backend: &B, request: Request) -> Result<Request, RequestError> {
         // A policy makes the request serial, so it goes to its partition's leader.
         if has_policy(backend, &request.key) {
@@ -107,12 +116,20 @@ struct Shared {
     /// Makes the concurrent requests of one command take their turns one after another.
     reaching: tokio::sync::Mutex<()>,
     terms: RequestOptions,
+    /// The slot of all declared keys. The owner confirms each key of that slot once, instead of reading it for each command.
+    confirmed_slot: Option<u16>,
 }
 
 impl Shared {
     fn send<B: Backend>(&self, backend: &B, requests: Vec<(Key, Action)>) -> BoxStream<'static, (Key, Response)> {
-        let (backend, terms) = (backend.clone(), self.terms);
+        let (backend, terms, confirmed_slot) = (backend.clone(), self.terms, self.confirmed_slot);
         let replies = stream::iter(requests).map(move |(key, action)| {
+            let action = match action {
+                Action::Lock { unit, claim, waited_us, wait_us } if common_slot([&key]) == confirmed_slot => {
+                    Action::LockAndConfirm { unit, claim, waited_us, wait_us }
+                }
+                action => action,
+            };
             let backend = backend.clone();
             async move { (key.clone(), send_action(&backend, &key, action, terms).await) }
         });

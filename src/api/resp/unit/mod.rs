@@ -19,6 +19,7 @@ mod runner;
 mod script;
 mod serial;
 mod step;
+mod together;
 pub(super) mod transaction;
 mod watch;
 
@@ -146,24 +147,29 @@ impl Unit {
 }
 
 impl<B: Backend> Runner<B> {
+    /// Plans a command again if it depends on the clock. A TTL counts from the start of its command, however long the
+    /// transaction has waited for its keys.
+    fn refresh(&self, work: &mut Work) -> Result<(), ErrorReply> {
+        let now_ms = self.backend.wall_ms();
+        if let Work::Timed(plan, resolved, planned_ms) = work
+            && let Plan::One(Key { namespace, .. }, ..) = *plan
+            && *planned_ms != now_ms
+            && !has_bug(&self.backend, InjectedBug::TtlsCountFromQueueing)
+        {
+            let mut session = Session::new(self.client.clone(), &self.server.options);
+            let again = dispatch::plan_again(resolved, &mut session, &self.server, &self.backend)?;
+            (*plan, *planned_ms) = (namespace::moved(again, namespace), now_ms);
+        }
+        Ok(())
+    }
+
     /// Runs one command, and adds the isolation that its transaction does not provide.
     async fn step(&mut self, step: Step) -> Answer {
         let is_leased = self.lease.is_some();
         let isolation =
             step.isolation().filter(|own| !self.is_serial() && (!is_leased || matches!(own, Isolation::Serial(_))));
-        let Step { work, terms, guarantees, keys, order, .. } = step;
-        let work = match work {
-            // A TTL counts from the start of its command, however long the transaction has waited for its keys.
-            Work::Timed(Plan::One(key, ..), resolved, planned_ms)
-                if planned_ms != self.backend.wall_ms()
-                    && !has_bug(&self.backend, InjectedBug::TtlsCountFromQueueing) =>
-            {
-                let mut session = Session::new(self.client.clone(), &self.server.options);
-                let plan = dispatch::plan_again(&resolved, &mut session, &self.server, &self.backend)?;
-                Work::Plan(namespace::moved(plan, key.namespace))
-            }
-            work => work,
-        };
+        let Step { mut work, terms, guarantees, keys, order, .. } = step;
+        self.refresh(&mut work)?;
         let reply = match work {
             Work::Plan(plan) | Work::Timed(plan, ..) | Work::Isolated(plan, _) => match isolation {
                 Some(isolation) => self.isolated(plan, isolation, terms, guarantees).await,

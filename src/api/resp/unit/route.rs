@@ -117,6 +117,10 @@ impl<B: Backend> Backend for Routed<B> {
         self.sender.backend.stores_replies()
     }
 
+    fn has_version_8(&self) -> bool {
+        self.sender.backend.has_version_8()
+    }
+
     fn left(&self) {
         self.sender.backend.left();
     }

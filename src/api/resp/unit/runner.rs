@@ -112,7 +112,7 @@ impl<B: Backend> Runner<B> {
         Routed { sender, route, pops: self.server.pops.clone() }
     }
 
-    fn command_budget(&self) -> Budget {
+    pub(super) fn command_budget(&self) -> Budget {
         let mut budget = self.budget.detached().charged_to(self.server.memory.clone());
         if self.is_one_command {
             budget.hung_up = self.budget.hung_up.clone();

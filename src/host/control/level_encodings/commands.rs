@@ -22,14 +22,16 @@ use crate::data::row::Generation;
 use crate::data::terms::{Proof, Terms, TermsError, UnitAction, UnitStep, Watch};
 use crate::data::token::{KeyGroup, SessionToken};
 use crate::node::replies::StoredReply;
+use crate::wire::carriers::op::quick_length;
 use crate::wire::carriers::stretch::{Change, Outline, Stretch};
 use crate::wire::codec;
 use crate::wire::levels::{Bounds, LevelBody, LevelMessage, Probe, ProbeReply, RecentReply};
-use crate::wire::message::Body;
+use crate::wire::message::{Body, Collection};
 use crate::wire::peer_frame::PeerFrame;
 use crate::wire::proxy::{Delegation, ProxyMessage, ScriptCall, ScriptMessage, ScriptOutcome};
 use crate::wire::serial::{
-    Answer, Ballot, Call, Consent, Forwarded, Objection, Place, Proposal, Question, Round, SerialBody, Task, Vote,
+    Answer, Ballot, Call, Consent, Forwarded, Objection, Place, Proposal, Question, Report, Round, SerialBody, Task,
+    Vote,
 };
 use crate::wire::unit::Claim;
 
@@ -244,6 +246,15 @@ fn the_messages_of_version_8_keep_their_encodings() {
     pin(&mut actual, "level", replies.map(LevelBody::RecentReply).into());
     let messages = vec![LevelMessage { partition: Partition(3), body: LevelBody::Serial(SerialBody::Ping) }];
     pin(&mut actual, "frame", vec![PeerFrame::TracedLevels { epoch: 2, messages, traced: Vec::new() }]);
+    let asked = LevelBody::AskContext { ticket: 7, key: Key::new("k") };
+    pin(&mut actual, "context", vec![asked, LevelBody::Context { ticket: 7, seen: Some(context()) }]);
+    let report =
+        Some(Report { place: PLACE, consent: Consent { seen: context(), is_bootstrapping: true, accepted: None } });
+    pin(&mut actual, "survey", vec![SerialBody::Survey { ticket: 7 }, SerialBody::Report { ticket: 7, report }]);
+    let (ids, value) = (vec!["i".into()], Bytes::from("v"));
+    let lists = [ListOp::QuickRemove { count: -2, value: value.clone() }, ListOp::RemoveEqual { ids, value }];
+    let counts = [Collection::Members, Collection::Fields].map(quick_length);
+    pin(&mut actual, "op", lists.map(ListOp::into_op).into_iter().chain(counts).collect());
     assert!(actual == GOLDEN_8, "an encoding has changed; this build writes:\n{actual}");
 }
 

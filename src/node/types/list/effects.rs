@@ -43,6 +43,7 @@ impl Selection {
             }
             ListOp::Index { .. } => Reply::Value(values().next()),
             ListOp::Remove { .. } | ListOp::RemoveIds { .. } => Reply::Integer(found),
+            ListOp::QuickRemove { .. } | ListOp::RemoveEqual { .. } => Reply::Integer(found),
             ListOp::Positions { rank, .. } => {
                 let index = |distance: u64| if *rank < 0 { self.length.saturating_sub(distance + 1) } else { distance };
                 list::positions_reply(self.picked.iter().map(|(distance, _)| index(*distance)))
@@ -83,6 +84,8 @@ impl Selection {
             (
                 ListOp::Pop { .. }
                 | ListOp::Remove { .. }
+                | ListOp::QuickRemove { .. }
+                | ListOp::RemoveEqual { .. }
                 | ListOp::Trim { .. }
                 | ListOp::RemoveId { .. }
                 | ListOp::RemoveIds { .. },

@@ -57,14 +57,19 @@ impl DataType for ListOp {
     fn scope(&self, _: Reach) -> Scope {
         match self {
             Self::RemoveId { id } => Scope::Fields(vec![Type::List.field(id)]),
-            Self::RemoveIds { ids } => Scope::Fields(ids.iter().map(|id| Type::List.field(id)).collect()),
+            Self::RemoveIds { ids } | Self::RemoveEqual { ids, .. } => {
+                Scope::Fields(ids.iter().map(|id| Type::List.field(id)).collect())
+            }
             Self::Import { first, values } => Scope::Fields(imported_fields(*first).take(values.len()).collect()),
             _ => Scope::AllFields,
         }
     }
 
     fn walk(&self, limits: WalkLimits) -> Option<Walk> {
-        let names_its_rows = matches!(self, Self::RemoveId { .. } | Self::RemoveIds { .. } | Self::Import { .. });
+        let names_its_rows = matches!(
+            self,
+            Self::RemoveId { .. } | Self::RemoveIds { .. } | Self::RemoveEqual { .. } | Self::Import { .. }
+        );
         (!names_its_rows).then(|| Walk::List(Box::new(ListWalk::new(self, limits))))
     }
 
@@ -90,7 +95,9 @@ impl DataType for ListOp {
             Self::Insert { .. } => Reply::Integer(length.max(2) as i64),
             // Only the stored reply has the values of popped elements.
             Self::Pop { .. } => traces.changed_nothing().then(|| Reply::Members(Vec::new()))?,
-            Self::Remove { .. } | Self::RemoveIds { .. } => Reply::Integer(removed()? as i64),
+            Self::Remove { .. } | Self::QuickRemove { .. } | Self::RemoveIds { .. } | Self::RemoveEqual { .. } => {
+                Reply::Integer(removed()? as i64)
+            }
             Self::RemoveId { .. } => Reply::Bool(removed()? > 0),
             _ => Reply::Bool(true),
         })

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::data::extended::Access;
 use crate::data::list::{self, Element, End, ListOp};
 use crate::data::object::Object;
 use crate::data::row::Row;
@@ -62,7 +63,9 @@ fn passes(op: &ListOp, length: u64) -> Vec<Pass> {
         ListOp::Range { start: start @ ..0, stop: stop @ ..0 } => Pass::at(stop, span(start, stop)),
         ListOp::Range { start, stop: -1 } => Pass::at(start, u64::MAX),
         ListOp::Range { start, stop } => Pass::at(absolute(start).max(0), span(absolute(start).max(0), absolute(stop))),
-        ListOp::Remove { count, .. } => Pass { from: end_of(count), skip: 0, take: or_all(count.unsigned_abs()) },
+        ListOp::Remove { count, .. } | ListOp::QuickRemove { count, .. } => {
+            Pass { from: end_of(count), skip: 0, take: or_all(count.unsigned_abs()) }
+        }
         ListOp::Positions { rank, count, .. } => {
             Pass { from: end_of(rank), skip: rank.unsigned_abs().saturating_sub(1), take: or_all(count) }
         }
@@ -71,7 +74,7 @@ fn passes(op: &ListOp, length: u64) -> Vec<Pass> {
         ListOp::Trim { start, stop } => return vec![Pass::beyond(start, End::Left), Pass::beyond(stop, End::Right)],
         ListOp::Page { from, skip, limit, .. } => Pass { from, skip, take: limit.clamp(1, PAGE_PLACES).into() },
         // These operations read only the elements that they name.
-        ListOp::RemoveId { .. } | ListOp::RemoveIds { .. } => Pass::at(0, u64::MAX),
+        ListOp::RemoveId { .. } | ListOp::RemoveIds { .. } | ListOp::RemoveEqual { .. } => Pass::at(0, u64::MAX),
         ListOp::Import { .. } => Pass::at(0, 0),
     }]
 }
@@ -124,7 +127,16 @@ impl Selection {
     }
 
     pub(super) fn is_search(&self) -> bool {
-        matches!(self.op, ListOp::Insert { .. } | ListOp::Remove { .. } | ListOp::Positions { .. })
+        matches!(
+            self.op,
+            ListOp::Insert { .. } | ListOp::Remove { .. } | ListOp::QuickRemove { .. } | ListOp::Positions { .. }
+        )
+    }
+
+    /// Returns true if a `QuickRemove` has passed more than `most` elements without finding all, or is certain to.
+    pub(super) fn is_slower_than(&self, most: u64) -> bool {
+        let ListOp::QuickRemove { count, .. } = self.op else { return false };
+        !self.is_satisfied() && if count == 0 { self.length } else { self.met } > most
     }
 
     /// Plans the current pass for a list of this length.
@@ -171,6 +183,7 @@ impl Selection {
             let is_match = match &self.op {
                 ListOp::Insert { pivot, .. } => element.value == pivot || !self.picked.is_empty(),
                 ListOp::Remove { value, .. } | ListOp::Positions { value, .. } => element.value == value,
+                ListOp::QuickRemove { value, .. } | ListOp::RemoveEqual { value, .. } => element.value == value,
                 _ => true,
             };
             if !is_match {
@@ -188,18 +201,27 @@ impl Selection {
     }
 
     fn pick(&mut self, mut element: Element, object: &Object) {
+        self.pass.take -= 1;
+        // One row shows the key's type, and a read needs no other.
+        if self.op.access() == Access::Read && !self.is_search() && !self.picked.is_empty() {
+            self.bytes += element.value.len();
+            return self.picked.push((self.met, element));
+        }
         let path = list::path(&element.id);
         let Some(Row::Field(mut entries)) = object.rows.get(&path).cloned() else { return };
         // These operations may pick more than fits in memory. They either only read or certainly write a delta, so the
         // emptied rows are never replicated.
         if matches!(
             self.op,
-            ListOp::Remove { .. } | ListOp::Trim { .. } | ListOp::Positions { .. } | ListOp::Insert { .. }
+            ListOp::Remove { .. }
+                | ListOp::QuickRemove { .. }
+                | ListOp::Trim { .. }
+                | ListOp::Positions { .. }
+                | ListOp::Insert { .. }
         ) {
             element.value = Bytes::new();
             entries.iter_mut().for_each(|entry| entry.payload = Some(Bytes::new()));
         }
-        self.pass.take -= 1;
         self.bytes += element.value.len();
         self.rows.rows.insert(path, Row::Field(entries));
         self.picked.push((self.met, element));

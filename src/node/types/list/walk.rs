@@ -22,6 +22,8 @@ const LISTED_MAX: u64 = 2_048;
 const COUNTED_MAX: u64 = 16_384;
 /// Listing this many more elements is cheaper than another read phase.
 const SPARE: u32 = 16;
+/// A quick search passes this many times as many elements as a list that is read whole has.
+const QUICK_SEARCH_FACTOR: u64 = 16;
 /// A changing list could make a walk change its direction forever, so the walk does that at most this often.
 const REVERSALS_MAX: u8 = 4;
 
@@ -162,6 +164,9 @@ impl ListWalk {
             }
         }
         self.check_size()?;
+        if end.is_some() && self.selection.is_slower_than(u64::from(self.limits.whole_entries) * QUICK_SEARCH_FACTOR) {
+            return Err(self.too_large());
+        }
         self.has_begun = end.is_some() && !self.selection.is_satisfied();
         self.stretch.after = end;
         Ok(if self.has_begun || self.selection.next_pass() { self.aim(is_exact) } else { self.finish(rows) })

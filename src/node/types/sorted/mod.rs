@@ -20,7 +20,9 @@ use crate::data::failure::{Failure, Invalid};
 use crate::data::object::Object;
 use crate::data::op::{Condition, Reply, RequestError};
 use crate::data::path::place_order;
-use crate::data::sorted::{self, MEMBER_BYTES_MAX, Position, ScoreChange, ScoreRule, Scored, Selection, SortedOp};
+use crate::data::sorted::{
+    self, MEMBER_BYTES_MAX, Position, Range, ScoreChange, ScoreRule, Scored, Selection, SortedOp,
+};
 use crate::data::types::Type;
 use crate::node::io::ShardOptions;
 use crate::wire::message::{Collection, Scope};
@@ -45,6 +47,7 @@ impl DataType for SortedOp {
             Self::Remove { .. } => write(true),
             Self::RemoveRange { .. } => write(false),
             Self::Page { from, .. } => Needs::page(ROWS, *from, false),
+            Self::Count { range } if *range == Range::ALL => Needs::read(ROWS).with(Handling::Counts),
             Self::Scores { .. } | Self::Range { .. } | Self::Count { .. } | Self::Rank { .. } | Self::Pick { .. } => {
                 Needs::read(ROWS)
             }

@@ -1,0 +1,274 @@
+//! Runs an `LTRIM` or `LREM` that is too long for one request: reads the list page by page, and removes elements by their IDs.
+//!
+//! Other commands on the list run between the pages. The command covers the elements that the list had when it began, so a
+//! later push stays. A command with an operation ID is never paged, because its retry could remove further elements.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::api::backend::{Backend, Through};
+use crate::data::consistency::Receipt;
+use crate::data::list::{self, Element, End, ListOp};
+use crate::data::op::{Op, Reply, Request, RequestError, Response};
+use crate::data::operation::Operation;
+use crate::data::types::Type;
+use crate::host::paged_delete::StepExecutor;
+use crate::host::reply::HungUp;
+use crate::wire::carriers::op::{Decoded, carried_type};
+
+/// The most elements that one request reads or removes. Unit tests have low limits, so that short lists need pages.
+const PAGE: usize = if cfg!(test) { 3 } else { 2_048 };
+/// The most elements that one request skips.
+const SKIP_MAX: u64 = if cfg!(test) { 4 } else { 32_768 };
+/// An `LREM` with at most this many matches removes them in one request, so that readers see all of them go at once.
+const ATOMIC_MAX: usize = if cfg!(test) { 5 } else { 50_000 };
+
+fn removal_in(op: &Op) -> Option<ListOp> {
+    let decoded = (op.only_removes() && carried_type(op) == Some(Type::List)).then(|| Decoded::new(op))?;
+    let Operation::List(removal @ (ListOp::Trim { .. } | ListOp::Remove { .. })) = decoded.operation(op) else {
+        return None;
+    };
+    Some(removal.clone())
+}
+
+/// Returns true for an `LTRIM` or `LREM`.
+pub(super) fn applies(op: &Op) -> bool {
+    removal_in(op).is_some()
+}
+
+fn may_page<B: Backend>(backend: &B, request: &Request) -> bool {
+    !request.remember && backend.has_version_8()
+}
+
+/// Returns the request in the form that fails early if the command needs pages.
+pub(super) fn first_attempt<B: Backend>(backend: &B, request: Request) -> Request {
+    match removal_in(&request.op).filter(|_| may_page(backend, &request)) {
+        Some(ListOp::Remove { count, value }) => {
+            Request { op: ListOp::QuickRemove { count, value }.into_op(), ..request }
+        }
+        _ => request,
+    }
+}
+
+/// Runs a request for which [`applies`] is true. The timeout applies to each page.
+pub(super) async fn submit<B: Backend>(backend: &B, request: Request, hung_up: &Arc<HungUp>) -> Response {
+    let first = backend.submit(first_attempt(backend, request.clone()), hung_up).await;
+    if !matches!(first.result, Err(RequestError::CollectionTooLarge { .. })) || !may_page(backend, &request) {
+        return first;
+    }
+    let mut pages = Pages { steps: &Through { door: backend, hung_up }, request: &request, receipt: None, removed: 0 };
+    let result = match removal_in(&request.op) {
+        Some(ListOp::Trim { start, stop }) => pages.trim(start, stop).await.map(|()| Reply::Bool(true)),
+        Some(ListOp::Remove { count, value }) => {
+            pages.search(count, &value).await.map(|()| Reply::Integer(pages.removed as i64))
+        }
+        _ => return first,
+    };
+    let result = result.map_err(|error| if pages.removed > 0 { error.in_part() } else { error });
+    Response { result, receipt: Receipt { unchanged: pages.removed == 0, ..pages.receipt.unwrap_or_default() } }
+}
+
+struct Pages<'a, S> {
+    steps: &'a S,
+    request: &'a Request,
+    receipt: Option<Receipt>,
+    removed: u64,
+}
+
+impl<S: StepExecutor> Pages<'_, S> {
+    async fn step(&mut self, op: ListOp) -> Result<Reply, RequestError> {
+        if self.steps.is_given_up() {
+            return Err(RequestError::given_up());
+        }
+        let op = op.into_op();
+        let op_id = (!op.is_read()).then(|| self.steps.step_id());
+        let Response { result, receipt } = self.steps.step(Request { op, op_id, ..self.request.clone() }).await;
+        self.receipt = self.receipt.take().into_iter().chain([receipt]).reduce(Receipt::and);
+        result
+    }
+
+    /// Returns a page of elements, and the cursor of the next page if one may follow.
+    async fn read(
+        &mut self,
+        from: End,
+        after: Option<Bytes>,
+        skip: u64,
+        limit: usize,
+    ) -> Result<(Vec<Element>, Option<Bytes>), RequestError> {
+        let page = self.step(ListOp::Page { from, after, skip, limit: limit as u32 }).await?;
+        list::page_of(&page).ok_or_else(|| RequestError::Protocol("expected a page of a list".into()))
+    }
+
+    /// Returns the ID of the element at `index`, which counts from the right if it is negative.
+    async fn id_at(&mut self, index: i64) -> Result<Option<Bytes>, RequestError> {
+        let from = if index < 0 { End::Right } else { End::Left };
+        let (mut left, mut after) = (index.unsigned_abs() - u64::from(index < 0), None);
+        loop {
+            let skip = left.min(SKIP_MAX);
+            after = self.read(from, after, skip, 1).await?.0.pop().map(|element| element.id);
+            if after.is_none() || skip == left {
+                return Ok(after);
+            }
+            left -= skip + 1;
+        }
+    }
+
+    /// Removes elements, `batch` at a time. With a `value`, it spares those that have been given another one.
+    async fn remove(&mut self, mut ids: &[Bytes], value: Option<&Bytes>, mut batch: usize) -> Result<(), RequestError> {
+        while !ids.is_empty() {
+            let (these, rest) = ids.split_at(batch.min(ids.len()));
+            let op = match value {
+                Some(value) => ListOp::RemoveEqual { ids: these.to_vec(), value: value.clone() },
+                None => ListOp::RemoveIds { ids: these.to_vec() },
+            };
+            match self.step(op).await {
+                Ok(Reply::Integer(count)) => (self.removed, ids) = (self.removed + count.unsigned_abs(), rest),
+                Ok(_) => return Err(RequestError::Protocol("expected the number of removed elements".into())),
+                Err(RequestError::CollectionTooLarge { .. }) if these.len() > 1 => batch = PAGE.min(these.len() / 2),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    async fn trim(&mut self, start: i64, stop: i64) -> Result<(), RequestError> {
+        // The ends are read first, so an element that is pushed before the borders are known stays too.
+        let (Some(head), Some(tail)) = (self.id_at(0).await?, self.id_at(-1).await?) else { return Ok(()) };
+        let (first, last) = (self.id_at(start).await?, self.id_at(stop).await?);
+        let is_reversed = first.as_ref().zip(last.as_ref()).is_some_and(|(first, last)| first > last);
+        if first.is_none() && start >= 0 || last.is_none() && stop < 0 || is_reversed {
+            return self.sweep(End::Left, &head, |id| *id <= tail).await;
+        }
+        if let Some(first) = first.filter(|_| start != 0) {
+            self.sweep(End::Left, &head, |id| *id < first).await?;
+        }
+        match last.filter(|_| stop != -1) {
+            Some(last) => self.sweep(End::Right, &tail, |id| *id > last).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Removes the elements from `outermost` inward, as long as `goes` is true.
+    async fn sweep(&mut self, from: End, outermost: &Bytes, goes: impl Fn(&Bytes) -> bool) -> Result<(), RequestError> {
+        let mut after = None;
+        loop {
+            let (elements, next) = self.read(from, after, 0, PAGE).await?;
+            let ids = elements.into_iter().map(|element| element.id).take_while(&goes);
+            let ids: Vec<Bytes> = ids.filter(|id| !from.precedes(id, outermost)).collect();
+            self.remove(&ids, None, PAGE).await?;
+            after = next.filter(&goes);
+            if after.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Removes the matches of an `LREM`. If another client takes a match first, the search goes on for the next.
+    async fn search(&mut self, count: i64, value: &Bytes) -> Result<(), RequestError> {
+        let (from, wanted) =
+            (if count < 0 { End::Right } else { End::Left }, if count == 0 { u64::MAX } else { count.unsigned_abs() });
+        let Some(farthest) = self.id_at(if count < 0 { 0 } else { -1 }).await? else { return Ok(()) };
+        let (mut after, mut ids) = (None, Vec::new());
+        loop {
+            let (elements, next) = self.read(from, after, 0, PAGE).await?;
+            let missing = wanted - self.removed - ids.len() as u64;
+            let matches = elements.into_iter().filter(|it| it.value == value && !from.precedes(&farthest, &it.id));
+            ids.extend(matches.map(|element| element.id).take(missing.min(PAGE as u64) as usize));
+            let has_all = self.removed + ids.len() as u64 == wanted;
+            after = if has_all { ids.last().cloned() } else { next }.filter(|id| from.precedes(id, &farthest));
+            if has_all || after.is_none() || ids.len() > ATOMIC_MAX {
+                let batch = if self.removed == 0 && ids.len() <= ATOMIC_MAX { ATOMIC_MAX } else { PAGE };
+                self.remove(&std::mem::take(&mut ids), Some(value), batch).await?;
+            }
+            if after.is_none() || self.removed == wanted {
+                return Ok(());
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::Mutex;
+
+    use futures_util::FutureExt;
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::data::id::OpId;
+    use crate::data::op::Key;
+
+    /// A list by ID, to both ends of which another client pushes `a` before each removal.
+    struct Busy(Mutex<BTreeMap<u16, Bytes>>);
+
+    const FIRST: u16 = 1_000;
+
+    impl StepExecutor for Busy {
+        async fn step(&self, Request { op, .. }: Request) -> Response {
+            let (decoded, list) = (Decoded::new(&op), &mut *self.0.lock().unwrap());
+            let Operation::List(op) = decoded.operation(&op) else { panic!("{op:?}") };
+            let (ids, value) = match op {
+                ListOp::Page { from, after, skip, limit } => {
+                    let mut pairs: Vec<(Bytes, Bytes)> =
+                        list.iter().map(|(id, it)| (id.to_be_bytes().to_vec().into(), it.clone())).collect();
+                    pairs.sort_by(|one, other| if *from == End::Left { one.cmp(other) } else { other.cmp(one) });
+                    pairs.retain(|(id, _)| after.as_ref().is_none_or(|after| from.precedes(after, id)));
+                    let pairs: Vec<_> = pairs.into_iter().skip(*skip as usize).take(*limit as usize).collect();
+                    let next = (pairs.len() == *limit as usize).then_some(0);
+                    return Response { result: Ok(Reply::PairPage { pairs, next }), receipt: Receipt::default() };
+                }
+                ListOp::RemoveIds { ids } => (ids, None),
+                ListOp::RemoveEqual { ids, value } => (ids, Some(value)),
+                other => panic!("{other:?}"),
+            };
+            let (left, right) =
+                ((0..FIRST).rfind(|id| !list.contains_key(id)), (2 * FIRST..).find(|id| !list.contains_key(id)));
+            list.extend([left, right].map(|id| (id.unwrap(), "a".into())));
+            let before = list.len();
+            list.retain(|id, held| {
+                !ids.iter().any(|it| *it == id.to_be_bytes()[..]) || value.is_some_and(|it| it != held)
+            });
+            assert_eq!(list.range(..FIRST).count(), list.range(2 * FIRST..).count(), "a later push was removed");
+            Response { result: Ok(Reply::Integer((before - list.len()) as i64)), receipt: Receipt::default() }
+        }
+
+        fn step_id(&self) -> OpId {
+            OpId([0; 16])
+        }
+    }
+
+    /// Returns the indexes of the `values` that remain after `run`, and the number that it has removed.
+    fn remaining(values: &[&'static str], run: impl FnOnce(&mut Pages<Busy>)) -> (Vec<usize>, u64) {
+        let steps = Busy(Mutex::new((FIRST..).zip(values.iter().map(|value| Bytes::from(*value))).collect()));
+        let mut pages =
+            Pages { steps: &steps, request: &Request::new(Key::new("k"), Op::Get), receipt: None, removed: 0 };
+        run(&mut pages);
+        let left = steps.0.lock().unwrap().range(FIRST..2 * FIRST).map(|(id, _)| usize::from(id - FIRST)).collect();
+        (left, pages.removed)
+    }
+
+    proptest! {
+        #[test]
+        fn a_trim_keeps_the_range_and_later_pushes(length in 0..20_i64, start in -22..22_i64, stop in -22..22_i64) {
+            let trim = |pages: &mut Pages<Busy>| pages.trim(start, stop).now_or_never().unwrap().unwrap();
+            let absolute = |index| if index < 0 { index + length } else { index };
+            let kept: Vec<usize> = (absolute(start).max(0)..=absolute(stop).min(length - 1)).map(|at| at as usize).collect();
+            let removed = length as u64 - kept.len() as u64;
+            prop_assert_eq!(remaining(&vec!["a"; length as usize], trim), (kept, removed));
+        }
+
+        #[test]
+        fn a_search_removes_the_outermost_matches(values in prop::collection::vec(prop::sample::select(&["a", "b"]), 0..30), count in -9..9_i64) {
+            let search = |pages: &mut Pages<Busy>| pages.search(count, &"a".into()).now_or_never().unwrap().unwrap();
+            let mut matches: Vec<usize> = (0..values.len()).filter(|at| values[*at] == "a").collect();
+            if count < 0 {
+                matches.reverse();
+            }
+            matches.truncate(if count == 0 { usize::MAX } else { count.unsigned_abs() as usize });
+            let kept = (0..values.len()).filter(|at| !matches.contains(at)).collect();
+            prop_assert_eq!(remaining(&values, search), (kept, matches.len() as u64));
+        }
+    }
+}

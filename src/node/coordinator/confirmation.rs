@@ -1,0 +1,283 @@
+//! Confirms an owner's copy of a key with one question, so that requests can run on it without a read phase of their own.
+//!
+//! The owner asks the others for their causal contexts. If it has applied all dots of a quorum, then merging that quorum's
+//! rows would give its own. For example, n2 answers `A1..A7` and n1 has `A1..A9`, so n1 can count a set by itself.
+//!
+//! A confirmation is only a shortcut. A request that gets none reads the other replicas, which also brings in fallback nodes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::node_set::{NodeMap, NodeSet};
+use super::quorum::Quorum;
+use super::request::{InFlightRequest, Stage};
+use super::{Coordinator, RequestContext, ack, owners};
+use crate::data::consistency::{Ack, Consistency};
+use crate::data::context::{Context, Interval};
+use crate::data::id::{Dot, NodeId, Partition};
+use crate::data::op::Key;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::Replica;
+use crate::node::types::needs::Handling;
+use crate::ring::record::OUTCOMES_VERSION;
+use crate::storage::StoreError;
+use crate::wire::levels::LevelBody;
+use crate::wire::message::Ticket;
+
+/// A question takes at most one part in this many of its request's time.
+const TIME_PARTS: u64 = 8;
+/// The commands of a transaction or script use a confirmation for this long. A slow script must notice other writes.
+const UNIT_US: u64 = 200_000;
+/// A write that needs more read phases than this asks other replicas, so that the shard serves other keys in between.
+const WRITE_PHASES_MAX: u32 = 2;
+
+/// The state of the confirmation of a request, or of a transaction's or script's hold on a key.
+#[derive(Clone, Default)]
+pub(super) enum Confirmation {
+    #[default]
+    Unasked,
+    Asked(Ticket),
+    Given(Arc<Confirmed>),
+    Refused,
+}
+
+/// The owners whose writes the local replica has, as of the time of a question.
+pub(super) struct Confirmed {
+    pub acks: NodeMap<Ack>,
+    /// The dots that all of these owners have. `None` if this node is the only one.
+    shared: Option<Context>,
+    asked: Asked,
+    ends_us: u64,
+}
+
+/// The state of the local replica when it asked.
+#[derive(Clone, Copy)]
+struct Asked {
+    epoch: u64,
+    resets: u64,
+    /// The last dot of this node. Its later writes to a held key are those of the holder.
+    last_own: Dot,
+}
+
+struct Question {
+    key: Key,
+    partition: Partition,
+    /// The transaction or script whose hold gets the result.
+    unit: Option<u64>,
+    /// The owners that a read needs, and those that the question waits for.
+    needed: Quorum,
+    wanted: Quorum,
+    asked: Asked,
+    awaited: NodeSet,
+    contexts: NodeMap<Context>,
+    asked_us: u64,
+    until_us: u64,
+    waiting: Vec<Ticket>,
+}
+
+/// The open questions. Each belongs to a request or a hold, and ends within a fraction of a request timeout.
+#[derive(Default)]
+pub(super) struct Questions(BTreeMap<Ticket, Question>);
+
+/// Returns the owners that a read at the request's read level needs, and those that one at its write level would need.
+fn quorums(cx: &RequestContext, running: &InFlightRequest) -> [Quorum; 2] {
+    let consistency = running.request.consistency;
+    let at =
+        |read| Quorum::read(&Consistency { read, ..consistency }, owners(cx.view, running.partition), running.zone(cx));
+    [consistency.read, consistency.write].map(at)
+}
+
+impl Confirmed {
+    /// Returns true if the request's next read phase may use the local replica alone.
+    ///
+    /// A write must have met every write that its acknowledgements could report, because it is not corrected afterwards. The
+    /// others must also have all of the key's earlier writes: a `DEL` that finds nothing here replicates nothing, so the
+    /// value would return from an owner that has missed its removal.
+    fn serves(&self, cx: &mut RequestContext, running: &InFlightRequest) -> Result<bool, StoreError> {
+        let [read, write] = quorums(cx, running);
+        let state = cx.replica.state(cx.overlay, running.partition)?;
+        let is_current = cx.now.mono_us < self.ends_us
+            && (self.asked.epoch, self.asked.resets) == (cx.view.epoch(), state.forgotten)
+            && !state.unsure
+            && running.undecided.is_none();
+        if !is_current || !read.met(&self.acks) || running.needs.is_read() {
+            return Ok(is_current && read.met(&self.acks));
+        }
+        if !running.request.fresh || running.paging.phases > WRITE_PHASES_MAX || !write.met(&self.acks) {
+            return Ok(false);
+        }
+        let Dot { incarnation, counter } = self.asked.last_own;
+        let foreign = |one: Interval| Interval {
+            last: if one.incarnation == incarnation { counter.min(one.last) } else { one.last },
+            ..one
+        };
+        let unshared = self.shared.iter().flat_map(|shared| shared.missing(&state.seen)).map(foreign);
+        let unshared: Vec<Interval> = unshared.filter(|one| one.first <= one.last).collect();
+        Ok(!Replica::may_have_written(cx.overlay, running.partition, &unshared, |key, _| *key == running.request.key)?)
+    }
+}
+
+impl Question {
+    /// Returns this owner, and those that have answered with dots that it has.
+    fn covered(&self, cx: &mut RequestContext) -> Result<NodeMap<Ack>, StoreError> {
+        let is_trusting = cx.options.planted == InjectedBug::ContextsUncompared;
+        let Some(seen) = cx.replica.complete_context(cx.overlay, self.partition)? else {
+            return Ok(NodeMap::default());
+        };
+        let covered = self.contexts.iter().filter(|(_, theirs)| seen.covers(theirs) || is_trusting);
+        let nodes: Vec<NodeId> = covered.map(|(node, _)| node).chain([cx.options.me]).collect();
+        Ok(nodes.into_iter().map(|node| (node, ack(cx, node, None, false))).collect())
+    }
+
+    fn outcome(&self, acks: NodeMap<Ack>, now_us: u64) -> Confirmation {
+        if !self.needed.met(&acks) {
+            return Confirmation::Refused;
+        }
+        let contexts = acks.nodes().filter_map(|node| self.contexts.get(node)).cloned();
+        let shared = contexts.reduce(|one, other| one.intersection(&other));
+        let ends_us = if self.unit.is_some() { now_us + UNIT_US } else { u64::MAX };
+        Confirmation::Given(Arc::new(Confirmed { acks, shared, asked: self.asked, ends_us }))
+    }
+}
+
+impl Coordinator {
+    /// Asks the other owners for their contexts, for `running` itself or for the `unit` to which it has granted its key.
+    pub(super) fn ask_contexts(
+        &mut self,
+        cx: &mut RequestContext,
+        running: &InFlightRequest,
+        unit: Option<u64>,
+    ) -> Result<Confirmation, StoreError> {
+        let (me, partition, now_us) = (cx.options.me, running.partition, cx.now.mono_us);
+        if cx.view.version() < OUTCOMES_VERSION
+            || cx.view.is_changing()
+            || !cx.view.is_owner(partition, me)
+            || cx.replica.complete_context(cx.overlay, partition)?.is_none()
+        {
+            return Ok(Confirmation::Refused);
+        }
+        let ([needed, write], patience_us) = (quorums(cx, running), running.remaining_us(cx) / TIME_PARTS);
+        let answers = |node: &NodeId| {
+            *node != me && cx.view.is_up(*node) && self.peers.answers_within(*node, now_us, patience_us)
+        };
+        let mut awaited = NodeSet::default();
+        awaited.extend(cx.view.owners(partition).filter(answers));
+        let acks_of =
+            |nodes: &NodeSet| nodes.iter().chain([me]).map(|node| (node, ack(cx, node, None, false))).collect();
+        let (alone, possible): (NodeMap<Ack>, NodeMap<Ack>) = (acks_of(&NodeSet::default()), acks_of(&awaited));
+        // A level that asks no other owner relies on the owners' reports about its writes.
+        if !needed.met(&possible) || needed.met(&alone) && cx.view.owner_count() > 1 {
+            return Ok(Confirmation::Refused);
+        }
+        let (incarnation, key) = (cx.replica.incarnation, running.request.key.clone());
+        let state = cx.replica.state(cx.overlay, partition)?;
+        let last_own = Dot { incarnation, counter: state.seen.greatest(incarnation).max(state.spent) };
+        let question = Question {
+            key,
+            partition,
+            unit,
+            wanted: if unit.is_some() && write.met(&possible) { write } else { needed.clone() },
+            needed,
+            asked: Asked { epoch: cx.view.epoch(), resets: state.forgotten, last_own },
+            awaited,
+            contexts: NodeMap::default(),
+            asked_us: now_us,
+            until_us: now_us + patience_us,
+            waiting: Vec::new(),
+        };
+        if question.awaited.is_empty() {
+            return Ok(question.outcome(alone, now_us));
+        }
+        let is_over = |question: &Question| {
+            question.until_us <= now_us && !question.waiting.iter().any(|it| self.running.contains_key(it))
+        };
+        while self.questions.0.first_entry().filter(|first| is_over(first.get())).map(|first| first.remove()).is_some()
+        {
+        }
+        let ticket = self.ticket();
+        for node in question.awaited.iter() {
+            cx.out.send_level(node, partition, LevelBody::AskContext { ticket, key: question.key.clone() });
+        }
+        self.questions.0.insert(ticket, question);
+        Ok(Confirmation::Asked(ticket))
+    }
+
+    /// Handles an owner's answer. `seen` is `None` if the owner cannot vouch for the key.
+    pub(crate) fn take_context(
+        &mut self,
+        cx: &mut RequestContext,
+        from: NodeId,
+        ticket: Ticket,
+        seen: Option<Context>,
+    ) -> Result<(), StoreError> {
+        let Some(question) = self.questions.0.get_mut(&ticket) else { return Ok(()) };
+        if question.awaited.remove(from) && cx.now.mono_us < question.until_us {
+            question.contexts.extend(seen.map(|seen| (from, seen)));
+        }
+        let acks = question.covered(cx)?;
+        let is_settled = question.needed.met(&acks) && question.wanted.met(&acks) || question.awaited.is_empty();
+        if is_settled { self.end_question(cx, ticket) } else { Ok(()) }
+    }
+
+    /// Ends a question with the answers so far, and continues the requests that wait for it, in order of arrival.
+    pub(super) fn end_question(&mut self, cx: &mut RequestContext, ticket: Ticket) -> Result<(), StoreError> {
+        let Some(question) = self.questions.0.remove(&ticket) else { return Ok(()) };
+        if cx.now.mono_us >= question.until_us {
+            question.awaited.iter().for_each(|node| self.peers.missed(node, question.asked_us, cx.now.mono_us));
+        }
+        let outcome = question.outcome(question.covered(cx)?, cx.now.mono_us.min(question.until_us));
+        if let Some(held) = question.unit.and_then(|unit| self.units.confirmation(&question.key, unit))
+            && matches!(held, Confirmation::Asked(asked) if *asked == ticket)
+        {
+            *held = outcome.clone();
+        }
+        for waiting in question.waiting {
+            let Some(mut running) = self.unpark(waiting) else { continue };
+            if question.unit.is_none() {
+                running.confirmation = outcome.clone();
+            }
+            running.stage = Stage::Starting;
+            // The client may have retried at another node during the wait.
+            running.request.fresh &= running.needs.is_read() || running.is_waited_for(cx);
+            self.begin(cx, running)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the request if its read phase may begin, with `confirmed` set if that phase needs no other replica.
+    /// `has_demand` is true if the request's session needs writes that the local replica may lack.
+    pub(super) fn pass_confirmation(
+        &mut self,
+        cx: &mut RequestContext,
+        mut running: Box<InFlightRequest>,
+        has_demand: bool,
+    ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
+        let mut confirmation = running.confirmation.clone();
+        if let (Confirmation::Unasked, Some(hold)) = (&confirmation, running.hold()) {
+            confirmation =
+                self.units.confirmation(&running.request.key, hold.unit).map_or(confirmation, |held| held.clone());
+        }
+        if matches!(confirmation, Confirmation::Unasked) && running.needs.handling == Handling::Counts && !has_demand {
+            confirmation = self.ask_contexts(cx, &running, None)?;
+            running.confirmation = confirmation.clone();
+        }
+        let needs = running.needs;
+        let gains =
+            needs.is_read() || needs.has_pre_read() || running.probe.numeric_recheck || running.unit.step.is_some();
+        running.confirmed = match confirmation {
+            Confirmation::Given(confirmed) if !has_demand && confirmed.serves(cx, &running)? => Some(confirmed),
+            Confirmation::Asked(asked) if gains && !has_demand && self.questions.0.contains_key(&asked) => {
+                let ticket = self.ticket();
+                let question = self.questions.0.get_mut(&asked).expect("looked up just above");
+                question.waiting.push(ticket);
+                (running.stage, running.wake_us) =
+                    (Stage::Confirming(asked), question.until_us.min(running.deadline_us));
+                self.park(ticket, running);
+                return Ok(None);
+            }
+            _ => None,
+        };
+        cx.stats.add("confirmed_requests_total", u64::from(running.confirmed.is_some()));
+        self.pass_step(cx, running)
+    }
+}

@@ -1,0 +1,220 @@
+//! Keeps the number of entries of the large sets, hashes and sorted sets that clients count.
+//!
+//! The first count of a key scans its rows, a page at a time. From then on, the end of each batch adjusts the census by the
+//! entries that the batch has changed. It counts entries by their TTL generations, so an expiry needs no adjustment.
+//!
+//! Invariant: a census describes the *committed* entries before its cursor. It is kept only in memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::read::page;
+use super::score_index::member_rows;
+use super::{Overlay, Replica, get_row};
+use crate::data::clock::AsOf;
+use crate::data::object::Object;
+use crate::data::op::Key;
+use crate::data::path::{Component, Path, key_prefix, row_key, split_row_key};
+use crate::data::row::{Generation, Row, tally_is_live};
+use crate::data::types::Type;
+use crate::node::injected_bugs::InjectedBug;
+use crate::storage::{Space, StoreError};
+use crate::wire::message::{Collection, PAGE_BYTES, Scope};
+
+/// The memory limit of one shard's [`Censuses`], and the allowance for each besides its key.
+const BYTES_MAX: usize = 4 << 20;
+const CENSUS_BYTES: usize = 256;
+/// One step of a first count reads this many entries.
+const STEP_ENTRIES: u32 = 4_096;
+/// A key whose entries have more combinations of TTL generations than this gets no census.
+const GROUPS_MAX: usize = 64;
+
+/// The result of [`Replica::count`].
+pub(crate) enum Counted {
+    Entries(u64),
+    /// The first count has read one more page.
+    Unfinished,
+    /// The caller must read the rows.
+    Unknown,
+}
+
+#[derive(Clone)]
+struct Census {
+    /// The position in hash order at which the first count continues.
+    cursor: Option<u64>,
+    /// The number of entries of each data type that are live as long as one of these generations is.
+    groups: BTreeMap<(Type, Vec<Generation>), u64>,
+    /// True if a counted entry may have counter rows.
+    has_counters: bool,
+    last_use: u64,
+}
+
+/// The censuses of one shard's sets and of its fields, by row-key prefix.
+#[derive(Default)]
+pub(super) struct Censuses {
+    by_prefix: [BTreeMap<Vec<u8>, Census>; 2],
+    bytes: usize,
+    uses: u64,
+}
+
+/// Returns the member or field to which a row belongs.
+fn name_of(path: &Path) -> Bytes {
+    path.field().unwrap_or_else(|| path.member.clone())
+}
+
+impl Census {
+    /// Adds `change` entries like `name`, whose rows are `rows`. Returns false if a census cannot describe the entry.
+    fn add(&mut self, of: Collection, name: &[u8], rows: &Object, change: i64) -> bool {
+        let mut lives = BTreeSet::new();
+        for (path, row) in &rows.rows {
+            self.has_counters |= path.component.counts();
+            match row {
+                Row::Births(births) => lives.extend(births.iter().map(|birth| birth.life)),
+                Row::Field(entries) if entries.iter().all(|entry| entry.deadline_ms.is_none()) => {
+                    lives.extend(entries.iter().map(|entry| entry.life));
+                }
+                Row::Counter { tally, floor } => lives.extend(path.life().filter(|_| tally_is_live(tally, floor))),
+                // A retried increment counts or not depending on what other owners know.
+                _ => return false,
+            }
+        }
+        let group = (if of == Collection::Members { Type::Set } else { Type::of_field(name) }, Vec::from_iter(lives));
+        let count = self.groups.remove(&group).unwrap_or(0).saturating_add_signed(change);
+        self.groups.extend((count > 0 && !group.1.is_empty()).then_some((group, count)));
+        self.groups.len() <= GROUPS_MAX
+    }
+
+    /// Counts the next page of committed entries.
+    fn advance(&mut self, committed: &Overlay, prefix: &[u8], of: Collection) -> Result<bool, StoreError> {
+        let Some(from) = self.cursor else { return Ok(true) };
+        let (scope, mut rows) = (Scope::Page { of, from, upto: None, limit: STEP_ENTRIES }, Vec::new());
+        for component in of.components() {
+            page(committed, prefix, *component, (from, None), STEP_ENTRIES, &mut rows)?;
+        }
+        self.cursor = scope.end(rows.iter().map(|(path, row)| (path, row)));
+        scope.cut(&mut rows);
+        let mut entries: BTreeMap<Bytes, Object> = BTreeMap::new();
+        for (path, row) in rows {
+            entries.entry(name_of(&path)).or_default().rows.insert(path, row);
+        }
+        Ok(entries.iter().all(|(name, rows)| self.add(of, name, rows, 1)))
+    }
+
+    /// Applies the changes of the current batch.
+    fn follow(&mut self, overlay: &Overlay, prefix: &[u8], of: Collection) -> Result<bool, StoreError> {
+        let mut names = BTreeSet::new();
+        for (_, component, member) in overlay.written_keys(Space::Rows, prefix).filter_map(split_row_key) {
+            let path = Path::new(component, Bytes::copy_from_slice(member));
+            if of.components().contains(&component) && self.cursor.is_none_or(|cursor| path.place() < Some(cursor)) {
+                self.has_counters |= component.counts();
+                names.insert(name_of(&path));
+            }
+        }
+        let committed = Overlay::new(overlay.store());
+        for name in names {
+            for (rows, change) in [(&committed, -1), (overlay, 1)] {
+                let rows = match of {
+                    Collection::Fields => member_rows(rows, prefix, &name, self.has_counters)?,
+                    Collection::Members => {
+                        let path = Path::new(Component::Member, name.clone());
+                        Object::new(get_row(rows, &row_key(prefix, &path))?.map(|row| (path, row)))
+                    }
+                };
+                if !self.add(of, &name, &rows, change) {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
+    }
+}
+
+impl Censuses {
+    /// Returns true if a count of the key with this row-key prefix is complete.
+    pub fn has(&self, prefix: &[u8]) -> bool {
+        self.by_prefix.iter().any(|all| all.get(prefix).is_some_and(|census| census.cursor.is_none()))
+    }
+
+    fn take(&mut self, prefix: &[u8], of: Collection) -> Option<Census> {
+        self.by_prefix[of as usize].remove(prefix).inspect(|_| self.bytes -= CENSUS_BYTES + prefix.len())
+    }
+
+    /// Keeps a census. At the memory limit, it first drops the half that was used least recently.
+    fn keep(&mut self, prefix: &[u8], of: Collection, census: Census) {
+        if self.bytes > BYTES_MAX {
+            let mut uses: Vec<u64> = self.by_prefix.iter().flatten().map(|(_, census)| census.last_use).collect();
+            uses.sort_unstable();
+            self.by_prefix.iter_mut().for_each(|all| all.retain(|_, census| census.last_use > uses[uses.len() / 2]));
+            self.bytes = self.by_prefix.iter().flatten().map(|(prefix, _)| CENSUS_BYTES + prefix.len()).sum();
+        }
+        self.bytes += CENSUS_BYTES + prefix.len();
+        self.by_prefix[of as usize].insert(prefix.to_vec(), census);
+    }
+
+    /// Adjusts the censuses to the batch that is about to be committed. One that cannot follow is dropped.
+    pub fn follow(&mut self, overlay: &Overlay) {
+        if self.bytes == 0 {
+            return;
+        }
+        let mut written: Vec<&[u8]> =
+            overlay.written_keys(Space::Rows, &[]).filter_map(split_row_key).map(|(prefix, ..)| prefix).collect();
+        written.dedup();
+        for (prefix, of) in written.into_iter().flat_map(|it| [(it, Collection::Members), (it, Collection::Fields)]) {
+            if self.by_prefix[of as usize].get_mut(prefix).is_some_and(|it| it.follow(overlay, prefix, of) != Ok(true))
+            {
+                self.take(prefix, of);
+            }
+        }
+    }
+}
+
+impl Replica {
+    /// Counts the live entries of the data type `own` in a key that has more than `small` rows.
+    pub(crate) fn count(
+        &mut self,
+        overlay: &Overlay,
+        key: &Key,
+        own: Type,
+        as_of: AsOf,
+        small: usize,
+    ) -> Result<Counted, StoreError> {
+        let (partition, of) =
+            (self.partition_of(key), if own == Type::Set { Collection::Members } else { Collection::Fields });
+        if self.complete_context(overlay, partition)?.is_none() || overlay.deleted_ranges(Space::Rows).next().is_some()
+        {
+            return Ok(Counted::Unknown);
+        }
+        let prefix = key_prefix(partition, key);
+        let mut census = match self.censuses.take(&prefix, of) {
+            Some(census) => census,
+            None if !self.has_more_entries(overlay, key, small, PAGE_BYTES)? => return Ok(Counted::Unknown),
+            None => Census { cursor: Some(0), groups: BTreeMap::new(), has_counters: false, last_use: 0 },
+        };
+        if !census.advance(&Overlay::new(overlay.store()), &prefix, of)? {
+            return Ok(Counted::Unknown);
+        }
+        self.censuses.uses += 1;
+        self.censuses.keep(&prefix, of, Census { last_use: self.censuses.uses, ..census.clone() });
+        if census.cursor.is_some() {
+            return Ok(Counted::Unfinished);
+        }
+        if !census.follow(overlay, &prefix, of)? {
+            return Ok(Counted::Unknown);
+        }
+        let mut expiries = Object::new(self.read(overlay, key, &Scope::Members(Vec::new()))?);
+        expiries.end_by(as_of);
+        let is_live = |lives: &[Generation]| lives.iter().any(|life| expiries.is_alive(*life, None, as_of.wall_ms));
+        let live = census.groups.iter().filter(|((kind, lives), _)| *kind == own && is_live(lives));
+        Ok(Counted::Entries(live.map(|(_, count)| count).sum()))
+    }
+
+    /// Keeps the censuses in step with the batch's rows. Call this once per batch, just before the commit.
+    pub(super) fn follow_censuses(&mut self, overlay: &Overlay) {
+        if overlay.deleted_ranges(Space::Rows).next().is_some() {
+            self.censuses = Censuses::default();
+        } else if self.planted != InjectedBug::CountsUnchanged {
+            self.censuses.follow(overlay);
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! Answers serial reads at any owner in one round trip, without a leader.
+//!
+//! The owner asks the voters for the highest position that each has accepted. Every acknowledged write was accepted by a
+//! majority, so the reads may run once the replica has applied all positions that a majority reports. For example, n2 has
+//! applied 7, and n1 reports 8. n2 waits for the decision about 8, and then answers.
+//!
+//! The reads judge expiry by the clock of the latest leader, so that a lease ends at one time for all clients.
+//! A read goes to the leader if that wait is long, or if it finds an expiry that must first be made final.
+
+use super::SerialContext;
+use super::command::Command;
+use super::draft::{Draft, SoloView};
+use super::peers::Peers;
+use super::poll::{self, Consents, ack};
+use super::voter::Voter;
+use crate::data::consistency::Ack;
+use crate::data::id::{Incarnation, NodeId, Partition};
+use crate::data::op::Op;
+use crate::node::injected_bugs::InjectedBug;
+use crate::storage::StoreError;
+use crate::wire::message::Ticket;
+use crate::wire::serial::{Report, SerialBody, Task};
+
+/// The most reads that wait for the surveys of one partition. Further ones go to the leader.
+const READS_MAX: usize = 4_096;
+/// A survey takes at most one part in this many of the time of its reads.
+const TIME_PARTS: u64 = 8;
+/// The interval at which a survey with a majority checks whether the missing writes have arrived.
+const CHECK_US: u64 = 2_000;
+
+/// The reads of one partition that this owner answers itself.
+#[derive(Default)]
+pub(super) struct Reads {
+    /// The reads that have arrived in the current batch. They share the next survey.
+    waiting: Vec<Command>,
+    surveys: Vec<Survey>,
+}
+
+struct Survey {
+    ticket: Ticket,
+    commands: Vec<Command>,
+    awaited: Vec<NodeId>,
+    consents: Consents,
+    /// The highest position among the reports.
+    position: u64,
+    /// The node by whose clock the reads judge expiry, and its serial time once it has reported.
+    timekeeper: NodeId,
+    time_ms: Option<u64>,
+    /// The time at which a majority had reported.
+    reported_us: Option<u64>,
+    until_us: u64,
+}
+
+enum Progress {
+    Waiting,
+    /// The reads may run at this serial time.
+    Ready(u64),
+    Failed,
+}
+
+impl Reads {
+    /// Returns true if a survey can answer `command`. The time to live of a key counts from the leader's clock.
+    pub fn takes(&self, command: &Command) -> bool {
+        let count = self.waiting.len() + self.surveys.iter().map(|survey| survey.commands.len()).sum::<usize>();
+        matches!(&command.task, Task::Single(call) if call.request.op.is_read() && call.request.op != Op::Deadline)
+            && count < READS_MAX
+    }
+
+    pub fn push(&mut self, command: Command) {
+        self.waiting.push(command);
+    }
+
+    pub fn take_commands(&mut self) -> Vec<Command> {
+        let Self { waiting, surveys } = std::mem::take(self);
+        surveys.into_iter().flat_map(|survey| survey.commands).chain(waiting).collect()
+    }
+
+    pub fn due_us(&self, now_us: u64) -> u64 {
+        let due_us = |survey: &Survey| survey.until_us.min(survey.reported_us.map_or(u64::MAX, |_| now_us + CHECK_US));
+        self.surveys.iter().map(due_us).min().unwrap_or(u64::MAX)
+    }
+
+    pub fn handle_report(
+        &mut self,
+        cx: &mut SerialContext,
+        (from, partition): (NodeId, Partition),
+        ticket: Ticket,
+        report: Option<Report>,
+    ) -> Result<(), StoreError> {
+        let Some(survey) = self.surveys.iter_mut().find(|survey| survey.ticket == ticket) else { return Ok(()) };
+        if let Some(report) = &report {
+            cx.note_context(from, partition, &report.consent.seen)?;
+        }
+        survey.hear(from, report);
+        Ok(())
+    }
+
+    /// Starts a survey for the waiting reads, and answers those that are ready. Returns the reads that need the leader.
+    pub fn advance(
+        &mut self,
+        cx: &mut SerialContext,
+        (voter, peers, solo): (&Voter, &mut Peers, &SoloView),
+        next: &mut Ticket,
+    ) -> Result<Vec<Command>, StoreError> {
+        let (partition, mut unanswered) = (voter.partition, Vec::new());
+        if !self.waiting.is_empty() {
+            *next += 1;
+            let has_expiries = cx.replica.state(cx.overlay, partition)?.ends;
+            let leader =
+                voter.vote.promised.map(|ballot| ballot.node).filter(|node| has_expiries && peers.responds(cx, *node));
+            let mut survey = Survey::start(cx, partition, *next, leader, std::mem::take(&mut self.waiting));
+            survey.hear(cx.options.me, voter.report(cx, peers)?);
+            self.surveys.push(survey);
+        }
+        for mut survey in std::mem::take(&mut self.surveys) {
+            match if voter.may_vote() { survey.progress(cx, partition)? } else { Progress::Failed } {
+                Progress::Waiting => self.surveys.push(survey),
+                Progress::Ready(time_ms) => unanswered.extend(survey.answer(cx, partition, solo, time_ms)?),
+                Progress::Failed => {
+                    survey.awaited.iter().for_each(|node| peers.ping(cx, *node, partition));
+                    unanswered.extend(survey.commands);
+                }
+            }
+        }
+        Ok(unanswered)
+    }
+}
+
+impl Survey {
+    fn start(
+        cx: &mut SerialContext,
+        partition: Partition,
+        ticket: Ticket,
+        leader: Option<NodeId>,
+        commands: Vec<Command>,
+    ) -> Self {
+        let mut awaited = cx.other_voters(partition);
+        awaited.retain(|node| cx.is_up(*node));
+        awaited.iter().for_each(|node| cx.send(*node, partition, SerialBody::Survey { ticket }));
+        let left_us = commands.iter().map(|command| command.deadline_us.saturating_sub(cx.now.mono_us)).min();
+        Self {
+            ticket,
+            commands,
+            timekeeper: leader.filter(|node| awaited.contains(node)).unwrap_or(cx.options.me),
+            awaited,
+            consents: Consents::new(),
+            position: 0,
+            time_ms: None,
+            reported_us: None,
+            until_us: cx.now.mono_us + left_us.unwrap_or(0) / TIME_PARTS,
+        }
+    }
+
+    fn hear(&mut self, from: NodeId, report: Option<Report>) {
+        self.awaited.retain(|node| *node != from);
+        let Some(Report { place, consent }) = report else { return };
+        // On a busy partition, each later report would raise the position to wait for.
+        if self.reported_us.is_none() {
+            self.position = self.position.max(place.position);
+        }
+        self.time_ms = self.time_ms.or((from == self.timekeeper).then_some(place.time_ms));
+        self.consents.entry(from).or_insert(consent);
+    }
+
+    fn progress(&mut self, cx: &mut SerialContext, partition: Partition) -> Result<Progress, StoreError> {
+        let now_us = cx.now.mono_us;
+        if cx.is_majority(partition, |node| self.consents.contains_key(&node)) {
+            let waited_us = now_us - *self.reported_us.get_or_insert(now_us);
+            let needed = if cx.has_bug(InjectedBug::AcceptedWritesUnawaited) { 0 } else { self.position };
+            let checks =
+                self.commands.iter().any(Command::sees_plain_writes) && !cx.has_bug(InjectedBug::PlainWritesMissed);
+            let state = cx.replica.state(cx.overlay, partition)?;
+            let applied = state.seen.upto(Incarnation::SERIAL);
+            let is_current = !state.unsure && applied >= needed && applied == state.seen.greatest(Incarnation::SERIAL);
+            if let Some(time_ms) = self.time_ms.filter(|_| is_current)
+                && (!checks || poll::has_majority_writes(cx, partition, &self.consents)?)
+            {
+                return Ok(Progress::Ready(time_ms));
+            }
+            poll::pull(cx, partition, &self.consents, waited_us)?;
+        }
+        let is_possible =
+            cx.is_majority(partition, |node| self.consents.contains_key(&node) || self.awaited.contains(&node));
+        let is_possible = is_possible && (self.time_ms.is_some() || self.awaited.contains(&self.timekeeper));
+        Ok(if is_possible && now_us < self.until_us { Progress::Waiting } else { Progress::Failed })
+    }
+
+    /// Runs the reads. Returns those from the first one on whose result only holds once a write has been chosen.
+    fn answer(
+        self,
+        cx: &mut SerialContext,
+        partition: Partition,
+        solo: &SoloView,
+        time_ms: u64,
+    ) -> Result<Vec<Command>, StoreError> {
+        let voters = cx.view.owners(partition).filter(|node| self.consents.contains_key(node));
+        let acks: Vec<Ack> = voters.map(|node| Ack { fsynced: false, ..ack(cx, node) }).collect();
+        let (position, mut unanswered) = (cx.applied(partition)?, Vec::new());
+        let mut draft = Draft::new(cx, solo, partition, position, time_ms)?;
+        for command in self.commands {
+            let Task::Single(call) = &command.task else { unreachable!("a survey takes only single reads") };
+            let answer = draft.run(cx, call, command.sender_ms)?;
+            if draft.must_be_chosen() {
+                unanswered.push(command);
+            } else {
+                cx.stats.add("serial_owner_reads_total", 1);
+                command.conclude(cx, answer, &acks);
+            }
+        }
+        Ok(unanswered)
+    }
+}

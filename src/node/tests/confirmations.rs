@@ -1,0 +1,81 @@
+//! The commands of a transaction run on a confirmed copy, and share their round trips.
+
+use super::{Cluster, ROUND_TRIP_US, put, text};
+use crate::data::consistency::Consistency;
+use crate::data::op::{DeadlineCondition, Op, Reply, RequestError};
+use crate::data::terms::Terms;
+use crate::node::coordinator::is_declined;
+use crate::wire::unit::{Action, Claim, Envelope, Hold};
+
+impl Cluster {
+    /// Takes the turn of `k` at its first owner, for a unit that `driver` runs.
+    fn lock_and_confirm(&mut self, driver: usize) -> Hold {
+        let lock = Action::LockAndConfirm { unit: 7, claim: Claim::Firm, waited_us: 0, wait_us: 150_000 };
+        assert_eq!(self.run(driver, "k", lock.into_op()), Reply::Bool(true));
+        Hold { unit: 7, node: self.nodes[0].0 }
+    }
+
+    /// Sends numbered steps without waiting, and returns their results.
+    fn run_steps(&mut self, driver: usize, hold: Hold, steps: Vec<(u32, Op)>) -> Vec<Result<Reply, RequestError>> {
+        let mut tickets = Vec::new();
+        for (number, op) in steps {
+            let action = Action::Step { hold, number, is_first: number == 0 };
+            let request = self.request("k", Envelope { action, op }.into_op(), Consistency::default());
+            tickets.push(self.submit(driver, request, Terms::default()));
+        }
+        tickets.into_iter().map(|ticket| self.answer(ticket).0.result).collect()
+    }
+}
+
+fn append(value: &'static str) -> Op {
+    Op::Append { value: value.into() }
+}
+
+#[test]
+fn a_transaction_takes_three_round_trips_and_two_at_the_first_owner() {
+    for (driver, round_trips) in [(0, 2), (1, 3), (2, 3)] {
+        let mut cluster = Cluster::distant();
+        let (began_us, at_ms) = (cluster.now.mono_us, Some(cluster.now.wall_ms + 60_000));
+        let expire = Op::SetDeadline { at_ms, condition: DeadlineCondition::Always };
+        let hold = cluster.lock_and_confirm(driver);
+        let results = cluster.run_steps(driver, hold, (0..).zip([put("a"), append("b"), expire, Op::Get]).collect());
+        assert_eq!(results, [Reply::Bool(true), Reply::Integer(2), Reply::Bool(true), text("ab")].map(Ok));
+        assert_eq!((cluster.now.mono_us - began_us) / ROUND_TRIP_US, round_trips);
+    }
+}
+
+#[test]
+fn a_step_that_overtakes_another_is_declined_with_all_later_ones() {
+    let mut cluster = Cluster::new();
+    let hold = cluster.lock_and_confirm(1);
+    let results = cluster.run_steps(1, hold, vec![(0, put("a")), (2, append("c")), (1, append("b")), (3, append("d"))]);
+    assert!(results[0].is_ok() && results[1..].iter().all(|it| it.as_ref().is_err_and(is_declined)), "{results:?}");
+    assert_eq!(cluster.run(2, "k", Op::Get), text("a"));
+}
+
+#[test]
+fn an_owner_that_has_missed_a_write_reads_the_others() {
+    let mut cluster = Cluster::new();
+    cluster.repairs = false;
+    cluster.cut.insert((1, 0));
+    cluster.run(1, "k", put("missed"));
+    cluster.cut.clear();
+    let hold = cluster.lock_and_confirm(0);
+    assert!(cluster.run_steps(0, hold, vec![(0, Op::Get)])[0].as_ref().is_err_and(is_declined));
+    assert_eq!(cluster.run(0, "k", Envelope { action: Action::Run(hold), op: Op::Get }.into_op()), text("missed"));
+}
+
+#[test]
+fn a_removal_that_finds_nothing_still_reaches_the_owners_that_have_the_value() {
+    let mut cluster = Cluster::new();
+    cluster.run(0, "k", put("v"));
+    cluster.repairs = false;
+    cluster.cut.extend([(0, 1), (0, 2)]);
+    let alone = cluster.request("k", Op::Delete, Consistency::ONE);
+    cluster.call(0, alone, Terms::default()).0.result.unwrap();
+    cluster.cut.clear();
+    let hold = cluster.lock_and_confirm(0);
+    cluster.run(0, "k", Envelope { action: Action::Run(hold), op: Op::Delete }.into_op());
+    cluster.isolate(Some(0));
+    assert_eq!(cluster.run(1, "k", Op::Get), Reply::Value(None));
+}
