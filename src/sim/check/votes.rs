@@ -61,7 +61,7 @@ pub(crate) struct Votes {
     pub decided: BTreeMap<(Partition, u64), Decided>,
     /// The owners that have lost a disk, and have not accepted a proposal since.
     pub recovering: BTreeSet<(usize, Partition)>,
-    /// The time at which a voter last consented to any round of each leader.
+    /// The time at which a voter last consented to any round of each leader, or reported to a survey of that node.
     pub consented_us: BTreeMap<(Partition, NodeId), u64>,
     /// The highest GC watermark that an owner has used, and the time at which its round began.
     pub watermarks: BTreeMap<Partition, (Hlc, u64)>,
@@ -123,16 +123,20 @@ impl Votes {
         *self = Self { decided, recovering, torn, ..Self::default() };
     }
 
-    /// Checks a message that node `at` has produced in `epoch` (rules 1 and 4).
+    /// Checks a message that node `at` has produced for node `to` in `epoch` (rules 1 and 4).
     pub fn sent(
         &mut self,
         world: &World,
-        at: usize,
+        (at, to): (usize, usize),
         epoch: u64,
         partition: Partition,
         body: &SerialBody,
     ) -> Result<(), String> {
         let round = match body {
+            SerialBody::Report { report: Some(_), .. } => {
+                self.consented_us.insert((partition, world.nodes[to].id), world.now_us);
+                return Ok(());
+            }
             SerialBody::Ask { round, question } if *question != Question::Confirm => {
                 let proposal = if let Question::Accept { proposal, .. } = question { Some(proposal) } else { None };
                 proposal.map_or(Ok(()), |proposal| self.keeps_decisions(world, partition, proposal))?;

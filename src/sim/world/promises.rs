@@ -206,7 +206,7 @@ impl World {
             Message::Data { message, .. } => self.check_sent_data(from, message),
             Message::Level(_) => {
                 if let Some(body) = message.serial() {
-                    self.check_votes(|votes, world| votes.sent(world, from, epoch, message.partition(), body));
+                    self.check_votes(|votes, world| votes.sent(world, (from, to), epoch, message.partition(), body));
                 }
             }
             Message::Handover(message) => {
