@@ -107,6 +107,12 @@ pub trait Backend: Clone + Send + Sync + 'static {
         self.member().is_some_and(|node| node.view().version() >= OUTCOMES_VERSION)
     }
 
+    /// Returns true if this backend runs the writes to `key` as serial commands.
+    #[doc(hidden)]
+    fn is_serial(&self, key: &Key) -> bool {
+        self.member().is_some_and(|node| node.is_serial(key))
+    }
+
     /// Returns this node's ID.
     fn me(&self) -> NodeId;
 

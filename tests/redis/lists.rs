@@ -115,6 +115,7 @@ fn a_list_that_is_too_long_for_one_request_is_searched_and_trimmed() {
     }
     resp.check(&[
         ("LREM log 1 5000", ":1"),
+        ("TW.WITH SERIAL yes -- LTRIM log 0 9", "-ERR"),
         ("LTRIM log 100500 100502", "+OK"),
         ("LRANGE log 0 -1", "[100501, 100502, 100503]"),
     ]);

@@ -58,9 +58,8 @@ pub async fn submit<B: Backend>(backend: &B, request: Request, budget: &Budget) 
 /// Like [`submit`] for a request that [`is_whole`], but returns `None` if the collection needs several requests.
 pub(super) async fn submit_unpaged<B: Backend>(backend: &B, request: Request, budget: &Budget) -> Option<Response> {
     let response = match request.op {
-        ref op if !op.is_read() => {
-            backend.submit(paged_removal::first_attempt(backend, request), &budget.hung_up).await
-        }
+        Op::Delete => backend.submit(request, &budget.hung_up).await,
+        ref op if paged_removal::applies(op) => return Some(backend.submit(request, &budget.hung_up).await),
         _ => read_pages(backend, request, budget, false).await,
     };
     Some(response).filter(|response| !matches!(response.result, Err(RequestError::CollectionTooLarge { .. })))

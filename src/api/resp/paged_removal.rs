@@ -1,7 +1,8 @@
 //! Runs an `LTRIM` or `LREM` that is too long for one request: reads the list page by page, and removes elements by their IDs.
 //!
 //! Other commands on the list run between the pages. The command covers the elements that the list had when it began, so a
-//! later push stays. A command with an operation ID is never paged, because its retry could remove further elements.
+//! later push stays. A serial command is never paged, and neither is one with an operation ID, whose retry could remove
+//! further elements.
 
 use std::sync::Arc;
 
@@ -23,6 +24,8 @@ const PAGE: usize = if cfg!(test) { 3 } else { 2_048 };
 const SKIP_MAX: u64 = if cfg!(test) { 4 } else { 32_768 };
 /// An `LREM` with at most this many matches removes them in one request, so that readers see all of them go at once.
 const ATOMIC_MAX: usize = if cfg!(test) { 5 } else { 50_000 };
+/// The most bytes of matching values that one removal makes its coordinator read.
+const VALUE_BYTES_MAX: usize = 8 << 20;
 
 fn removal_in(op: &Op) -> Option<ListOp> {
     let decoded = (op.only_removes() && carried_type(op) == Some(Type::List)).then(|| Decoded::new(op))?;
@@ -38,7 +41,7 @@ pub(super) fn applies(op: &Op) -> bool {
 }
 
 fn may_page<B: Backend>(backend: &B, request: &Request) -> bool {
-    !request.remember && backend.has_version_8()
+    !request.remember && backend.has_version_8() && !backend.is_serial(&request.key)
 }
 
 /// Returns the request in the form that fails early if the command needs pages.
@@ -102,8 +105,36 @@ impl<S: StepExecutor> Pages<'_, S> {
 
     /// Returns the ID of the element at `index`, which counts from the right if it is negative.
     async fn id_at(&mut self, index: i64) -> Result<Option<Bytes>, RequestError> {
-        let from = if index < 0 { End::Right } else { End::Left };
-        let (mut left, mut after) = (index.unsigned_abs() - u64::from(index < 0), None);
+        self.id_beyond(
+            if index < 0 { End::Right } else { End::Left },
+            None,
+            index.unsigned_abs() - u64::from(index < 0),
+        )
+        .await
+    }
+
+    /// Returns the IDs at both indexes. If they count from the same end, the second is found from the first, so that a
+    /// push between the two searches cannot narrow the range.
+    async fn borders(&mut self, start: i64, stop: i64) -> Result<(Option<Bytes>, Option<Bytes>), RequestError> {
+        if (start < 0) != (stop < 0) {
+            return Ok((self.id_at(start).await?, self.id_at(stop).await?));
+        }
+        let (from, near) = if start < 0 { (End::Right, stop) } else { (End::Left, start) };
+        let near = self.id_at(near).await?;
+        let far = match start.abs_diff(stop).checked_sub(1).filter(|_| near.is_some()) {
+            Some(between) => self.id_beyond(from, near.clone(), between).await?,
+            None => near.clone(),
+        };
+        Ok(if start < 0 { (far, near) } else { (near, far) })
+    }
+
+    /// Returns the ID of the element that follows `left` others, from the end `from` or beyond the ID `after`.
+    async fn id_beyond(
+        &mut self,
+        from: End,
+        mut after: Option<Bytes>,
+        mut left: u64,
+    ) -> Result<Option<Bytes>, RequestError> {
         loop {
             let skip = left.min(SKIP_MAX);
             after = self.read(from, after, skip, 1).await?.0.pop().map(|element| element.id);
@@ -116,6 +147,7 @@ impl<S: StepExecutor> Pages<'_, S> {
 
     /// Removes elements, `batch` at a time. With a `value`, it spares those that have been given another one.
     async fn remove(&mut self, mut ids: &[Bytes], value: Option<&Bytes>, mut batch: usize) -> Result<(), RequestError> {
+        batch = batch.min(VALUE_BYTES_MAX / value.map_or(1, |value| value.len().max(1))).max(1);
         while !ids.is_empty() {
             let (these, rest) = ids.split_at(batch.min(ids.len()));
             let op = match value {
@@ -135,8 +167,9 @@ impl<S: StepExecutor> Pages<'_, S> {
     async fn trim(&mut self, start: i64, stop: i64) -> Result<(), RequestError> {
         // The ends are read first, so an element that is pushed before the borders are known stays too.
         let (Some(head), Some(tail)) = (self.id_at(0).await?, self.id_at(-1).await?) else { return Ok(()) };
-        let (first, last) = (self.id_at(start).await?, self.id_at(stop).await?);
-        let is_reversed = first.as_ref().zip(last.as_ref()).is_some_and(|(first, last)| first > last);
+        let (first, last) = self.borders(start, stop).await?;
+        let is_reversed = (start < 0) == (stop < 0) && start > stop
+            || first.as_ref().zip(last.as_ref()).is_some_and(|(first, last)| first > last);
         if first.is_none() && start >= 0 || last.is_none() && stop < 0 || is_reversed {
             return self.sweep(End::Left, &head, |id| *id <= tail).await;
         }
@@ -192,6 +225,7 @@ impl<S: StepExecutor> Pages<'_, S> {
 mod tests {
     use std::collections::BTreeMap;
     use std::sync::Mutex;
+    use std::sync::atomic::{AtomicUsize, Ordering};
 
     use futures_util::FutureExt;
     use proptest::prelude::*;
@@ -247,6 +281,33 @@ mod tests {
         run(&mut pages);
         let left = steps.0.lock().unwrap().range(FIRST..2 * FIRST).map(|(id, _)| usize::from(id - FIRST)).collect();
         (left, pages.removed)
+    }
+
+    /// A list that grows at both ends before every step, the first three excepted.
+    struct Growing(Busy, AtomicUsize);
+
+    impl StepExecutor for Growing {
+        async fn step(&self, request: Request) -> Response {
+            if self.1.fetch_add(1, Ordering::Relaxed) >= 3 {
+                self.0.step(Request { op: ListOp::RemoveIds { ids: Vec::new() }.into_op(), ..request.clone() }).await;
+            }
+            self.0.step(request).await
+        }
+
+        fn step_id(&self) -> OpId {
+            self.0.step_id()
+        }
+    }
+
+    #[test]
+    fn a_push_between_the_searches_for_the_two_borders_does_not_narrow_the_range() {
+        for (start, stop, kept) in [(1, 1, 1..2), (2, 8, 2..9), (-4, -2, 6..9)] {
+            let steps = Growing(Busy(Mutex::new((FIRST..FIRST + 10).map(|id| (id, "a".into())).collect())), 0.into());
+            let mut pages =
+                Pages { steps: &steps, request: &Request::new(Key::new("k"), Op::Get), receipt: None, removed: 0 };
+            pages.trim(start, stop).now_or_never().unwrap().unwrap();
+            assert!(steps.0.0.lock().unwrap().range(FIRST..2 * FIRST).map(|(id, _)| id - FIRST).eq(kept));
+        }
     }
 
     proptest! {

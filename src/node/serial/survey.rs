@@ -5,7 +5,7 @@
 //! applied 7, and n1 reports 8. n2 waits for the decision about 8, and then answers.
 //!
 //! The reads judge expiry by the clock of the latest leader, so that a lease ends at one time for all clients.
-//! A read goes to the leader if that wait is long, or if it finds an expiry that must first be made final.
+//! A read goes to the leader if that wait is long, if the owner must catch up, or if it finds an expiry that must first be made final.
 
 use super::SerialContext;
 use super::command::Command;
@@ -43,6 +43,8 @@ struct Survey {
     consents: Consents,
     /// The highest position among the reports.
     position: u64,
+    /// The result of [`repaired_count`] when the survey began.
+    repaired_count: u64,
     /// The node by whose clock the reads judge expiry, and its serial time once it has reported.
     timekeeper: NodeId,
     time_ms: Option<u64>,
@@ -109,11 +111,17 @@ impl Reads {
             let leader =
                 voter.vote.promised.map(|ballot| ballot.node).filter(|node| has_expiries && peers.responds(cx, *node));
             let mut survey = Survey::start(cx, partition, *next, leader, std::mem::take(&mut self.waiting));
+            survey.repaired_count = repaired_count(cx, voter)?;
             survey.hear(cx.options.me, voter.report(cx, peers)?);
             self.surveys.push(survey);
         }
         for mut survey in std::mem::take(&mut self.surveys) {
-            match if voter.may_vote() { survey.progress(cx, partition)? } else { Progress::Failed } {
+            // A page of anti-entropy can end inside a proposal that was chosen after the reports.
+            match if voter.may_vote() && repaired_count(cx, voter)? == survey.repaired_count {
+                survey.progress(cx, partition)?
+            } else {
+                Progress::Failed
+            } {
                 Progress::Waiting => self.surveys.push(survey),
                 Progress::Ready(time_ms) => unanswered.extend(survey.answer(cx, partition, solo, time_ms)?),
                 Progress::Failed => {
@@ -124,6 +132,11 @@ impl Reads {
         }
         Ok(unanswered)
     }
+}
+
+/// Returns a number that changes whenever the replica gets a position in another way than by applying a whole proposal.
+fn repaired_count(cx: &mut SerialContext, voter: &Voter) -> Result<u64, StoreError> {
+    Ok(cx.applied(voter.partition)?.wrapping_sub(voter.decided_count))
 }
 
 impl Survey {
@@ -145,6 +158,7 @@ impl Survey {
             awaited,
             consents: Consents::new(),
             position: 0,
+            repaired_count: 0,
             time_ms: None,
             reported_us: None,
             until_us: cx.now.mono_us + left_us.unwrap_or(0) / TIME_PARTS,

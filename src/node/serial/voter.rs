@@ -45,6 +45,8 @@ pub(super) struct Voter {
     settle_at_us: u64,
     /// True if the stored vote still has deltas that the replica has applied.
     stores_applied: bool,
+    /// The number of positions that the replica has got from whole proposals since the start, and not from anti-entropy.
+    pub decided_count: u64,
 }
 
 fn key(partition: Partition) -> Vec<u8> {
@@ -76,6 +78,7 @@ impl Voter {
             offered: None,
             settle_at_us: 0,
             stores_applied: false,
+            decided_count: 0,
         }
     }
 
@@ -252,6 +255,7 @@ impl Voter {
     /// Applies the chosen proposal of `round`, if this voter has it. Otherwise anti-entropy delivers the writes.
     pub fn apply(&mut self, cx: &mut SerialContext, round: Round) -> Result<(), StoreError> {
         let offered = self.offered.take_if(|(proposal, _)| proposal.round == round).map(|(proposal, _)| proposal);
+        let before = cx.applied(self.partition)?;
         let chosen = offered.iter().chain(&self.vote.accepted).find(|proposal| proposal.round == round);
         for delta in chosen.iter().flat_map(|proposal| proposal.deltas.iter()) {
             let seen = &cx.replica.state(cx.overlay, self.partition)?.seen;
@@ -260,6 +264,15 @@ impl Voter {
                 let _ = cx.replica.clock.observe(cx.now, delta.made, cx.options.clock_ahead_max_ms);
                 cx.replica.apply_delta(cx.overlay, cx.now, delta, false)?;
             }
+        }
+        if chosen.is_some_and(|proposal| {
+            proposal.base == before
+                && cx
+                    .replica
+                    .loaded(self.partition)
+                    .is_some_and(|it| it.seen.upto(Incarnation::SERIAL) == proposal.last())
+        }) {
+            self.decided_count += cx.applied(self.partition)? - before;
         }
         Ok(())
     }

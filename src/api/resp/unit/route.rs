@@ -121,6 +121,12 @@ impl<B: Backend> Backend for Routed<B> {
         self.sender.backend.has_version_8()
     }
 
+    fn is_serial(&self, key: &Key) -> bool {
+        matches!(self.route, Route::Serial(_))
+            || self.sender.guarantees.serial == Some(true)
+            || self.sender.backend.is_serial(key)
+    }
+
     fn left(&self) {
         self.sender.backend.left();
     }
