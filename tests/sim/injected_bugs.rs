@@ -126,6 +126,7 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::RoundsUnordered, Aim::Serial, 0),
     (InjectedBug::ProposalNotRepeated, Aim::Serial, 10),
     (InjectedBug::ReadsUnconfirmed, Aim::Serial, 2),
+    (InjectedBug::AcceptedWritesUnawaited, Aim::Serial, 1),
     (InjectedBug::WipedOwnersVote, Aim::Serial, 2),
     (InjectedBug::GapsAccepted, Aim::Serial, 2),
     (InjectedBug::AppliedBeforeMajority, Aim::Serial, 2),
@@ -145,7 +146,7 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::TokenOmitsLaterRounds, Aim::Sessions, 0),
     (InjectedBug::EvictionWithoutFloor, Aim::Sessions, 6),
     (InjectedBug::MoveRemovesFirst, Aim::Lists, 16),
-    (InjectedBug::OvertakingWritesMissed, Aim::Lists, 0),
+    (InjectedBug::OvertakingWritesMissed, Aim::Lists, 1),
     (InjectedBug::RetryPopsAgain, Aim::Lists, 1),
     (InjectedBug::ListCountStale, Aim::Lists, 0),
     (InjectedBug::ListEndOmitted, Aim::Lists, 14),
@@ -166,6 +167,9 @@ const NOTICED_BY_CLIENTS: &[(InjectedBug, u64)] = &[
     (InjectedBug::ExpiryByLocalClock, 59),
     (InjectedBug::UndecidedCoordinatorCounts, 264),
     (InjectedBug::EmptiedSoleMemberServes, 17),
+    (InjectedBug::ContextsUncompared, 24),
+    (InjectedBug::StepsUnordered, 2),
+    (InjectedBug::CountsUnchanged, 0),
 ];
 
 /// Returns the violation that a seed finds with the bug injected, provided that the same seed passes without it.

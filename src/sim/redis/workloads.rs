@@ -168,16 +168,17 @@ impl Workload {
     /// serial client sends some of these commands as plain ones.
     async fn collection(&mut self) {
         let key = self.key(&self.next_number().to_string());
-        let long = format!("RPUSH KEY a{} a", " b".repeat(38));
-        let ([fill, remove, count], size) = *self.client.random.pick(&[
-            (["SADD KEY a b c d e", "SREM KEY a b x", "SCARD KEY"], 5),
-            (["HSET KEY a 1 b 1 c 1 d 1 e 1", "HDEL KEY a b x", "HLEN KEY"], 5),
-            (["ZADD KEY 1 a 2 b 3 c 4 d 5 e", "ZREM KEY a b x", "ZCARD KEY"], 5),
-            (["RPUSH KEY a a c d e", "LREM KEY 0 a", "LLEN KEY"], 5),
-            ([&long[..], "LREM KEY 0 a", "LLEN KEY"], 40),
+        // A large collection has a kept count, and a long list is searched in pages.
+        let size = *self.client.random.pick(&[5, 5, 40]);
+        let [fill, entry, remove, count] = *self.client.random.pick(&[
+            ["SADD KEY a@ b", " m#", "SREM KEY a b x", "SCARD KEY"],
+            ["HSET KEY a 1@ b 1", " m# 1", "HDEL KEY a b x", "HLEN KEY"],
+            ["ZADD KEY 0 a@ 1 b", " # m#", "ZREM KEY a b x", "ZCARD KEY"],
+            ["RPUSH KEY a@ a", " m#", "LREM KEY 0 a", "LLEN KEY"],
         ]);
+        let fill = fill.replace('@', &String::from_iter((2..size).map(|at: i64| entry.replace('#', &at.to_string()))));
         let began_us = mono_us();
-        for (write, expected) in [(fill, [size, size]), (remove, [2, size - 2]), ("DEL KEY", [1, 0])] {
+        for (write, expected) in [(&fill[..], [size, size]), (remove, [2, size - 2]), ("DEL KEY", [1, 0])] {
             let commands = [(write, 800_000), (count, 200_000)].map(|(command, serial_ppm)| {
                 let serial =
                     if self.mode == Mode::Serial && self.client.random.chance(serial_ppm) { "yes" } else { "no" };
