@@ -117,7 +117,7 @@ bench: optimized ## three nodes under load with a partition and a kill, every re
 bench-levels: optimized ## availability, latency and staleness of each consistency level across three regions (5 minutes)
 	$(BENCH) levels $(ARGS)
 
-bench-commands: optimized ## CPU per command against Redis Cluster and Kvrocks (5 minutes; needs redis-server and kvrocks)
+bench-commands: optimized ## CPU per command against Redis Cluster and Kvrocks (15 minutes; needs redis-server and kvrocks)
 	$(BENCH) compare-commands $(ARGS)
 
 bench-compare: bench-commands ## bench-commands, then throughput and latency against Redis Cluster

@@ -298,7 +298,7 @@ fn command_comparison_names_every_missing_program() {
     let ended = Command::new(PROGRAM).arg("compare-commands").env("PATH", empty.path()).output().expect("it was built");
     let output = String::from_utf8_lossy(&ended.stderr);
     assert_eq!(ended.status.code(), Some(1), "{output}");
-    for program in ["redis-server", "redis-cli", "redis-benchmark", "kvrocks"] {
+    for program in ["redis-server", "redis-cli", "kvrocks"] {
         assert!(output.contains(&format!("cannot run {program}")), "{output}");
     }
 }
@@ -309,12 +309,12 @@ fn command_comparison_measures_all_three_systems() {
     let ended = bench(&["compare-commands", "--json", "--rounds", "1", "--keys", "300", "--requests", "3000"]);
     assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
     let rows: Vec<serde_json::Value> = serde_json::from_slice(&ended.stdout).expect("JSON");
-    assert_eq!(rows.len(), 7);
+    assert_eq!(rows.len(), 19);
     for row in rows {
         for field in ["tidewater_us", "redis_us", "kvrocks_us", "ratio", "ratio_to_kvrocks"] {
             assert!(row[field].as_f64().is_some_and(|figure| figure > 0.0), "{row}");
         }
-        let is_read = row["case"].as_str().expect("a name").starts_with("GET");
+        let is_read = ["GET", "RANGE"].iter().any(|word| row["case"].as_str().expect("a name").contains(word));
         assert_eq!(row["ratio_with_wait"].is_null(), is_read, "{row}");
     }
 }

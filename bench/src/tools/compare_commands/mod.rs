@@ -1,5 +1,5 @@
-//! `tidewater-bench compare-commands`: the server CPU per command under `redis-benchmark`, on Tidewater, Redis Cluster
-//! and Kvrocks. `docs/benchmarking.md` describes the method.
+//! `tidewater-bench compare-commands`: the server CPU per command on Tidewater, Redis Cluster and Kvrocks.
+//! `docs/design/benchmark.md` describes the method.
 
 mod cases;
 mod kvrocks;
@@ -11,7 +11,7 @@ use std::process::Command;
 use clap::Parser;
 use serde::Serialize;
 
-use self::cases::{Case, Verb};
+use self::cases::Case;
 use self::kvrocks::Kvrocks;
 use self::system::{MASTERS, Servers, System};
 use super::redis_cluster::Redis;
@@ -22,7 +22,7 @@ use crate::{median, stop_signal, unless};
 const TIDEWATER_PORT: u16 = 24_200;
 const GET_KVROCKS: &str = "run `micromamba create -p DIR -c conda-forge kvrocks` and pass --kvrocks DIR/bin/kvrocks";
 
-/// Compare the server CPU per command of Tidewater, Redis Cluster and Kvrocks under redis-benchmark
+/// Compare the server CPU per command of Tidewater, Redis Cluster and Kvrocks
 #[derive(Parser)]
 #[command(args_override_self = true)]
 struct Options {
@@ -32,13 +32,13 @@ struct Options {
     /// Runs of each case on each system
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     rounds: u32,
-    /// Measure the cases whose name contains this text, such as GET, 'SET EX' or uncached; '' selects all 19
+    /// Measure the cases whose name contains this text, such as GET, 'SET EX' or uncached; '' selects all
     #[arg(long, value_name = "TEXT")]
     only: Option<String>,
-    /// Keys per master (redis-benchmark's -r); the uncached cases have seven times as many
+    /// Keys, or entries of collections, per master; the uncached cases have seven times as many
     #[arg(long, default_value_t = 30_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     keys: u64,
-    /// Commands per run (redis-benchmark's -n); doubled for reads, and doubled for pipelines
+    /// Commands per run; doubled for GET and for pipelines, and a quarter for the largest commands
     #[arg(long, default_value_t = 40_000, value_parser = clap::value_parser!(u64).range(1_000..=2_000_000))]
     requests: u64,
     /// The Kvrocks server [default: kvrocks on PATH, if it is there]
@@ -78,7 +78,7 @@ impl Row {
 }
 
 fn line(name: &str, cells: [String; 6]) -> String {
-    format!("{name:22}{}", cells.map(|cell| format!("{cell:>13}")).concat())
+    format!("{name:26}{}", cells.map(|cell| format!("{cell:>13}")).concat())
 }
 
 pub(super) fn main(words: &[String]) -> Outcome<()> {
@@ -88,7 +88,7 @@ pub(super) fn main(words: &[String]) -> Outcome<()> {
 }
 
 async fn compare(options: &Options) -> Outcome<()> {
-    let cases = Case::select(options.only.as_deref(), options.keys);
+    let cases = Case::select(options.only.as_deref(), options.keys * MASTERS);
     if cases.is_empty() {
         eprintln!("compare-commands: --only selects none of its cases");
         return Ok(());
@@ -119,9 +119,7 @@ fn find_programs(options: &Options) -> Outcome<Option<&Path>> {
         Err(error) => Err(format!("cannot run {}: {error}; {remedy}", program.display())),
     };
     let mut missing = Vec::new();
-    for (program, package) in
-        [("redis-server", "redis-server"), ("redis-cli", "redis-tools"), ("redis-benchmark", "redis-tools")]
-    {
+    for (program, package) in [("redis-server", "redis-server"), ("redis-cli", "redis-tools")] {
         missing.extend(find(Path::new(program), &format!("install the package {package}")).err());
     }
     let kvrocks = options.kvrocks.as_deref().unwrap_or(Path::new("kvrocks"));
@@ -160,19 +158,19 @@ impl Systems {
         let requests = case.requests(options.requests);
         let [mut tidewater, mut redis, mut waiting, mut kvrocks]: [Vec<f64>; 4] = Default::default();
         for _ in 0..options.rounds {
-            tidewater.push(self.tidewater.measure(case, requests).await?);
+            tidewater.push(self.tidewater.measure(case, requests, None).await?);
             if let Some(system) = &mut self.kvrocks {
-                kvrocks.push(system.measure(case, requests).await?);
+                kvrocks.push(system.measure(case, requests, None).await?);
             }
-            redis.push(self.redis.measure(case, requests).await?);
-            if case.verb != Verb::Get {
-                waiting.push(self.redis.measure_with_wait(case, requests).await?);
+            redis.push(self.redis.measure(case, requests, None).await?);
+            if !case.verb.is_read() {
+                waiting.push(self.redis.measure(case, requests, Some(&[b"WAIT", b"1", b"0"])).await?);
             }
         }
         let ratio = |other: &[f64]| median(tidewater.iter().zip(other).map(|(ours, theirs)| ours / theirs).collect());
         Ok(Row {
             case: case.name(),
-            keys: case.keys * MASTERS,
+            keys: case.entries,
             ratio: ratio(&redis),
             ratio_with_wait: (!waiting.is_empty()).then(|| ratio(&waiting)),
             ratio_to_kvrocks: (!kvrocks.is_empty()).then(|| ratio(&kvrocks)),

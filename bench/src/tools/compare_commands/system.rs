@@ -1,28 +1,26 @@
-//! Loads one system with `redis-benchmark` and measures the CPU of its servers.
+//! Loads one system and measures the CPU of its servers.
 
-use std::collections::BTreeSet;
-use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use redis_protocol::resp2::types::RangeFrame;
 use tidewater::data::id::mix64;
 use tidewater::ring::slot::slot;
-use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-use super::cases::{Case, Verb, expand};
+use super::cases::{Call, Case, Verb};
 use super::kvrocks::Kvrocks;
 use crate::cluster::{Cluster, Outcome};
 use crate::machine::Meter;
-use crate::target::slots::Shared;
+use crate::target::slots::{Map, Shared};
 use crate::target::wire::{Wire, command};
 use crate::tools::redis_cluster::Redis;
 
 /// The number of masters in each of the two clusters.
 pub(super) const MASTERS: u64 = 3;
-const CONNECTIONS: u64 = 64;
-const PRELOAD_DEPTH: u64 = 100;
+const CONNECTIONS: usize = 64;
+const PRELOAD_DEPTH: u64 = 16;
 /// The time after the replicas have caught up during which the servers' deferred work still counts.
 const SETTLE_FOR: Duration = Duration::from_secs(1);
 const RUN_TIMEOUT: Duration = Duration::from_secs(1_800);
@@ -69,144 +67,107 @@ impl Servers {
         meter.look(&self.pids());
         Ok(meter.used_us() as f64)
     }
+}
 
-    /// Runs `redis-benchmark`, which fails at the first error reply.
-    async fn benchmark(&self, arguments: &str) -> Outcome<()> {
-        let masters = self.masters();
-        let (host, port) = masters[0].rsplit_once(':').ok_or("an address has no port")?;
-        let cluster = if masters.len() > 1 { " --cluster" } else { "" };
-        let words = format!("-h {host} -p {port}{cluster} -c {CONNECTIONS} --csv {arguments}");
-        let mut program = Command::new("redis-benchmark");
-        program.args(words.split(' ')).stdin(Stdio::null()).kill_on_drop(true);
-        let ended = timeout(RUN_TIMEOUT, program.output())
-            .await
-            .map_err(|_| format!("redis-benchmark {words} did not end within {RUN_TIMEOUT:?}"))??;
-        if ended.status.success() {
-            return Ok(());
-        }
-        Err(format!("redis-benchmark {words}: {}: {}", ended.status, String::from_utf8_lossy(&ended.stderr).trim())
-            .into())
-    }
-
-    /// Finds the hash tag that `redis-benchmark` uses for each master, by letting it write a key on each.
-    async fn tagged_masters(&self) -> Outcome<Vec<Master>> {
-        let addresses = self.masters();
-        if let [address] = &addresses[..] {
-            return Ok(vec![Master { address: address.clone(), tag: "{tag}".into() }]);
-        }
-        self.benchmark("-n 2000 SET {tag} 1").await?;
-        let mut tags = BTreeSet::new();
-        for address in &addresses {
-            let mut wire = Wire::open(address).await?;
-            let RangeFrame::Array(keys) = wire.ask(&[b"KEYS", b"*"]).await? else {
-                return Err(format!("{address} did not list its keys").into());
-            };
-            for key in keys {
-                if let RangeFrame::BulkString(range) = key {
-                    tags.insert(wire.text(range));
-                }
-            }
-        }
-        if tags.len() != addresses.len() {
-            let count = tags.len();
-            return Err(format!(
-                "redis-benchmark used {count} hash tags instead of one per master, so its reads would miss the \
-                 preloaded keys; use the redis-benchmark of Redis 7.0"
-            )
-            .into());
-        }
-        let shared = Shared::open(&addresses, matches!(self, Self::Tidewater(_))).await?;
-        let map = shared.newer(&mut 0).ok_or("the servers reported no slot map")?;
-        let master = |tag: String| {
-            let owner = map.owner(slot(tag.as_bytes())).ok_or("a slot has no master")?;
-            Outcome::Ok(Master { address: map.nodes[owner].clone(), tag })
-        };
-        tags.into_iter().map(master).collect()
+/// Returns the first error in a reply, or the complaint that it has no data.
+fn fault_in(wire: &Wire, reply: &RangeFrame) -> Option<String> {
+    match reply {
+        RangeFrame::Error(error) => Some(wire.text(*error)),
+        RangeFrame::Null => Some("the key is missing".into()),
+        RangeFrame::Array(items) if items.is_empty() => Some("the key is empty".into()),
+        RangeFrame::Array(items) => items.iter().find_map(|item| fault_in(wire, item)),
+        _ => None,
     }
 }
 
-struct Master {
-    address: String,
-    tag: String,
-}
-
-impl Master {
-    /// Sends `template` once for each of `numbers`, in pipelines of `depth` that each end with the command `then`.
-    /// Fails at an error reply or a missing key.
-    async fn send(&self, template: &str, numbers: Vec<u64>, depth: u64, then: Option<&str>) -> Outcome<()> {
-        let mut wire = Wire::open(&self.address).await?;
-        for numbers in numbers.chunks(depth as usize) {
-            let commands = numbers.iter().map(|number| expand(template, &self.tag, *number));
-            let commands: Vec<_> = commands.chain(then.map(String::from)).collect();
-            for text in &commands {
-                command(wire.out(), &text.split(' ').map(str::as_bytes).collect::<Vec<_>>());
-            }
-            wire.send().await?;
-            for text in &commands {
-                match wire.reply().await? {
-                    RangeFrame::Error(error) => {
-                        return Err(format!("{}: {text}: {}", self.address, wire.text(error)).into());
-                    }
-                    RangeFrame::Null => return Err(format!("{}: {text}: the key is missing", self.address).into()),
-                    _ => {}
-                }
+/// Sends `calls` on one connection, in pipelines of `depth` that each end with the command `then`. Fails at an error reply or
+/// a missing key.
+async fn send(address: &str, calls: Vec<Call>, depth: u64, then: Option<&[&[u8]]>) -> Outcome<()> {
+    let mut wire = Wire::open(address).await?;
+    for calls in calls.chunks(depth as usize) {
+        let commands = || calls.iter().flat_map(|call| &call.commands);
+        for words in commands() {
+            command(wire.out(), &Vec::from_iter(words.iter().map(String::as_bytes)));
+        }
+        then.inspect(|words| command(wire.out(), words));
+        wire.send().await?;
+        for name in commands().map(|words| &words[0][..]).chain(then.map(|_| "WAIT")) {
+            let reply = wire.reply().await?;
+            if let Some(fault) = fault_in(&wire, &reply) {
+                return Err(format!("{address}: {name}: {fault}").into());
             }
         }
-        Ok(())
     }
+    Ok(())
 }
 
 pub(super) struct System {
     servers: Servers,
-    masters: Vec<Master>,
-    /// The commands and key counts that have been preloaded.
-    preloaded: Vec<(Verb, u64)>,
+    /// `None` for a system with one master.
+    slots: Option<Arc<Map>>,
+    /// The first key and the number of keys of each working set that has been preloaded.
+    preloaded: Vec<(String, u64)>,
     runs: u64,
 }
 
 impl System {
     pub(super) async fn new(servers: Servers) -> Outcome<Self> {
-        Ok(Self { masters: servers.tagged_masters().await?, servers, preloaded: Vec::new(), runs: 0 })
-    }
-
-    /// A single master gets as many keys as all masters of a cluster together.
-    fn keys_per_master(&self, case: Case) -> u64 {
-        case.keys * MASTERS / self.masters.len() as u64
-    }
-
-    /// Creates the case's keys. Before a `GET`, it also reads them, which proves that they exist and warms the caches.
-    pub(super) async fn prepare(&mut self, case: Case) -> Outcome<()> {
-        let keys = self.keys_per_master(case);
-        let write = case.verb.preload().filter(|verb| !self.preloaded.contains(&(*verb, keys)));
-        self.preloaded.extend(write.map(|verb| (verb, keys)));
-        for verb in write.into_iter().chain((case.verb == Verb::Get).then_some(Verb::Get)) {
-            let template = verb.template(0);
-            let sweeps =
-                self.masters.iter().map(|master| master.send(&template, (0..keys).collect(), PRELOAD_DEPTH, None));
-            try_join_all(sweeps).await?;
-            if verb != Verb::Get {
-                self.servers.settle().await?;
+        let slots = match &servers {
+            Servers::Kvrocks(_) => None,
+            _ => {
+                let shared = Shared::open(&servers.masters(), matches!(servers, Servers::Tidewater(_))).await?;
+                Some(shared.newer(&mut 0).ok_or("the servers reported no slot map")?)
             }
+        };
+        Ok(Self { servers, slots, preloaded: Vec::new(), runs: 0 })
+    }
+
+    /// Sends each call to the master of its key. The masters share the connections equally.
+    async fn load(&self, calls: impl Iterator<Item = Call>, depth: u64, then: Option<&[&[u8]]>) -> Outcome<()> {
+        let masters = self.slots.as_ref().map_or_else(|| self.servers.masters(), |map| map.nodes.clone());
+        let mut shares: Vec<Vec<Call>> = masters.iter().map(|_| Vec::new()).collect();
+        for call in calls {
+            let master = self.slots.as_ref().map_or(Some(0), |map| map.owner(slot(call.key.as_bytes())));
+            shares[master.ok_or("a slot has no master")?].push(call);
+        }
+        let count = CONNECTIONS / shares.iter().filter(|share| !share.is_empty()).count().max(1);
+        let mut connections = Vec::new();
+        for (address, mut share) in masters.iter().zip(shares) {
+            let length = share.len().div_ceil(count);
+            while !share.is_empty() {
+                connections.push(send(address, share.split_off(share.len().saturating_sub(length)), depth, then));
+            }
+        }
+        let ended = timeout(RUN_TIMEOUT, try_join_all(connections)).await;
+        ended.map_err(|_| format!("a run did not end within {RUN_TIMEOUT:?}"))?.map(drop)
+    }
+
+    /// Creates the case's keys. Before a read, it also reads them, which proves that they exist and warms the caches.
+    pub(super) async fn prepare(&mut self, case: Case) -> Outcome<()> {
+        let (keys, working_set) = (0..case.key_count(), (case.call(0, 0).key, case.key_count()));
+        if !case.verb.has_keys_per_run() && !self.preloaded.contains(&working_set) {
+            let loaded = self.preloaded.iter().filter(|(key, _)| *key == working_set.0).map(|(_, count)| *count).max();
+            let missing = loaded.unwrap_or(0)..keys.end;
+            self.load(missing.filter_map(|number| case.preload(0, number)), PRELOAD_DEPTH, None).await?;
+            self.servers.settle().await?;
+            self.preloaded.push(working_set);
+        }
+        if case.verb.is_read() {
+            self.load(keys.map(|number| case.call(0, number)), PRELOAD_DEPTH, None).await?;
         }
         Ok(())
     }
 
-    /// Returns the server CPU per command in microseconds.
-    pub(super) async fn measure(&mut self, case: Case, requests: u64) -> Outcome<f64> {
+    /// Returns the server CPU per call in microseconds. The command `then` follows each call or pipeline.
+    pub(super) async fn measure(&mut self, case: Case, requests: u64, then: Option<&[&[u8]]>) -> Outcome<f64> {
         self.runs += 1;
-        let (keys, template) = (self.keys_per_master(case), case.verb.template(self.runs));
-        let arguments = format!("-r {keys} -n {requests} -P {} {template}", case.depth);
-        Ok(self.servers.cpu_us(self.servers.benchmark(&arguments)).await? / requests as f64)
-    }
-
-    /// Like [`Self::measure`], but with `WAIT 1` after each command or pipeline, which `redis-benchmark` cannot send.
-    pub(super) async fn measure_with_wait(&mut self, case: Case, requests: u64) -> Outcome<f64> {
-        self.runs += 1;
-        let (run, keys, template) = (self.runs, self.keys_per_master(case), case.verb.template(self.runs));
-        let connections = (0..CONNECTIONS).zip(self.masters.iter().cycle()).map(|(first, master)| {
-            let numbers = (first..requests).step_by(CONNECTIONS as usize).map(|at| mix64((run << 32) | at) % keys);
-            master.send(&template, numbers.collect(), case.depth, Some("WAIT 1 0"))
-        });
-        Ok(self.servers.cpu_us(async { try_join_all(connections).await.map(drop) }).await? / requests as f64)
+        let run = self.runs;
+        let numbers = (0..requests).map(|at| mix64((run << 32) | at) % case.entries);
+        if case.verb == Verb::Pop {
+            self.load(numbers.clone().filter_map(|number| case.preload(run, number)), PRELOAD_DEPTH, None).await?;
+            self.servers.settle().await?;
+        }
+        let load = self.load(numbers.map(|number| case.call(run, number)), case.depth, then);
+        Ok(self.servers.cpu_us(load).await? / requests as f64)
     }
 }
