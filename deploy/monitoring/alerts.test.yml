@@ -87,6 +87,16 @@ tests:
         eval_time: 5m
         exp_samples: [{labels: '{alertname="TidewaterWrongLayout", severity="critical", instance="n1"}', value: 1}]
 
+  - name: TidewaterCopiesMissing
+    interval: 1m
+    input_series:
+      - {series: 'tidewater_copies_missing{job="tidewater", instance="n1"}', values: 0x2 2x10}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 2m, exp_samples: []}
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="TidewaterCopiesMissing", severity="critical"}', value: 1}]
+
   - name: TidewaterRequestsFailing
     interval: 1m
     input_series:

@@ -64,6 +64,14 @@ groups:
           summary: "{{ $labels.instance }} refuses requests because its layout differs."
           runbook: docs/runbook.md#tidewaterwronglayout
 
+      - alert: TidewaterCopiesMissing
+        expr: max by (job) (tidewater_copies_missing) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has fewer members than replicas, so every key lacks copies."
+          runbook: docs/runbook.md#tidewatercopiesmissing
+
   - name: tidewater-requests
     rules:
       - alert: TidewaterRequestsFailing

@@ -10,6 +10,7 @@ use crate::data::id::NodeId;
 use crate::net::entropy;
 use crate::net::task;
 use crate::ring::layout::Member;
+use crate::wire::counters::FOUNDING;
 use crate::wire::status::{LAYOUT_HASH, NodeStatus, WALL_CLOCK};
 
 /// The result of polling every cluster member for its status.
@@ -74,6 +75,18 @@ impl ClusterStatus {
         let usual = reported.iter().rev().copied().max_by_key(|(_, layout)| shared_by(*layout));
         let Some((one, usual)) = usual else { return Vec::new() };
         reported.iter().filter(|(_, layout)| *layout != usual).map(|(name, _)| (*name, one)).collect()
+    }
+
+    /// Returns a sentence that says what a new cluster waits for, or `None` if the cluster will not finalize itself.
+    pub(crate) fn founding_note(&self) -> Option<String> {
+        let mut statuses = self.nodes.iter().filter_map(|(_, status)| status.as_ref().ok()).peekable();
+        statuses.peek()?;
+        let absent = self.nodes.iter().filter(|(_, status)| status.is_err());
+        let absent: Vec<&str> = absent.map(|(member, _)| member.name.as_str()).collect();
+        let awaited = if absent.is_empty() { "its members to reach each other".to_owned() } else { absent.join(", ") };
+        statuses
+            .all(|status| status.counters.get(FOUNDING) == Some(&1))
+            .then(|| format!("this new cluster waits for {awaited}, and then enables all features by itself"))
     }
 
     /// Returns true if the cluster is healthy and has converged: no member stores hints, is missing mutations, or knows

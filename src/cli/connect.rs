@@ -6,7 +6,7 @@ use crate::admin::certificates::admin_identity;
 pub use crate::admin::certificates::{AUTHORITY, identity};
 use crate::client::{Client, ClientOptions};
 use crate::data::consistency::Consistency;
-use crate::devcluster::resized_addresses;
+use crate::devcluster::member_addresses;
 use crate::net::tls::Identity;
 use crate::wire::codec::MESSAGE_BYTES_MAX;
 
@@ -29,14 +29,12 @@ pub(super) async fn connect_as_admin(args: &ConnectArgs) -> Result<Client, CliEr
     Ok(Client::connect(options(args, admin_identity(&args.tls_dir)?, Consistency::default())).await?)
 }
 
-/// Returns the addresses of `--connect`. If they are the default, and `--tls-dir` belongs to a resized local cluster,
-/// that cluster's current members come first, because the nodes at the default addresses may have been removed.
+/// Returns the addresses of `--connect`. If they are the default, and `--tls-dir` belongs to a local cluster, returns
+/// the addresses of that cluster's current members instead.
 pub(super) fn seeds(args: &ConnectArgs) -> Vec<String> {
     let is_default = args.connect.join(",") == DEFAULT_SEEDS;
-    let mut seeds = args.tls_dir.parent().filter(|_| is_default).map(resized_addresses).unwrap_or_default();
-    let others: Vec<String> = args.connect.iter().filter(|seed| !seeds.contains(seed)).cloned().collect();
-    seeds.extend(others);
-    seeds
+    let local = args.tls_dir.parent().filter(|_| is_default).map(member_addresses).unwrap_or_default();
+    if local.is_empty() { args.connect.clone() } else { local }
 }
 
 fn options(args: &ConnectArgs, identity: Identity, consistency: Consistency) -> ClientOptions {

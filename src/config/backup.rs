@@ -2,17 +2,17 @@
 
 use std::path::Path;
 
-use super::DAY_MS;
 use super::kinds::{Kind, Raw, size, switch, time_ms, whole};
 use super::reader::{Reader, Section};
+use super::{DAY_MS, secrets};
 use crate::host::backup::{BackupSettings, S3Settings, TargetUrl};
 use crate::host::options::Password;
 
 pub(super) fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path) -> BackupSettings {
     let (section, default) = (reader.section(root, "backup"), BackupSettings::default());
-    let base = base.to_owned();
+    let directory = base.to_owned();
     let parse_target = move |text: &str, is_in_file: bool| {
-        TargetUrl::parse(text, if is_in_file { base.as_path() } else { Path::new("") })
+        TargetUrl::parse(text, if is_in_file { directory.as_path() } else { Path::new("") })
     };
     let target = reader.or(&section, "target", optional(parse_target, TargetUrl::to_string, TargetUrl::ALLOWED), None);
     let settings = BackupSettings {
@@ -22,7 +22,7 @@ pub(super) fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path)
         keep_for_ms: reader.or(&section, "keep_for", time_ms(0, 3_650 * DAY_MS), default.keep_for_ms),
         bytes_per_second: reader.or(&section, "rate", size(0, 1 << 40), default.bytes_per_second),
         recheck: reader.or(&section, "recheck", switch(), default.recheck),
-        s3: read_s3(reader, &section),
+        s3: read_s3(reader, &section, base),
     };
     if settings.interval_ms > 0 && settings.target.is_none() && reader.is_fine() {
         reader.fault("backup.interval", "needs a place for the backups: set backup.target".to_owned());
@@ -30,7 +30,7 @@ pub(super) fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path)
     settings
 }
 
-fn read_s3<'a>(reader: &mut Reader<'a>, backup: &Section<'a>) -> S3Settings {
+fn read_s3<'a>(reader: &mut Reader<'a>, backup: &Section<'a>, base: &Path) -> S3Settings {
     let section = reader.section(backup, "s3");
     let text = |is_fine: fn(&str) -> bool, allowed: &str| {
         optional(move |text: &str, _| is_fine(text).then(|| text.to_owned()), String::clone, allowed)
@@ -44,8 +44,8 @@ fn read_s3<'a>(reader: &mut Reader<'a>, backup: &Section<'a>) -> S3Settings {
     S3Settings {
         endpoint: reader.or(&section, "endpoint", endpoint, None),
         region: reader.or(&section, "region", text(is_region, "a region such as \"eu-west-1\""), None),
-        access_key_id: reader.or(&section, "access_key_id", secret(), None),
-        secret_access_key: reader.or(&section, "secret_access_key", secret(), None),
+        access_key_id: secrets::read(reader, &section, "access_key_id", secret, base),
+        secret_access_key: secrets::read(reader, &section, "secret_access_key", secret, base),
         instance_credentials: reader.or(&section, "instance_credentials", switch(), false),
     }
 }

@@ -42,7 +42,7 @@ impl<T> Kind<T> {
 }
 
 impl Raw<'_> {
-    fn text(&self) -> Option<&str> {
+    pub(super) fn text(&self) -> Option<&str> {
         match self {
             Raw::Typed(text) => Some(text),
             Raw::Toml(value) => value.as_str(),

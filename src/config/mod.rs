@@ -5,6 +5,7 @@ mod backup;
 mod http;
 pub mod kinds;
 pub mod reader;
+mod secrets;
 mod syntax;
 mod telemetry;
 
@@ -55,6 +56,8 @@ pub(crate) struct ExtraSettings {
     /// `resp.cluster_port_offset`: the distance from the RESP port to the port for cluster clients, or 0 for none.
     pub resp_cluster_port_offset: u16,
     pub resp_units: UnitSettings,
+    /// `shutdown_delay`: the time for which a stopping node fails its readiness probes but still serves requests.
+    pub shutdown_delay_ms: u64,
     pub log_format: LogFormat,
     pub host: HostSettings,
     pub http: ApiSettings,
@@ -133,7 +136,7 @@ fn parse_all(
 
 /// Returns the names of all settings, without list indices: for example `layout.members.zone`.
 pub fn settings() -> Vec<String> {
-    // `[layout]` and `join` exclude each other, so each needs a document of its own.
+    // `[member]` is read only beside `join`.
     let mut known: Vec<String> = Vec::new();
     for text in ["[[layout.members]]", "join = 'host:1'"] {
         let document = DeTable::parse(text).expect("this is TOML");
@@ -154,12 +157,18 @@ fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path, extra: &mu
     let data = reader.required(root, "data", path(base));
     let tls = read_tls(reader, root, base);
     extra.host.join = reader.or(root, "join", addresses(), Vec::new());
-    let layout = if extra.host.join.is_empty() {
-        reader.forbid(root, "member", "needs `join`: with [layout], describe the node in [[layout.members]]");
-        read_layout(reader, root)
+    let (layout, first_layout) = if extra.host.join.is_empty() {
+        reader.forbid(root, "member", "needs `join`: without it, describe the node in [[layout.members]]");
+        (read_layout(reader, root), None)
     } else {
-        reader.forbid(root, "layout", "cannot be used with `join`: a node that joins gets the layout from the cluster");
-        read_own_member(reader, root, own_name.as_deref().unwrap_or_default())
+        let own_name = own_name.as_deref().unwrap_or_default();
+        let first = reader.has(root, "layout").then(|| read_layout(reader, root));
+        if first.as_ref().is_some_and(|layout| layout.members.is_empty()) && reader.is_fine() {
+            reader.fault("layout.members", "no members are listed: list the first members, or remove [layout]".into());
+        }
+        let entry = first.as_ref().and_then(|layout| layout.member(NodeId::from_name(own_name))).cloned();
+        // A node that the first layout does not list can only join.
+        (read_own_member(reader, root, own_name, entry.as_ref()), first.filter(|_| entry.is_some()))
     };
     let is_complete = cluster.is_some() && own_name.is_some() && data.is_some() && tls.is_some();
     let mut config = NodeConfig::new(
@@ -181,9 +190,14 @@ fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path, extra: &mu
     config.horizon_ms = reader.or(root, "horizon", time_ms(0, 3_650 * DAY_MS), config.horizon_ms);
     config.sync_bytes_per_second = reader.or(root, "sync_rate", size(0, 1 << 40), config.sync_bytes_per_second);
     config.allow_faults = reader.or(root, "allow_faults", switch(), config.allow_faults);
-    read_listeners(reader, root, &mut config, extra);
+    extra.shutdown_delay_ms = reader.or(root, "shutdown_delay", time_ms(0, 600_000), 0);
+    read_listeners(reader, root, base, &mut config, extra);
     if !extra.host.join.is_empty() {
-        advertise_listen_addresses(reader, &mut config);
+        if first_layout.is_none() {
+            advertise_listen_addresses(reader, &mut config);
+        }
+        extra.host.member = config.member().cloned();
+        config.layout = first_layout.unwrap_or(config.layout);
     }
     read_limits(reader, root, &mut config);
     read_consistency(reader, root, &mut config);
@@ -193,7 +207,7 @@ fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path, extra: &mu
     let is_filter = |text: &str| !text.is_empty() && EnvFilter::try_new(text).is_ok();
     let filter = text_kind(is_filter, "a level or levels by module, as \"info\" or \"info,tidewater::node=debug\"");
     config.log = LogConfig { filter: reader.or(&log, "filter", filter, config.log.filter) };
-    telemetry::read(reader, root, &log, extra);
+    telemetry::read(reader, root, &log, base, extra);
     is_complete.then_some(config)
 }
 
@@ -238,13 +252,15 @@ fn read_member<'a>(reader: &mut Reader<'a>, section: &Section<'a>) -> Option<Mem
 }
 
 /// Reads the `[member]` section of a node that has the `join` setting. Returns a placeholder for [`NodeConfig::layout`]
-/// whose only member is this node; the real layout comes from the cluster.
-fn read_own_member<'a>(reader: &mut Reader<'a>, root: &Section<'a>, own_name: &str) -> Layout {
+/// whose only member is this node; the real layout comes from the cluster. `entry`, the node's entry in `[layout]`,
+/// supplies the defaults.
+fn read_own_member<'a>(reader: &mut Reader<'a>, root: &Section<'a>, own_name: &str, entry: Option<&Member>) -> Layout {
     let section = reader.section(root, "member");
-    let zone = reader.or(&section, "zone", name(), "default".into());
-    let weight = reader.or(&section, "weight", whole(1, 1_000), 1);
-    let [quic, resp, http] =
-        ["quic", "resp", "http"].map(|name| reader.or(&section, name, advertised(), String::new()));
+    let zone = reader.or(&section, "zone", name(), entry.map_or("default", |entry| &entry.zone).into());
+    let weight = reader.or(&section, "weight", whole(1, 1_000), entry.map_or(1, |entry| entry.weight));
+    let [quic, resp, http] = entry.map_or([""; 3], |entry| [&entry.quic, &entry.resp, &entry.http]);
+    let [quic, resp, http] = [("quic", quic), ("resp", resp), ("http", http)]
+        .map(|(name, default)| reader.or(&section, name, advertised(), default.to_owned()));
     let member = Member { id: NodeId::from_name(own_name), name: own_name.to_owned(), zone, weight, quic, resp, http };
     Layout { version: 1, parent: 0, replicas: 1, partitions: 0, members: vec![member] }
 }
@@ -264,7 +280,13 @@ fn advertise_listen_addresses(reader: &mut Reader, config: &mut NodeConfig) {
     }
 }
 
-fn read_listeners<'a>(reader: &mut Reader<'a>, root: &Section<'a>, config: &mut NodeConfig, extra: &mut ExtraSettings) {
+fn read_listeners<'a>(
+    reader: &mut Reader<'a>,
+    root: &Section<'a>,
+    base: &Path,
+    config: &mut NodeConfig,
+    extra: &mut ExtraSettings,
+) {
     let quic = reader.section(root, "quic");
     config.quic.listen = reader.or(&quic, "listen", listen(), config.quic.listen);
     config.quic.frame_bytes_max =
@@ -277,7 +299,7 @@ fn read_listeners<'a>(reader: &mut Reader<'a>, root: &Section<'a>, config: &mut 
     let defaults = config.resp.clone();
     config.resp.listen = reader.or(&resp, "listen", listen(), defaults.listen);
     config.resp.tls = reader.or(&resp, "tls", switch(), defaults.tls);
-    let given = reader.or(&resp, "passwords", passwords(), Vec::new());
+    let given = secrets::read(reader, &resp, "passwords", passwords, base);
     config.resp.passwords = given.into_iter().map(Password).collect();
     config.resp.open = reader.or(&resp, "open", switch(), defaults.open);
     config.resp.connections_max = reader.or(&resp, "connections_max", whole(1, 1_000_000), defaults.connections_max);

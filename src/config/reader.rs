@@ -89,6 +89,13 @@ pub struct Section<'a> {
     place: Place,
 }
 
+impl Section<'_> {
+    /// Returns the full name of the setting `name` in this section.
+    pub(super) fn field(&self, name: &str) -> String {
+        joined(&self.name, name)
+    }
+}
+
 struct Override {
     place: Place,
     text: String,
@@ -235,6 +242,11 @@ impl<'a> Reader<'a> {
         if let Some((_, place)) = self.find(parent, name) {
             self.problem(place, &field, message.to_owned());
         }
+    }
+
+    /// Returns true if the file has the setting or section `name` in `parent`.
+    pub(super) fn has(&self, parent: &Section<'a>, name: &str) -> bool {
+        self.find(parent, name).is_some()
     }
 
     /// Returns true if the file, the environment or a flag has given a value for `field`, valid or not.

@@ -1,10 +1,12 @@
 //! Reads the settings of the log's format, the slow log, traces and metrics.
 
+use std::path::Path;
+
 use url::Url;
 
 use super::kinds::{Kind, Raw, switch, text_kind, time_ms, whole};
 use super::reader::{Reader, Section};
-use super::{DAY_MS, ExtraSettings};
+use super::{DAY_MS, ExtraSettings, secrets};
 use crate::host::options::Password;
 use crate::host::telemetry::{SLOW_ENTRIES_MAX, TelemetrySettings};
 use crate::net::http_post::is_header;
@@ -24,7 +26,13 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-pub(super) fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, log: &Section<'a>, extra: &mut ExtraSettings) {
+pub(super) fn read<'a>(
+    reader: &mut Reader<'a>,
+    root: &Section<'a>,
+    log: &Section<'a>,
+    base: &Path,
+    extra: &mut ExtraSettings,
+) {
     let format = text_kind(|text| matches!(text, "text" | "json"), "\"text\" or \"json\"");
     if reader.or(log, "format", format, "text".into()) == "json" {
         extra.log_format = LogFormat::Json;
@@ -37,7 +45,7 @@ pub(super) fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, log: &Sectio
         log_key_names: reader.or(log, "key_names", switch(), default.log_key_names),
         trace_endpoint: reader.or(&trace, "endpoint", endpoint(), default.trace_endpoint),
         trace_per_million: reader.or(&trace, "sample", share(), default.trace_per_million),
-        trace_headers: reader.or(&trace, "headers", headers(), default.trace_headers),
+        trace_headers: secrets::read(reader, &trace, "headers", headers, base),
         trace_key_names: reader.or(&trace, "key_names", switch(), default.trace_key_names),
         metrics_key_names: reader.or(&metrics, "key_names", switch(), default.metrics_key_names),
     };

@@ -97,7 +97,7 @@ fn errors_name_the_line_the_setting_and_the_allowed_values() {
         ),
         (
             changed("[resp]", "[resp]\nbananas = 1"),
-            "valid names: listen, tls, passwords, open, connections_max, pipeline_max",
+            "valid names: listen, tls, passwords, passwords_file, open, connections_max, pipeline_max",
         ),
         // Missing.
         (changed("cluster = \"shop\"", ""), "node.toml: cluster: is missing: use a name of 1 to 63 letters"),
@@ -368,9 +368,51 @@ fn incomplete_or_contradictory_join_settings_are_named() {
             "http.listen: is missing: a node with `join` needs http.listen or member.http",
         ),
         (joining().replace("10.0.0.2:9001", "10.0.0.2"), "join: this list is not allowed: use host:port"),
-        (format!("{}[layout]\nreplicas = 3", joining()), "layout: cannot be used with `join`"),
+        (format!("{}[layout]\nreplicas = 3", joining()), "layout.members: no members are listed"),
         (format!("{SMALL}[member]\nzone = 'a'"), "member: needs `join`"),
     ] {
         assert!(refused(&text).contains(expected), "{}", refused(&text));
+    }
+}
+
+#[test]
+fn one_file_with_join_and_a_layout_serves_first_and_later_members() {
+    let text = format!("join = '10.0.0.1:9001'\n{SMALL}");
+    let load = |flags: &str| {
+        let flags: Vec<String> = flags.split(' ').map(String::from).collect();
+        parse_all("node.toml", &text, Path::new(""), &[], &flags).expect("valid")
+    };
+    let (first, extra) = load("name=n3 member.zone=east");
+    assert_eq!(first.config.first_layout(), parsed(SMALL).expect("valid").config.first_layout());
+    let proposed = extra.host.member.expect("it describes itself");
+    assert_eq!(
+        (&proposed.zone[..], &proposed.quic[..], first.config.quic.listen.port()),
+        ("east", "10.0.0.3:9001", 9001)
+    );
+    let (later, _) = load("name=n4 member.quic=n4:1 member.resp=n4:2 member.http=n4:3");
+    assert_eq!((later.config.first_layout(), later.config.resp.listen.port()), (None, 2));
+}
+
+#[test]
+fn secrets_come_from_files_and_appear_in_no_error() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let load = |contents: &str, flag: &str| {
+        std::fs::write(folder.path().join("secret"), contents).expect("written");
+        let text = changed("passwords = [\"secret\"]", "passwords_file = 'secret'");
+        let text = format!("{text}[backup.s3]\nsecret_access_key_file = 'key'\n");
+        std::fs::write(folder.path().join("key"), "hush\n").expect("written");
+        parse_all("node.toml", &text, folder.path(), &[], &[flag.to_owned()]).map_err(|error| error.to_string())
+    };
+    let (loaded, extra) = load("hush, \"one\"\r\n\ntwo\n", "threads=1").expect("valid");
+    assert_eq!(loaded.config.resp.passwords, [Password("hush, \"one\"".into()), Password("two".into())]);
+    assert_eq!(extra.host.backup.s3.secret_access_key, Some(Password("hush".into())));
+    for (contents, flag, expected) in [
+        ("\n", "threads=1", "secret is empty"),
+        (&"hush".repeat(200), "threads=1", "has a value that is not allowed"),
+        ("hush", "resp.passwords=other", "resp.passwords_file: cannot be used with resp.passwords"),
+        ("hush", "resp.passwords_file=/nowhere/secret", "/nowhere/secret cannot be read"),
+    ] {
+        let error = load(contents, flag).expect_err(expected);
+        assert!(error.contains(expected) && !error.contains("hush"), "{error}");
     }
 }

@@ -39,5 +39,5 @@ pub use node::{LocalEvent, LocalNode, own_program, restart, restart_command};
 pub use plan::{ClusterSpec, Plan};
 pub use resize::{Resized, Resizer};
 pub(crate) use restored::{Purpose, create_restored};
-pub(crate) use roster::resized_addresses;
+pub(crate) use roster::member_addresses;
 pub use signals::StopSignals;

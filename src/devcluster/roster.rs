@@ -125,10 +125,10 @@ impl Roster {
 }
 
 /// Returns the QUIC addresses of the members of the local cluster in `data`. The list is empty if `data` holds no
-/// readable cluster, or if the cluster's nodes are still exactly those that `dev.toml` implies.
-pub(crate) fn resized_addresses(data: &Path) -> Vec<String> {
+/// readable cluster.
+pub(crate) fn member_addresses(data: &Path) -> Vec<String> {
     let Ok(plan) = Plan::existing(data) else { return Vec::new() };
-    let roster = Roster::load(data, &plan).ok().filter(|roster| *roster != Roster::first(&plan));
+    let roster = Roster::load(data, &plan).ok();
     let members = roster.into_iter().flat_map(|roster| roster.nodes).filter(|entry| !entry.is_joining);
     members.map(|entry| LocalNode::new(data, &entry).quic).collect()
 }

@@ -287,7 +287,8 @@ impl Host {
         let folder = Arc::new(folder);
         let is_new_cluster = settings.is_new_cluster && start.first;
         let age = StoreAge { is_first_start: start.first, is_founder, was_superseded, is_new_cluster };
-        let control = ControlTasks::start(config, state, control_inputs, &handle, &shared, folder.clone(), age);
+        let control =
+            ControlTasks::start((config, settings), state, control_inputs, &handle, &shared, folder.clone(), age);
         let users = users.start(handle.clone(), shared.clone()).await;
         // The start count orders membership generations; the random bits only break ties.
         let generation = (start.starts << 32) | (clock::random_u64() >> 32);
@@ -307,6 +308,7 @@ impl Host {
         }
         let lanes = lanes.into_iter().map(Lane::start).collect();
         handle.start_accepting();
+        task::spawn(handle.downgrade().watch_catch_up());
         task::spawn(watch_certificate(endpoint.identity().clone()));
         Ok(Self {
             handle,
@@ -459,7 +461,7 @@ async fn watch_certificate(identity: Identity) {
     loop {
         let days = identity.days_left(clock::wall_ms());
         if days < CERTIFICATE_DAYS_TOLD.cast_signed() {
-            tracing::warn!(days, "this node's certificate expires soon: issue a new one and send the node SIGHUP");
+            tracing::warn!(days, "this node's certificate expires soon: issue a new one and install it");
         }
         tokio::time::sleep(Duration::from_secs(86_400)).await;
     }

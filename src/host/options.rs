@@ -67,8 +67,8 @@ pub struct NodeConfig {
     pub resp: RespConfig,
     pub http: HttpConfig,
     pub tls: TlsConfig,
-    /// The cluster's first layout. It must be identical on every node that has one. A node that joins through the
-    /// `join` setting has a layout with no partitions and with itself as the only member.
+    /// The cluster's first layout. It must be identical on every node that has one. A node with the `join`
+    /// setting that no `[layout]` lists has a layout with no partitions and with itself as the only member.
     pub layout: Layout,
     pub limits: Limits,
     /// The consistency levels of requests that do not specify their own.
@@ -89,6 +89,8 @@ pub(crate) const NEW_CLUSTER_VARIABLE: &str = "TIDEWATER_NEW_CLUSTER";
 pub(crate) struct HostSettings {
     /// `join`: the QUIC addresses from which a node without a stored record fetches one.
     pub join: Vec<String>,
+    /// With `join`: this node as `[member]` describes it. It can differ from the node's entry in `[layout]`.
+    pub member: Option<Member>,
     /// `quic.stream_window`: the flow-control window of each stream.
     pub stream_window_bytes: u64,
     /// `quic.fault_bandwidth`: the bytes per second of an emulated link between zones, or 0 for no limit.
@@ -107,6 +109,7 @@ impl Default for HostSettings {
             restores_default_user: false,
             is_new_cluster: false,
             join: Vec::new(),
+            member: None,
             telemetry: TelemetrySettings::default(),
             backup: BackupSettings::default(),
             stream_window_bytes: NetOptions::default().stream_window_bytes.into(),
@@ -273,7 +276,7 @@ impl NodeConfig {
         self.layout.members.iter().find(|member| member.name == self.name)
     }
 
-    /// Returns the cluster's first layout, or `None` if the node joins through the `join` setting.
+    /// Returns the cluster's first layout, or `None` if the node can only join through the `join` setting.
     pub(crate) fn first_layout(&self) -> Option<&Layout> {
         Some(&self.layout).filter(|layout| layout.partitions > 0)
     }

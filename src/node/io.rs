@@ -132,6 +132,11 @@ impl Stats {
         *self.counts.entry(name).or_insert(0) += count;
     }
 
+    /// Replaces the value of a gauge.
+    pub(crate) fn set(&mut self, name: &'static str, value: u64) {
+        self.counts.insert(name, value);
+    }
+
     /// Returns all counters, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
         let mut counts: Vec<_> = self.counts.iter().map(|(name, count)| (*name, *count)).collect();

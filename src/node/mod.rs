@@ -57,6 +57,7 @@ mod released;
 pub mod repair;
 pub mod replica;
 pub(crate) mod replies;
+pub(crate) mod rollout;
 pub mod scan;
 pub(crate) mod scheduler;
 pub(crate) mod script_cache;

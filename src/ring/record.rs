@@ -245,6 +245,11 @@ impl Record {
         self.layout.members.iter().map(|member| member.id).filter(|node| !self.evicted.contains(node))
     }
 
+    /// Returns the number of copies that each key lacks because fewer members than replicas are left.
+    pub(crate) fn copies_missing(&self) -> usize {
+        usize::from(self.layout.replicas).saturating_sub(self.voters().count())
+    }
+
     /// Returns true if the record already reflects the command. A repeated command therefore succeeds.
     pub(crate) fn reflects(&self, command: &Command) -> bool {
         match command {

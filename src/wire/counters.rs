@@ -15,6 +15,10 @@ pub(crate) const LOG_BYTES: &str = "log_bytes";
 pub(crate) const SERIAL_STOPPED: &str = "serial_partitions_stopped";
 pub(crate) const SERIAL_VOTES_WAITING: &str = "serial_votes_waiting";
 pub(crate) const DEFAULT_USER_OPEN: &str = "default_user_open";
+pub(crate) const CAUGHT_UP: &str = "caught_up";
+pub(crate) const PARTITIONS_CAUGHT_UP: &str = "partitions_caught_up";
+pub(crate) const COPIES_MISSING: &str = "copies_missing";
+pub(crate) const FOUNDING: &str = "cluster_founding";
 
 /// A metric that has one value for each value of a label. A node's status lists each under the name `NAME/VALUE`.
 #[derive(Clone, Copy)]
@@ -91,14 +95,17 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("blocking_lost_total", "pops whose elements neither reached a client nor could be put back"),
     ("blocking_polls_total", "reads with which the node checked keys that clients wait for"),
     ("blocking_restored_total", "pops that were put back because their reply had not reached the client"),
+    (CAUGHT_UP, "1 once this node has caught up with all other owners since it started"),
     (CERTIFICATE_DAYS, "days until the node's certificate expires"),
     ("clients_refused_total", "client connections rejected"),
     ("clock_ahead_refused_total", "writes rejected because their timestamp was too far ahead"),
     (EPOCH, "epoch of the cluster record, which rises with every layout command and every phase of a change"),
+    (FOUNDING, "1 while this node belongs to a new cluster that waits for its members"),
     (CLUSTER_VERSION, "cluster version: 5 until an upgrade is finalized"),
     (CLUSTER_VERSION_MAX, "newest cluster version that this node's program supports"),
     ("commit_steps_total", "records written to or deleted from the store"),
     ("commits_total", "batches committed to the store"),
+    (COPIES_MISSING, "copies that each key lacks because the cluster has fewer members than replicas"),
     ("counter_rows_dropped_total", "removed counter rows garbage-collected"),
     ("confirmed_requests_total", "read phases in which this owner's confirmed copy stood for a quorum"),
     ("counts_reset_total", "overwrites that needed a second write to remove increments held by other owners"),
@@ -160,6 +167,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("prefetches_total", "requests and peer messages that waited while another thread loaded their rows"),
     ("op_ids_forgotten_total", "operation IDs dropped after their deduplication window"),
     ("page_bytes_received_total", "bytes received in pages of full syncs, replication logs and operation IDs"),
+    (PARTITIONS_CAUGHT_UP, "owned partitions whose owners are all up, and in which this node has caught up with them"),
     ("partitions_released_total", "copies of partitions deleted after their new owners had stored them"),
     ("pulls_total", "anti-entropy pulls requested"),
     ("read_repairs_left_total", "read repairs left to anti-entropy because the repair queue was full"),

@@ -52,16 +52,45 @@ async fn the_last_of_three_members_continues_and_fences_the_others() {
         let mut cluster = start_in_sync(3).await;
         cluster.kill(2).await;
         cluster.kill(3).await;
-        let (stale, preview) =
-            tokio::join!(cluster.operate("layout recover 0123456789abcdef --yes"), cluster.operate("layout recover"));
+        cluster.until_seen_up(1, &[]).await;
+        let (stale, preview, doctor) = tokio::join!(
+            cluster.operate("layout recover 0123456789abcdef --yes"),
+            cluster.operate("layout recover"),
+            cluster.operate("doctor --read-only")
+        );
+        assert!(doctor.out.contains("layout recover") && !doctor.out.contains("evict"), "{doctor:?}");
         told(&stale.expect(1).err, &["differ from the preview"]);
         told(&preview.expect(0).out, &["32 of 32 partitions lose a quorum", "cut off: n2, n3", "Nothing has changed"]);
         recover(&cluster, &["n1"]).await;
+        let on_n1 = async |line| cluster.operate(&format!("{line} --connect {}", cluster.node(1).quic)).await;
+        told(&on_n1("doctor").await.expect(1).out, &["fail  replication   every key lacks copies", "layout add"]);
+        told(&on_n1("status").await.expect(1).out, &["1 member for 3 replicas"]);
+        on_n1("status --wait in-sync").await.expect(0);
+        assert_eq!(cluster.metric(1, "copies_missing").await, 2);
 
         assert_eq!(cluster.resp(1).await.line("DEL key:0").await, ":1");
         cluster.restart(2).await;
         until("n2 is fenced", WAIT_MAX, async || cluster.log(2).contains("is retired and serves no data")).await;
         assert_eq!(cluster.resp(1).await.line("GET key:0").await, "(nil)");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn doctor_fails_on_the_two_clusters_that_two_recoveries_leave() {
+    within(LONGEST, async {
+        let mut cluster = start_in_sync(2).await;
+        let recover_alone = async |cluster: &Cluster| {
+            let hash = cluster.plan("recover --timeout 2s").await;
+            cluster.operate(&format!("layout recover {hash} --yes --wait --timeout 2s")).await.expect(0);
+        };
+        cluster.stop(2).await;
+        recover_alone(&cluster).await;
+        cluster.stop(1).await;
+        cluster.restart(2).await;
+        recover_alone(&cluster).await;
+        cluster.restart(1).await;
+        told(&cluster.operate("doctor").await.expect(1).out, &["fail  identity", "2 separate clusters: n1 ("]);
     })
     .await;
 }

@@ -6,6 +6,7 @@
 //!  recovery   catching up and copying partitions while the cluster takes writes
 //!  resize     nodes join and leave under the checked load of `ledger`, also during faults
 //!  layout     the outcomes of `tidewater layout` and `tidewater upgrade`
+//!  orchestration   rollouts gated on probes, one configuration for all nodes, and `layout members`
 //!  backup     backups and restores under checked load, and their failures
 //!  bad_input  invalid requests, settings, certificates and data directories; a full disk
 //!  commands   the subcommands of the command line
@@ -45,6 +46,7 @@ mod lost_members;
 mod manual;
 mod observability;
 mod operations;
+mod orchestration;
 mod outage;
 mod overload;
 mod policies;

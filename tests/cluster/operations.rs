@@ -137,10 +137,36 @@ async fn sighup_reloads_good_certificates_keeps_the_old_ones_on_error_and_never_
         assert_eq!(accepts(&cluster, &old).await, (false, false));
         assert!((39..=40).contains(&cluster.metric(1, "certificate_days_left").await));
         ping(&mut old_resp).await;
+
+        run(&cluster, "tls issue --dir new --name n1 --role node --force --days 70").await.expect(0);
+        for file in ["n1.crt", "n1.key"] {
+            fs::copy(new.join(file), cluster.node(1).config.with_file_name(file)).unwrap();
+        }
+        until("the files are reloaded without a signal", WAIT_MAX, async || {
+            cluster.metric(1, "certificate_days_left").await > 40
+        })
+        .await;
         old_client.within(WAIT_MAX).set("key", "value").await.expect("an open link survives the reload");
 
         node.signal(libc::SIGTERM);
         node.notified("STOPPING=1").await;
+        assert!(node.process.wait().await.unwrap().success(), "{}", node.log());
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_serves_but_is_not_ready_during_its_shutdown_delay() {
+    within(LONGEST, async {
+        let cluster = Cluster::make(1).await;
+        let variables = [("TIDEWATER_SHUTDOWN_DELAY", "10m"), ("TIDEWATER_NEW_CLUSTER", "1")];
+        let mut node = Supervised::start(&cluster, &variables).await;
+        until("it has caught up", WAIT_MAX, async || status_code(&cluster, 1, "/caught-up").await == 200).await;
+        node.signal(libc::SIGTERM);
+        until("it is not ready", WAIT_MAX, async || status_code(&cluster, 1, "/ready").await == 503).await;
+        assert_eq!((status_code(&cluster, 1, "/caught-up").await, status_code(&cluster, 1, "/live").await), (503, 200));
+        assert_eq!(cluster.resp(1).await.line("SET key value").await, "+OK");
+        node.signal(libc::SIGTERM);
         assert!(node.process.wait().await.unwrap().success(), "{}", node.log());
     })
     .await;
@@ -167,9 +193,10 @@ async fn a_cut_off_node_is_ready_but_not_at_quorum() {
         let cluster = Cluster::start_with_faults(3).await;
         let quorum = async |number| status_code(&cluster, number, "/ready?level=quorum").await;
         until("n1 reaches a quorum", WAIT_MAX, async || quorum(1).await == 200).await;
+        until("n1 has caught up", WAIT_MAX, async || cluster.metric(1, "caught_up").await == 1).await;
         run(&cluster, "faults cut n1 n2,n3 --for 80s").await.expect(0);
         until("only n1 lacks a quorum", WAIT_MAX, async || (quorum(1).await, quorum(2).await) == (503, 200)).await;
-        for path in ["/live", "/health", "/ready", "/ready?level=one"] {
+        for path in ["/live", "/health", "/ready", "/ready?level=one", "/caught-up"] {
             assert_eq!(status_code(&cluster, 1, path).await, 200, "{path}");
         }
         run(&cluster, "faults heal").await.expect(0);

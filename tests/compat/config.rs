@@ -23,7 +23,7 @@ layout = { members = [
 #[test]
 fn the_example_lists_exactly_the_known_settings() {
     let mut listed = BTreeSet::new();
-    // The `member` settings are commented out, because they cannot be used together with `[layout]`.
+    // The `member` settings are commented out, because they cannot be used without `join`.
     let document: toml::Table = EXAMPLE.replace("\n#member.", "\nmember.").parse().expect("deploy/node.toml is TOML");
     collect(&document, "", &mut listed);
     let known: BTreeSet<String> = settings().into_iter().collect();

@@ -47,3 +47,10 @@ test("long lists of names are shortened without hiding a gap", () => {
   assert.equal(listed(["db-08", "db-09", "db-10", "db-11", "eu-12"]), "db-08–db-11 and eu-12");
   assert.equal(listed([..."abcdef", "n1", "n2", "n3", "n4"]), "a, b, c, d, e and 5 more");
 });
+
+test("a cluster with fewer members than replicas is not healthy", () => {
+  const status = { peers: [], counters: { copies_missing: 2 }, peer_lag: {}, hints_for: {}, sync: {} };
+  const findings = diagnose({ replicas: 3, members: [{ name: "n1", status }] }, [[0]], false);
+  const lines = ["Each key is stored on 1 node instead of 3. Add 2 nodes."];
+  assert.deepEqual(findings, [{ tone: "bad", title: "Copies are missing", lines }]);
+});

@@ -19,6 +19,17 @@ pub(crate) enum ChangeError {
     NoAnswer(String),
     #[error("the nodes run a release with a fixed layout; upgrade each of them, then run `tidewater upgrade finalize`")]
     FirstRelease,
+    /// The cluster is at its first version, and cannot be finalized while these members are down.
+    #[error(
+        "the cluster waits for {}; a new cluster enables this command by itself once all its members run",
+        .0.join(", ")
+    )]
+    AwaitsMembers(Vec<String>),
+    #[error(
+        "{} cannot hand over data while down; start each, or give it up with `tidewater layout evict`. Nothing was changed",
+        .0.join(", ")
+    )]
+    LeaversDown(Vec<String>),
     #[error("the node did not accept this certificate as an admin certificate; see `tidewater tls issue --help`")]
     NotAdmin,
     /// The request describes a layout that no cluster can have, or no change at all.
@@ -38,6 +49,8 @@ pub(crate) enum ChangeError {
     DuplicateName { name: String, address: String },
     #[error("the node at {address} cannot join: {reason}")]
     CannotJoin { address: String, reason: String },
+    #[error("the node at {address} cannot join: it does not answer ({cause})")]
+    JoinerSilent { address: String, cause: String },
     #[error(
         "{name} needs {} of disk space for its new partitions and has {} available; free some space or lower its weight",
         bytes(*.needed),

@@ -8,6 +8,7 @@
 //!  recovery   a survey -> the lost members, and the record without them          (pure)
 //!  nodes      sends requests to many nodes at once, and finds the members from a few seeds
 //!  operator   the commands: plans, applies, aborts, evicts, finalizes and waits
+//!  members    a list of addresses -> the plan that makes exactly those nodes the members
 //!  policies   changes a policy, and waits until every member obeys it
 //! ```
 //!
@@ -16,6 +17,7 @@
 
 mod edit;
 mod error;
+mod members;
 mod nodes;
 mod operator;
 mod plan;
@@ -26,6 +28,7 @@ mod survey;
 
 pub(crate) use edit::{Edit, MemberEdit};
 pub(crate) use error::ChangeError;
+pub(crate) use members::MemberList;
 pub(crate) use nodes::{AskError, Nodes};
 pub(crate) use operator::Operator;
 pub(crate) use plan::{NodePlan, Plan, PlanHash};

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use thiserror::Error;
 use tokio::task::JoinSet;
 
@@ -74,6 +75,12 @@ impl Nodes {
             asked.spawn(async move { nodes.ask(&address, request, Duration::ZERO).await });
         }
         asked.join_all().await.into_iter().flatten().collect()
+    }
+
+    /// Returns the status of each seed that answers, with its address. The seeds may belong to different clusters.
+    pub(crate) async fn ask_seeds(&self) -> Vec<(String, ControlStatus)> {
+        let ask = async |seed: &String| Some((seed.clone(), self.status(seed).await.ok()?));
+        join_all(self.seeds.iter().map(ask)).await.into_iter().flatten().collect()
     }
 
     pub(super) async fn status(&self, address: &str) -> Result<ControlStatus, AskError> {

@@ -55,11 +55,11 @@ impl Operator {
     }
 
     /// Returns the status of the node at `address` if that node may join the cluster of `record`.
-    async fn joiner(&self, record: &Record, address: &str) -> Result<ControlStatus, ChangeError> {
+    pub(super) async fn joiner(&self, record: &Record, address: &str) -> Result<ControlStatus, ChangeError> {
         let reason = match self.nodes.status(address).await {
             Ok(status) if status.record.origin != record.origin => {
-                "it belongs to a cluster with another first layout; start it with `join`, without [layout], and with an \
-                 empty data directory"
+                "it belongs to a cluster with another first layout; start it with `join` and an empty data \
+                 directory"
                     .to_owned()
             }
             Ok(status) if !status.record.is_of_same_cluster(record) => {
@@ -72,7 +72,7 @@ impl Operator {
             }
             Ok(status) => return Ok(status),
             Err(error @ AskError::FirstRelease) => error.to_string(),
-            Err(error) => format!("it does not answer ({error})"),
+            Err(error) => return Err(ChangeError::JoinerSilent { address: address.to_owned(), cause: error.to_string() }),
         };
         Err(ChangeError::CannotJoin { address: address.to_owned(), reason })
     }
@@ -193,6 +193,7 @@ impl Operator {
     /// next, for up to [`RETRY_TIME`], only if the command was not sent or was refused for a possibly temporary reason.
     pub(crate) async fn run(&self, survey: &Survey, command: Command) -> Result<(), ChangeError> {
         let record = &survey.record;
+        survey.check_started()?;
         let voters = record.voters().filter_map(|node| survey.reached(record.layout.member(node)?));
         let mut voters: Vec<(&str, &ControlStatus)> = voters.filter(|(_, status)| !status.is_retired).collect();
         // Members that have moved may be unable to reach each other.
@@ -263,7 +264,7 @@ impl Operator {
 }
 
 /// Returns true if a refused command changed nothing and may succeed at another member or on a later attempt.
-fn may_pass(refusal: &CommandError) -> bool {
+pub(super) fn may_pass(refusal: &CommandError) -> bool {
     use CommandError::{Busy, MembersDown, NoMajority, NotAVoter, NotFinalized, NotUpgraded, StillUp};
     matches!(refusal, Busy | NotAVoter | NoMajority | NotFinalized | NotUpgraded(_) | MembersDown(_) | StillUp(_))
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{AskError, ChangeError};
+use crate::admin::format::counted;
 use crate::data::id::NodeId;
 use crate::ring::layout::Member;
 use crate::ring::record::{CommandError, FIRST_VERSION, LATEST_VERSION, Phase, Record};
@@ -68,6 +69,24 @@ impl Survey {
         voters.filter(|member| self.status(member).is_some_and(lacks_vote)).map(|member| member.name.clone()).collect()
     }
 
+    /// Returns true if enough members answer and can vote to change the cluster record, as an eviction does.
+    pub(crate) fn has_majority(&self) -> bool {
+        let voters = self.record.voters().filter_map(|node| self.record.layout.member(node));
+        let answering = voters.filter(|member| self.status(member).is_some_and(|status| !status.is_retired)).count();
+        answering.saturating_sub(self.without_vote().len()) * 2 > self.record.voters().count()
+    }
+
+    /// Describes the copies that every key lacks if the cluster has fewer members than replicas.
+    pub(crate) fn missing_copies(&self) -> Option<String> {
+        let (members, replicas) = (self.record.voters().count() as u64, self.record.layout.replicas);
+        (self.record.copies_missing() > 0).then(|| {
+            format!(
+                "every key lacks copies, because the cluster has {} for {replicas} replicas",
+                counted(members, "member")
+            )
+        })
+    }
+
     /// Converts the members' refusal of a command to an error. If votes were missing, the error names the members that
     /// cannot vote.
     pub(super) fn explain(&self, refusal: CommandError) -> ChangeError {
@@ -93,8 +112,20 @@ impl Survey {
         if old.is_empty() { Ok(()) } else { Err(CommandError::NotUpgraded(old).into()) }
     }
 
+    /// Fails if the cluster is at its first version and a member is down. Such a cluster accepts no command, and cannot be
+    /// finalized either.
+    pub(super) fn check_started(&self) -> Result<(), ChangeError> {
+        let down = self.down();
+        if self.record.version > FIRST_VERSION || down.is_empty() {
+            Ok(())
+        } else {
+            Err(ChangeError::AwaitsMembers(down))
+        }
+    }
+
     /// Fails unless the cluster can start a layout change.
     pub(crate) fn check_stable(&self) -> Result<(), ChangeError> {
+        self.check_started()?;
         match &self.record {
             record if record.version == FIRST_VERSION => Err(CommandError::NotFinalized.into()),
             record if !record.is_stable() => Err(CommandError::InProgress.into()),

@@ -18,7 +18,7 @@ pub async fn index<B: Backend>(State(state): State<AppState<B>>) -> Response {
     let (layout, _) = state.node.layout();
     let name = layout.member(me).map_or("?", |member| &member.name);
     let name = name.replace('&', "&amp;").replace('<', "&lt;");
-    let links: Vec<_> = ["/live", "/health", "/ready", "/status", "/metrics", "/where?key=a"]
+    let links: Vec<_> = ["/live", "/health", "/ready", "/caught-up", "/status", "/metrics", "/where?key=a"]
         .iter()
         .map(|path| format!("<a href=\"{path}\">{path}</a>"))
         .collect();

@@ -4,8 +4,9 @@
 //! |---|---|---|
 //! | `/live` | Is the node as well as a restart could make it? | liveness probe |
 //! | `/health` | Does the store work? | alerting |
-//! | `/ready` | Does the node accept requests? | readiness probe |
+//! | `/ready` | Does the node accept requests? | load balancer |
 //! | `/ready?level=L` | Can it also meet consistency level L now? | load balancer |
+//! | `/caught-up` | Is it ready, and has it caught up with all other owners since it started? | rollouts |
 //!
 //! Plain `/ready` ignores the peers. A cut-off node still serves weak levels, and an orchestrator that publishes only
 //! ready nodes could otherwise never start a cluster.
@@ -19,6 +20,7 @@ use super::{AppState, response, url};
 use crate::api::backend::Backend;
 use crate::data::consistency::{Consistency, Level};
 use crate::host::control::{RETIRED, SUPERSEDED};
+use crate::host::handle::Handle;
 use crate::node::availability::coverage;
 use crate::node::shard::FENCED_OUT;
 use crate::storage::survives_restart;
@@ -55,6 +57,9 @@ pub async fn ready<B: Backend>(State(state): State<AppState<B>>, RawQuery(query)
     if let Some(reason) = node.misfit() {
         return unavailable("other layout", reason);
     }
+    if node.as_handle().is_some_and(Handle::is_draining) {
+        return unavailable("down", "the node is about to stop");
+    }
     let me = node.me();
     let Some(index) = layout.members.iter().position(|member| member.id == me) else {
         return unavailable("not a member", &format!("node {me} is not a member of layout {}", layout.version));
@@ -74,6 +79,19 @@ pub async fn ready<B: Backend>(State(state): State<AppState<B>>, RawQuery(query)
         }
     }
     response::page(StatusCode::OK, response::PLAIN, "ready")
+}
+
+/// Responds with 200 if the node is ready and has caught up with all other owners since it started, so that a rollout may
+/// stop the next node. A later outage of its peers does not change the response.
+pub async fn caught_up<B: Backend>(State(state): State<AppState<B>>) -> Response {
+    let obstacle =
+        state.node.as_handle().and_then(|node| Some(format!("node {} {}", node.name(), node.catching_up()?)));
+    let readiness = ready(State(state), RawQuery(None)).await;
+    match obstacle {
+        _ if readiness.status() != StatusCode::OK => readiness,
+        Some(reason) => unavailable("catching up", &reason),
+        None => response::page(StatusCode::OK, response::PLAIN, "caught up"),
+    }
 }
 
 /// Parses the parameters `level` and `owners`. Other parameters are ignored, because some probes add their own.

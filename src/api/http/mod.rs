@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  TCP -> hyper (parses, bounds) -> axum (path, method) -> admin   /status  /where
-//!                                                       -> health  /live  /health  /ready -> the node
+//!                                                       -> health  /live  /health  /ready  /caught-up
 //!                                                       -> metrics /metrics
 //!                                                       -> v1      /v1/...  /openapi.json
 //!                                                       -> dashboard  /  /dashboard/...
@@ -328,6 +328,7 @@ fn router<B: Backend>(node: B, options: HttpOptions, api: Option<Api>) -> Router
         .route("/live", get(health::live::<B>))
         .route("/health", get(health::health::<B>))
         .route("/ready", get(health::ready::<B>))
+        .route("/caught-up", get(health::caught_up::<B>))
         .fallback(unknown)
         .method_not_allowed_fallback(wrong_method)
         .layer(middleware::from_fn_with_state(options.timeout(), with_timeout))

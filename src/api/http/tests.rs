@@ -286,7 +286,7 @@ async fn the_index_links_to_working_routes() {
     assert_eq!(page.body.lines().count(), 3);
     assert!(page.body.contains("&lt;b>&amp;"), "{}", page.body);
     let links: Vec<_> = page.body.split("href=\"").skip(1).map(|rest| rest.split('"').next().unwrap()).collect();
-    assert_eq!(links, ["/live", "/health", "/ready", "/status", "/metrics", "/where?key=a"]);
+    assert_eq!(links, ["/live", "/health", "/ready", "/caught-up", "/status", "/metrics", "/where?key=a"]);
     for link in links {
         let answer = server.get(link).await;
         assert_eq!((answer.code, answer.headers["cache-control"].as_str()), (200, "no-store"), "{link}");

@@ -15,6 +15,8 @@ Examples:
   tidewater layout set n2 --weight 2
   tidewater layout set --replicas 5
   tidewater layout apply HASH --wait           carry out a plan and show its progress
+  tidewater layout members db1:9001 db2:9001 db4:9001 --yes
+                                               make exactly these nodes the members, and wait
   tidewater layout evict n3                    give up on a dead node
   tidewater layout recover                     preview how to continue after losing the majority
 
@@ -98,6 +100,8 @@ pub(in crate::cli) enum LayoutVerb {
         #[command(flatten)]
         plan: PlanArgs,
     },
+    /// Make exactly these nodes the members, and wait until they hold their data; repeating it changes nothing
+    Members(MembersArgs),
     /// Check a plan again and start its change
     Apply {
         /// The hash that add, remove or set printed
@@ -150,6 +154,27 @@ pub(in crate::cli) enum UpgradeVerb {
         #[command(flatten)]
         connect: AdminConnectArgs,
     },
+}
+
+#[derive(Args, Debug)]
+pub(in crate::cli) struct MembersArgs {
+    /// QUIC addresses of all members; the command waits for nodes that are still starting
+    #[arg(value_name = "HOST:PORT", required = true, value_parser = host_port)]
+    pub addresses: Vec<String>,
+    /// Owners of each key afterwards [default: unchanged]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=i64::from(REPLICAS_MAX)))]
+    pub replicas: Option<u8>,
+    /// Also move each present member to the zone in its own settings
+    #[arg(long)]
+    pub adopt_zones: bool,
+    /// Do not ask before removing a member or lowering the replica count
+    #[arg(long, short)]
+    pub yes: bool,
+    /// Fail if the cluster does not have these members after this time [default: no limit]
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    pub wait_timeout: Option<Duration>,
+    #[command(flatten)]
+    pub connect: AdminConnectArgs,
 }
 
 /// Flags of the subcommands that print a plan.
@@ -214,13 +239,19 @@ pub(in crate::cli) struct AdminConnectArgs {
 
 impl ClusterVerb {
     pub(in crate::cli) fn connect(&self) -> ConnectArgs {
-        use LayoutVerb::{Abort, Add, Apply, Evict, Recover, Remove, Set, Show};
+        use LayoutVerb::{Abort, Add, Apply, Evict, Members, Recover, Remove, Set, Show};
         let AdminConnectArgs { connect, tls_dir, timeout, output } = match self {
             Self::Layout(Add { plan, .. } | Remove { plan, .. } | Set { plan, .. }) => &plan.connect,
             Self::Layout(Apply { step, .. } | Abort { step } | Evict { step, .. } | Recover { step, .. }) => {
                 &step.connect
             }
+            Self::Layout(Members(args)) => &args.connect,
             Self::Layout(Show { connect, .. }) | Self::Upgrade(UpgradeVerb::Finalize { connect, .. }) => connect,
+        };
+        // Without `--connect`, the listed members are the seeds.
+        let connect = match self {
+            Self::Layout(Members(args)) if connect.join(",") == super::DEFAULT_SEEDS => &args.addresses,
+            _ => connect,
         };
         ConnectArgs {
             connect: connect.clone(),

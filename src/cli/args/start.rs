@@ -122,7 +122,8 @@ Examples:
 Settings can also come from the environment: TIDEWATER_MEMORY=1GiB or, with two underscores for
 the dot, TIDEWATER_SWIM__PROBE_PERIOD=500ms. --set overrides the environment, which overrides the file.
 
-SIGTERM and Ctrl-C stop the node cleanly. SIGHUP reloads its certificate, key and authority files.")]
+SIGTERM and Ctrl-C stop the node cleanly. It reloads its certificate, key and authority files when
+they change, and on SIGHUP.")]
 pub struct NodeArgs {
     /// The configuration file; deploy/node.toml describes every setting
     #[arg(long, value_name = "FILE", env = "TIDEWATER_CONFIG")]

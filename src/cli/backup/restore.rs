@@ -16,10 +16,10 @@ use crate::ring::layout::Layout;
 
 pub(super) async fn run(args: RestoreArgs) -> Result<ExitCode, CliError> {
     let (loaded, extra) = load_config(&args.config, &args.overrides)?;
-    let (config, settings) = (loaded.config, extra.host.backup);
+    let (config, settings, has_join) = (loaded.config, extra.host.backup, !extra.host.join.is_empty());
     let target = Target::open(&BackupSettings { target: args.from.or(settings.target), ..settings }).await?;
     let manifest = Catalog::select(&target, args.backup.as_deref()).await?;
-    let record = manifest.restored_record(&args.restore_id, &new_layout(&manifest, &config)?);
+    let record = manifest.restored_record(&args.restore_id, &new_layout(&manifest, &config, has_join)?);
     let identity = identity(&config.tls).map_err(|error| CliError::failed(error.to_string()))?;
     refuse_other_clusters(identity, &record).await?;
     let manifest = if args.from_replicas { intact_part(&target, &manifest, args.quiet).await? } else { manifest };
@@ -47,8 +47,8 @@ pub(super) async fn run(args: RestoreArgs) -> Result<ExitCode, CliError> {
     if manifest.missing.contains_key(&config.name) {
         print(&format!("{} starts empty, and copies its data from the other replicas.\n", config.name))?;
     }
-    if config.first_layout().is_some() {
-        print("Afterwards, replace [layout] by `join`. A node that loses its disk can rejoin only through `join`.\n")?;
+    if !has_join {
+        print("Afterwards, add `join` to the settings. A node that loses its disk can rejoin only through `join`.\n")?;
     }
     show::warn_if_partial(&manifest.summary());
     Ok(ExitCode::SUCCESS)
@@ -84,7 +84,8 @@ fn describe(manifest: &Manifest) -> String {
 }
 
 /// Returns the backup's layout. If `config` has a `[layout]` section, its addresses replace those in the backup.
-fn new_layout(manifest: &Manifest, config: &NodeConfig) -> Result<Layout, CliError> {
+/// Beside `join`, a section with other members describes only how the cluster began, and is ignored.
+fn new_layout(manifest: &Manifest, config: &NodeConfig, has_join: bool) -> Result<Layout, CliError> {
     let mut layout = manifest.layout.clone();
     let names = |layout: &Layout| layout.members.iter().map(|one| &one.name[..]).collect::<Vec<_>>().join(", ");
     let mismatch = |what: String| {
@@ -100,7 +101,7 @@ fn new_layout(manifest: &Manifest, config: &NodeConfig) -> Result<Layout, CliErr
     }
     let Some(configured) = config.first_layout() else { return Ok(layout) };
     if names(configured) != names(&layout) {
-        return Err(mismatch(format!("[layout] lists {}", names(configured))));
+        return if has_join { Ok(layout) } else { Err(mismatch(format!("[layout] lists {}", names(configured)))) };
     }
     for (member, new) in layout.members.iter_mut().zip(configured.members.iter().cloned()) {
         (member.quic, member.resp, member.http) = (new.quic, new.resp, new.http);

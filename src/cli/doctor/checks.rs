@@ -6,11 +6,13 @@ use std::time::Duration;
 use super::probe::Probed;
 use super::{Check, Finding};
 use crate::admin::ClusterStatus;
-use crate::admin::layout::{ChangeError, ChangeProgress};
+use crate::admin::layout::{ChangeError, ChangeProgress, Survey};
 use crate::cli::faults::format;
 use crate::cli::render::{bytes, count, counted, duration};
 use crate::cli::status::{SerialObstacle, held_by};
 use crate::net::options::NetOptions;
+use crate::ring::record::FIRST_VERSION;
+use crate::wire::admin::ControlStatus;
 use crate::wire::counters::{DEFAULT_USER_OPEN, PACKET_LOSS, UNKNOWN_COMMAND, UNSUPPORTED_COMMANDS};
 use crate::wire::status::{
     CERTIFICATE_DAYS, CERTIFICATE_DAYS_TOLD, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED,
@@ -33,15 +35,16 @@ pub(super) fn all(probed: &Probed, own_certificate_days: i64) -> Vec<Check> {
     let cluster = &probed.cluster;
     vec![
         reachability(probed),
+        identity(&probed.seeds),
         links(cluster),
         clocks(cluster),
         certificates(cluster, own_certificate_days),
         disks(probed),
         udp_buffers(cluster),
-        versions(cluster),
-        replication(cluster),
+        versions(probed),
+        replication(probed),
         requests(probed),
-        serial(cluster),
+        serial(probed),
         layout(probed),
         security(cluster),
         commands(cluster),
@@ -63,6 +66,54 @@ fn counter(status: &NodeStatus, name: &str) -> Option<u64> {
     status.counters.get(name).copied()
 }
 
+/// Returns the remedy for members that are lost for good, as a clause. It names only commands that the cluster can carry
+/// out: an eviction needs the votes of a majority, and a cluster of the first version has no record to change.
+fn remedy_for_loss(probed: &Probed) -> &'static str {
+    match probed.survey.as_ref().ok().filter(|survey| survey.record.version > FIRST_VERSION) {
+        None => "start an empty node under its name",
+        Some(survey) if survey.has_majority() => "start an empty node under its name, or run `tidewater layout evict`",
+        Some(_) => "see `tidewater layout recover`, because too few members can vote for any other change",
+    }
+}
+
+/// Fails if the given addresses lead to more than one cluster.
+fn identity(seeds: &[(String, ControlStatus)]) -> Check {
+    let is_member = |status: &ControlStatus| !status.is_retired && status.record.is_active(status.member.id);
+    let lists = |one: &ControlStatus, other: &ControlStatus| one.record.is_active(other.member.id);
+    // Two recoveries without a common survivor keep the cluster's ID, but each drops the other's members. They may later
+    // add nodes under those names, so two records for one epoch count too.
+    let are_apart = |one: &ControlStatus, other: &ControlStatus| {
+        let (ours, theirs) = (&one.record, &other.record);
+        !ours.is_of_same_cluster(theirs)
+            || !lists(one, other) && !lists(other, one)
+            || ours.epoch == theirs.epoch && (&ours.joined, &ours.evicted) != (&theirs.joined, &theirs.evicted)
+    };
+    let mut clusters: Vec<Vec<&(String, ControlStatus)>> = Vec::new();
+    for seed in seeds.iter().filter(|(_, status)| is_member(status)) {
+        match clusters.iter_mut().find(|cluster| cluster.iter().all(|(_, other)| !are_apart(&seed.1, other))) {
+            Some(cluster) => cluster.push(seed),
+            None => clusters.push(vec![seed]),
+        }
+    }
+    let describe = |cluster: &Vec<&(String, ControlStatus)>| {
+        let nodes = cluster.iter().map(|(address, status)| format!("{} ({address})", status.member.name));
+        nodes.collect::<Vec<_>>().join(", ")
+    };
+    let finding = (clusters.len() > 1).then(|| {
+        let sides: Vec<String> = clusters.iter().map(describe).collect();
+        let problem = format!("the addresses lead to {} separate clusters: {}", sides.len(), sides.join(" | "));
+        let advice = "Their data is never merged, and the other checks cover only one of them. Correct --connect, or keep \
+                      one cluster: export what you need from the others, stop their nodes, and add those again with empty \
+                      data directories.";
+        Finding::failure(problem, advice)
+    });
+    Check {
+        name: "identity",
+        passed: "the addresses lead to one cluster".into(),
+        findings: finding.into_iter().collect(),
+    }
+}
+
 fn reachability(probed: &Probed) -> Check {
     let mut findings = Vec::new();
     for (member, status) in &probed.cluster.nodes {
@@ -73,7 +124,8 @@ fn reachability(probed: &Probed) -> Check {
         let advice = match is_seen {
             true => format!("Other nodes still see {name}, so open UDP to {address} from this machine."),
             false => format!(
-                "No node sees {name} either. Start it and read its log; if it is lost for good, replace or evict it."
+                "No node sees {name} either. Start it and read its log; if it is lost for good, {}.",
+                remedy_for_loss(probed)
             ),
         };
         findings.push(Finding::failure(format!("{name} does not answer: {why}"), advice));
@@ -128,7 +180,7 @@ fn clocks(cluster: &ClusterStatus) -> Check {
 }
 
 fn certificates(cluster: &ClusterStatus, own_days: i64) -> Check {
-    const RENEW_NODE: &str = "Renew it with `tidewater tls issue --force`, install it, and send the node SIGHUP.";
+    const RENEW_NODE: &str = "Renew it with `tidewater tls issue --force` and install it; the node reloads it.";
     let of_nodes = statuses(cluster).filter_map(|status| {
         Some((format!("{}'s certificate", status.name), counter(status, CERTIFICATE_DAYS)?, RENEW_NODE))
     });
@@ -201,9 +253,10 @@ fn udp_buffers(cluster: &ClusterStatus) -> Check {
     Check { name: "udp-buffers", passed, findings: statuses(cluster).filter_map(finding).collect() }
 }
 
-fn versions(cluster: &ClusterStatus) -> Check {
+fn versions(probed: &Probed) -> Check {
+    let cluster = &probed.cluster;
     // Nodes of the first release report neither figure.
-    let version = |status, name| counter(status, name).unwrap_or(crate::ring::record::FIRST_VERSION.into());
+    let version = |status, name| counter(status, name).unwrap_or(FIRST_VERSION.into());
     let mut programs: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for status in statuses(cluster) {
         let program = format!("{} (protocol {})", status.version, version(status, CLUSTER_VERSION_MAX));
@@ -217,10 +270,16 @@ fn versions(cluster: &ClusterStatus) -> Check {
     if programs.len() > 1 {
         let problem = format!("the nodes run different releases: {}", described.join("; "));
         findings.push(Finding::warning(problem, "Finish the rolling upgrade, one node at a time."));
+    } else if let Some(note) = cluster.founding_note() {
+        findings.push(Finding::warning(note, "Start every member, and let UDP pass between them."));
     } else if let Some((active, possible)) = active.zip(possible).filter(|(active, possible)| active < possible) {
         let problem = format!("the cluster has version {active}, but its nodes support {possible}");
-        findings
-            .push(Finding::warning(problem, "Run `tidewater upgrade finalize` once you no longer need to roll back."));
+        let can_finalize = |survey: &Survey| survey.check_upgraded().is_ok() && survey.record.is_stable();
+        let advice = match probed.survey.as_ref().is_ok_and(can_finalize) {
+            true => "Run `tidewater upgrade finalize` once you no longer need to roll back.",
+            false => "The upgrade can be finalized only while every member runs and the layout is not changing.",
+        };
+        findings.push(Finding::warning(problem, advice));
     }
     for (name, other) in cluster.layout_mismatches() {
         let problem = format!("{name} has a different layout from {other}, so they do not replicate");
@@ -230,15 +289,24 @@ fn versions(cluster: &ClusterStatus) -> Check {
     Check { name: "versions", passed: described.join("; "), findings }
 }
 
-fn replication(cluster: &ClusterStatus) -> Check {
+fn replication(probed: &Probed) -> Check {
     const WATCH: &str = "This ends by itself while all nodes are up; follow it with `tidewater status`.";
-    let mut findings = Vec::new();
+    let (cluster, mut findings) = (&probed.cluster, Vec::new());
+    if let Ok(survey) = &probed.survey
+        && let Some(problem) = survey.missing_copies()
+    {
+        let advice = match survey.record.is_stable() && survey.down().is_empty() {
+            true => "Start more nodes with `join`, and add them with `tidewater layout add`.",
+            false => "Add nodes once every member runs and the layout change has ended.",
+        };
+        findings.push(Finding::failure(problem, advice));
+    }
     let peers = statuses(cluster).flat_map(|status| &status.peers);
     let fenced: BTreeMap<_, _> =
         peers.filter_map(|peer| Some((&peer.name, peer.absence.filter(|away| away.fenced)?))).collect();
     for name in fenced.keys() {
         let problem = format!("{name} was down for longer than `horizon` and is fenced");
-        findings.push(Finding::failure(problem, "Start it with an empty data directory, or evict it."));
+        findings.push(Finding::failure(problem, format!("Stop it, and {}.", remedy_for_loss(probed))));
     }
     for status in statuses(cluster) {
         let name = &status.name;
@@ -296,14 +364,15 @@ fn requests(probed: &Probed) -> Check {
     Check { name: "requests", passed, findings }
 }
 
-fn serial(cluster: &ClusterStatus) -> Check {
+fn serial(probed: &Probed) -> Check {
     let finding = |status: &NodeStatus| {
-        let SerialObstacle { stops_commands, problem, advice } = SerialObstacle::of(status)?;
+        let SerialObstacle { stops_commands, problem, down } = SerialObstacle::of(status)?;
+        let advice = format!("Bring back {down}; if a node is lost for good, {}.", remedy_for_loss(probed));
         let problem = format!("{} {problem}", status.name);
         Some(if stops_commands { Finding::failure(problem, advice) } else { Finding::warning(problem, advice) })
     };
     let passed = "no node reports a partition without a majority for serial commands".into();
-    Check { name: "serial", passed, findings: statuses(cluster).filter_map(finding).collect() }
+    Check { name: "serial", passed, findings: statuses(&probed.cluster).filter_map(finding).collect() }
 }
 
 /// Reports a layout change that is in progress, and fails if the change waits for a member that is down.
@@ -313,7 +382,10 @@ fn layout(probed: &Probed) -> Check {
             let problem = format!("changing to layout {}: {progress}", progress.target);
             match survey.record.is_stable() || progress.down.is_empty() {
                 true => Finding::warning(problem, "Follow the change with `tidewater layout show`."),
-                false => Finding::failure(problem, format!("Start or evict {}.", progress.down.join(", "))),
+                false => {
+                    let (down, remedy) = (progress.down.join(", "), remedy_for_loss(probed));
+                    Finding::failure(problem, format!("Start {down}; if a node is lost for good, {remedy}."))
+                }
             }
         }),
         Err(ChangeError::FirstRelease) => None,

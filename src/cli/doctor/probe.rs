@@ -7,21 +7,25 @@ use futures_util::future::join_all;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::admin::layout::{ChangeError, Survey};
+use crate::admin::layout::{ChangeError, Nodes, Survey};
 use crate::admin::{CliError, ClusterStatus};
 use crate::cli::args::doctor::DoctorArgs;
+use crate::cli::connect;
 use crate::cli::status::Versions;
 use crate::client::Client;
 use crate::data::failure::ErrorKind;
 use crate::data::op::{Condition, Key, Op, Reply, SetExpiry};
 use crate::net::entropy;
 use crate::ring::layout::Member;
+use crate::wire::admin::ControlStatus;
 
 /// Everything that the checks evaluate.
 pub(super) struct Probed {
     pub cluster: ClusterStatus,
     /// The members' answers about the cluster record. Unlike `cluster`, they include joining and leaving nodes.
     pub survey: Result<Survey, ChangeError>,
+    /// The answers of the nodes that `--connect` names, each with its address.
+    pub seeds: Vec<(String, ControlStatus)>,
     /// The probes of the members that reported their status.
     pub nodes: Vec<NodeProbe>,
     pub is_read_only: bool,
@@ -48,8 +52,10 @@ pub(super) struct Served {
 /// Probes all members. Fails if the certificate's user may not read their status, because no check is possible then.
 pub(super) async fn cluster(client: &Client, args: &DoctorArgs) -> Result<Probed, CliError> {
     let wait = args.connect.timeout;
-    let (cluster, versions) =
-        tokio::join!(ClusterStatus::poll(client, wait), Versions::ask(client, &args.connect, wait));
+    let given = Nodes::new(connect::identity(&args.connect.tls_dir)?, connect::seeds(&args.connect), wait)?;
+    let (cluster, versions, seeds) =
+        tokio::join!(ClusterStatus::poll(client, wait), Versions::ask(client, &args.connect, wait), given.ask_seeds());
+    given.close().await;
     if cluster.nodes.iter().all(|(_, status)| status.is_err()) {
         let asked = join_all(cluster.nodes.iter().map(|(member, _)| client.status(member.id))).await;
         if let Some(error) = asked.into_iter().filter_map(Result::err).find(|error| error.kind() == ErrorKind::Denied) {
@@ -58,7 +64,7 @@ pub(super) async fn cluster(client: &Client, args: &DoctorArgs) -> Result<Probed
     }
     let answering = cluster.nodes.iter().filter(|(_, status)| status.is_ok());
     let nodes = join_all(answering.map(|(member, _)| node(client, member, args))).await;
-    Ok(Probed { cluster, survey: versions?.0, nodes, is_read_only: args.read_only })
+    Ok(Probed { cluster, survey: versions?.0, seeds, nodes, is_read_only: args.read_only })
 }
 
 async fn node(client: &Client, member: &Member, args: &DoctorArgs) -> NodeProbe {

@@ -48,7 +48,7 @@ fn probed(change: impl Fn(&mut NodeStatus)) -> Probed {
     let probe = |name: &str| NodeProbe { name: name.into(), closed_ports: Vec::new(), requests: Ok(Served::default()) };
     let cluster = ClusterStatus { layout: 1, nodes, clocks: Default::default() };
     let survey = Ok(Survey::sample(&finalized(1, &["a", "b"]), |_| ()));
-    Probed { cluster, survey, nodes: vec![probe("a"), probe("b")], is_read_only: false }
+    Probed { cluster, survey, seeds: Vec::new(), nodes: vec![probe("a"), probe("b")], is_read_only: false }
 }
 
 fn with_counter(name: &str, value: u64) -> Probed {
@@ -76,7 +76,7 @@ fn each_problem_gets_one_finding_with_its_remedy() {
     for (probed, line, remedy) in [
         (firewalled, "fail  reachability  b does not answer", "open UDP"),
         (probed(|a| a.peers[0].connected = false), "fail  links         a cannot reach b", "UDP must pass both ways"),
-        (with_counter(CERTIFICATE_DAYS, 9), "warn  certificates  a's certificate expires in 9 days", "SIGHUP"),
+        (with_counter(CERTIFICATE_DAYS, 9), "warn  certificates  a's certificate expires in 9 days", "reloads"),
         (with_counter(CERTIFICATE_DAYS, 0), "fail  certificates  a's certificate has expired", "tls issue"),
         (with_counter(DISK_FREE, 2 << 30), "warn  disks         a has 2", "Add disk space"),
         (with_counter(DISK_LOW, 1), "fail  disks         a refuses writes", "Add disk space"),
@@ -124,5 +124,45 @@ fn a_joiner_with_a_full_disk_is_a_failure() {
     let text = text(&checks::all(&Probed { survey: Ok(survey), ..probed(|_| {}) }, 400));
     for expected in ["fail  disks         c takes part", "warn  layout ", "waiting for c (disk full)"] {
         assert!(text.contains(expected), "{text}");
+    }
+}
+
+#[test]
+fn eviction_is_advised_only_if_a_majority_can_vote() {
+    let advice = |without_vote: &[&str]| {
+        let mut probed = probed(|a| a.peers[0].up = false);
+        probed.cluster.nodes[1].1 = Err("timed out".into());
+        let record = finalized(3, &["a", "b", "c"]);
+        probed.survey =
+            Ok(Survey::sample(&record, |status| status.is_done = !without_vote.contains(&&*status.member.name)));
+        text(&checks::all(&probed, 400))
+    };
+    assert!(advice(&["b"]).contains("layout evict"));
+    let stuck = advice(&["b", "c"]);
+    assert!(stuck.contains("layout recover") && !stuck.contains("evict"), "{stuck}");
+}
+
+#[test]
+fn seeds_of_different_clusters_are_a_failure_but_a_removed_seed_is_not() {
+    use crate::ring::record::Record;
+
+    let both = finalized(1, &["a", "b"]);
+    let only = |name| Record { layout: layout(1, &[name]), epoch: both.epoch + 7, ..both.clone() };
+    let seed = |record: &Record, at: usize| {
+        let member = &both.layout.members[at];
+        let mut status = Survey::sample(&both, |_| ()).status(member).expect("it answers").clone();
+        status.record = record.clone();
+        (member.quic.clone(), status)
+    };
+    for (of_a, of_b, is_split) in [
+        (both.clone(), both.clone(), false),
+        (only("a"), only("a"), false),
+        (only("a"), both.clone(), false),
+        (only("a"), only("b"), true),
+        (both.clone(), Record { salt: both.salt + 1, ..both.clone() }, true),
+        (both.clone(), Record { origin: both.origin + 1, ..both.clone() }, true),
+    ] {
+        let text = text(&checks::all(&Probed { seeds: vec![seed(&of_a, 0), seed(&of_b, 1)], ..probed(|_| {}) }, 400));
+        assert_eq!(text.contains("fail  identity      the addresses lead to 2 separate clusters"), is_split, "{text}");
     }
 }

@@ -1,6 +1,7 @@
 //! `tidewater layout` and `tidewater upgrade`: plans, starts and follows changes of the cluster record.
 
 mod confirm;
+mod members;
 mod plan;
 mod recovery;
 pub(super) mod show;
@@ -60,12 +61,18 @@ struct Session {
 
 impl Session {
     async fn run(&mut self, verb: ClusterVerb) -> Result<(), Failure> {
+        if let ClusterVerb::Layout(LayoutVerb::Members(args)) = &verb {
+            return self.set_members(args).await;
+        }
         let survey = self.operator.survey().await?;
         let verb = match verb {
             ClusterVerb::Upgrade(UpgradeVerb::Finalize { yes, .. }) => return self.finalize(&survey, yes).await,
             ClusterVerb::Layout(verb) => verb,
         };
         match verb {
+            LayoutVerb::Members(_) => {
+                unreachable!("this subcommand waits for the cluster, so it runs before the survey")
+            }
             LayoutVerb::Add { addresses, zone, weight, plan } => {
                 survey.check_stable()?;
                 let edit = MemberEdit { zone, weight, ..MemberEdit::default() };

@@ -8,7 +8,6 @@ mod systemd;
 
 use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
-use std::pin::pin;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -105,22 +104,32 @@ async fn serve(config: NodeConfig, extra: ExtraSettings, source: SettingsSource)
     task::spawn(log_reload::on_hangup(listen(SignalKind::hangup())?, source));
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     let (data, tls_files) = (config.data.clone(), config.tls.clone());
-    let mut stop = pin!(async {
+    let (shutdown_delay, tls_contents) =
+        (Duration::from_millis(extra.shutdown_delay_ms), reload::contents(&tls_files).await);
+    let mut stop = async || {
         tokio::select! {
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
         }
-    });
-    let node = start(config, extra, stop.as_mut()).await?;
+    };
+    let node = start(config, extra, stop()).await?;
     let ready = ReadyFile::write(&data).map_err(CliError::io(format!("cannot write to {}", data.display())))?;
     systemd::notify("READY=1");
+    let stopping = async {
+        stop().await;
+        systemd::notify("STOPPING=1");
+        if !shutdown_delay.is_zero() {
+            tracing::info!("failing /ready for {shutdown_delay:?} before stopping; another signal ends the delay");
+            node.host.handle().start_draining();
+            let _ = tokio::time::timeout(shutdown_delay, stop()).await;
+        }
+    };
     // The last two never finish. Dropping them here releases their handles, which would keep the store open.
     tokio::select! {
-        () = stop => {}
-        () = reload::on_hangup(hangup, node.host.identity().clone(), tls_files) => {}
+        () = stopping => {}
+        () = reload::watch(hangup, node.host.identity().clone(), tls_files, tls_contents) => {}
         () = systemd::feed_watchdog(node.host.handle().clone()) => {}
     }
-    systemd::notify("STOPPING=1");
     tracing::info!("stopping");
     drop(ready);
     node.stop().await?;

@@ -1,7 +1,7 @@
 //! `tidewater status`: shows each node's status in one table.
 //!
-//! The exit code is 1 if a node does not reply, has a failed store, or has a different layout from the majority, so
-//! scripts need not parse the table.
+//! The exit code is 1 if a node does not reply, has a failed store, or has a different layout from the majority, or if
+//! the cluster has fewer members than replicas. Scripts therefore need not parse the table.
 
 mod json;
 mod partition;
@@ -51,7 +51,8 @@ pub async fn run(args: StatusArgs) -> Result<ExitCode, CliError> {
     };
     emit(args.connect.output, || cluster.text_with(Some(&versions)), || versions.added_to(cluster.json(), &cluster))?;
     client.close();
-    Ok(exit_code(cluster.is_healthy()))
+    // A wait that has reached its state succeeds, because a recovery waits before it adds nodes.
+    Ok(exit_code(cluster.is_healthy() && (args.wait.is_some() || versions.copies_missing() == 0)))
 }
 
 /// Connects, retrying until the deadline `until` while no node replies, since the cluster may still be starting.

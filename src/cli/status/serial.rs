@@ -10,7 +10,8 @@ pub(in crate::cli) struct SerialObstacle {
     pub stops_commands: bool,
     /// The text that follows the node's name and a space.
     pub problem: String,
-    pub advice: String,
+    /// The nodes that serial commands wait for.
+    pub down: String,
 }
 
 impl SerialObstacle {
@@ -30,7 +31,6 @@ impl SerialObstacle {
                 if waiting > 0 { &waits } else { "reaches no majority of their owners" }
             ),
         };
-        let advice = format!("Bring back {down}, or evict a node that is lost for good.");
-        Some(Self { stops_commands: stopped > 0, problem, advice })
+        Some(Self { stops_commands: stopped > 0, problem, down })
     }
 }

@@ -74,7 +74,7 @@ impl ClusterStatus {
         ];
         heads.extend(versions.map(|_| "PROTOCOL"));
         let mut rows = vec![heads.iter().map(|head| (*head).to_owned()).collect::<Vec<_>>()];
-        let mut notes = versions.map(Versions::notes).unwrap_or_default();
+        let mut notes = versions.map(|versions| versions.notes(self)).unwrap_or_default();
         let sides = self.partition();
         if !sides.is_empty() {
             let sides: Vec<String> = sides.iter().map(|side| side.join(", ")).collect();
@@ -175,7 +175,7 @@ fn node_notes(status: &NodeStatus) -> Vec<String> {
     notes.extend(disk_note(&status.counters).map(|note| format!("'s disk {note}")));
     if let Some(days) = status.counters.get(CERTIFICATE_DAYS).filter(|days| **days < CERTIFICATE_DAYS_TOLD) {
         let days = render::counted(*days, "day");
-        notes.push(format!("'s certificate expires in {days}: issue a new one and send the node SIGHUP"));
+        notes.push(format!("'s certificate expires in {days}: issue a new one and install it"));
     }
     notes.extend(status.faults.iter().flat_map(format::lines).map(|line| format!(" {line}: injected fault")));
     notes

@@ -39,14 +39,24 @@ impl Versions {
         self.0.as_ref().map_or(self.of_cluster(), |survey| survey.version_max(member))
     }
 
+    pub(super) fn copies_missing(&self) -> usize {
+        self.0.as_ref().map_or(0, |survey| survey.record.copies_missing())
+    }
+
     /// Returns the lines that follow the table of nodes.
-    pub(super) fn notes(&self) -> String {
+    pub(super) fn notes(&self, cluster: &ClusterStatus) -> String {
         let Some(version) = self.of_cluster() else { return String::new() };
         let Ok(survey) = &self.0 else { return format!("cluster version {version}\n") };
-        let mut notes = match version < LATEST_VERSION && survey.check_upgraded().is_ok() {
-            true => format!("cluster version {version}; `tidewater upgrade finalize` raises it to {LATEST_VERSION}\n"),
-            false => format!("cluster version {version}\n"),
+        let mut notes = match cluster.founding_note() {
+            Some(note) => format!("cluster version {version}; {note}\n"),
+            None if version < LATEST_VERSION && survey.check_upgraded().is_ok() => {
+                format!("cluster version {version}; `tidewater upgrade finalize` raises it to {LATEST_VERSION}\n")
+            }
+            None => format!("cluster version {version}\n"),
         };
+        if let Some(problem) = survey.missing_copies() {
+            let _ = writeln!(notes, "{problem}: add nodes with `tidewater layout add`");
+        }
         if let Some(progress) = ChangeProgress::of(survey) {
             let _ = writeln!(notes, "changing to layout {}: {progress}", progress.target);
         }
@@ -55,7 +65,7 @@ impl Versions {
         if !outdated.is_empty() && survey.record.is_stable() {
             let _ = writeln!(
                 notes,
-                "the [layout] in the configuration of {} is outdated: replace it with `join`, or a node that loses its \
+                "the [layout] in the configuration of {} is outdated: add `join`, or a node that loses its \
                  data directory starts under the old layout",
                 outdated.join(", ")
             );
@@ -67,6 +77,8 @@ impl Versions {
     pub(super) fn added_to(&self, mut object: Value, cluster: &ClusterStatus) -> Value {
         let survey = self.0.as_ref().ok();
         object["cluster_version"] = json!(self.of_cluster());
+        object["copies_missing"] = json!(self.copies_missing());
+        object["well"] = json!(cluster.is_healthy() && self.copies_missing() == 0);
         object["change"] = survey.map_or(Value::Null, change_json);
         for (at, (member, _)) in cluster.nodes.iter().enumerate().filter(|(_, (_, status))| status.is_ok()) {
             let status = survey.and_then(|survey| survey.status(member));

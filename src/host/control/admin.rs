@@ -12,7 +12,7 @@ use crate::data::id::Partition;
 use crate::host::clock;
 use crate::host::handle::Handle;
 use crate::host::incarnation::confirm_dots;
-use crate::host::options::NodeConfig;
+use crate::host::options::{HostSettings, NodeConfig};
 use crate::host::shared::LaneShared;
 use crate::net::link::Link;
 use crate::net::tls::Role;
@@ -33,7 +33,7 @@ pub(super) struct AdminTask {
     commands: mpsc::Sender<(AdminCaller, Command)>,
     /// This node as its configuration describes it.
     member: Member,
-    /// The placement hash of the layout in the configuration file, if there is one.
+    /// The placement hash of the layout with which this node would start after losing its disk, unless it has `join`.
     configured_hash: Option<u64>,
     /// The staged layouts with their plan hashes, oldest first.
     staged: VecDeque<(u64, Layout)>,
@@ -42,12 +42,14 @@ pub(super) struct AdminTask {
 impl AdminTask {
     pub(super) fn new(
         config: &NodeConfig,
+        settings: &HostSettings,
         handle: Handle,
         shared: Arc<LaneShared>,
         commands: mpsc::Sender<(AdminCaller, Command)>,
     ) -> Self {
-        let member = config.member().expect("a valid configuration lists its own node").clone();
-        let configured_hash = config.first_layout().map(Layout::hash);
+        let member =
+            settings.member.as_ref().or(config.member()).expect("a valid configuration lists its own node").clone();
+        let configured_hash = config.first_layout().filter(|_| settings.join.is_empty()).map(Layout::hash);
         Self { handle, shared, commands, member, configured_hash, staged: VecDeque::new() }
     }
 

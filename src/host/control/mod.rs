@@ -15,6 +15,7 @@ mod refused;
 mod seeds;
 mod startup;
 mod task;
+mod waiting;
 
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use super::handle::Handle;
-use super::options::NodeConfig;
+use super::options::{HostSettings, NodeConfig};
 use super::shared::LaneShared;
 use crate::net::task::spawn;
 use crate::node::control::ControlState;
@@ -35,13 +36,13 @@ pub(super) use startup::{
 
 /// The reason given to clients and in the log once this node is retired: evicted or removed while it held data.
 pub(crate) const RETIRED: &str = "the cluster has evicted or removed this node while it held data, and that data could \
-     bring deleted values back; to use the node again, empty its data directory, set `join` instead of [layout], and add \
+     bring deleted values back; to use the node again, empty its data directory, set `join`, and add \
      it with `tidewater layout add`";
 
 /// The reason given to clients and in the log once this node has met the cluster in whose place it has served alone.
 pub(crate) const SUPERSEDED: &str = "this node has served as a cluster of its own, but members of its former cluster have \
      dialled it, and the data of the two is never merged; to keep its writes, restart it on another QUIC port and run \
-     `tidewater export`; then empty its data directory and start it with `join` instead of [layout]. If the former \
+     `tidewater export`; then empty its data directory and start it with `join`. If the former \
      cluster is obsolete, stop its nodes and restart this one";
 
 /// The running control and admin tasks.
@@ -54,7 +55,7 @@ pub(super) struct ControlTasks {
 impl ControlTasks {
     /// Starts both tasks. `state` must be the state from which the port of `handle` was created.
     pub(super) fn start(
-        config: &NodeConfig,
+        (config, settings): (&NodeConfig, &HostSettings),
         state: ControlState,
         inputs: ControlInputs,
         handle: &Handle,
@@ -67,7 +68,7 @@ impl ControlTasks {
         let (command_sender, commands) = mpsc::channel(1);
         let [(stop_control, control_stopped), (stop_admin, admin_stopped)] = [(); 2].map(|()| oneshot::channel());
         let control = task::ControlTask::new(config, state, handle.clone(), shared.clone(), folder, age);
-        let admin = admin::AdminTask::new(config, handle.clone(), shared.clone(), command_sender);
+        let admin = admin::AdminTask::new(config, settings, handle.clone(), shared.clone(), command_sender);
         let tasks =
             [spawn(control.run(messages, commands, control_stopped)), spawn(admin.run(requests, admin_stopped))];
         Self { stop_signals: [stop_control, stop_admin], tasks }

@@ -91,6 +91,7 @@ pub(in crate::host) struct ControlPort {
     progress: Vec<Mutex<Progress>>,
     page_bytes: AtomicU64,
     is_listening: AtomicBool,
+    is_founding: AtomicBool,
     snapshot: watch::Sender<Snapshot>,
     backups: BackupPort,
 }
@@ -106,6 +107,7 @@ impl ControlPort {
             progress: (0..lanes).map(|_| Mutex::default()).collect(),
             page_bytes: AtomicU64::new(0),
             is_listening: AtomicBool::new(false),
+            is_founding: AtomicBool::new(false),
             snapshot: watch::Sender::new(Snapshot::new(state, config.first_layout(), 0)),
             backups: BackupPort::default(),
         };
@@ -174,6 +176,15 @@ impl ControlPort {
 
     pub(super) fn set_listening(&self, is_listening: bool) {
         self.is_listening.store(is_listening, Ordering::SeqCst);
+    }
+
+    /// Returns true while this node expects its new cluster to finalize itself.
+    pub(in crate::host) fn is_founding(&self) -> bool {
+        self.is_founding.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn set_founding(&self, is_founding: bool) {
+        self.is_founding.store(is_founding, Ordering::SeqCst);
     }
 
     pub(in crate::host) fn snapshot(&self) -> Snapshot {

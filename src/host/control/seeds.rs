@@ -1,4 +1,4 @@
-//! Fetches the cluster record for an empty node that has the `join` setting.
+//! Finds the cluster record for an empty node that has the `join` setting.
 //!
 //! A seed may be a node that the cluster has removed, with or without its knowledge, and its record may be outdated. The
 //! node therefore also asks the members that the seeds name, and adopts only the newest record, and only from a member.
@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
+use super::waiting::{WaitingListener, is_waiting};
 use crate::host::HostError;
 use crate::host::options::NodeConfig;
 use crate::net::admin::{AdminClient, AdminError};
 use crate::net::tls::Identity;
+use crate::ring::layout::{Layout, Member};
 use crate::ring::record::Record;
 use crate::wire::admin::{AdminReply, AdminRequest, ControlStatus};
 
@@ -20,8 +22,11 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause after a round in which no node has returned the record.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// Asks the seeds for the record until a member answers. Fails if a running member already has this node's name.
-pub(super) async fn fetch_record(
+/// Asks the seeds for the record until a member answers. A node that `[layout]` lists also asks the other members of that
+/// layout, and returns the record of epoch 0 once all of them have answered and no node has reported a later one.
+///
+/// Fails if a running member already has this node's name.
+pub(super) async fn find_record(
     config: &NodeConfig,
     seeds: &[String],
     identity: &Identity,
@@ -30,9 +35,9 @@ pub(super) async fn fetch_record(
         return Err(HostError::Config("the node has neither a layout nor an address to join".into()));
     }
     let client = AdminClient::new(identity.clone(), CALL_TIMEOUT)?;
-    let mut logged = String::new();
+    let (first, mut listener, mut logged) = (config.first_layout(), None, String::new());
     let record = loop {
-        match ask_seeds(&client, &config.name, seeds).await {
+        match ask_seeds(&client, &config.name, seeds, first).await {
             Ok(record) => break record,
             Err(why) if why == logged => {}
             Err(why) => {
@@ -40,8 +45,21 @@ pub(super) async fn fetch_record(
                 logged = why;
             }
         }
+        // The members of a restored cluster would count the listener as a node with another layout, so it opens only if
+        // no member has answered.
+        if let Some(layout) = first.filter(|_| listener.is_none()) {
+            listener = Some(WaitingListener::open(config.quic.listen, identity.clone().with_layout(layout.hash()))?);
+        }
         tokio::time::sleep(RETRY_PAUSE).await;
     };
+    if let Some(listener) = listener {
+        listener.close().await;
+    }
+    if first.is_some() && record.epoch == 0 {
+        tracing::info!("no member of [layout] has a cluster record; starting with that layout");
+        client.close().await;
+        return Ok(record);
+    }
     // This process does not listen yet, so an answer under its name comes from another one.
     if let Some(member) = record.active().find(|member| member.name == config.name) {
         let answering = match client.call(&member.quic, AdminRequest::Status, CALL_TIMEOUT).await {
@@ -61,19 +79,30 @@ pub(super) async fn fetch_record(
     Ok(record)
 }
 
-/// Asks all seeds and the members that they name, except the member `me`. Returns the newest record if one of its
-/// members holds it, and otherwise the reason for each failure.
-async fn ask_seeds(client: &AdminClient, me: &str, seeds: &[String]) -> Result<Record, String> {
+/// Asks all seeds, the members of the layout `first` and the members that the answers name, except the member `me`.
+/// Returns the newest record if one of its members holds it, or the record of `first` if no cluster exists. Otherwise
+/// returns the reason for each failure.
+async fn ask_seeds(client: &AdminClient, me: &str, seeds: &[String], first: Option<&Layout>) -> Result<Record, String> {
     let (mut calls, mut asked) = (JoinSet::new(), BTreeSet::new());
     let (mut answers, mut failures) = (Vec::<ControlStatus>::new(), Vec::new());
+    let founders = || first.into_iter().flat_map(|layout| &layout.members);
+    let own_address = founders().find(|member| member.name == me).map(|member| &member.quic);
+    // The members of `first` that may have a record.
+    let mut awaited: Vec<&Member> = founders().filter(|member| member.name != me).collect();
+    let seeds: Vec<String> = seeds.iter().chain(awaited.iter().map(|member| &member.quic)).cloned().collect();
     loop {
         let members = newest(&answers).into_iter().flat_map(|status| status.record.active());
         let members = members.filter(|member| member.name != me).map(|member| &member.quic);
-        for address in seeds.iter().chain(members).filter(|address| asked.insert((*address).clone())) {
+        let addresses = seeds.iter().chain(members).filter(|address| Some(*address) != own_address);
+        for address in addresses.filter(|address| asked.insert((*address).clone())) {
             let (client, address) = (client.clone(), address.clone());
             calls.spawn(async move { (client.call(&address, AdminRequest::Status, CALL_TIMEOUT).await, address) });
         }
         let Some(Ok((reply, address))) = calls.join_next().await else { break };
+        if first.is_some() && has_no_record(&reply) {
+            awaited.retain(|member| member.quic != address);
+            continue;
+        }
         failures.push(match reply {
             Ok(AdminReply::Status(status)) => {
                 // Another cluster may have taken over the address of a former member.
@@ -87,8 +116,25 @@ async fn ask_seeds(client: &AdminClient, me: &str, seeds: &[String]) -> Result<R
         });
     }
     failures.sort();
-    let confirmed = newest(&answers).filter(|status| is_member(status));
-    confirmed.map(|status| status.record.clone()).ok_or_else(|| failures.join("; "))
+    let failures = failures.join("; ");
+    match (newest(&answers), first) {
+        (Some(status), _) if is_member(status) => Ok(status.record.clone()),
+        (None, Some(layout)) if awaited.is_empty() => Ok(Record::first(layout.clone())),
+        (None, Some(_)) => {
+            let names: Vec<&str> = awaited.iter().map(|member| member.name.as_str()).collect();
+            Err(format!("a new cluster waits for {}: {failures}", names.join(", ")))
+        }
+        _ => Err(failures),
+    }
+}
+
+/// Returns true if the reply shows that its node has no record other than the one that its `[layout]` implies.
+fn has_no_record(reply: &Result<AdminReply, AdminError>) -> bool {
+    match reply {
+        Ok(AdminReply::Status(status)) => status.record.epoch == 0,
+        Ok(_) => false,
+        Err(error) => is_waiting(error) || matches!(error, AdminError::OldRelease { .. }),
+    }
 }
 
 /// Returns the first answer with the newest record, from a member if possible.

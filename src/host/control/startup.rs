@@ -5,8 +5,9 @@
 //! | a record | either | the stored record |
 //! | no record | `[layout]` | the record of epoch 0 for that layout |
 //! | no record | `join` | the newest record of the members found through those addresses |
+//! | no record and no data | both | that record, or the one of epoch 0 once all members of `[layout]` have none |
 
-use super::seeds::fetch_record;
+use super::seeds::find_record;
 use crate::data::id::hash64;
 use crate::host::HostError;
 use crate::host::options::NodeConfig;
@@ -56,13 +57,18 @@ pub(in crate::host) async fn initial_state(
             folder.raise_format(state.record.version)?;
             Ok(state)
         }
-        (None, Some(layout)) => Ok(ControlState::new(Record::first(layout.clone()))),
-        (None, None) => {
+        (None, Some(layout)) if seeds.is_empty() || !is_store_empty(store)? => {
+            Ok(ControlState::new(Record::first(layout.clone())))
+        }
+        (None, layout) => {
             let record = tokio::select! {
-                record = fetch_record(config, seeds, identity) => record?,
+                record = find_record(config, seeds, identity) => record?,
                 () = stop => return Err(HostError::Config("stopped before any node in `join` had answered".into())),
             };
-            adopt(config, record, folder, store)
+            match layout {
+                Some(_) if record.epoch == 0 => Ok(ControlState::new(record)),
+                _ => adopt(config, record, folder, store),
+            }
         }
     }
 }

@@ -60,6 +60,7 @@ impl ControlTask {
             tracing::info!("this node lists no other member; waiting {seconds} s for members of a former cluster");
             handle.control().set_listening(true);
         }
+        handle.control().set_founding(control.is_founding());
         if control.knows_record() {
             handle.trust_record();
         }
@@ -164,6 +165,7 @@ impl ControlTask {
         }
         self.handle.control().set_done(self.control.is_done());
         self.handle.control().set_listening(self.control.is_listening());
+        self.handle.control().set_founding(self.control.is_founding());
         for (to, message) in out.sends {
             if let Some(link) = self.shared.peers.control_link(to)
                 && link.protocol().version() >= message.body.protocol()

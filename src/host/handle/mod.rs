@@ -5,6 +5,7 @@ mod http;
 mod machine;
 mod member;
 mod namespaces;
+mod probes;
 pub(crate) mod proxy;
 pub(crate) mod relay;
 mod status;
@@ -108,6 +109,7 @@ struct Inner {
     censuses: census::Censuses,
     wakeups: Arc<Wakeups>,
     proxy: proxy::Proxy,
+    probes: probes::Probes,
 }
 
 impl Handle {
@@ -145,6 +147,7 @@ impl Handle {
             censuses: census::Censuses::default(),
             wakeups: Arc::default(),
             proxy: proxy::Proxy::new(),
+            probes: probes::Probes::default(),
         };
         Self { inner: Arc::new(inner) }
     }

@@ -14,7 +14,9 @@ use crate::host::clock;
 use crate::host::inbox::{Arrival, LaneSender};
 use crate::node::shard::ShardStatus;
 use crate::ring::record::{LATEST_VERSION, Phase};
-use crate::wire::counters::{COUNTERS, DEFAULT_USER_OPEN, PACKET_LOSS, UNSUPPORTED_COMMANDS};
+use crate::wire::counters::{
+    CAUGHT_UP, COPIES_MISSING, COUNTERS, DEFAULT_USER_OPEN, FOUNDING, PACKET_LOSS, UNSUPPORTED_COMMANDS,
+};
 use crate::wire::status::{
     AbsenceStatus, CERTIFICATE_DAYS, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED, EPOCH,
     HINT_BYTES_MAX, HINTS_FULLEST, IS_MEMBER, LANES_SILENT, LAYOUT_HASH, NodeStatus, OUTVOTED, PARTITIONS_LEFT, PHASE,
@@ -51,7 +53,7 @@ impl Handle {
     }
 
     /// Returns the metrics that describe the cluster record and this node's part in a layout change.
-    fn record_gauges(&self) -> [(&'static str, u64); 8] {
+    fn record_gauges(&self) -> [(&'static str, u64); 10] {
         let (control, snapshot) = (self.control(), self.control().snapshot());
         let record = &snapshot.record;
         let phase = Phase::ALL.into_iter().position(|phase| Some(phase) == record.phase());
@@ -63,6 +65,8 @@ impl Handle {
             (PHASE, phase.map_or(0, |at| at as u64 + 1)),
             (PARTITIONS_LEFT, control.progress(record.epoch).partitions_left.into()),
             (IS_MEMBER, (record.is_active(self.me()) && !snapshot.is_retired).into()),
+            (COPIES_MISSING, record.copies_missing() as u64),
+            (FOUNDING, control.is_founding().into()),
             ("page_bytes_received_total", control.page_bytes()),
         ]
     }
@@ -96,6 +100,7 @@ impl Handle {
         counters.extend(self.scheduler().counters());
         counters.extend(self.telemetry().status_counters().into_iter().map(|(name, value)| (name.to_owned(), value)));
         counters.insert(CERTIFICATE_DAYS.into(), shared.peers.certificate_days());
+        counters.insert(CAUGHT_UP.into(), self.catching_up().is_none().into());
         counters.insert(DEFAULT_USER_OPEN.into(), self.is_default_user_open().into());
         counters.extend(shared.peers.losses().into_iter().map(|(peer, permille)| (PACKET_LOSS.key(&peer), permille)));
         let unsupported = self.telemetry().unsupported_commands().counts();

@@ -37,7 +37,7 @@ pub enum TlsError {
     #[error(
         "{one} and {other} have different layouts and cannot be linked: give all nodes the same [layout] (addresses may differ) and \
          restart them. If the upgrade has been finalized, also check that both run the new release, and that a new node uses \
-         `join` instead of [layout]"
+         `join`"
     )]
     OtherLayout { one: PeerIdentity, other: PeerIdentity },
     #[error(

@@ -144,8 +144,11 @@ pub(super) fn cluster_of_authority(certificate: &CertificateDer<'_>, origin: &st
     if !certificate.is_ca() {
         return Err(wrong("may not issue certificates (is it a node's own certificate?)"));
     }
-    let cluster = certificate.subject().iter_organization().next().and_then(|part| part.as_str().ok());
-    cluster.map(str::to_owned).ok_or_else(|| wrong("names no cluster as its organization"))
+    // Helm can give an authority only a common name.
+    let subject = certificate.subject();
+    let cluster =
+        subject.iter_organization().chain(subject.iter_common_name()).next().and_then(|part| part.as_str().ok());
+    cluster.map(str::to_owned).ok_or_else(|| wrong("names no cluster as its organization or common name"))
 }
 
 /// Checks that `name` can be used as one DNS label.
@@ -157,4 +160,25 @@ pub(super) fn check_name(what: &'static str, name: &str) -> Result<(), TlsError>
         return Ok(());
     }
     Err(TlsError::BadName { what, name: name.to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{BasicConstraints, CertificateParams, DistinguishedName, DnType, IsCa, KeyPair};
+
+    use super::*;
+
+    #[test]
+    fn an_authority_names_its_cluster_as_organization_or_else_as_common_name() {
+        let cluster = |parts: &[(DnType, &str)]| {
+            let mut params = CertificateParams::default();
+            (params.is_ca, params.distinguished_name) =
+                (IsCa::Ca(BasicConstraints::Unconstrained), DistinguishedName::new());
+            parts.iter().for_each(|(kind, text)| params.distinguished_name.push(kind.clone(), *text));
+            cluster_of_authority(params.self_signed(&KeyPair::generate().unwrap()).unwrap().der(), "test").ok()
+        };
+        assert_eq!(cluster(&[(DnType::CommonName, "root"), (DnType::OrganizationName, "shop")]), Some("shop".into()));
+        assert_eq!(cluster(&[(DnType::CommonName, "shop")]), Some("shop".into()));
+        assert_eq!(cluster(&[(DnType::CountryName, "NL")]), None);
+    }
 }

@@ -11,6 +11,7 @@ use crate::node::replica::{PartitionState, RECENT_US};
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::ring::view::View;
 use crate::storage::StoreError;
+use crate::wire::counters::PARTITIONS_CAUGHT_UP;
 use crate::wire::message::Body;
 
 /// Number of parts in an anti-entropy round. Each part covers a fraction of the partitions, so that requests never wait
@@ -21,6 +22,17 @@ pub(super) const ROUND_PARTS: u16 = 8;
 const TRIMMED_AT_ONCE: u64 = 256;
 /// The maximum number of keys whose read repairs are sent in one step.
 const REPAIRS_AT_ONCE: usize = 32;
+
+/// Counts the owned partitions whose owners are all up, and in which this replica has caught up with each of them.
+fn count_caught_up(cx: &ShardContext) -> u64 {
+    let (me, view) = (cx.options.me, cx.view);
+    let is_caught_up = |(partition, state): &(Partition, &PartitionState)| {
+        !(state.novice || state.behind || state.tail_lost)
+            && view.is_owner(*partition, me)
+            && view.owners(*partition).all(|owner| owner == me || view.is_up(owner))
+    };
+    cx.replica.partitions_loaded().filter(is_caught_up).count() as u64
+}
 
 impl Repair {
     /// Returns the number of parts of the round that are due, and sets the timer for the next: normally one, but up to a
@@ -110,6 +122,8 @@ impl Repair {
         self.review_id_gaps(cx);
         if self.part == 0 {
             self.anti_entropy.end_all();
+            let count = count_caught_up(cx);
+            cx.stats.set(PARTITIONS_CAUGHT_UP, count);
         }
         Ok(self.part == 0)
     }

@@ -140,6 +140,13 @@ function nodeProblems({ name, status }) {
   return problems.flatMap((line) => (line ? [{ tone: "bad", title: `${name} needs attention`, lines: [line] }] : []));
 }
 
+/** @param {Cluster} cluster @returns {Finding[]} */
+function missingCopies({ members, replicas }) {
+  const missing = Math.max(0, ...members.map(({ status }) => status?.counters.copies_missing ?? 0));
+  const lines = [`Each key is stored on ${counted(replicas - missing, "node")} instead of ${replicas}. Add ${counted(missing, "node")}.`];
+  return missing > 0 ? [{ tone: "bad", title: "Copies are missing", lines }] : [];
+}
+
 /** @param {Cluster} cluster @param {boolean} isRecovering @returns {Finding[]} */
 function repairs({ members }, isRecovering) {
   const statuses = members.flatMap(({ status }) => (status ? [status] : []));
@@ -168,6 +175,7 @@ function repairs({ members }, isRecovering) {
 export function diagnose(cluster, ring, isRecovering) {
   const findings = [...cluster.members.flatMap(nodeProblems), ...outages(cluster, ring)];
   if (findings.length === 0) findings.push(...repairs(cluster, isRecovering));
+  findings.unshift(...missingCopies(cluster));
   if (findings.length > 0) return findings;
   const copies = Math.min(cluster.replicas, cluster.members.length);
   const waiting = undelivered(cluster.members);
