@@ -1,0 +1,78 @@
+{{- if not .Values.restore.backup }}
+{{- $name := include "tidewater.name" . }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {{- include "tidewater.labels" . | nindent 4 }}
+spec:
+  serviceName: {{ $name }}-nodes
+  replicas: {{ int .Values.replicas }}
+  # A node is ready only once it has met the others, so all must start together. Updates still take one pod at a time.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{- include "tidewater.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "tidewater.selector" . | nindent 8 }}
+      annotations:
+        checksum/settings: {{ include "tidewater.settings" . | sha256sum }}
+        kubectl.kubernetes.io/default-container: node
+    spec:
+      {{- include "tidewater.pod" . | nindent 6 }}
+      {{- include "tidewater.spread" (dict "labels" (include "tidewater.selector" .) "zones" .Values.zones) | nindent 6 }}
+      terminationGracePeriodSeconds: {{ add (int .Values.shutdownDelay) 60 }}
+      initContainers:
+        # A sidecar that renews the pod's certificates, and in which operators run commands.
+        - name: admin
+          {{- include "tidewater.adminContainer" . | nindent 10 }}
+          restartPolicy: Always
+          env:
+            - {name: NODE, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            {{- include "tidewater.adminEnv" . | nindent 12 }}
+          command:
+            - sh
+            - -c
+            - |
+              trap 'exit 0' TERM
+              while sh /etc/tidewater/issue.sh; do sleep 86400 & wait; done
+              exit 1
+          startupProbe:
+            exec: {command: [test, -s, /tls/ca.crt]}
+            periodSeconds: 1
+            timeoutSeconds: 5
+            failureThreshold: 60
+      containers:
+        - name: node
+          {{- include "tidewater.nodeContainer" . | nindent 10 }}
+          args: [node]
+          env:
+            - {name: NODE, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            {{- include "tidewater.nodeEnv" . | nindent 12 }}
+            {{- if .Values.zones }}
+            - name: TIDEWATER_MEMBER__ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            {{- end }}
+          ports:
+            - {name: resp, containerPort: 7001}
+            - {name: http, containerPort: 8001}
+            - {name: quic, containerPort: 9001, protocol: UDP}
+          startupProbe: {httpGet: {path: /live, port: http}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 900}
+          livenessProbe: {httpGet: {path: /live, port: http}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
+          # Rollouts and the disruption budget follow this probe.
+          readinessProbe: {httpGet: {path: /caught-up, port: http}, periodSeconds: 2, timeoutSeconds: 5}
+      volumes: {{- include "tidewater.nodeVolumes" . | nindent 8 }}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec: {{- include "tidewater.claimSpec" . | nindent 8 }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+  labels: {{- include "tidewater.labels" . | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- include "tidewater.selector" . | nindent 6 }}
+{{- end }}

@@ -1,0 +1,25 @@
+# Gives each pod its name. Nodes must find each other before they are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "tidewater.name" . }}-nodes
+  labels: {{- include "tidewater.selector" . | nindent 4 }}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{- include "tidewater.selector" . | nindent 4 }}
+  ports:
+    - {name: resp, port: 7001}
+    - {name: http, port: 8001}
+    - {name: quic, port: 9001, protocol: UDP}
+---
+# The address for Redis clients.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "tidewater.name" . }}
+  labels: {{- include "tidewater.labels" . | nindent 4 }}
+spec:
+  selector: {{- include "tidewater.selector" . | nindent 4 }}
+  ports:
+    - {name: resp, port: 7001}

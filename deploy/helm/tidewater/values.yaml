@@ -1,0 +1,71 @@
+# The values of the Tidewater chart, with their defaults. docs/kubernetes.md has the procedures.
+
+# The number of nodes, from `copies` to 64. Change it only with `helm upgrade`, which also moves the data.
+replicas: 3
+
+# The owners of each key (layout.replicas) and the number of partitions. Neither can change after the installation.
+copies: 3
+partitions: 1024
+
+# Build the image from deploy/Dockerfile. An empty tag means the chart's appVersion.
+image:
+  repository: localhost/tidewater
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# The volume claim of each node. An empty class means the cluster's default.
+storage:
+  size: 10Gi
+  className: ""
+
+# The resources of a node. Its `memory` setting is a third of the memory limit, which must be given in Mi or Gi.
+resources:
+  requests: {cpu: 250m, memory: 2Gi}
+  limits: {memory: 2Gi}
+
+# true: spread the pods evenly over zones, and a key's owners over the zones of their pods. Kubernetes must copy the label
+# topology.kubernetes.io/zone from machines to pods (the feature gate PodTopologyLabelsAdmission).
+zones: false
+
+nodeSelector: {}
+tolerations: []
+
+# A Secret whose key `password` has one password on each line. Empty: the chart generates one.
+passwordSecret: ""
+
+tls:
+  # A Secret with the ca.crt and ca.key from `tidewater tls init`. Empty: the chart generates an authority.
+  authoritySecret: ""
+  # The validity of the certificates, which each pod renews daily.
+  days: 90
+
+# The seconds for which a stopping pod is not ready but still serves requests.
+shutdownDelay: 5
+
+# The time limit of a change of the members.
+membersTimeout: 1h
+
+# Scheduled backups go to a volume claim that all pods can mount (ReadWriteMany), or to a bucket.
+backup:
+  claim: ""
+  # s3://BUCKET/PREFIX, and a Secret with the AWS_* variables for it.
+  bucket: ""
+  bucketSecret: ""
+  interval: 1h
+  keep: 24
+
+# With a backup's ID, `helm install` only fills the volumes. `id` is any text that no earlier restore has used.
+restore:
+  backup: ""
+  id: ""
+
+# A ServiceMonitor and a PrometheusRule with the alerts, for the Prometheus operator.
+monitoring:
+  enabled: false
+  labels: {}
+
+# Further settings of docs/configuration.md, such as {consistency: {write: all}}.
+settings: {}
+
+clusterDomain: cluster.local
