@@ -74,6 +74,15 @@ async fn a_new_cluster_is_found_in_its_directory_and_names_the_member_that_it_wa
             let text = out + &err;
             assert!(code == 1 && text.contains("cluster waits for n2") && !text.contains("finalize"), "{text}");
         }
+        let (mut resp, mut errors) = (cluster.resp(1).await, Vec::new());
+        for line in ["LPUSH list a", "SELECT 1", "EVAL return(1) 1 key", "TW.WITH SERIAL yes -- GET key"] {
+            errors.push(resp.line(line).await);
+        }
+        errors.push(http_get(&cluster.node(1).http, "/v1/kv/key?serial=yes").await.expect("n1 answers").1);
+        errors.push(run("backup create").await.err);
+        for text in errors {
+            assert!(text.contains("new cluster waits for a member") && !text.contains("finalize"), "{text}");
+        }
     })
     .await;
 }

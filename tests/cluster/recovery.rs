@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tidewater::Client;
 use tidewater::admin::ClusterStatus;
 use tidewater::data::consistency::{Consistency, Level};
@@ -68,8 +69,17 @@ async fn check_old_data(cluster: &Cluster) {
     for at in (0..KEYS).step_by(3) {
         let read = all.get(format!("k{at}")).await.expect("all nodes are up");
         assert_eq!(read.value, (at % 10 != 0).then(|| value(at).into()), "k{at}");
-        assert!(read.receipt.disagreed.is_empty(), "k{at}: {:?}", read.receipt);
+        // Each owner drops its tombstones at its own time.
+        let agree = read.receipt.disagreed.is_empty() || read.value.is_none() && has_dropped_tombstones(cluster).await;
+        assert!(agree, "k{at}: {:?}", read.receipt);
     }
+}
+
+async fn has_dropped_tombstones(cluster: &Cluster) -> bool {
+    join_all((1..=3).map(|number| cluster.metric(number, "delete_rows_dropped_total")))
+        .await
+        .iter()
+        .any(|count| *count > 0)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

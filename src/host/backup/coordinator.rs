@@ -43,7 +43,7 @@ const LAPSES_MAX: u32 = 5;
 impl Service {
     /// Registers a backup for the caller to pass to [`Service::run_job`]. Fails if this node already coordinates one.
     pub(super) fn new_job(&self) -> Result<JobStatus, BackupError> {
-        check_record(&self.record()).map_err(BackupError::new)?;
+        check_record(&self.record()).map_err(|why| BackupError(self.handle.reworded(why).unwrap_or(why.into())))?;
         let mut jobs = lock(&self.jobs);
         if let Some(running) = jobs.iter().find(|job| job.outcome.is_none()) {
             let id = &running.id;

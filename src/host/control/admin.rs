@@ -23,6 +23,7 @@ use crate::ring::record::{Command, CommandError, LATEST_VERSION, SNAPSHOTS_VERSI
 use crate::storage::Space;
 use crate::wire::admin::{AdminReply, AdminRequest, ControlStatus};
 use crate::wire::status::{LANES_SILENT, SyncStatus};
+use crate::wire::users::UsersReply;
 
 /// The most layouts that stay staged. A further one replaces the oldest.
 const STAGED_MAX: usize = 16;
@@ -80,8 +81,15 @@ impl AdminTask {
             ),
             AdminRequest::Run(command) => return self.pass_on(caller, command),
             AdminRequest::Users(request) => {
-                let link = caller.link.clone();
-                return self.handle.access().serve(&link, request, |reply| caller.reply(reply));
+                let (link, node) = (caller.link.clone(), self.handle.clone());
+                return self.handle.access().serve(&link, request, move |mut reply| {
+                    if let AdminReply::Users(UsersReply::Refused(text)) = &mut reply
+                        && let Some(reworded) = node.reworded(text)
+                    {
+                        *text = reworded;
+                    }
+                    caller.reply(reply);
+                });
             }
             AdminRequest::ConfirmDots(claim) => confirm_dots(&self.handle, &self.shared, &caller.link, claim).await,
             AdminRequest::Backup(request) => {

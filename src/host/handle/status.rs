@@ -12,6 +12,7 @@ use crate::data::acl::DEFAULT_USER;
 use crate::data::id::NodeId;
 use crate::host::clock;
 use crate::host::inbox::{Arrival, LaneSender};
+use crate::node::control::with_founding_advice;
 use crate::node::shard::ShardStatus;
 use crate::ring::record::{LATEST_VERSION, Phase};
 use crate::wire::counters::{
@@ -28,6 +29,11 @@ use crate::wire::status::{
 const STATUS_WAIT: Duration = Duration::from_secs(1);
 
 impl Handle {
+    /// Returns another text for an error whose advice does not apply, because this node's cluster is still being founded.
+    pub(crate) fn reworded(&self, error: &str) -> Option<String> {
+        self.control().is_founding().then(|| with_founding_advice(error))?
+    }
+
     /// Collects and sums the status of all lanes. For a lane that does not respond, for example because its disk hangs,
     /// the previous status is used.
     async fn query_lanes(&self) -> LaneTotals {

@@ -22,6 +22,15 @@ use crate::wire::control::ControlBody;
 
 const KEY: &[u8] = b"F";
 
+/// Rewrites an error that asks for `upgrade finalize`, for a cluster that will finalize itself. Nodes and clients match on
+/// the original texts, so only what a person reads is rewritten.
+pub(crate) fn with_founding_advice(error: &str) -> Option<String> {
+    let (cause, _) = error.split_once("run `tidewater upgrade finalize`")?;
+    let cause =
+        cause.split_once(": once every node runs").map_or(cause, |(cause, _)| cause).trim_end_matches([';', ' ']);
+    Some(format!("{cause}; this new cluster waits for a member, which `tidewater status` names"))
+}
+
 /// The stored proof that only this release has used a store, and that its node has met no node of an older cluster.
 pub(crate) struct FounderMark;
 

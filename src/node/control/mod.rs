@@ -30,7 +30,7 @@ use crate::ring::layout::Layout;
 use crate::ring::record::{CommandError, LATEST_VERSION, Phase, Record};
 use crate::wire::control::{ControlBody, ControlMessage, Vote};
 use commands::PendingCommand;
-pub(crate) use founding::FounderMark;
+pub(crate) use founding::{FounderMark, with_founding_advice};
 use paxos::{Proposal, Quorum};
 use sole_member::Listening;
 pub(crate) use sole_member::{LISTEN_US, SupersededMark};

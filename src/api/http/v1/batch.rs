@@ -108,7 +108,7 @@ async fn run_in_order(
             Err(problem) => {
                 failed.get_or_insert(number);
                 problem.count(&call.api.node);
-                BatchResult::Error(problem)
+                BatchResult::Error(problem.reworded(&call.api.node))
             }
         };
         results.push((number, result));

@@ -124,7 +124,7 @@ async fn answer(api: Arc<Api>, route: &'static Route, request: Request) -> Respo
         if route.handler.is_data_request() {
             problem.count(&api.node);
         }
-        problem.into_response()
+        problem.reworded(&api.node).into_response()
     };
     let (head, body) = request.into_parts();
     if !Connection::of(&head).take_api_slot(&api.connections) {

@@ -94,6 +94,11 @@ impl Problem {
         Self { detail: format!("operation {number}: {}", self.detail), ..self }
     }
 
+    /// Replaces advice that does not apply to the node's cluster.
+    pub fn reworded(self, node: &Handle) -> Self {
+        Self { detail: node.reworded(&self.detail).unwrap_or(self.detail), ..self }
+    }
+
     /// Adds this error to the node's request metrics, unless the node ran the request and counted it then.
     pub fn count(&self, node: &Handle) {
         if !self.is_counted {

@@ -163,7 +163,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Returns the reply for an error. With `resp.retry_prefixes`, it may get `TRYAGAIN` or `CLUSTERDOWN`.
-    fn error_frame<B: Backend>(&self, error: ErrorReply, backend: &B) -> Frame {
+    fn error_frame<B: Backend>(&self, mut error: ErrorReply, backend: &B) -> Frame {
+        if let Some(text) = backend.as_handle().and_then(|node| node.reworded(&error.text)) {
+            error.text = text.into();
+        }
         Frame::Error(failover::with_retry_prefix(error, &self.server.settings, || self.server.is_cut_off(backend)).text)
     }
 
