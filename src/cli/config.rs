@@ -9,7 +9,7 @@ pub use crate::config::{Loaded, parse, settings};
 /// Reads and validates a node's configuration file. `environment` holds the process's variables, and `flags` the
 /// `name=value` overrides. Every failure is a usage error (exit code 2).
 pub fn load(file: &Path, environment: &[(String, String)], flags: &[String]) -> Result<Loaded, CliError> {
-    crate::config::load(file, environment, flags).map(|(loaded, _)| loaded).map_err(usage_error)
+    crate::config::load(file, environment, flags).map(crate::config::without_extra).map_err(usage_error)
 }
 
 /// Returns the process's environment variables, except those that are not UTF-8.

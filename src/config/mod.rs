@@ -99,7 +99,21 @@ pub fn parse(
     environment: &[(String, String)],
     flags: &[String],
 ) -> Result<Loaded, ConfigError> {
-    parse_all(origin, text, base, environment, flags).map(|(loaded, _)| loaded)
+    parse_all(origin, text, base, environment, flags).map(without_extra)
+}
+
+/// Drops the settings that [`NodeConfig`] cannot hold. `[layout]` goes with `join`, because a node that cannot ask those
+/// addresses must not found a cluster.
+pub(crate) fn without_extra((mut loaded, extra): (Loaded, ExtraSettings)) -> Loaded {
+    if let Some(member) = extra.host.member {
+        loaded.config.layout = joining_layout(member);
+    }
+    loaded
+}
+
+/// Returns the placeholder layout of a node that can only join.
+fn joining_layout(member: Member) -> Layout {
+    Layout { version: 1, parent: 0, replicas: 1, partitions: 0, members: vec![member] }
 }
 
 fn parse_all(
@@ -167,6 +181,7 @@ fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path, extra: &mu
             reader.fault("layout.members", "no members are listed: list the first members, or remove [layout]".into());
         }
         let entry = first.as_ref().and_then(|layout| layout.member(NodeId::from_name(own_name))).cloned();
+        extra.host.configured_origin = first.as_ref().map(Layout::hash);
         // A node that the first layout does not list can only join.
         (read_own_member(reader, root, own_name, entry.as_ref()), first.filter(|_| entry.is_some()))
     };
@@ -261,8 +276,15 @@ fn read_own_member<'a>(reader: &mut Reader<'a>, root: &Section<'a>, own_name: &s
     let [quic, resp, http] = entry.map_or([""; 3], |entry| [&entry.quic, &entry.resp, &entry.http]);
     let [quic, resp, http] = [("quic", quic), ("resp", resp), ("http", http)]
         .map(|(name, default)| reader.or(&section, name, advertised(), default.to_owned()));
-    let member = Member { id: NodeId::from_name(own_name), name: own_name.to_owned(), zone, weight, quic, resp, http };
-    Layout { version: 1, parent: 0, replicas: 1, partitions: 0, members: vec![member] }
+    joining_layout(Member {
+        id: NodeId::from_name(own_name),
+        name: own_name.to_owned(),
+        zone,
+        weight,
+        quic,
+        resp,
+        http,
+    })
 }
 
 /// Fills in the addresses that `[member]` leaves out. Each listener needs a listen address or an advertised one.

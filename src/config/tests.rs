@@ -391,6 +391,7 @@ fn one_file_with_join_and_a_layout_serves_first_and_later_members() {
     );
     let (later, _) = load("name=n4 member.quic=n4:1 member.resp=n4:2 member.http=n4:3");
     assert_eq!((later.config.first_layout(), later.config.resp.listen.port()), (None, 2));
+    assert_eq!(parsed(&text).expect("valid").config.first_layout(), None, "a program that gets no `join` cannot found");
 }
 
 #[test]

@@ -205,7 +205,7 @@ impl Host {
         let tail_lost = quick.is_none() && !start.first;
         let is_founder = FounderMark::renew(&*store, start.starts)?;
         let was_superseded = SupersededMark::exists(&*store)?;
-        let state = control::initial_state(config, &settings.join, &identity, &folder, &*store, stop).await?;
+        let state = control::initial_state(config, settings, &identity, &folder, &*store, stop).await?;
         let evidence =
             Evidence { me, start, folder: &folder, store: &*store, record: &state.record, identity: &identity };
         let incarnation = evidence.choose(quick).await?;

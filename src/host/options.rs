@@ -91,6 +91,8 @@ pub(crate) struct HostSettings {
     pub join: Vec<String>,
     /// With `join`: this node as `[member]` describes it. It can differ from the node's entry in `[layout]`.
     pub member: Option<Member>,
+    /// With both `join` and `[layout]`: the hash of that layout, even if it does not list this node.
+    pub configured_origin: Option<u64>,
     /// `quic.stream_window`: the flow-control window of each stream.
     pub stream_window_bytes: u64,
     /// `quic.fault_bandwidth`: the bytes per second of an emulated link between zones, or 0 for no limit.
@@ -109,6 +111,7 @@ impl Default for HostSettings {
             restores_default_user: false,
             is_new_cluster: false,
             join: Vec::new(),
+            configured_origin: None,
             member: None,
             telemetry: TelemetrySettings::default(),
             backup: BackupSettings::default(),

@@ -180,9 +180,10 @@ async fn one_file_founds_grows_restores_repairs_and_shrinks_a_cluster() {
     within(LONGEST, async {
         let mut fleet = Fleet::new().await;
         fleet.start(1);
-        fleet.start(3);
-        fleet.until_logged(1, "a new cluster waits for n2").await;
         fleet.start(2);
+        // The third address may belong to the only member of an existing cluster.
+        fleet.until_logged(1, &format!("a new cluster waits for {}:", fleet.address(3))).await;
+        fleet.start(3);
         let grown = fleet.set_members(&[1, 2, 3], " --adopt-zones").await.expect(0).json();
         assert!(members(&grown) == ["n1", "n2", "n3"] && grown["changed"] == true, "{grown}");
         assert_eq!([&grown["nodes"][0]["zone"], &grown["nodes"][2]["zone"]], ["z1", "z3"]);
@@ -197,6 +198,8 @@ async fn one_file_founds_grows_restores_repairs_and_shrinks_a_cluster() {
         for number in 1..=3 {
             fleet.destroy(number).await;
         }
+        let refused = output_of(&mut fleet.command(1, "restore --restore-id test --members 2")).await.expect(2);
+        told(&refused.err, &["has 3 members, not 2"]);
         let restore = async |number| output_of(&mut fleet.command(number, "restore --restore-id test")).await.expect(0);
         tokio::join!(restore(1), restore(2), restore(3));
 
@@ -223,6 +226,21 @@ async fn one_file_founds_grows_restores_repairs_and_shrinks_a_cluster() {
         fleet.start(3);
         assert_eq!(members(&fleet.set_members(&[1, 2, 3], "").await.expect(0).json()), ["n1", "n2", "n3"]);
         assert_eq!(fleet.ask(3, "TW.WITH READ all -- GET key").await, "(nil)");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_whose_layout_contradicts_the_cluster_in_join_never_starts() {
+    within(LONGEST, async {
+        let mut fleet = Fleet::new().await;
+        (1..=3).for_each(|number| fleet.start(number));
+        until_caught_up(&fleet.http(1)).await;
+        fleet.destroy(2).await;
+        for _ in 0..2 {
+            let refused = output_of(&mut fleet.command(2, "node --set layout.partitions=32")).await;
+            assert!(refused.code != 0 && refused.err.contains("[layout] differs"), "{refused:?}");
+        }
     })
     .await;
 }

@@ -46,6 +46,10 @@ shutdownDelay: 5
 # The time limit of a change of the members.
 membersTimeout: 1h
 
+# An upgrade first waits, for at most `membersTimeout`, until all members are up and in sync. Turn this off for an upgrade that
+# repairs a pod which cannot start.
+waitBeforeUpgrade: true
+
 # Scheduled backups go to a volume claim that all pods can mount (ReadWriteMany), or to a bucket.
 backup:
   claim: ""

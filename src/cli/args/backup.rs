@@ -138,6 +138,9 @@ pub(in crate::cli) struct RestoreArgs {
     pub from: Option<TargetUrl>,
     #[arg(long, help = FROM_REPLICAS_HELP)]
     pub from_replicas: bool,
+    /// Fail unless the backup has this many members, for scripts that restore a fixed number of nodes
+    #[arg(long, value_name = "COUNT")]
+    pub members: Option<usize>,
     /// Do not show progress
     #[arg(long)]
     pub quiet: bool,

@@ -19,6 +19,13 @@ pub(super) async fn run(args: RestoreArgs) -> Result<ExitCode, CliError> {
     let (config, settings, has_join) = (loaded.config, extra.host.backup, !extra.host.join.is_empty());
     let target = Target::open(&BackupSettings { target: args.from.or(settings.target), ..settings }).await?;
     let manifest = Catalog::select(&target, args.backup.as_deref()).await?;
+    let count = manifest.layout.members.len();
+    if let Some(expected) = args.members.filter(|expected| *expected != count) {
+        return Err(CliError::usage(format!(
+            "backup {} has {count} members, not {expected}: restore all of them, or their data is missing",
+            manifest.id
+        )));
+    }
     let record = manifest.restored_record(&args.restore_id, &new_layout(&manifest, &config, has_join)?);
     let identity = identity(&config.tls).map_err(|error| CliError::failed(error.to_string()))?;
     refuse_other_clusters(identity, &record).await?;

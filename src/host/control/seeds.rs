@@ -10,10 +10,10 @@ use tokio::task::JoinSet;
 
 use super::waiting::{WaitingListener, is_waiting};
 use crate::host::HostError;
-use crate::host::options::NodeConfig;
+use crate::host::options::{HostSettings, NodeConfig};
 use crate::net::admin::{AdminClient, AdminError};
 use crate::net::tls::Identity;
-use crate::ring::layout::{Layout, Member};
+use crate::ring::layout::Layout;
 use crate::ring::record::Record;
 use crate::wire::admin::{AdminReply, AdminRequest, ControlStatus};
 
@@ -23,14 +23,15 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Asks the seeds for the record until a member answers. A node that `[layout]` lists also asks the other members of that
-/// layout, and returns the record of epoch 0 once all of them have answered and no node has reported a later one.
+/// layout, and returns the record of epoch 0 once they and all seeds have answered and no node has reported a later one.
 ///
 /// Fails if a running member already has this node's name.
 pub(super) async fn find_record(
     config: &NodeConfig,
-    seeds: &[String],
+    settings: &HostSettings,
     identity: &Identity,
 ) -> Result<Record, HostError> {
+    let seeds = &settings.join;
     if seeds.is_empty() {
         return Err(HostError::Config("the node has neither a layout nor an address to join".into()));
     }
@@ -45,10 +46,10 @@ pub(super) async fn find_record(
                 logged = why;
             }
         }
-        // The members of a restored cluster would count the listener as a node with another layout, so it opens only if
-        // no member has answered.
-        if let Some(layout) = first.filter(|_| listener.is_none()) {
-            listener = Some(WaitingListener::open(config.quic.listen, identity.clone().with_layout(layout.hash()))?);
+        // The members of a restored cluster would count the listener as a node with another layout, so it opens only
+        // after a failed round.
+        if let Some(origin) = settings.configured_origin.filter(|_| listener.is_none()) {
+            listener = Some(WaitingListener::open(config.quic.listen, identity.clone().with_layout(origin))?);
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     };
@@ -87,20 +88,20 @@ async fn ask_seeds(client: &AdminClient, me: &str, seeds: &[String], first: Opti
     let (mut answers, mut failures) = (Vec::<ControlStatus>::new(), Vec::new());
     let founders = || first.into_iter().flat_map(|layout| &layout.members);
     let own_address = founders().find(|member| member.name == me).map(|member| &member.quic);
-    // The members of `first` that may have a record.
-    let mut awaited: Vec<&Member> = founders().filter(|member| member.name != me).collect();
-    let seeds: Vec<String> = seeds.iter().chain(awaited.iter().map(|member| &member.quic)).cloned().collect();
+    let seeds: BTreeSet<&String> = seeds.iter().chain(founders().map(|member| &member.quic)).collect();
+    // The nodes that may have a record.
+    let mut awaited: Vec<&String> = seeds.iter().copied().filter(|address| Some(*address) != own_address).collect();
     loop {
         let members = newest(&answers).into_iter().flat_map(|status| status.record.active());
         let members = members.filter(|member| member.name != me).map(|member| &member.quic);
-        let addresses = seeds.iter().chain(members).filter(|address| Some(*address) != own_address);
+        let addresses = seeds.iter().copied().chain(members).filter(|address| Some(*address) != own_address);
         for address in addresses.filter(|address| asked.insert((*address).clone())) {
             let (client, address) = (client.clone(), address.clone());
             calls.spawn(async move { (client.call(&address, AdminRequest::Status, CALL_TIMEOUT).await, address) });
         }
         let Some(Ok((reply, address))) = calls.join_next().await else { break };
         if first.is_some() && has_no_record(&reply) {
-            awaited.retain(|member| member.quic != address);
+            awaited.retain(|awaited| **awaited != address);
             continue;
         }
         failures.push(match reply {
@@ -121,7 +122,9 @@ async fn ask_seeds(client: &AdminClient, me: &str, seeds: &[String], first: Opti
         (Some(status), _) if is_member(status) => Ok(status.record.clone()),
         (None, Some(layout)) if awaited.is_empty() => Ok(Record::first(layout.clone())),
         (None, Some(_)) => {
-            let names: Vec<&str> = awaited.iter().map(|member| member.name.as_str()).collect();
+            let name_at =
+                |address: &String| founders().find(|member| member.quic == *address).map(|member| &member.name);
+            let names: Vec<&str> = awaited.iter().map(|address| name_at(address).unwrap_or(address).as_str()).collect();
             Err(format!("a new cluster waits for {}: {failures}", names.join(", ")))
         }
         _ => Err(failures),

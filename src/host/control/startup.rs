@@ -5,12 +5,12 @@
 //! | a record | either | the stored record |
 //! | no record | `[layout]` | the record of epoch 0 for that layout |
 //! | no record | `join` | the newest record of the members found through those addresses |
-//! | no record and no data | both | that record, or the one of epoch 0 once all members of `[layout]` have none |
+//! | no record and no data | both | that record, or the one of epoch 0 once `[layout]`'s members and those addresses have none |
 
 use super::seeds::find_record;
 use crate::data::id::hash64;
 use crate::host::HostError;
-use crate::host::options::NodeConfig;
+use crate::host::options::{HostSettings, NodeConfig};
 use crate::net::tls::Identity;
 use crate::node::control::{ControlState, FounderMark};
 use crate::ring::record::{FIRST_VERSION, Record};
@@ -28,49 +28,56 @@ pub(in crate::host) struct StoreAge {
     pub is_new_cluster: bool,
 }
 
-/// Returns the control state with which the node starts. If it must be fetched from `seeds`, this waits until one of
-/// them answers or `stop` completes.
+/// Returns the control state with which the node starts. If it must be fetched through `join`, this waits until a
+/// member answers or `stop` completes.
 pub(in crate::host) async fn initial_state(
     config: &NodeConfig,
-    seeds: &[String],
+    settings: &HostSettings,
     identity: &Identity,
     folder: &DataFolder,
     store: &(dyn Storage + Sync),
     stop: impl Future<Output = ()>,
 ) -> Result<ControlState, HostError> {
-    match (ControlState::load(store)?, config.first_layout()) {
-        (Some(state), Some(layout)) if state.record.origin != layout.hash() && !overrides_configured_layout(&state) => {
-            if state.record.epoch == 0 || may_take_another_layout(store, Some(&state))? {
-                // The store holds no data, or the data directory would have refused the new layout.
-                let state = ControlState::new(Record::first(layout.clone()));
-                store_state(store, &state, None)?;
-                return Ok(state);
-            }
-            Err(HostError::Config(format!(
-                "[layout] differs from the layout in the cluster record in {}; set it back to its previous values or \
-                 replace it by `join`, and use `tidewater layout` to change the layout",
-                folder.path().display()
-            )))
-        }
-        (Some(state), _) => {
+    let layout = config.first_layout();
+    let differs = |state: &ControlState| {
+        layout.is_some_and(|layout| state.record.origin != layout.hash()) && !overrides_configured_layout(state)
+    };
+    let mismatch = |place: String| {
+        HostError::Config(format!(
+            "[layout] differs from the layout in the cluster record {place}; set it back to its previous values or \
+             replace it by `join`, and use `tidewater layout` to change the layout"
+        ))
+    };
+    let is_corrected = match ControlState::load(store)? {
+        Some(state) if !differs(&state) => {
             // An earlier release may have stored the record of a cluster version that it does not know.
             folder.raise_format(state.record.version)?;
-            Ok(state)
+            return Ok(state);
         }
-        (None, Some(layout)) if seeds.is_empty() || !is_store_empty(store)? => {
-            Ok(ControlState::new(Record::first(layout.clone())))
+        Some(state) if state.record.epoch > 0 && !may_take_another_layout(store, Some(&state))? => {
+            return Err(mismatch(format!("in {}", folder.path().display())));
         }
-        (None, layout) => {
-            let record = tokio::select! {
-                record = find_record(config, seeds, identity) => record?,
-                () = stop => return Err(HostError::Config("stopped before any node in `join` had answered".into())),
-            };
-            match layout {
-                Some(_) if record.epoch == 0 => Ok(ControlState::new(record)),
-                _ => adopt(config, record, folder, store),
-            }
-        }
+        // The store holds no data, or the data directory would have refused the new layout.
+        stored => stored.is_some(),
+    };
+    let record = match layout {
+        Some(layout) if settings.join.is_empty() || !is_store_empty(store)? => Record::first(layout.clone()),
+        _ => tokio::select! {
+            record = find_record(config, settings, identity) => record?,
+            () = stop => return Err(HostError::Config("stopped before any node in `join` had answered".into())),
+        },
+    };
+    let state = ControlState::new(record);
+    if differs(&state) {
+        return Err(mismatch("of the nodes in `join`".into()));
     }
+    if layout.is_none() || state.record.epoch > 0 {
+        return adopt(config, state, folder, store);
+    }
+    if is_corrected {
+        store_state(store, &state, None)?;
+    }
+    Ok(state)
 }
 
 /// Returns true if the layout has changed or is changing, so that the `[layout]` setting is no longer checked.
@@ -90,11 +97,10 @@ pub(in crate::host) fn may_take_another_layout(
 /// Stores a fetched record, after checking that any data in the store belongs to its cluster.
 fn adopt(
     config: &NodeConfig,
-    record: Record,
+    mut state: ControlState,
     folder: &DataFolder,
     store: &dyn Storage,
 ) -> Result<ControlState, HostError> {
-    let mut state = ControlState::new(record);
     if !is_store_empty(store)? {
         if hash64(folder.placement().as_bytes()) != state.record.origin {
             return Err(HostError::Config(format!(
@@ -104,6 +110,10 @@ fn adopt(
         }
         // The data belongs to a member of the first layout, which the cluster may have dropped since.
         state.is_retired = !state.record.is_active(config.id()) || state.record.joined.contains_key(&config.id());
+    }
+    if state.record.epoch > 0 {
+        // With the mark, another `[layout]` could replace the record of a cluster that this node has not founded.
+        FounderMark::delete(store)?;
     }
     store_state(store, &state, Some(folder).filter(|_| state.record.version > FIRST_VERSION))?;
     Ok(state)

@@ -205,6 +205,12 @@ topologySpreadConstraints:
 
 {{/* The spec of a Job that makes the first `replicas` pods the members. */}}
 {{- define "tidewater.membersJob" -}}
+{{- $words := concat (list "layout" "members") (include "tidewater.addresses" . | fromJsonArray) .flags -}}
+{{- include "tidewater.commandJob" (set . "words" (append $words (print "--wait-timeout=" .Values.membersTimeout))) -}}
+{{- end -}}
+
+{{/* The spec of a Job that runs `tidewater` with the arguments `words`. */}}
+{{- define "tidewater.commandJob" -}}
 backoffLimit: 2
 template:
   metadata:
@@ -213,17 +219,10 @@ template:
     {{- include "tidewater.pod" . | nindent 4 }}
     restartPolicy: Never
     containers:
-      - name: members
+      - name: command
         {{- include "tidewater.adminContainer" . | nindent 8 }}
         env: {{- include "tidewater.adminEnv" . | nindent 10 }}
-        command: [sh, -c, 'sh /etc/tidewater/issue.sh && exec tidewater layout members "$@"', sh]
-        args:
-          {{- range include "tidewater.addresses" . | fromJsonArray }}
-          - {{ quote . }}
-          {{- end }}
-          - --wait-timeout={{ .Values.membersTimeout }}
-          {{- range .flags }}
-          - {{ . }}
-          {{- end }}
+        command: [sh, -c, 'sh /etc/tidewater/issue.sh && exec tidewater "$@"', sh]
+        args: {{ toJson .words }}
     volumes: {{- include "tidewater.adminVolumes" . | nindent 6 }}
 {{- end -}}

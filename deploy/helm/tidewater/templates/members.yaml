@@ -10,6 +10,21 @@ metadata:
   labels: {{- include "tidewater.labels" . | nindent 4 }}
 spec: {{- include "tidewater.membersJob" (set $context "flags" (ternary (list "--adopt-zones") list .Values.zones)) | nindent 2 }}
 {{- $running := dig "spec" "replicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
+{{- if and $running .Values.waitBeforeUpgrade }}
+---
+# A rollout stops its first pod without a look at the other pods' probes, so it must begin with a whole cluster.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-in-sync
+  labels: {{- include "tidewater.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-weight: "-1"
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+{{- $words := list "status" "--wait=in-sync" (print "--timeout=" .Values.membersTimeout) }}
+spec: {{- include "tidewater.commandJob" (set $context "words" $words) | nindent 2 }}
+{{- end }}
 {{- if gt (int $running) (int .Values.replicas) }}
 ---
 # Moves the data off the surplus pods before Helm deletes them. If it fails, the upgrade stops.

@@ -41,6 +41,7 @@ spec:
           args:
             - restore
             - --backup={{ $.Values.restore.backup }}
+            - --members={{ int $.Values.replicas }}
             - {{ printf "--restore-id=%v" (required "restore.id is missing" $.Values.restore.id) | quote }}
           env:
             - {name: NODE, value: {{ $node }}}
