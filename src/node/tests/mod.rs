@@ -165,22 +165,26 @@ impl Cluster {
             answers: BTreeMap::new(),
             pages: Vec::new(),
         };
-        cluster.nodes = view.owners(partition).chain(view.stand_ins(partition)).map(|id| cluster.boot(id)).collect();
+        cluster.nodes = view
+            .owners(partition)
+            .chain(view.stand_ins(partition))
+            .map(|id| cluster.boot(ShardOptions::new(id)))
+            .collect();
         cluster.wait(3);
         cluster
     }
 
     /// Starts a node with an empty store.
-    fn boot(&self, id: NodeId) -> (NodeId, Shard, Counting) {
-        let (store, view) = (Counting::default(), Arc::new(self.view.clone()));
+    fn boot(&self, options: ShardOptions) -> (NodeId, Shard, Counting) {
+        let (id, store, view) = (options.me, Counting::default(), Arc::new(self.view.clone()));
         let mut overlay = Overlay::new(&store as &dyn Storage);
-        let shard = Shard::start(ShardOptions::new(id), view, Incarnation(id.0 ^ self.events), self.now, &mut overlay);
+        let shard = Shard::start(options, view, Incarnation(id.0 ^ self.events), self.now, &mut overlay);
         store.commit(&overlay.into_batch(), false).unwrap();
         (id, shard.unwrap(), store)
     }
 
     fn wipe(&mut self, node: usize) {
-        self.nodes[node] = self.boot(self.nodes[node].0);
+        self.nodes[node] = self.boot(ShardOptions::new(self.nodes[node].0));
     }
 
     fn are_linked(&self, one: usize, other: usize) -> bool {
