@@ -60,8 +60,10 @@ async fn a_rollout_that_replaces_every_disk_and_waits_for_the_probe_keeps_every_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_cluster_is_found_in_its_directory_and_names_the_member_that_it_waits_for() {
     within(LONGEST, async {
-        let mut cluster = Cluster::make(2).await;
+        let mut cluster = Cluster::make(3).await;
         cluster.restart(1).await;
+        cluster.restart(3).await;
+        cluster.until_seen_up(1, &["n3"]).await;
         std::os::unix::fs::symlink("data", cluster.path().join("tidewater-data")).unwrap();
         let run = async |line: &str| output_of(command(line.split(' ')).current_dir(cluster.path())).await;
         let outputs = tokio::join!(
@@ -75,6 +77,7 @@ async fn a_new_cluster_is_found_in_its_directory_and_names_the_member_that_it_wa
             assert!(code == 1 && text.contains("cluster waits for n2") && !text.contains("finalize"), "{text}");
         }
         let (mut resp, mut errors) = (cluster.resp(1).await, Vec::new());
+        until("n1 has the access rules", WAIT_MAX, async || !resp.line("GET key").await.starts_with('-')).await;
         for line in ["LPUSH list a", "SELECT 1", "EVAL return(1) 1 key", "TW.WITH SERIAL yes -- GET key"] {
             errors.push(resp.line(line).await);
         }
