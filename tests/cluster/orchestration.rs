@@ -61,6 +61,7 @@ async fn a_rollout_that_replaces_every_disk_and_waits_for_the_probe_keeps_every_
 async fn a_new_cluster_is_found_in_its_directory_and_names_the_member_that_it_waits_for() {
     within(LONGEST, async {
         let mut cluster = Cluster::make(3).await;
+        cluster.edit_settings(1, "[http]\n", "[http]\nhosts = ['test']\n");
         cluster.restart(1).await;
         cluster.restart(3).await;
         cluster.until_seen_up(1, &["n3"]).await;
