@@ -224,6 +224,9 @@ injected_bugs! {
     CountsUnchanged = 243, "counts_unchanged": "the kept count of a collection follows its rows";
     AcceptedWritesUnawaited = 244, "accepted_writes_unawaited":
         "an owner answers a serial read only after it has applied what a majority has accepted";
+    AttemptsUnasked = 245, "attempts_unasked": "an owner that knows an earlier attempt of a write confirms no copy for it";
+    UnsharedWritesIgnored = 246, "unshared_writes_ignored":
+        "a write on a confirmed copy sends the removals along that it depends on";
     TurnsUnordered = 210, "turns_unordered": "a unit waits for its declared keys in one fixed order";
     CyclesKept = 211, "cycles_kept": "units that wait for each other's computed keys break the cycle";
     WatchedWritesMissed = 212, "watched_writes_missed": "a write to a watched key aborts a default transaction";

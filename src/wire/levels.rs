@@ -46,8 +46,10 @@ pub(crate) enum LevelBody {
     AskContext {
         ticket: Ticket,
         key: Key,
+        op_id: Option<OpId>,
     },
-    /// Answers `AskContext`. The context is `None` if it may not show all that the owner has acknowledged for the key.
+    /// Answers `AskContext`. The context is `None` if it may not show all that the owner has acknowledged for the key, or if
+    /// the owner knows the operation.
     Context {
         ticket: Ticket,
         seen: Option<Context>,

@@ -3,6 +3,9 @@
 //! The owner asks the others for their causal contexts. If it has applied all dots of a quorum, then merging that quorum's
 //! rows would give its own. For example, n2 answers `A1..A7` and n1 has `A1..A9`, so n1 can count a set by itself.
 //!
+//! Counts, transactions, and the writes that select entries of a collection use a confirmation. Many pops of one key therefore
+//! wait for their questions at the same time, and each then runs all of its read phases in one step.
+//!
 //! A confirmation is only a shortcut. A request that gets none reads the other replicas, which also brings in fallback nodes.
 
 use std::collections::BTreeMap;
@@ -18,7 +21,6 @@ use crate::data::id::{Dot, NodeId, Partition};
 use crate::data::op::Key;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Replica;
-use crate::node::types::needs::Handling;
 use crate::ring::record::OUTCOMES_VERSION;
 use crate::storage::StoreError;
 use crate::wire::levels::LevelBody;
@@ -45,7 +47,7 @@ pub(super) enum Confirmation {
 pub(super) struct Confirmed {
     pub acks: NodeMap<Ack>,
     /// The dots that all of these owners have. `None` if this node is the only one.
-    shared: Option<Context>,
+    pub shared: Option<Context>,
     asked: Asked,
     ends_us: u64,
 }
@@ -55,21 +57,34 @@ pub(super) struct Confirmed {
 struct Asked {
     epoch: u64,
     resets: u64,
-    /// The last dot of this node. Its later writes to a held key are those of the holder.
-    last_own: Dot,
+    by: Asker,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Asker {
+    Read,
+    /// A first attempt. An owner that knows its operation ID gives no context.
+    Write,
+    /// A possible retry, of whose earlier attempt any owner may know. It needs the context of every owner that it asks.
+    Retry,
+    /// A transaction or script. This node's writes to the held key after `last_own` are those of the holder.
+    Unit {
+        id: u64,
+        last_own: Dot,
+    },
 }
 
 struct Question {
     key: Key,
     partition: Partition,
-    /// The transaction or script whose hold gets the result.
-    unit: Option<u64>,
     /// The owners that a read needs, and those that the question waits for.
     needed: Quorum,
     wanted: Quorum,
     asked: Asked,
     awaited: NodeSet,
     contexts: NodeMap<Context>,
+    /// True once an owner has answered without a context.
+    is_declined: bool,
     asked_us: u64,
     until_us: u64,
     waiting: Vec<Ticket>,
@@ -87,12 +102,29 @@ fn quorums(cx: &RequestContext, running: &InFlightRequest) -> [Quorum; 2] {
     [consistency.read, consistency.write].map(at)
 }
 
+impl Confirmation {
+    /// Makes a write ask again, because an earlier attempt may have run since its question. Returns true if it had an answer.
+    pub fn renew(&mut self) -> bool {
+        let is_given = matches!(self, Self::Given(_));
+        if is_given {
+            *self = Self::Unasked;
+        }
+        is_given
+    }
+}
+
 impl Confirmed {
+    /// Returns true if the question was that of one write, and not of a transaction or script.
+    pub fn is_for_one_write(&self) -> bool {
+        matches!(self.asked.by, Asker::Write | Asker::Retry)
+    }
+
     /// Returns true if the request's next read phase may use the local replica alone.
     ///
-    /// A write must have met every write that its acknowledgements could report, because it is not corrected afterwards. The
-    /// others must also have all of the key's earlier writes: a `DEL` that finds nothing here replicates nothing, so the
-    /// value would return from an owner that has missed its removal.
+    /// A write must have met every write that its acknowledgements could report, because it is not corrected afterwards. For
+    /// a transaction or script, the others must also have all of the key's earlier writes: a `DEL` that finds nothing here
+    /// replicates nothing, so the value would return from an owner that has missed its removal. A write with its own question
+    /// sends such removals along (`unshared`).
     fn serves(&self, cx: &mut RequestContext, running: &InFlightRequest) -> Result<bool, StoreError> {
         let [read, write] = quorums(cx, running);
         let state = cx.replica.state(cx.overlay, running.partition)?;
@@ -103,10 +135,11 @@ impl Confirmed {
         if !is_current || !read.met(&self.acks) || running.needs.is_read() {
             return Ok(is_current && read.met(&self.acks));
         }
-        if !running.request.fresh || running.paging.phases > WRITE_PHASES_MAX || !write.met(&self.acks) {
+        let excludes_earlier_attempt = running.request.fresh || self.asked.by == Asker::Retry;
+        if !excludes_earlier_attempt || running.paging.phases > WRITE_PHASES_MAX || !write.met(&self.acks) {
             return Ok(false);
         }
-        let Dot { incarnation, counter } = self.asked.last_own;
+        let Asker::Unit { last_own: Dot { incarnation, counter }, .. } = self.asked.by else { return Ok(true) };
         let foreign = |one: Interval| Interval {
             last: if one.incarnation == incarnation { counter.min(one.last) } else { one.last },
             ..one
@@ -118,6 +151,10 @@ impl Confirmed {
 }
 
 impl Question {
+    fn unit(&self) -> Option<u64> {
+        if let Asker::Unit { id, .. } = self.asked.by { Some(id) } else { None }
+    }
+
     /// Returns this owner, and those that have answered with dots that it has.
     fn covered(&self, cx: &mut RequestContext) -> Result<NodeMap<Ack>, StoreError> {
         let is_trusting = cx.options.planted == InjectedBug::ContextsUncompared;
@@ -130,12 +167,12 @@ impl Question {
     }
 
     fn outcome(&self, acks: NodeMap<Ack>, now_us: u64) -> Confirmation {
-        if !self.needed.met(&acks) {
+        if !self.needed.met(&acks) || self.asked.by == Asker::Retry && (self.is_declined || !self.awaited.is_empty()) {
             return Confirmation::Refused;
         }
         let contexts = acks.nodes().filter_map(|node| self.contexts.get(node)).cloned();
         let shared = contexts.reduce(|one, other| one.intersection(&other));
-        let ends_us = if self.unit.is_some() { now_us + UNIT_US } else { u64::MAX };
+        let ends_us = if self.unit().is_some() { now_us + UNIT_US } else { u64::MAX };
         Confirmation::Given(Arc::new(Confirmed { acks, shared, asked: self.asked, ends_us }))
     }
 }
@@ -172,15 +209,22 @@ impl Coordinator {
         let (incarnation, key) = (cx.replica.incarnation, running.request.key.clone());
         let state = cx.replica.state(cx.overlay, partition)?;
         let last_own = Dot { incarnation, counter: state.seen.greatest(incarnation).max(state.spent) };
+        let by = match unit {
+            Some(id) => Asker::Unit { id, last_own },
+            None if running.needs.is_read() => Asker::Read,
+            None if awaited.is_empty() || !write.met(&possible) => return Ok(Confirmation::Refused),
+            None if running.request.fresh => Asker::Write,
+            None => Asker::Retry,
+        };
         let question = Question {
             key,
             partition,
-            unit,
-            wanted: if unit.is_some() && write.met(&possible) { write } else { needed.clone() },
+            wanted: if by != Asker::Read && write.met(&possible) { write } else { needed.clone() },
             needed,
-            asked: Asked { epoch: cx.view.epoch(), resets: state.forgotten, last_own },
+            asked: Asked { epoch: cx.view.epoch(), resets: state.forgotten, by },
             awaited,
             contexts: NodeMap::default(),
+            is_declined: false,
             asked_us: now_us,
             until_us: now_us + patience_us,
             waiting: Vec::new(),
@@ -194,9 +238,10 @@ impl Coordinator {
         while self.questions.0.first_entry().filter(|first| is_over(first.get())).map(|first| first.remove()).is_some()
         {
         }
-        let ticket = self.ticket();
+        let is_write = matches!(by, Asker::Write | Asker::Retry) && cx.options.planted != InjectedBug::AttemptsUnasked;
+        let (ticket, op_id) = (self.ticket(), running.request.op_id.filter(|_| is_write));
         for node in question.awaited.iter() {
-            cx.out.send_level(node, partition, LevelBody::AskContext { ticket, key: question.key.clone() });
+            cx.out.send_level(node, partition, LevelBody::AskContext { ticket, key: question.key.clone(), op_id });
         }
         self.questions.0.insert(ticket, question);
         Ok(Confirmation::Asked(ticket))
@@ -211,11 +256,15 @@ impl Coordinator {
         seen: Option<Context>,
     ) -> Result<(), StoreError> {
         let Some(question) = self.questions.0.get_mut(&ticket) else { return Ok(()) };
-        if question.awaited.remove(from) && cx.now.mono_us < question.until_us {
+        if question.awaited.remove(from) {
+            self.peers.answered(from, cx.now.mono_us.saturating_sub(question.asked_us));
+            let seen = seen.filter(|_| cx.now.mono_us < question.until_us);
+            question.is_declined |= seen.is_none();
             question.contexts.extend(seen.map(|seen| (from, seen)));
         }
         let acks = question.covered(cx)?;
-        let is_settled = question.needed.met(&acks) && question.wanted.met(&acks) || question.awaited.is_empty();
+        let is_met = question.asked.by != Asker::Retry && question.needed.met(&acks) && question.wanted.met(&acks);
+        let is_settled = is_met || question.awaited.is_empty();
         if is_settled { self.end_question(cx, ticket) } else { Ok(()) }
     }
 
@@ -226,19 +275,19 @@ impl Coordinator {
             question.awaited.iter().for_each(|node| self.peers.missed(node, question.asked_us, cx.now.mono_us));
         }
         let outcome = question.outcome(question.covered(cx)?, cx.now.mono_us.min(question.until_us));
-        if let Some(held) = question.unit.and_then(|unit| self.units.confirmation(&question.key, unit))
+        if let Some(held) = question.unit().and_then(|unit| self.units.confirmation(&question.key, unit))
             && matches!(held, Confirmation::Asked(asked) if *asked == ticket)
         {
             *held = outcome.clone();
         }
         for waiting in question.waiting {
             let Some(mut running) = self.unpark(waiting) else { continue };
-            if question.unit.is_none() {
-                running.confirmation = outcome.clone();
+            match question.asked.by {
+                // The client may have retried at another node during the wait, and the owners were not asked about that.
+                Asker::Unit { .. } => running.request.fresh &= running.needs.is_read() || running.is_waited_for(cx),
+                Asker::Read | Asker::Write | Asker::Retry => running.confirmation = outcome.clone(),
             }
             running.stage = Stage::Starting;
-            // The client may have retried at another node during the wait.
-            running.request.fresh &= running.needs.is_read() || running.is_waited_for(cx);
             self.begin(cx, running)?;
         }
         Ok(())
@@ -257,11 +306,19 @@ impl Coordinator {
             confirmation =
                 self.units.confirmation(&running.request.key, hold.unit).map_or(confirmation, |held| held.clone());
         }
-        if matches!(confirmation, Confirmation::Unasked) && running.needs.handling == Handling::Counts && !has_demand {
+        let needs = running.needs;
+        // The owner that has left this very request unanswered gets its chance to reply only in a read phase.
+        let may_ask = !has_demand && running.unit.step.is_none() && running.unanswered_forward.is_none();
+        if matches!(confirmation, Confirmation::Unasked) && needs.seeks_confirmation() && may_ask {
             confirmation = self.ask_contexts(cx, &running, None)?;
             running.confirmation = confirmation.clone();
+            if !needs.is_read()
+                && running.timestamping.start.is_none()
+                && matches!(confirmation, Confirmation::Asked(_))
+            {
+                running.timestamping.start = Some(cx.replica.clock.tick(cx.now, running.timestamping.min));
+            }
         }
-        let needs = running.needs;
         let gains =
             needs.is_read() || needs.has_pre_read() || running.probe.numeric_recheck || running.unit.step.is_some();
         running.confirmed = match confirmation {
@@ -277,6 +334,10 @@ impl Coordinator {
             }
             _ => None,
         };
+        if running.confirmed.as_ref().is_some_and(|it| it.is_for_one_write()) && !self.try_lock_key(&mut running) {
+            self.await_key(cx, running, None);
+            return Ok(None);
+        }
         cx.stats.add("confirmed_requests_total", u64::from(running.confirmed.is_some()));
         self.pass_step(cx, running)
     }

@@ -49,6 +49,7 @@ impl Coordinator {
         Ok(node.filter(|node| *node != me))
     }
 
+    /// Sends a request to an owner. The request is still in the stage `Forwarded` if that owner has sent it back as waiting.
     pub(super) fn forward(
         &mut self,
         cx: &mut RequestContext,
@@ -58,13 +59,16 @@ impl Coordinator {
     ) -> Result<(), StoreError> {
         let mut request = running.request.clone();
         request.timeout_us = running.deadline_us.saturating_sub(cx.now.mono_us);
-        // An earlier owner may have applied the request.
-        request.fresh &= tried.is_empty();
         // The command of a transaction or script goes to no other node, so its attempt may take all the time.
         let attempts = if running.hold().is_some() { 1 } else { 3 };
         // A removal is correct at any coordinator, so even a short timeout leaves it time for another one.
         let share = if attempts > 1 && running.needs.is_plain_removal() { 2 } else { 1 };
-        let wait_us = RETRY_US.max(request.timeout_us / attempts).min(request.timeout_us / share);
+        let mut wait_us = RETRY_US.max(request.timeout_us / attempts);
+        // The owner has just reported that the write is queued there, and another owner would run it out of sequence.
+        if running.needs.is_conditional() && matches!(running.stage, Stage::Forwarded { .. }) {
+            wait_us *= 2;
+        }
+        let wait_us = wait_us.min(request.timeout_us / share);
         let ticket = expiry::ticket(self.ticket(), cx.now.wall_ms + wait_us / 1_000);
         if let Some(bounded) = &running.bounded {
             let body = LevelBody::Forward { ticket, request: Box::new(request), bounds: bounded.bounds.clone() };
@@ -98,7 +102,8 @@ impl Coordinator {
         if silent {
             running.unanswered_forward = Some(to);
         }
-        running.request.fresh = false;
+        // A silent owner may have applied the request. One that has refused it has not.
+        running.request.fresh &= !silent && running.is_waited_for(cx);
         // The command of a transaction or script is sent once, and only to the node that granted its lock.
         if running.hold().is_some() {
             let (node, mutation) = (cx.view.name_of(to).to_string(), !running.needs.is_read());

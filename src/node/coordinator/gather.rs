@@ -8,6 +8,7 @@ use super::merge::ReplicaRows;
 use super::node_set::{NodeMap, NodeSet};
 use super::peer_latency::SILENT_US;
 use super::quorum::Quorum;
+use super::ranges::Phases;
 use super::read_phase::{LocalRead, OverdueTimes, ReadPhase, Reread, is_owner};
 use super::read_plan::{Counts, Purpose, ReadPlan};
 use super::request::{InFlightRequest, ProbeState, Stage};
@@ -43,7 +44,7 @@ impl Coordinator {
                 return Ok(());
             }
         };
-        if running.unit.action.is_some() || running.needs.handling == Handling::Counts {
+        if running.unit.action.is_some() || running.needs.seeks_confirmation() {
             let Some(passed) = self.pass_confirmation(cx, running, demand.is_some())? else { return Ok(()) };
             running = passed;
         }
@@ -151,7 +152,7 @@ impl Coordinator {
                 running.decoded.operation(&request.op),
                 &request.key,
                 &mut running.paging,
-                owner,
+                owner.then_some(if running.confirmed.is_some() { Phases::Local } else { Phases::Remote }),
             )?,
         };
         let write_quorum = (asks_others && !needs_rows && !strict).then(|| {
@@ -599,11 +600,11 @@ impl Coordinator {
 #[inline]
 fn needs_order(cx: &RequestContext, running: &InFlightRequest) -> bool {
     let Request { consistency, fresh, .. } = &running.request;
-    let has_majority = || {
-        let write = Quorum::write(consistency, owners(cx.view, running.partition), running.zone(cx));
-        usize::from(write.least()) * 2 > cx.view.owner_count()
-    };
-    consistency.owners_only && *fresh && !running.is_sole() && running.needs.is_last_writer_wins() && has_majority()
+    consistency.owners_only
+        && *fresh
+        && !running.is_sole()
+        && running.needs.is_last_writer_wins()
+        && running.writes_to_majority(cx)
 }
 
 /// Reads this owner's rows. `is_get` is true for a `GET`, and `alone` if no other replica will be asked.

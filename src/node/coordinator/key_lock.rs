@@ -5,15 +5,25 @@
 //! all ask for the first element, and the last to be answered finds 29 elements removed here, and takes the 30th.
 //!
 //! A write that combines several read phases, such as an `LTRIM` of many elements, keeps the lock between them. Otherwise
-//! another write could take an entry that it has selected.
+//! another write could take an entry that it has selected. A forwarded conditional write that waits for the lock is sent back
+//! in time as "still waiting", because its sender would otherwise run it at a second owner.
 
-use std::collections::VecDeque;
+use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
 
 use super::read_phase::ReadPhase;
 use super::request::{InFlightRequest, ProbeState, Stage};
+use super::restart::Restart;
+use super::unit_lock::{REPORT_AFTER_US, still_waiting};
 use super::{Coordinator, RequestContext};
 use crate::storage::StoreError;
+use crate::wire::message::Ticket;
+
+impl InFlightRequest {
+    fn reports_its_wait(&self) -> bool {
+        self.is_forwarded() && self.needs.is_conditional() && self.hold().is_none()
+    }
+}
 
 impl Coordinator {
     /// Takes the lock of a write's key, unless the write has it or runs without it. Returns false if the write must wait.
@@ -22,7 +32,7 @@ impl Coordinator {
             return true;
         }
         if let Entry::Vacant(free) = self.busy.entry(running.request.key.clone()) {
-            free.insert(VecDeque::new());
+            free.insert(BTreeSet::new());
             running.holds_key_lock = true;
         }
         running.holds_key_lock
@@ -36,7 +46,8 @@ impl Coordinator {
         reads: Option<Box<ReadPhase>>,
     ) {
         let ticket = self.ticket();
-        self.busy.entry(running.request.key.clone()).or_default().push_back(ticket);
+        // A request that is forwarded again keeps its deadline, and so its place.
+        self.busy.entry(running.request.key.clone()).or_default().insert((running.deadline_us, ticket));
         if running.probe.for_anchor && reads.is_none() {
             // The local replica may have an anchor by the time that this request gets the lock.
             running.probe.state = ProbeState::Local;
@@ -48,7 +59,30 @@ impl Coordinator {
         if !running.request.consistency.owners_only && !running.needs.is_conditional() {
             running.wake_us = running.wake_us.min(cx.now.mono_us + running.fallback_after_us(cx));
         }
+        if running.reports_its_wait() {
+            running.wake_us = cx.now.mono_us + REPORT_AFTER_US.min(running.remaining_us(cx) / 2);
+        }
         self.park(ticket, running);
+    }
+
+    /// Removes a request from the queue for its key's lock. Returns false if it was not there.
+    pub(super) fn leave_key_queue(&mut self, ticket: Ticket, running: &InFlightRequest) -> bool {
+        let Some(queue) = self.busy.get_mut(&running.request.key) else { return false };
+        let place = queue.iter().find(|(_, waiting)| *waiting == ticket).copied();
+        place.is_some_and(|place| queue.remove(&place))
+    }
+
+    /// Continues a request that has waited long enough for the lock, or that has yielded to other work.
+    pub(super) fn stop_awaiting_key(
+        &mut self,
+        cx: &mut RequestContext,
+        ticket: Ticket,
+        running: Box<InFlightRequest>,
+    ) -> Result<(), StoreError> {
+        if self.leave_key_queue(ticket, &running) && running.reports_its_wait() {
+            return self.finish(cx, running, Err(still_waiting()));
+        }
+        self.restart(cx, running, Restart::SkipKeyLock)
     }
 
     /// Releases the request's key lock and starts the requests that wait for the lock.
@@ -61,20 +95,20 @@ impl Coordinator {
             return Ok(());
         }
         let mut queue = self.busy.remove(&running.request.key).unwrap_or_default();
-        while let Some(ticket) = queue.pop_front() {
+        while let Some((_, ticket)) = queue.pop_first() {
             let Some(mut next) = self.unpark(ticket) else { continue };
-            let key = next.request.key.clone();
+            let (key, is_late) = (next.request.key.clone(), !next.is_waited_for(cx));
             match std::mem::replace(&mut next.stage, Stage::Starting) {
-                Stage::Queued(Some(reads)) if next.is_waited_for(cx) => self.decide(cx, next, reads)?,
-                // The replies would not show a retry at another node. A second repetition takes the lock, so that a stream
-                // of long writes cannot starve this one.
-                Stage::Queued(Some(_)) => {
-                    if std::mem::replace(&mut next.has_reread_for_lock, true) {
+                Stage::Queued(Some(reads)) if !is_late => self.decide(cx, next, reads)?,
+                // Old replies would not show a retry at another node. A second repetition takes the lock, so that a stream of
+                // long writes cannot starve this one.
+                stage => {
+                    let rereads = is_late && (next.confirmation.renew() | matches!(stage, Stage::Queued(Some(_))));
+                    if rereads && std::mem::replace(&mut next.has_reread_for_lock, true) {
                         self.try_lock_key(&mut next);
                     }
                     self.begin(cx, next)?;
                 }
-                _ => self.begin(cx, next)?,
             }
             // The started request may have kept the lock.
             match self.busy.get_mut(&key) {

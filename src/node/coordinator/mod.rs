@@ -58,10 +58,11 @@ mod unit_routing;
 mod unit_steps;
 pub(crate) mod unit_turns;
 pub(crate) mod unit_watch;
+mod unshared;
 mod write;
 mod write_decision;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::data::clock::{AsOf, Now};
@@ -166,8 +167,8 @@ pub enum Origin {
 pub struct Coordinator {
     running: BTreeMap<Ticket, Box<InFlightRequest>>,
     wakes: BTreeSet<(u64, Ticket)>,
-    /// The keys that are locked by a write between its read phases, each with the queue of requests that wait for the lock.
-    busy: BTreeMap<Key, VecDeque<Ticket>>,
+    /// The keys that are locked by a write between its read phases, each with the waiting requests by deadline.
+    busy: BTreeMap<Key, BTreeSet<(u64, Ticket)>>,
     /// The keys that transactions and scripts hold or wait for.
     units: UnitLocks,
     questions: confirmation::Questions,

@@ -17,6 +17,9 @@ use crate::wire::message::{PAGE_BYTES, Scope};
 /// A collection with fewer rows than this may be read whole, which needs only one read phase even if the owners disagree.
 const WHOLE_ROWS: usize = 256;
 
+/// The limit for a confirmed copy, on which a second phase is cheap.
+const CONFIRMED_WHOLE_ROWS: usize = 16;
+
 /// After this many read phases, a walk yields to the shard's other work before each further phase.
 /// Phases that need only the local replica would otherwise all run without a break.
 const UNINTERRUPTED_PHASES: u32 = 2;
@@ -35,21 +38,30 @@ pub(super) struct PhaseLoop {
     next: Option<Box<InFlightRequest>>,
 }
 
-/// Returns the rows that a request reads next. If the operation needs a walk, first starts it in `paging`.
+/// The replicas that the read phases of an owner use.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phases {
+    Local,
+    Remote,
+}
+
+/// Returns the rows that a request reads next. If the operation needs a walk, first starts it in `paging`. `owner` is `None`
+/// on a fallback node.
 pub(super) fn scope(
     cx: &mut RequestContext,
     operation: Operation,
     key: &Key,
     paging: &mut Paging,
-    owner: bool,
+    owner: Option<Phases>,
 ) -> Result<Scope, StoreError> {
     let whole_rows = WHOLE_ROWS.min(cx.options.entries_max);
     let limits = WalkLimits { whole_entries: whole_rows as u32, reply_bytes: cx.options.message_bytes_max / 2 };
     if paging.walk.is_none()
         && let Some(mut walk) = operation.walk(limits)
     {
-        if owner {
-            walk.start(|rows| cx.replica.has_more_entries(cx.overlay, key, rows, PAGE_BYTES))?;
+        if let Some(phases) = owner {
+            let most = if phases == Phases::Local { CONFIRMED_WHOLE_ROWS } else { usize::MAX };
+            walk.start(|rows| cx.replica.has_more_entries(cx.overlay, key, rows.min(most), PAGE_BYTES))?;
         }
         paging.walk = Some(walk);
     }

@@ -205,15 +205,17 @@ impl Coordinator {
                     && !running.timestamping.retry_read_is_quorum
                     && running.needs.handling != Handling::KeepsTimestamp
                     && cx.options.planted != InjectedBug::NotStampedAgain
-                    // If the quorum is already met, a late report of a newer write must not fail the request.
-                    && (replicating.extra_wait_until_us.is_none() || running.is_waited_for(cx))
                     && replicating.payload.is_timestamped(running.needs) =>
             {
                 if running.is_waited_for(cx) {
                     return self.retimestamp(cx, running, replicating, stamp.hlc);
                 }
-                let error = timeout(cx, &running, replicating.quorum.needed(), &replicating.acks, true);
-                return self.finish(cx, running, Err(error));
+                // A late report must not fail a write whose quorum is met. This owner does not count, because a majority of
+                // the owners in a receipt promises that the write has beaten all earlier ones.
+                if replicating.extra_wait_until_us.is_none() {
+                    let error = timeout(cx, &running, replicating.quorum.needed(), &replicating.acks, true);
+                    return self.finish(cx, running, Err(error));
+                }
             }
             Ok(kept) => {
                 let place = place.filter(|_| cx.options.planted != InjectedBug::StandInsCountAsOwners);

@@ -13,9 +13,9 @@ use super::quorum::Quorum;
 use super::read_phase::ReadPhase;
 use super::replicate::is_timestamped;
 use super::unit_lock::UnitRole;
-use super::{AWAITED_US, OP_ID_AHEAD_MS, Origin, RequestContext};
+use super::{AWAITED_US, OP_ID_AHEAD_MS, Origin, RequestContext, owners};
 use crate::data::clock::Hlc;
-use crate::data::consistency::{Ack, Receipt};
+use crate::data::consistency::{Ack, Level, Receipt};
 use crate::data::id::{Dot, NodeId, OpId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
@@ -214,6 +214,14 @@ impl InFlightRequest {
             Origin::Peer { node, .. } => cx.view.zone_of(node),
             _ => cx.view.zone_of(cx.options.me),
         }
+    }
+
+    /// Returns true if the write level asks for more than half of the owners.
+    #[inline]
+    pub fn writes_to_majority(&self, cx: &RequestContext) -> bool {
+        let consistency = &self.request.consistency;
+        let least = || Quorum::write(consistency, owners(cx.view, self.partition), self.zone(cx)).least();
+        consistency.write == Level::Quorum || usize::from(least()) * 2 > cx.view.owner_count()
     }
 
     /// Returns true if no attempt of this increment can have been added to another node's counter total, or forgotten

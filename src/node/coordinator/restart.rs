@@ -37,7 +37,8 @@ pub(super) enum Restart {
     RereadFailed,
     /// The request has waited too long for the key lock.
     SkipKeyLock,
-    /// The rows hold a retried increment, which another owner may know to be counted twice.
+    /// The local rows do not suffice after all. They hold a retried increment, which another owner may know to be counted
+    /// twice, or the other owners lack too many of the key's writes.
     Unconfirmed,
 }
 
@@ -82,13 +83,18 @@ impl Coordinator {
             Restart::NewerWrite(timestamp) => {
                 running.timestamping.rereads += 1;
                 running.timestamping.start = None;
+                running.paging.phases = 0;
+                running.confirmation.renew();
                 // The replica that reported the newer write may not reply again, and this node's clock may be behind.
                 running.timestamping.min = running.timestamping.min.max(timestamp);
             }
             Restart::RereadFailed => running.skips_digests = true,
             Restart::SkipKeyLock => running.skips_key_lock = true,
             Restart::Unconfirmed => running.confirmation = Confirmation::Refused,
-            Restart::TreatAsRetry => running.request.fresh = false,
+            Restart::TreatAsRetry => {
+                running.request.fresh = false;
+                running.confirmation.renew();
+            }
             Restart::RecheckNumber => running.probe.numeric_recheck = true,
         }
         if !running.spans_phases() {

@@ -136,12 +136,7 @@ impl Coordinator {
                 self.park(ticket, running);
                 self.end_question(cx, question)
             }
-            Stage::Queued(_) => {
-                if let Some(queue) = self.busy.get_mut(&running.request.key) {
-                    queue.retain(|waiting| *waiting != ticket);
-                }
-                self.restart(cx, running, Restart::SkipKeyLock)
-            }
+            Stage::Queued(_) => self.stop_awaiting_key(cx, ticket, running),
             Stage::Replicating(replicating) => self.replace_slow_nodes(cx, ticket, running, replicating),
             stage => {
                 running.stage = stage;
@@ -169,9 +164,7 @@ impl Coordinator {
             Stage::Deduplicating(dedup) => return self.finish_dedup(cx, running, *dedup),
             Stage::Replicating(replicating) => (replicating.quorum.needed(), replicating.acks, true),
             Stage::Queued(_) => {
-                if let Some(queue) = self.busy.get_mut(&running.request.key) {
-                    queue.retain(|waiting| *waiting != ticket);
-                }
+                self.leave_key_queue(ticket, &running);
                 (0, NodeMap::default(), false)
             }
             _ => (0, NodeMap::default(), mutation),

@@ -417,7 +417,7 @@ impl Coordinator {
                 let holder = lock.holder.as_ref().filter(|holder| holder.claim != Claim::Reserved);
                 Ok(Reply::Integer(holder.map_or(0, |holder| holder.unit as i64)))
             }
-            _ if running.is_forwarded() => Err(RequestError::Overloaded(STILL_WAITING.into())),
+            _ if running.is_forwarded() => Err(still_waiting()),
             _ => Err(waited_too_long()),
         };
         self.finish(cx, running, result)
@@ -540,13 +540,18 @@ fn expires_within(
     Ok((1..=margin_us / 1_000).find(|ms| !is_live_in(*ms)).map(|ms| ms * 1_000))
 }
 
-/// Returns true for an owner's report that a forwarded request is still waiting behind a transaction or script.
+/// Returns the report that a forwarded request has not run, because it waits for its key.
+pub(super) fn still_waiting() -> RequestError {
+    RequestError::Overloaded(STILL_WAITING.into())
+}
+
+/// Returns true for the report of [`still_waiting`].
 pub(super) fn is_still_waiting(error: &RequestError) -> bool {
     matches!(error, RequestError::Overloaded(cause) if cause == STILL_WAITING)
 }
 
 /// Returns the error for a request whose deadline passed while it waited for its key.
 pub(super) fn waited_too_long() -> RequestError {
-    let missing = vec!["its turn at the key, which other transactions or scripts held".to_string()];
+    let missing = vec!["its turn at the key, which other commands, transactions or scripts held".to_string()];
     RequestError::Timeout { needed: 0, got: 0, missing, mutation: false }
 }

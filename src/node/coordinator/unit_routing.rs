@@ -27,9 +27,9 @@ impl InFlightRequest {
 }
 
 impl Coordinator {
-    /// If `response` reports that a forwarded request still waits behind a transaction or script, sends the request to
-    /// the same owner again, or fails it if it was cancelled or is out of time. Another owner would run it in the
-    /// middle of that transaction or script. For any other `response`, returns the request.
+    /// If `response` reports that a forwarded request still waits for its key, sends the request to the same owner again,
+    /// or fails it if it was cancelled or is out of time. Another owner would run it in the middle of the transaction, script
+    /// or long write that has the key. For any other `response`, returns the request.
     pub(super) fn keep_waiting(
         &mut self,
         cx: &mut RequestContext,
@@ -39,9 +39,10 @@ impl Coordinator {
         if !response.result.as_ref().is_err_and(is_still_waiting) {
             return Ok(Some(running));
         }
-        match std::mem::replace(&mut running.stage, Stage::Starting) {
+        match &running.stage {
             _ if running.cancelled => self.finish(cx, running, Err(RequestError::given_up()))?,
             Stage::Forwarded { to, tried } if running.remaining_us(cx) >= FORWARD_AGAIN_US_MIN => {
+                let (to, tried) = (*to, tried.clone());
                 self.units.note_waiting(&running);
                 self.forward(cx, running, to, tried)?;
             }

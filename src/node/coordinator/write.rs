@@ -8,10 +8,10 @@ use super::read::with_expiry;
 use super::request::{ExistingState, InFlightRequest, Payload, ProbeState};
 use super::restart::Restart;
 use super::write_decision::{Situation, WriteDecision};
-use super::{Coordinator, ROUNDS_MAX, RequestContext, merge};
+use super::{Coordinator, ROUNDS_MAX, RequestContext, merge, unshared};
 use crate::data::clock::Hlc;
 use crate::data::extended::Access;
-use crate::data::id::{Dot, Partition};
+use crate::data::id::{Dot, Incarnation, Partition};
 use crate::data::mutation::{Delta, Effect, Entry, Mutation};
 use crate::data::object::Object;
 use crate::data::op::{Reply, Request, RequestError};
@@ -41,10 +41,10 @@ impl Coordinator {
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
-        object: Object,
+        mut object: Object,
         mut others: Object,
         owner: bool,
-        surplus: Vec<Effect>,
+        mut surplus: Vec<Effect>,
     ) -> Result<(), StoreError> {
         if running.cancelled {
             return self.finish(cx, running, Err(RequestError::given_up()));
@@ -52,7 +52,11 @@ impl Coordinator {
         if running.has_expired(cx) {
             return self.reject_expired(cx, running);
         }
-        match self.plan_write(cx, &mut running, &object, &mut others, owner)? {
+        let mut decision = self.plan_write(cx, &mut running, &object, &mut others, owner)?;
+        if running.confirmed.is_some() {
+            decision = unshared::revise(cx, &running, decision, (&mut object, &mut surplus))?;
+        }
+        match decision {
             WriteDecision::Refuse(error) => self.finish(cx, running, Err(error)),
             WriteDecision::WrongType(error) => self.refuse_type(cx, running, error),
             WriteDecision::Restart(reason) => self.restart(cx, running, reason),
@@ -132,11 +136,12 @@ impl Coordinator {
             return Ok(WriteDecision::Restart(Restart::TreatAsRetry));
         }
         // An owner that is or was unreachable may have put a TTL on the old value. The new value must not inherit that
-        // TTL.
+        // TTL. Below a majority, no owner that knows of a TTL need answer before the write is acknowledged.
         let is_level = owner && !cx.replica.state(cx.overlay, running.partition)?.behind;
         let hears = |owner| cx.view.is_up(owner) && !self.peers.is_silent(owner, cx.now.mono_us);
         let knows_all = || is_level && cx.view.owners(running.partition).all(hears);
-        let lags = needs.replaces() && !knows_all();
+        let is_checked = cx.replica.incarnation == Incarnation::SERIAL || running.writes_to_majority(cx);
+        let lags = needs.replaces() && !(knows_all() && is_checked);
         let pool = (owner && with_expiry.will_end(wall_ms)).then(|| {
             let probed = if let ProbeState::Done(probed) = &running.probe.state { Some(probed) } else { None };
             // An owner is often unreachable before the view shows it, and each such silence gets its own pool.

@@ -9,7 +9,7 @@ use crate::data::mutation::Delta;
 use crate::data::op::Key;
 use crate::storage::{Space, StoreError};
 
-/// The maximum number of log entries that [`Replica::may_have_written`] examines.
+/// The maximum number of log entries that [`Replica::visit_log`] examines.
 const EXAMINED_MAX: u64 = 20_000;
 
 impl Replica {
@@ -38,22 +38,34 @@ impl Replica {
         dots: &[Interval],
         matters: impl Fn(&Key, Dot) -> bool,
     ) -> Result<bool, StoreError> {
-        let mut suspects: u64 = dots.iter().map(|interval| interval.count()).sum();
-        if suspects > EXAMINED_MAX {
-            return Ok(true);
+        let is_harmless = |entry: LogEntry, dot: Dot| {
+            // A plain write that changes nothing may still log its operation ID.
+            let is_empty = !entry.puts && entry.paths.is_empty() && entry.removes.is_empty();
+            is_empty && dot.incarnation != Incarnation::SERIAL || !matters(&entry.key, dot)
+        };
+        Ok(!Self::visit_log(overlay, partition, dots, is_harmless)?)
+    }
+
+    /// Visits the log entries of `dots`. Returns false if they are too many, if one is missing, or if `visit` returns false.
+    pub(crate) fn visit_log(
+        overlay: &Overlay,
+        partition: Partition,
+        dots: &[Interval],
+        mut visit: impl FnMut(LogEntry, Dot) -> bool,
+    ) -> Result<bool, StoreError> {
+        let mut left: u64 = dots.iter().map(|interval| interval.count()).sum();
+        if left > EXAMINED_MAX {
+            return Ok(false);
         }
         for &Interval { incarnation, first, last } in dots {
             let at = |counter| log_key(partition, Dot { incarnation, counter });
             try_scan(overlay, Space::Log, &at(first), &at(last + 1), |key, value| {
                 let dot = parse_log_key(key).ok_or_else(|| corrupt("a log key"))?;
-                let entry = decode::<LogEntry>(value, "a log entry")?;
-                // A plain write that changes nothing may still log its operation ID.
-                let is_empty = !entry.puts && entry.paths.is_empty() && entry.removes.is_empty();
-                let is_harmless = is_empty && incarnation != Incarnation::SERIAL || !matters(&entry.key, dot);
-                suspects -= u64::from(is_harmless);
-                Ok(is_harmless)
+                let goes_on = visit(decode(value, "a log entry")?, dot);
+                left -= u64::from(goes_on);
+                Ok(goes_on)
             })?;
         }
-        Ok(suspects > 0)
+        Ok(left == 0)
     }
 }

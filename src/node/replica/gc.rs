@@ -9,7 +9,7 @@
 //! `due` is the earliest time at which the row can be collected, or 0 if only the GC watermark has to pass it. A note
 //! is only an index entry: when it falls due, the row's current state decides. For a counter row, the mark is how far
 //! the reset reached when the note was written. The row does not store the age of its reset, so a note with an outdated
-//! mark is replaced by a later one. For the expiry row of generation 0, the mark is the time at which the generation
+//! mark is replaced by a later one. For an expiry row, the mark is the time at which the generation
 //! was first found empty.
 //!
 //! This module does not decide *when* collection is safe; it is given a [`GcBounds`], the GC watermark and stable
@@ -23,6 +23,10 @@
 //! 3. When all owners have seen that too, each drops the expiry row.
 //!
 //! Without these steps, an owner that still had the old expiry would hide and then collect new writes to generation 0.
+//!
+//! `stranded` ends the empty generations that no coordinator reuses.
+
+mod stranded;
 
 use std::collections::BTreeSet;
 
@@ -100,6 +104,8 @@ enum CloseMode {
     RemoveByDot,
     /// Change nothing; only check whether any entry still depends on the scanned expiry row.
     Inspect,
+    /// Check that the unexpired generation is empty, and end it if it stays so.
+    Retire,
 }
 
 /// The next action for a GC index entry (a "note") after the row that it points to has been evaluated.
@@ -419,6 +425,11 @@ impl Replica {
             Row::Deadline(deadline) => {
                 let Some(life) = path.life() else { return Ok(NoteAction::Delete) };
                 match deadline.at_ms {
+                    Some(at_ms)
+                        if at_ms >= floor_ms && names && stranded::may_be(overlay, &prefix, life, floor_ms)? =>
+                    {
+                        NoteAction::Close(key, life, CloseMode::Retire)
+                    }
                     // The watermark may have been promised while all clocks were ahead.
                     Some(at_ms) if at_ms >= floor_ms || deadline.stamp.hlc >= cut.floor => NoteAction::Later(at_ms),
                     // A serial command has replaced the time of the expiry, so the watermark must first pass the present.
@@ -553,7 +564,7 @@ impl Replica {
         for (at, path, row) in rows {
             let Some(part) = generation_part(&path, &row, closing.life) else { continue };
             closing.has_entries |= part.has_entries;
-            if closing.mode == CloseMode::Inspect || part.stores_expiry {
+            if matches!(closing.mode, CloseMode::Inspect | CloseMode::Retire) || part.stores_expiry {
                 continue;
             }
             if !part.dots.iter().all(|dot| cut.target.contains(*dot)) {
@@ -582,7 +593,7 @@ impl Replica {
                 all.map(|effects| Mutation { dot: mint.dot(), effects }).collect()
             })?;
         }
-        if !ended {
+        if !(ended || closing.mode == CloseMode::Retire && closing.has_entries) {
             position.closing = Some(closing);
             return Ok(examined);
         }
@@ -635,9 +646,10 @@ impl Replica {
                 }
                 self.delete_note(overlay, partition, note)
             }
-            CloseMode::Inspect if has_entries => {
+            CloseMode::Inspect | CloseMode::Retire if has_entries => {
                 self.reschedule_note(overlay, partition, note, clock_ms + RETRY_AFTER_MS)
             }
+            CloseMode::Retire => self.retire(overlay, now, cut, (note, mark), &key, life),
             // The generation is empty, so its "never expires" row can go, unless an expiry was set during the scan.
             CloseMode::Inspect => match get_row(overlay, &deadline_at)? {
                 Some(Row::Deadline(Deadline { dot, stamp, at_ms: None }))

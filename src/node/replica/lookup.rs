@@ -120,7 +120,7 @@ impl Replica {
     }
 
     /// Returns the row with the storage key `at`, like [`get_row`], but reads the store only if memory cannot answer.
-    pub(super) fn row(&self, overlay: &Overlay, at: &[u8]) -> Result<Option<Row>, StoreError> {
+    pub(crate) fn row(&self, overlay: &Overlay, at: &[u8]) -> Result<Option<Row>, StoreError> {
         match self.remembered_row(overlay, at) {
             Some(row) => decode_row(row),
             None => get_row(overlay, at),

@@ -122,8 +122,10 @@ impl Shard {
                     out,
                 );
             }
-            LevelBody::AskContext { ticket, key } => {
-                let may_vouch = epoch == self.view.epoch()
+            LevelBody::AskContext { ticket, key, op_id } => {
+                let attempt = op_id.map(|op_id| self.replica.earlier_attempt(overlay, partition, op_id, true));
+                let may_vouch = attempt.transpose()?.flatten().is_none()
+                    && epoch == self.view.epoch()
                     && self.view.is_owner(partition, self.options.me)
                     && self.undecided_for(now, &key).is_none();
                 let seen = if may_vouch { self.replica.complete_context(overlay, partition)?.cloned() } else { None };

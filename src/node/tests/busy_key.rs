@@ -7,9 +7,11 @@ use bytes::Bytes;
 use super::{Cluster, ROUND_TRIP_US};
 use crate::data::consistency::Consistency;
 use crate::data::list::{End, ListOp};
-use crate::data::op::{Condition, Op, Reply, SetExpiry};
-use crate::data::sorted::{ScoreRule, SortedOp};
+use crate::data::op::{Condition, Op, Reply, Request, SetExpiry};
+use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
 use crate::data::terms::Terms;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::ShardOptions;
 
 const CLIENTS: usize = 30;
 
@@ -25,6 +27,27 @@ fn pop(count: u64) -> Op {
     ListOp::Pop { end: End::Left, count }.into_op()
 }
 
+fn zadd(count: usize) -> Op {
+    let members = values(count).into_iter().zip(0..).map(|(member, score)| (member, f64::from(score))).collect();
+    SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op()
+}
+
+fn zpopmin() -> Op {
+    SortedOp::RemoveRange { selection: Selection::new(Range::Rank(0, 0)), returns: true }.into_op()
+}
+
+fn distinct(replies: &[Reply]) -> usize {
+    BTreeSet::from_iter(replies.iter().map(|reply| format!("{reply:?}"))).len()
+}
+
+/// Starts distant owners, the first of which has an injected bug.
+fn with_bug(planted: InjectedBug) -> Cluster {
+    let mut cluster = Cluster::distant();
+    cluster.nodes[0] = cluster.boot(ShardOptions { planted, ..ShardOptions::new(cluster.nodes[0].0) });
+    cluster.wait(5);
+    cluster
+}
+
 fn members(reply: Reply) -> Vec<Bytes> {
     let Reply::Members(members) = reply else { panic!("{reply:?}") };
     members
@@ -33,10 +56,14 @@ fn members(reply: Reply) -> Vec<Bytes> {
 impl Cluster {
     /// Sends the operations to the first owner, a millisecond apart. Returns their replies, and the most round trips of any.
     fn run_together(&mut self, ops: impl IntoIterator<Item = Op>) -> (Vec<Reply>, u64) {
+        self.run_at_nodes(ops.into_iter().map(|op| (0, op)))
+    }
+
+    fn run_at_nodes(&mut self, ops: impl IntoIterator<Item = (usize, Op)>) -> (Vec<Reply>, u64) {
         let mut tickets = Vec::new();
-        for op in ops {
+        for (node, op) in ops {
             let request = self.request("k", op, Consistency::default());
-            tickets.push(self.submit(0, request, Terms::default()));
+            tickets.push(self.submit(node, request, Terms::default()));
         }
         let responses: Vec<_> = tickets.into_iter().map(|ticket| self.answer(ticket).0).collect();
         let round_trips = responses.iter().map(|response| response.receipt.took_us / ROUND_TRIP_US).max().unwrap();
@@ -94,4 +121,70 @@ fn no_write_takes_an_element_that_a_longer_one_has_selected() {
     let popped: Vec<Bytes> = popped.into_iter().flat_map(members).collect();
     assert_eq!(popped.len(), 2_501 + CLIENTS);
     assert_eq!(BTreeSet::from_iter(popped), BTreeSet::from_iter(values(2_501 + CLIENTS)));
+}
+
+#[test]
+fn pops_from_large_sets_share_their_round_trips_with_or_without_a_member() {
+    let spop = |seed| Op::SetPick { count: 1, remove: true, repeat: false, seed };
+    let sets =
+        [(zadd(1_000), vec![zpopmin(); 90]), (Op::SetAdd { members: values(1_000) }, (0..90).map(spop).collect())];
+    for ((fill, pops), nodes) in sets.iter().flat_map(|set| [(set, 3), (set, 2)]) {
+        let mut cluster = Cluster::distant();
+        cluster.run(0, "k", fill.clone());
+        cluster.isolate((nodes == 2).then_some(2));
+        let (popped, round_trips) = cluster.run_at_nodes((0..nodes).cycle().zip(pops.clone()));
+        assert_eq!((distinct(&popped), round_trips), (pops.len(), 2), "{:?} on {nodes} nodes", pops[0]);
+    }
+}
+
+#[test]
+fn a_capped_list_takes_two_round_trips_for_each_push_and_trim() {
+    let mut cluster = Cluster::distant();
+    cluster.run(0, "k", push(values(1_000)));
+    let trim = ListOp::Trim { start: -1_000, stop: -1 }.into_op();
+    let (_, round_trips) =
+        cluster.run_together((0..CLIENTS).flat_map(|_| [push(values(1)), trim.clone(), trim.clone()]));
+    assert_eq!((cluster.run(1, "k", ListOp::Length.into_op()), round_trips), (Reply::Integer(1_000), 2));
+}
+
+#[test]
+fn a_forwarded_pop_keeps_waiting_at_an_owner_whose_queue_is_long() {
+    // A cluster of version 7 has no confirmations, so each pop holds the key for two round trips.
+    let mut cluster = Cluster::distant();
+    cluster.set_version(7);
+    cluster.run(0, "k", zadd(1_000));
+    let (popped, _) = cluster.run_at_nodes([0, 1, 2].repeat(4).into_iter().map(|node| (node, zpopmin())));
+    assert_eq!(distinct(&popped), 12);
+}
+
+#[test]
+fn a_trim_that_finds_nothing_still_reaches_the_owners_that_have_the_elements() {
+    for planted in [InjectedBug::None, InjectedBug::UnsharedWritesIgnored] {
+        let (mut cluster, trim) = (with_bug(planted), ListOp::Trim { start: 0, stop: 9 }.into_op());
+        cluster.run(0, "k", push(values(20)));
+        (cluster.repairs, cluster.cut) = (false, [(0, 1), (0, 2)].into());
+        let alone = cluster.request("k", trim.clone(), Consistency::ONE);
+        cluster.call(0, alone, Terms::default()).0.result.unwrap();
+        cluster.cut.clear();
+        cluster.run(0, "k", trim);
+        cluster.isolate(Some(0));
+        let length = if planted == InjectedBug::None { 10 } else { 20 };
+        assert_eq!(cluster.run(1, "k", ListOp::Length.into_op()), Reply::Integer(length));
+    }
+}
+
+#[test]
+fn a_retry_pops_nothing_more_at_an_owner_that_has_the_removal_without_its_id() {
+    for planted in [InjectedBug::None, InjectedBug::AttemptsUnasked] {
+        let mut cluster = with_bug(planted);
+        cluster.run(0, "k", push(values(3)));
+        cluster.isolate(Some(0));
+        let first = cluster.request("k", pop(1), Consistency::default());
+        cluster.call(1, first.clone(), Terms::default()).0.result.unwrap();
+        cluster.isolate(None);
+        cluster.with_replica(0, |replica, _| replica.forget_recent(u64::MAX, 0));
+        cluster.call(0, Request { fresh: false, ..first }, Terms::default());
+        let length = if planted == InjectedBug::None { 2 } else { 1 };
+        assert_eq!(cluster.run(1, "k", ListOp::Length.into_op()), Reply::Integer(length));
+    }
 }

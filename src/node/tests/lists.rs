@@ -86,7 +86,8 @@ fn an_owner_that_is_far_behind_costs_little_and_its_own_writes_count() {
         cluster.list(stale, push(vec!["own".into()]));
         cluster.list(stale, ListOp::Remove { count: 1, value: "v2000".into() });
         cluster.repairs = false;
-        cluster.isolate(None);
+        // Every quorum must include the stale owner.
+        cluster.isolate(Some(2));
         for (op, wanted) in [
             (ListOp::Length, Reply::Integer(2_500)),
             (pop(1), Reply::Members(values(2_001..2_002))),

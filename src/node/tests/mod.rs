@@ -104,8 +104,8 @@ struct Cluster {
     repairs: bool,
     /// The node that runs no batch, and the monotonic time at which it continues.
     stalled: Option<(usize, u64)>,
-    /// The node whose wall clock is ahead, and by how many milliseconds.
-    ahead_ms: Option<(usize, u64)>,
+    /// The node whose wall clock is ahead, and by how many milliseconds. A negative number sets it back.
+    ahead_ms: Option<(usize, i64)>,
     /// The time that a message takes between zones. Within a zone it arrives at once.
     delay_us: u64,
     /// The pending batches with their nodes, by due time and then in order of creation. One without an event runs timers.
@@ -208,9 +208,13 @@ impl Cluster {
         }
     }
 
-    fn run_batch(&mut self, node: usize, event: Option<Event>) -> Result<(), StoreError> {
+    fn wall_ms_at(&self, node: usize) -> u64 {
         let ahead_ms = self.ahead_ms.filter(|(fast, _)| *fast == node).map_or(0, |(_, ms)| ms);
-        let now = Now { wall_ms: self.now.wall_ms + ahead_ms, ..self.now };
+        self.now.wall_ms.saturating_add_signed(ahead_ms)
+    }
+
+    fn run_batch(&mut self, node: usize, event: Option<Event>) -> Result<(), StoreError> {
+        let now = Now { wall_ms: self.wall_ms_at(node), ..self.now };
         let (from, shard, store) = &mut self.nodes[node];
         let (from, mut overlay, mut out) = (*from, Overlay::new(store as &dyn Storage), Effects::new(shard.epoch()));
         shard.begin(now);

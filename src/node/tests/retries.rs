@@ -1,10 +1,10 @@
 //! A retry gets the reply of the first attempt, whether a client or a node makes it. Another write under its ID is refused.
 
-use super::{ClientRequest, Cluster, Event, put};
+use super::{ClientRequest, Cluster, Event, put, text};
 use crate::data::clock::Hlc;
 use crate::data::consistency::Consistency;
 use crate::data::decimal::Decimal;
-use crate::data::id::Partition;
+use crate::data::id::{OpId, Partition};
 use crate::data::list::{End, ListOp};
 use crate::data::mutation::Mutation;
 use crate::data::op::{Condition, Key, Kind, Op, Reply, Request, ScanRequest, SetExpiry};
@@ -269,4 +269,19 @@ fn a_strict_write_that_succeeds_in_a_retry_replaces_an_earlier_one_from_a_faster
         let value = format!("{:?}", cluster.run(1, "k", read));
         assert!(value.contains("new"), "{value}");
     }
+}
+
+#[test]
+fn a_write_that_every_owner_has_refused_is_still_a_first_attempt() {
+    // The owners take the requests of the fourth node, whose clock is behind theirs, for expired.
+    let mut cluster = Cluster::of(&["z"; 4], 1);
+    cluster.run(0, "k", put("old"));
+    cluster.now.wall_ms += 400;
+    cluster.run(0, "k", put("ahead"));
+    let request = Request { timeout_us: 100_000, ..cluster.request("k", put("last"), Consistency::default()) };
+    cluster.ahead_ms = Some((3, -400));
+    let request = Request { op_id: Some(OpId::new(cluster.now.wall_ms - 400, [1; 10])), ..request };
+    let response = cluster.call(3, request, Terms::default()).0;
+    assert!(response.result.is_ok() && response.receipt.stamped_again, "{response:?}");
+    assert_eq!(cluster.run(1, "k", Op::Get), text("last"));
 }

@@ -18,7 +18,7 @@ fn expiry_writes(at_ms: u64) -> [Op; 3] {
 impl Cluster {
     /// Returns the TTL of `k` as a frontend of `node` computes it.
     fn serial_ttl_ms(&mut self, node: usize) -> u64 {
-        let asked_ms = self.now.wall_ms + self.ahead_ms.filter(|(fast, _)| *fast == node).map_or(0, |(_, ms)| ms);
+        let asked_ms = self.wall_ms_at(node);
         let Ok(Reply::Deadline(Some(Some(at_ms)))) = self.serially(node, Op::Deadline) else { panic!("no TTL") };
         at_ms - asked_ms
     }

@@ -2,12 +2,14 @@
 
 use bytes::Bytes;
 
-use super::Cluster;
+use super::{Cluster, text};
+use crate::data::consistency::Consistency;
 use crate::data::decimal::Decimal;
 use crate::data::hyperloglog::{Sketch, SketchOp};
 use crate::data::list::{End, ListOp};
 use crate::data::op::{Condition, DeadlineCondition, Op, Reply, SetExpiry};
 use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
+use crate::data::terms::Terms;
 use crate::storage::Space;
 
 const HOUR_MS: u64 = 3_600_000;
@@ -84,6 +86,37 @@ fn a_refilled_key_of_any_type_stops_gaining_rows() {
         });
         assert_eq!(rows[0], rows[1], "{fill:?} on {nodes} nodes");
     }
+}
+
+#[test]
+fn a_refilled_key_sheds_the_expiry_rows_that_restarts_have_stranded() {
+    let (mut cluster, fill) = (Cluster::new(), Op::SetAdd { members: names(0..1) });
+    for _ in 0..6 {
+        cluster.isolate(None);
+        (0..3).for_each(|_| cluster.refill(0, &fill, HOUR_MS));
+    }
+    cluster.run(0, "k", fill);
+    let expiry = cluster.expire(0, "k", 2 * HOUR_MS);
+    assert!(cluster.rows(0) > 12, "{}", cluster.rows(0));
+    cluster.wait(240);
+    for node in 0..3 {
+        assert!(cluster.rows(node) <= 4, "{}", cluster.rows(node));
+        assert_eq!(cluster.run(node, "k", Op::Deadline), expiry);
+    }
+}
+
+#[test]
+fn a_value_that_one_owner_acknowledges_inherits_no_expiry_that_it_has_missed() {
+    let mut cluster = Cluster::new();
+    cluster.run(0, "k", set("old", SetExpiry::Never));
+    (cluster.repairs, cluster.cut) = (false, [(0, 1)].into());
+    cluster.expire(0, "k", 500);
+    cluster.cut.clear();
+    let request = cluster.request("k", set("new", SetExpiry::Never), Consistency::ONE);
+    cluster.call(1, request, Terms::default()).0.result.unwrap();
+    cluster.repairs = true;
+    cluster.wait(5);
+    assert_eq!(cluster.run(0, "k", Op::Get), text("new"));
 }
 
 #[test]
@@ -286,7 +319,7 @@ fn a_cut_off_node_with_a_fast_clock_expires_nothing_for_good() {
     let mut cluster = Cluster::new();
     cluster.run(0, "k", set("v", SetExpiry::At(cluster.now.wall_ms + HOUR_MS)));
     cluster.isolate(Some(0));
-    cluster.ahead_ms = Some((0, 2 * HOUR_MS));
+    cluster.ahead_ms = Some((0, 2 * HOUR_MS as i64));
     cluster.wait(30);
     cluster.ahead_ms = None;
     cluster.isolate(None);

@@ -151,6 +151,13 @@ impl Needs {
         self.is_conditional() || self.is_plain_removal() || alike && self.handling == Handling::Increments
     }
 
+    /// Returns true if an owner first tries to confirm its copy, and reads no other replica if that succeeds. This pays for a
+    /// count, and for a conditional write to a collection, which may need several read phases to select its entries.
+    pub fn seeks_confirmation(self) -> bool {
+        let selects = matches!(self.rows, OwnRows::Of(Type::List | Type::SortedSet | Type::Set));
+        self.handling == Handling::Counts || self.is_conditional() && selects
+    }
+
     /// Returns true if the result depends on the stored rows, and `object` has no live row that the operation works on.
     pub fn finds_nothing(self, object: &Object, wall_ms: u64) -> bool {
         (self.is_read() || self.has_pre_read()) && !self.rows.has_live(object, wall_ms)

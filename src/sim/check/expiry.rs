@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::super::history::{Call, End};
+use super::super::history::Call;
 use super::super::world::World;
 use super::registers::overwrites;
 use super::{Look, Objects, must_have_seen};
@@ -91,18 +91,9 @@ fn may_be_gone(look: &Look, story: &[&Call]) -> Result<(), String> {
     };
     let lasts = |call: &&&Call| matches!(call.op(), Op::Set { expiry: SetExpiry::Never, .. });
     let met = || story.iter().filter(|call| look.may_meet(call));
-    // A `SET` that a minority has acknowledged skips the placement check, so it can end with a TTL that those owners have missed.
-    let may_hide = |later: &Call, call: &Call| {
-        let has_missed = |end: &&Call| !matches!(end.op(), Op::Delete) && !overwrites(look.world, later, end);
-        matches!(later.op(), Op::Set { .. })
-            && later.end == End::Acked
-            && later.ended_us >= call.begun_us
-            && 2 * later.owner_acks() <= usize::from(look.world.plan.replicas)
-            && met().filter(ends).any(has_missed)
-    };
     let kept = met().filter(lasts).find(|call| {
         let may_end = |end: &&Call| end.ended_us >= call.begun_us || !overwrites(look.world, call, end);
-        look.must_meet(call) && !met().filter(ends).any(may_end) && !met().any(|later| may_hide(later, call))
+        look.must_meet(call) && !met().filter(ends).any(may_end)
     });
     kept.map_or(Ok(()), |kept| {
         Err(format!("the key is absent, but the value of {kept:?} was neither deleted nor expired"))

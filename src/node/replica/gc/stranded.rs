@@ -1,0 +1,73 @@
+//! Ends the empty TTL generations that no coordinator reuses.
+//!
+//! A coordinator reuses only the generations that it has started since its view last changed (`types::generation_pool`). Each
+//! restart in the cluster therefore leaves a refilled key with a few more expiry rows, which every read examines until their
+//! TTL has passed. One owner lets such a generation expire, once a whole GC round has found it empty. All owners have then
+//! applied its last removal, so no further write can join it, except one that sets its expiry again.
+
+use super::super::keys::component_start;
+use super::super::{Overlay, Replica, decode, get_row, try_scan};
+use crate::data::clock::{Hlc, Now, Stamp};
+use crate::data::id::Incarnation;
+use crate::data::mutation::{Effect, Mutation};
+use crate::data::op::Key;
+use crate::data::path::{Component, Path, key_prefix, row_key};
+use crate::data::row::{Deadline, Generation, Put, Row};
+use crate::node::gc_watermark::GcBounds;
+use crate::storage::{Space, StoreError};
+
+/// A key may keep this many unexpired expiry rows: that of generation 0, and the two between which a coordinator alternates.
+const KEPT_MAX: usize = 3;
+
+/// Returns true if the key with this row-key prefix has more expiry rows than it needs, so that `life` is worth a scan.
+pub(super) fn may_be(overlay: &Overlay, prefix: &[u8], life: Generation, floor_ms: u64) -> Result<bool, StoreError> {
+    if life == Generation(0) {
+        return Ok(false);
+    }
+    let ([from, to], mut count) = ([0, 1].map(|next| component_start(prefix, Component::Deadline as u8 + next)), 0);
+    try_scan(overlay, Space::Rows, &from, &to, |_, value| {
+        let row = decode(value, "a row")?;
+        count += usize::from(matches!(row, Row::Deadline(Deadline { at_ms: Some(at_ms), .. }) if at_ms >= floor_ms));
+        Ok(count <= KEPT_MAX)
+    })?;
+    Ok(count > KEPT_MAX)
+}
+
+impl Replica {
+    /// Handles a generation that a scan has found empty. The `note` in the GC index has as its `mark` the time at which an
+    /// earlier scan found that.
+    pub(super) fn retire(
+        &mut self,
+        overlay: &mut Overlay,
+        now: Now,
+        cut: &GcBounds,
+        (note, mark): (Vec<u8>, Option<Hlc>),
+        key: &Key,
+        life: Generation,
+    ) -> Result<(), StoreError> {
+        let (partition, path) = (self.partition_of(key), Path::deadline(life));
+        let Some(Row::Deadline(held)) = get_row(overlay, &row_key(&key_prefix(partition, key), &path))? else {
+            return Ok(());
+        };
+        // A mark counts neither if the generation was used after it, nor if it was set while the clock was ahead.
+        let Some(mark) = mark.filter(|mark| held.stamp.hlc < *mark && *mark <= self.clock.last()) else {
+            let mark = self.clock.tick(now, Hlc(0));
+            overlay.put(Space::Meta, note, mark.0.to_be_bytes().to_vec());
+            return Ok(());
+        };
+        if mark >= cut.began || !cut.target.contains(held.dot) {
+            return Ok(());
+        }
+        // The new expiry row gets a note, which may have the same storage key as this one.
+        self.delete_note(overlay, partition, note)?;
+        // No timestamp lies between the two, so a concurrent reuse of the generation wins.
+        let Some(next) = held.stamp.incarnation.0.checked_add(1) else { return Ok(()) };
+        let stamp = Stamp { incarnation: Incarnation(next), ..held.stamp };
+        let put = Some(Put::Deadline { stamp, at_ms: Some(stamp.hlc.wall_ms()) });
+        let effects = vec![Effect { path, removes: Vec::new(), put }];
+        self.build_and_apply(overlay, now, key, None, false, Hlc(0), |mint| {
+            vec![Mutation { dot: mint.dot(), effects }]
+        })?;
+        Ok(())
+    }
+}
