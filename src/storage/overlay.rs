@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
@@ -23,6 +24,7 @@ pub struct Overlay<'a, S: ?Sized> {
     store: &'a S,
     spaces: [Pending; Space::ALL.len()],
     bytes: usize,
+    read_bytes: AtomicUsize,
 }
 
 /// The writes of an [`Overlay`] without its store, so that they can outlive a batch.
@@ -42,12 +44,12 @@ struct Pending {
 
 impl<'a, S: Storage + ?Sized> Overlay<'a, S> {
     pub fn new(store: &'a S) -> Self {
-        Self { store, spaces: Default::default(), bytes: 0 }
+        Self::resume(store, Buffered::default())
     }
 
     /// Layers writes that [`Overlay::suspend`] has set aside over `store`.
     pub(crate) fn resume(store: &'a S, Buffered { spaces, bytes }: Buffered) -> Self {
-        Self { store, spaces, bytes }
+        Self { store, spaces, bytes, read_bytes: AtomicUsize::new(0) }
     }
 
     pub(crate) fn suspend(self) -> Buffered {
@@ -70,15 +72,25 @@ impl<'a, S: Storage + ?Sized> Overlay<'a, S> {
         self.store
     }
 
+    /// Returns the total size of the entries that have been read through this overlay.
+    pub(crate) fn read_bytes(&self) -> usize {
+        self.read_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Only one thread reads at a time, so the count needs no atomic addition.
+    fn count_read(&self, bytes: usize) {
+        self.read_bytes.store(self.read_bytes().wrapping_add(bytes), Ordering::Relaxed);
+    }
+
     pub fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let pending = &self.spaces[space.index()];
-        if let Some(written) = pending.written.get(key) {
-            return Ok(written.clone());
-        }
-        if pending.is_range_deleted(key) {
-            return Ok(None);
-        }
-        self.store.get(space, key)
+        let value = match pending.written.get(key) {
+            Some(written) => written.clone(),
+            None if pending.is_range_deleted(key) => None,
+            None => self.store.get(space, key)?,
+        };
+        self.count_read(value.as_ref().map_or(0, Bytes::len));
+        Ok(value)
     }
 
     /// Works like [`Storage::scan`], but merges the buffered writes into the store's entries as it goes.
@@ -86,6 +98,10 @@ impl<'a, S: Storage + ?Sized> Overlay<'a, S> {
         if from >= to {
             return Ok(());
         }
+        let visit = &mut |key: &[u8], value: &[u8]| {
+            self.count_read(key.len() + value.len());
+            visit(key, value)
+        };
         let pending = &self.spaces[space.index()];
         let mut written = pending.written.range::<[u8], _>(within(from, to)).peekable();
         if written.peek().is_none() && pending.ranges.is_empty() {

@@ -10,7 +10,7 @@ use crate::data::clock::Now;
 use crate::data::id::{NodeId, OpId};
 use crate::data::op::{Key, Request, RequestError, Response};
 use crate::data::terms::Terms;
-use crate::host::admission::{ClientKind, ClientQueue, ConcurrencyLimit, LargeReads, Slot};
+use crate::host::admission::{ClientKind, ClientQueue, ConcurrencyLimit, LARGE_BYTES, LargeReads, Slot};
 use crate::host::clock;
 use crate::host::fast_hash::{FastHasher, FastMap};
 use crate::host::reply::{Requester, reply_bytes};
@@ -31,10 +31,6 @@ const POLL_US: u64 = 5_000;
 /// If a shard's task has not checked its waiting requests for this long, it was stalled, and that time does not count
 /// as queueing delay.
 const STALL_US: u64 = 250_000;
-/// A read that blocks its shard's task for this long is presumed to have a reply of `PRESUMED_BYTES` until it is
-/// answered. Otherwise a whole burst of reads of one large value would start before the first reply reveals the size.
-const SLOW_READ_US: u64 = 2_000;
-const PRESUMED_BYTES: usize = 8 << 20;
 /// A read with a large expected reply does not start while more than this many bytes wait to be sent on the link that
 /// would carry the reply.
 const LINK_BYTES_MAX: usize = 8 << 20;
@@ -286,7 +282,7 @@ impl Lane {
         let trace = self.observer.as_mut().and_then(|it| it.start_client(&call, is_serial, reply, now.mono_us, out));
         self.additions.start(call.ticket, &call.request, call.terms.as_deref(), now.mono_us);
         self.replies.insert(call.ticket, RunningRequest { requester, started_us: now.mono_us, slot, read });
-        self.run_timed(now, Event::Request(call), read, overlay, out)?;
+        self.run_measured(now, Event::Request(call), read, overlay, out)?;
         self.attribute_sends(trace, out);
         Ok(())
     }
@@ -328,13 +324,16 @@ impl Lane {
             }
             read
         });
-        self.run_timed(now, Event::Peer(received), read, overlay, out)
+        self.run_measured(now, Event::Peer(received), read, overlay, out)
     }
 
-    /// Runs one event. If the event is a `read` with no reply bytes reserved and it takes long, further reads of the same
-    /// kind on that key are presumed to have large replies.
+    /// Runs one event. If it is a `read` with no reply bytes reserved that loads much data, further reads of the same kind on
+    /// that key are presumed to have replies of that size. Otherwise a whole burst of reads of one large value would start
+    /// before the first reply reveals the size.
+    ///
+    /// The time that the read takes is no measure: on a busy machine, any read can lose the CPU for milliseconds.
     #[inline]
-    fn run_timed(
+    fn run_measured(
         &mut self,
         now: Now,
         event: Event,
@@ -342,12 +341,11 @@ impl Lane {
         overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
-        let timed = read.filter(|read| read.reserved_bytes == 0).map(|read| (read.fingerprint, clock::mono_us()));
+        let before = overlay.read_bytes();
         self.core.handle(now, event, overlay, out)?;
-        if let Some((fingerprint, since_us)) = timed
-            && clock::mono_us() - since_us >= SLOW_READ_US
-        {
-            self.admission.large.record(fingerprint, PRESUMED_BYTES);
+        let bytes = overlay.read_bytes().wrapping_sub(before);
+        if let Some(read) = read.filter(|read| read.reserved_bytes == 0 && bytes >= LARGE_BYTES) {
+            self.admission.large.record(read.fingerprint, bytes);
         }
         Ok(())
     }
