@@ -198,6 +198,11 @@ pub struct Receipt {
 }
 
 impl Receipt {
+    /// Returns a key by which weaker receipts sort first: degraded ones, and then those with fewer acknowledgements.
+    pub(crate) fn strength(&self) -> (bool, usize) {
+        (!self.is_degraded(), self.acks.len())
+    }
+
     /// Combines the receipts of two consecutive parts of one request. The result has the acknowledgements of the part
     /// that [`Receipt::weaker`] selects, and the missing, disagreeing and repaired nodes of both.
     pub fn and(self, other: Receipt) -> Receipt {

@@ -227,6 +227,7 @@ injected_bugs! {
     AttemptsUnasked = 245, "attempts_unasked": "an owner that knows an earlier attempt of a write confirms no copy for it";
     UnsharedWritesIgnored = 246, "unshared_writes_ignored":
         "a write on a confirmed copy sends the removals along that it depends on";
+    DeferredWritesUnawaited = 247, "deferred_writes_unawaited": "a script is answered only after its writes have met their level";
     TurnsUnordered = 210, "turns_unordered": "a unit waits for its declared keys in one fixed order";
     CyclesKept = 211, "cycles_kept": "units that wait for each other's computed keys break the cycle";
     WatchedWritesMissed = 212, "watched_writes_missed": "a write to a watched key aborts a default transaction";

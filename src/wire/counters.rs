@@ -108,6 +108,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     (COPIES_MISSING, "copies that each key lacks because the cluster has fewer members than replicas"),
     ("counter_rows_dropped_total", "removed counter rows garbage-collected"),
     ("confirmed_requests_total", "read phases in which this owner's confirmed copy stood for a quorum"),
+    ("deferred_writes_total", "writes of scripts that replicated while their script went on"),
     ("counts_reset_total", "overwrites that needed a second write to remove increments held by other owners"),
     ("deadlines_dropped_total", "expiry rows garbage-collected"),
     (DEFAULT_USER_OPEN, "1 if other users exist while the user `default` has every right and needs no password"),

@@ -69,6 +69,12 @@ pub(crate) enum Action {
     /// Like `Run`, for the command `number` of a transaction. The driver has sent it without waiting for the reply to the
     /// command before it, unless it `is_first`. The owner declines it unless it can keep their order. Needs cluster version 8.
     Step { hold: Hold, number: u32, is_first: bool },
+    /// Like `Run`, but the owner may answer a write as soon as it has stored it, with a receipt that lists no acknowledgement.
+    /// Needs cluster version 8.
+    Defer(Hold),
+    /// Waits until the unit's deferred writes since its last `Settle` have ended. Fails unless they number `writes`, and all have
+    /// met their level. The receipt is their weakest. The unit may have released the key already. Needs cluster version 8.
+    Settle { hold: Hold, writes: u32 },
 }
 
 impl Action {
@@ -77,7 +83,7 @@ impl Action {
     pub fn hold(&self) -> Option<Hold> {
         match self {
             Action::Run(hold) | Action::Renew(hold) | Action::End(hold) | Action::Blocked { hold, .. } => Some(*hold),
-            Action::Step { hold, .. } => Some(*hold),
+            Action::Step { hold, .. } | Action::Defer(hold) | Action::Settle { hold, .. } => Some(*hold),
             Action::Context { node } | Action::Changed { node, .. } => Some(Hold { unit: 0, node: *node }),
             _ => None,
         }
@@ -85,7 +91,7 @@ impl Action {
 
     /// Returns true if the action executes the operation of its envelope.
     pub fn is_command(&self) -> bool {
-        matches!(self, Action::Run(_) | Action::Step { .. } | Action::Visit { .. })
+        matches!(self, Action::Run(_) | Action::Step { .. } | Action::Defer(_) | Action::Visit { .. })
     }
 
     /// Encodes this action as an [`Op`], in an envelope that has no operation to run.

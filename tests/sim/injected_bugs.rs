@@ -154,8 +154,12 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
 ];
 
 /// The bugs that a test in `node::tests` injects and detects, because a search needs thousands of seeds.
-const DETECTED_BY_SCRIPT: &[InjectedBug] =
-    &[InjectedBug::TrimmedRetriesNotSent, InjectedBug::AttemptsUnasked, InjectedBug::UnsharedWritesIgnored];
+const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
+    InjectedBug::TrimmedRetriesNotSent,
+    InjectedBug::AttemptsUnasked,
+    InjectedBug::UnsharedWritesIgnored,
+    InjectedBug::DeferredWritesUnawaited,
+];
 
 /// The bugs that a Redis client must notice, each with a seed of `tidewater sim --redis` at which it does.
 const NOTICED_BY_CLIENTS: &[(InjectedBug, u64)] = &[

@@ -251,9 +251,8 @@ fn derived(id: OpId, number: u64) -> OpId {
 /// and increments the request count in `kept`. `WAIT` reports the acknowledgements, so a read at a higher consistency
 /// level must not hide a write that has fewer.
 pub(super) fn keep_weaker(kept: &mut Option<(Receipt, usize)>, new: Receipt) {
-    let strength = |receipt: &Receipt| (!receipt.is_degraded(), receipt.acks.len());
     *kept = Some(match kept.take() {
-        Some((receipt, count)) => (if strength(&new) < strength(&receipt) { new } else { receipt }, count + 1),
+        Some((receipt, count)) => (if new.strength() < receipt.strength() { new } else { receipt }, count + 1),
         None => (new, 1),
     });
 }

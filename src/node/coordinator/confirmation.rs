@@ -16,11 +16,10 @@ use super::quorum::Quorum;
 use super::request::{InFlightRequest, Stage};
 use super::{Coordinator, RequestContext, ack, owners};
 use crate::data::consistency::{Ack, Consistency};
-use crate::data::context::{Context, Interval};
-use crate::data::id::{Dot, NodeId, Partition};
+use crate::data::context::Context;
+use crate::data::id::{NodeId, Partition};
 use crate::data::op::Key;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::replica::Replica;
 use crate::ring::record::OUTCOMES_VERSION;
 use crate::storage::StoreError;
 use crate::wire::levels::LevelBody;
@@ -67,10 +66,10 @@ enum Asker {
     Write,
     /// A possible retry, of whose earlier attempt any owner may know. It needs the context of every owner that it asks.
     Retry,
-    /// A transaction or script. This node's writes to the held key after `last_own` are those of the holder.
+    /// A transaction or script, with the ticket of its `Lock` request if that had to wait.
     Unit {
         id: u64,
-        last_own: Dot,
+        claimant: Option<Ticket>,
     },
 }
 
@@ -121,10 +120,7 @@ impl Confirmed {
 
     /// Returns true if the request's next read phase may use the local replica alone.
     ///
-    /// A write must have met every write that its acknowledgements could report, because it is not corrected afterwards. For
-    /// a transaction or script, the others must also have all of the key's earlier writes: a `DEL` that finds nothing here
-    /// replicates nothing, so the value would return from an owner that has missed its removal. A write with its own question
-    /// sends such removals along (`unshared`).
+    /// A write must have met every write that its acknowledgements could report, because it is not corrected afterwards.
     fn serves(&self, cx: &mut RequestContext, running: &InFlightRequest) -> Result<bool, StoreError> {
         let [read, write] = quorums(cx, running);
         let state = cx.replica.state(cx.overlay, running.partition)?;
@@ -136,17 +132,7 @@ impl Confirmed {
             return Ok(is_current && read.met(&self.acks));
         }
         let excludes_earlier_attempt = running.request.fresh || self.asked.by == Asker::Retry;
-        if !excludes_earlier_attempt || running.paging.phases > WRITE_PHASES_MAX || !write.met(&self.acks) {
-            return Ok(false);
-        }
-        let Asker::Unit { last_own: Dot { incarnation, counter }, .. } = self.asked.by else { return Ok(true) };
-        let foreign = |one: Interval| Interval {
-            last: if one.incarnation == incarnation { counter.min(one.last) } else { one.last },
-            ..one
-        };
-        let unshared = self.shared.iter().flat_map(|shared| shared.missing(&state.seen)).map(foreign);
-        let unshared: Vec<Interval> = unshared.filter(|one| one.first <= one.last).collect();
-        Ok(!Replica::may_have_written(cx.overlay, running.partition, &unshared, |key, _| *key == running.request.key)?)
+        Ok(excludes_earlier_attempt && running.paging.phases <= WRITE_PHASES_MAX && write.met(&self.acks))
     }
 }
 
@@ -178,12 +164,13 @@ impl Question {
 }
 
 impl Coordinator {
-    /// Asks the other owners for their contexts, for `running` itself or for the `unit` to which it has granted its key.
+    /// Asks the other owners for their contexts, for `running` itself or for the `unit` whose `Lock` request it is. `unit` also has
+    /// the ticket under which that request waits for the key.
     pub(super) fn ask_contexts(
         &mut self,
         cx: &mut RequestContext,
         running: &InFlightRequest,
-        unit: Option<u64>,
+        unit: Option<(u64, Option<Ticket>)>,
     ) -> Result<Confirmation, StoreError> {
         let (me, partition, now_us) = (cx.options.me, running.partition, cx.now.mono_us);
         if cx.view.version() < OUTCOMES_VERSION
@@ -206,11 +193,9 @@ impl Coordinator {
         if !needed.met(&possible) || needed.met(&alone) && cx.view.owner_count() > 1 {
             return Ok(Confirmation::Refused);
         }
-        let (incarnation, key) = (cx.replica.incarnation, running.request.key.clone());
-        let state = cx.replica.state(cx.overlay, partition)?;
-        let last_own = Dot { incarnation, counter: state.seen.greatest(incarnation).max(state.spent) };
+        let (key, resets) = (running.request.key.clone(), cx.replica.state(cx.overlay, partition)?.forgotten);
         let by = match unit {
-            Some(id) => Asker::Unit { id, last_own },
+            Some((id, claimant)) => Asker::Unit { id, claimant },
             None if running.needs.is_read() => Asker::Read,
             None if awaited.is_empty() || !write.met(&possible) => return Ok(Confirmation::Refused),
             None if running.request.fresh => Asker::Write,
@@ -221,7 +206,7 @@ impl Coordinator {
             partition,
             wanted: if by != Asker::Read && write.met(&possible) { write } else { needed.clone() },
             needed,
-            asked: Asked { epoch: cx.view.epoch(), resets: state.forgotten, by },
+            asked: Asked { epoch: cx.view.epoch(), resets, by },
             awaited,
             contexts: NodeMap::default(),
             is_declined: false,
@@ -279,6 +264,11 @@ impl Coordinator {
             && matches!(held, Confirmation::Asked(asked) if *asked == ticket)
         {
             *held = outcome.clone();
+        }
+        if let Asker::Unit { claimant: Some(claimant), .. } = question.asked.by
+            && let Some(claimant) = self.running.get_mut(&claimant)
+        {
+            claimant.confirmation = outcome.clone();
         }
         for waiting in question.waiting {
             let Some(mut running) = self.unpark(waiting) else { continue };

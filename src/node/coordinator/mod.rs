@@ -53,6 +53,7 @@ mod replicate;
 mod request;
 mod restart;
 mod timers;
+mod unit_deferral;
 mod unit_lock;
 mod unit_routing;
 mod unit_steps;
@@ -90,6 +91,7 @@ use level_counts::LevelCounts;
 use peer_latency::PeerLatency;
 use provisional::ProvisionalWrites;
 use request::{InFlightRequest, Stage};
+use unit_deferral::Deferral;
 pub(crate) use unit_lock::LEASE_US;
 use unit_lock::UnitLocks;
 pub(crate) use unit_steps::is_declined;
@@ -171,6 +173,7 @@ pub struct Coordinator {
     busy: BTreeMap<Key, BTreeSet<(u64, Ticket)>>,
     /// The keys that transactions and scripts hold or wait for.
     units: UnitLocks,
+    deferred: unit_deferral::DeferredWrites,
     questions: confirmation::Questions,
     /// The requests that wait for the decision about a serial write to their key.
     awaiting_decisions: Vec<Ticket>,
@@ -199,6 +202,7 @@ impl Coordinator {
             wakes: BTreeSet::new(),
             busy: BTreeMap::new(),
             units: UnitLocks::default(),
+            deferred: Default::default(),
             questions: Default::default(),
             awaiting_decisions: Vec::new(),
             peers: PeerLatency::default(),
@@ -258,7 +262,8 @@ impl Coordinator {
         now: Now,
         error: impl Fn(bool) -> RequestError,
     ) {
-        for (_, mut running) in std::mem::take(&mut self.running) {
+        let all = std::mem::take(&mut self.running).into_values();
+        for mut running in all.filter(|running| running.unit.deferral != Deferral::Answered) {
             let started =
                 matches!(running.stage, Stage::Replicating(_) | Stage::Recalling(_) | Stage::Forwarded { .. });
             // An owner that left a forwarded write unanswered may have applied it.
@@ -270,7 +275,7 @@ impl Coordinator {
         }
         self.wakes.clear();
         self.busy.clear();
-        (self.units, self.questions) = Default::default();
+        (self.units, self.deferred, self.questions) = Default::default();
     }
 
     fn ticket(&mut self) -> Ticket {
@@ -305,6 +310,9 @@ impl Coordinator {
         running.receipt.took_us = cx.now.mono_us.saturating_sub(running.started_us);
         running.receipt.missing = missing(cx.view, running.partition, &running.receipt.acks);
         let result = result.map_err(|error| in_doubt(cx.view, &running, error));
+        if running.unit.deferral == Deferral::Answered {
+            return self.finish_deferred(cx, running, result);
+        }
         if let Some(bounded) = running.bounded.take() {
             let proof = self.prove(cx, &running, *bounded, result.as_ref().err())?;
             let response = Response { result, receipt: running.receipt };

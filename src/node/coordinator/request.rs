@@ -284,6 +284,8 @@ pub enum Stage {
     AwaitingClock,
     /// The request waits for the answers to the question with this ticket.
     Confirming(Ticket),
+    /// The request waits for the deferred writes of its script.
+    Settling,
     Forwarded {
         to: NodeId,
         tried: NodeSet,
@@ -320,7 +322,7 @@ impl Stage {
     pub fn awaited(&self) -> Vec<NodeId> {
         match self {
             Stage::Starting | Stage::Queued(_) | Stage::AwaitingUnit { .. } | Stage::AwaitingClock => Vec::new(),
-            Stage::Confirming(_) => Vec::new(),
+            Stage::Confirming(_) | Stage::Settling => Vec::new(),
             Stage::Recalling(recall) => recall.awaited.iter().collect(),
             Stage::Forwarded { to, .. } => vec![*to],
             Stage::Reading(reads) => reads.awaited().collect(),

@@ -11,9 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::confirmation::Confirmation;
 use super::request::{InFlightRequest, Stage};
+use super::unit_deferral::Deferral;
 use super::unit_steps::Step;
 use super::{Coordinator, Origin, RequestContext, unit_watch};
-use crate::data::id::Partition;
+use crate::data::id::{Dot, Partition};
 use crate::data::object::Object;
 use crate::data::op::{Key, Reply, RequestError};
 use crate::node::injected_bugs::InjectedBug;
@@ -47,16 +48,19 @@ pub struct UnitRole {
     pub(super) action: Option<Box<Action>>,
     /// True once the request has passed the lock, and runs on this node.
     pub(super) has_started: bool,
-    /// True if the grant of this `Lock` starts a confirmation.
+    /// True if this `Lock` asks for a confirmation.
     confirms: bool,
     /// Set if this `Run` was sent together with other commands.
     pub(super) step: Option<Step>,
+    pub(super) deferral: Deferral,
+    /// This node's last dot before it granted the hold under which this `Run` runs. Its later writes to the key are the unit's.
+    pub(super) before_hold: Option<Dot>,
 }
 
 impl UnitRole {
     /// Returns the role of a request, in which the variants of `Lock` and `Run` have their basic form.
     pub(super) fn new(mut action: Option<Box<Action>>) -> Self {
-        let (mut confirms, mut step) = (false, None);
+        let (mut confirms, mut step, mut deferral) = (false, None, Deferral::Forbidden);
         if let Some(action) = action.as_deref_mut() {
             match *action {
                 Action::LockAndConfirm { unit, claim, waited_us, wait_us } => {
@@ -65,10 +69,11 @@ impl UnitRole {
                 Action::Step { hold, number, is_first } => {
                     (*action, step) = (Action::Run(hold), Some(Step::Offered { number, is_first }));
                 }
+                Action::Defer(hold) => (*action, deferral) = (Action::Run(hold), Deferral::Allowed),
                 _ => {}
             }
         }
-        Self { action, has_started: false, confirms, step }
+        Self { action, has_started: false, confirms, step, deferral, before_hold: None }
     }
 }
 
@@ -111,14 +116,16 @@ struct Holder {
     /// The unit for which the holder has last waited at another key.
     blocked_by: Option<u64>,
     confirmation: Confirmation,
+    /// This node's last dot before the grant, if the hold has a confirmation.
+    before: Option<Dot>,
     /// The step that may run next without being the first of its group.
     next_step: Option<u32>,
 }
 
 impl KeyLock {
     fn grant(&mut self, unit: u64, claim: Claim, now_us: u64) {
-        let (blocked_by, confirmation, next_step) = Default::default();
-        self.holder = Some(Holder { unit, since_us: now_us, claim, blocked_by, confirmation, next_step });
+        let (blocked_by, confirmation, before, next_step) = Default::default();
+        self.holder = Some(Holder { unit, since_us: now_us, claim, blocked_by, confirmation, before, next_step });
         self.active_us = now_us;
     }
 
@@ -289,21 +296,28 @@ impl Coordinator {
                 Ok(DONE)
             }
             None | Some(Action::Begin { .. } | Action::Lock { .. } | Action::Visit { .. }) => {
-                self.wait_for_key(cx, running);
+                self.wait_for_key(cx, running)?;
                 return Ok(None);
             }
             Some(Action::Run(hold)) => {
                 let lock = self.units.renew(key, *hold, now_us).map(|lock| {
                     lock.running += 1;
                     lock.holder.iter_mut().for_each(|holder| holder.claim = Claim::Running);
+                    lock.holder.as_ref().and_then(|holder| holder.before)
                 });
+                running.unit.before_hold = lock.flatten();
                 if lock.is_some() || cx.options.planted == InjectedBug::LostHoldsUsed {
                     running.unit.has_started = true;
                     return Ok(Some(running));
                 }
                 Err(lost())
             }
-            Some(Action::LockAndConfirm { .. } | Action::Step { .. }) => unreachable!("a role holds the basic form"),
+            Some(Action::LockAndConfirm { .. } | Action::Step { .. } | Action::Defer(_)) => {
+                unreachable!("a role holds the basic form")
+            }
+            Some(&Action::Settle { hold, writes }) => {
+                return self.settle(cx, running, hold.unit, writes).map(|()| None);
+            }
             Some(Action::Renew(hold)) => self.units.renew(key, *hold, now_us).map(|_| DONE).ok_or_else(lost),
             Some(Action::Blocked { hold, by }) => {
                 self.units.schedule(key, Some(now_us));
@@ -359,8 +373,13 @@ impl Coordinator {
         Ok(true)
     }
 
-    fn wait_for_key(&mut self, cx: &RequestContext, mut running: Box<InFlightRequest>) {
-        let (ticket, key) = (self.ticket(), &running.request.key);
+    fn wait_for_key(&mut self, cx: &mut RequestContext, mut running: Box<InFlightRequest>) -> Result<(), StoreError> {
+        let ticket = self.ticket();
+        // The units that wait for a busy key ask at the same time, so that none has to hold the key for a round trip.
+        if let Some(&Action::Lock { unit, .. }) = running.unit.action.as_deref().filter(|_| running.unit.confirms) {
+            running.confirmation = self.ask_contexts(cx, &running, Some((unit, Some(ticket))))?;
+        }
+        let key = &running.request.key;
         let lock = self.units.keys.entry(key.clone()).or_insert_with(|| {
             let same_partition = self.running.values().filter(|other| other.partition == running.partition);
             let started = same_partition.filter(|other| other.unit.has_started && other.request.key == *key);
@@ -384,6 +403,7 @@ impl Coordinator {
         };
         running.stage = Stage::AwaitingUnit { place_us };
         self.park(ticket, running);
+        Ok(())
     }
 
     /// Ends the wait of a request for a locked key. `place` is its entry in the lock's queue. The sender
@@ -485,14 +505,22 @@ impl Coordinator {
         self.unpark(ticket).map_or(Ok(()), |next| self.resume(cx, next))
     }
 
-    /// Starts the confirmation of the hold that has just been granted to `running`, if that request asks for one.
+    /// Gives the hold that has just been granted to `running` the confirmation that this request has asked for.
     fn confirm_hold(&mut self, cx: &mut RequestContext, running: &InFlightRequest) -> Result<(), StoreError> {
         let (key, action) = (&running.request.key, running.unit.action.as_deref().filter(|_| running.unit.confirms));
-        if let Some(&Action::Lock { unit, .. }) = action
-            && matches!(self.units.confirmation(key, unit), Some(Confirmation::Unasked))
-        {
-            let asked = self.ask_contexts(cx, running, Some(unit))?;
-            self.units.confirmation(key, unit).into_iter().for_each(|held| *held = asked.clone());
+        let Some(&Action::Lock { unit, .. }) = action else { return Ok(()) };
+        if !matches!(self.units.confirmation(key, unit), Some(Confirmation::Unasked)) {
+            return Ok(());
+        }
+        let confirmation = match &running.confirmation {
+            Confirmation::Unasked => self.ask_contexts(cx, running, Some((unit, None)))?,
+            asked => asked.clone(),
+        };
+        let incarnation = cx.replica.incarnation;
+        let state = cx.replica.loaded(running.partition);
+        let before = state.map(|state| Dot { incarnation, counter: state.seen.greatest(incarnation).max(state.spent) });
+        if let Some(holder) = self.units.holder(key, unit) {
+            (holder.confirmation, holder.before) = (confirmation, before);
         }
         Ok(())
     }

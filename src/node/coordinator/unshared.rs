@@ -53,7 +53,7 @@ impl Unshared {
     }
 }
 
-/// Revises the `decision` of a write that has run on its own confirmed copy. Extends `object` and `surplus`, the rows that it
+/// Revises the `decision` of a write that has run on a confirmed copy. Extends `object` and `surplus`, the rows that it
 /// has read and the removals that some owner has missed.
 pub(super) fn revise(
     cx: &mut RequestContext,
@@ -61,8 +61,9 @@ pub(super) fn revise(
     decision: WriteDecision,
     (object, surplus): (&mut Object, &mut Vec<Effect>),
 ) -> Result<WriteDecision, StoreError> {
-    let confirmed = running.confirmed.as_ref().filter(|confirmed| confirmed.is_for_one_write());
-    let Some(shared) = confirmed.and_then(|confirmed| confirmed.shared.as_ref()) else { return Ok(decision) };
+    let Some(shared) = running.confirmed.as_ref().and_then(|confirmed| confirmed.shared.as_ref()) else {
+        return Ok(decision);
+    };
     let removed: Option<BTreeSet<&Path>> = match &decision {
         WriteDecision::Unchanged(_) | WriteDecision::Confirm(_) => None,
         WriteDecision::Replicate(delta, _) => {
@@ -75,7 +76,15 @@ pub(super) fn revise(
         return Ok(decision);
     }
     let (key, partition, mut unshared) = (&running.request.key, running.partition, Unshared::default());
-    let dots: Vec<Interval> = shared.missing(&cx.replica.state(cx.overlay, partition)?.seen).collect();
+    // A transaction or script succeeds only if its own earlier writes do.
+    let before_unit = |one: Interval| match running.unit.before_hold {
+        Some(Dot { incarnation, counter }) if incarnation == one.incarnation => {
+            Interval { last: one.last.min(counter), ..one }
+        }
+        _ => one,
+    };
+    let dots = shared.missing(&cx.replica.state(cx.overlay, partition)?.seen).map(before_unit);
+    let dots: Vec<Interval> = dots.filter(|one| one.first <= one.last).collect();
     let (mut entries, mut without_effect) = (Vec::new(), BTreeSet::new());
     let is_complete = Replica::visit_log(cx.overlay, partition, &dots, |entry, dot| {
         let write = (dot.incarnation, entry.made);

@@ -234,6 +234,7 @@ impl Coordinator {
         };
         running.receipt.duplicate = !running.request.fresh;
         self.release_key(cx, &mut running)?;
+        self.let_unit_continue(cx, &mut running, &reply);
         self.replicate(cx, running, payload, reply, 0)
     }
 
@@ -263,11 +264,18 @@ impl Coordinator {
         self.release_key(cx, &mut running)?;
         // Whatever the owners report about a confirmed write is concurrent with it, and later commands may build on it.
         let rounds = if running.confirmed.is_some() { ROUNDS_MAX } else { 0 };
-        if running.confirmed.is_some() {
-            running.counter_reset.applied = true;
-            self.complete_step(&mut running);
-        }
+        running.counter_reset.applied |= running.confirmed.is_some();
+        self.let_unit_continue(cx, &mut running, &reply);
         self.replicate(cx, running, Payload::Delta(Arc::new(delta)), reply, rounds)
+    }
+
+    /// Lets the next command of a transaction or script run, if the write has been stored on a confirmed copy.
+    #[inline]
+    fn let_unit_continue(&mut self, cx: &mut RequestContext, running: &mut InFlightRequest, reply: &Reply) {
+        if running.confirmed.is_some() {
+            self.complete_step(running);
+            self.defer(cx, running, reply);
+        }
     }
 
     /// Searches all local members and fields of the key for a live entry whose expiry an addition can adopt. Returns

@@ -11,7 +11,6 @@ use crate::data::op::{Condition, Op, Reply, Request, SetExpiry};
 use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
 use crate::data::terms::Terms;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::io::ShardOptions;
 
 const CLIENTS: usize = 30;
 
@@ -38,14 +37,6 @@ fn zpopmin() -> Op {
 
 fn distinct(replies: &[Reply]) -> usize {
     BTreeSet::from_iter(replies.iter().map(|reply| format!("{reply:?}"))).len()
-}
-
-/// Starts distant owners, the first of which has an injected bug.
-fn with_bug(planted: InjectedBug) -> Cluster {
-    let mut cluster = Cluster::distant();
-    cluster.nodes[0] = cluster.boot(ShardOptions { planted, ..ShardOptions::new(cluster.nodes[0].0) });
-    cluster.wait(5);
-    cluster
 }
 
 fn members(reply: Reply) -> Vec<Bytes> {
@@ -160,7 +151,7 @@ fn a_forwarded_pop_keeps_waiting_at_an_owner_whose_queue_is_long() {
 #[test]
 fn a_trim_that_finds_nothing_still_reaches_the_owners_that_have_the_elements() {
     for planted in [InjectedBug::None, InjectedBug::UnsharedWritesIgnored] {
-        let (mut cluster, trim) = (with_bug(planted), ListOp::Trim { start: 0, stop: 9 }.into_op());
+        let (mut cluster, trim) = (Cluster::distant_with_bug(planted), ListOp::Trim { start: 0, stop: 9 }.into_op());
         cluster.run(0, "k", push(values(20)));
         (cluster.repairs, cluster.cut) = (false, [(0, 1), (0, 2)].into());
         let alone = cluster.request("k", trim.clone(), Consistency::ONE);
@@ -176,7 +167,7 @@ fn a_trim_that_finds_nothing_still_reaches_the_owners_that_have_the_elements() {
 #[test]
 fn a_retry_pops_nothing_more_at_an_owner_that_has_the_removal_without_its_id() {
     for planted in [InjectedBug::None, InjectedBug::AttemptsUnasked] {
-        let mut cluster = with_bug(planted);
+        let mut cluster = Cluster::distant_with_bug(planted);
         cluster.run(0, "k", push(values(3)));
         cluster.isolate(Some(0));
         let first = cluster.request("k", pop(1), Consistency::default());

@@ -1,10 +1,12 @@
-//! The commands of a transaction run on a confirmed copy, and share their round trips.
+//! The commands of a transaction or script run on a confirmed copy, and share their round trips.
 
 use super::{Cluster, ROUND_TRIP_US, put, text};
 use crate::data::consistency::Consistency;
 use crate::data::op::{DeadlineCondition, Op, Reply, RequestError};
 use crate::data::terms::Terms;
 use crate::node::coordinator::is_declined;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::RequestTicket;
 use crate::wire::unit::{Action, Claim, Envelope, Hold};
 
 impl Cluster {
@@ -78,4 +80,63 @@ fn a_removal_that_finds_nothing_still_reaches_the_owners_that_have_the_value() {
     cluster.run(0, "k", Envelope { action: Action::Run(hold), op: Op::Delete }.into_op());
     cluster.isolate(Some(0));
     assert_eq!(cluster.run(1, "k", Op::Get), Reply::Value(None));
+}
+
+impl Cluster {
+    fn submit_action(&mut self, action: Action, op: Op) -> RequestTicket {
+        let request = self.request("k", Envelope { action, op }.into_op(), Consistency::default());
+        self.submit(0, request, Terms::default())
+    }
+
+    /// Runs the deferred `writes` of a script that has its key, releases the key, and starts to settle them.
+    fn defer_all(&mut self, hold: Hold, writes: Vec<Op>) -> RequestTicket {
+        let count = writes.len() as u32;
+        for op in writes {
+            let ticket = self.submit_action(Action::Defer(hold), op);
+            let response = self.answer(ticket).0;
+            assert!(response.result.is_ok() && response.receipt.acks.is_empty(), "{response:?}");
+        }
+        self.submit_action(Action::End(hold), Op::Exists);
+        self.submit_action(Action::Settle { hold, writes: count }, Op::Exists)
+    }
+}
+
+#[test]
+fn the_scripts_on_a_busy_key_share_two_round_trips() {
+    let mut cluster = Cluster::distant();
+    let began_us = cluster.now.mono_us;
+    let locks = [1, 2, 3, 4].map(|unit| {
+        let lock = Action::LockAndConfirm { unit, claim: Claim::Firm, waited_us: 0, wait_us: 150_000 };
+        (Hold { unit, node: cluster.nodes[0].0 }, cluster.submit_action(lock, Op::Exists))
+    });
+    let settlements = locks.map(|(hold, lock)| {
+        assert_eq!(cluster.answer(lock).0.result, Ok(Reply::Bool(true)));
+        cluster.defer_all(hold, vec![append("a"), append("b"), append("c")])
+    });
+    for settlement in settlements {
+        let response = cluster.answer(settlement).0;
+        assert!(response.result.is_ok() && response.receipt.owners() >= 2, "{response:?}");
+    }
+    assert_eq!((cluster.now.mono_us - began_us) / ROUND_TRIP_US, 2);
+    assert_eq!(cluster.run(1, "k", Op::Get), text(&"abc".repeat(4)));
+}
+
+#[test]
+fn a_settlement_fails_if_a_deferred_write_reaches_too_few_owners() {
+    for planted in [InjectedBug::None, InjectedBug::DeferredWritesUnawaited] {
+        let mut cluster = Cluster::distant_with_bug(planted);
+        let hold = cluster.lock_and_confirm(0);
+        cluster.run(0, "k", Envelope { action: Action::Run(hold), op: Op::Get }.into_op());
+        cluster.cut.extend([(0, 1), (0, 2)]);
+        let settlement = cluster.defer_all(hold, vec![put("a")]);
+        assert_eq!(cluster.answer(settlement).0.result.is_err(), planted == InjectedBug::None);
+    }
+}
+
+#[test]
+fn a_settlement_fails_at_an_owner_that_has_restarted() {
+    let mut cluster = Cluster::new();
+    let hold = Hold { unit: 7, node: cluster.nodes[0].0 };
+    let settlement = cluster.submit_action(Action::Settle { hold, writes: 1 }, Op::Exists);
+    assert!(matches!(cluster.answer(settlement).0.result, Err(RequestError::Disconnected { mutation: true, .. })));
 }

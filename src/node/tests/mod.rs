@@ -26,6 +26,7 @@ use bytes::Bytes;
 
 use super::effects::{ClientReply, Effects, Outgoing};
 use super::event::{ClientRequest, Event, News, Received};
+use super::injected_bugs::InjectedBug;
 use super::io::{RequestTicket, ShardOptions, Traffic};
 use super::replica::{Overlay, score_index};
 use super::shard::Shard;
@@ -138,6 +139,14 @@ impl Cluster {
     /// Starts three owners that are [`ROUND_TRIP_US`] apart.
     fn distant() -> Self {
         Self { delay_us: ROUND_TRIP_US / 2, ..Self::of(&["a", "b", "c"], 1) }
+    }
+
+    /// Starts distant owners, the first of which has an injected bug.
+    fn distant_with_bug(planted: InjectedBug) -> Self {
+        let mut cluster = Self::distant();
+        cluster.nodes[0] = cluster.boot(ShardOptions { planted, ..ShardOptions::new(cluster.nodes[0].0) });
+        cluster.wait(5);
+        cluster
     }
 
     /// Starts one node for each item of `zones`.

@@ -97,7 +97,7 @@ impl World {
         let (key, now_us) = (request.key.clone(), self.now_us);
         match Decoded::open(&request.op).ok().and_then(|(_, action)| action).as_deref() {
             None => self.frontends.isolation.begin(ticket, key, None, now_us),
-            Some(Action::Run(hold) | Action::Step { hold, .. }) => {
+            Some(Action::Run(hold) | Action::Defer(hold) | Action::Step { hold, .. }) => {
                 self.frontends.isolation.begin(ticket, key, Some(*hold), now_us)
             }
             Some(Action::Visit { .. }) => self.count("sim_unit_visits", 1),

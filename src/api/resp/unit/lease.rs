@@ -8,6 +8,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::sync::oneshot;
 
 use super::order::{common_slot, has_policy};
+use super::settlement::Settlement;
 use crate::api::backend::{Backend, injected_bug};
 use crate::api::resp::execute::send_action;
 use crate::api::resp::plan::RequestOptions;
@@ -19,7 +20,7 @@ use crate::host::runtime;
 use crate::node::coordinator::LEASE_US;
 use crate::node::coordinator::unit_turns::Turns;
 use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
-use crate::wire::unit::{Action, Envelope, Hold};
+use crate::wire::unit::{Action, Hold};
 
 const RENEW_INTERVAL: Duration = Duration::from_micros(LEASE_US / 4);
 /// The most requests for turns or watched keys that one unit sends at once.
@@ -59,11 +60,15 @@ impl Lease {
             Some(key) if !grows => turns.begin(key.clone()),
             _ => turns.declare(keys, mono_us()),
         }
-        let shared = Arc::new(Shared { turns: Mutex::new(turns), reaching: Default::default(), terms, confirmed_slot });
+        let (reaching, settlement) = Default::default();
+        let shared = Arc::new(Shared { turns: Mutex::new(turns), reaching, terms, confirmed_slot, settlement });
         let (renewing, released) = oneshot::channel();
         runtime::spawn(shared.clone().keep(backend.clone(), released));
         shared.acquire(backend, hung_up).await?;
-        Ok(Self { route: LeaseRoute { shared, grows, dispensable: Arc::default() }, _renewing: renewing })
+        Ok(Self {
+            route: LeaseRoute { shared, grows, dispensable: Arc::default(), pace: Pace::Replicated },
+            _renewing: renewing,
+        })
     }
 }
 
@@ -75,6 +80,16 @@ pub(super) struct LeaseRoute {
     pub grows: bool,
     /// The sorted keys on which the unit continues without the turn if the owner that has granted it fails.
     pub dispensable: Arc<[Key]>,
+    pub pace: Pace,
+}
+
+/// When the writes of a command are answered.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Pace {
+    #[default]
+    Replicated,
+    /// As soon as their owner has stored them, if it can (`settlement`).
+    Stored,
 }
 
 impl LeaseRoute {
@@ -93,21 +108,33 @@ impl LeaseRoute {
         action.hold().filter(|_| is_confirmed && self.dispensable.binary_search(key).is_err())
     }
 
-    pub async fn enclose<B: Backend>(&self, backend: &B, request: Request) -> Result<Request, RequestError> {
-        // A policy makes the request serial, so it goes to its partition's leader.
-        if has_policy(backend, &request.key) {
-            return Ok(request);
-        }
+    pub fn settlement(&self) -> &Settlement {
+        &self.shared.settlement
+    }
+
+    /// Waits for the unit's deferred writes. This works even after the lease was dropped.
+    pub async fn settle<B: Backend>(&self, backend: &B) -> Result<(), RequestError> {
+        self.shared.settlement.settle(backend, self.shared.terms).await
+    }
+
+    /// Returns the action under which `request` runs, or `None` if it runs as an ordinary request.
+    pub async fn action_for<B: Backend>(&self, backend: &B, request: &Request) -> Result<Option<Action>, RequestError> {
         let _reaching = self.shared.reaching.lock().await;
-        let action = || lock(&self.shared.turns).action_for(&request.key);
-        if self.grows && action().is_none() {
-            lock(&self.shared.turns).reach(request.key.clone(), mono_us());
+        let (key, is_write) = (&request.key, !request.op.is_read());
+        // A policy makes the request serial, so it goes to its partition's leader.
+        let (is_serial, held) = (has_policy(backend, key), || lock(&self.shared.turns).action_for(key));
+        if !is_serial && self.grows && held().is_none() {
+            lock(&self.shared.turns).reach(key.clone(), mono_us());
             Box::pin(self.shared.acquire(backend, &HungUp::default())).await?;
         }
-        Ok(match action() {
-            Some(action) => Request { op: Envelope { action, op: request.op }.into_op(), ..request },
-            None => request,
-        })
+        let may_defer = is_write && self.pace == Pace::Stored && common_slot([key]) == self.shared.confirmed_slot;
+        match held().filter(|_| !is_serial) {
+            Some(Action::Run(hold)) if may_defer && self.settlement().admits(hold) => Ok(Some(Action::Defer(hold))),
+            action if is_write && !self.settlement().is_settled() => {
+                Box::pin(self.settle(backend)).await.map(|()| action)
+            }
+            action => Ok(action),
+        }
     }
 }
 
@@ -118,6 +145,7 @@ struct Shared {
     terms: RequestOptions,
     /// The slot of all declared keys. The owner confirms each key of that slot once, instead of reading it for each command.
     confirmed_slot: Option<u16>,
+    settlement: Settlement,
 }
 
 impl Shared {

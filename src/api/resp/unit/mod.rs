@@ -18,6 +18,7 @@ mod route;
 mod runner;
 mod script;
 mod serial;
+mod settlement;
 mod step;
 mod together;
 pub(super) mod transaction;

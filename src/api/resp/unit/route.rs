@@ -21,6 +21,7 @@ use crate::host::runtime;
 use crate::host::stall_detector::Absence;
 use crate::ring::layout::Layout;
 use crate::wire::status::NodeStatus;
+use crate::wire::unit::{Action, Envelope};
 
 /// The longest time for each of two attempts of a write. The owners' logs keep its operation ID for longer than both.
 const RETRY_WITHIN_US: u64 = 4_000_000;
@@ -44,11 +45,19 @@ impl<B: Backend> Routed<B> {
     /// Submits a request under the turn of its key. If that fails and the turn is dispensable, the request goes to the next
     /// owner with the same operation ID, like one outside a unit.
     async fn submit_leased(&self, lease: &LeaseRoute, request: Request, hung_up: &Arc<HungUp>) -> Response {
-        let attempt = |request| async move {
-            match lease.enclose(&self.sender.backend, request).await {
-                Ok(request) => self.sender.send(request, hung_up).await.0,
-                Err(error) => refused(error),
+        let attempt = |mut request: Request| async move {
+            let action = match lease.action_for(&self.sender.backend, &request).await {
+                Ok(action) => action,
+                Err(error) => return refused(error),
+            };
+            let deferred =
+                if let Some(Action::Defer(hold)) = action { Some((request.key.clone(), hold)) } else { None };
+            if let Some(action) = action {
+                request.op = Envelope { action, op: request.op }.into_op();
             }
+            let (response, _) = self.sender.send(request, hung_up).await;
+            deferred.into_iter().for_each(|(key, hold)| lease.settlement().record(key, hold, &response));
+            response
         };
         if lease.dispensable.binary_search(&request.key).is_err() || has_policy(&self.sender.backend, &request.key) {
             return attempt(request).await;

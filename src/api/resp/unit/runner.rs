@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use super::lease::Lease;
+use super::lease::{Lease, Pace};
 use super::route::{Route, Routed};
 use super::serial::{Ending, SerialScope, SerialUnit};
 use crate::api::backend::Backend;
@@ -139,9 +139,12 @@ impl<B: Backend> Runner<B> {
             terms.consistency.owners_only = true;
         }
         let mut routed = self.routed(guarantees);
-        if let (Route::Lease(lease), Plan::Walk(_)) = (&mut routed.route, &plan) {
+        match (&mut routed.route, &plan) {
             // A scan asks for the types of the keys that it finds, and needs none of their turns.
-            lease.grows = false;
+            (Route::Lease(lease), Plan::Walk(_)) => lease.grows = false,
+            // A command such as `LMOVE` removes data only after its copy is safe.
+            (Route::Lease(lease), Plan::Many(_)) => lease.pace = Pace::Replicated,
+            _ => {}
         }
         let Outcome { answer, receipt, mutation } =
             Box::pin(execute::run(routed, plan, terms, self.command_budget())).await;
@@ -245,6 +248,10 @@ impl<B: Backend> Runner<B> {
     /// that changed data count, because `WAIT` treats the kept receipt as the list of nodes that have those writes.
     pub(super) fn keep_receipt(&mut self, receipt: Receipt, requests: usize, mutation: bool) {
         self.mutation |= mutation;
+        // The settlement of a deferred write has its receipt.
+        if receipt.acks.is_empty() && self.lease.as_ref().is_some_and(|lease| !lease.route.settlement().is_settled()) {
+            return;
+        }
         let is_write = mutation && !receipt.unchanged;
         if is_write && !std::mem::replace(&mut self.has_write_receipt, true) {
             self.receipt = None;

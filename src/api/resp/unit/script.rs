@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
-use super::lease::{NEEDS_VERSION_7, has_multi_key_units};
+use super::lease::{NEEDS_VERSION_7, Pace, has_multi_key_units};
 use super::order::{self, Leeway, Order, SESSION_OUTSIDE_POLICY, common_slot, cross_slot, has_policy};
 use super::runner::{HeldMessage, Isolation, Runner};
 use crate::api::backend::{Backend, has_bug};
@@ -176,7 +176,7 @@ impl Drop for StopOnDrop {
 }
 
 /// The commands that a script has completed.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 struct Progress {
     commands: usize,
     writes: usize,
@@ -186,13 +186,16 @@ impl Progress {
     /// Returns the reply of a script that was ended by the error `cause`. If the script may have changed data, the
     /// error code is `INCOMPLETE`, on which no client retries. Otherwise the reply is `cause` itself.
     fn interrupted(&self, cause: ErrorReply) -> ErrorReply {
-        let Self { commands, writes } = self;
         let outcome = match cause.applied {
-            Applied::No if *writes == 0 => return cause,
+            Applied::No if self.writes == 0 => return cause,
             Applied::No => "nothing further was applied",
             Applied::Unknown | Applied::InPart => "its next command may have been applied",
         };
-        let cause = cause.cause();
+        self.incomplete(outcome, &cause)
+    }
+
+    fn incomplete(&self, outcome: &str, cause: &ErrorReply) -> ErrorReply {
+        let (Self { commands, writes }, cause) = (self, cause.cause());
         ErrorReply::incomplete(&format!(
             "the script completed {commands} commands, {writes} of them writes; {outcome}: {cause}"
         ))
@@ -228,9 +231,17 @@ impl<B: Backend> Runner<B> {
         }
         // The meter keeps the reply charged until this function returns.
         let meter = Arc::new(server.scripts.meter());
-        let reply = self.interpret(&mut invocation, source.clone(), &meter, isolation.as_ref(), &guarantees).await;
-        let reply = if is_in_serial_unit { reply } else { self.commit(reply).await };
-        self.lease.take_if(|_| !holds_keys);
+        let mut settled = Progress::default();
+        let run = (isolation.as_ref(), &guarantees, &mut settled);
+        let reply = self.interpret(&mut invocation, source.clone(), &meter, run).await;
+        let mut reply = if is_in_serial_unit { reply } else { self.commit(reply).await };
+        // The next unit may have the keys while the last writes replicate.
+        if let Some(route) = self.lease.take_if(|_| !holds_keys).map(|lease| lease.route) {
+            if let Err(cause) = Box::pin(route.settle(&self.backend)).await {
+                reply = Err(settled.incomplete("its later commands may have been applied", &cause.into()));
+            }
+            route.settlement().take_receipt().into_iter().for_each(|receipt| self.keep_receipt(receipt, 1, true));
+        }
         if invocation.is_new && server.scripts.cache().get(&id).is_some() {
             ask_directory(Action::StoreScript { id, source }, &self.backend, terms).await;
         }
@@ -340,6 +351,10 @@ impl<B: Backend> Runner<B> {
             request.publication().filter(|_| self.is_serial()).cloned()
         else {
             invocation.is_undecided = false;
+            // A subscriber must find what the script has written before its message.
+            if let Some(lease) = &self.lease {
+                Box::pin(lease.route.settle(&self.backend)).await?;
+            }
             return self.publish(request, terms).await;
         };
         if !self.budget.take(1, HELD_MESSAGE_BYTES + channel.len() + payload.len()) {
@@ -356,16 +371,21 @@ impl<B: Backend> Runner<B> {
         cause
     }
 
+    /// Runs the interpreter. `settled` receives the commands before the first write whose outcome is not known yet.
     async fn interpret(
         &mut self,
         invocation: &mut Invocation,
         source: Bytes,
         meter: &Arc<Meter>,
-        isolation: Option<&Isolation>,
-        guarantees: &Guarantees,
+        (isolation, guarantees, settled): (Option<&Isolation>, &Guarantees, &mut Progress),
     ) -> Answer {
         let (server, id) = (self.server.clone(), invocation.id);
         let permit = self.take_keys_and_thread(isolation, invocation.terms).await?;
+        // A transaction reports a failure at the command that met it, and a session needs the proof of each write.
+        let may_defer = matches!(isolation, Some(Isolation::Lease(_))) && guarantees.promise().is_none();
+        if let Some(lease) = self.lease.as_mut().filter(|_| may_defer) {
+            lease.route.pace = Pace::Stored;
+        }
         let _stop = StopOnDrop(meter.clone());
         let job = Job {
             id,
@@ -403,6 +423,9 @@ impl<B: Backend> Runner<B> {
             progress.writes += usize::from(has_written && !outcome::is_error(&reply));
             if progress.writes > 0 {
                 meter.record_write();
+            }
+            if self.lease.as_ref().is_none_or(|lease| lease.route.settlement().is_settled()) {
+                *settled = progress;
             }
             // The interpreter is waiting for this reply, unless its thread has failed.
             drop(answer.send(outcome::frame(reply)));
