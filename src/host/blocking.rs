@@ -1,7 +1,8 @@
 //! Detects store calls that hang, and runs calls that may block for long off the network threads.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::thread::Thread;
 use std::time::Duration;
 
 use tokio::task;
@@ -69,6 +70,8 @@ pub struct StoreCalls {
     count: AtomicU64,
     /// The thread of the latest call. A lane moves between the runtime's threads.
     thread: AtomicI32,
+    /// The thread that makes the calls, if it parks while it has none to make.
+    sleeper: OnceLock<Thread>,
 }
 
 /// Marks a store call as in progress until it is dropped.
@@ -80,6 +83,14 @@ impl StoreCalls {
         self.thread.store(current_thread(), Ordering::Relaxed);
         self.count.fetch_add(1, Ordering::Relaxed);
         Call(self)
+    }
+
+    pub(super) fn set_sleeper(&self, thread: Thread) {
+        self.sleeper.get_or_init(|| thread);
+    }
+
+    pub(super) fn wake_sleeper(&self) {
+        self.sleeper.get().into_iter().for_each(Thread::unpark);
     }
 
     /// A number that changes whenever the thread enters or leaves a call.

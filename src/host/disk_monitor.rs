@@ -2,7 +2,7 @@
 //!
 //! | Thread | Work | Can block on the disk |
 //! |---|---|---|
-//! | `keeper` | fsyncs every few milliseconds; checks free space and background errors each second | yes |
+//! | `keeper` | fsyncs every few milliseconds while there are writes; checks free space and background errors each second | yes |
 //! | `watch` | fails the store if a call is stuck; announces the node's departure once it has failed | no |
 //!
 //! A hung disk (a stuck controller, an unreachable network volume) returns no error, and its node would look healthy
@@ -14,7 +14,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread::JoinHandle;
+use std::thread::{JoinHandle, Thread};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -39,10 +39,8 @@ impl DiskMonitor {
         let state = shared.clone();
         let mut sample_at_us = 0;
         let keeper = Worker::start("keeper", Duration::from_millis(interval_ms.max(1)), move || {
-            let _call = state.keeper_calls.enter();
-            if state.unsynced.swap(false, Ordering::Relaxed)
-                && let Err(error) = state.store.sync()
-            {
+            let (call, has_writes) = (state.keeper_calls.enter(), state.unsynced.swap(false, Ordering::Relaxed));
+            if has_writes && let Err(error) = state.store.sync() {
                 tracing::error!(%error, "fsync failed");
             }
             let now_us = clock::mono_us();
@@ -50,7 +48,13 @@ impl DiskMonitor {
                 sample_at_us = now_us + 1_000_000;
                 check_disk(&state);
             }
+            drop(call);
+            if !has_writes {
+                // The next commit ends this sleep, and is fsynced one interval later.
+                std::thread::park_timeout(Duration::from_micros(sample_at_us - now_us));
+            }
         })?;
+        shared.keeper_calls.set_sleeper(keeper.thread.thread().clone());
         let mut watch = Watch::new(shared.clone(), gossip);
         let watch = Worker::start("watch", CHECK_INTERVAL, move || watch.check())?;
         Ok(Self { shared, keeper, watch })
@@ -71,9 +75,17 @@ impl DiskMonitor {
 
 /// A thread that runs a function periodically.
 struct Worker {
-    /// Dropping this sender stops the thread.
-    stop_signal: mpsc::Sender<()>,
+    /// Dropping this closes the thread's channel and then wakes the thread, which stops it.
+    stop_signal: (mpsc::Sender<()>, UnparkOnDrop),
     thread: JoinHandle<()>,
+}
+
+struct UnparkOnDrop(Thread);
+
+impl Drop for UnparkOnDrop {
+    fn drop(&mut self) {
+        self.0.unpark();
+    }
 }
 
 impl Worker {
@@ -84,7 +96,7 @@ impl Worker {
                 work();
             }
         })?;
-        Ok(Self { stop_signal, thread })
+        Ok(Self { stop_signal: (stop_signal, UnparkOnDrop(thread.thread().clone())), thread })
     }
 }
 

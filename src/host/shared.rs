@@ -58,7 +58,9 @@ impl LaneShared {
         }
         self.commits.fetch_add(1, Ordering::Relaxed);
         self.commit_inputs.fetch_add(steps, Ordering::Relaxed);
-        self.unsynced.store(true, Ordering::Relaxed);
+        if !self.unsynced.swap(true, Ordering::Relaxed) {
+            self.keeper_calls.wake_sleeper();
+        }
         Ok(())
     }
 

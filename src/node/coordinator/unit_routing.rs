@@ -33,7 +33,7 @@ impl Coordinator {
     pub(super) fn keep_waiting(
         &mut self,
         cx: &mut RequestContext,
-        mut running: Box<InFlightRequest>,
+        running: Box<InFlightRequest>,
         response: &Response,
     ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
         if !response.result.as_ref().is_err_and(is_still_waiting) {

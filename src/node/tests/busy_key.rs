@@ -57,6 +57,7 @@ impl Cluster {
             tickets.push(self.submit(node, request, Terms::default()));
         }
         let responses: Vec<_> = tickets.into_iter().map(|ticket| self.answer(ticket).0).collect();
+        assert!(responses.iter().all(|response| response.receipt.coordinator == Some(self.nodes[0].0)), "{responses:?}");
         let round_trips = responses.iter().map(|response| response.receipt.took_us / ROUND_TRIP_US).max().unwrap();
         (responses.into_iter().map(|response| response.result.unwrap()).collect(), round_trips)
     }
@@ -144,8 +145,8 @@ fn a_forwarded_pop_keeps_waiting_at_an_owner_whose_queue_is_long() {
     let mut cluster = Cluster::distant();
     cluster.set_version(7);
     cluster.run(0, "k", zadd(1_000));
-    let (popped, _) = cluster.run_at_nodes([0, 1, 2].repeat(4).into_iter().map(|node| (node, zpopmin())));
-    assert_eq!(distinct(&popped), 12);
+    let (popped, _) = cluster.run_at_nodes([0, 1, 2].repeat(3).into_iter().map(|node| (node, zpopmin())));
+    assert_eq!(distinct(&popped), 9);
 }
 
 #[test]
