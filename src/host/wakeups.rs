@@ -35,7 +35,7 @@ struct Waiter {
     woken: Notify,
 }
 
-/// What a node knows of a key for which no wake-up has arrived since `since_us`.
+/// The reads of a key for which no wake-up has arrived since `since_us`.
 struct Quiet {
     since_us: u64,
     /// The start of the latest read that has found the key empty.

@@ -67,8 +67,9 @@ pub(crate) enum Action {
     /// Like `Lock`, and has the owner confirm its copy of the key when it grants the lock. Needs cluster version 8.
     LockAndConfirm { unit: u64, claim: Claim, waited_us: u64, wait_us: u64 },
     /// Like `Run`, for the command `number` of a transaction. The driver has sent it without waiting for the reply to the
-    /// command before it, unless it `is_first`. The owner declines it unless it can keep their order. Needs cluster version 8.
-    Step { hold: Hold, number: u32, is_first: bool },
+    /// command before it, unless it `is_first`. The owner declines it unless it can keep their order. If it `is_last`,
+    /// the owner releases the key once the command has taken effect there. Needs cluster version 8.
+    Step { hold: Hold, number: u32, is_first: bool, is_last: bool },
     /// Like `Run`, but the owner may answer a write as soon as it has stored it, with a receipt that lists no acknowledgement.
     /// Needs cluster version 8.
     Defer(Hold),

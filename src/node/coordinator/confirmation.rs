@@ -29,7 +29,8 @@ use crate::wire::message::Ticket;
 const TIME_PARTS: u64 = 8;
 /// The commands of a transaction or script use a confirmation for this long. A slow script must notice other writes.
 const UNIT_US: u64 = 200_000;
-/// A write that needs more read phases than this asks other replicas, so that the shard serves other keys in between.
+/// A write that has completed more read phases than this asks other replicas in its further ones, so that the shard serves
+/// other keys in between.
 const WRITE_PHASES_MAX: u32 = 2;
 
 /// The state of the confirmation of a request, or of a transaction's or script's hold on a key.

@@ -16,12 +16,17 @@ use super::request::{InFlightRequest, ProbeState, Stage};
 use super::restart::Restart;
 use super::unit_lock::{REPORT_AFTER_US, still_waiting};
 use super::{Coordinator, RequestContext};
+use crate::ring::record::RECORD_VERSION;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
 
 impl InFlightRequest {
-    fn reports_its_wait(&self) -> bool {
-        self.is_forwarded() && self.needs.is_conditional() && self.hold().is_none()
+    /// A node of the first release would take the report for a refusal, and try the next owner at once.
+    fn reports_its_wait(&self, cx: &RequestContext) -> bool {
+        self.is_forwarded()
+            && self.needs.is_conditional()
+            && self.hold().is_none()
+            && cx.view.version() >= RECORD_VERSION
     }
 }
 
@@ -59,7 +64,7 @@ impl Coordinator {
         if !running.request.consistency.owners_only && !running.needs.is_conditional() {
             running.wake_us = running.wake_us.min(cx.now.mono_us + running.fallback_after_us(cx));
         }
-        if running.reports_its_wait() {
+        if running.reports_its_wait(cx) {
             running.wake_us = cx.now.mono_us + REPORT_AFTER_US.min(running.remaining_us(cx) / 2);
         }
         self.park(ticket, running);
@@ -79,7 +84,7 @@ impl Coordinator {
         ticket: Ticket,
         running: Box<InFlightRequest>,
     ) -> Result<(), StoreError> {
-        if self.leave_key_queue(ticket, &running) && running.reports_its_wait() {
+        if self.leave_key_queue(ticket, &running) && running.reports_its_wait(cx) {
             return self.finish(cx, running, Err(still_waiting()));
         }
         self.restart(cx, running, Restart::SkipKeyLock)

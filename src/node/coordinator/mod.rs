@@ -303,9 +303,9 @@ impl Coordinator {
     ) -> Result<(), StoreError> {
         self.release_key(cx, &mut running)?;
         if result.is_ok() {
-            self.complete_step(&mut running);
+            self.complete_step(&mut running, cx.now.mono_us);
         }
-        self.units.note_finished(&running, cx.now.mono_us);
+        self.units.note_finished(&mut running, cx.now.mono_us);
         self.leaning.end(running.partition, &running.provisional.dots);
         running.receipt.took_us = cx.now.mono_us.saturating_sub(running.started_us);
         running.receipt.missing = missing(cx.view, running.partition, &running.receipt.acks);

@@ -16,7 +16,7 @@ use crate::wire::message::Ticket;
 
 /// A unit with this many writes in flight waits for its next one, so that a long script cannot outrun the replication.
 const OPEN_MAX: u32 = 64;
-/// The most units whose outcomes one shard keeps, and the time for which it keeps those that no driver collects.
+/// The most units whose outcomes one shard keeps. At that limit it drops those that no driver has collected within `KEPT_US`.
 const UNITS_MAX: usize = 4_096;
 const KEPT_US: u64 = 60_000_000;
 
@@ -60,8 +60,7 @@ impl Coordinator {
         }
         let deferred = units.entry(hold.unit).or_default();
         (deferred.started, deferred.open, deferred.active_us) = (deferred.started + 1, deferred.open + 1, now_us);
-        self.units.note_finished(running, now_us);
-        (running.unit.has_started, running.unit.deferral) = (false, Deferral::Answered);
+        running.unit.deferral = Deferral::Answered;
         cx.stats.add("deferred_writes_total", 1);
         let receipt = Receipt { acks: Vec::new(), ..running.receipt.clone() };
         push_answer(cx.out, running.origin, running.partition, Response { result: Ok(reply.clone()), receipt });

@@ -66,8 +66,8 @@ impl UnitRole {
                 Action::LockAndConfirm { unit, claim, waited_us, wait_us } => {
                     (*action, confirms) = (Action::Lock { unit, claim, waited_us, wait_us }, claim != Claim::Reserved);
                 }
-                Action::Step { hold, number, is_first } => {
-                    (*action, step) = (Action::Run(hold), Some(Step::Offered { number, is_first }));
+                Action::Step { hold, number, is_first, is_last } => {
+                    (*action, step) = (Action::Run(hold), Some(Step::Offered { number, is_first, is_last }));
                 }
                 Action::Defer(hold) => (*action, deferral) = (Action::Run(hold), Deferral::Allowed),
                 _ => {}
@@ -190,10 +190,10 @@ impl UnitLocks {
         }
     }
 
-    /// Records that a request has finished.
-    pub(super) fn note_finished(&mut self, running: &InFlightRequest, now_us: u64) {
-        let key = &running.request.key;
-        if let Some(lock) = self.keys.get_mut(key).filter(|_| running.unit.has_started) {
+    /// Records that a request will not change its key again, so that a unit may begin.
+    pub(super) fn note_finished(&mut self, running: &mut InFlightRequest, now_us: u64) {
+        let (key, has_started) = (&running.request.key, std::mem::take(&mut running.unit.has_started));
+        if let Some(lock) = self.keys.get_mut(key).filter(|_| has_started) {
             lock.running = lock.running.saturating_sub(1);
             if !lock.is_reserved() {
                 lock.active_us = now_us;
@@ -247,7 +247,7 @@ impl UnitLocks {
         }
     }
 
-    fn release(&mut self, key: &Key, hold: Hold, now_us: u64) {
+    pub(super) fn release(&mut self, key: &Key, hold: Hold, now_us: u64) {
         self.forget_lender(key, hold.unit);
         let Some(Holder { since_us, .. }) = self.renew(key, hold, now_us).and_then(KeyLock::vacate) else { return };
         let held_us = now_us.saturating_sub(since_us).min(EXPIRY_MARGIN_US_MAX);

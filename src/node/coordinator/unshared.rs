@@ -10,51 +10,84 @@ use super::RequestContext;
 use super::request::InFlightRequest;
 use super::restart::Restart;
 use super::write_decision::WriteDecision;
-use crate::data::context::Interval;
+use crate::data::context::{Context, Interval};
 use crate::data::id::Dot;
 use crate::data::mutation::Effect;
 use crate::data::object::Object;
 use crate::data::path::{Component, Path, key_prefix, row_key};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::{LogEntry, Replica};
+use crate::node::types::facts::Reach;
 use crate::storage::StoreError;
+use crate::wire::codec;
 
-/// The most removed dots that one write sends along. The log does not record which row each was in, so a removal lists every
-/// dot for every row.
-const NAMED_MAX: usize = 16_384;
+/// The most log entries that one write examines.
+const ENTRIES_MAX: u64 = 4_096;
+/// The most bytes that one write sends along.
+const BYTES_MAX: usize = 256 << 10;
 
 /// The effects of unshared writes that must accompany a new write.
 #[derive(Default)]
 struct Unshared {
     removed: BTreeMap<Path, BTreeSet<Dot>>,
-    named: usize,
     /// The rows whose current state must be replicated.
     written: BTreeSet<Path>,
+    bytes: usize,
 }
 
 impl Unshared {
-    fn name_removed(&mut self, entry: &LogEntry, path: &Path) {
-        self.named += entry.removes.len();
-        if self.named <= NAMED_MAX && !entry.removes.is_empty() && path.component != Component::Register {
+    /// The log does not record which row each removed dot was in, so a removal lists every dot for every row.
+    fn note_removal(&mut self, entry: &LogEntry, path: &Path) {
+        if !entry.removes.is_empty() && path.component != Component::Register && self.bytes <= BYTES_MAX {
+            self.bytes += path.member.len() + size_of_val(&entry.removes[..]);
             self.removed.entry(path.clone()).or_default().extend(&entry.removes);
         }
     }
 
-    /// Notes an entry for a write that has no effect on the rows in `read`. The addition of any other member is irrelevant.
-    fn note_for_no_effect(&mut self, entry: &LogEntry, read: &Object) {
-        for path in &entry.paths {
-            self.name_removed(entry, path);
-            let adds_member =
-                entry.removes.is_empty() && matches!(path.component, Component::Field | Component::Member);
-            if entry.puts && (!adds_member || read.rows.contains_key(path)) {
-                self.written.insert(path.clone());
-            }
+    /// Notes a row for a write that has no effect on the rows in `read`. The addition of any other member is irrelevant.
+    fn note_row(&mut self, entry: &LogEntry, path: &Path, read: &Object) {
+        let adds_member = entry.removes.is_empty() && matches!(path.component, Component::Field | Component::Member);
+        if entry.puts && (!adds_member || read.rows.contains_key(path)) {
+            self.written.insert(path.clone());
         }
     }
 }
 
-/// Revises the `decision` of a write that has run on a confirmed copy. Extends `object` and `surplus`, the rows that it
-/// has read and the removals that some owner has missed.
+/// Returns the key's log entries that a confirming owner may lack, or `None` if the log cannot list them all.
+fn entries(
+    cx: &mut RequestContext,
+    running: &InFlightRequest,
+    shared: &Context,
+) -> Result<Option<Vec<LogEntry>>, StoreError> {
+    // A transaction or script succeeds only if its own earlier writes do.
+    let before_unit = |one: Interval| match running.unit.before_hold {
+        Some(Dot { incarnation, counter }) if incarnation == one.incarnation => {
+            Interval { last: one.last.min(counter), ..one }
+        }
+        _ => one,
+    };
+    let dots = shared.missing(&cx.replica.state(cx.overlay, running.partition)?.seen).map(before_unit);
+    let dots: Vec<Interval> = dots.filter(|one| one.first <= one.last).collect();
+    let mut entries: Vec<(Dot, LogEntry)> = Vec::new();
+    let visit = |entry: LogEntry, dot: Dot| {
+        // An empty mutation marks the one before it as a repetition. Repeating those would never end on a busy key.
+        let is_before = |(at, before): &mut (Dot, LogEntry)| {
+            before.made == entry.made && Dot { counter: at.counter + 1, ..*at } == dot
+        };
+        if entry.paths.is_empty() {
+            entries.pop_if(is_before);
+        } else if entry.key == running.request.key {
+            entries.push((dot, entry));
+        }
+        true
+    };
+    let is_complete = dots.iter().map(|one| one.count()).sum::<u64>() <= ENTRIES_MAX
+        && Replica::visit_log(cx.overlay, running.partition, &dots, visit)?;
+    Ok(is_complete.then(|| entries.into_iter().map(|(_, entry)| entry).collect()))
+}
+
+/// Revises the `decision` of a write that has run on a confirmed copy. Extends `object` and `surplus`, the rows that it has
+/// read and the removals that some owner has missed.
 pub(super) fn revise(
     cx: &mut RequestContext,
     running: &InFlightRequest,
@@ -72,44 +105,40 @@ pub(super) fn revise(
         }
         _ => return Ok(decision),
     };
-    if removed.as_ref().is_some_and(BTreeSet::is_empty) || cx.options.planted == InjectedBug::UnsharedWritesIgnored {
+    let is_plain_removal = running.needs.is_plain_removal();
+    let only_adds = !is_plain_removal && removed.as_ref().is_some_and(BTreeSet::is_empty);
+    if only_adds || cx.options.planted == InjectedBug::UnsharedWritesIgnored {
         return Ok(decision);
     }
-    let (key, partition, mut unshared) = (&running.request.key, running.partition, Unshared::default());
-    // A transaction or script succeeds only if its own earlier writes do.
-    let before_unit = |one: Interval| match running.unit.before_hold {
-        Some(Dot { incarnation, counter }) if incarnation == one.incarnation => {
-            Interval { last: one.last.min(counter), ..one }
-        }
-        _ => one,
-    };
-    let dots = shared.missing(&cx.replica.state(cx.overlay, partition)?.seen).map(before_unit);
-    let dots: Vec<Interval> = dots.filter(|one| one.first <= one.last).collect();
-    let (mut entries, mut without_effect) = (Vec::new(), BTreeSet::new());
-    let is_complete = Replica::visit_log(cx.overlay, partition, &dots, |entry, dot| {
-        let write = (dot.incarnation, entry.made);
-        without_effect.extend(entry.paths.is_empty().then_some(write));
-        entries.extend((entry.key == *key).then_some((write, entry)));
-        true
-    })?;
-    // The removals of a write without effect are themselves repetitions. Repeating those would never end on a busy key.
-    for (_, entry) in entries.iter().filter(|(write, _)| !without_effect.contains(write)) {
+    let Some(entries) = entries(cx, running, shared)? else { return Ok(WriteDecision::Restart(Restart::Unconfirmed)) };
+    if entries.is_empty() {
+        return Ok(decision);
+    }
+    let (scope, mut unshared) = (running.operation().scope(Reach::Whole), Unshared::default());
+    for (entry, path) in entries.iter().flat_map(|entry| entry.paths.iter().map(move |path| (entry, path))) {
         match &removed {
-            Some(removed) => {
-                let paths = entry.paths.iter().filter(|path| removed.contains(path));
-                paths.for_each(|path| unshared.name_removed(entry, path));
+            // An overwrite of a row that this write leaves in place is no removal.
+            Some(removed) if removed.contains(path) || is_plain_removal && !entry.puts && scope.covers(path) => {
+                unshared.note_removal(entry, path);
             }
-            None => unshared.note_for_no_effect(entry, object),
+            None if !is_plain_removal || scope.covers(path) => {
+                unshared.note_removal(entry, path);
+                unshared.note_row(entry, path, object);
+            }
+            _ => {}
         }
     }
-    if !is_complete || unshared.named > NAMED_MAX {
+    let (prefix, mut rows) = (key_prefix(running.partition, &running.request.key), Vec::new());
+    let differs = !unshared.removed.is_empty() || !unshared.written.is_empty();
+    while let Some(path) = unshared.written.pop_first().filter(|_| unshared.bytes <= BYTES_MAX) {
+        let row = cx.replica.row(cx.overlay, &row_key(&prefix, &path))?;
+        unshared.bytes += row.as_ref().map_or(0, |row| codec::encode(row).len());
+        rows.extend(row.map(|row| (path, row)));
+    }
+    if unshared.bytes > BYTES_MAX {
         return Ok(WriteDecision::Restart(Restart::Unconfirmed));
     }
-    let (prefix, differs) = (key_prefix(partition, key), !unshared.removed.is_empty() || !unshared.written.is_empty());
-    for path in unshared.written {
-        let row = cx.replica.row(cx.overlay, &row_key(&prefix, &path))?;
-        object.rows.extend(row.map(|row| (path, row)));
-    }
+    object.rows.extend(rows);
     let removals = unshared.removed.into_iter();
     *surplus = removals.map(|(path, dots)| Effect { path, removes: dots.into_iter().collect(), put: None }).collect();
     Ok(match decision {

@@ -67,6 +67,9 @@ impl Coordinator {
             WriteDecision::Confirm(reply) => self.confirm(cx, running, object, owner, surplus, reply),
             WriteDecision::Replicate(mut delta, reply) => {
                 merge::name_superseded(&mut delta, &object, &surplus);
+                if running.needs.is_plain_removal() {
+                    repeat_missed_removals(&mut delta, &object, surplus);
+                }
                 match check_limits(cx, &delta, &others) {
                     Ok(()) => self.commit(cx, running, object, owner, delta, reply),
                     Err(error) => self.finish(cx, running, Err(error)),
@@ -269,11 +272,12 @@ impl Coordinator {
         self.replicate(cx, running, Payload::Delta(Arc::new(delta)), reply, rounds)
     }
 
-    /// Lets the next command of a transaction or script run, if the write has been stored on a confirmed copy.
+    /// Lets the next command of a transaction or script run, or the next unit begin, if the write has been stored on a confirmed copy.
     #[inline]
     fn let_unit_continue(&mut self, cx: &mut RequestContext, running: &mut InFlightRequest, reply: &Reply) {
         if running.confirmed.is_some() {
-            self.complete_step(running);
+            self.units.note_finished(running, cx.now.mono_us);
+            self.complete_step(running, cx.now.mono_us);
             self.defer(cx, running, reply);
         }
     }
@@ -367,6 +371,18 @@ impl Coordinator {
             note => Payload::ExistingState(ExistingState { rows, note, ..ExistingState::default() }),
         }))
     }
+}
+
+/// Makes a removal also remove the entries that were gone before it, but that an owner still has (`surplus`). For example, only
+/// n1 has stored `SREM k a`. If a `DEL` then removed just `b`, the other owners would acknowledge it and keep `a`.
+fn repeat_missed_removals(delta: &mut Delta, merged: &Object, mut surplus: Vec<Effect>) {
+    surplus.retain(|effect| !merged.rows.contains_key(&effect.path));
+    let Some(last) = delta.mutations.last().map(|mutation| mutation.dot).filter(|_| !surplus.is_empty()) else {
+        return;
+    };
+    // As in `confirm`, an empty mutation follows the repetitions.
+    let mutations = [surplus, Vec::new()].into_iter().zip(last.counter + 1..);
+    delta.mutations.extend(mutations.map(|(effects, counter)| Mutation { dot: Dot { counter, ..last }, effects }));
 }
 
 /// Returns true if a full sync in progress will deliver one of `dots`, so this owner must not apply them now.

@@ -176,7 +176,8 @@ impl Lane {
         (*timeout_us == 0).then(|| Obstacle::Refused(Refusal::Busy { cause: EXPIRED.into() }))
     }
 
-    /// Notes what an event tells the lane. Returns false if the event has been kept for the next batch.
+    /// Updates the backlog and the greetings for a new view or a peer's epoch. Returns false if the event must wait for the
+    /// next batch, which then holds it.
     #[inline]
     fn lets_in(&mut self, now: Now, event: &Event, out: &mut Effects) -> bool {
         match event {

@@ -16,7 +16,7 @@
 //! frontier that the owners agreed on (`node::gc_watermark`). Each owner then collects independently. No message is
 //! needed, because the merge rule treats a row as removed if a replica has seen its dots and does not store it.
 //!
-//! Generation 0, which holds values created without an expiry, is the only one that is reused. It is closed in three
+//! Generation 0, which holds values created without an expiry, is the only one that restarts after its expiry. It is closed in three
 //! steps:
 //! 1. One owner removes its entries by dot.
 //! 2. When all owners have seen the removal, that owner sets the expiry to "never".

@@ -57,7 +57,10 @@ impl Cluster {
             tickets.push(self.submit(node, request, Terms::default()));
         }
         let responses: Vec<_> = tickets.into_iter().map(|ticket| self.answer(ticket).0).collect();
-        assert!(responses.iter().all(|response| response.receipt.coordinator == Some(self.nodes[0].0)), "{responses:?}");
+        assert!(
+            responses.iter().all(|response| response.receipt.coordinator == Some(self.nodes[0].0)),
+            "{responses:?}"
+        );
         let round_trips = responses.iter().map(|response| response.receipt.took_us / ROUND_TRIP_US).max().unwrap();
         (responses.into_iter().map(|response| response.result.unwrap()).collect(), round_trips)
     }

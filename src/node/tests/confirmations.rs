@@ -21,7 +21,7 @@ impl Cluster {
     fn run_steps(&mut self, driver: usize, hold: Hold, steps: Vec<(u32, Op)>) -> Vec<Result<Reply, RequestError>> {
         let mut tickets = Vec::new();
         for (number, op) in steps {
-            let action = Action::Step { hold, number, is_first: number == 0 };
+            let action = Action::Step { hold, number, is_first: number == 0, is_last: false };
             let request = self.request("k", Envelope { action, op }.into_op(), Consistency::default());
             tickets.push(self.submit(driver, request, Terms::default()));
         }
@@ -88,6 +88,14 @@ impl Cluster {
         self.submit(0, request, Terms::default())
     }
 
+    /// Lets four units ask for the turn of `k` at its first owner.
+    fn ask_for_turns(&mut self) -> [(Hold, RequestTicket); 4] {
+        [1, 2, 3, 4].map(|unit| {
+            let lock = Action::LockAndConfirm { unit, claim: Claim::Firm, waited_us: 0, wait_us: 150_000 };
+            (Hold { unit, node: self.nodes[0].0 }, self.submit_action(lock, Op::Exists))
+        })
+    }
+
     /// Runs the deferred `writes` of a script that has its key, releases the key, and starts to settle them.
     fn defer_all(&mut self, hold: Hold, writes: Vec<Op>) -> RequestTicket {
         let count = writes.len() as u32;
@@ -105,11 +113,7 @@ impl Cluster {
 fn the_scripts_on_a_busy_key_share_two_round_trips() {
     let mut cluster = Cluster::distant();
     let began_us = cluster.now.mono_us;
-    let locks = [1, 2, 3, 4].map(|unit| {
-        let lock = Action::LockAndConfirm { unit, claim: Claim::Firm, waited_us: 0, wait_us: 150_000 };
-        (Hold { unit, node: cluster.nodes[0].0 }, cluster.submit_action(lock, Op::Exists))
-    });
-    let settlements = locks.map(|(hold, lock)| {
+    let settlements = cluster.ask_for_turns().map(|(hold, lock)| {
         assert_eq!(cluster.answer(lock).0.result, Ok(Reply::Bool(true)));
         cluster.defer_all(hold, vec![append("a"), append("b"), append("c")])
     });
@@ -119,6 +123,23 @@ fn the_scripts_on_a_busy_key_share_two_round_trips() {
     }
     assert_eq!((cluster.now.mono_us - began_us) / ROUND_TRIP_US, 2);
     assert_eq!(cluster.run(1, "k", Op::Get), text(&"abc".repeat(4)));
+}
+
+#[test]
+fn the_transactions_on_a_busy_key_share_two_round_trips() {
+    let mut cluster = Cluster::distant();
+    let began_us = cluster.now.mono_us;
+    let steps = cluster.ask_for_turns().map(|(hold, lock)| {
+        assert_eq!(cluster.answer(lock).0.result, Ok(Reply::Bool(true)));
+        [(0, "a"), (1, "b")].map(|(number, value)| {
+            let step = Action::Step { hold, number, is_first: number == 0, is_last: number == 1 };
+            cluster.submit_action(step, append(value))
+        })
+    });
+    for (step, length) in steps.into_iter().flatten().zip(1..) {
+        assert_eq!(cluster.answer(step).0.result, Ok(Reply::Integer(length)));
+    }
+    assert_eq!((cluster.now.mono_us - began_us) / ROUND_TRIP_US, 2);
 }
 
 #[test]
@@ -139,4 +160,40 @@ fn a_settlement_fails_at_an_owner_that_has_restarted() {
     let hold = Hold { unit: 7, node: cluster.nodes[0].0 };
     let settlement = cluster.submit_action(Action::Settle { hold, writes: 1 }, Op::Exists);
     assert!(matches!(cluster.answer(settlement).0.result, Err(RequestError::Disconnected { mutation: true, .. })));
+}
+
+#[test]
+fn a_removal_also_reaches_the_entries_whose_earlier_removal_an_owner_has_missed() {
+    let members = |names: &[&'static str]| names.iter().map(|name| (*name).into()).collect();
+    let removals = [Op::Delete, Op::SetRemove { members: members(&["a", "b"]) }];
+    for (removal, is_in_unit) in removals.iter().flat_map(|op| [(op.clone(), false), (op.clone(), true)]) {
+        let mut cluster = Cluster::new();
+        cluster.run(0, "k", Op::SetAdd { members: members(&["a", "b"]) });
+        (cluster.repairs, cluster.cut) = (false, [(0, 1), (0, 2)].into());
+        let alone = cluster.request("k", Op::SetRemove { members: members(&["a"]) }, Consistency::ONE);
+        cluster.call(0, alone, Terms::default()).0.result.unwrap();
+        cluster.cut.clear();
+        let op = match is_in_unit {
+            true => Envelope { action: Action::Run(cluster.lock_and_confirm(0)), op: removal }.into_op(),
+            false => removal,
+        };
+        cluster.run(0, "k", op);
+        cluster.isolate(Some(0));
+        assert_eq!(cluster.run(1, "k", Op::SetLength), Reply::Integer(0), "in a unit: {is_in_unit}");
+    }
+}
+
+#[test]
+fn a_write_without_effect_reads_the_others_if_they_lack_too_much() {
+    let fields = |value: u8| (0..4u8).map(|name| (vec![name].into(), vec![value; 100 << 10].into())).collect();
+    let mut cluster = Cluster::new();
+    cluster.run(0, "k", Op::HashSet { fields: fields(0), absent_only: false });
+    (cluster.repairs, cluster.cut) = (false, [(0, 1), (0, 2)].into());
+    let alone = cluster.request("k", Op::HashSet { fields: fields(1), absent_only: false }, Consistency::ONE);
+    cluster.call(0, alone, Terms::default()).0.result.unwrap();
+    cluster.cut.clear();
+    let op = Op::HashSet { fields: vec![(vec![0].into(), "v".into())], absent_only: true };
+    let op = Envelope { action: Action::Run(cluster.lock_and_confirm(0)), op }.into_op();
+    let response = cluster.run_with(0, "k", op, Terms::default()).0;
+    assert!(response.result.is_ok() && !response.receipt.disagreed.is_empty(), "{response:?}");
 }

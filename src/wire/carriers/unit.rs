@@ -104,7 +104,7 @@ mod tests {
             (Action::Context { node: HOLD.node }, vec![10, 9]),
             (Action::Changed { node: HOLD.node, since: "s".into() }, vec![11, 9, 1, b's']),
             (Action::LockAndConfirm { unit: 7, claim: Claim::Firm, waited_us: 3, wait_us: 4 }, vec![12, 7, 1, 3, 4]),
-            (Action::Step { hold: HOLD, number: 3, is_first: true }, vec![13, 7, 9, 3, 1]),
+            (Action::Step { hold: HOLD, number: 3, is_first: true, is_last: false }, vec![13, 7, 9, 3, 1, 0]),
             (Action::Defer(HOLD), vec![14, 7, 9]),
             (Action::Settle { hold: HOLD, writes: 3 }, vec![15, 7, 9, 3]),
         ] {

@@ -177,7 +177,7 @@ impl Case {
         Call { key, commands: text.lines().map(words).collect() }
     }
 
-    /// Returns the call that creates what [`Self::call`] needs for the entry `number`.
+    /// Returns the call that stores the data which [`Self::call`] reads or removes for the entry `number`.
     pub(super) fn preload(self, run: u64, number: u64) -> Option<Call> {
         let (key, value) = (self.call(run, number).key, &NOISE[..VALUE_BYTES]);
         let text = match self.verb {

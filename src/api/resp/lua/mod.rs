@@ -122,7 +122,7 @@ fn new_interpreter() -> mlua::Result<Interpreter> {
 
 fn interpret(interpreter: &mut Interpreter, job: &Job) -> mlua::Result<Result<Frame, Failure>> {
     let Interpreter { lua, protected_call, compiled, .. } = interpreter;
-    // What earlier runs have left does not count against the limit.
+    // The memory that the interpreter holds from earlier runs, such as compiled scripts, does not count against the limit.
     lua.set_memory_limit(job.meter.bytes_max.saturating_add(lua.used_memory()))?;
     job.meter.checkpoint(lua, 0)?;
     let script = match compiled.entry(job.id) {

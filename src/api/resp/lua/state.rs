@@ -9,7 +9,7 @@ use super::meter::Meter;
 use super::random::Generator;
 use crate::api::resp::frame::Frame;
 
-/// What the native functions know of the current run.
+/// The state of the current run that the Rust functions behind the Lua libraries use.
 pub(super) struct Run {
     pub meter: Arc<Meter>,
     pub call: Box<dyn Fn(Vec<Bytes>) -> Option<Frame> + Send>,

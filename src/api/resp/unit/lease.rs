@@ -12,6 +12,7 @@ use super::settlement::Settlement;
 use crate::api::backend::{Backend, injected_bug};
 use crate::api::resp::execute::send_action;
 use crate::api::resp::plan::RequestOptions;
+use crate::api::resp::pop::Source;
 use crate::data::op::{Key, Request, RequestError, Response};
 use crate::host::clock::mono_us;
 use crate::host::locks::lock_anyway as lock;
@@ -129,7 +130,10 @@ impl LeaseRoute {
         }
         let may_defer = is_write && self.pace == Pace::Stored && common_slot([key]) == self.shared.confirmed_slot;
         match held().filter(|_| !is_serial) {
-            Some(Action::Run(hold)) if may_defer && self.settlement().admits(hold) => Ok(Some(Action::Defer(hold))),
+            Some(Action::Run(hold)) if may_defer && self.settlement().admits(hold) => {
+                // The node puts the elements of a failed pop back, so it must know that outcome before the script gets them.
+                Ok(Some(if Source::of(&request.op).is_some() { Action::Run(hold) } else { Action::Defer(hold) }))
+            }
             action if is_write && !self.settlement().is_settled() => {
                 Box::pin(self.settle(backend)).await.map(|()| action)
             }

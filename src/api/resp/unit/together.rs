@@ -93,6 +93,7 @@ impl<B: Backend> Runner<B> {
     fn next_group(&self, steps: &mut VecDeque<(usize, Step)>) -> Vec<Request> {
         let mut group: Vec<Request> = Vec::new();
         let Some(lease) = self.lease.as_ref().filter(|_| steps.len() > 1) else { return group };
+        let count = steps.len();
         for (at, step) in steps.iter_mut().take(GROUP_MAX) {
             let Some((key, op)) = self.refresh(&mut step.work).ok().and_then(|()| step.request()) else { break };
             let fits = group.last().is_none_or(|last| last.key == *key && (op.is_read() || !last.op.is_read()));
@@ -101,7 +102,8 @@ impl<B: Backend> Runner<B> {
             let Some(hold) = lease.route.hold_for_steps(key).filter(|_| fits && may_run) else { break };
             let request = execute::request(&self.backend, key.clone(), op.clone(), &step.terms, 0);
             let request = paged_removal::first_attempt(&self.backend, request);
-            let action = Action::Step { hold, number: *at as u32, is_first: group.is_empty() };
+            let (is_first, is_last) = (group.is_empty(), group.len() + 1 == count);
+            let action = Action::Step { hold, number: *at as u32, is_first, is_last };
             group.push(Request { op: Envelope { action, op: request.op }.into_op(), ..request });
         }
         group

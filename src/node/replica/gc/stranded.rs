@@ -2,8 +2,10 @@
 //!
 //! A coordinator reuses only the generations that it has started since its view last changed (`types::generation_pool`). Each
 //! restart in the cluster therefore leaves a refilled key with a few more expiry rows, which every read examines until their
-//! TTL has passed. One owner lets such a generation expire, once a whole GC round has found it empty. All owners have then
-//! applied its last removal, so no further write can join it, except one that sets its expiry again.
+//! TTL has passed. One owner lets such a generation expire, if it finds the generation empty before and after a whole GC round.
+//! All owners have then applied its last removal. An addition joins only a generation with a live entry, or sets its expiry again.
+//!
+//! The check starts from the note that a refill leaves in the GC index when it starts or reuses a generation.
 
 use super::super::keys::component_start;
 use super::super::{Overlay, Replica, decode, get_row, try_scan};
