@@ -76,6 +76,8 @@ pub(crate) enum Action {
     /// Waits until the unit's deferred writes since its last `Settle` have ended. Fails unless they number `writes`, and all have
     /// met their level. The receipt is their weakest. The unit may have released the key already. Needs cluster version 8.
     Settle { hold: Hold, writes: u32 },
+    /// Has the owner start the confirmation that the unit's `LockAndConfirm` will need. Needs cluster version 8.
+    Prepare { unit: u64 },
 }
 
 impl Action {

@@ -67,11 +67,8 @@ enum Asker {
     Write,
     /// A possible retry, of whose earlier attempt any owner may know. It needs the context of every owner that it asks.
     Retry,
-    /// A transaction or script, with the ticket of its `Lock` request if that had to wait.
-    Unit {
-        id: u64,
-        claimant: Option<Ticket>,
-    },
+    /// The transaction or script with this ID.
+    Unit(u64),
 }
 
 struct Question {
@@ -103,6 +100,11 @@ fn quorums(cx: &RequestContext, running: &InFlightRequest) -> [Quorum; 2] {
 }
 
 impl Confirmation {
+    /// Returns true if a unit that begins at `now_us` could use the confirmation for only a small part of the usual time.
+    pub fn ends_soon(&self, now_us: u64) -> bool {
+        matches!(self, Self::Given(confirmed) if confirmed.ends_us < now_us + UNIT_US / 4)
+    }
+
     /// Makes a write ask again, because an earlier attempt may have run since its question. Returns true if it had an answer.
     pub fn renew(&mut self) -> bool {
         let is_given = matches!(self, Self::Given(_));
@@ -139,7 +141,7 @@ impl Confirmed {
 
 impl Question {
     fn unit(&self) -> Option<u64> {
-        if let Asker::Unit { id, .. } = self.asked.by { Some(id) } else { None }
+        if let Asker::Unit(id) = self.asked.by { Some(id) } else { None }
     }
 
     /// Returns this owner, and those that have answered with dots that it has.
@@ -165,13 +167,12 @@ impl Question {
 }
 
 impl Coordinator {
-    /// Asks the other owners for their contexts, for `running` itself or for the `unit` whose `Lock` request it is. `unit` also has
-    /// the ticket under which that request waits for the key.
+    /// Asks the other owners for their contexts, for `running` itself or for the `unit` on whose behalf it runs.
     pub(super) fn ask_contexts(
         &mut self,
         cx: &mut RequestContext,
         running: &InFlightRequest,
-        unit: Option<(u64, Option<Ticket>)>,
+        unit: Option<u64>,
     ) -> Result<Confirmation, StoreError> {
         let (me, partition, now_us) = (cx.options.me, running.partition, cx.now.mono_us);
         if cx.view.version() < OUTCOMES_VERSION
@@ -196,7 +197,7 @@ impl Coordinator {
         }
         let (key, resets) = (running.request.key.clone(), cx.replica.state(cx.overlay, partition)?.forgotten);
         let by = match unit {
-            Some((id, claimant)) => Asker::Unit { id, claimant },
+            Some(id) => Asker::Unit(id),
             None if running.needs.is_read() => Asker::Read,
             None if awaited.is_empty() || !write.met(&possible) => return Ok(Confirmation::Refused),
             None if running.request.fresh => Asker::Write,
@@ -261,21 +262,17 @@ impl Coordinator {
             question.awaited.iter().for_each(|node| self.peers.missed(node, question.asked_us, cx.now.mono_us));
         }
         let outcome = question.outcome(question.covered(cx)?, cx.now.mono_us.min(question.until_us));
-        if let Some(held) = question.unit().and_then(|unit| self.units.confirmation(&question.key, unit))
-            && matches!(held, Confirmation::Asked(asked) if *asked == ticket)
-        {
-            *held = outcome.clone();
-        }
-        if let Asker::Unit { claimant: Some(claimant), .. } = question.asked.by
-            && let Some(claimant) = self.running.get_mut(&claimant)
-        {
-            claimant.confirmation = outcome.clone();
+        if let Some(unit) = question.unit() {
+            let kept = [self.units.confirmation(&question.key, unit), self.prepared.get_mut(unit, &question.key)];
+            let asking =
+                kept.into_iter().flatten().filter(|it| matches!(it, Confirmation::Asked(asked) if *asked == ticket));
+            asking.for_each(|kept| *kept = outcome.clone());
         }
         for waiting in question.waiting {
             let Some(mut running) = self.unpark(waiting) else { continue };
             match question.asked.by {
                 // The client may have retried at another node during the wait, and the owners were not asked about that.
-                Asker::Unit { .. } => running.request.fresh &= running.needs.is_read() || running.is_waited_for(cx),
+                Asker::Unit(_) => running.request.fresh &= running.needs.is_read() || running.is_waited_for(cx),
                 Asker::Read | Asker::Write | Asker::Retry => running.confirmation = outcome.clone(),
             }
             running.stage = Stage::Starting;

@@ -55,6 +55,7 @@ mod restart;
 mod timers;
 mod unit_deferral;
 mod unit_lock;
+mod unit_preparation;
 mod unit_routing;
 mod unit_steps;
 pub(crate) mod unit_turns;
@@ -174,6 +175,7 @@ pub struct Coordinator {
     /// The keys that transactions and scripts hold or wait for.
     units: UnitLocks,
     deferred: unit_deferral::DeferredWrites,
+    prepared: unit_preparation::Prepared,
     questions: confirmation::Questions,
     /// The requests that wait for the decision about a serial write to their key.
     awaiting_decisions: Vec<Ticket>,
@@ -203,6 +205,7 @@ impl Coordinator {
             busy: BTreeMap::new(),
             units: UnitLocks::default(),
             deferred: Default::default(),
+            prepared: Default::default(),
             questions: Default::default(),
             awaiting_decisions: Vec::new(),
             peers: PeerLatency::default(),
@@ -275,7 +278,7 @@ impl Coordinator {
         }
         self.wakes.clear();
         self.busy.clear();
-        (self.units, self.deferred, self.questions) = Default::default();
+        (self.units, self.deferred, self.prepared, self.questions) = Default::default();
     }
 
     fn ticket(&mut self) -> Ticket {

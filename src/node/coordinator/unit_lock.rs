@@ -318,6 +318,10 @@ impl Coordinator {
             Some(&Action::Settle { hold, writes }) => {
                 return self.settle(cx, running, hold.unit, writes).map(|()| None);
             }
+            Some(&Action::Prepare { unit }) => {
+                self.prepare(cx, &running, unit)?;
+                Ok(DONE)
+            }
             Some(Action::Renew(hold)) => self.units.renew(key, *hold, now_us).map(|_| DONE).ok_or_else(lost),
             Some(Action::Blocked { hold, by }) => {
                 self.units.schedule(key, Some(now_us));
@@ -374,12 +378,10 @@ impl Coordinator {
     }
 
     fn wait_for_key(&mut self, cx: &mut RequestContext, mut running: Box<InFlightRequest>) -> Result<(), StoreError> {
-        let ticket = self.ticket();
-        // The units that wait for a busy key ask at the same time, so that none has to hold the key for a round trip.
         if let Some(&Action::Lock { unit, .. }) = running.unit.action.as_deref().filter(|_| running.unit.confirms) {
-            running.confirmation = self.ask_contexts(cx, &running, Some((unit, Some(ticket))))?;
+            self.prepare(cx, &running, unit)?;
         }
-        let key = &running.request.key;
+        let (ticket, key) = (self.ticket(), &running.request.key);
         let lock = self.units.keys.entry(key.clone()).or_insert_with(|| {
             let same_partition = self.running.values().filter(|other| other.partition == running.partition);
             let started = same_partition.filter(|other| other.unit.has_started && other.request.key == *key);
@@ -422,7 +424,7 @@ impl Coordinator {
         let result = match running.unit.action.as_deref() {
             Some(Action::Visit { .. }) => {
                 lock.running += 1;
-                // A confirmation takes all of this node's writes to the key for those of the holder.
+                // The holder's commands take all of this node's later writes to the key for their own.
                 lock.holder.iter_mut().for_each(|holder| holder.confirmation = Confirmation::Refused);
                 return self.resume(cx, running);
             }
@@ -512,10 +514,7 @@ impl Coordinator {
         if !matches!(self.units.confirmation(key, unit), Some(Confirmation::Unasked)) {
             return Ok(());
         }
-        let confirmation = match &running.confirmation {
-            Confirmation::Unasked => self.ask_contexts(cx, running, Some((unit, None)))?,
-            asked => asked.clone(),
-        };
+        let confirmation = self.take_prepared(cx, running, unit)?;
         let incarnation = cx.replica.incarnation;
         let state = cx.replica.loaded(running.partition);
         let before = state.map(|state| Dot { incarnation, counter: state.seen.greatest(incarnation).max(state.spent) });

@@ -143,6 +143,20 @@ fn the_transactions_on_a_busy_key_share_two_round_trips() {
 }
 
 #[test]
+fn a_prepared_script_takes_one_round_trip_unless_its_confirmation_has_grown_old() {
+    for (pause_ms, round_trips) in [(60, 1), (300, 2)] {
+        let mut cluster = Cluster::distant();
+        cluster.submit_action(Action::Prepare { unit: 7 }, Op::Exists);
+        (0..pause_ms).for_each(|_| cluster.tick(1));
+        let began_us = cluster.now.mono_us;
+        let hold = cluster.lock_and_confirm(0);
+        let settlement = cluster.defer_all(hold, vec![append("a"), append("b")]);
+        assert!(cluster.answer(settlement).0.result.is_ok());
+        assert_eq!((cluster.now.mono_us - began_us) / ROUND_TRIP_US, round_trips);
+    }
+}
+
+#[test]
 fn a_settlement_fails_if_a_deferred_write_reaches_too_few_owners() {
     for planted in [InjectedBug::None, InjectedBug::DeferredWritesUnawaited] {
         let mut cluster = Cluster::distant_with_bug(planted);

@@ -107,6 +107,7 @@ mod tests {
             (Action::Step { hold: HOLD, number: 3, is_first: true, is_last: false }, vec![13, 7, 9, 3, 1, 0]),
             (Action::Defer(HOLD), vec![14, 7, 9]),
             (Action::Settle { hold: HOLD, writes: 3 }, vec![15, 7, 9, 3]),
+            (Action::Prepare { unit: 7 }, vec![16, 7]),
         ] {
             assert_eq!(codec::encode(&action)[1..], bytes[..], "{action:?}");
         }

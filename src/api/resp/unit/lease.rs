@@ -50,13 +50,14 @@ impl Lease {
     /// Takes the turns of distinct `keys`, or of only the first before cluster version 7. The wait ends if the client gives up.
     pub async fn take<B: Backend>(
         backend: &B,
+        unit: u64,
         keys: Vec<Key>,
         terms: RequestOptions,
         hung_up: &HungUp,
     ) -> Result<Self, RequestError> {
         let grows = has_multi_key_units(backend);
         let confirmed_slot = common_slot(&keys).filter(|_| backend.has_version_8());
-        let mut turns = Turns::new(backend.random_u64(), terms.timeout_us, injected_bug(backend));
+        let mut turns = Turns::new(unit, terms.timeout_us, injected_bug(backend));
         match keys.first() {
             Some(key) if !grows => turns.begin(key.clone()),
             _ => turns.declare(keys, mono_us()),

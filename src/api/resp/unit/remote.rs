@@ -12,12 +12,13 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use super::lease::has_multi_key_units;
+use super::lease::{KEYS_AT_ONCE, has_multi_key_units};
 use super::order::common_slot;
 use super::runner::{Isolation, Runner};
 use super::script::Invocation;
 use crate::api::backend::Backend;
 use crate::api::resp::budget::Budget;
+use crate::api::resp::execute::send_action;
 use crate::api::resp::frame::{Frame, Version};
 use crate::api::resp::guarantees::{Evidence, Guarantees, SharedToken};
 use crate::api::resp::lua;
@@ -34,10 +35,12 @@ use crate::host::locks::lock_anyway as lock;
 use crate::host::reply::HungUp;
 use crate::ring::slot;
 use crate::wire::proxy::{ScriptCall, ScriptMessage, ScriptOutcome};
-use crate::wire::unit::ScriptId;
+use crate::wire::unit::{Action, ScriptId};
 
 /// An owner gets this long, plus two round trips, to accept an offer.
 const OFFER_WAIT: Duration = Duration::from_millis(100);
+/// With round trips this long, the owner confirms a script's keys during the offer. That saves a round trip, but costs a request.
+const PREPARED_FROM: Duration = Duration::from_millis(5);
 const HEARTBEAT: Duration = Duration::from_millis(250);
 /// An owner waits this long for `Run`. It waits for a heartbeat for this long or for the request timeout, if that is more.
 const SILENCE: Duration = Duration::from_secs(1);
@@ -57,6 +60,13 @@ impl<B: Backend> Runner<B> {
         let node = self.backend.as_handle().filter(|_| has_multi_key_units(&self.backend))?.clone();
         let (owner, login) = (choose_owner(&node, invocation, source)?, self.budget.caller()?.delegation()?);
         let (mut channel, round_trip) = node.offer_script(owner, invocation.id)?;
+        if round_trip >= PREPARED_FROM && !is_serial && self.backend.has_version_8() {
+            for key in invocation.declared.iter().take(KEYS_AT_ONCE).cloned() {
+                let (node, action, terms) =
+                    (node.clone(), Action::Prepare { unit: channel.ticket() }, invocation.terms);
+                tokio::spawn(async move { send_action(&node, &key, action, terms).await });
+            }
+        }
         let answer = channel.receive(OFFER_WAIT + 2 * round_trip).await;
         let (Some(ScriptMessage::Accepted { has_source }), Ok(())) = (answer, self.check_client()) else {
             channel.send(ScriptMessage::Abandon);
@@ -204,7 +214,9 @@ async fn accept(
     client.select(call.namespace);
     let budget = Budget::new(server.options.value_size_max, Arc::default());
     let budget = budget.for_caller(Some(caller)).charged_to(server.memory.clone());
-    Some((Runner::new(node, server, client, budget, false), *call))
+    let mut runner = Runner::new(node, server, client, budget, false);
+    runner.prepared_unit = Some(channel.ticket());
+    Some((runner, *call))
 }
 
 /// Runs a call for as long as its sender waits, and sends the outcome.

@@ -53,6 +53,8 @@ pub(super) struct Runner<B> {
     /// True if the unit is one ordinary command, which stops like any other when its client disconnects.
     is_one_command: bool,
     pub lease: Option<Lease>,
+    /// The unit ID for which another node has had the keys of this script confirmed. The first lease takes it.
+    pub prepared_unit: Option<u64>,
     /// The open serial unit. It may be inside a lease, but never waits for a turn, so the two cannot deadlock.
     pub serial: Option<SerialUnit>,
     pub held_messages: Vec<HeldMessage>,
@@ -80,6 +82,7 @@ impl<B: Backend> Runner<B> {
             budget,
             is_one_command,
             lease: None,
+            prepared_unit: None,
             serial: None,
             held_messages: Vec::new(),
             findings: Arc::default(),
@@ -195,7 +198,8 @@ impl<B: Backend> Runner<B> {
     pub(super) async fn open(&mut self, isolation: Isolation, terms: RequestOptions) -> Result<bool, ErrorReply> {
         match isolation {
             Isolation::Lease(keys) => {
-                let lease = Box::pin(Lease::take(&self.backend, keys, terms, &self.budget.hung_up)).await?;
+                let unit = self.prepared_unit.take().unwrap_or_else(|| self.backend.random_u64());
+                let lease = Box::pin(Lease::take(&self.backend, unit, keys, terms, &self.budget.hung_up)).await?;
                 self.check_client()?;
                 self.lease = Some(lease);
             }

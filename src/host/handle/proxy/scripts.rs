@@ -40,6 +40,11 @@ pub(crate) struct ScriptChannel {
 }
 
 impl ScriptChannel {
+    /// Returns the random number by which both nodes know the run.
+    pub fn ticket(&self) -> u64 {
+        self.ticket
+    }
+
     /// Returns false if the message was certainly not sent.
     pub fn send(&self, message: ScriptMessage) -> bool {
         send(&self.link, self.ticket, ProxyMessage::Script(message)).is_ok()
