@@ -26,8 +26,6 @@
 //!
 //! `stranded` ends the empty generations that no coordinator reuses.
 
-mod stranded;
-
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -46,7 +44,7 @@ use crate::wire::codec;
 use crate::wire::message::Scope;
 
 use super::keys::{tagged, upper_bound};
-use super::{Overlay, PartitionState, Replica, decode, decode_row, get_row, try_scan};
+use super::{Overlay, PartitionState, Replica, decode, decode_row, get_row, stranded, try_scan};
 
 /// The maximum number of GC index notes (pointers to rows that may be collectable), or rows of one key, that one
 /// garbage-collection step examines.

@@ -63,6 +63,7 @@ mod score_read;
 mod small_object;
 pub(crate) mod snapshot;
 mod state;
+mod stranded;
 pub mod sync;
 mod type_filter;
 

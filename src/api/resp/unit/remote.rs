@@ -61,7 +61,8 @@ impl<B: Backend> Runner<B> {
         let (owner, login) = (choose_owner(&node, invocation, source)?, self.budget.caller()?.delegation()?);
         let (mut channel, round_trip) = node.offer_script(owner, invocation.id)?;
         if round_trip >= PREPARED_FROM && !is_serial && self.backend.has_version_8() {
-            for key in invocation.declared.iter().take(KEYS_AT_ONCE).cloned() {
+            for key in invocation.declared.iter().take(KEYS_AT_ONCE) {
+                let key = key.clone();
                 let (node, action, terms) =
                     (node.clone(), Action::Prepare { unit: channel.ticket() }, invocation.terms);
                 tokio::spawn(async move { send_action(&node, &key, action, terms).await });

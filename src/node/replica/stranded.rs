@@ -7,8 +7,8 @@
 //!
 //! The check starts from the note that a refill leaves in the GC index when it starts or reuses a generation.
 
-use super::super::keys::component_start;
-use super::super::{Overlay, Replica, decode, get_row, try_scan};
+use super::keys::component_start;
+use super::{Overlay, Replica, decode, get_row, try_scan};
 use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::id::Incarnation;
 use crate::data::mutation::{Effect, Mutation};
