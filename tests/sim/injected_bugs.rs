@@ -134,6 +134,7 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::VotesNotMoved, Aim::SerialMoves, 3),
     (InjectedBug::SerialVotesNotSynced, Aim::Serial, 2),
     (InjectedBug::HalfUnitProposed, Aim::Serial, 0),
+    (InjectedBug::HeldPositionsFilled, Aim::Serial, 3),
     (InjectedBug::WatchesIgnored, Aim::Serial, 1),
     (InjectedBug::PlainWritesMissed, Aim::Serial, 1),
     (InjectedBug::TtlBySenderClock, Aim::Serial, 0),

@@ -86,7 +86,8 @@ impl Leader {
         {
             return Ok(());
         }
-        let incarnation = Incarnation::SERIAL;
+        let (incarnation, own) = (Incarnation::SERIAL, &poll.consents[&cx.options.me].seen);
+        let known = if cx.has_bug(InjectedBug::HeldPositionsFilled) { own } else { known };
         let lost = known.missing_in(Interval { incarnation, first: 1, last }).flat_map(|gap| gap.first..=gap.last);
         let empty = |counter| Mutation { dot: Dot { incarnation, counter }, effects: Vec::new() };
         let mutations: Vec<Mutation> = lost.take(FILLED_AT_ONCE).map(empty).collect();

@@ -67,6 +67,8 @@ pub(crate) struct Votes {
     pub watermarks: BTreeMap<Partition, (Hlc, u64)>,
     /// The partitions whose backup has a position without an earlier one. The leader fills such a gap with empty writes.
     pub torn: BTreeSet<Partition>,
+    /// The positions that a restore has discarded. A restored vote may still build on them, and the leader then fills them too.
+    discarded: BTreeSet<(Partition, u64)>,
     polls: BTreeMap<(Partition, Round), Poll>,
     stored: BTreeMap<(usize, Partition), Stored>,
     /// The votes that `stored` has replaced, from the latest fsynced one on. A message leaves only after its own fsync, by
@@ -114,13 +116,14 @@ impl Votes {
     /// for the positions that a restored disk has.
     pub fn rewind(&mut self, last: impl Fn(Partition) -> u64, is_held: impl Fn(Partition, u64) -> bool) {
         let mut decided = std::mem::take(&mut self.decided);
+        let discarded = decided.keys().copied().filter(|(partition, position)| *position > last(*partition)).collect();
         decided.retain(|(partition, position), _| *position <= last(*partition));
         // The checkpoints may lack the votes, and with them the serial time. The new disks count their commits anew.
         decided.values_mut().for_each(|decided| (decided.round, decided.alone_in) = (None, None));
         let torn =
             decided.keys().filter(|(partition, position)| !is_held(*partition, *position)).map(|it| it.0).collect();
         let recovering = self.stored.keys().copied().collect();
-        *self = Self { decided, recovering, torn, ..Self::default() };
+        *self = Self { decided, recovering, torn, discarded, ..Self::default() };
     }
 
     /// Checks a message that node `at` has produced for node `to` in `epoch` (rules 1 and 4).
@@ -245,6 +248,12 @@ impl Votes {
             } else {
                 Err(format!("{place:?} is {decided:?}, but node {at} has {entry:?}"))
             };
+        }
+        if entry.made == Hlc(0) && entry.paths.is_empty() && self.discarded.contains(&place) {
+            let (LogEntry { key, op_id, .. }, at_us) = (entry, world.now_us);
+            let filled = Decided { key, op_id, round: None, time_ms: 0, mutation: None, at_us, alone_in: None };
+            self.decided.insert(place, filled);
+            return Ok(());
         }
         let (view, stored) = (world.view_of_shard(at, partition), self.stored.get(&(at, partition)).copied());
         let chosen = self.polls.iter().rev().filter(|((of, _), _)| *of == partition).find_map(|(_, poll)| {
