@@ -545,6 +545,15 @@ pub struct Knowledge {
 
 impl Knowledge {
     pub fn read(disk: &dyn Storage, partitions: u16) -> Result<Self, StoreError> {
+        Self::read_without(disk, partitions, |_, _| false)
+    }
+
+    /// Like [`Self::read`], without the hints for whose owner and dot `is_spent` returns true.
+    pub(crate) fn read_without(
+        disk: &dyn Storage,
+        partitions: u16,
+        is_spent: impl Fn(NodeId, GlobalDot) -> bool,
+    ) -> Result<Self, StoreError> {
         let mut knowledge = Self::default();
         for partition in (0..partitions).map(Partition) {
             let state = inspect(disk, partition)?;
@@ -554,8 +563,9 @@ impl Knowledge {
             knowledge.hinted.extend(dots_in_marker(disk, partition)?.into_iter().map(|dot| (partition, dot)));
         }
         disk.scan(Space::Hints, &[], &[u8::MAX; 32], &mut |key, value| {
-            if let Some((partition, _, delta)) = inspect_hint(key, value) {
-                knowledge.hinted.extend(delta.mutations.iter().map(|mutation| (partition, mutation.dot)));
+            if let Some((partition, owner, delta)) = inspect_hint(key, value) {
+                let dots = delta.mutations.iter().map(|mutation| (partition, mutation.dot));
+                knowledge.hinted.extend(dots.filter(|dot| !is_spent(owner, *dot)));
             }
             true
         })?;

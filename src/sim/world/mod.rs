@@ -167,6 +167,8 @@ pub struct World {
     pub(super) checks: Checks,
     /// True once the cluster has been restored from a backup, which lacks the writes after it.
     pub(crate) was_restored: bool,
+    /// The dots of the hints that have been handed off to each node.
+    handed_off: BTreeSet<(usize, super::oracle::GlobalDot)>,
 }
 
 #[derive(Default)]
@@ -269,6 +271,7 @@ impl World {
             frontends: Default::default(),
             checks: Checks::All,
             was_restored: false,
+            handed_off: BTreeSet::new(),
             identity,
             plan,
         };

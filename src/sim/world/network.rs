@@ -9,7 +9,7 @@ use crate::node::event::{Event as Input, News, Received};
 use crate::node::lane::Placed;
 use crate::node::shard::Shard;
 use crate::wire::codec;
-use crate::wire::message::Body;
+use crate::wire::message::{Body, Role};
 use crate::wire::shard_message::Message;
 
 /// A message between two shards, on its way.
@@ -83,6 +83,9 @@ impl World {
         }
         self.trace.mark(&[self.now_us, 1, to as u64, from as u64, hash64(&codec::encode(&message))]);
         self.trace.line(|| format!("{:>10} {from} -> {to} in epoch {epoch} {message:?}", self.now_us));
+        if let Some(Body::Replicate { delta, role: Role::OwnerOfHint, .. }) = message.body() {
+            self.handed_off.extend(delta.mutations.iter().map(|mutation| (to, (message.partition(), mutation.dot))));
+        }
         let node = &mut self.nodes[to];
         let (held, mut arrived_us) = (&mut node.lanes[lane], self.now_us + node.mono_offset_us);
         if Shard::work_of(&message).is_none() {

@@ -5,7 +5,7 @@ use super::frontends::is_frontend_ticket;
 use super::lanes::Lane;
 use super::{COLLECT_REST_US, World};
 use crate::data::clock::Now;
-use crate::data::id::{Partition, StoreId};
+use crate::data::id::{NodeId, Partition, StoreId};
 use crate::data::op::RequestError;
 use crate::node::effects::{ClientReply, Effects};
 use crate::node::event::{Event as Input, News};
@@ -17,7 +17,7 @@ use crate::node::serial::distrust_votes;
 use crate::node::shard::Shard;
 use crate::sim::check::{receipts, rows};
 use crate::sim::disk::Broken;
-use crate::sim::oracle::Knowledge;
+use crate::sim::oracle::{GlobalDot, Knowledge};
 use crate::storage::{Batch, Storage, StoreError};
 
 /// Size of the object cache. It is small, so that evictions are frequent.
@@ -315,15 +315,22 @@ impl World {
         let broken = disk.set_broken(Broken::Nothing);
         self.ghost.reads_anew(at, disk, self.plan.partitions).expect("injected errors are disabled");
         disk.set_broken(broken);
-        let after: Vec<Knowledge> = (0..self.nodes.len()).map(|node| self.knowledge(node)).collect();
+        // The node's acknowledgement of a hint may still be on its way, and the hint's holder then drops the last copy.
+        let is_spent = |owner, dot| owner == self.nodes[at].id && self.handed_off.contains(&(at, dot));
+        let after: Vec<Knowledge> = (0..self.nodes.len()).map(|node| self.knowledge_without(node, is_spent)).collect();
         let lost = self.ghost.note_lost(before, &after);
         self.count("dots_lost_with_disks", lost as u64);
     }
 
     pub(super) fn knowledge(&self, at: usize) -> Knowledge {
+        self.knowledge_without(at, |_, _| false)
+    }
+
+    fn knowledge_without(&self, at: usize, is_spent: impl Fn(NodeId, GlobalDot) -> bool) -> Knowledge {
         let disk = &self.nodes[at].disk;
         let broken = disk.set_broken(Broken::Nothing);
-        let knowledge = Knowledge::read(disk, self.plan.partitions).expect("injected errors are disabled");
+        let knowledge =
+            Knowledge::read_without(disk, self.plan.partitions, is_spent).expect("injected errors are disabled");
         disk.set_broken(broken);
         knowledge
     }
