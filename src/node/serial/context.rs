@@ -3,6 +3,7 @@
 use crate::data::clock::Now;
 use crate::data::context::Context;
 use crate::data::id::{Incarnation, NodeId, Partition};
+use crate::data::mutation::Delta;
 use crate::data::op::RequestError;
 use crate::node::anti_entropy::AntiEntropy;
 use crate::node::effects::Effects;
@@ -45,6 +46,12 @@ impl SerialContext<'_, '_> {
     /// Returns the position up to which the replica has all serial writes.
     pub(super) fn applied(&mut self, partition: Partition) -> Result<u64, StoreError> {
         Ok(self.seen(partition)?.upto(Incarnation::SERIAL))
+    }
+
+    /// Applies a chosen write, even if its timestamp is too far ahead for the clock to follow.
+    pub(super) fn apply_chosen(&mut self, delta: &Delta) -> Result<(), StoreError> {
+        let _ = self.replica.clock.observe(self.now, delta.made, self.options.clock_ahead_max_ms);
+        self.replica.apply_delta(self.overlay, self.now, delta, false).map(drop)
     }
 
     /// Tells anti-entropy of a causal context that has just arrived, if it has dots that this replica lacks.

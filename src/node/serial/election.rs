@@ -1,5 +1,8 @@
 //! Makes this node the leader of a partition: collects promises, catches up, and repeats the highest proposal.
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+
 use super::SerialContext;
 use super::command::Command;
 use super::context::missed;
@@ -72,8 +75,8 @@ impl Leader {
         self.propose(cx, seat, proposal.time_ms, proposal.deltas).map(Some)
     }
 
-    /// Puts empty mutations at the positions up to `last` that no owner has. Such a gap needs the loss of most owners'
-    /// disks, and would stop the partition forever. `known` is the union of the owners' causal contexts.
+    /// Fills the positions up to `last` that no replica has, from the votes or else with empty mutations. Such a gap needs
+    /// lost disks, and would stop the partition forever. `known` is the union of the owners' causal contexts.
     fn fill_lost_positions(
         &self,
         cx: &mut SerialContext,
@@ -89,8 +92,20 @@ impl Leader {
         let (incarnation, own) = (Incarnation::SERIAL, &poll.consents[&cx.options.me].seen);
         let known = if cx.has_bug(InjectedBug::HeldPositionsFilled) { own } else { known };
         let lost = known.missing_in(Interval { incarnation, first: 1, last }).flat_map(|gap| gap.first..=gap.last);
+        let mut lost: BTreeSet<u64> = lost.take(FILLED_AT_ONCE).collect();
+        // A majority has accepted each of these positions, and every later round has repeated the chosen write. The latest
+        // proposal for a position therefore has that write, unless the whole majority has lost its votes.
+        let mut proposals: Vec<_> = poll.consents.values().filter_map(|consent| consent.accepted.as_ref()).collect();
+        proposals.sort_by_key(|proposal| Reverse(proposal.round));
+        for delta in proposals.iter().flat_map(|proposal| proposal.deltas.iter()) {
+            let mut delta = delta.clone();
+            delta.mutations.retain(|mutation| lost.remove(&mutation.dot.counter));
+            if !delta.mutations.is_empty() {
+                cx.apply_chosen(&delta)?;
+            }
+        }
         let empty = |counter| Mutation { dot: Dot { incarnation, counter }, effects: Vec::new() };
-        let mutations: Vec<Mutation> = lost.take(FILLED_AT_ONCE).map(empty).collect();
+        let mutations: Vec<Mutation> = lost.into_iter().map(empty).collect();
         if mutations.is_empty() {
             return Ok(());
         }

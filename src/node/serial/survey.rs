@@ -12,6 +12,7 @@ use super::command::Command;
 use super::draft::{Draft, SoloView};
 use super::peers::Peers;
 use super::poll::{self, Consents, ack};
+use super::time::not_before;
 use super::voter::Voter;
 use crate::data::consistency::Ack;
 use crate::data::id::{Incarnation, NodeId, Partition};
@@ -55,7 +56,7 @@ struct Survey {
 
 enum Progress {
     Waiting,
-    /// The reads may run at this serial time.
+    /// The reads may run, and the timekeeper has reported this serial time.
     Ready(u64),
     Failed,
 }
@@ -123,7 +124,11 @@ impl Reads {
                 Progress::Failed
             } {
                 Progress::Waiting => self.surveys.push(survey),
-                Progress::Ready(time_ms) => unanswered.extend(survey.answer(cx, partition, solo, time_ms)?),
+                Progress::Ready(reported_ms) => {
+                    // The replica may have applied a proposal that the leader made after its report.
+                    let time_ms = not_before(cx, reported_ms, voter.decided_ms);
+                    unanswered.extend(survey.answer(cx, partition, solo, time_ms)?);
+                }
                 Progress::Failed => {
                     survey.awaited.iter().for_each(|node| peers.ping(cx, *node, partition));
                     unanswered.extend(survey.commands);

@@ -17,9 +17,13 @@ const TTL_PARTS: u64 = 100;
 /// The time does not go back when a leader with a slightly slower clock takes over. It does follow a correction of the
 /// clocks, because no lease would end while it waited for them.
 pub(super) fn serial_time_ms(cx: &SerialContext, chosen_ms: u64) -> u64 {
-    let wall_ms = cx.now.wall_ms;
-    let is_near = chosen_ms <= wall_ms + cx.options.clock_ahead_max_ms && !cx.has_bug(InjectedBug::ExpiryByLocalClock);
-    if is_near { wall_ms.max(chosen_ms) } else { wall_ms }
+    not_before(cx, cx.now.wall_ms, chosen_ms)
+}
+
+/// Raises `clock_ms`, a reading of a leader's clock, to the time of a chosen proposal, unless the clocks have been set back.
+pub(super) fn not_before(cx: &SerialContext, clock_ms: u64, chosen_ms: u64) -> u64 {
+    let is_near = chosen_ms <= clock_ms.max(cx.now.wall_ms) + cx.options.clock_ahead_max_ms;
+    if is_near && !cx.has_bug(InjectedBug::ExpiryByLocalClock) { clock_ms.max(chosen_ms) } else { clock_ms }
 }
 
 /// Returns the time of the clock from which the expiry in `task` was computed, for a command that arrives at `wall_ms`.

@@ -47,6 +47,8 @@ pub(super) struct Voter {
     stores_applied: bool,
     /// The number of positions that the replica has got from whole proposals since the start, and not from anti-entropy.
     pub decided_count: u64,
+    /// The serial time of the latest of those proposals.
+    pub decided_ms: u64,
 }
 
 fn key(partition: Partition) -> Vec<u8> {
@@ -79,6 +81,7 @@ impl Voter {
             settle_at_us: 0,
             stores_applied: false,
             decided_count: 0,
+            decided_ms: 0,
         }
     }
 
@@ -260,19 +263,12 @@ impl Voter {
         for delta in chosen.iter().flat_map(|proposal| proposal.deltas.iter()) {
             let seen = &cx.replica.state(cx.overlay, self.partition)?.seen;
             if !cx.exchange.is_to_bring(self.partition, seen, delta.mutations.iter().map(|mutation| mutation.dot)) {
-                // A chosen write is applied even if its timestamp is too far ahead for the clock to follow.
-                let _ = cx.replica.clock.observe(cx.now, delta.made, cx.options.clock_ahead_max_ms);
-                cx.replica.apply_delta(cx.overlay, cx.now, delta, false)?;
+                cx.apply_chosen(delta)?;
             }
         }
-        if chosen.is_some_and(|proposal| {
-            proposal.base == before
-                && cx
-                    .replica
-                    .loaded(self.partition)
-                    .is_some_and(|it| it.seen.upto(Incarnation::SERIAL) == proposal.last())
-        }) {
-            self.decided_count += cx.applied(self.partition)? - before;
+        let after = cx.applied(self.partition)?;
+        if let Some(proposal) = chosen.filter(|proposal| (proposal.base, proposal.last()) == (before, after)) {
+            (self.decided_count, self.decided_ms) = (self.decided_count + after - before, proposal.time_ms);
         }
         Ok(())
     }

@@ -1,11 +1,12 @@
 //! Every owner answers serial reads itself.
 
+use super::serial::serial;
 use super::{Cluster, ROUND_TRIP_US, put, text};
+use crate::data::consistency::Consistency;
 use crate::data::op::{Op, Reply, Response};
-use crate::data::terms::Terms;
 
 fn run(cluster: &mut Cluster, node: usize, op: Op) -> Response {
-    cluster.run_with(node, "k", op, Terms { serial: Some(true), ..Terms::default() }).0
+    cluster.run_with(node, "k", op, serial()).0
 }
 
 #[test]
@@ -31,4 +32,18 @@ fn an_owner_that_has_missed_a_serial_write_does_not_answer_without_it() {
     assert_eq!(run(&mut cluster, 0, put("new")).result, Ok(Reply::Bool(true)));
     // The second owner has accepted the write, and the decision is still on its way.
     assert_eq!(run(&mut cluster, 2, Op::Get).result, Ok(text("new")));
+}
+
+#[test]
+fn a_read_is_not_dated_before_a_write_that_it_has_waited_for() {
+    let mut cluster = Cluster::distant();
+    run(&mut cluster, 0, put("old")).result.unwrap();
+    cluster.ahead_ms = Some((0, 300));
+    let tickets = [(0, put("new")), (2, Op::Get)].map(|(node, op)| {
+        let request = cluster.request("k", op, Consistency::default());
+        cluster.submit(node, request, serial())
+    });
+    let [(_, write), (response, read)] = tickets.map(|ticket| cluster.answer(ticket));
+    assert_eq!((response.result, response.receipt.coordinator), (Ok(text("new")), Some(cluster.nodes[2].0)));
+    assert_eq!((read.position, read.time_ms), (write.position, write.time_ms));
 }

@@ -168,3 +168,32 @@ fn a_restored_majority_reuses_no_position_that_only_a_later_checkpoint_has() {
         assert_eq!(cluster.serially(0, increment()), Ok(Reply::Integer(3 + i64::from(has_gap))));
     }
 }
+
+#[test]
+fn a_chosen_write_that_only_an_outdated_vote_holds_is_not_taken_for_lost() {
+    let add = |member: &'static str| Op::SetAdd { members: vec![member.into()] };
+    let mut cluster = Cluster { delay_us: 20_000, ..Cluster::of(&["a", "b", "c"], 1) };
+    cluster.serially(0, add("first")).unwrap();
+    cluster.wait(1);
+    (cluster.repairs, cluster.cut) = (false, BTreeSet::from([(0, 2), (1, 2), (2, 1)]));
+    let request = cluster.request("k", add("chosen"), Consistency::default());
+    let ticket = cluster.submit(0, request, serial());
+    while cluster.nodes[1].1.undecided_writes(Partition(0)) == 0 {
+        cluster.tick(1);
+    }
+    cluster.cut.insert((0, 1));
+    assert_eq!(cluster.answer(ticket).0.result, Ok(Reply::Integer(1)));
+    // The last owner copies the leader's next proposal, whose base only the leader has applied.
+    let request = cluster.request("k", add("next"), Consistency::default());
+    cluster.submit(0, request, serial());
+    cluster.cut.remove(&(0, 2));
+    cluster.restart(2);
+    (0..100).for_each(|_| cluster.tick(1));
+    cluster.wipe(0);
+    (cluster.repairs, cluster.cut) = (true, BTreeSet::new());
+    cluster.wait(10);
+    let Ok(Reply::Members(mut members)) = cluster.serially(1, Op::SetMembers) else { panic!("no members") };
+    members.sort();
+    assert_eq!(members, ["chosen", "first", "next"]);
+    assert_eq!(cluster.count("serial_positions_lost_total"), 0);
+}
