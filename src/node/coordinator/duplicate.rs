@@ -3,11 +3,15 @@
 use std::sync::Arc;
 
 use super::errors::{hints_full, refused};
+use super::merge::ReplicaRows;
+use super::node_set::{NodeMap, NodeSet};
 use super::read::with_expiry;
 use super::request::{ExistingState, InFlightRequest, Payload};
 use super::write::is_syncing;
-use super::{Coordinator, ROUNDS_MAX, RequestContext};
+use super::{Coordinator, ROUNDS_MAX, RequestContext, ack, write_quorum};
 use crate::data::clock::Hlc;
+use crate::data::consistency::Ack;
+use crate::data::id::NodeId;
 use crate::data::mutation::{Delta, Effect, Mutation};
 use crate::data::object::Object;
 use crate::data::op::Reply;
@@ -18,6 +22,43 @@ use crate::node::types::facts::Found;
 use crate::node::types::traces::Traces;
 use crate::storage::StoreError;
 use crate::wire::message::{LogRow, Refusal};
+
+/// The replicas' reports that they have applied the operation of a request.
+#[derive(Default)]
+pub(super) struct EarlierAttempt {
+    /// The operation's log entries, unless they have left the log of every reporter.
+    pub entries: Vec<LogRow>,
+    reporters: NodeSet,
+}
+
+impl EarlierAttempt {
+    pub fn hear(&mut self, from: NodeId, entries: Vec<LogRow>) {
+        self.reporters.insert(from);
+        self.entries.extend(entries);
+    }
+
+    /// Returns true if the owners' replies (`held`) may not show all entries that the operation has removed, and an owner
+    /// that lacks the operation could count toward the quorum.
+    ///
+    /// For example, `a` is on n1 and n3, and only n1 has applied `DEL`. While n3 is silent, nothing but the log of n1 names
+    /// `a`. If n2 acknowledged the retry without that name, a read of n2 and n3 would return `a`.
+    pub fn may_hide_removals(
+        &self,
+        cx: &RequestContext,
+        running: &InFlightRequest,
+        held: &[(NodeId, ReplicaRows)],
+    ) -> bool {
+        let owners = || cx.view.owners(running.partition);
+        let has_applied = |node: &NodeId| self.reporters.contains(*node);
+        let applied: NodeMap<Ack> =
+            owners().filter(has_applied).map(|node| (node, ack(cx, node, None, true))).collect();
+        running.needs.may_remove_unnamed()
+            && held.len() < cx.view.owner_count()
+            && owners().any(|node| !has_applied(&node) && cx.view.is_up(node))
+            && applied.len() <= cx.view.owner_count() / 2
+            && !write_quorum(cx, running).met(&applied)
+    }
+}
 
 impl Coordinator {
     /// Answers a retry of an operation that was already applied. The operation is not applied again, but its effect is
@@ -124,7 +165,7 @@ impl Coordinator {
 }
 
 /// Returns true if `hint` contains every mutation that the log entries `known` hold for its operation, and its last
-/// mutation is not in `known`. An owner can have such a partial operation because a log page may end inside one.
+/// mutation is not in `known`. An owner has such a part if it has missed a later round of the write.
 fn extends(hint: &Delta, known: &[LogRow]) -> bool {
     let is_in_hint = |entry: &LogRow| hint.mutations.iter().any(|mutation| mutation.dot == entry.dot);
     known.iter().filter(|entry| entry.op_id == hint.op_id).all(is_in_hint)

@@ -503,7 +503,7 @@ impl Coordinator {
             Ok(reading) => {
                 reads.mixed |= reading.mixed;
                 if let Some(rows) = reading.op_known {
-                    reads.op_known.get_or_insert_default().extend(rows);
+                    reads.op_known.get_or_insert_default().hear(from, rows);
                 }
                 match reading.rows {
                     Rows::Same => {

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::errors::too_many_entries;
+use super::errors::{removals_lost, too_many_entries};
 use super::gather::has_too_many_entries;
 use super::merge::ReplicaRows;
 use super::read_decision::{Merged, ReadDecision, merge_replies};
@@ -92,7 +92,7 @@ impl Coordinator {
             if cx.replica.knows_recent(op_id) || !running.request.fresh {
                 let here = cx.replica.earlier_attempt(cx.overlay, running.partition, op_id, owner)?;
                 if let Some(rows) = here {
-                    known.get_or_insert_default().extend(rows);
+                    known.get_or_insert_default().hear(cx.options.me, rows);
                 }
             }
             // Of several hints for the operation, the one from the latest round has the most mutations.
@@ -103,9 +103,15 @@ impl Coordinator {
                 .reduce(|one, other| if rounds(&other) > rounds(&one) { other } else { one });
             if known.is_some() || hinted.is_some() {
                 let known = known.unwrap_or_default();
-                let is_told = !known.is_empty() || hinted.is_some();
+                let is_told = !known.entries.is_empty() || hinted.is_some();
+                if !is_told && known.may_hide_removals(cx, &running, &held) {
+                    return match running.confirmed {
+                        Some(_) => self.restart(cx, running, Restart::Unconfirmed),
+                        None => self.finish(cx, running, Err(removals_lost())),
+                    };
+                }
                 let surplus = if is_told { Vec::new() } else { merge::surplus(&held, &object) };
-                return self.answer_duplicate(cx, running, object, owner, known, hinted, surplus);
+                return self.answer_duplicate(cx, running, object, owner, known.entries, hinted, surplus);
             }
         }
         if needs_owner {

@@ -1,6 +1,7 @@
 //! Merges the replies of a read phase, and decides what the request does next. It sends nothing and writes nothing.
 
 use super::RequestContext;
+use super::duplicate::EarlierAttempt;
 use super::merge::{self, ReplicaRows};
 use super::read::with_expiry;
 use super::read_phase::{LocalRead, ReadPhase};
@@ -19,7 +20,7 @@ use crate::node::types::facts::Reach;
 use crate::node::types::generation::rows_worth_reading;
 use crate::node::types::needs::Handling;
 use crate::storage::StoreError;
-use crate::wire::message::{LogRow, PAGE_BYTES, Scope};
+use crate::wire::message::{PAGE_BYTES, Scope};
 
 /// The next step of a request whose read phase has ended.
 pub(super) enum ReadDecision {
@@ -40,8 +41,7 @@ pub(super) struct Merged {
     pub hinted: Vec<Delta>,
     /// The rows that every reply covers.
     pub scope: Scope,
-    /// The log entries of an earlier attempt, if a replica knows of one.
-    pub op_known: Option<Vec<LogRow>>,
+    pub op_known: Option<EarlierAttempt>,
     /// True if a replica has rows of several data types.
     pub mixed: bool,
     /// True if the request's session asked for writes that the local replica lacks.

@@ -1,5 +1,6 @@
 //! The replies that a read phase has collected, and the rules for when they satisfy the consistency level.
 
+use super::duplicate::EarlierAttempt;
 use super::merge::ReplicaRows;
 use super::node_set::{NodeMap, NodeSet};
 use super::quorum::Quorum;
@@ -9,7 +10,7 @@ use crate::data::id::NodeId;
 use crate::data::mutation::Delta;
 use crate::node::replica::packed::{Packed, digest};
 use crate::node::session::Demand;
-use crate::wire::message::{LogRow, Scope};
+use crate::wire::message::Scope;
 
 pub struct ReadPhase {
     pub quorum: Quorum,
@@ -49,8 +50,8 @@ pub struct ReadPhase {
     /// The nodes that were already unresponsive when asked. A retried write that looks for its earlier attempt does not
     /// wait for them.
     pub silent: NodeSet,
-    /// The log rows of an earlier attempt of this operation, if a replica knows of one.
-    pub op_known: Option<Vec<LogRow>>,
+    /// What the replicas know of an earlier attempt of this operation.
+    pub(super) op_known: Option<EarlierAttempt>,
     /// True if an owner reported that the key may hold a type other than a string.
     pub mixed: bool,
     pub hedged: bool,

@@ -80,8 +80,8 @@ impl Replica {
     /// eighth of that.
     ///
     /// Each page is self-contained, because no other node could supply the rest if this one lost its data between two
-    /// pages. So an entry is sent with the entries of all other missing dots in its rows, and with the mutation that
-    /// removed its write. The peer is told to run a full sync if one such group exceeds `whole_max`, the message size
+    /// pages. So an entry is sent with the rest of its operation, with the entries of all other missing dots in its rows,
+    /// and with the mutation that removed its write. The peer is told to run a full sync if one such group exceeds `whole_max`, the message size
     /// limit, or if the search would be too long.
     pub fn log_page(
         &mut self,
@@ -115,14 +115,17 @@ impl Replica {
             }
             let from = log_key(partition, Dot { incarnation, counter: first });
             let to = log_key(partition, Dot { incarnation, counter: last.saturating_add(1) });
-            let mut wanted = Vec::new();
+            let mut wanted = BTreeMap::new();
             try_scan(overlay, Space::Log, &from, &to, |key, value| {
                 let dot = parse_log_key(key).ok_or_else(|| corrupt("a log key"))?;
-                wanted.push((dot, decode::<LogEntry>(value, "a log entry")?));
+                wanted.insert(dot, decode::<LogEntry>(value, "a log entry")?);
                 Ok(wanted.len() < entries_max)
             })?;
-            let cut_at = wanted.get(entries_max - 1).map(|(dot, _)| dot.counter);
-            for (dot, entry) in wanted {
+            let cut_at = wanted.keys().nth(entries_max - 1).map(|dot| dot.counter);
+            while let Some((dot, entry)) = wanted.pop_first() {
+                if included.contains(&dot) {
+                    continue;
+                }
                 // After an expensive search for removers, use the result for as many entries as fit.
                 let sent_max = if removers.is_some() { bytes_max } else { sent_max };
                 if bytes > sent_max || bytes_read > bytes_max.saturating_mul(READ_FOR_SENT) {
@@ -178,6 +181,18 @@ impl Replica {
                     }
                     let replacing = replacements(overlay, partition, &one)?.into_iter();
                     queue.extend(replacing.filter(|(dot, _)| !have.contains(*dot) && included.insert(*dot)));
+                    // A replica that knows an operation ID answers for the whole operation when it is retried.
+                    for other in neighbours(dot).filter(|other| one.op_id.is_some() && !have.contains(*other)) {
+                        let is_foreign = |entry: &LogEntry| entry.op_id != one.op_id;
+                        if !included.contains(&other)
+                            && !wanted.get(&other).is_some_and(is_foreign)
+                            && let Some(entry) = log_entry(overlay, partition, other)?
+                            && !is_foreign(&entry)
+                        {
+                            included.insert(other);
+                            queue.push((other, entry));
+                        }
+                    }
                     page.entries.push(one);
                 }
                 if bytes > whole_max {
@@ -274,6 +289,14 @@ pub(super) fn log_entry(overlay: &Overlay, partition: Partition, dot: Dot) -> Re
         Some(bytes) => decode(&bytes, "a log entry").map(Some),
         None => Ok(None),
     }
+}
+
+/// Returns the dots before and after `dot`. The dots of one operation are consecutive.
+fn neighbours(dot: Dot) -> impl Iterator<Item = Dot> {
+    [dot.counter - 1, dot.counter + 1]
+        .into_iter()
+        .filter(|counter| *counter > 0)
+        .map(move |counter| Dot { counter, ..dot })
 }
 
 /// Returns the greatest dot counter of each incarnation in a causal context.

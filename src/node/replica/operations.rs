@@ -4,6 +4,7 @@
 //! the whole deduplication window.
 
 use super::keys::{log_key, op_key};
+use super::log::log_entry;
 use super::recent_ops::Known;
 use super::{LogEntry, Overlay, Replica, decode};
 use crate::data::clock::Now;
@@ -122,15 +123,13 @@ impl Replica {
     ) -> Result<(), StoreError> {
         let Some(op_id) = entry.op_id else { return Ok(()) };
         // An ID that is only in memory would not last for the whole window.
-        let is_missing = entry.remember && overlay.get(Space::Meta, &op_key(partition, op_id))?.is_none();
-        if !is_missing && self.known_op(overlay, partition, op_id)?.is_some() {
-            return Ok(());
+        let is_missing = entry.remember && overlay.get(Space::Meta, &op_key(partition, op_id))?.is_none()
+            || self.known_op(overlay, partition, op_id)?.is_none();
+        // A retry replicates the entries that carry its ID, so each mutation of the operation needs it.
+        if log_entry(overlay, partition, dot)?.is_some_and(|stored| is_missing || stored.op_id.is_none()) {
+            overlay.put(Space::Log, log_key(partition, dot), codec::encode(entry));
         }
-        let at = log_key(partition, dot);
-        if overlay.get(Space::Log, &at)?.is_some() {
-            overlay.put(Space::Log, at, codec::encode(entry));
-        }
-        self.record_op_id(overlay, now, partition, dot, entry)
+        if is_missing { self.record_op_id(overlay, now, partition, dot, entry) } else { Ok(()) }
     }
 
     /// Records which dot an operation was applied as, so that a retry is recognized.

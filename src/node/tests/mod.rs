@@ -17,6 +17,7 @@ mod serial_then_plain;
 mod serial_time;
 mod sessions;
 mod wear;
+mod whole_retries;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

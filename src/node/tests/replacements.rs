@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::data::id::Partition;
-use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Replica;
 use crate::wire::message::{LogRow, Scope};
 
@@ -41,7 +40,7 @@ impl Cluster {
     }
 
     /// Returns the smallest page of the log of node 0 that `node` lacks.
-    fn smallest_page(&mut self, node: usize) -> Vec<LogRow> {
+    pub(super) fn smallest_page(&mut self, node: usize) -> Vec<LogRow> {
         let have =
             self.with_replica(node, |replica, overlay| replica.state(overlay, Partition(0)).unwrap().seen.clone());
         self.with_replica(0, |replica, overlay| {
@@ -80,27 +79,5 @@ fn every_log_page_leaves_the_key_on_its_receiver() {
                 page = cluster.smallest_page(node);
             }
         }
-    }
-}
-
-#[test]
-fn a_retry_replicates_a_write_that_has_left_the_log_of_its_only_replica() {
-    for planted in [InjectedBug::None, InjectedBug::TrimmedRetriesNotSent] {
-        let mut cluster = Cluster { remember: true, ..Cluster::new() };
-        let options = ShardOptions { planted, log_entries_max: 4, ..ShardOptions::new(cluster.nodes[0].0) };
-        cluster.nodes[0] = cluster.boot(options);
-        cluster.wait(5);
-        (cluster.repairs, cluster.isolated) = (false, Some(0));
-        let first = cluster.request("k", Op::SetAdd { members: vec!["a".into()] }, Consistency::ONE);
-        assert!(cluster.call(0, first.clone(), Terms::default()).0.result.is_ok());
-        for number in 0..20 {
-            cluster.run(0, &format!("other {number}"), put("x"));
-        }
-        cluster.wait(15);
-        cluster.isolated = None;
-        let retry = Request { fresh: false, consistency: Consistency::default(), ..first };
-        let response = cluster.call(0, retry, Terms::default()).0;
-        assert!(response.result.is_ok() && response.receipt.duplicate, "{response:?}");
-        assert_eq!(cluster.has_key(1) || cluster.has_key(2), planted == InjectedBug::None, "{planted:?}");
     }
 }

@@ -138,6 +138,14 @@ impl Needs {
         self.access == Access::Write && !self.has_pre_read() && (self.replaces() || sets_fields)
     }
 
+    /// Returns true if the write can remove entries without leaving a row that names them.
+    pub fn may_remove_unnamed(self) -> bool {
+        self.access == Access::Remove
+            || self.has_pre_read()
+            || self.replaces()
+            || self.handling == Handling::ReturnsDots
+    }
+
     /// Returns true for a removal without a condition, such as `DEL` or `ZREM`.
     pub fn is_plain_removal(self) -> bool {
         self.access == Access::Remove && self.pre_read == PreRead::Observes

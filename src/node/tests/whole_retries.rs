@@ -1,0 +1,112 @@
+//! A retry is acknowledged only once its level has all effects of the first attempt.
+
+use super::*;
+use crate::data::clock::Hlc;
+use crate::data::consistency::Level;
+use crate::data::id::Partition;
+use crate::data::mutation::{Effect, Mutation};
+use crate::data::op::Outcome;
+use crate::data::path::{Component, Path};
+use crate::data::row::{Generation, Put};
+use crate::wire::message::Scope;
+
+const MEMBERS: [&str; 3] = ["a", "b", "c"];
+
+fn add() -> Op {
+    Op::SetAdd { members: MEMBERS.map(Bytes::from).to_vec() }
+}
+
+impl Cluster {
+    /// Starts a cluster without repair, in which the log of node 0 keeps only a few entries.
+    fn with_short_log(planted: InjectedBug) -> Self {
+        let mut cluster = Cluster { remember: true, ..Cluster::new() };
+        let options = ShardOptions { planted, log_entries_max: 4, ..ShardOptions::new(cluster.nodes[0].0) };
+        cluster.nodes[0] = cluster.boot(options);
+        cluster.wait(5);
+        cluster.repairs = false;
+        cluster
+    }
+
+    /// Applies a write on node 0 alone, and returns its retry at `quorum`.
+    fn apply_alone(&mut self, op: Op) -> Request {
+        self.isolated = Some(0);
+        let first = self.request("k", op, Consistency::ONE);
+        assert!(self.call(0, first.clone(), Terms::default()).0.result.is_ok());
+        Request { fresh: false, consistency: Consistency::default(), ..first }
+    }
+
+    /// Makes the isolated node 0 trim its log, and reconnects that node.
+    fn overflow_log(&mut self) {
+        (0..20).for_each(|number| drop(self.run(0, &format!("other {number}"), put("x"))));
+        self.wait(15);
+        self.isolated = None;
+    }
+
+    fn members_at(&mut self, node: usize) -> usize {
+        let rows =
+            self.with_replica(node, |replica, overlay| replica.read(overlay, &Key::new("k"), &Scope::Everything));
+        rows.unwrap().iter().filter(|(path, _)| path.component == Component::Member).count()
+    }
+}
+
+#[test]
+fn an_owner_that_has_a_write_from_one_log_page_replicates_all_of_it() {
+    let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+    let retry = cluster.apply_alone(add());
+    let (now, page) = (cluster.now, cluster.smallest_page(1));
+    cluster.with_replica(1, |replica, overlay| replica.apply_log_page(overlay, now, Partition(0), page).unwrap());
+    cluster.isolate(Some(0));
+    assert!(cluster.call(1, retry, Terms::default()).0.receipt.duplicate);
+    assert_eq!([1, 2].map(|node| cluster.members_at(node)), [MEMBERS.len(); 2]);
+}
+
+#[test]
+fn an_owner_that_got_the_rows_of_a_write_before_the_write_lists_all_its_mutations() {
+    let mut cluster = Cluster::new();
+    let (now, key, op_id) = (cluster.now, Key::new("k"), OpId::new(cluster.now.wall_ms, [1; 10]));
+    let paths = MEMBERS.map(|member| Path::new(Component::Member, member));
+    let birth = |path| Effect { path, removes: Vec::new(), put: Some(Put::Birth { life: Generation(0) }) };
+    let (delta, rows) = cluster.with_replica(0, |replica, overlay| {
+        let delta = replica.build_and_apply(overlay, now, &key, Some(op_id), false, Hlc(0), |mint| {
+            paths.clone().map(|path| Mutation { dot: mint.dot(), effects: vec![birth(path)] }).to_vec()
+        });
+        (delta.unwrap(), replica.rows_at(overlay, &key, &paths).unwrap())
+    });
+    let entries = cluster.with_replica(1, |replica, overlay| {
+        replica.apply_repair(overlay, now, &key, rows).unwrap();
+        replica.apply_delta(overlay, now, &delta, false).unwrap();
+        replica.op_rows(overlay, Partition(0), op_id).unwrap()
+    });
+    assert_eq!(entries.map(|entries| entries.len()), Some(MEMBERS.len()));
+}
+
+#[test]
+fn a_retry_replicates_a_write_that_has_left_the_log_of_its_only_replica() {
+    for planted in [InjectedBug::None, InjectedBug::TrimmedRetriesNotSent] {
+        let mut cluster = Cluster::with_short_log(planted);
+        let retry = cluster.apply_alone(add());
+        cluster.overflow_log();
+        let response = cluster.call(0, retry, Terms::default()).0;
+        assert!(response.result.is_ok() && response.receipt.duplicate, "{response:?}");
+        assert_eq!(cluster.members_at(1) + cluster.members_at(2) > 0, planted == InjectedBug::None, "{planted:?}");
+    }
+}
+
+#[test]
+fn a_removal_that_has_left_the_log_is_acknowledged_only_once_all_owners_have_shown_their_entries() {
+    let mut cluster = Cluster::with_short_log(InjectedBug::None);
+    cluster.cut.insert((0, 1));
+    cluster.run(0, "k", add());
+    let retry = cluster.apply_alone(Op::Delete);
+    cluster.overflow_log();
+    cluster.cut = BTreeSet::from([(0, 2)]);
+    let error = cluster.call(0, retry.clone(), Terms::default()).0.result.unwrap_err();
+    assert!(error.outcome() == Outcome::Unknown && error.to_string().contains("first attempt removed"), "{error}");
+    cluster.cut.clear();
+    // The reply to a read shows that the last owner is no longer silent.
+    let read = cluster.request("other 0", Op::Get, Consistency { read: Level::All, ..Consistency::default() });
+    cluster.call(0, read, Terms::default());
+    assert_eq!(cluster.call(0, retry, Terms::default()).0.result, Ok(Reply::Bool(true)));
+    cluster.isolate(Some(0));
+    assert_eq!(cluster.run(1, "k", Op::SetMembers), Reply::Members(Vec::new()));
+}
