@@ -263,6 +263,16 @@ pub enum Op {
 }
 
 impl Op {
+    /// Returns the expiry that the operation sets, in Unix milliseconds.
+    pub(crate) fn expiry_mut(&mut self) -> Option<&mut u64> {
+        match self {
+            Op::Set { expiry: SetExpiry::At(at_ms), .. }
+            | Op::SetDeadline { at_ms: Some(at_ms), .. }
+            | Op::GetExpire { at_ms: Some(Some(at_ms)) } => Some(at_ms),
+            _ => None,
+        }
+    }
+
     /// Returns true if the operation never modifies the key.
     pub fn is_read(&self) -> bool {
         if let Some(extended) = Extended::of(self) {

@@ -33,6 +33,14 @@ pub(crate) enum Claim {
     Running,
 }
 
+/// The place of a request among those that a transaction sends together.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Place {
+    /// The numbers of a transaction are consecutive, also from one group to the next.
+    pub number: u32,
+    pub is_first: bool,
+}
+
 /// A step of a transaction or script, or an operation on the stored scripts. It is sent in an [`Envelope`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Action {
@@ -66,18 +74,21 @@ pub(crate) enum Action {
     Changed { node: NodeId, since: Bytes },
     /// Like `Lock`, and has the owner confirm its copy of the key when it grants the lock. Needs cluster version 8.
     LockAndConfirm { unit: u64, claim: Claim, waited_us: u64, wait_us: u64 },
-    /// Like `Run`, for the command `number` of a transaction. The driver has sent it without waiting for the reply to the
-    /// command before it, unless it `is_first`. The owner declines it unless it can keep their order. If it `is_last`,
-    /// the owner releases the key once the command has taken effect there. Needs cluster version 8.
-    Step { hold: Hold, number: u32, is_first: bool, is_last: bool },
+    /// Like `Run`, for a command that the driver sends without waiting for the requests before it. The owner declines it unless
+    /// it can keep their order. If it `is_last`, the owner releases the group's keys once the command has taken effect there. If
+    /// it `is_timed`, its TTL counts from the end of the group's wait for its keys. Needs cluster version 8.
+    Step { hold: Hold, place: Place, is_last: bool, is_timed: bool },
     /// Like `Run`, but the owner may answer a write as soon as it has stored it, with a receipt that lists no acknowledgement.
     /// Needs cluster version 8.
     Defer(Hold),
     /// Waits until the unit's deferred writes since its last `Settle` have ended. Fails unless they number `writes`, and all have
     /// met their level. The receipt is their weakest. The unit may have released the key already. Needs cluster version 8.
     Settle { hold: Hold, writes: u32 },
-    /// Has the owner start the confirmation that the unit's `LockAndConfirm` will need. Needs cluster version 8.
+    /// Has the owner start the confirmation that the unit's `LockAndConfirm` or `Take` will need. Needs cluster version 8.
     Prepare { unit: u64 },
+    /// Like a firm `LockAndConfirm` at `hold.node`, at the start of a group of `Step`s. If the key is refused, the owner releases
+    /// those that the group has taken. Needs cluster version 8.
+    Take { hold: Hold, place: Place, waited_us: u64 },
 }
 
 impl Action {
@@ -87,6 +98,7 @@ impl Action {
         match self {
             Action::Run(hold) | Action::Renew(hold) | Action::End(hold) | Action::Blocked { hold, .. } => Some(*hold),
             Action::Step { hold, .. } | Action::Defer(hold) | Action::Settle { hold, .. } => Some(*hold),
+            Action::Take { hold, .. } => Some(*hold),
             Action::Context { node } | Action::Changed { node, .. } => Some(Hold { unit: 0, node: *node }),
             _ => None,
         }

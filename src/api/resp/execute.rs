@@ -264,9 +264,12 @@ pub(super) async fn send_action<B: Backend>(
     action: unit::Action,
     terms: RequestOptions,
 ) -> Response {
+    backend.submit(action_request(key.clone(), action, terms), &Arc::default()).await
+}
+
+pub(super) fn action_request(key: Key, action: unit::Action, terms: RequestOptions) -> Request {
     let RequestOptions { consistency, timeout_us, .. } = terms;
-    let request = Request { consistency, timeout_us, ..Request::new(key.clone(), action.into_op()) };
-    backend.submit(request, &Arc::default()).await
+    Request { consistency, timeout_us, ..Request::new(key, action.into_op()) }
 }
 
 #[cfg(test)]

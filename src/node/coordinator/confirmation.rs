@@ -91,6 +91,12 @@ struct Question {
 #[derive(Default)]
 pub(super) struct Questions(BTreeMap<Ticket, Question>);
 
+impl Questions {
+    pub fn is_open(&self, question: Ticket) -> bool {
+        self.0.contains_key(&question)
+    }
+}
+
 /// Returns the owners that a read at the request's read level needs, and those that one at its write level would need.
 fn quorums(cx: &RequestContext, running: &InFlightRequest) -> [Quorum; 2] {
     let consistency = running.request.consistency;
@@ -100,6 +106,10 @@ fn quorums(cx: &RequestContext, running: &InFlightRequest) -> [Quorum; 2] {
 }
 
 impl Confirmation {
+    pub fn question(&self) -> Option<Ticket> {
+        if let Self::Asked(question) = self { Some(*question) } else { None }
+    }
+
     /// Returns true if a unit that begins at `now_us` could use the confirmation for only a small part of the usual time.
     pub fn ends_soon(&self, now_us: u64) -> bool {
         matches!(self, Self::Given(confirmed) if confirmed.ends_us < now_us + UNIT_US / 4)
@@ -281,6 +291,15 @@ impl Coordinator {
         Ok(())
     }
 
+    /// Makes a request begin again at the end of an open question.
+    pub(super) fn await_question(&mut self, mut running: Box<InFlightRequest>, asked: Ticket) {
+        let ticket = self.ticket();
+        let question = self.questions.0.get_mut(&asked).expect("the question is open");
+        question.waiting.push(ticket);
+        (running.stage, running.wake_us) = (Stage::Confirming(asked), question.until_us.min(running.deadline_us));
+        self.park(ticket, running);
+    }
+
     /// Returns the request if its read phase may begin, with `confirmed` set if that phase needs no other replica.
     /// `has_demand` is true if the request's session needs writes that the local replica may lack.
     pub(super) fn pass_confirmation(
@@ -311,13 +330,8 @@ impl Coordinator {
             needs.is_read() || needs.has_pre_read() || running.probe.numeric_recheck || running.unit.step.is_some();
         running.confirmed = match confirmation {
             Confirmation::Given(confirmed) if !has_demand && confirmed.serves(cx, &running)? => Some(confirmed),
-            Confirmation::Asked(asked) if gains && !has_demand && self.questions.0.contains_key(&asked) => {
-                let ticket = self.ticket();
-                let question = self.questions.0.get_mut(&asked).expect("looked up just above");
-                question.waiting.push(ticket);
-                (running.stage, running.wake_us) =
-                    (Stage::Confirming(asked), question.until_us.min(running.deadline_us));
-                self.park(ticket, running);
+            Confirmation::Asked(asked) if gains && !has_demand && self.questions.is_open(asked) => {
+                self.await_question(running, asked);
                 return Ok(None);
             }
             _ => None,

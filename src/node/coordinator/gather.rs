@@ -33,6 +33,7 @@ use crate::wire::shard_message::Message;
 
 impl Coordinator {
     pub(super) fn begin(&mut self, cx: &mut RequestContext, running: Box<InFlightRequest>) -> Result<(), StoreError> {
+        let Some(running) = self.pass_group(cx, running)? else { return Ok(()) };
         let Some(running) = self.pass_unit_lock(cx, running)? else { return Ok(()) };
         let Some(mut running) = self.pass_decision(cx, running)? else { return Ok(()) };
         let coverage = if running.bounded.is_some() { self.apply_bounds(cx, &mut running)? } else { Coverage::Local };

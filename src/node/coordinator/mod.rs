@@ -174,6 +174,7 @@ pub struct Coordinator {
     busy: BTreeMap<Key, BTreeSet<(u64, Ticket)>>,
     /// The keys that transactions and scripts hold or wait for.
     units: UnitLocks,
+    groups: unit_steps::Groups,
     deferred: unit_deferral::DeferredWrites,
     prepared: unit_preparation::Prepared,
     questions: confirmation::Questions,
@@ -204,6 +205,7 @@ impl Coordinator {
             wakes: BTreeSet::new(),
             busy: BTreeMap::new(),
             units: UnitLocks::default(),
+            groups: Default::default(),
             deferred: Default::default(),
             prepared: Default::default(),
             questions: Default::default(),
@@ -231,7 +233,8 @@ impl Coordinator {
     }
 
     pub fn poll_timeout(&self) -> Option<u64> {
-        self.wakes.first().map(|(at_us, _)| *at_us).into_iter().chain(self.units.poll_timeout()).min()
+        let units = if self.groups.is_due() { Some(0) } else { self.units.poll_timeout() };
+        self.wakes.first().map(|(at_us, _)| *at_us).into_iter().chain(units).min()
     }
 
     /// Records that a message arrived from a peer, which makes the peer responsive again.
@@ -278,7 +281,7 @@ impl Coordinator {
         }
         self.wakes.clear();
         self.busy.clear();
-        (self.units, self.deferred, self.prepared, self.questions) = Default::default();
+        (self.units, self.groups, self.deferred, self.prepared, self.questions) = Default::default();
     }
 
     fn ticket(&mut self) -> Ticket {
@@ -302,11 +305,11 @@ impl Coordinator {
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
-        result: Result<Reply, RequestError>,
+        mut result: Result<Reply, RequestError>,
     ) -> Result<(), StoreError> {
         self.release_key(cx, &mut running)?;
-        if result.is_ok() {
-            self.complete_step(&mut running, cx.now.mono_us);
+        if running.unit.step.is_some() {
+            self.finish_step(&mut running, &mut result, cx.now.mono_us);
         }
         self.units.note_finished(&mut running, cx.now.mono_us);
         self.leaning.end(running.partition, &running.provisional.dots);

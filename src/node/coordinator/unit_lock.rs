@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::confirmation::Confirmation;
 use super::request::{InFlightRequest, Stage};
 use super::unit_deferral::Deferral;
-use super::unit_steps::Step;
+use super::unit_steps::{Job, Step};
 use super::{Coordinator, Origin, RequestContext, unit_watch};
 use crate::data::id::{Dot, Partition};
 use crate::data::object::Object;
@@ -50,8 +50,8 @@ pub struct UnitRole {
     pub(super) has_started: bool,
     /// True if this `Lock` asks for a confirmation.
     confirms: bool,
-    /// Set if this `Run` was sent together with other commands.
-    pub(super) step: Option<Step>,
+    /// Set if the request was sent together with others, until it has taken effect.
+    pub(super) step: Option<Box<Step>>,
     pub(super) deferral: Deferral,
     /// This node's last dot before it granted the hold under which this `Run` runs. Its later writes to the key are the unit's.
     pub(super) before_hold: Option<Dot>,
@@ -66,14 +66,20 @@ impl UnitRole {
                 Action::LockAndConfirm { unit, claim, waited_us, wait_us } => {
                     (*action, confirms) = (Action::Lock { unit, claim, waited_us, wait_us }, claim != Claim::Reserved);
                 }
-                Action::Step { hold, number, is_first, is_last } => {
-                    (*action, step) = (Action::Run(hold), Some(Step::Offered { number, is_first, is_last }));
+                Action::Step { hold, place, is_last, is_timed } => {
+                    (*action, step) = (Action::Run(hold), Some(Step::new(hold, place, Job::Run { is_last, is_timed })));
                 }
+                Action::Take { hold, place, waited_us } => step = Some(Step::new(hold, place, Job::Take { waited_us })),
                 Action::Defer(hold) => (*action, deferral) = (Action::Run(hold), Deferral::Allowed),
                 _ => {}
             }
         }
         Self { action, has_started: false, confirms, step, deferral, before_hold: None }
+    }
+
+    /// Replaces a `Take` that has reached its owner and is due with `lock`.
+    pub(super) fn lock_and_confirm(&mut self, lock: Action) {
+        (self.action, self.confirms) = (Some(Box::new(lock)), true);
     }
 }
 
@@ -118,14 +124,12 @@ struct Holder {
     confirmation: Confirmation,
     /// This node's last dot before the grant, if the hold has a confirmation.
     before: Option<Dot>,
-    /// The step that may run next without being the first of its group.
-    next_step: Option<u32>,
 }
 
 impl KeyLock {
     fn grant(&mut self, unit: u64, claim: Claim, now_us: u64) {
-        let (blocked_by, confirmation, before, next_step) = Default::default();
-        self.holder = Some(Holder { unit, since_us: now_us, claim, blocked_by, confirmation, before, next_step });
+        let (blocked_by, confirmation, before) = Default::default();
+        self.holder = Some(Holder { unit, since_us: now_us, claim, blocked_by, confirmation, before });
         self.active_us = now_us;
     }
 
@@ -231,11 +235,6 @@ impl UnitLocks {
         Some(&mut self.holder(key, unit)?.confirmation)
     }
 
-    /// Returns the number of the step that may run next under the request's hold.
-    pub(super) fn next_step(&mut self, running: &InFlightRequest) -> Option<&mut Option<u32>> {
-        Some(&mut self.holder(&running.request.key, running.hold()?.unit)?.next_step)
-    }
-
     fn expiry_margin_us(&self) -> u64 {
         (2 * self.recent_hold_us).clamp(EXPIRY_MARGIN_US_MIN, EXPIRY_MARGIN_US_MAX)
     }
@@ -312,7 +311,7 @@ impl Coordinator {
                 }
                 Err(lost())
             }
-            Some(Action::LockAndConfirm { .. } | Action::Step { .. } | Action::Defer(_)) => {
+            Some(Action::LockAndConfirm { .. } | Action::Step { .. } | Action::Take { .. } | Action::Defer(_)) => {
                 unreachable!("a role holds the basic form")
             }
             Some(&Action::Settle { hold, writes }) => {
@@ -337,6 +336,7 @@ impl Coordinator {
             Some(Action::Changed { since, .. }) => Ok(unit_watch::has_changed(cx, running.partition, key, since)?),
             Some(Action::End(hold)) => {
                 self.units.release(key, *hold, now_us);
+                self.groups.forget(hold.unit);
                 Ok(DONE)
             }
             Some(Action::StoreScript { source, .. }) if source.len() > SCRIPT_BYTES_MAX => {
@@ -447,9 +447,11 @@ impl Coordinator {
 
     /// Examines the locks that are due: ends expired leases, and starts the waiting requests that may now run.
     pub(super) fn advance_unit_locks(&mut self, cx: &mut RequestContext) -> Result<(), StoreError> {
+        self.advance_groups(cx)?;
         while let Some((_, key)) = self.units.due.first().filter(|(at_us, _)| *at_us <= cx.now.mono_us).cloned() {
             self.units.schedule(&key, None);
             self.advance_unit_lock(cx, &key)?;
+            self.advance_groups(cx)?;
         }
         Ok(())
     }

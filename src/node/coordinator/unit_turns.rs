@@ -11,7 +11,7 @@ use super::unit_lock::{REPORT_AFTER_US, waited_too_long};
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Reply, RequestError};
 use crate::node::injected_bugs::InjectedBug;
-use crate::wire::unit::{Action, Claim, Hold};
+use crate::wire::unit::{Action, Claim, Hold, Place};
 
 /// The most keys whose turns one unit takes. Each needs four renewals per second.
 const HOLDS_MAX: usize = 1_024;
@@ -98,6 +98,26 @@ impl Turns {
     /// Starts to take a key for which [`Self::action_for`] has no action.
     pub fn reach(&mut self, key: Key, now_us: u64) {
         if self.held.is_empty() { self.declare(vec![key], now_us) } else { self.start(Phase::Reaching(key), now_us) }
+    }
+
+    /// Returns the requests that have the owner confirm the declared keys.
+    pub fn preparations(&self) -> Vec<(Key, Action)> {
+        self.declared.iter().map(|key| (key.clone(), Action::Prepare { unit: self.unit })).collect()
+    }
+
+    /// Makes the unit act as if it had all declared keys at `node`, and returns the requests that take them, in order. `place`
+    /// gives the place of the request with an index.
+    pub fn assume(&mut self, node: NodeId, mut place: impl FnMut(usize) -> Place, now_us: u64) -> Vec<(Key, Action)> {
+        let (hold, waited_us) = (Hold { unit: self.unit, node }, now_us.saturating_sub(self.started_us));
+        (self.held, self.phase) = (self.declared.iter().map(|key| (key.clone(), node)).collect(), Phase::Ready);
+        let take = |(at, key): (usize, &Key)| (key.clone(), Action::Take { hold, place: place(at), waited_us });
+        self.declared.iter().enumerate().map(take).collect()
+    }
+
+    /// Undoes [`Self::assume`]. `holder` is set if the first key was refused. Fails if the unit has waited for too long.
+    pub fn withdraw(&mut self, holder: Option<u64>, now_us: u64) -> Result<(), RequestError> {
+        (self.held, self.phase, self.refused_by) = (BTreeMap::new(), Phase::Reserving(0), holder);
+        if holder.is_some() { self.advance(now_us) } else { Ok(()) }
     }
 
     fn start(&mut self, phase: Phase, now_us: u64) {

@@ -4,7 +4,7 @@
 //! clock can be far from the leader's, and the unchanged expiry would give a lease any length, including none.
 
 use super::SerialContext;
-use crate::data::op::{Op, Reply, SetExpiry};
+use crate::data::op::{Op, Reply};
 use crate::node::injected_bugs::InjectedBug;
 use crate::wire::serial::Task;
 
@@ -59,10 +59,7 @@ impl Clocks {
 
     /// Makes the expiry that `op` sets count from the serial time.
     pub fn to_serial(self, op: &mut Op) {
-        if let Op::Set { expiry: SetExpiry::At(at_ms), .. }
-        | Op::SetDeadline { at_ms: Some(at_ms), .. }
-        | Op::GetExpire { at_ms: Some(Some(at_ms)) } = op
-        {
+        if let Some(at_ms) = op.expiry_mut() {
             *at_ms = match *at_ms <= self.sender_ms {
                 true => self.draft_ms.min(*at_ms),
                 false => self.translate(*at_ms, self.sender_ms, self.serial_ms),

@@ -7,7 +7,7 @@ use crate::data::terms::Terms;
 use crate::node::coordinator::is_declined;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::RequestTicket;
-use crate::wire::unit::{Action, Claim, Envelope, Hold};
+use crate::wire::unit::{Action, Claim, Envelope, Hold, Place};
 
 impl Cluster {
     /// Takes the turn of `k` at its first owner, for a unit that `driver` runs.
@@ -21,7 +21,8 @@ impl Cluster {
     fn run_steps(&mut self, driver: usize, hold: Hold, steps: Vec<(u32, Op)>) -> Vec<Result<Reply, RequestError>> {
         let mut tickets = Vec::new();
         for (number, op) in steps {
-            let action = Action::Step { hold, number, is_first: number == 0, is_last: false };
+            let action =
+                Action::Step { hold, place: Place { number, is_first: number == 0 }, is_last: false, is_timed: false };
             let request = self.request("k", Envelope { action, op }.into_op(), Consistency::default());
             tickets.push(self.submit(driver, request, Terms::default()));
         }
@@ -132,7 +133,12 @@ fn the_transactions_on_a_busy_key_share_two_round_trips() {
     let steps = cluster.ask_for_turns().map(|(hold, lock)| {
         assert_eq!(cluster.answer(lock).0.result, Ok(Reply::Bool(true)));
         [(0, "a"), (1, "b")].map(|(number, value)| {
-            let step = Action::Step { hold, number, is_first: number == 0, is_last: number == 1 };
+            let step = Action::Step {
+                hold,
+                place: Place { number, is_first: number == 0 },
+                is_last: number == 1,
+                is_timed: false,
+            };
             cluster.submit_action(step, append(value))
         })
     });

@@ -5,6 +5,7 @@ mod confirmations;
 mod counts;
 mod first_owner;
 mod freshness;
+mod groups;
 mod limits;
 mod lists;
 mod progress;

@@ -10,7 +10,7 @@ use crate::data::extended::{Access, Extended, Tag};
 use crate::data::failure::{Failure, Feature, Invalid};
 use crate::data::hyperloglog::SketchOp;
 use crate::data::list::ListOp;
-use crate::data::op::{Op, RequestError, SetExpiry};
+use crate::data::op::{Op, RequestError};
 use crate::data::operation::{FlagOp, HashOp, Increment, KeyOp, Operation, SetOp, SiblingsOp, StringOp};
 use crate::data::sorted::SortedOp;
 use crate::data::types::Type;
@@ -76,6 +76,11 @@ impl Decoded {
         }
     }
 
+    /// Returns the expiry that the operation inside an envelope sets.
+    pub fn expiry_mut(&mut self) -> Option<&mut u64> {
+        if let Carried::Released(op) = self.0.as_deref_mut()? { op.expiry_mut() } else { None }
+    }
+
     /// Refuses an operation that is malformed, or that some node of a cluster at `cluster_version` may be unable to
     /// decode. `op` must be the `Op` from which this value was decoded.
     pub fn check(&self, op: &Op, cluster_version: u16) -> Result<(), RequestError> {
@@ -101,11 +106,9 @@ impl Decoded {
 /// A delete may also run in pages, and a transaction's command may be repeated outside its envelope.
 pub(crate) fn common_to_attempts(op: &Op) -> Op {
     let mut op = Envelope::open(op).ok().flatten().map_or_else(|| op.clone(), |envelope| envelope.op);
+    op.expiry_mut().into_iter().for_each(|at_ms| *at_ms = 0);
     match &mut op {
-        Op::Set { expiry: SetExpiry::At(varying), .. }
-        | Op::SetDeadline { at_ms: Some(varying), .. }
-        | Op::GetExpire { at_ms: Some(Some(varying)) }
-        | Op::SetPick { seed: varying, .. } => *varying = 0,
+        Op::SetPick { seed, .. } => *seed = 0,
         op if *op == Op::DeleteRest || Extended::of(op) == Some(FINISH_DELETE) => *op = Op::Delete,
         _ => {}
     }

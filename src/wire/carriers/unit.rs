@@ -54,7 +54,7 @@ impl Envelope {
 mod tests {
     use super::*;
     use crate::data::id::NodeId;
-    use crate::wire::unit::{Action, Claim, Hold};
+    use crate::wire::unit::{Action, Claim, Hold, Place};
 
     const HOLD: Hold = Hold { unit: 7, node: NodeId(9) };
 
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn the_encoding_of_every_action_is_pinned() {
-        let id = [1; 20];
+        let (id, place) = ([1; 20], Place { number: 3, is_first: true });
         let with_id = |tag: u8, rest: &[u8]| [&[tag][..], &id[..], rest].concat();
         for (action, bytes) in [
             (Action::Begin { unit: 7 }, vec![0, 7]),
@@ -104,10 +104,11 @@ mod tests {
             (Action::Context { node: HOLD.node }, vec![10, 9]),
             (Action::Changed { node: HOLD.node, since: "s".into() }, vec![11, 9, 1, b's']),
             (Action::LockAndConfirm { unit: 7, claim: Claim::Firm, waited_us: 3, wait_us: 4 }, vec![12, 7, 1, 3, 4]),
-            (Action::Step { hold: HOLD, number: 3, is_first: true, is_last: false }, vec![13, 7, 9, 3, 1, 0]),
+            (Action::Step { hold: HOLD, place, is_last: false, is_timed: true }, vec![13, 7, 9, 3, 1, 0, 1]),
             (Action::Defer(HOLD), vec![14, 7, 9]),
             (Action::Settle { hold: HOLD, writes: 3 }, vec![15, 7, 9, 3]),
             (Action::Prepare { unit: 7 }, vec![16, 7]),
+            (Action::Take { hold: HOLD, place, waited_us: 4 }, vec![17, 7, 9, 3, 1, 4]),
         ] {
             assert_eq!(codec::encode(&action)[1..], bytes[..], "{action:?}");
         }

@@ -1,7 +1,5 @@
 //! Decides the isolation of a transaction, and runs its commands.
 
-use std::collections::VecDeque;
-
 use super::lease::has_multi_key_units;
 use super::order::{self, CANNOT_OPT_OUT, Leeway, Order, common_slot, cross_slot, has_policy};
 use super::runner::{HeldMessage, Isolation, Runner};
@@ -149,39 +147,43 @@ impl<B: Backend> Runner<B> {
     /// Runs a transaction. The reply is null if a watched key has changed, and an error stands for the whole transaction.
     async fn try_exec(&mut self, exec: Exec) -> Answer {
         let Exec { turns, watches, scope, serial_steps, steps, terms, .. } = exec;
+        let (mut replies, is_first) = (vec![Frame::Null; serial_steps.len() + steps.len()], serial_steps.is_empty());
+        let dispensable = dispensable(&turns, &watches, &steps);
+        let mut together = Together::new(steps);
         if !turns.is_empty() {
-            let dispensable = dispensable(&turns, &watches, &steps);
-            self.open(Isolation::Lease(turns), terms).await?;
-            if let Some(lease) = &mut self.lease {
-                lease.route.dispensable = dispensable.into();
+            let mut lease = self.declare(turns, terms);
+            lease.route.dispensable = dispensable.into();
+            let route = self.lease.insert(lease).route.clone();
+            if watches.is_empty() && scope.is_none() && Box::pin(self.open_together(&route, &mut together)).await? {
+                return self.steps(together, replies, is_first).await;
             }
+            Box::pin(route.acquire(&self.backend, &self.budget.hung_up)).await?;
+            self.check_client()?;
             if self.has_changes(watches, terms).await? {
                 return Ok(Frame::NullArray);
             }
         }
         self.check_client()?;
-        let (mut replies, is_first) = (vec![Frame::Null; serial_steps.len() + steps.len()], serial_steps.is_empty());
         if let Some(scope) = scope {
             if !self.open(Isolation::Serial(scope), terms).await? {
                 return Ok(Frame::NullArray);
             }
-            let reply = self.steps(serial_steps, replies, true).await;
+            let reply = self.steps(Together::new(serial_steps), replies, true).await;
             replies = match self.commit(reply).await? {
                 Frame::Array(replies) => replies,
                 other => return Ok(other),
             };
         }
-        self.steps(steps, replies, is_first).await
+        self.steps(together, replies, is_first).await
     }
 
     /// Runs commands in order, and puts their replies into `replies`. `is_first` is true if no command has run yet.
-    async fn steps(&mut self, steps: Vec<(usize, Step)>, mut replies: Vec<Frame>, mut is_first: bool) -> Answer {
-        let (mut steps, mut together) = (VecDeque::from(steps), Together::default());
+    async fn steps(&mut self, mut together: Together, mut replies: Vec<Frame>, mut is_first: bool) -> Answer {
         loop {
-            Box::pin(self.send_together(&mut steps, &mut together)).await;
+            Box::pin(self.send_together(&mut together)).await;
             let (at, reply) = match together.answers.pop_front() {
                 Some(answered) => answered,
-                None => match steps.pop_front() {
+                None => match together.steps.pop_front() {
                     Some((at, Step { work: Work::Publish(request), terms, .. })) if self.is_serial() => {
                         self.held_messages.push(HeldMessage { request, terms, reply_at: Some(at) });
                         (at, Ok(Frame::Null))
@@ -203,7 +205,7 @@ impl<B: Backend> Runner<B> {
             if has_failed {
                 let skipped =
                     Frame::error(format!("ERR not executed, because command {} of the transaction failed", at + 1));
-                steps.drain(..).for_each(|(later, _)| replies[later] = skipped.clone());
+                together.steps.drain(..).for_each(|(later, _)| replies[later] = skipped.clone());
             }
         }
         Ok(Frame::Array(replies))

@@ -1,5 +1,6 @@
 //! Takes the turns of a unit's keys, renews them while the unit waits and runs, and releases them.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -10,9 +11,10 @@ use tokio::sync::oneshot;
 use super::order::{common_slot, has_policy};
 use super::settlement::Settlement;
 use crate::api::backend::{Backend, injected_bug};
-use crate::api::resp::execute::send_action;
+use crate::api::resp::execute::{action_request, send_action};
 use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::pop::Source;
+use crate::data::id::NodeId;
 use crate::data::op::{Key, Request, RequestError, Response};
 use crate::host::clock::mono_us;
 use crate::host::locks::lock_anyway as lock;
@@ -21,7 +23,7 @@ use crate::host::runtime;
 use crate::node::coordinator::LEASE_US;
 use crate::node::coordinator::unit_turns::Turns;
 use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
-use crate::wire::unit::{Action, Hold};
+use crate::wire::unit::{Action, Hold, Place};
 
 const RENEW_INTERVAL: Duration = Duration::from_micros(LEASE_US / 4);
 /// The most requests for turns or watched keys that one unit sends at once.
@@ -47,14 +49,8 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// Takes the turns of distinct `keys`, or of only the first before cluster version 7. The wait ends if the client gives up.
-    pub async fn take<B: Backend>(
-        backend: &B,
-        unit: u64,
-        keys: Vec<Key>,
-        terms: RequestOptions,
-        hung_up: &HungUp,
-    ) -> Result<Self, RequestError> {
+    /// Returns a lease that has yet to take the turns of distinct `keys`, or of only the first before cluster version 7.
+    pub fn declare<B: Backend>(backend: &B, unit: u64, keys: Vec<Key>, terms: RequestOptions) -> Self {
         let grows = has_multi_key_units(backend);
         let confirmed_slot = common_slot(&keys).filter(|_| backend.has_version_8());
         let mut turns = Turns::new(unit, terms.timeout_us, injected_bug(backend));
@@ -66,11 +62,8 @@ impl Lease {
         let shared = Arc::new(Shared { turns: Mutex::new(turns), reaching, terms, confirmed_slot, settlement });
         let (renewing, released) = oneshot::channel();
         runtime::spawn(shared.clone().keep(backend.clone(), released));
-        shared.acquire(backend, hung_up).await?;
-        Ok(Self {
-            route: LeaseRoute { shared, grows, dispensable: Arc::default(), pace: Pace::Replicated },
-            _renewing: renewing,
-        })
+        let route = LeaseRoute { shared, grows, dispensable: Arc::default(), pace: Pace::Replicated };
+        Self { route, _renewing: renewing }
     }
 }
 
@@ -95,19 +88,58 @@ pub(super) enum Pace {
 }
 
 impl LeaseRoute {
-    /// Gives up the turn of `key`. Returns false if the unit did not have it.
-    pub fn forfeit<B: Backend>(&self, backend: &B, key: &Key) -> bool {
-        let Some(hold) = lock(&self.shared.turns).forfeit(key) else { return false };
-        runtime::spawn(self.shared.send(backend, vec![(key.clone(), Action::End(hold))]).count().map(drop));
-        true
+    /// Takes the turns of the declared keys. The wait ends if the client gives up.
+    pub async fn acquire<B: Backend>(&self, backend: &B, hung_up: &HungUp) -> Result<(), RequestError> {
+        self.shared.acquire(backend, hung_up).await
     }
 
-    /// Returns the hold on `key` if commands may be sent together under it. Those on a dispensable key may not, because each
-    /// must be retried before the next one runs.
+    /// Has the owner of the declared keys begin to confirm them, and returns that owner. Returns `None` if the keys are more than
+    /// `keys_max`, or have no common slot or owner.
+    pub async fn prepare<B: Backend>(&self, backend: &B, keys_max: usize) -> Result<Option<NodeId>, RequestError> {
+        let requests = lock(&self.shared.turns).preparations();
+        if self.shared.confirmed_slot.is_none() || requests.len() > keys_max {
+            return Ok(None);
+        }
+        let mut owners = BTreeSet::new();
+        for (_, Response { result, receipt }) in self.shared.send(backend, requests).collect::<Vec<_>>().await {
+            owners.insert(result.map(|_| receipt.coordinator.unwrap_or_else(|| backend.me()))?);
+        }
+        Ok(owners.pop_first().filter(|_| owners.is_empty()))
+    }
+
+    /// See [`Turns::assume`].
+    pub fn assume(&self, node: NodeId, place: impl FnMut(usize) -> Place) -> Vec<Request> {
+        let takes = lock(&self.shared.turns).assume(node, place, mono_us());
+        takes.into_iter().map(|(key, action)| action_request(key, action, self.shared.terms)).collect()
+    }
+
+    /// See [`Turns::withdraw`].
+    pub fn withdraw(&self, holder: Option<u64>) -> Result<(), RequestError> {
+        lock(&self.shared.turns).withdraw(holder, mono_us())
+    }
+
+    pub fn is_dispensable(&self, key: &Key) -> bool {
+        self.dispensable.binary_search(key).is_ok()
+    }
+
+    pub fn hold(&self, key: &Key) -> Option<Hold> {
+        lock(&self.shared.turns).action_for(key)?.hold()
+    }
+
+    /// Gives up the turn of `key`, if the unit has it.
+    pub fn forfeit<B: Backend>(&self, backend: &B, key: &Key) {
+        let Some(hold) = lock(&self.shared.turns).forfeit(key) else { return };
+        runtime::spawn(self.shared.send(backend, vec![(key.clone(), Action::End(hold))]).count().map(drop));
+    }
+
+    /// Records that the owner has released `key` by itself.
+    pub fn note_released(&self, key: &Key) {
+        lock(&self.shared.turns).forfeit(key);
+    }
+
+    /// Returns the hold on `key` if commands may be sent together under it.
     pub fn hold_for_steps(&self, key: &Key) -> Option<Hold> {
-        let is_confirmed = common_slot([key]) == self.shared.confirmed_slot;
-        let action = lock(&self.shared.turns).action_for(key)?;
-        action.hold().filter(|_| is_confirmed && self.dispensable.binary_search(key).is_err())
+        self.hold(key).filter(|_| common_slot([key]) == self.shared.confirmed_slot)
     }
 
     pub fn settlement(&self) -> &Settlement {

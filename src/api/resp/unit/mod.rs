@@ -12,6 +12,7 @@
 mod confinement;
 mod exec;
 mod lease;
+mod opening;
 mod order;
 mod remote;
 mod route;

@@ -45,34 +45,49 @@ impl<B: Backend> Routed<B> {
     /// Submits a request under the turn of its key. If that fails and the turn is dispensable, the request goes to the next
     /// owner with the same operation ID, like one outside a unit.
     async fn submit_leased(&self, lease: &LeaseRoute, request: Request, hung_up: &Arc<HungUp>) -> Response {
-        let attempt = |mut request: Request| async move {
-            let action = match lease.action_for(&self.sender.backend, &request).await {
-                Ok(action) => action,
-                Err(error) => return refused(error),
-            };
-            let deferred =
-                if let Some(Action::Defer(hold)) = action { Some((request.key.clone(), hold)) } else { None };
-            if let Some(action) = action {
-                request.op = Envelope { action, op: request.op }.into_op();
-            }
-            let (response, _) = self.sender.send(request, hung_up).await;
-            deferred.into_iter().for_each(|(key, hold)| lease.settlement().record(key, hold, &response));
-            response
-        };
-        if lease.dispensable.binary_search(&request.key).is_err() || has_policy(&self.sender.backend, &request.key) {
-            return attempt(request).await;
+        if !lease.is_dispensable(&request.key) || has_policy(&self.sender.backend, &request.key) {
+            return self.attempt(lease, request, hung_up).await;
         }
         let sent_us = mono_us();
-        let first = attempt(request.clone()).await;
+        match self.attempt(lease, request.clone(), hung_up).await {
+            first if lease.hold(&request.key).is_some() => self.repeat(lease, request, first, sent_us, hung_up).await,
+            first => first,
+        }
+    }
+
+    async fn attempt(&self, lease: &LeaseRoute, mut request: Request, hung_up: &Arc<HungUp>) -> Response {
+        let action = match lease.action_for(&self.sender.backend, &request).await {
+            Ok(action) => action,
+            Err(error) => return refused(error),
+        };
+        let deferred = if let Some(Action::Defer(hold)) = action { Some((request.key.clone(), hold)) } else { None };
+        if let Some(action) = action {
+            request.op = Envelope { action, op: request.op }.into_op();
+        }
+        let (response, _) = self.sender.send(request, hung_up).await;
+        deferred.into_iter().for_each(|(key, hold)| lease.settlement().record(key, hold, &response));
+        response
+    }
+
+    /// Gives up a dispensable turn and sends the request again, if the cluster has failed its `first` attempt.
+    pub async fn repeat(
+        &self,
+        lease: &LeaseRoute,
+        request: Request,
+        first: Response,
+        sent_us: u64,
+        hung_up: &Arc<HungUp>,
+    ) -> Response {
         let is_in_doubt = match &first.result {
             Err(error) if error.retryable() => error.outcome() == Outcome::Unknown,
             _ => return first,
         };
-        if is_in_doubt && mono_us() - sent_us > RETRY_WITHIN_US || !lease.forfeit(&self.sender.backend, &request.key) {
+        if is_in_doubt && mono_us() - sent_us > RETRY_WITHIN_US {
             return first;
         }
+        lease.forfeit(&self.sender.backend, &request.key);
         let timeout_us = request.timeout_us.min(RETRY_WITHIN_US);
-        let second = attempt(Request { fresh: false, timeout_us, ..request }).await;
+        let second = self.attempt(lease, Request { fresh: false, timeout_us, ..request }, hung_up).await;
         if is_in_doubt && second.result.is_err() { first } else { second }
     }
 

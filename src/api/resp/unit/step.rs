@@ -1,5 +1,7 @@
 //! Turns one command into a step: its work, its keys and its guarantees.
 
+use bytes::Bytes;
+
 use super::lease::{NEEDS_VERSION_7, cluster_version, has_multi_key_units};
 use super::order::{self, Leeway, Order, has_policy};
 use super::runner::Isolation;
@@ -76,7 +78,7 @@ impl Step {
                     held => Work::Isolated(plan, held),
                 }
             }
-            Task::Plan(plan @ Plan::One(..)) if resolved.command.has(TIMED) => {
+            Task::Plan(plan @ Plan::One(..)) if counts_from_now(resolved) => {
                 Work::Timed(plan, Box::new(resolved.clone()), planned_ms)
             }
             Task::Plan(plan @ Plan::Walk(_)) => Work::Scan(plan, session.client.scope()),
@@ -188,6 +190,17 @@ fn may_have_policy<B: Backend>(resolved: &Resolved, client: &Client, backend: &B
     let is_unknown = command.has(MOVABLE) || command.name == "copy";
     resolved.uses_keys()
         && (is_unknown || keys.any(|(_, bytes)| has_policy(backend, &Key { namespace, bytes: bytes.clone() })))
+}
+
+/// Returns true if the command sets or reports a TTL, and not an absolute expiry.
+fn counts_from_now(resolved: &Resolved) -> bool {
+    let first_option = match resolved.name() {
+        "set" => 3,
+        "getex" => 2,
+        _ => usize::MAX,
+    };
+    let is_absolute = |option: &Bytes| option.eq_ignore_ascii_case(b"exat") || option.eq_ignore_ascii_case(b"pxat");
+    resolved.command.has(TIMED) && !resolved.arguments().iter().skip(first_option).any(is_absolute)
 }
 
 /// Returns the keys whose turns an isolated command on `keys` takes. Cluster version 6 allows one key, and version 5 none.

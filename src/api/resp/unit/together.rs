@@ -1,6 +1,6 @@
-//! Sends consecutive commands of a transaction on one key together, so that they share their round trips.
+//! Sends consecutive commands of a transaction in one slot together, so that they share their round trips.
 //!
-//! The key's owner keeps their order or declines them (`node::coordinator::unit_steps`). A group has no write after a read,
+//! The slot's owner keeps their order or declines them (`node::coordinator::unit_steps`). A group has no write after a read,
 //! so a `DEL` never removes data whose earlier read has failed.
 
 use std::collections::VecDeque;
@@ -11,26 +11,78 @@ use futures_util::future::join_all;
 use super::order::{Order, has_policy};
 use super::runner::Runner;
 use super::step::{Step, Work};
-use crate::api::backend::Backend;
+use crate::api::backend::{Backend, has_bug};
+use crate::api::resp::guarantees::Guarantees;
 use crate::api::resp::outcome::{Answer, cluster_failure};
 use crate::api::resp::plan::Plan;
 use crate::api::resp::pop::Source;
 use crate::api::resp::{execute, paged_read, paged_removal};
 use crate::data::consistency::Level;
 use crate::data::op::{Key, Op, Outcome, Request, RequestError, Response};
+use crate::host::clock::mono_us;
 use crate::node::coordinator::is_declined;
-use crate::wire::unit::{Action, Envelope};
+use crate::node::injected_bugs::InjectedBug;
+use crate::wire::unit::{Action, Envelope, Hold, Place};
 
 /// The most commands in one group. Their replies count against the transaction's limit only once all have arrived.
-const GROUP_MAX: usize = 16;
+pub(super) const GROUP_MAX: usize = 16;
 
-/// The state of a transaction's groups.
-#[derive(Default)]
+/// The commands of a transaction that have yet to run, and the answers of those that have run in a group.
 pub(super) struct Together {
-    /// The answers that the transaction has yet to take, each with its command's index.
+    /// Each command comes with its index in the transaction, and so does each answer.
+    pub steps: VecDeque<(usize, Step)>,
     pub answers: VecDeque<(usize, Answer)>,
-    /// True once the owner has declined a command, after which further groups would only cost time.
-    is_declined: bool,
+    /// The number of requests that were sent in groups.
+    sent: u32,
+    /// True once a group has not run as a whole, after which further groups would only cost time.
+    is_disturbed: bool,
+}
+
+impl Together {
+    pub fn new(steps: Vec<(usize, Step)>) -> Self {
+        Self { steps: steps.into(), answers: VecDeque::new(), sent: 0, is_disturbed: false }
+    }
+
+    /// Returns true if the next command may be part of a group.
+    pub fn has_group(&self) -> bool {
+        self.steps.front().is_some_and(|(_, step)| step.request().is_some())
+    }
+
+    /// Returns the place of the next request, whose group has `earlier` requests so far.
+    pub fn place(&mut self, earlier: usize) -> Place {
+        self.sent += 1;
+        Place { number: self.sent, is_first: earlier == 0 }
+    }
+}
+
+/// One command of a group.
+pub(super) struct Member {
+    /// The command's request outside its envelope.
+    request: Request,
+    hold: Hold,
+    is_last: bool,
+    is_timed: bool,
+}
+
+impl Member {
+    pub fn enveloped(&self, place: Place) -> Request {
+        let Self { hold, is_last, is_timed, .. } = *self;
+        let request = self.request.clone();
+        Request {
+            op: Envelope { action: Action::Step { hold, place, is_last, is_timed }, op: request.op }.into_op(),
+            ..request
+        }
+    }
+
+    /// Returns false if the command has certainly changed nothing.
+    pub fn may_have_written(&self, response: &Response) -> bool {
+        !self.request.op.is_read() && !response.result.as_ref().is_err_and(|error| error.outcome() != Outcome::Unknown)
+    }
+
+    fn needs_pages(&self, response: &Response) -> bool {
+        paged_read::is_whole(&self.request.op)
+            && matches!(response.result, Err(RequestError::CollectionTooLarge { .. }))
+    }
 }
 
 impl Step {
@@ -48,64 +100,98 @@ impl Step {
     }
 }
 
+/// Returns the error of a write that has run, but whose effect depends on the command with the index `at`.
+fn in_doubt(what: &str, at: usize) -> RequestError {
+    let missing = vec![format!("the {what} of command {} of the transaction", at + 1)];
+    RequestError::Timeout { needed: 0, got: 0, missing, mutation: true }
+}
+
 impl<B: Backend> Runner<B> {
-    /// Runs a group from the front of `steps`, if there is one and all earlier answers were taken. The commands that have
-    /// certainly not run stay in `steps`.
-    pub(super) async fn send_together(&mut self, steps: &mut VecDeque<(usize, Step)>, together: &mut Together) {
-        if together.is_declined || !together.answers.is_empty() || self.is_serial() {
+    /// Runs the next commands as a group, if there are several and all earlier answers were taken.
+    pub(super) async fn send_together(&mut self, together: &mut Together) {
+        if together.is_disturbed || !together.answers.is_empty() || together.steps.len() < 2 || self.is_serial() {
             return;
         }
-        let group = self.next_group(steps);
-        if group.len() < 2 {
-            return;
-        }
-        let hung_up = Arc::default();
-        let responses = join_all(group.into_iter().map(|request| self.backend.submit(request, &hung_up))).await;
-        let mut failed = None;
-        for Response { mut result, receipt } in responses {
-            let Some((_, op)) = steps.front().and_then(|(_, step)| step.request()) else { return };
-            let needs_pages =
-                paged_read::is_whole(op) && matches!(result, Err(RequestError::CollectionTooLarge { .. }));
-            let (is_write, has_not_run) = (!op.is_read(), needs_pages || result.as_ref().is_err_and(is_declined));
-            together.is_declined |= has_not_run;
-            let has_no_effect = !is_write || result.as_ref().is_err_and(|error| error.outcome() != Outcome::Unknown);
-            if has_not_run || failed.is_some() && has_no_effect {
-                return;
-            }
-            // The write may rest on an earlier one that too few replicas have.
-            if let (Some(at), Ok(_)) = (failed, &result) {
-                let missing = vec![format!("the replication of command {} of the transaction", at + 1)];
-                result = Err(RequestError::Timeout { needed: 0, got: 0, missing, mutation: true });
-            }
-            let Some((at, Step { work: Work::Plan(Plan::One(.., shape)) | Work::Timed(Plan::One(.., shape), ..), .. })) =
-                steps.pop_front()
-            else {
-                unreachable!("the step has a request")
-            };
-            self.keep_receipt(receipt, 1, is_write);
-            let answer = shape.answer(result);
-            failed = failed.or(cluster_failure(&answer).map(|_| at));
-            together.answers.push_back((at, answer));
+        let (group, sent_us) = (self.next_group(together), mono_us());
+        if group.len() > 1 {
+            let requests = group.iter().enumerate().map(|(at, member)| member.enveloped(together.place(at))).collect();
+            let responses = self.submit_in_order(requests).await;
+            self.take_responses(together, group.into_iter().zip(responses).collect(), sent_us).await;
         }
     }
 
-    /// Returns the requests of the commands at the front of `steps` that may be sent together.
-    fn next_group(&self, steps: &mut VecDeque<(usize, Step)>) -> Vec<Request> {
-        let mut group: Vec<Request> = Vec::new();
-        let Some(lease) = self.lease.as_ref().filter(|_| steps.len() > 1) else { return group };
-        let count = steps.len();
-        for (at, step) in steps.iter_mut().take(GROUP_MAX) {
+    pub(super) async fn submit_in_order(&self, requests: Vec<Request>) -> Vec<Response> {
+        let hung_up = Arc::default();
+        join_all(requests.into_iter().map(|request| self.backend.submit(request, &hung_up))).await
+    }
+
+    /// Returns the next commands, as far as they may be sent together.
+    pub(super) fn next_group(&self, together: &mut Together) -> Vec<Member> {
+        let (mut group, count) = (Vec::<Member>::new(), together.steps.len());
+        let Some(lease) = &self.lease else { return group };
+        for (_, step) in together.steps.iter_mut().take(GROUP_MAX) {
             let Some((key, op)) = self.refresh(&mut step.work).ok().and_then(|()| step.request()) else { break };
-            let fits = group.last().is_none_or(|last| last.key == *key && (op.is_read() || !last.op.is_read()));
             let may_run = !has_policy(&self.backend, key)
                 && execute::refusal(key, op, &step.terms, &self.command_budget()).is_none();
-            let Some(hold) = lease.route.hold_for_steps(key).filter(|_| fits && may_run) else { break };
+            let fits = |hold: &Hold| {
+                group.last().is_none_or(|last| last.hold == *hold && (op.is_read() || !last.request.op.is_read()))
+            };
+            let Some(hold) = lease.route.hold_for_steps(key).filter(|hold| may_run && fits(hold)) else { break };
             let request = execute::request(&self.backend, key.clone(), op.clone(), &step.terms, 0);
             let request = paged_removal::first_attempt(&self.backend, request);
-            let (is_first, is_last) = (group.is_empty(), group.len() + 1 == count);
-            let action = Action::Step { hold, number: *at as u32, is_first, is_last };
-            group.push(Request { op: Envelope { action, op: request.op }.into_op(), ..request });
+            let is_timed =
+                matches!(step.work, Work::Timed(..)) && !has_bug(&self.backend, InjectedBug::TtlsCountFromQueueing);
+            group.push(Member { request, hold, is_last: group.len() + 1 == count, is_timed });
         }
         group
+    }
+
+    /// Turns the responses of a group into answers. The commands that have certainly not run stay among the steps.
+    pub(super) async fn take_responses(
+        &mut self,
+        together: &mut Together,
+        mut group: VecDeque<(Member, Response)>,
+        sent_us: u64,
+    ) {
+        let Some(lease) = self.lease.as_ref().map(|lease| lease.route.clone()) else { return };
+        if group.back().is_some_and(|(last, response)| last.is_last && response.result.is_ok()) {
+            group.iter().for_each(|(member, _)| lease.note_released(&member.request.key));
+        }
+        // The first command that has failed, and the writes that have run only in their second attempts.
+        let (mut failed, mut redone) = (None, Vec::<(usize, Key)>::new());
+        while let Some((member, mut response)) = group.pop_front() {
+            let has_not_run = member.needs_pages(&response) || response.result.as_ref().is_err_and(is_declined);
+            together.is_disturbed |= has_not_run;
+            if has_not_run || failed.is_some() && !member.may_have_written(&response) {
+                return;
+            }
+            let (key, is_write, mut is_redone) = (&member.request.key, !member.request.op.is_read(), false);
+            if failed.is_none() && response.result.is_err() && lease.is_dispensable(key) {
+                let routed = self.routed(Guarantees::default());
+                response = routed.repeat(&lease, member.request.clone(), response, sent_us, &Arc::default()).await;
+                (together.is_disturbed, is_redone) = (true, response.result.is_ok() && !response.receipt.duplicate);
+                if member.needs_pages(&response) && !group.iter().any(|(later, its)| later.may_have_written(its)) {
+                    return;
+                }
+            }
+            if is_write && response.result.is_ok() {
+                let overtaken = redone.iter().find(|(_, written)| written == key && !is_redone);
+                // The write may rest on one that too few replicas have, or has taken effect before an earlier one.
+                let doubt = failed.map(|at| in_doubt("replication", at));
+                if let Some(error) = doubt.or(overtaken.map(|(at, _)| in_doubt("first attempt", *at))) {
+                    response.result = Err(error);
+                }
+            }
+            let Some((at, Step { work: Work::Plan(Plan::One(.., shape)) | Work::Timed(Plan::One(.., shape), ..), .. })) =
+                together.steps.pop_front()
+            else {
+                unreachable!("the step has a request")
+            };
+            redone.extend((is_write && is_redone).then(|| (at, key.clone())));
+            self.keep_receipt(response.receipt, 1, is_write);
+            let answer = shape.answer(response.result);
+            failed = failed.or(cluster_failure(&answer).map(|_| at));
+            together.answers.push_back((at, answer));
+        }
     }
 }

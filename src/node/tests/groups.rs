@@ -1,0 +1,116 @@
+//! A transaction takes its keys and runs its commands in one round, and holds no key while a message travels.
+
+use super::{Cluster, ROUND_TRIP_US, put, text};
+use crate::data::id::OpId;
+use crate::data::op::{Condition, Key, Op, Reply, Request, RequestError, SetExpiry};
+use crate::data::terms::Terms;
+use crate::node::coordinator::is_declined;
+use crate::node::io::RequestTicket;
+use crate::wire::unit::{Action, Claim, Envelope, Hold, Place};
+
+fn append() -> Op {
+    Op::Append { value: "x".into() }
+}
+
+impl Cluster {
+    fn hold(&self, unit: u64) -> Hold {
+        Hold { unit, node: self.nodes[0].0 }
+    }
+
+    /// Sends an action from `driver` without letting time pass.
+    fn act(&mut self, driver: usize, key: &str, action: Action, op: Op) -> RequestTicket {
+        let mut random = [0; 10];
+        random[..8].copy_from_slice(&self.requests.to_be_bytes());
+        let op_id = (!op.is_read()).then(|| OpId::new(self.now.wall_ms, random));
+        let request = Request::new(Key::new(key.to_string()), Envelope { action, op }.into_op());
+        self.submit(driver, Request { op_id, ..request }, Terms::default())
+    }
+
+    /// Sends a whole transaction, and returns the tickets of its `Take`s and then of its commands.
+    fn open(&mut self, driver: usize, unit: u64, keys: &[&str], commands: Vec<(&str, Op)>) -> Vec<RequestTicket> {
+        let (hold, count) = (self.hold(unit), keys.len() + commands.len());
+        let place = |number: usize| Place { number: number as u32, is_first: number == 0 };
+        let mut tickets = Vec::new();
+        for key in keys {
+            tickets.push(self.act(
+                driver,
+                key,
+                Action::Take { hold, place: place(tickets.len()), waited_us: 0 },
+                Op::Exists,
+            ));
+        }
+        for (key, op) in commands {
+            let (place, is_last) = (place(tickets.len()), tickets.len() + 1 == count);
+            tickets.push(self.act(driver, key, Action::Step { hold, place, is_last, is_timed: true }, op));
+        }
+        tickets
+    }
+
+    fn results(&mut self, tickets: Vec<RequestTicket>) -> Vec<Result<Reply, RequestError>> {
+        tickets.into_iter().map(|ticket| self.answer(ticket).0.result).collect()
+    }
+
+    fn lock_firmly(&mut self, unit: u64, key: &str) -> Result<Reply, RequestError> {
+        let ticket = self.act(0, key, Action::Lock { unit, claim: Claim::Firm, waited_us: 0, wait_us: 0 }, Op::Exists);
+        self.answer(ticket).0.result
+    }
+}
+
+#[test]
+fn many_transactions_on_two_busy_keys_share_three_round_trips_through_any_node() {
+    for (driver, is_one_down) in [(0, false), (1, false), (2, false), (1, true)] {
+        let mut cluster = Cluster::distant();
+        cluster.isolate(is_one_down.then_some(2));
+        let (began_us, units) = (cluster.now.mono_us, 1..=50);
+        let prepare = |(unit, key)| cluster.act(driver, key, Action::Prepare { unit }, Op::Exists);
+        let prepared = units.clone().flat_map(|unit| [(unit, "a"), (unit, "k")]).map(prepare).collect();
+        cluster.results(prepared);
+        let open = |unit| cluster.open(driver, unit, &["a", "k"], vec![("k", append()), ("a", append())]);
+        let mut lengths = Vec::new();
+        for tickets in units.map(open).collect::<Vec<_>>() {
+            let results = cluster.results(tickets);
+            assert_eq!(results[2], results[3], "another transaction ran between the two commands");
+            lengths.push(results[2].clone().unwrap());
+        }
+        assert_eq!(lengths, (1..=50).map(Reply::Integer).collect::<Vec<_>>());
+        assert_eq!((cluster.now.mono_us - began_us) / ROUND_TRIP_US, if driver == 0 { 2 } else { 3 });
+        assert_eq!(["a", "k"].map(|key| cluster.lock_firmly(99, key)), [Ok(Reply::Bool(true)), Ok(Reply::Bool(true))]);
+    }
+}
+
+#[test]
+fn a_transaction_that_is_refused_a_key_runs_nothing_and_keeps_no_other() {
+    let mut cluster = Cluster::new();
+    cluster.lock_firmly(5, "k").unwrap();
+    let tickets = cluster.open(1, 7, &["a", "k"], vec![("a", put("v")), ("k", put("v"))]);
+    let results = cluster.results(tickets);
+    assert_eq!(results[..2], [Ok(Reply::Bool(true)), Ok(Reply::Integer(5))]);
+    assert!(results[2..].iter().all(|result| result.as_ref().is_err_and(is_declined)), "{results:?}");
+    assert_eq!(cluster.run(2, "a", Op::Get), Reply::Value(None));
+    assert_eq!(cluster.lock_firmly(9, "a"), Ok(Reply::Bool(true)));
+}
+
+#[test]
+fn a_failed_command_ends_its_group_and_leaves_the_keys_with_the_transaction() {
+    let mut cluster = Cluster::new();
+    let add = Op::SetAdd { members: vec!["m".into()] };
+    let tickets = cluster.open(1, 7, &["k"], vec![("k", put("v")), ("k", add), ("k", append())]);
+    let results = cluster.results(tickets);
+    assert!(results[2].is_err() && results[3].as_ref().is_err_and(is_declined), "{results:?}");
+    assert_eq!(cluster.lock_firmly(9, "k"), Ok(Reply::Integer(7)));
+    assert_eq!(cluster.run(2, "k", Op::Get), text("v"));
+}
+
+#[test]
+fn a_ttl_counts_from_the_end_of_the_wait_for_the_keys() {
+    let mut cluster = Cluster::new();
+    cluster.lock_firmly(5, "k").unwrap();
+    let at_ms = cluster.now.wall_ms + 60;
+    let set = Op::Set { value: "v".into(), expiry: SetExpiry::At(at_ms), condition: Condition::Absent, old: false };
+    let tickets = cluster.open(1, 7, &["k"], vec![("k", set), ("k", append()), ("k", Op::Deadline)]);
+    cluster.tick(120);
+    cluster.act(0, "k", Action::End(cluster.hold(5)), Op::Exists);
+    // The driver subtracts its own time of sending from the reply.
+    assert_eq!(cluster.results(tickets)[2..], [Ok(Reply::Integer(2)), Ok(Reply::Deadline(Some(Some(at_ms))))]);
+    assert_eq!(cluster.run(2, "k", Op::Deadline), Reply::Deadline(Some(Some(at_ms + 120))));
+}
