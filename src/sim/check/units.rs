@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::data::id::NodeId;
-use crate::data::op::{Key, Response};
+use crate::data::op::{Key, Reply, Response};
 use crate::wire::unit::Hold;
 
 #[derive(Debug)]
@@ -20,6 +20,9 @@ struct Command {
 #[derive(Default)]
 pub(crate) struct Isolation {
     running: BTreeMap<u64, (Key, Command)>,
+    /// The holds that were asked for together with their first commands, each with the time at which its grant arrived.
+    granted_us: BTreeMap<(u64, Key), Option<u64>>,
+    taking: BTreeMap<u64, (u64, Key)>,
     /// The successful commands of each coordinator on each key, in the order of their replies.
     done: BTreeMap<(Option<NodeId>, Key), Vec<Command>>,
 }
@@ -29,7 +32,16 @@ impl Isolation {
         self.running.insert(ticket, (key, Command { hold, begun_us: now_us, ended_us: now_us }));
     }
 
+    /// Records a request for the turn of `key` that the unit's commands follow without waiting for its reply.
+    pub fn take(&mut self, ticket: u64, key: Key, hold: Hold) {
+        self.granted_us.insert((hold.unit, key.clone()), None);
+        self.taking.insert(ticket, (hold.unit, key));
+    }
+
     pub fn end(&mut self, ticket: u64, response: &Response, now_us: u64) -> Result<(), String> {
+        if let Some(name) = self.taking.remove(&ticket).filter(|_| response.result == Ok(Reply::Bool(true))) {
+            self.granted_us.insert(name, Some(now_us));
+        }
         let Some((key, command)) = self.running.remove(&ticket).filter(|_| response.result.is_ok()) else {
             return Ok(());
         };
@@ -38,8 +50,12 @@ impl Isolation {
             return Err(format!("{command:?} on {key:?} ran at {coordinator:?}"));
         }
         let done = self.done.entry((coordinator, key.clone())).or_default();
-        if let Some(first) = command.hold.and_then(|_| done.iter().find(|other| other.hold == command.hold)) {
-            let is_between = |it: &&Command| it.begun_us > first.begun_us && it.ended_us < command.begun_us;
+        if let Some((hold, first)) = command.hold.zip(done.iter().find(|other| other.hold == command.hold)) {
+            // A command that follows a `Take` is sent before its unit has the key.
+            let granted_us =
+                self.granted_us.get(&(hold.unit, key.clone())).map_or(0, |at| at.unwrap_or(first.ended_us));
+            let held_us = first.begun_us.max(granted_us);
+            let is_between = |it: &&Command| it.begun_us > held_us && it.ended_us < command.begun_us;
             if let Some(other) = done.iter().filter(|other| other.hold != command.hold).find(is_between) {
                 return Err(format!("{other:?} on {key:?} ran between {first:?} and {command:?}"));
             }

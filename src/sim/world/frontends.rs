@@ -100,6 +100,7 @@ impl World {
             Some(Action::Run(hold) | Action::Defer(hold) | Action::Step { hold, .. }) => {
                 self.frontends.isolation.begin(ticket, key, Some(*hold), now_us)
             }
+            Some(Action::Take { hold, .. }) => self.frontends.isolation.take(ticket, key, *hold),
             Some(Action::Visit { .. }) => self.count("sim_unit_visits", 1),
             Some(Action::Changed { .. }) => self.count("sim_watches_checked", 1),
             Some(_) => {}
