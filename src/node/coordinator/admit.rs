@@ -16,6 +16,7 @@ use crate::storage::StoreError;
 use crate::wire::carriers::op::Decoded;
 use crate::wire::levels::Bounds;
 use crate::wire::message::Ticket;
+use crate::wire::unit::Action;
 
 /// The number of recently received forwarded writes that each shard's coordinator remembers, to drop duplicates.
 const FORWARDS_REMEMBERED: usize = 8192;
@@ -161,7 +162,9 @@ impl Coordinator {
         request.consistency.check_zones(cx.view.zone_names().len()).map_err(RequestError::BadConsistency)?;
         request.consistency.check(cx.view.layout.replicas).map_err(RequestError::BadConsistency)?;
         check_op_id(options, request, cx.now.wall_ms)?;
-        if self.running.len() >= options.requests_max {
+        // The commands that follow a `Take` wait beside it, and must find room. Its driver can wait with one `Lock` instead.
+        let is_take = matches!(running.unit.action.as_deref(), Some(Action::Take { .. }));
+        if self.running.len() >= options.requests_max / if is_take { 2 } else { 1 } {
             return Err(RequestError::Overloaded(format!("{} requests are in flight", self.running.len())));
         }
         Ok(())

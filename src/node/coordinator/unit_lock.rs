@@ -235,7 +235,7 @@ impl UnitLocks {
         Some(&mut self.holder(key, unit)?.confirmation)
     }
 
-    fn expiry_margin_us(&self) -> u64 {
+    pub(super) fn expiry_margin_us(&self) -> u64 {
         (2 * self.recent_hold_us).clamp(EXPIRY_MARGIN_US_MIN, EXPIRY_MARGIN_US_MAX)
     }
 
@@ -549,7 +549,7 @@ const DONE: Reply = Reply::Bool(true);
 /// Keys can expire during a transaction or script. If the key expired between `SET key 0 NX PX 1000` and `INCR key`,
 /// the counter would be left without an expiry, and on a busy key nearly every expiry falls inside some transaction or
 /// script. A transaction or script therefore waits for an imminent expiry to pass before it begins.
-fn expires_within(
+pub(super) fn expires_within(
     cx: &mut RequestContext,
     partition: Partition,
     key: &Key,

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::request::{InFlightRequest, Stage};
-use super::unit_lock::REPORT_AFTER_US;
+use super::unit_lock::{REPORT_AFTER_US, expires_within};
 use super::{Coordinator, RequestContext};
 use crate::data::op::{Key, Reply, RequestError};
 use crate::node::injected_bugs::InjectedBug;
@@ -148,7 +148,7 @@ impl Coordinator {
     ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
         match running.unit.step.as_ref().map(|step| step.state) {
             Some(State::Offered) => self.join_group(cx, running),
-            Some(State::Due) => Ok(self.start_step(cx, running)),
+            Some(State::Due) => self.start_step(cx, running),
             _ => Ok(Some(running)),
         }
     }
@@ -173,7 +173,7 @@ impl Coordinator {
             self.prepare(cx, &running, unit)?;
         }
         if !waits {
-            return Ok(self.start_step(cx, running));
+            return self.start_step(cx, running);
         }
         self.units.note_waiting(&running);
         (running.stage, running.wake_us) = (Stage::AwaitingStep, running.deadline_us);
@@ -181,22 +181,35 @@ impl Coordinator {
         Ok(None)
     }
 
-    /// Returns a step that is due as an ordinary `Lock` or `Run`, or `None` while it waits for its key's confirmation.
+    /// Returns a step that is due as an ordinary `Lock` or `Run`, or `None` while it waits for a confirmation or an expiry.
     fn start_step(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
-    ) -> Option<Box<InFlightRequest>> {
-        let (Step { hold: Hold { unit, .. }, job, .. }, now_us) = (**running.unit.step.as_ref()?, cx.now.mono_us);
+    ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
+        let Some(&Step { hold: Hold { unit, .. }, job, .. }) = running.unit.step.as_deref() else {
+            return Ok(Some(running));
+        };
+        let now_us = cx.now.mono_us;
         // No key is held during the round trip of a question.
         if matches!(job, Job::Take { .. })
             && let Some(question) = self.prepared.get_mut(unit, &running.request.key).and_then(|it| it.question())
             && self.questions.is_open(question)
         {
             self.await_question(running, question);
-            return None;
+            return Ok(None);
         }
         let group = self.groups.by_unit.get_mut(&unit).expect("a busy group is kept");
+        // An earlier key may have come close to its expiry during the wait for a later one.
+        let has_waited = group.until_us.is_some() && group.keys.len() > 1 && group.arrived_us < now_us;
+        if matches!(job, Job::Run { .. }) && group.delay_ms.is_none() && has_waited {
+            for key in &group.keys {
+                if let Some(wait_us) = expires_within(cx, running.partition, key, self.units.expiry_margin_us())? {
+                    self.delay(cx, running, wait_us / 1_000);
+                    return Ok(None);
+                }
+            }
+        }
         match job {
             Job::Take { waited_us } => {
                 let patience_us = REPORT_AFTER_US.min(running.request.timeout_us / TIME_PARTS);
@@ -212,7 +225,7 @@ impl Coordinator {
             }
         }
         running.unit.step.iter_mut().for_each(|step| step.state = State::Started);
-        Some(running)
+        Ok(Some(running))
     }
 
     /// Returns the request, unless it is a step whose copy is not confirmed.

@@ -235,7 +235,8 @@ impl Coordinator {
         let Some(payload) = self.existing(cx, &running, object, owner, Some(note))? else {
             return self.finish(cx, running, Err(hints_full()));
         };
-        running.receipt.duplicate = !running.request.fresh;
+        // A transaction that repeats its commands must know which of them have certainly run before.
+        running.receipt.duplicate = !running.request.fresh && running.unit.action.is_none();
         self.release_key(cx, &mut running)?;
         self.let_unit_continue(cx, &mut running, &reply);
         self.replicate(cx, running, payload, reply, 0)

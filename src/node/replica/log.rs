@@ -182,15 +182,20 @@ impl Replica {
                     let replacing = replacements(overlay, partition, &one)?.into_iter();
                     queue.extend(replacing.filter(|(dot, _)| !have.contains(*dot) && included.insert(*dot)));
                     // A replica that knows an operation ID answers for the whole operation when it is retried.
-                    for other in neighbours(dot).filter(|other| one.op_id.is_some() && !have.contains(*other)) {
+                    for step in [-1, 1].into_iter().filter(|_| one.op_id.is_some()) {
                         let is_foreign = |entry: &LogEntry| entry.op_id != one.op_id;
-                        if !included.contains(&other)
-                            && !wanted.get(&other).is_some_and(is_foreign)
-                            && let Some(entry) = log_entry(overlay, partition, other)?
-                            && !is_foreign(&entry)
-                        {
-                            included.insert(other);
-                            queue.push((other, entry));
+                        for other in following(dot, step) {
+                            if included.contains(&other) || wanted.get(&other).is_some_and(is_foreign) {
+                                break;
+                            }
+                            let Some(entry) = log_entry(overlay, partition, other)?.filter(|it| !is_foreign(it)) else {
+                                break;
+                            };
+                            if !have.contains(other) {
+                                included.insert(other);
+                                queue.push((other, entry));
+                                break;
+                            }
                         }
                     }
                     page.entries.push(one);
@@ -291,12 +296,10 @@ pub(super) fn log_entry(overlay: &Overlay, partition: Partition, dot: Dot) -> Re
     }
 }
 
-/// Returns the dots before and after `dot`. The dots of one operation are consecutive.
-fn neighbours(dot: Dot) -> impl Iterator<Item = Dot> {
-    [dot.counter - 1, dot.counter + 1]
-        .into_iter()
-        .filter(|counter| *counter > 0)
-        .map(move |counter| Dot { counter, ..dot })
+/// Returns the dots that follow `dot` in the direction of `step`. The dots of one operation are consecutive.
+fn following(dot: Dot, step: i64) -> impl Iterator<Item = Dot> {
+    let next = move |dot: &Dot| Some(Dot { counter: dot.counter.checked_add_signed(step)?, ..*dot });
+    std::iter::successors(next(&dot), next).take_while(|dot| dot.counter > 0)
 }
 
 /// Returns the greatest dot counter of each incarnation in a causal context.

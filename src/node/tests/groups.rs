@@ -5,7 +5,7 @@ use crate::data::id::OpId;
 use crate::data::op::{Condition, Key, Op, Reply, Request, RequestError, SetExpiry};
 use crate::data::terms::Terms;
 use crate::node::coordinator::is_declined;
-use crate::node::io::RequestTicket;
+use crate::node::io::{RequestTicket, ShardOptions};
 use crate::wire::unit::{Action, Claim, Envelope, Hold, Place};
 
 fn append() -> Op {
@@ -113,4 +113,29 @@ fn a_ttl_counts_from_the_end_of_the_wait_for_the_keys() {
     // The driver subtracts its own time of sending from the reply.
     assert_eq!(cluster.results(tickets)[2..], [Ok(Reply::Integer(2)), Ok(Reply::Deadline(Some(Some(at_ms))))]);
     assert_eq!(cluster.run(2, "k", Op::Deadline), Reply::Deadline(Some(Some(at_ms + 120))));
+}
+
+#[test]
+fn a_transaction_does_not_begin_just_before_the_expiry_of_a_key_that_it_took_early() {
+    let mut cluster = Cluster::new();
+    let expiry = SetExpiry::At(cluster.now.wall_ms + 110);
+    cluster.run(0, "a", Op::Set { value: "v".into(), expiry, condition: Condition::Always, old: false });
+    cluster.lock_firmly(5, "k").unwrap();
+    let tickets = cluster.open(1, 7, &["a", "k"], vec![("a", Op::Get)]);
+    cluster.tick(100);
+    cluster.act(0, "k", Action::End(cluster.hold(5)), Op::Exists);
+    assert_eq!(cluster.results(tickets)[2], Ok(Reply::Value(None)));
+}
+
+#[test]
+fn waiting_transactions_leave_room_for_their_own_commands_and_for_other_keys() {
+    let mut cluster = Cluster::new();
+    cluster.nodes[0] = cluster.boot(ShardOptions { requests_max: 20, ..ShardOptions::new(cluster.nodes[0].0) });
+    cluster.wait(5);
+    cluster.lock_firmly(99, "k").unwrap();
+    let waiting: Vec<_> = (1..=10).map(|unit| cluster.open(1, unit, &["k"], vec![("k", append()); 5])).collect();
+    assert_eq!(cluster.run(0, "a", put("v")), Reply::Bool(true));
+    cluster.act(0, "k", Action::End(cluster.hold(99)), Op::Exists);
+    let successes = |tickets| cluster.results(tickets).into_iter().filter(Result::is_ok).count();
+    assert_eq!(waiting.into_iter().map(successes).collect::<Vec<_>>(), [6, 6, 0, 0, 0, 0, 0, 0, 0, 0]);
 }

@@ -7,8 +7,9 @@ use super::runner::Runner;
 use super::together::{GROUP_MAX, Together};
 use crate::api::backend::Backend;
 use crate::api::resp::outcome::ErrorReply;
-use crate::data::op::Reply;
+use crate::data::op::{Reply, Response};
 use crate::host::clock::mono_us;
+use crate::node::coordinator::is_declined;
 
 impl<B: Backend> Runner<B> {
     /// Returns true if the transaction has its turns and has begun. Otherwise it has neither changed nor taken any key.
@@ -17,30 +18,55 @@ impl<B: Backend> Runner<B> {
         lease: &LeaseRoute,
         together: &mut Together,
     ) -> Result<bool, ErrorReply> {
-        if !together.has_group() {
-            return Ok(false);
-        }
-        let Some(owner) = lease.prepare(&self.backend, GROUP_MAX).await? else { return Ok(false) };
-        loop {
+        // The owner may change during a long wait, so each attempt looks for it again.
+        while together.has_group()
+            && let Some(owner) = lease.prepare(&self.backend, GROUP_MAX).await?
+        {
             self.check_client()?;
             let mut requests = lease.assume(owner, |earlier| together.place(earlier));
             let (takes, group, sent_us) = (requests.len(), self.next_group(together), mono_us());
             requests.extend(group.iter().zip(takes..).map(|(member, at)| member.enveloped(together.place(at))));
             let mut grants = self.submit_in_order(requests).await;
             let responses = grants.split_off(takes);
-            // The reply to a request for a turn can be lost although the commands have run.
-            if grants.iter().all(|grant| grant.result == Ok(Reply::Bool(true)))
-                || group.iter().zip(&responses).any(|(member, response)| member.may_have_written(response))
-            {
+            let may_have_written = group.first().is_some_and(|first| first.may_have_written(&responses[0]));
+            if has_begun(&grants, may_have_written) {
                 self.take_responses(together, group.into_iter().zip(responses).collect(), sent_us).await;
                 return Ok(true);
             }
             // A longer wait for a later key needs reservations, which let other commands use the earlier keys meanwhile.
             let Ok(Reply::Integer(holder)) = grants[0].result else {
-                lease.withdraw(None)?;
-                return Ok(false);
+                return Ok(lease.withdraw(None).map(|()| false)?);
             };
             lease.withdraw(Some(holder as u64))?;
+        }
+        Ok(false)
+    }
+}
+
+/// Returns true if the transaction has its keys, or may have had them and changed data. `grants` are the responses to its `Take`s.
+fn has_begun(grants: &[Response], may_have_written: bool) -> bool {
+    let is_granted = |grant: &Response| grant.result == Ok(Reply::Bool(true));
+    let is_refused = |grant: &Response| grant.result.as_ref().map_or_else(is_declined, |_| !is_granted(grant));
+    grants.iter().all(is_granted) || may_have_written && !grants.iter().any(is_refused)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::op::RequestError;
+
+    #[test]
+    fn a_lost_reply_does_not_make_a_refused_transaction_begin() {
+        let (granted, held) = (Ok(Reply::Bool(true)), Ok(Reply::Integer(5)));
+        let lost = Err(RequestError::Disconnected { node: "n1".into(), mutation: false });
+        for (results, may_have_written, expected) in [
+            ([&granted, &granted], false, true),
+            ([&granted, &lost], true, true),
+            ([&granted, &lost], false, false),
+            ([&held, &lost], true, false),
+        ] {
+            let grants = results.map(|result| Response { result: result.clone(), receipt: Default::default() });
+            assert_eq!(has_begun(&grants, may_have_written), expected, "{results:?}, {may_have_written}");
         }
     }
 }
