@@ -229,6 +229,8 @@ injected_bugs! {
         "a write on a confirmed copy sends the removals along that it depends on";
     DeferredWritesUnawaited = 247, "deferred_writes_unawaited": "a script is answered only after its writes have met their level";
     HeldPositionsFilled = 248, "held_positions_filled": "a leader fills a position with an empty write only if no owner has it";
+    OldVouchersTrusted = 249, "old_vouchers_trusted": "a forwarded context confirms a write only while its sender cannot have retried";
+    EarlyRepliesUnchecked = 250, "early_replies_unchecked": "an owner passes an early reply on only after it has stored the write";
     TurnsUnordered = 210, "turns_unordered": "a unit waits for its declared keys in one fixed order";
     CyclesKept = 211, "cycles_kept": "units that wait for each other's computed keys break the cycle";
     WatchedWritesMissed = 212, "watched_writes_missed": "a write to a watched key aborts a default transaction";

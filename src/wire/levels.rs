@@ -8,7 +8,7 @@ use super::message::{Body, Ticket};
 use super::serial::SerialBody;
 use crate::data::clock::Stamp;
 use crate::data::context::Context;
-use crate::data::id::{OpId, Partition};
+use crate::data::id::{Dot, OpId, Partition};
 use crate::data::op::{Key, Request, Response};
 use crate::data::terms::Proof;
 use crate::data::token::SessionToken;
@@ -54,6 +54,24 @@ pub(crate) enum LevelBody {
         ticket: Ticket,
         seen: Option<Context>,
     },
+    /// Like `Body::Forward`, with the context that the sender would give in answer to `AskContext`. Needs cluster version 8.
+    VouchedForward {
+        ticket: Ticket,
+        request: Box<Request>,
+        seen: Context,
+    },
+    /// Needs cluster version 8.
+    EarlyReply(EarlyReply),
+}
+
+/// The response to a forwarded write, which holds once its receiver has stored the write's dots.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct EarlyReply {
+    pub ticket: Ticket,
+    pub response: Box<Response>,
+    /// The counter of the first dot. The dots of one write are consecutive.
+    pub first: u64,
+    pub last: Dot,
 }
 
 /// A message about the reply to a write that a node may repeat for its client (see `node::replies`). Each copy of the

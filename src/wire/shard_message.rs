@@ -87,7 +87,7 @@ impl Message {
     pub fn forwarded(&self) -> Option<&Request> {
         match (self.body(), self.level()) {
             (Some(Body::Forward { request, .. }), _) => Some(request),
-            (_, Some(LevelBody::Forward { request, .. })) => Some(request),
+            (_, Some(LevelBody::Forward { request, .. } | LevelBody::VouchedForward { request, .. })) => Some(request),
             _ => None,
         }
     }
@@ -98,7 +98,9 @@ impl Message {
         match self.bodies_mut() {
             (Some(Body::Forward { request, .. }), _) => Some(&mut request.timeout_us),
             (Some(Body::Scan { scan, .. }), _) => Some(&mut scan.timeout_us),
-            (_, Some(LevelBody::Forward { request, .. })) => Some(&mut request.timeout_us),
+            (_, Some(LevelBody::Forward { request, .. } | LevelBody::VouchedForward { request, .. })) => {
+                Some(&mut request.timeout_us)
+            }
             _ => None,
         }
     }
@@ -148,6 +150,11 @@ impl Message {
         match body {
             LevelBody::DecidedRead(body) => {
                 PeerMessage { partition, body: *body }.refused(name, refusal).map(Self::from)
+            }
+            LevelBody::VouchedForward { ticket, request, .. } => {
+                PeerMessage { partition, body: Body::Forward { ticket, request: *request } }
+                    .refused(name, refusal)
+                    .map(Self::from)
             }
             LevelBody::Forward { ticket, .. } => {
                 let response = Box::new(Response { result: Err(refusal.error(name)), receipt: Default::default() });

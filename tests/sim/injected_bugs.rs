@@ -160,6 +160,8 @@ const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
     InjectedBug::AttemptsUnasked,
     InjectedBug::UnsharedWritesIgnored,
     InjectedBug::DeferredWritesUnawaited,
+    InjectedBug::OldVouchersTrusted,
+    InjectedBug::EarlyRepliesUnchecked,
 ];
 
 /// The bugs that a Redis client must notice, each with a seed of `tidewater sim --redis` at which it does.

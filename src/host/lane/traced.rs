@@ -37,7 +37,9 @@ impl<'a> Asked<'a> {
             Message::Data { message, .. } => &message.body,
             Message::Level(message) => match &message.body {
                 LevelBody::DecidedRead(body) => body,
-                LevelBody::Forward { ticket, request, .. } => return Some(forward(*ticket, request)),
+                LevelBody::Forward { ticket, request, .. } | LevelBody::VouchedForward { ticket, request, .. } => {
+                    return Some(forward(*ticket, request));
+                }
                 LevelBody::Serial(SerialBody::Ask { round, .. }) => {
                     return Some(asked(round_ticket(round), None, None, ("poll", "vote")));
                 }

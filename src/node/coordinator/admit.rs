@@ -1,13 +1,16 @@
 //! Admits a request: decodes and validates it, drops duplicates, and starts it here or forwards it.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use super::bounds::Bounded;
+use super::confirmation::Confirmation;
 use super::node_set::NodeSet;
 use super::request::{CounterReset, InFlightRequest, Paging, Probe, Provisional, Stage, Timestamping};
 use super::unit_lock::UnitRole;
 use super::{Coordinator, Origin, RequestContext, expiry, not_in_layout};
 use crate::data::consistency::Receipt;
+use crate::data::context::Context;
 use crate::data::id::{NodeId, OpId};
 use crate::data::op::{Request, RequestError};
 use crate::node::io::ShardOptions;
@@ -51,15 +54,24 @@ impl ForwardDedup {
     }
 }
 
+/// What arrives with a request.
+pub(crate) enum Enclosure {
+    None,
+    /// The client's session token or maximum age.
+    Bounds(Bounds),
+    /// The causal context of the owner that has forwarded the request.
+    Voucher(Context),
+}
+
 impl Coordinator {
-    /// Starts a request that may have a session token or a maximum age. `undecided` is the position of a serial write to
+    /// Starts a request. `undecided` is the position of a serial write to
     /// its key that this node has accepted and not applied.
     pub(crate) fn start(
         &mut self,
         cx: &mut RequestContext,
         origin: Origin,
         request: Request,
-        bounds: Option<Bounds>,
+        enclosure: Enclosure,
         undecided: Option<u64>,
     ) -> Result<(), StoreError> {
         if let (Origin::Peer { node, ticket }, Some(op_id)) = (origin, request.op_id)
@@ -81,6 +93,11 @@ impl Coordinator {
         let needs = decoded.operation(&request.op).needs();
         // A transaction or script acts on an increment's result, which must include increments that this replica missed.
         let numeric_recheck = action.is_some() && needs.handling == Handling::Increments;
+        let (bounded, confirmation) = match enclosure {
+            Enclosure::None => (None, Confirmation::Unasked),
+            Enclosure::Bounds(bounds) => (Some(Bounded::new(bounds, undecided)), Confirmation::Unasked),
+            Enclosure::Voucher(seen) => (None, Confirmation::Vouched(Arc::new(seen))),
+        };
         let mut running = Box::new(InFlightRequest {
             origin,
             partition,
@@ -105,9 +122,9 @@ impl Coordinator {
             provisional: Provisional::default(),
             counter_reset: CounterReset::default(),
             unit: UnitRole::new(action),
-            confirmation: Default::default(),
+            confirmation,
             confirmed: None,
-            bounded: bounds.map(|bounds| Bounded::new(bounds, undecided)),
+            bounded,
             undecided,
             first_reply: None,
             stage: Stage::Starting,

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use super::node_set::{NodeMap, NodeSet};
 use super::quorum::Quorum;
 use super::request::{InFlightRequest, Stage};
-use super::{Coordinator, RequestContext, ack, owners};
+use super::{Coordinator, Origin, RequestContext, ack, owners};
 use crate::data::consistency::{Ack, Consistency};
 use crate::data::context::Context;
 use crate::data::id::{NodeId, Partition};
@@ -38,6 +38,8 @@ const WRITE_PHASES_MAX: u32 = 2;
 pub(super) enum Confirmation {
     #[default]
     Unasked,
+    /// The owner that has forwarded the request has sent this context with it.
+    Vouched(Arc<Context>),
     Asked(Ticket),
     Given(Arc<Confirmed>),
     Refused,
@@ -103,6 +105,13 @@ fn quorums(cx: &RequestContext, running: &InFlightRequest) -> [Quorum; 2] {
     let at =
         |read| Quorum::read(&Consistency { read, ..consistency }, owners(cx.view, running.partition), running.zone(cx));
     [consistency.read, consistency.write].map(at)
+}
+
+fn may_confirm(cx: &mut RequestContext, partition: Partition) -> Result<bool, StoreError> {
+    Ok(cx.view.version() >= OUTCOMES_VERSION
+        && !cx.view.is_changing()
+        && cx.view.is_owner(partition, cx.options.me)
+        && cx.replica.complete_context(cx.overlay, partition)?.is_some())
 }
 
 impl Confirmation {
@@ -185,11 +194,7 @@ impl Coordinator {
         unit: Option<u64>,
     ) -> Result<Confirmation, StoreError> {
         let (me, partition, now_us) = (cx.options.me, running.partition, cx.now.mono_us);
-        if cx.view.version() < OUTCOMES_VERSION
-            || cx.view.is_changing()
-            || !cx.view.is_owner(partition, me)
-            || cx.replica.complete_context(cx.overlay, partition)?.is_none()
-        {
+        if !may_confirm(cx, partition)? {
             return Ok(Confirmation::Refused);
         }
         let ([needed, write], patience_us) = (quorums(cx, running), running.remaining_us(cx) / TIME_PARTS);
@@ -242,6 +247,29 @@ impl Coordinator {
         }
         self.questions.0.insert(ticket, question);
         Ok(Confirmation::Asked(ticket))
+    }
+
+    /// Returns the confirmation that the context `theirs` of a write's sender gives, or `Unasked` if a question is needed.
+    fn redeem(
+        &self,
+        cx: &mut RequestContext,
+        running: &InFlightRequest,
+        theirs: &Context,
+    ) -> Result<Confirmation, StoreError> {
+        let (Origin::Peer { node, .. }, me) = (running.origin, cx.options.me) else { return Ok(Confirmation::Unasked) };
+        let acks_of = |nodes: &[NodeId]| nodes.iter().map(|node| (*node, ack(cx, *node, None, false))).collect();
+        let ([read, write], alone, acks): (_, NodeMap<Ack>, NodeMap<Ack>) =
+            (quorums(cx, running), acks_of(&[me]), acks_of(&[me, node]));
+        let suffices = running.request.fresh && read.met(&acks) && write.met(&acks) && !read.met(&alone);
+        if !suffices || !self.vouchers.is_young(cx, running, theirs) || !may_confirm(cx, running.partition)? {
+            return Ok(Confirmation::Unasked);
+        }
+        let state = cx.replica.state(cx.overlay, running.partition)?;
+        if !state.seen.covers(theirs) || running.epoch != cx.view.epoch() {
+            return Ok(Confirmation::Unasked);
+        }
+        let asked = Asked { epoch: running.epoch, resets: state.forgotten, by: Asker::Write };
+        Ok(Confirmation::Given(Arc::new(Confirmed { acks, shared: Some(theirs.clone()), asked, ends_us: u64::MAX })))
     }
 
     /// Handles an owner's answer. `seen` is `None` if the owner cannot vouch for the key.
@@ -316,12 +344,20 @@ impl Coordinator {
         let needs = running.needs;
         // The owner that has left this very request unanswered gets its chance to reply only in a read phase.
         let may_ask = !has_demand && running.unit.step.is_none() && running.unanswered_forward.is_none();
-        if matches!(confirmation, Confirmation::Unasked) && needs.seeks_confirmation() && may_ask {
-            confirmation = self.ask_contexts(cx, &running, None)?;
+        if matches!(confirmation, Confirmation::Unasked | Confirmation::Vouched(_))
+            && needs.seeks_confirmation()
+            && may_ask
+        {
+            if let Confirmation::Vouched(theirs) = &confirmation {
+                confirmation = self.redeem(cx, &running, theirs)?;
+            }
+            if matches!(confirmation, Confirmation::Unasked) {
+                confirmation = self.ask_contexts(cx, &running, None)?;
+            }
             running.confirmation = confirmation.clone();
             if !needs.is_read()
                 && running.timestamping.start.is_none()
-                && matches!(confirmation, Confirmation::Asked(_))
+                && !matches!(confirmation, Confirmation::Refused)
             {
                 running.timestamping.start = Some(cx.replica.clock.tick(cx.now, running.timestamping.min));
             }

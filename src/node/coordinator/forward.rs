@@ -73,6 +73,9 @@ impl Coordinator {
         if let Some(bounded) = &running.bounded {
             let body = LevelBody::Forward { ticket, request: Box::new(request), bounds: bounded.bounds.clone() };
             cx.out.send_level(to, running.partition, body);
+        } else if let Some(seen) = running.voucher(cx)? {
+            let body = LevelBody::VouchedForward { ticket, request: Box::new(request), seen };
+            cx.out.send_level(to, running.partition, body);
         } else {
             self.send(cx, to, running.partition, Body::Forward { ticket, request });
         }

@@ -61,6 +61,7 @@ mod unit_steps;
 pub(crate) mod unit_turns;
 pub(crate) mod unit_watch;
 mod unshared;
+mod voucher;
 mod write;
 mod write_decision;
 
@@ -85,7 +86,7 @@ use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, PeerMessage, Ticket};
 use admit::ForwardDedup;
-pub(crate) use admit::check_op_id;
+pub(crate) use admit::{Enclosure, check_op_id};
 use errors::in_doubt;
 pub(crate) use errors::not_in_layout;
 use level_counts::LevelCounts;
@@ -178,6 +179,7 @@ pub struct Coordinator {
     deferred: unit_deferral::DeferredWrites,
     prepared: unit_preparation::Prepared,
     questions: confirmation::Questions,
+    vouchers: voucher::Vouchers,
     /// The requests that wait for the decision about a serial write to their key.
     awaiting_decisions: Vec<Ticket>,
     peers: PeerLatency,
@@ -209,6 +211,7 @@ impl Coordinator {
             deferred: Default::default(),
             prepared: Default::default(),
             questions: Default::default(),
+            vouchers: Default::default(),
             awaiting_decisions: Vec::new(),
             peers: PeerLatency::default(),
             next: first,

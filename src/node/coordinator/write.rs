@@ -269,6 +269,9 @@ impl Coordinator {
         // Whatever the owners report about a confirmed write is concurrent with it, and later commands may build on it.
         let rounds = if running.confirmed.is_some() { ROUNDS_MAX } else { 0 };
         running.counter_reset.applied |= running.confirmed.is_some();
+        if running.confirmed.is_some() {
+            self.answer_early(cx, &running, &delta, &reply);
+        }
         self.let_unit_continue(cx, &mut running, &reply);
         self.replicate(cx, running, Payload::Delta(Arc::new(delta)), reply, rounds)
     }

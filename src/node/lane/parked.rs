@@ -105,6 +105,7 @@ fn is_plain(Outgoing { traffic, message, .. }: &Outgoing) -> bool {
             LevelBody::Forward { .. } | LevelBody::DecidedRead(_) | LevelBody::RecentReply(_) => true,
             LevelBody::Probe(_) | LevelBody::ProbeReply(_) => true,
             LevelBody::AskContext { .. } | LevelBody::Context { .. } => true,
+            LevelBody::VouchedForward { .. } | LevelBody::EarlyReply(_) => true,
         },
         Message::Handover(_) => false,
     };

@@ -5,7 +5,7 @@ use crate::data::id::{Dot, NodeId, OpId, Partition, StoreId};
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::Key;
-use crate::node::coordinator::Origin;
+use crate::node::coordinator::{Enclosure, Origin};
 use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Traffic;
@@ -102,6 +102,10 @@ impl Shard {
                 out.sync_if(sync && result.is_ok() && self.options.planted != InjectedBug::FsyncClaimed);
                 let result = result.map(|kept| Kept { fsynced: sync, ..kept });
                 reply(out, from, partition, Body::ReplicateAck { ticket, result });
+                if let Some((sender, early)) = self.coordinator.early_reply_to(partition, &delta) {
+                    let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
+                    coordinator.take_early_reply(&mut cx, (sender, partition), early)?;
+                }
             }
             Body::ReplicateAck { ticket, result } if handoff.awaits(ticket) => {
                 handoff.handle_ack(cx, from, ticket, result.is_ok())?
@@ -131,7 +135,7 @@ impl Shard {
                 coordinator.take_tallied(&mut cx, from, ticket, dots)?;
             }
             Body::Forward { ticket, request } => {
-                self.coordinate(now, Origin::Peer { node: from, ticket }, request, None, overlay, out)?;
+                self.coordinate(now, Origin::Peer { node: from, ticket }, request, Enclosure::None, overlay, out)?;
             }
             Body::ForwardReply { ticket, response } => {
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);

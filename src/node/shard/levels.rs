@@ -5,7 +5,7 @@ use crate::data::clock::Now;
 use crate::data::id::NodeId;
 use crate::data::op::{Request, Response};
 use crate::data::terms::{Proof, Terms, TermsError};
-use crate::node::coordinator::Origin;
+use crate::node::coordinator::{Enclosure, Origin};
 use crate::node::effects::Effects;
 use crate::node::event::ClientRequest;
 use crate::node::io::{RequestTicket, Traffic};
@@ -32,7 +32,7 @@ impl Shard {
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let ClientRequest { ticket, sole, .. } = call;
-        let mut bounds = None;
+        let mut enclosure = Enclosure::None;
         if call.terms.is_some() || self.view.is_serial(&call.request.key) {
             match self.is_serial(now, &call.request, call.terms.as_deref().unwrap_or(&Terms::default())) {
                 Err(error) => {
@@ -41,12 +41,13 @@ impl Shard {
                 }
                 Ok(true) => return self.with_serial(now, overlay, out, |serial, cx| serial.handle_request(cx, call)),
                 Ok(false) => {
-                    let terms = call.terms.filter(|terms| terms.is_bounded());
-                    bounds = terms.map(|terms| Bounds { max_age_ms: terms.max_age_ms, session: terms.session });
+                    if let Some(terms) = call.terms.filter(|terms| terms.is_bounded()) {
+                        enclosure = Enclosure::Bounds(Bounds { max_age_ms: terms.max_age_ms, session: terms.session });
+                    }
                 }
             }
         }
-        self.coordinate(now, Origin::Door { ticket, sole }, call.request, bounds, overlay, out)
+        self.coordinate(now, Origin::Door { ticket, sole }, call.request, enclosure, overlay, out)
     }
 
     /// Checks a request's terms, and returns true if the request is serial.
@@ -69,13 +70,13 @@ impl Shard {
         now: Now,
         origin: Origin,
         request: Request,
-        bounds: Option<Bounds>,
+        enclosure: Enclosure,
         overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let undecided = self.undecided_for(now, &request.key);
         let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
-        coordinator.start(&mut cx, origin, request, bounds, undecided)
+        coordinator.start(&mut cx, origin, request, enclosure, undecided)
     }
 
     /// Handles the message that the peer `from` has produced in `epoch`.
@@ -102,7 +103,22 @@ impl Shard {
                     .with_serial(now, overlay, out, |serial, cx| serial.handle_message(cx, sender, body, has_room));
             }
             LevelBody::Forward { ticket, request, bounds } => {
-                return self.coordinate(now, Origin::Peer { node: from, ticket }, *request, Some(bounds), overlay, out);
+                return self.coordinate(
+                    now,
+                    Origin::Peer { node: from, ticket },
+                    *request,
+                    Enclosure::Bounds(bounds),
+                    overlay,
+                    out,
+                );
+            }
+            LevelBody::VouchedForward { ticket, request, seen } => {
+                let enclosure = if epoch == self.view.epoch() { Enclosure::Voucher(seen) } else { Enclosure::None };
+                return self.coordinate(now, Origin::Peer { node: from, ticket }, *request, enclosure, overlay, out);
+            }
+            LevelBody::EarlyReply(early) => {
+                let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
+                return coordinator.take_early_reply(&mut cx, (from, partition), early);
             }
             LevelBody::ForwardReply { ticket, response, proof } => {
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);

@@ -1,0 +1,148 @@
+//! Lets an owner that forwards a write to the first owner serve as the other half of its quorum, in both directions.
+//!
+//! The forwarding owner sends its causal context along (a *voucher*), so the first owner need not ask for a confirmation. The
+//! first owner sends its reply ahead of the write, and the forwarding owner passes that reply on once it has stored the write. For
+//! example, an `LPOP` that n2 forwards to n1 then takes one round trip, and not three.
+//!
+//! A voucher cannot show whether its sender has since retried the write elsewhere, so it counts only while it is certainly young.
+//! Clocks prove nothing here. A voucher that contains a dot which the first owner made 30 ms ago is at most 30 ms old.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::request::{InFlightRequest, Stage};
+use super::{AWAITED_US, Coordinator, Origin, RequestContext, ack, missing, write_quorum};
+use crate::data::consistency::Receipt;
+use crate::data::context::{Context, Interval};
+use crate::data::id::{Dot, NodeId, Partition};
+use crate::data::mutation::Delta;
+use crate::data::op::{Reply, Response};
+use crate::node::injected_bugs::InjectedBug;
+use crate::ring::record::OUTCOMES_VERSION;
+use crate::storage::StoreError;
+use crate::wire::levels::{EarlyReply, LevelBody};
+use crate::wire::message::Ticket;
+
+/// A voucher counts for this long, or for a quarter of its request's timeout. No sender retries that soon.
+const YOUNG_US: u64 = 2 * AWAITED_US;
+/// The least time between two remembered dots of a partition.
+const SPACING_US: u64 = 5_000;
+/// A reply with more bytes or more entries than this is sent only once, after the replication.
+const EARLY_BYTES_MAX: usize = 4 << 10;
+
+/// The state of one shard as the receiver and as the sender of vouchers.
+#[derive(Default)]
+pub(super) struct Vouchers {
+    /// Some dots of this node's recent confirmed writes, oldest first, each with the time at which it was made.
+    recent: BTreeMap<Partition, VecDeque<(Dot, u64)>>,
+    /// The early replies whose writes have not arrived, by the last dot of the write.
+    early: BTreeMap<(Partition, Dot), (NodeId, EarlyReply)>,
+}
+
+impl Vouchers {
+    /// Returns true if `seen` was certainly taken so recently that the sender of `running` still waits for it.
+    pub fn is_young(&self, cx: &RequestContext, running: &InFlightRequest, seen: &Context) -> bool {
+        let since_us = cx.now.mono_us.saturating_sub(YOUNG_US.min(running.request.timeout_us / 4));
+        let mut recent = self.recent.get(&running.partition).into_iter().flatten();
+        recent
+            .find(|(_, at_us)| *at_us > since_us)
+            .is_some_and(|(dot, _)| seen.greatest(dot.incarnation) >= dot.counter)
+            || cx.options.planted == InjectedBug::OldVouchersTrusted
+    }
+
+    fn remember(&mut self, partition: Partition, dot: Dot, now_us: u64) {
+        let recent = self.recent.entry(partition).or_default();
+        while recent.pop_front_if(|(_, at_us)| *at_us + YOUNG_US <= now_us).is_some() {}
+        if recent.back().is_none_or(|(_, at_us)| at_us + SPACING_US <= now_us) {
+            recent.push_back((dot, now_us));
+        }
+    }
+}
+
+impl InFlightRequest {
+    /// Returns true for a write that its coordinator confirms by itself, outside any transaction, script or session.
+    fn takes_voucher(&self) -> bool {
+        self.needs.seeks_confirmation() && !self.needs.is_read() && self.unit.action.is_none() && self.bounded.is_none()
+    }
+
+    /// Returns the context that goes along with this request, if this node could give it in answer to a question.
+    pub(super) fn voucher(&self, cx: &mut RequestContext) -> Result<Option<Context>, StoreError> {
+        let may_vouch = self.takes_voucher()
+            && self.request.fresh
+            && self.undecided.is_none()
+            && cx.view.version() >= OUTCOMES_VERSION
+            && cx.view.is_owner(self.partition, cx.options.me)
+            && !self.request.op_id.is_some_and(|op_id| cx.replica.knows_recent(op_id));
+        Ok(if may_vouch { cx.replica.complete_context(cx.overlay, self.partition)?.cloned() } else { None })
+    }
+}
+
+fn is_small(reply: &Reply) -> bool {
+    let (count, bytes) = match reply {
+        Reply::Members(members) => (members.len(), members.iter().map(|member| member.len()).sum()),
+        Reply::Pairs(pairs) => (pairs.len(), pairs.iter().map(|(name, value)| name.len() + value.len()).sum()),
+        Reply::Integer(_) | Reply::Bool(_) => (0, 0),
+        _ => return false,
+    };
+    count.max(bytes) <= EARLY_BYTES_MAX
+}
+
+impl Coordinator {
+    /// Notes a confirmed write that is stored here. Sends its reply ahead, if its sender's copy will complete the quorum.
+    pub(super) fn answer_early(
+        &mut self,
+        cx: &mut RequestContext,
+        running: &InFlightRequest,
+        delta: &Delta,
+        reply: &Reply,
+    ) {
+        let (Some(first), Some(last)) = (delta.mutations.first(), delta.mutations.last()) else { return };
+        let partition = running.partition;
+        self.vouchers.remember(partition, first.dot, cx.now.mono_us);
+        let Origin::Peer { node, ticket } = running.origin else { return };
+        // A durable write waits for the sender's fsync, which its plain acknowledgement would not show.
+        let may_answer = running.takes_voucher() && running.request.consistency.durable.is_none() && is_small(reply);
+        if !may_answer || !cx.view.is_owner(partition, node) {
+            return;
+        }
+        let both = [cx.options.me, node].map(|node| (node, ack(cx, node, None, false))).into_iter().collect();
+        let quorum = write_quorum(cx, running);
+        if quorum.met(&both) {
+            let (needed, acks) = quorum.summary(&both);
+            let (missing, took_us) = (missing(cx.view, partition, &acks), cx.now.mono_us - running.started_us);
+            let receipt = Receipt { needed, acks, missing, took_us, ..running.receipt.clone() };
+            let response = Box::new(Response { result: Ok(reply.clone()), receipt });
+            let early = EarlyReply { ticket, response, first: first.dot.counter, last: last.dot };
+            cx.out.send_level(node, partition, LevelBody::EarlyReply(early));
+        }
+    }
+
+    /// Passes an early reply on if this replica has its write, and otherwise keeps it. The ordinary reply follows in any case.
+    pub(crate) fn take_early_reply(
+        &mut self,
+        cx: &mut RequestContext,
+        (from, partition): (NodeId, Partition),
+        early: EarlyReply,
+    ) -> Result<(), StoreError> {
+        let write = Interval { incarnation: early.last.incarnation, first: early.first, last: early.last.counter };
+        if cx.replica.state(cx.overlay, partition)?.seen.missing_in(write).next().is_none()
+            || cx.options.planted == InjectedBug::EarlyRepliesUnchecked
+        {
+            return self.take_forward_reply(cx, from, early.ticket, *early.response, None);
+        }
+        let waits =
+            |ticket: &Ticket| self.running.get(ticket).is_some_and(|it| matches!(it.stage, Stage::Forwarded { .. }));
+        if self.vouchers.early.len() > 2 * self.running.len() {
+            self.vouchers.early.retain(|_, (_, early)| waits(&early.ticket));
+        }
+        if waits(&early.ticket) {
+            self.vouchers.early.insert((partition, early.last), (from, early));
+        }
+        Ok(())
+    }
+
+    /// Removes and returns the early reply that waits for `delta`, with its sender.
+    #[inline]
+    pub(crate) fn early_reply_to(&mut self, partition: Partition, delta: &Delta) -> Option<(NodeId, EarlyReply)> {
+        self.vouchers.early.remove(&(partition, delta.mutations.last()?.dot))
+    }
+}

@@ -1,0 +1,103 @@
+//! A write that one owner forwards to another takes one round trip on a busy key.
+
+use bytes::Bytes;
+
+use super::{Cluster, ROUND_TRIP_US};
+use crate::data::consistency::{Consistency, Level};
+use crate::data::list::{End, ListOp};
+use crate::data::op::{Op, Reply, Response};
+use crate::data::terms::Terms;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::ShardOptions;
+
+fn push(values: &[&'static str]) -> Op {
+    let values = values.iter().copied().map(Bytes::from).collect();
+    ListOp::Push { end: End::Right, values, if_exists: false }.into_op()
+}
+
+fn pop() -> Op {
+    ListOp::Pop { end: End::Left, count: 1 }.into_op()
+}
+
+fn popped(value: &'static str) -> Reply {
+    Reply::Members(vec![value.into()])
+}
+
+impl Cluster {
+    /// Returns the response to a write, and its round trips.
+    fn timed(&mut self, node: usize, op: Op, consistency: Consistency) -> (Response, u64) {
+        let (request, began_us) = (self.request("k", op, consistency), self.now.mono_us);
+        (self.call(node, request, Terms::default()).0, (self.now.mono_us - began_us) / ROUND_TRIP_US)
+    }
+}
+
+#[test]
+fn a_forwarded_pop_takes_one_round_trip_on_a_busy_key_and_two_on_an_idle_one() {
+    for is_one_down in [false, true] {
+        let mut cluster = Cluster::distant();
+        cluster.isolate(is_one_down.then_some(2));
+        cluster.run(0, "k", push(&["a", "b", "c"]));
+        cluster.wait(1);
+        for (value, expected) in [("a", 2), ("b", 1), ("c", 1)] {
+            let (Response { result, receipt }, round_trips) = cluster.timed(1, pop(), Consistency::default());
+            assert_eq!((result, receipt.owners(), round_trips), (Ok(popped(value)), 2, expected));
+        }
+    }
+}
+
+#[test]
+fn a_level_that_two_plain_copies_do_not_meet_gets_no_early_reply() {
+    let all = Consistency { write: Level::All, ..Consistency::default() };
+    let durable = Consistency { durable: Some(Level::Quorum), ..Consistency::default() };
+    for (consistency, expected) in [(all, 3), (durable, 2)] {
+        let mut cluster = Cluster::distant();
+        cluster.run(1, "k", push(&["a"]));
+        let (response, round_trips) = cluster.timed(1, pop(), consistency);
+        assert_eq!((response.result, round_trips), (Ok(popped("a")), expected), "{consistency:?}");
+    }
+}
+
+#[test]
+fn a_voucher_with_a_write_that_the_first_owner_lacks_confirms_nothing() {
+    let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+    cluster.run(0, "k", push(&["a", "b"]));
+    cluster.cut.insert((1, 0));
+    let alone = cluster.request("k", Op::Delete, Consistency::ONE);
+    cluster.call(1, alone, Terms::default()).0.result.unwrap();
+    cluster.cut = [(2, 0)].into();
+    assert_eq!(cluster.run(1, "k", pop()), Reply::Members(Vec::new()));
+}
+
+#[test]
+fn an_early_reply_waits_for_its_write() {
+    for planted in [InjectedBug::None, InjectedBug::EarlyRepliesUnchecked] {
+        let mut cluster = Cluster::distant();
+        cluster.nodes[1] = cluster.boot(ShardOptions { planted, ..ShardOptions::new(cluster.nodes[1].0) });
+        cluster.wait(5);
+        cluster.run(1, "k", push(&["a"]));
+        (cluster.repairs, cluster.full, cluster.cut) = (false, [1].into(), [(0, 2)].into());
+        cluster.timed(1, push(&["b"]), Consistency::default()).0.result.unwrap();
+        cluster.isolate(Some(0));
+        let length = if planted == InjectedBug::None { 2 } else { 1 };
+        assert_eq!(cluster.run(2, "k", ListOp::Length.into_op()), Reply::Integer(length));
+    }
+}
+
+#[test]
+fn a_pop_that_was_retried_elsewhere_does_not_run_again_at_a_stalled_owner_with_a_slow_clock() {
+    for planted in [InjectedBug::None, InjectedBug::OldVouchersTrusted] {
+        let mut cluster = Cluster::distant_with_bug(planted);
+        cluster.run(1, "k", push(&["a", "b", "c"]));
+        // The first owner gets only the forwarded request, after its sender has given up on it.
+        (cluster.repairs, cluster.stalled) = (false, Some((0, cluster.now.mono_us + 1_500_000)));
+        cluster.ahead_ms = Some((0, -1_450));
+        let request = cluster.request("k", pop(), Consistency::default());
+        let ticket = cluster.submit(1, request, Terms::default());
+        cluster.cut.insert((1, 0));
+        assert_eq!(cluster.answer(ticket).0.result, Ok(popped("a")));
+        cluster.cut.clear();
+        let confirmed = cluster.count("confirmed_requests_total");
+        cluster.wait(2);
+        assert_eq!(cluster.count("confirmed_requests_total") > confirmed, planted != InjectedBug::None);
+    }
+}
