@@ -51,7 +51,7 @@ impl Vouchers {
 
     fn remember(&mut self, partition: Partition, dot: Dot, now_us: u64) {
         let recent = self.recent.entry(partition).or_default();
-        while recent.pop_front_if(|(_, at_us)| *at_us + YOUNG_US <= now_us).is_some() {}
+        recent.drain(..recent.partition_point(|(_, at_us)| at_us + YOUNG_US <= now_us));
         if recent.back().is_none_or(|(_, at_us)| at_us + SPACING_US <= now_us) {
             recent.push_back((dot, now_us));
         }
