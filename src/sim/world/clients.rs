@@ -42,7 +42,13 @@ impl World {
             let deadline_us = if *sole { u64::MAX } else { self.now_us + request.timeout_us };
             let partition = self.partition_of(&request.key);
             let others = (0..self.nodes.len()).filter(|other| *other != at);
-            let settled = others.map(|other| self.view_of_shard(other, partition).settled()).min().unwrap_or(0);
+            // A stopped node that has lost its disk will start without the record that it had.
+            let has_record = |other: usize| {
+                self.nodes[other].shard(partition).is_some()
+                    || !self.ghost.forgot_since(other, self.nodes[other].started_us + 1)
+            };
+            let settled_at = |other| if has_record(other) { self.view_of_shard(other, partition).settled() } else { 0 };
+            let settled = others.map(settled_at).min().unwrap_or(0);
             self.attempts.insert(*ticket, Attempt { admitted_us: self.now_us, deadline_us, epoch: u64::MAX, settled });
             self.excuse_if_stale(at, partition);
             tickets.push(*ticket);

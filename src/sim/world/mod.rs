@@ -107,6 +107,8 @@ pub struct Node {
     /// How fast (positive) or slow the node's wall clock runs, in parts per million.
     drift_ppm: i64,
     mono_offset_us: u64,
+    /// The simulated time of the latest start.
+    started_us: u64,
     slow_until: u64,
     /// How often the network duplicated an anti-entropy pull that this node sent, or the reply to one.
     pub pulls_doubled: u64,
@@ -224,6 +226,7 @@ impl World {
                     drifts.between(0, 2 * DRIFT_MAX_PPM) as i64 - DRIFT_MAX_PPM as i64
                 },
                 mono_offset_us: chaos.below(1_000_000_000),
+                started_us: 0,
                 slow_until: 0,
                 pulls_doubled: 0,
                 low_until: 0,

@@ -88,6 +88,7 @@ impl World {
         if let Err(message) = sure.try_for_each(|partition| rows::seen(self, at, partition)) {
             self.violate("rows", message);
         }
+        self.nodes[at].started_us = self.now_us;
         self.trace.mark(&[self.now_us, 2, at as u64, self.nodes[at].incarnation.0]);
         self.trace.line(|| format!("{:>10} {at} starts as {:?}", self.now_us, self.nodes[at].incarnation));
         self.after(self.plan.sync_every_us, Event::Sync { node: at, process });
