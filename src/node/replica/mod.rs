@@ -94,7 +94,7 @@ pub use log::{LogEntry, inspect_log};
 use log_size::LogSize;
 use object_cache::Objects;
 pub use operations::RECENT_US;
-pub(crate) use operations::stores_operation;
+pub(crate) use operations::{count_operations, stores_operation};
 use probe::Bookmarks;
 use recent_ops::RecentOps;
 use score_index::ScoreIndex;

@@ -163,3 +163,13 @@ impl Replica {
 pub(crate) fn stores_operation(store: &dyn Storage, partition: Partition, op_id: OpId) -> Result<bool, StoreError> {
     Ok(store.get(Space::Meta, &op_key(partition, op_id))?.is_some())
 }
+
+/// Returns the number of a partition's operation IDs that a store has on disk, for the simulator's checkers.
+pub(crate) fn count_operations(store: &dyn Storage, partition: Partition) -> Result<usize, StoreError> {
+    let ([from, to], mut count) = ([0, u8::MAX].map(|byte| op_key(partition, OpId([byte; 16]))), 0);
+    store.scan(Space::Meta, &from, &to, &mut |_, _| {
+        count += 1;
+        true
+    })?;
+    Ok(count)
+}

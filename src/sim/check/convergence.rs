@@ -17,23 +17,31 @@ use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::path::{Path, key_prefix, parse_row_key, row_key};
 use crate::data::row::Row;
+use crate::node::replica::count_operations;
 use crate::node::shard::Shard;
+use crate::storage::{Storage, StoreError};
 use crate::wire::codec;
 
 /// The approximate size of a stored reply's row.
 const REPLY_BYTES: usize = 100;
 /// The time to copy a page of stored replies and a page of their GC notes to two owners in turn.
 const REPLY_PAGE_US: u64 = 25_000;
+/// The approximate size of a stored operation ID, and the time to copy a page of them to two owners in turn.
+const OPERATION_BYTES: usize = 32;
+const OPERATION_PAGE_US: u64 = 8_000;
 
-/// Returns the time that copying the stored replies may add to a recovery. Unlike the clients' few keys, they grow with
-/// the number of writes, and some plans send one row per page.
+/// Returns the time that copying the stored replies and operation IDs may add to a recovery.
+/// Unlike the clients' few keys, they grow with the number of writes, and some plans send one row per page.
 pub(crate) fn reply_transfer_us(world: &World) -> u64 {
-    let count = |node: usize, partition| {
-        floors::read(world, node, |disk| Ok(rows_on(disk, partition)?.len() - client_rows_on(disk, partition)?.len()))
+    let pages = |count: &dyn Fn(&dyn Storage, Partition) -> Result<usize, StoreError>, bytes: usize| {
+        let on = |node, partition| floors::read(world, node, |disk| count(disk, Partition(partition)));
+        let most = |partition| (0..world.nodes.len()).map(|node| on(node, partition)).max();
+        let total: usize = (0..world.plan.partitions).filter_map(most).sum();
+        (total / world.plan.page_bytes.div_ceil(bytes).max(1)) as u64
     };
-    let most = |partition| (0..world.nodes.len()).map(|node| count(node, Partition(partition))).max();
-    let replies: usize = (0..world.plan.partitions).filter_map(most).sum();
-    (replies / world.plan.page_bytes.div_ceil(REPLY_BYTES).max(1)) as u64 * REPLY_PAGE_US
+    let replies =
+        |disk: &dyn Storage, partition| Ok(rows_on(disk, partition)?.len() - client_rows_on(disk, partition)?.len());
+    pages(&replies, REPLY_BYTES) * REPLY_PAGE_US + pages(&count_operations, OPERATION_BYTES) * OPERATION_PAGE_US
 }
 
 /// Checks that the owners of every partition have equal causal contexts and equal live rows.
