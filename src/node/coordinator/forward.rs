@@ -2,7 +2,7 @@
 
 use super::admit::check_op_id;
 use super::bounds::holders;
-use super::errors::in_doubt;
+use super::errors::{in_doubt, removals_lost};
 use super::node_set::NodeSet;
 use super::request::{InFlightRequest, Stage};
 use super::{Coordinator, RequestContext, expiry, push_answer};
@@ -12,6 +12,7 @@ use crate::data::op::{Outcome, Request, RequestError, Response};
 use crate::data::path::Component;
 use crate::data::terms::Proof;
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::replies::reply_lost;
 use crate::storage::StoreError;
 use crate::wire::levels::LevelBody;
 use crate::wire::message::{Body, Ticket};
@@ -189,9 +190,9 @@ impl Coordinator {
         let again = again
             || matches!(response.result, Err(RequestError::OpIdExpired { .. }))
                 && check_op_id(cx.options, &running.request, cx.now.wall_ms).is_ok();
-        // An owner that gives up early has found too few replicas. Another node may reach more, as if that owner were silent.
+        // An owner that gives up early has reached too few nodes. Another node may reach more, as if that owner were silent.
         let again = again
-            || matches!(response.result, Err(RequestError::Timeout { needed, got, .. }) if got < needed)
+            || response.result.as_ref().is_err_and(is_for_lack_of_nodes)
                 && running.request.op_id.is_some()
                 && running.remaining_us(cx) >= 2 * RETRY_US;
         if again && running.hold().is_none() && cx.now.mono_us < running.deadline_us {
@@ -209,6 +210,12 @@ impl Coordinator {
         }
         Ok(())
     }
+}
+
+/// Returns true if a coordinator lacked acknowledgements, or what only other nodes know about an earlier attempt.
+fn is_for_lack_of_nodes(error: &RequestError) -> bool {
+    matches!(error, RequestError::Timeout { needed, got, .. } if got < needed)
+        || [reply_lost(), removals_lost()].contains(error)
 }
 
 /// Returns true for a removal that reads one replica. That must be the replica from which its client reads, or the

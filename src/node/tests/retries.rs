@@ -285,3 +285,20 @@ fn a_write_that_every_owner_has_refused_is_still_a_first_attempt() {
     assert!(response.result.is_ok() && response.receipt.stamped_again, "{response:?}");
     assert_eq!(cluster.run(1, "k", Op::Get), text("last"));
 }
+
+#[test]
+fn a_node_that_reaches_the_first_coordinator_gets_its_reply_although_the_other_owners_do_not() {
+    let apart = [(0, 1), (1, 0), (0, 2), (2, 0)];
+    let mut cluster = Cluster { cut: apart.into(), ..Cluster::of(&["z"; 4], 1) };
+    let request = cluster.request("k", increment(), Consistency::ONE);
+    cluster.deliver(0, Event::Request(ClientRequest { ticket: 0, request: request.clone(), terms: None, sole: false }));
+    assert_eq!(cluster.answer(0).0.result, Ok(Reply::Integer(1)));
+    // Anti-entropy gives the other owners the write, but not its reply.
+    cluster.cut.clear();
+    cluster.wait(3);
+    cluster.cut = apart.into_iter().chain([(3, 0)]).collect();
+    let retry = Request { fresh: false, timeout_us: 4_500_000, consistency: Consistency::default(), ..request };
+    let ticket = cluster.submit(3, retry, Terms::default());
+    cluster.cut.remove(&(3, 0));
+    assert_eq!(cluster.answer(ticket).0.result, Ok(Reply::Integer(1)));
+}
