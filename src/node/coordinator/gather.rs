@@ -190,7 +190,8 @@ impl Coordinator {
             demand,
         });
         // A fallback node reads its hints only here, so it would miss a write that it stores during the phase.
-        if !alone && (!owner || running.spans_phases()) && !self.try_lock_key(&mut running) {
+        let locks = if alone { self.must_follow_holder(&running) } else { !owner || running.spans_phases() };
+        if locks && !self.try_lock_key(&mut running) {
             self.await_key(cx, running, None);
             return Ok(());
         }

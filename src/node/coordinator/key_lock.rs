@@ -16,6 +16,7 @@ use super::request::{InFlightRequest, ProbeState, Stage};
 use super::restart::Restart;
 use super::unit_lock::{REPORT_AFTER_US, still_waiting};
 use super::{Coordinator, RequestContext};
+use crate::data::extended::Access;
 use crate::ring::record::RECORD_VERSION;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
@@ -41,6 +42,15 @@ impl Coordinator {
             running.holds_key_lock = true;
         }
         running.holds_key_lock
+    }
+
+    /// Returns true if a write that asks no other replica needs the lock, because it could take an entry that the holder has
+    /// selected.
+    #[inline]
+    pub(super) fn must_follow_holder(&self, running: &InFlightRequest) -> bool {
+        running.needs.is_conditional()
+            && running.needs.access == Access::Remove
+            && self.busy.contains_key(&running.request.key)
     }
 
     /// Queues a write for the lock of its key. `reads` holds the replies of a read phase that has ended.

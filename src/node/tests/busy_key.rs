@@ -119,6 +119,23 @@ fn no_write_takes_an_element_that_a_longer_one_has_selected() {
 }
 
 #[test]
+fn a_pop_at_one_takes_no_element_that_a_longer_pop_has_selected() {
+    // A cluster of version 7 has no confirmations, so each phase of the long pop takes a round trip.
+    for delay_ms in [30, 90, 150] {
+        let mut cluster = Cluster::distant();
+        cluster.set_version(7);
+        cluster.run(0, "k", push(values(3_000)));
+        let long = cluster.request("k", pop(2_500), Consistency::default());
+        let long = cluster.submit(0, long, Terms::default());
+        (0..delay_ms).for_each(|_| cluster.tick(1));
+        let short = cluster.request("k", pop(1), Consistency::ONE);
+        let short = cluster.submit(0, short, Terms::default());
+        let popped = [long, short].into_iter().flat_map(|ticket| members(cluster.answer(ticket).0.result.unwrap()));
+        assert_eq!(BTreeSet::from_iter(popped).len(), 2_501, "after {delay_ms} ms");
+    }
+}
+
+#[test]
 fn pops_from_large_sets_share_their_round_trips_with_or_without_a_member() {
     let spop = |seed| Op::SetPick { count: 1, remove: true, repeat: false, seed };
     let sets =
