@@ -112,7 +112,16 @@ fn concurrent_clients_get_distinct_lengths_and_each_element_once_in_order() {
             let request = cluster.request("k", op.clone().into_op(), Consistency::default());
             cluster.submit(1 + number % 3, request, Terms::default())
         }));
-        Vec::from_iter(tickets.into_iter().map(|ticket| cluster.answer(ticket).0.result.unwrap()))
+        let mut replies = Vec::from_iter(tickets.into_iter().map(|ticket| cluster.answer(ticket).0.result.unwrap()));
+        // A request through an owner can overtake one through another node, but not one through the same node.
+        let rank = |reply: &Reply| match reply {
+            Reply::Members(members) => values(0..40).iter().position(|value| *value == members[0]).unwrap() as i64,
+            Reply::Integer(length) => *length,
+            other => panic!("{other:?}"),
+        };
+        assert!((0..3).all(|node| replies.iter().skip(node).step_by(3).is_sorted_by_key(rank)), "{replies:?}");
+        replies.sort_by_key(rank);
+        replies
     };
     assert_eq!(run_all(push(values(0..1))), Vec::from_iter((1_001..=1_040).map(Reply::Integer)));
     assert_eq!(run_all(pop(1)), Vec::from_iter((0..40).map(|number| Reply::Members(values(number..number + 1)))));
