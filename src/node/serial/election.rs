@@ -20,6 +20,10 @@ use crate::wire::serial::{Ballot, Proposal, Question};
 
 /// The maximum number of lost positions that one step fills.
 const FILLED_AT_ONCE: usize = 4_096;
+/// An upper bound on the size of an empty mutation in a message.
+const MUTATION_BYTES: usize = 64;
+/// A leader skips to a removed position only once that is this near.
+const SKIPPED_MAX: u64 = 1 << 20;
 
 impl Leader {
     /// Asks the voters to promise a ballot above all that this node knows.
@@ -104,16 +108,44 @@ impl Leader {
                 cx.apply_chosen(&delta)?;
             }
         }
-        let empty = |counter| Mutation { dot: Dot { incarnation, counter }, effects: Vec::new() };
-        let mutations: Vec<Mutation> = lost.into_iter().map(empty).collect();
-        if mutations.is_empty() {
+        if lost.is_empty() {
             return Ok(());
         }
-        cx.stats.add("serial_positions_lost_total", mutations.len() as u64);
+        cx.stats.add("serial_positions_lost_total", lost.len() as u64);
+        let delta = self.empty_delta(cx, lost, Hlc(0));
+        cx.replica.apply_delta(cx.overlay, cx.now, &delta, false).map(drop)
+    }
+
+    /// Returns empty mutations for the next positions, if a removal already names one that is still to come.
+    ///
+    /// For example, a restore discards position 31, but keeps a hint that removes the entry which had that position. A new write
+    /// at 31 would count as removed before it arrived.
+    pub(super) fn skip_removed_positions(&self, cx: &mut SerialContext) -> Result<Option<Delta>, StoreError> {
+        let (state, dot) = (cx.replica.state(cx.overlay, self.partition)?, |counter| Dot {
+            incarnation: Incarnation::SERIAL,
+            counter,
+        });
+        let Some(removed) = state.dead.range(dot(self.position + 1)..=dot(self.position + SKIPPED_MAX)).next().copied()
+        else {
+            return Ok(None);
+        };
+        let (promised, count) = (state.promised, FILLED_AT_ONCE.min(cx.proposal_bytes_max() / MUTATION_BYTES).max(1));
+        let made = cx.replica.clock.tick(cx.now, promised);
+        Ok(Some(self.empty_delta(cx, (self.position + 1..=removed.counter).take(count), made)))
+    }
+
+    fn empty_delta(&self, cx: &SerialContext, positions: impl IntoIterator<Item = u64>, made: Hlc) -> Delta {
+        let empty = |counter| Mutation { dot: Dot { incarnation: Incarnation::SERIAL, counter }, effects: Vec::new() };
         let name =
             (0_u32..).map(|n| n.to_string()).find(|name| cx.view.partition_of(name.as_bytes()) == self.partition);
         let key = Key { namespace: REPLIES, bytes: name.unwrap_or_default().into() };
-        let delta = Delta { key, op_id: None, remember: false, made: Hlc(0), basis: None, mutations };
-        cx.replica.apply_delta(cx.overlay, cx.now, &delta, false).map(drop)
+        Delta {
+            key,
+            op_id: None,
+            remember: false,
+            made,
+            basis: None,
+            mutations: positions.into_iter().map(empty).collect(),
+        }
     }
 }

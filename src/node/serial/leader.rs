@@ -345,6 +345,9 @@ impl Leader {
 
     /// Runs commands from the front of the queue, or starts the round that confirms them.
     fn run_commands(&mut self, cx: &mut SerialContext, seat: &mut Seat) -> Result<Stage, StoreError> {
+        if let Some(filler) = self.skip_removed_positions(cx)? {
+            return self.propose(cx, seat, serial_time_ms(cx, self.time_ms), Arc::new(vec![filler]));
+        }
         let may_run = |this: &Self, cx: &SerialContext, command: &Command| {
             this.is_confirmed(cx, command) || this.may_run_unconfirmed(cx, seat, command)
         };

@@ -2,8 +2,12 @@
 
 use super::serial::{increment, serial};
 use super::*;
-use crate::data::id::Partition;
+use crate::data::clock::Hlc;
+use crate::data::id::{Dot, Partition};
+use crate::data::mutation::{Effect, Mutation};
+use crate::data::path::{Component, Path};
 use crate::node::backup::restore_batch;
+use crate::node::replica::DotAllocator;
 use crate::wire::counters::{SERIAL_STOPPED, SERIAL_VOTES_WAITING};
 
 impl Cluster {
@@ -196,4 +200,21 @@ fn a_chosen_write_that_only_an_outdated_vote_holds_is_not_taken_for_lost() {
     members.sort();
     assert_eq!(members, ["chosen", "first", "next"]);
     assert_eq!(cluster.count("serial_positions_lost_total"), 0);
+}
+
+#[test]
+fn a_removal_from_before_a_restore_does_not_remove_a_later_write_at_its_position() {
+    let mut cluster = Cluster::new();
+    cluster.serially(0, put("0")).unwrap();
+    let (now, dot) = (cluster.now, Dot { incarnation: Incarnation::SERIAL, counter: 4 });
+    cluster.with_replica(1, |replica, overlay| {
+        let effects = vec![Effect { path: Path::new(Component::Member, "m"), removes: vec![dot], put: None }];
+        let removal = |mint: &mut DotAllocator| vec![Mutation { dot: mint.dot(), effects }];
+        replica.build_and_apply(overlay, now, &Key::new("other"), None, false, Hlc(0), removal).unwrap();
+    });
+    cluster.wait(5);
+    for value in ["1", "2", "3", "4"] {
+        cluster.serially(0, put(value)).unwrap();
+        assert_eq!(cluster.serially(2, Op::Get), Ok(text(value)));
+    }
 }
