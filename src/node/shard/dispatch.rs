@@ -13,7 +13,7 @@ use crate::node::replica::packed::digest;
 use crate::node::replica::{Overlay, Replica};
 use crate::node::scrub::scrubber::read_once;
 use crate::storage::StoreError;
-use crate::wire::message::{Body, Kept, LogRow, PeerMessage, Reading, Refusal, RepairRow, Role, Rows, Scope};
+use crate::wire::message::{Body, Fence, Kept, LogRow, PeerMessage, Reading, Refusal, RepairRow, Role, Rows, Scope};
 
 use super::{Background, Shard, reply};
 
@@ -177,6 +177,10 @@ impl Shard {
                 out.send_background(from, partition, Body::Compared { number, digest });
             }
             Body::Compared { number, digest } => scrubber.handle_digest(cx, from, number, digest)?,
+            // The sender would also refuse this node's next message, but two nodes without a common partition exchange few.
+            Body::Fences { fences } if fences.contains(&Fence { node: self.options.me, store: self.options.store }) => {
+                self.fence_out(now, from, out)
+            }
             Body::Fences { fences } => {
                 // A node that restarted with an empty disk has forgotten its fences and must refuse the same stores as
                 // its peers.

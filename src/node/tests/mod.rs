@@ -3,6 +3,7 @@
 mod busy_key;
 mod confirmations;
 mod counts;
+mod fences;
 mod first_owner;
 mod freshness;
 mod groups;
