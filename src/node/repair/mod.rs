@@ -108,6 +108,7 @@ impl Repair {
         self.anti_entropy.retain(|partition, peer| {
             shares(before, partition, peer) && shares(view, partition, peer) && view.is_active(peer)
         });
+        self.operation_sync.change_holders(before, view);
         self.adopting.retain(|partition, _| view.is_holder(*partition, me));
         self.abandon_snapshots(cx, |partition, peer| !shares(view, partition, peer) || !view.is_active(peer));
     }

@@ -53,6 +53,17 @@ impl Comparison {
     }
 }
 
+impl OperationSync {
+    /// Begins the comparisons of a partition again if one of its holders has left. That holder may have given an ID to a new
+    /// owner after this replica had compared with the new owner, and can no longer be asked itself.
+    pub fn change_holders(&mut self, before: &View, view: &View) {
+        self.comparisons.retain(|partition, _| {
+            let mut former = before.holders(*partition).filter(|holder| before.is_active(*holder));
+            former.all(|holder| view.is_holder(*partition, holder) && view.is_active(holder))
+        });
+    }
+}
+
 impl Repair {
     /// Returns the peers whose operation IDs this replica must still fetch to close the ID gap with the number `gap`.
     fn operation_sources(
@@ -176,5 +187,32 @@ impl Repair {
         let seen = &cx.replica.state(cx.overlay, partition)?.seen;
         page.operations.retain(|(_, dot, _)| seen.contains(*dot));
         cx.replica.store_operations(cx.overlay, partition, &page.operations)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ring::layout::Layout;
+    use crate::ring::record::tests::{finalized, layout};
+    use crate::ring::record::{Command, Phase, Record};
+
+    #[test]
+    fn a_finished_comparison_counts_until_a_holder_leaves() {
+        let first = finalized(3, &["a", "b", "c"]);
+        let next = Layout { members: layout(3, &["b", "c", "d"]).members, ..first.layout.successor() };
+        let copying = first.after(&Command::Apply(next), |_| true).expect("all are up");
+        let views: Vec<View> =
+            std::iter::successors(Some(copying), Record::advanced).map(|it| View::of_record(&it)).collect();
+        let (mut sync, newcomer) = (OperationSync::default(), NodeId::from_name("d"));
+        let finished = Comparison { closed: 1, next: None, ..Comparison::new(1) };
+        sync.comparisons.entry(Partition(0)).or_default().insert(newcomer, finished);
+
+        let forgotten_in = views.windows(2).find(|pair| {
+            sync.change_holders(&pair[0], &pair[1]);
+            sync.comparisons.is_empty()
+        });
+
+        assert_eq!(forgotten_in.map(|pair| pair[1].phase()), Some(Some(Phase::Release)));
     }
 }
