@@ -41,9 +41,20 @@ pub(super) enum FirstReply {
     Wanted(Box<Recall>),
 }
 
+/// The nodes that one round of the search asks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Asked {
+    Owners,
+    /// Any other member may have coordinated the first attempt, and have handed off the write ahead of its reply.
+    OtherMembers,
+    /// A member deletes its hint once the owner has it, which may have happened between the first two rounds.
+    OwnersAgain,
+}
+
 /// The search for the first reply.
 pub(super) struct Recall {
     keeping: Keeping,
+    asked: Asked,
     /// The reply as far as the log and the current rows show it.
     reconstructed: Option<Reply>,
     /// The nodes that answered the pre-read. The search waits for them, because a relocated write replaces its reply.
@@ -95,12 +106,20 @@ impl InFlightRequest {
         self.needs.replaces() && !self.needs.has_pre_read()
     }
 
+    /// Returns true if `reply`, which was derived from the log, must be the first attempt's. The log shows whether a condition
+    /// held and which members a pop took. It shows no earlier value or count.
+    fn is_exact(&self, reply: &Reply) -> bool {
+        self.has_one_possible_reply()
+            || self.needs.is_conditional() && matches!(reply, Reply::Bool(_) | Reply::Members(_) | Reply::Pairs(_))
+    }
+
     /// Marks the request as a duplicate whose reply must be looked up.
     pub(super) fn want_first_reply(&mut self, keeping: Keeping, reconstructed: Option<Reply>) {
         let mut witnesses = NodeSet::default();
         witnesses.extend(self.receipt.acks.iter().map(|ack| ack.node));
         let (awaited, found) = Default::default();
-        let recall = Recall { keeping, reconstructed, witnesses, awaited, fingerprint: None, found };
+        let recall =
+            Recall { keeping, asked: Asked::Owners, reconstructed, witnesses, awaited, fingerprint: None, found };
         self.first_reply = Some(FirstReply::Wanted(Box::new(recall)));
     }
 }
@@ -198,7 +217,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Asks the owners, and the fallback nodes of the pre-read, for the first reply.
+    /// Starts a round of the search for the first reply. The fallback nodes of the pre-read are asked with the owners.
     pub(super) fn recall_reply(
         &mut self,
         cx: &mut RequestContext,
@@ -207,9 +226,15 @@ impl Coordinator {
     ) -> Result<(), StoreError> {
         let Some(op_id) = running.request.op_id else { return self.finish_recall(cx, running, *recall) };
         let (me, partition, ticket) = (cx.options.me, running.partition, self.ticket());
-        // The first attempt of a plain `SET` seldom stores a reply, and its retry must not wait for a silent owner.
-        let owners = cx.view.owners(partition).filter(|_| !running.has_one_possible_reply());
-        recall.awaited.extend(owners.chain(recall.witnesses.iter()).filter(|node| *node != me && cx.view.is_up(*node)));
+        if recall.asked == Asked::OtherMembers {
+            let others: Vec<NodeId> = self.other_members(cx, partition, &recall).collect();
+            recall.awaited.extend(others);
+        } else {
+            // The first attempt of a plain `SET` seldom stores a reply, and its retry must not wait for a silent owner.
+            let owners = cx.view.owners(partition).filter(|_| !running.has_one_possible_reply());
+            let nodes = owners.chain(recall.witnesses.iter());
+            recall.awaited.extend(nodes.filter(|node| *node != me && cx.view.is_up(*node)));
+        }
         match recall.keeping {
             Keeping::Row | Keeping::RowOfVersion7 => self.ask_for_row(cx, ticket, &running, &mut recall)?,
             Keeping::Memory => self.ask_memories(cx, ticket, partition, op_id, &mut recall),
@@ -217,6 +242,35 @@ impl Coordinator {
         running.asked_us = cx.now.mono_us;
         running.wake_us = cx.now.mono_us + running.remaining_us(cx) / 2;
         self.continue_recall(cx, ticket, running, recall)
+    }
+
+    /// Returns the responsive members that the first round has not asked.
+    fn other_members(
+        &self,
+        cx: &RequestContext,
+        partition: Partition,
+        recall: &Recall,
+    ) -> impl Iterator<Item = NodeId> {
+        let is_unasked = |node: NodeId| node != cx.options.me && !recall.witnesses.contains(node);
+        let answers = |node: NodeId| cx.view.is_up(node) && !self.peers.is_silent(node, cx.now.mono_us);
+        cx.view.stand_ins(partition).filter(move |node| is_unasked(*node) && answers(*node))
+    }
+
+    /// Returns the round that follows one without a result.
+    fn next_round(&self, cx: &RequestContext, running: &InFlightRequest, recall: &Recall) -> Option<(Keeping, Asked)> {
+        let may_ask_others = || {
+            !recall.reconstructed.as_ref().is_some_and(|reply| running.is_exact(reply))
+                && self.other_members(cx, running.partition, recall).next().is_some()
+        };
+        match (recall.keeping, recall.asked) {
+            _ if running.has_one_possible_reply() => None,
+            (Keeping::Row | Keeping::Memory, Asked::Owners) if may_ask_others() => {
+                Some((recall.keeping, Asked::OtherMembers))
+            }
+            (Keeping::Row, Asked::OtherMembers) => Some((Keeping::Row, Asked::OwnersAgain)),
+            (Keeping::Row, _) if recall.fingerprint.is_some() => Some((Keeping::RowOfVersion7, Asked::Owners)),
+            _ => None,
+        }
     }
 
     fn ask_for_row(
@@ -266,9 +320,8 @@ impl Coordinator {
         mut recall: Box<Recall>,
     ) -> Result<(), StoreError> {
         if !recall.awaited.iter().any(|node| recall.found.is_missing() || recall.witnesses.contains(node)) {
-            let has_other_row = recall.fingerprint.is_some() && !running.has_one_possible_reply();
-            if has_other_row && recall.found.is_missing() {
-                recall.keeping = Keeping::RowOfVersion7;
+            if let Some(round) = self.next_round(cx, &running, &recall).filter(|_| recall.found.is_missing()) {
+                (recall.keeping, recall.asked) = round;
                 return self.recall_reply(cx, running, recall);
             }
             return self.finish_recall(cx, running, *recall);
@@ -285,16 +338,10 @@ impl Coordinator {
         running: Box<InFlightRequest>,
         Recall { reconstructed, fingerprint, found, .. }: Recall,
     ) -> Result<(), StoreError> {
-        // The log shows whether a condition held and which members a pop took. It shows no earlier value or count.
-        let is_exact = |reply: &Reply| {
-            running.has_one_possible_reply()
-                || running.needs.is_conditional()
-                    && matches!(reply, Reply::Bool(_) | Reply::Members(_) | Reply::Pairs(_))
-        };
         let result = match found.decode(fingerprint).map(|first| first.result) {
             Some(Ok(reply)) => Ok(reply),
             Some(Err(error)) if error == id_reused() => Err(error),
-            _ => reconstructed.filter(is_exact).ok_or_else(reply_lost),
+            _ => reconstructed.filter(|reply| running.is_exact(reply)).ok_or_else(reply_lost),
         };
         self.finish(cx, running, result)
     }

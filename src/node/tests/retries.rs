@@ -10,7 +10,9 @@ use crate::data::mutation::Mutation;
 use crate::data::op::{Condition, Key, Kind, Op, Reply, Request, ScanRequest, SetExpiry};
 use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
 use crate::data::terms::Terms;
+use crate::node::hints::inspect_hint;
 use crate::node::replies::id_reused;
+use crate::storage::{Space, Storage};
 
 fn increment() -> Op {
     Op::Increment { by: Decimal::from_integer(1), integer: true }
@@ -86,6 +88,28 @@ fn a_node_that_retries_for_its_client_returns_the_first_reply() {
             response.result
         });
         assert!(replies[0].is_ok() && replies.iter().all(|reply| *reply == replies[0]), "{op:?}: {replies:?}");
+    }
+}
+
+#[test]
+fn a_retry_finds_a_reply_that_only_the_first_coordinator_has() {
+    for remember in [false, true] {
+        let mut cluster = Cluster { repairs: false, ..Cluster::of(&["z"; 4], 1) };
+        cluster.isolate(Some(3));
+        let add = Op::SetAdd { members: vec!["a".into(), "b".into()] };
+        let first = Request { remember, fresh: false, ..cluster.request("k", add, Consistency::ONE) };
+        assert_eq!(attempt(&mut cluster, 3, &first), Reply::Integer(2));
+        cluster.isolate(None);
+        // The hint with the write arrives, and that with the reply does not.
+        let mut write = None;
+        let mut find = |at: &[u8], value: &[u8]| {
+            write = inspect_hint(at, value).map(|(.., delta)| delta).filter(|delta| delta.key == first.key);
+            write.is_none()
+        };
+        cluster.nodes[3].2.scan(Space::Hints, &[0], &[1], &mut find).unwrap();
+        let (write, now) = (write.unwrap(), cluster.now);
+        cluster.with_replica(0, |replica, overlay| replica.apply_delta(overlay, now, &write, false).unwrap());
+        assert_eq!(attempt(&mut cluster, 0, &first), Reply::Integer(2), "{remember}");
     }
 }
 
