@@ -64,8 +64,7 @@ pub(crate) enum Enclosure {
 }
 
 impl Coordinator {
-    /// Starts a request. `undecided` is the position of a serial write to
-    /// its key that this node has accepted and not applied.
+    /// Starts a request. `undecided` is the position of a serial write to its key that this node has accepted and not applied.
     pub(crate) fn start(
         &mut self,
         cx: &mut RequestContext,

@@ -171,6 +171,8 @@ pub enum Origin {
 pub struct Coordinator {
     running: BTreeMap<Ticket, Box<InFlightRequest>>,
     wakes: BTreeSet<(u64, Ticket)>,
+    /// The monotonic time at which the current batch began.
+    batch_us: u64,
     /// The keys that are locked by a write between its read phases, each with the waiting requests by deadline.
     busy: BTreeMap<Key, BTreeSet<(u64, Ticket)>>,
     /// The keys that transactions and scripts hold or wait for.
@@ -205,6 +207,7 @@ impl Coordinator {
         Self {
             running: BTreeMap::new(),
             wakes: BTreeSet::new(),
+            batch_us: 0,
             busy: BTreeMap::new(),
             units: UnitLocks::default(),
             groups: Default::default(),
@@ -293,7 +296,9 @@ impl Coordinator {
         ticket
     }
 
-    fn park(&mut self, ticket: Ticket, running: Box<InFlightRequest>) {
+    fn park(&mut self, ticket: Ticket, mut running: Box<InFlightRequest>) {
+        // The next batch would take a timer in the past for a stall of this node.
+        running.wake_us = running.wake_us.max(self.batch_us);
         self.wakes.insert((running.wake_us, ticket));
         self.running.insert(ticket, running);
     }

@@ -37,6 +37,7 @@ impl Coordinator {
     /// elsewhere get more time. Extensions do not add up over several stalls, so a node that is always late still times
     /// out. No request is extended beyond `settle_us`, the maximum lifetime that garbage collection relies on.
     pub fn stood_still(&mut self, now_us: u64, settle_us: u64) -> bool {
+        self.batch_us = now_us;
         let Some((since_us, _)) = self.wakes.first().copied() else { return false };
         if now_us < since_us.saturating_add(STALL_US) {
             return false;

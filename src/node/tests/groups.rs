@@ -139,3 +139,15 @@ fn waiting_transactions_leave_room_for_their_own_commands_and_for_other_keys() {
     let successes = |tickets| cluster.results(tickets).into_iter().filter(Result::is_ok).count();
     assert_eq!(waiting.into_iter().map(successes).collect::<Vec<_>>(), [6, 6, 0, 0, 0, 0, 0, 0, 0, 0]);
 }
+
+#[test]
+fn a_wait_for_a_question_that_has_long_expired_is_not_taken_for_a_stall() {
+    let mut cluster = Cluster { cut: [(1, 0), (2, 0)].into(), ..Cluster::distant() };
+    let prepared = ["a", "k"].map(|key| cluster.act(0, key, Action::Prepare { unit: 1 }, Op::Exists));
+    cluster.results(prepared.into());
+    cluster.wait(1);
+    let stalls = cluster.count("stood_still_total");
+    let takes = cluster.open(0, 1, &["a", "k"], Vec::new());
+    assert_eq!(cluster.results(takes), [Ok(Reply::Bool(true)), Ok(Reply::Bool(true))]);
+    assert_eq!(cluster.count("stood_still_total"), stalls);
+}
