@@ -106,9 +106,12 @@ impl Repair {
         if !self.anti_entropy.answers_pull(partition, from, cx.now.mono_us) {
             return Ok(());
         }
+        let merges_rows =
+            cx.options.planted == InjectedBug::BootstrapsMergeRows && cx.replica.state(cx.overlay, partition)?.novice;
+        let trimmed = trimmed || merges_rows;
         // A duplicate reply must not restart a running full sync.
         let begins_sync = trimmed && self.anti_entropy.promised(partition).is_none();
-        if begins_sync && self.expect_snapshot(cx, from, partition) {
+        if begins_sync && !merges_rows && self.expect_snapshot(cx, from, partition) {
             self.anti_entropy.end_pull(partition);
             return self.pull_next(cx);
         }
