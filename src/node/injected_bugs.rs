@@ -233,6 +233,8 @@ injected_bugs! {
     EarlyRepliesUnchecked = 250, "early_replies_unchecked": "an owner passes an early reply on only after it has stored the write";
     BootstrapsMergeRows = 251, "bootstraps_merge_rows":
         "a bootstrapping replica merges all rows only if neither the log nor a snapshot can serve it";
+    LoggedRemovalsDoubted = 252, "logged_removals_doubted":
+        "a retry needs no silent owner while the log lists what its first attempt removed";
     TurnsUnordered = 210, "turns_unordered": "a unit waits for its declared keys in one fixed order";
     CyclesKept = 211, "cycles_kept": "units that wait for each other's computed keys break the cycle";
     WatchedWritesMissed = 212, "watched_writes_missed": "a write to a watched key aborts a default transaction";

@@ -37,6 +37,7 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::AbsenceRemoves, Aim::Usual, 20),
     (InjectedBug::LogDroppedEarly, Aim::Usual, 14),
     (InjectedBug::BootstrapsMergeRows, Aim::Partitions, 0),
+    (InjectedBug::LoggedRemovalsDoubted, Aim::Partitions, 0),
     (InjectedBug::SyncTrustedEarly, Aim::Usual, 1),
     (InjectedBug::SyncTrustedLate, Aim::FullSyncs, 3),
     (InjectedBug::OperationsForgotten, Aim::Usual, 1),

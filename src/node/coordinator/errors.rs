@@ -104,7 +104,7 @@ pub(super) fn refused_among(short: RequestError, refused: RequestError) -> Reque
 }
 
 /// Returns the error for a retry that cannot tell the other owners which entries its first attempt has removed.
-pub(super) fn removals_lost() -> RequestError {
+pub(crate) fn removals_lost() -> RequestError {
     let missing = vec!["the list of the entries that the first attempt removed".into()];
     RequestError::Timeout { needed: 0, got: 0, missing, mutation: true }
 }

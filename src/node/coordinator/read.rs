@@ -17,6 +17,7 @@ use crate::data::object::Object;
 use crate::data::op::RequestError;
 use crate::data::path::Component;
 use crate::data::types::FIELD_COMPONENTS;
+use crate::node::injected_bugs::InjectedBug;
 use crate::node::read_repair::MissingRows;
 use crate::node::replica::object_cache::Mask;
 use crate::node::types::facts::Found;
@@ -104,7 +105,9 @@ impl Coordinator {
             if known.is_some() || hinted.is_some() {
                 let known = known.unwrap_or_default();
                 let is_told = !known.entries.is_empty() || hinted.is_some();
-                if !is_told && known.may_hide_removals(cx, &running, &held) {
+                let doubts_log =
+                    cx.options.planted == InjectedBug::LoggedRemovalsDoubted && held.len() < cx.view.owner_count();
+                if !is_told && known.may_hide_removals(cx, &running, &held) || doubts_log {
                     return match running.confirmed {
                         Some(_) => self.restart(cx, running, Restart::Unconfirmed),
                         None => self.finish(cx, running, Err(removals_lost())),

@@ -8,14 +8,15 @@
 //! and during which no partition begins or ends. Conditional writes, zone levels and `durable` are not checked.
 //!
 //! A retry may report that it cannot find the first attempt's reply, but only while an owner is unreachable. For
-//! example, the count of a `SADD` may be stored only on the other side of the partition, and a guess could be false.
+//! example, the count of a `SADD` may be stored only on the other side of the partition, and a guess could be false. If the log has a
+//! size limit, the same holds for the list of the entries that the first attempt removed.
 
 use super::super::history::Call;
 use super::super::plan::{Kind, NetworkConditions};
 use super::super::world::World;
 use crate::data::consistency::Level;
 use crate::data::op::RequestError;
-use crate::node::coordinator::plan;
+use crate::node::coordinator::{plan, removals_lost};
 use crate::node::replies::reply_lost;
 
 const DEFAULT_TIMEOUT_US: u64 = 2_000_000;
@@ -56,7 +57,8 @@ pub(crate) fn check(
     let (view, partition) = (world.view_of(at), world.partition_of(&call.request.key));
     let is_owner = |node: usize| view.is_owner(partition, world.nodes[node].id);
     let misses_owner = (0..world.nodes.len()).any(|node| is_owner(node) && !reachable.contains(&node));
-    if misses_owner && *error == reply_lost() {
+    let may_lack_log = run.log_entries_max != u64::MAX;
+    if misses_owner && (*error == reply_lost() || *error == removals_lost() && may_lack_log) {
         return Ok(());
     }
     let has_enough = |level: Level| reachable.len() >= usize::from(level.needed(run.replicas));
