@@ -331,6 +331,21 @@ impl Coordinator {
         Ok(())
     }
 
+    /// Continues after a round whose answers are overdue. Only a silent owner ends the search.
+    pub(super) fn stop_awaiting_recall(
+        &mut self,
+        cx: &mut RequestContext,
+        ticket: Ticket,
+        running: Box<InFlightRequest>,
+        mut recall: Box<Recall>,
+    ) -> Result<(), StoreError> {
+        if recall.asked != Asked::OtherMembers {
+            return self.finish_recall(cx, running, *recall);
+        }
+        recall.awaited = NodeSet::default();
+        self.continue_recall(cx, ticket, running, recall)
+    }
+
     /// Answers a duplicate with the first attempt's reply, or reports that no reachable node has that reply.
     pub(super) fn finish_recall(
         &mut self,

@@ -127,7 +127,7 @@ impl Coordinator {
                 Ok(())
             }
             Stage::Deduplicating(dedup) => self.finish_dedup(cx, running, *dedup),
-            Stage::Recalling(recall) => self.finish_recall(cx, running, *recall),
+            Stage::Recalling(recall) => self.stop_awaiting_recall(cx, ticket, running, recall),
             Stage::AwaitingClock if running.is_waited_for(cx) => self.begin(cx, running),
             Stage::AwaitingClock => self.restart(cx, running, Restart::TreatAsRetry),
             Stage::Replicating(replicating) if replicating.quorum.met(&replicating.acks) => {
