@@ -107,6 +107,14 @@ fn quorums(cx: &RequestContext, running: &InFlightRequest) -> [Quorum; 2] {
     [consistency.read, consistency.write].map(at)
 }
 
+/// Returns the acknowledgements of this node and of the owner `other`, if the write needs both and no further one.
+fn pair_of(cx: &RequestContext, running: &InFlightRequest, other: NodeId) -> Option<NodeMap<Ack>> {
+    let acks_of = |nodes: &[NodeId]| nodes.iter().map(|node| (*node, ack(cx, *node, None, false))).collect();
+    let ([read, write], alone, both): (_, NodeMap<Ack>, NodeMap<Ack>) =
+        (quorums(cx, running), acks_of(&[cx.options.me]), acks_of(&[cx.options.me, other]));
+    (read.met(&both) && write.met(&both) && !read.met(&alone)).then_some(both)
+}
+
 fn may_confirm(cx: &mut RequestContext, partition: Partition) -> Result<bool, StoreError> {
     Ok(cx.view.version() >= OUTCOMES_VERSION
         && !cx.view.is_changing()
@@ -131,6 +139,17 @@ impl Confirmation {
             *self = Self::Unasked;
         }
         is_given
+    }
+}
+
+impl InFlightRequest {
+    /// Returns true if the request may get a confirmation, or has used one that must be checked again.
+    #[inline]
+    pub(super) fn may_be_confirmed(&self) -> bool {
+        self.unit.action.is_some()
+            || self.needs.seeks_confirmation()
+            || self.confirmed.is_some()
+            || !matches!(self.confirmation, Confirmation::Unasked)
     }
 }
 
@@ -249,19 +268,19 @@ impl Coordinator {
         Ok(Confirmation::Asked(ticket))
     }
 
-    /// Returns the confirmation that the context `theirs` of a write's sender gives, or `Unasked` if a question is needed.
+    /// Returns the confirmation that the context `theirs` of a write's sender gives, or `Unasked` if it gives none.
     fn redeem(
         &self,
         cx: &mut RequestContext,
         running: &InFlightRequest,
         theirs: &Context,
     ) -> Result<Confirmation, StoreError> {
-        let (Origin::Peer { node, .. }, me) = (running.origin, cx.options.me) else { return Ok(Confirmation::Unasked) };
-        let acks_of = |nodes: &[NodeId]| nodes.iter().map(|node| (*node, ack(cx, *node, None, false))).collect();
-        let ([read, write], alone, acks): (_, NodeMap<Ack>, NodeMap<Ack>) =
-            (quorums(cx, running), acks_of(&[me]), acks_of(&[me, node]));
-        let suffices = running.request.fresh && read.met(&acks) && write.met(&acks) && !read.met(&alone);
-        if !suffices || !self.vouchers.is_young(cx, running, theirs) || !may_confirm(cx, running.partition)? {
+        let Origin::Peer { node, .. } = running.origin else { return Ok(Confirmation::Unasked) };
+        let Some(acks) = pair_of(cx, running, node) else { return Ok(Confirmation::Unasked) };
+        if !running.request.fresh
+            || !self.vouchers.is_young(cx, running, theirs)
+            || !may_confirm(cx, running.partition)?
+        {
             return Ok(Confirmation::Unasked);
         }
         let state = cx.replica.state(cx.overlay, running.partition)?;
@@ -344,20 +363,19 @@ impl Coordinator {
         let needs = running.needs;
         // The owner that has left this very request unanswered gets its chance to reply only in a read phase.
         let may_ask = !has_demand && running.unit.step.is_none() && running.unanswered_forward.is_none();
-        if matches!(confirmation, Confirmation::Unasked | Confirmation::Vouched(_))
-            && needs.seeks_confirmation()
-            && may_ask
-        {
+        let is_unasked =
+            |confirmation: &Confirmation| matches!(confirmation, Confirmation::Unasked) && needs.seeks_confirmation();
+        if may_ask && (is_unasked(&confirmation) || matches!(confirmation, Confirmation::Vouched(_))) {
             if let Confirmation::Vouched(theirs) = &confirmation {
                 confirmation = self.redeem(cx, &running, theirs)?;
             }
-            if matches!(confirmation, Confirmation::Unasked) {
+            if is_unasked(&confirmation) {
                 confirmation = self.ask_contexts(cx, &running, None)?;
             }
             running.confirmation = confirmation.clone();
             if !needs.is_read()
                 && running.timestamping.start.is_none()
-                && !matches!(confirmation, Confirmation::Refused)
+                && matches!(confirmation, Confirmation::Asked(_) | Confirmation::Given(_))
             {
                 running.timestamping.start = Some(cx.replica.clock.tick(cx.now, running.timestamping.min));
             }

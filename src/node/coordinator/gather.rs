@@ -45,7 +45,7 @@ impl Coordinator {
                 return Ok(());
             }
         };
-        if running.unit.action.is_some() || running.needs.seeks_confirmation() {
+        if running.may_be_confirmed() {
             let Some(passed) = self.pass_confirmation(cx, running, demand.is_some())? else { return Ok(()) };
             running = passed;
         }

@@ -92,10 +92,15 @@ impl Coordinator {
         &mut self,
         cx: &mut RequestContext,
         ticket: Ticket,
-        running: Box<InFlightRequest>,
+        mut running: Box<InFlightRequest>,
     ) -> Result<(), StoreError> {
-        if self.leave_key_queue(ticket, &running) && running.reports_its_wait(cx) {
+        let was_queued = self.leave_key_queue(ticket, &running);
+        if was_queued && running.reports_its_wait(cx) {
             return self.finish(cx, running, Err(still_waiting()));
+        }
+        // An old confirmation would not show a retry at another node.
+        if was_queued && !running.is_waited_for(cx) {
+            running.confirmation.renew();
         }
         self.restart(cx, running, Restart::SkipKeyLock)
     }

@@ -32,7 +32,7 @@ const EARLY_BYTES_MAX: usize = 4 << 10;
 /// The state of one shard as the receiver and as the sender of vouchers.
 #[derive(Default)]
 pub(super) struct Vouchers {
-    /// Some dots of this node's recent confirmed writes, oldest first, each with the time at which it was made.
+    /// Some dots of this node's recent confirmed or forwarded writes, oldest first, each with the time at which it was made.
     recent: BTreeMap<Partition, VecDeque<(Dot, u64)>>,
     /// The early replies whose writes have not arrived, by the last dot of the write.
     early: BTreeMap<(Partition, Dot), (NodeId, EarlyReply)>,
@@ -59,9 +59,13 @@ impl Vouchers {
 }
 
 impl InFlightRequest {
-    /// Returns true for a write that its coordinator confirms by itself, outside any transaction, script or session.
+    /// Returns true for a write with a pre-read, outside any transaction, script or session. A write such as `HSETNX` takes none,
+    /// because the other owners may have to correct the expiry that it adopts from another write in flight.
     fn takes_voucher(&self) -> bool {
-        self.needs.seeks_confirmation() && !self.needs.is_read() && self.unit.action.is_none() && self.bounded.is_none()
+        self.needs.has_pre_read()
+            && !self.needs.is_relocatable()
+            && self.unit.action.is_none()
+            && self.bounded.is_none()
     }
 
     /// Returns the context that goes along with this request, if this node could give it in answer to a question.
@@ -80,6 +84,7 @@ fn is_small(reply: &Reply) -> bool {
     let (count, bytes) = match reply {
         Reply::Members(members) => (members.len(), members.iter().map(|member| member.len()).sum()),
         Reply::Pairs(pairs) => (pairs.len(), pairs.iter().map(|(name, value)| name.len() + value.len()).sum()),
+        Reply::Value(value) => (1, value.as_ref().map_or(0, |value| value.len())),
         Reply::Integer(_) | Reply::Bool(_) => (0, 0),
         _ => return false,
     };
@@ -87,7 +92,7 @@ fn is_small(reply: &Reply) -> bool {
 }
 
 impl Coordinator {
-    /// Notes a confirmed write that is stored here. Sends its reply ahead, if its sender's copy will complete the quorum.
+    /// Notes a write that is stored here. If it is confirmed, and its sender's copy will complete the quorum, sends its reply ahead.
     pub(super) fn answer_early(
         &mut self,
         cx: &mut RequestContext,
@@ -95,12 +100,18 @@ impl Coordinator {
         delta: &Delta,
         reply: &Reply,
     ) {
+        if running.confirmed.is_none() && !(running.is_forwarded() && running.takes_voucher()) {
+            return;
+        }
         let (Some(first), Some(last)) = (delta.mutations.first(), delta.mutations.last()) else { return };
         let partition = running.partition;
         self.vouchers.remember(partition, first.dot, cx.now.mono_us);
         let Origin::Peer { node, ticket } = running.origin else { return };
         // A durable write waits for the sender's fsync, which its plain acknowledgement would not show.
-        let may_answer = running.takes_voucher() && running.request.consistency.durable.is_none() && is_small(reply);
+        let may_answer = running.confirmed.is_some()
+            && running.takes_voucher()
+            && running.request.consistency.durable.is_none()
+            && is_small(reply);
         if !may_answer || !cx.view.is_owner(partition, node) {
             return;
         }

@@ -66,9 +66,12 @@ impl Coordinator {
             }
             WriteDecision::Confirm(reply) => self.confirm(cx, running, object, owner, surplus, reply),
             WriteDecision::Replicate(mut delta, reply) => {
-                merge::name_superseded(&mut delta, &object, &surplus);
+                // What a confirmed copy finds in its log stays a repetition, or each removal would inherit all earlier ones.
+                let repeats_all = running.needs.is_plain_removal() && running.confirmed.is_some();
+                merge::name_superseded(&mut delta, &object, if repeats_all { &[] } else { &surplus });
                 if running.needs.is_plain_removal() {
-                    repeat_missed_removals(&mut delta, &object, surplus);
+                    surplus.retain(|effect| repeats_all || !object.rows.contains_key(&effect.path));
+                    repeat_missed_removals(&mut delta, surplus);
                 }
                 match check_limits(cx, &delta, &others) {
                     Ok(()) => self.commit(cx, running, object, owner, delta, reply),
@@ -269,9 +272,7 @@ impl Coordinator {
         // Whatever the owners report about a confirmed write is concurrent with it, and later commands may build on it.
         let rounds = if running.confirmed.is_some() { ROUNDS_MAX } else { 0 };
         running.counter_reset.applied |= running.confirmed.is_some();
-        if running.confirmed.is_some() {
-            self.answer_early(cx, &running, &delta, &reply);
-        }
+        self.answer_early(cx, &running, &delta, &reply);
         self.let_unit_continue(cx, &mut running, &reply);
         self.replicate(cx, running, Payload::Delta(Arc::new(delta)), reply, rounds)
     }
@@ -379,8 +380,7 @@ impl Coordinator {
 
 /// Makes a removal also remove the entries that were gone before it, but that an owner still has (`surplus`). For example, only
 /// n1 has stored `SREM k a`. If a `DEL` then removed just `b`, the other owners would acknowledge it and keep `a`.
-fn repeat_missed_removals(delta: &mut Delta, merged: &Object, mut surplus: Vec<Effect>) {
-    surplus.retain(|effect| !merged.rows.contains_key(&effect.path));
+fn repeat_missed_removals(delta: &mut Delta, surplus: Vec<Effect>) {
     let Some(last) = delta.mutations.last().map(|mutation| mutation.dot).filter(|_| !surplus.is_empty()) else {
         return;
     };

@@ -6,9 +6,11 @@ use super::{Cluster, ROUND_TRIP_US};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::list::{End, ListOp};
 use crate::data::op::{Op, Reply, Response};
+use crate::data::sorted::{ScoreRule, SortedOp};
 use crate::data::terms::Terms;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
+use crate::storage::Space;
 
 fn push(values: &[&'static str]) -> Op {
     let values = values.iter().copied().map(Bytes::from).collect();
@@ -23,7 +25,24 @@ fn popped(value: &'static str) -> Reply {
     Reply::Members(vec![value.into()])
 }
 
+fn name(number: u64) -> Bytes {
+    format!("m{number}").into()
+}
+
 impl Cluster {
+    /// Sends 200 writes to `node`, one every 2 ms. Returns the replies, and the round trips of the last write.
+    fn stream(&mut self, node: usize, write: impl Fn(u64) -> Op) -> (Vec<Reply>, u64) {
+        let mut tickets = Vec::new();
+        for number in 0..200 {
+            self.tick(1);
+            let request = self.request("k", write(number), Consistency::default());
+            tickets.push(self.submit(node, request, Terms::default()));
+        }
+        let sent_us = self.now.mono_us;
+        let replies = tickets.into_iter().map(|ticket| self.answer(ticket).0.result.unwrap()).collect();
+        (replies, (self.now.mono_us - sent_us) / ROUND_TRIP_US)
+    }
+
     /// Returns the response to a write, and its round trips.
     fn timed(&mut self, node: usize, op: Op, consistency: Consistency) -> (Response, u64) {
         let (request, began_us) = (self.request("k", op, consistency), self.now.mono_us);
@@ -43,6 +62,45 @@ fn a_forwarded_pop_takes_one_round_trip_on_a_busy_key_and_two_on_an_idle_one() {
             assert_eq!((result, receipt.owners(), round_trips), (Ok(popped(value)), 2, expected));
         }
     }
+}
+
+#[test]
+fn a_forwarded_removal_takes_one_round_trip_on_a_busy_key() {
+    let names = || (0..200).map(name);
+    let scored = names().map(|member| (member, 1.0)).collect();
+    let fields = names().map(|field| (field, "v".into())).collect();
+    let zadd = SortedOp::Add { members: scored, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op();
+    let zrem: fn(u64) -> Op = |number| SortedOp::Remove { members: vec![name(number)] }.into_op();
+    for (fill, remove) in [
+        (zadd, zrem),
+        (Op::HashSet { fields, absent_only: false }, |number| Op::HashRemove { fields: vec![name(number)] }),
+        (Op::SetAdd { members: names().collect() }, |number| Op::SetRemove { members: vec![name(number)] }),
+    ] {
+        for is_one_down in [false, true] {
+            let mut cluster = Cluster::distant();
+            cluster.run(0, "k", fill.clone());
+            cluster.isolate(is_one_down.then_some(2));
+            assert_eq!(cluster.stream(1, remove), (vec![Reply::Integer(1); 200], 1), "{:?}", remove(0));
+            assert_eq!(cluster.run(0, "k", Op::Exists), Reply::Bool(false));
+        }
+    }
+}
+
+#[test]
+fn the_removals_of_one_busy_member_do_not_grow() {
+    let mut cluster = Cluster::distant();
+    let log_bytes = [(); 3].map(|()| {
+        let before = cluster.stored(0, Space::Log, 0).1;
+        for _ in 0..300 {
+            for op in [Op::SetAdd { members: vec![name(0)] }, Op::SetRemove { members: vec![name(0)] }] {
+                let request = cluster.request("k", op, Consistency::default());
+                cluster.submit(1, request, Terms::default());
+                cluster.tick(1);
+            }
+        }
+        cluster.stored(0, Space::Log, 0).1 - before
+    });
+    assert!(log_bytes[2] < log_bytes[1] * 5 / 4, "{log_bytes:?}");
 }
 
 #[test]
