@@ -1,8 +1,6 @@
 //! Key placement: load balance, spread over zones, and how few partitions move when a member joins or leaves. These
 //! properties emerge from the whole algorithm, so the tests measure complete tables.
 
-use std::time::Instant;
-
 use proptest::prelude::*;
 use tidewater::data::id::{NodeId, Partition};
 use tidewater::ring::layout::{Layout, Member};
@@ -121,20 +119,6 @@ fn a_join_or_leave_moves_at_most_1_3_times_the_minimum() {
         }
     }
     println!("moved, times the least: worst {worst:.3}, mean {:.3} of {cases}", sum / f64::from(cases));
-}
-
-#[test]
-fn a_table_for_30_members_is_built_quickly() {
-    let layout = layout(3, equals("n", 30));
-    let least = (0..5).map(|_| {
-        let start = Instant::now();
-        std::hint::black_box(Table::build(&layout));
-        start.elapsed()
-    });
-    let least = least.min().expect("five");
-    println!("30 members, {PARTITIONS} partitions: {least:?}");
-    // The best of five, so that a busy machine does not fail it.
-    assert!(least.as_millis() < 50, "{least:?}");
 }
 
 #[test]

@@ -159,8 +159,11 @@ fn placement(arguments: &Arguments, figures: &mut Vec<Figure>) {
         number = (number + 1) % 1024;
         view.owners(Partition(number)).fold(0, |sum, node| sum ^ node.0)
     });
-    let nine = layout(9);
-    measure(arguments, figures, "placement: the table of a layout, 9 nodes", || Table::build(&nine));
+    for (nodes, layout) in [9, 30].map(|nodes| (nodes, layout(nodes))) {
+        measure(arguments, figures, &format!("placement: the table of a layout, {nodes} nodes"), || {
+            Table::build(&layout)
+        });
+    }
 }
 
 fn register(counter: u64) -> Row {
