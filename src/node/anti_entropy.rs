@@ -143,10 +143,20 @@ impl AntiEntropy {
         self.ready.insert((partition, from));
     }
 
+    /// Returns the peers from which a pull of this partition is queued or in flight.
+    fn sources(&self, partition: Partition) -> impl Iterator<Item = NodeId> {
+        let queued = self.ready.range((partition, NodeId(0))..=(partition, NodeId(u64::MAX)));
+        queued.map(|(_, from)| *from).chain(self.pulls.get(&partition).map(|pull| pull.from))
+    }
+
     /// Returns true if a pull of this partition is queued or in flight.
     pub(crate) fn will_pull(&self, partition: Partition) -> bool {
-        let mut queued = self.ready.range((partition, NodeId(0))..=(partition, NodeId(u64::MAX)));
-        self.is_pulling(partition) || queued.next().is_some()
+        self.sources(partition).next().is_some()
+    }
+
+    /// Like [`Self::will_pull`], but ignores the peers that have let a pull time out.
+    pub(crate) fn expects_writes(&self, partition: Partition) -> bool {
+        self.sources(partition).any(|from| !self.unresponsive.contains(&from))
     }
 
     /// Records that a peer went down or lost its connection, and cancels the pulls from it.

@@ -135,7 +135,10 @@ impl Repair {
                 in_flight.entry(*peer).or_default().push(*partition);
             }
         }
-        cx.replica.id_gaps.iter().find_map(|(partition, gap)| {
+        // Until its pulls end, the replica would fetch the IDs of all the writes that it lacks, and then have to discard them.
+        let mut gaps =
+            cx.replica.id_gaps.iter().filter(|(partition, _)| !self.anti_entropy.expects_writes(**partition));
+        gaps.find_map(|(partition, gap)| {
             let has_capacity = |asked: &Vec<Partition>| asked.len() < REQUESTS_MAX && !asked.contains(partition);
             let is_ready = |peer: &NodeId| cx.view.is_up(*peer) && in_flight.get(peer).is_none_or(has_capacity);
             Some((
