@@ -109,13 +109,16 @@ pub struct Known {
     pub held: Held,
     /// Single rows of a key that is not cached whole. An empty row stands for one that is known to be absent.
     single: Packed,
+    /// A lower bound on the number of the key's committed field and member rows.
+    pub(super) entries_min: u32,
     era: u32,
     bytes: usize,
 }
 
 impl Known {
     fn new(prefix: &[u8], era: u32, mask: Mask, held: Held, single: Packed) -> Self {
-        Self { bytes: OBJECT_BYTES + prefix.len() + held.bytes() + single.bytes(), era, mask, held, single }
+        let bytes = OBJECT_BYTES + prefix.len() + held.bytes() + single.bytes();
+        Self { bytes, era, mask, held, single, entries_min: 0 }
     }
 
     /// Returns the committed row at a path, or `Some(None)` if that row is absent. Returns `None` if it is not cached.
@@ -215,6 +218,13 @@ impl Objects {
         self.cache.insert(prefix.into(), known);
     }
 
+    /// Records that a scan has found `count` committed field and member rows of a key, if the key is cached.
+    pub(super) fn remember_entries(&mut self, prefix: &[u8], count: usize) {
+        if let Some(mut known) = self.cache.peek_mut(prefix) {
+            known.entries_min = known.entries_min.max(count.try_into().unwrap_or(u32::MAX));
+        }
+    }
+
     /// Like [`Known::row`], for a member or field that has a cache entry of its own.
     pub(super) fn separate_row(&self, prefix: &[u8], component: Component, member: &[u8]) -> Option<Option<&[u8]>> {
         let row = self.get(&separate_name(prefix, component, member))?.single.get(component, b"")?;
@@ -270,6 +280,7 @@ impl Objects {
             {
                 return;
             }
+            let entries_min = known.entries_min.saturating_sub(row.is_none().into());
             let held = std::mem::take(&mut known.held).changed(component, member, row);
             let (mut single, row) = (std::mem::take(&mut known.single), row.unwrap_or_default());
             if single.get(component, member).is_some() && !single.overwrite(component, member, row) {
@@ -280,6 +291,7 @@ impl Objects {
                 true => changed,
                 false => Known::new(prefix, era, known.mask, Held::Nothing, Packed::default()),
             };
+            known.entries_min = entries_min;
             return;
         }
         if let Some(row) = row.filter(|row| is_all && row.len() <= SMALL_BYTES)

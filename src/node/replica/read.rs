@@ -29,7 +29,7 @@ use crate::wire::message::{GLANCE, PAGE_BYTES, Scope, row_bytes};
 
 impl Replica {
     /// Returns true if a key's hash fields and set members exceed `count` rows or about `bytes_max` bytes. The scan
-    /// stops at those limits and is skipped for a cached key that has few rows.
+    /// stops at those limits and is skipped for a cached key that has few rows, or on which an earlier scan has found enough.
     pub fn has_more_entries(
         &mut self,
         overlay: &Overlay,
@@ -45,6 +45,10 @@ impl Replica {
         {
             return Ok(false);
         }
+        let is_committed = !overlay.touches(Space::Rows, &prefix);
+        if is_committed && self.objects.get(&prefix).is_some_and(|known| known.entries_min as usize > count) {
+            return Ok(true);
+        }
         let (mut rows, mut bytes) = (0, 0);
         let from = component_start(&prefix, Component::Field as u8);
         overlay.scan(Space::Rows, &from, &after_components(&prefix), &mut |at, value| {
@@ -52,6 +56,9 @@ impl Replica {
             bytes += at.len() + value.len();
             rows <= count && bytes <= bytes_max
         })?;
+        if is_committed {
+            self.objects.remember_entries(&prefix, rows);
+        }
         Ok(rows > count || bytes > bytes_max)
     }
 

@@ -184,6 +184,24 @@ mod tests {
     }
 
     #[test]
+    fn a_large_key_is_scanned_for_its_size_again_only_after_a_removal() {
+        let (mut one, empty) = (OneKey::new(), MemoryStore::new());
+        let path = |at: u64| Path::new(Component::Member, at.to_string());
+        one.change((0..400).map(path), true);
+        one.replica.mask(&Overlay::new(&one.store as &dyn Storage), &one.key).unwrap();
+        let has_more = |one: &mut OneKey, is_cached: bool| {
+            let overlay = Overlay::new(if is_cached { &empty } else { &one.store } as &dyn Storage);
+            one.replica.has_more_entries(&overlay, &one.key, 399, usize::MAX).unwrap()
+        };
+        one.read(&Scope::AllMembers);
+        assert_eq!([true, false, true].map(|is_cached| has_more(&mut one, is_cached)), [false, true, true]);
+        one.change([path(400)].into_iter(), true);
+        assert!(has_more(&mut one, true));
+        one.change([path(0), path(1)].into_iter(), false);
+        assert!(!has_more(&mut one, false));
+    }
+
+    #[test]
     fn row_limits_apply_to_a_cached_key_as_to_the_store() {
         for (path, _) in KINDS {
             let mut one = OneKey::new();
