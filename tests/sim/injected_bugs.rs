@@ -164,6 +164,7 @@ const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
     InjectedBug::DeferredWritesUnawaited,
     InjectedBug::OldVouchersTrusted,
     InjectedBug::EarlyRepliesUnchecked,
+    InjectedBug::DoubtfulAnchorsTrusted,
 ];
 
 /// The bugs that a Redis client must notice, each with a seed of `tidewater sim --redis` at which it does.

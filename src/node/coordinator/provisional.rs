@@ -83,6 +83,11 @@ impl ProvisionalWrites {
         self.told.known.contains_key(&(partition, dot))
     }
 
+    /// Returns true if the write with this dot may yet be rewritten under another expiry of its key.
+    pub(super) fn is_doubtful(&self, partition: Partition, dot: Dot) -> bool {
+        self.holds(partition, dot) || self.was_told(partition, dot)
+    }
+
     /// Returns true if this node has reported that the write with this dot adopted the expiry of a deleted value.
     /// Unless its coordinator rewrites it, the write will disappear when that value would have expired.
     pub fn is_lost(&self, partition: Partition, dot: Dot) -> bool {

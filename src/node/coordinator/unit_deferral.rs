@@ -1,7 +1,7 @@
 //! Lets a script go on while its writes replicate, so that all of them share one round trip.
 //!
-//! A write on a confirmed copy is never corrected, so its reply is known as soon as the owner has stored it. The owner sends that
-//! reply at once, and keeps the outcome of the replication. The script's driver collects the outcomes with `Settle` before it
+//! A write on a confirmed copy is final unless its expiry is in doubt, so its reply is known as soon as the owner has stored it. The
+//! owner sends that reply at once, and keeps the outcome of the replication. The script's driver collects the outcomes with `Settle` before it
 //! answers its client. The key's next unit need not wait for them.
 
 use std::collections::BTreeMap;

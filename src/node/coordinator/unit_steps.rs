@@ -1,7 +1,7 @@
 //! Keeps the order of the requests (*steps*) that a transaction sends together (a *group*).
 //!
-//! A write on a confirmed copy is never corrected, so the next step can run as soon as the write is stored here, and the
-//! steps share one round trip. A transaction's first group begins with the steps that take its keys, and its last step
+//! A write on a confirmed copy is final unless its expiry is in doubt, so the next step can run as soon as the write is stored here, and
+//! the steps share one round trip. A transaction's first group begins with the steps that take its keys, and its last step
 //! releases them. A short transaction therefore holds no key while a message travels.
 //!
 //! The owner declines a step that arrives out of order or finds no confirmation. It also declines all steps after one that

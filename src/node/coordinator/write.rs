@@ -12,7 +12,7 @@ use super::{Coordinator, ROUNDS_MAX, RequestContext, merge, unshared};
 use crate::data::clock::Hlc;
 use crate::data::extended::Access;
 use crate::data::id::{Dot, Incarnation, Partition};
-use crate::data::mutation::{Delta, Effect, Entry, Mutation};
+use crate::data::mutation::{Basis, Delta, Effect, Entry, Mutation};
 use crate::data::object::Object;
 use crate::data::op::{Reply, Request, RequestError};
 use crate::data::path::Component;
@@ -59,7 +59,10 @@ impl Coordinator {
         match decision {
             WriteDecision::Refuse(error) => self.finish(cx, running, Err(error)),
             WriteDecision::WrongType(error) => self.refuse_type(cx, running, error),
-            WriteDecision::Restart(reason) => self.restart(cx, running, reason),
+            WriteDecision::Restart(reason) => {
+                self.leaning.end(running.partition, &std::mem::take(&mut running.provisional.dots));
+                self.restart(cx, running, reason)
+            }
             WriteDecision::Unchanged(reply) => {
                 running.receipt.unchanged = true;
                 self.finish(cx, running, Ok(reply))
@@ -73,6 +76,8 @@ impl Coordinator {
                     surplus.retain(|effect| repeats_all || !object.rows.contains_key(&effect.path));
                     repeat_missed_removals(&mut delta, surplus);
                 }
+                // The owners check the expiry of a write that states its basis, so its reply is not final yet.
+                running.confirmed.take_if(|_| delta.basis.is_some());
                 match check_limits(cx, &delta, &others) {
                     Ok(()) => self.commit(cx, running, object, owner, delta, reply),
                     Err(error) => self.finish(cx, running, Err(error)),
@@ -188,8 +193,14 @@ impl Coordinator {
         let (began, op_id, remember) = (running.timestamping.start.take(), request.op_id, request.remember);
         let mut delta =
             cx.replica.build_delta_at(cx.overlay, cx.now, began, &request.key, op_id, remember, above, make)?;
-        if owner && needs.is_relocatable() && running.confirmed.is_none() {
-            let mut basis = basis(&facts, &delta);
+        // A confirmation shows which writes exist, but not whether their coordinators will still relocate them.
+        let needs_check = |basis: &Basis| {
+            let is_doubtful = |anchor: &Entry| self.leaning.is_doubtful(running.partition, anchor.dot);
+            running.confirmed.is_none()
+                || basis.beside.as_deref().is_some_and(is_doubtful)
+                    && cx.options.planted != InjectedBug::DoubtfulAnchorsTrusted
+        };
+        if let Some(mut basis) = (owner && needs.is_relocatable()).then(|| basis(&facts, &delta)).filter(needs_check) {
             if let Some(beside) = &mut basis.beside {
                 running.provisional.await_all_owners = matches!(running.probe.state, ProbeState::Done(_))
                     || self.leaning.was_told(running.partition, beside.dot);

@@ -1,10 +1,12 @@
 //! A transaction takes its keys and runs its commands in one round, and holds no key while a message travels.
 
 use super::{Cluster, ROUND_TRIP_US, put, text};
+use crate::data::consistency::Consistency;
 use crate::data::id::OpId;
-use crate::data::op::{Condition, Key, Op, Reply, Request, RequestError, SetExpiry};
+use crate::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, RequestError, SetExpiry};
 use crate::data::terms::Terms;
 use crate::node::coordinator::is_declined;
+use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{RequestTicket, ShardOptions};
 use crate::wire::unit::{Action, Claim, Envelope, Hold, Place};
 
@@ -150,4 +152,34 @@ fn a_wait_for_a_question_that_has_long_expired_is_not_taken_for_a_stall() {
     let takes = cluster.open(0, 1, &["a", "k"], Vec::new());
     assert_eq!(cluster.results(takes), [Ok(Reply::Bool(true)), Ok(Reply::Bool(true))]);
     assert_eq!(cluster.count("stood_still_total"), stalls);
+}
+
+#[test]
+fn a_transaction_does_not_inherit_a_deleted_ttl_through_a_write_in_flight() {
+    for (bug, survivors) in [(InjectedBug::None, 2), (InjectedBug::DoubtfulAnchorsTrusted, 1)] {
+        let mut cluster = Cluster::distant_with_bug(bug);
+        let add = |member: &'static str| Op::SetAdd { members: vec![member.into()] };
+        let at_ms = Some(cluster.now.wall_ms + 5_000);
+        cluster.run(0, "k", add("deleted"));
+        cluster.run(0, "k", Op::SetDeadline { at_ms, condition: DeadlineCondition::Always });
+        cluster.wait(1);
+        (cluster.cut, cluster.repairs) = ([(0, 2), (1, 2)].into(), false);
+        cluster.run(0, "k", Op::Delete);
+        cluster.tick(100);
+        cluster.cut.clear();
+
+        cluster.act(0, "k", Action::Prepare { unit: 1 }, Op::Exists);
+        (0..20).for_each(|_| cluster.tick(1));
+        // The third owner has missed the deletion, so it gives this member the old TTL until it gets a report.
+        let misplaced = cluster.request("k", add("misplaced"), Consistency::default());
+        let mut tickets = vec![cluster.submit(2, misplaced, Terms::default())];
+        (0..40).for_each(|_| cluster.tick(1));
+        tickets.extend(cluster.open(0, 1, &["k"], vec![("k", add("confirmed"))]));
+        assert!(cluster.results(tickets).iter().all(Result::is_ok));
+
+        cluster.repairs = true;
+        cluster.wait(6);
+        let members = cluster.run(1, "k", Op::SetMembers);
+        assert!(matches!(&members, Reply::Members(members) if members.len() == survivors), "{bug:?}: {members:?}");
+    }
 }
