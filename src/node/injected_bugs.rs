@@ -235,6 +235,7 @@ injected_bugs! {
         "a bootstrapping replica merges all rows only if neither the log nor a snapshot can serve it";
     LoggedRemovalsDoubted = 252, "logged_removals_doubted":
         "a retry needs no silent owner while the log lists what its first attempt removed";
+    KeysReleasedEarly = 253, "keys_released_early": "a transaction holds each key until its last command on that key";
     DoubtfulAnchorsTrusted = 254, "doubtful_anchors_trusted":
         "a write on a confirmed copy is corrected if the entry whose expiry it adopts is itself misplaced";
     TurnsUnordered = 210, "turns_unordered": "a unit waits for its declared keys in one fixed order";

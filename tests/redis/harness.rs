@@ -46,30 +46,35 @@ impl Cluster {
 
     /// Starts a cluster with extra lines in the `[resp]` section of each node's configuration.
     pub fn start(resp_settings: &str) -> Self {
-        Self::create(resp_settings, false).started()
+        Self::create(NODES, resp_settings, false).started()
     }
 
     /// Like [`start`](Self::start), with nodes that accept injected faults.
     pub fn start_with_faults(resp_settings: &str) -> Self {
-        Self::create(resp_settings, true).started()
+        Self::create(NODES, resp_settings, true).started()
+    }
+
+    /// Starts four nodes that accept injected faults, so that each key has a node that does not own it.
+    pub fn start_with_non_owner() -> Self {
+        Self::create(NODES + 1, "", true).started()
     }
 
     /// Starts a cluster at version 5, as if an earlier release had created n1's data directory.
     pub fn start_unfinalized() -> Self {
-        let cluster = Self::create("", false);
+        let cluster = Self::create(NODES, "", false);
         drop(tidewater::storage::DataFolder::open(&cluster.local.nodes()[0].store, "n1", "dev", "").expect("created"));
         cluster.started()
     }
 
-    fn create(resp_settings: &str, allow_faults: bool) -> Self {
+    fn create(nodes: u16, resp_settings: &str, allow_faults: bool) -> Self {
         let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
         let folder = tempfile::tempdir().expect("a folder");
-        let first = free_ports();
+        let first = free_ports(2 * nodes);
         let wish = ClusterSpec {
-            nodes: Some(NODES),
+            nodes: Some(nodes),
             resp_port: Some(first),
             quic_port: Some(first),
-            http_port: Some(first + NODES),
+            http_port: Some(first + nodes),
             allow_faults,
             ..ClusterSpec::default()
         };
@@ -106,12 +111,13 @@ impl Cluster {
 
     /// Waits until every node reaches every other and has the latest cluster version.
     pub fn until_all_answer(&self) {
-        for number in 1..=NODES {
+        let nodes = self.local.nodes().len() as u16;
+        for number in 1..=nodes {
             let mut resp = self.resp(number);
             until("all owners acknowledge", || resp.line("TW.WITH WRITE all -- SET started 1") == "+OK");
         }
         self.runtime.block_on(async { Resizer::open(&self.path("data"))?.finalize().await }).expect("finalized");
-        for number in 1..=NODES {
+        for number in 1..=nodes {
             let mut resp = self.resp(number);
             until("the node has the new version", || resp.ask(&["EVAL", "return 1", "1", "started"]) == ":1");
         }
@@ -476,9 +482,8 @@ pub fn encode<A: AsRef<[u8]>>(words: &[A]) -> Vec<u8> {
 
 /// Returns the first port of a range for one cluster. The range is currently free for TCP and UDP and not used by
 /// another test of this process.
-fn free_ports() -> u16 {
+fn free_ports(count: u16) -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    let count = 2 * NODES;
     for _ in 0..1_000 {
         let at = (std::process::id() % 180) as u16 * 10 + NEXT.fetch_add(1, Ordering::Relaxed) * 10;
         let first = 10_000 + at % 1_900;

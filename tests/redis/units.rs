@@ -129,6 +129,45 @@ fn a_script_keeps_the_state_of_its_connection_at_the_owner() {
 }
 
 #[test]
+fn a_watch_loop_wins_against_transactions_that_write_its_key_in_every_attempt() {
+    let cluster = Cluster::shared();
+    let (resp, rival) = (&mut cluster.patient(1), &mut cluster.patient(2));
+    until("the transaction with WATCH commits", || {
+        resp.check(&[("WATCH rivals:b", "+OK")]);
+        rival.send(b"MULTI\r\nINCR rivals:b\r\nEXEC\r\n");
+        // Unless the keys are booked, the rival commits meanwhile.
+        std::thread::sleep(std::time::Duration::from_millis(60));
+        let seen = resp.line("GET rivals:b");
+        let reply = resp.transaction(&["SET rivals:a 1", "GET rivals:b"]);
+        let rival_reply = [(); 3].map(|()| rival.reply())[2].clone();
+        let has_won = reply.starts_with('[');
+        if has_won {
+            assert_eq!(reply, format!("[+OK, {seen}]"));
+            assert_eq!(rival_reply, format!("[:{}]", seen.parse().unwrap_or(0) + 1));
+        }
+        has_won
+    });
+}
+
+#[test]
+fn a_watch_notices_a_transaction_that_only_the_first_owner_has_stored() {
+    let cluster = Cluster::start_with_non_owner();
+    cluster.until_all_answer();
+    let place = cluster.resp(1).line("TW.WHERE k");
+    let nodes: Vec<&str> = place.split("node, ").skip(1).map(|rest| &rest[..2]).collect();
+    let [mut writer, mut watcher] = [nodes[0], nodes[3]].map(|node| cluster.patient(node[1..].parse().unwrap()));
+    watcher.check(&[("WATCH k", "+OK")]);
+    cluster.operate(&["faults", "delay", nodes[0], &nodes[1..3].join(","), "200ms", "--one-way"]);
+    cluster.operate(&["faults", "delay", nodes[0], nodes[3], "15ms", "--one-way"]);
+
+    writer.send(b"MULTI\r\nSET k first\r\nEXEC\r\n");
+    let mut reader = cluster.patient(nodes[0][1..].parse().unwrap());
+    until("the first owner has the write", || reader.line("TW.WITH READ one -- GET k") == "first");
+
+    assert_eq!(watcher.transaction(&["SET k second"]), "(nil)");
+}
+
+#[test]
 fn a_watch_loop_through_all_nodes_loses_no_update() {
     let cluster = Cluster::shared();
     cluster.through_all_nodes(|resp| {

@@ -100,6 +100,7 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::LostHoldsUsed, Aim::Units, 194),
     (InjectedBug::ExpiryInsideUnits, Aim::Units, 39),
     (InjectedBug::TurnsUnordered, Aim::Turns, 30),
+    (InjectedBug::KeysReleasedEarly, Aim::Turns, 0),
     (InjectedBug::CyclesKept, Aim::Turns, 4),
     (InjectedBug::WatchedWritesMissed, Aim::Turns, 4),
     (InjectedBug::DiscardReusesDots, Aim::Moves, 41),

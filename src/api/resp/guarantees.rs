@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use super::error::Refusal;
 use super::frame::Frame;
+use super::unit::Losses;
 use super::watches::Watches;
 use crate::data::terms::TermsError;
 use crate::data::token::SessionToken;
@@ -138,6 +139,7 @@ pub(super) struct ConnectionGuarantees {
     chosen: Mutex<Guarantees>,
     token: Mutex<SharedToken>,
     watches: Mutex<Watches>,
+    losses: Mutex<Losses>,
     /// The ticket of the command whose receipt the session holds.
     receipt_ticket: AtomicU64,
     /// The latest command that has evidence, by its ticket. Pipelined commands finish in any order.
@@ -177,6 +179,10 @@ impl ConnectionGuarantees {
         lock(&self.watches)
     }
 
+    pub fn losses(&self) -> MutexGuard<'_, Losses> {
+        lock(&self.losses)
+    }
+
     /// Like [`Self::watches`], for a caller that adds keys.
     pub fn start_watching(&self) -> MutexGuard<'_, Watches> {
         self.is_used.store(true, Ordering::Relaxed);
@@ -197,6 +203,7 @@ impl ConnectionGuarantees {
         self.is_used.store(false, Ordering::Relaxed);
         *lock(&self.chosen) = Guarantees::default();
         *lock(&self.token) = SharedToken::default();
+        *self.losses() = Losses::default();
         self.watches().clear();
     }
 

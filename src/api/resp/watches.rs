@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::error::Refusal;
+use super::unit::Booking;
 use crate::data::op::Key;
 use crate::data::terms::Watch;
 
@@ -15,7 +16,6 @@ const BYTES_MAX: usize = 64 << 10;
 const REFUSED: &str = "EXECABORT Transaction discarded: a WATCH before it was refused, so its keys may have changed";
 
 /// The state in which `WATCH` found a key that is not serial.
-#[derive(PartialEq, Debug)]
 pub(super) struct PlainWatch {
     pub key: Key,
     /// The encoded dots that precede the `WATCH` (see `node::coordinator::unit_watch`).
@@ -24,10 +24,11 @@ pub(super) struct PlainWatch {
 }
 
 /// The conditions of one `EXEC`.
-#[derive(Default, PartialEq, Debug)]
+#[derive(Default)]
 pub(super) struct Watched {
     pub serial: Vec<Watch>,
     pub plain: Vec<PlainWatch>,
+    pub booking: Option<Booking>,
 }
 
 impl Watched {
@@ -54,6 +55,7 @@ pub(super) struct Watches {
     keys: BTreeMap<Key, Reads>,
     /// True if a `WATCH` was refused. A client that pipelines its transaction has not seen that error yet.
     has_refusal: bool,
+    pub booking: Option<Booking>,
 }
 
 impl Watches {
@@ -107,11 +109,11 @@ impl Watches {
 
     /// Removes and returns all watches. Returns `None` if a key could not be read, and so may have changed.
     pub fn take(&mut self) -> Result<Option<Watched>, &'static str> {
-        let Self { keys, has_refusal } = std::mem::take(self);
+        let Self { keys, has_refusal, booking } = std::mem::take(self);
         if has_refusal {
             return Err(REFUSED);
         }
-        let mut watched = Watched::default();
+        let mut watched = Watched { booking, ..Watched::default() };
         for (key, reads) in keys {
             let Some(Reads { serial, plain }) = Some(reads).filter(Reads::has_any) else { return Ok(None) };
             watched.serial.extend(serial.map(|(position, existed)| Watch { key: key.clone(), position, existed }));
@@ -135,9 +137,10 @@ mod tests {
         }
         assert_eq!(watches.take().unwrap().unwrap().serial, [at(3)]);
         watches.add(&[Key::new("a")]).unwrap();
-        assert_eq!(watches.take(), Ok(None));
+        assert!(matches!(watches.take(), Ok(None)));
         assert!(watches.add(&[Key::new(vec![0; BYTES_MAX + 1])]).is_err());
         watches.record_refusal();
-        assert_eq!([watches.take(), watches.take()], [Err(REFUSED), Ok(Some(Watched::default()))]);
+        assert_eq!(watches.take().err(), Some(REFUSED));
+        assert_eq!(watches.take().unwrap().unwrap().keys().count(), 0);
     }
 }

@@ -2,7 +2,7 @@
 //! the requests.
 //!
 //! A unit waits for its declared keys only in ascending order, so those waits form no cycle. It only *reserves* a key
-//! while it waits for the next, and a running unit can borrow a reserved key. A key that a script computes may be out of
+//! during a long wait for the next, and a running unit can borrow a reserved key. A key that a script computes may be out of
 //! order, and nothing can be rolled back, so one unit of a cycle *visits* the key: it uses the key without its turn.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +22,7 @@ const RETURN_WAIT_US: u64 = 50_000;
 /// A unit that is blocked for this long at a key below one that it holds assumes a cycle of three or more units.
 const CYCLE_US: u64 = 500_000;
 /// A unit waits for up to this many request timeouts, unless it needs only one key and that key does not change hands.
-const TIMEOUTS_MAX: u64 = 5;
+pub(crate) const TIMEOUTS_MAX: u64 = 5;
 /// After this many failed confirmations a unit takes its keys firmly, so that running units cannot starve it.
 const ATTEMPTS_MAX: u32 = 3;
 
@@ -30,10 +30,14 @@ enum Phase {
     Ready,
     /// The unit takes one key with the request of cluster version 6.
     Beginning(Key),
+    /// The unit holds nothing, and waits for its lowest key.
+    Opening,
     /// The unit waits for the declared key with this index.
     Reserving(usize),
-    /// The unit asks for all declared keys at once.
-    Confirming,
+    /// The unit only reserves the declared key with this index, for a unit that will [inherit](Turns::inherit) it.
+    Booking(usize),
+    /// The unit asks at once for all declared keys from this index on.
+    Confirming(usize),
     /// The confirmation has failed, so the unit releases all keys but the first.
     Retreating,
     /// The unit waits for a computed key.
@@ -83,16 +87,34 @@ impl Turns {
         self.phase = Phase::Beginning(key);
     }
 
-    /// Starts to take distinct keys, while the unit holds none.
+    /// Starts to take distinct keys, and those that the unit has inherited.
     pub fn declare(&mut self, mut keys: Vec<Key>, now_us: u64) {
+        keys.extend(self.held.keys().cloned());
         keys.sort_unstable();
+        keys.dedup();
         if self.bug == InjectedBug::TurnsUnordered && self.unit.is_multiple_of(2) {
             keys.reverse();
         }
         keys.truncate(HOLDS_MAX);
-        let phase = if keys.is_empty() { Phase::Ready } else { Phase::Reserving(0) };
+        let (phase, since_us) = match (keys.is_empty(), self.held.is_empty()) {
+            (true, _) => (Phase::Ready, now_us),
+            (false, true) => (Phase::Opening, now_us),
+            // If a command is running on a reserved key, the unit queues again, and must stay ahead of those that it has kept out.
+            (false, false) => (Phase::Confirming(0), self.started_us),
+        };
         self.declared = keys;
-        self.start(phase, now_us);
+        self.start(phase, since_us);
+    }
+
+    /// Starts to reserve sorted, distinct keys, under which this unit will run no command.
+    pub fn book(&mut self, keys: Vec<Key>, now_us: u64) {
+        self.start(if keys.is_empty() { Phase::Ready } else { Phase::Booking(0) }, now_us);
+        self.declared = keys;
+    }
+
+    /// Takes over the ID, the waiting time and the reservations of `booked`. The caller declares its own keys next.
+    pub fn inherit(&mut self, booked: &mut Self) {
+        (self.unit, self.started_us, self.held) = (booked.unit, booked.started_us, std::mem::take(&mut booked.held));
     }
 
     /// Starts to take a key for which [`Self::action_for`] has no action.
@@ -116,7 +138,7 @@ impl Turns {
 
     /// Undoes [`Self::assume`]. `holder` is set if the first key was refused. Fails if the unit has waited for too long.
     pub fn withdraw(&mut self, holder: Option<u64>, now_us: u64) -> Result<(), RequestError> {
-        (self.held, self.phase, self.refused_by) = (BTreeMap::new(), Phase::Reserving(0), holder);
+        (self.held, self.phase, self.refused_by) = (BTreeMap::new(), Phase::Opening, holder);
         if holder.is_some() { self.advance(now_us) } else { Ok(()) }
     }
 
@@ -135,6 +157,12 @@ impl Turns {
             None if self.visited.contains(key) => Some(Action::Visit { wait_us: 0 }),
             None => (self.held.len() >= HOLDS_MAX).then_some(Action::Visit { wait_us: REPORT_AFTER_US }),
         }
+    }
+
+    /// Returns true if the unit may release the keys that `is_finished` selects, and keep its others. The lowest key goes last,
+    /// because the next unit waits there, and should then find the others free.
+    pub fn may_release(&self, is_finished: impl Fn(&Key) -> bool) -> bool {
+        !self.held.keys().next().is_some_and(&is_finished) || self.held.keys().all(is_finished)
     }
 
     /// Makes the unit visit `key` from now on. Returns the hold that it had.
@@ -156,13 +184,15 @@ impl Turns {
         match &self.phase {
             Phase::Ready => Vec::new(),
             Phase::Beginning(key) => vec![(key.clone(), Action::Begin { unit })],
+            Phase::Opening => vec![lock(&self.declared[0], Claim::Firm, REPORT_AFTER_US)],
+            Phase::Booking(at) => vec![lock(&self.declared[*at], Claim::Reserved, REPORT_AFTER_US)],
             Phase::Reserving(at) => {
                 let claim = if self.reserves() { Claim::Reserved } else { Claim::Firm };
                 vec![lock(&self.declared[*at], claim, REPORT_AFTER_US)]
             }
-            Phase::Confirming => {
+            Phase::Confirming(from) => {
                 let wait_us = |key| if self.held.contains_key(key) { RETURN_WAIT_US } else { BRIEF_WAIT_US };
-                self.declared.iter().map(|key| lock(key, Claim::Firm, wait_us(key))).collect()
+                self.declared[*from..].iter().map(|key| lock(key, Claim::Firm, wait_us(key))).collect()
             }
             Phase::Retreating => {
                 self.for_holds(Action::End).into_iter().filter(|(key, _)| *key != self.declared[0]).collect()
@@ -199,11 +229,11 @@ impl Turns {
         let blocked_us = now_us.saturating_sub(self.blocker.1);
         self.phase = match (std::mem::replace(&mut self.phase, Phase::Ready), refused_by) {
             // Usually only the first key is contended, so the first attempt does not wait for the others.
-            (Phase::Reserving(at), None) if self.attempts > 0 && at + 1 < self.declared.len() => {
-                Phase::Reserving(at + 1)
-            }
-            (Phase::Reserving(_), None) if self.reserves() => Phase::Confirming,
-            (Phase::Confirming, Some(_)) => {
+            (Phase::Opening, None) if self.declared.len() > 1 => Phase::Confirming(1),
+            (Phase::Reserving(at), None) if at + 1 < self.declared.len() => Phase::Reserving(at + 1),
+            (Phase::Booking(at), None) if at + 1 < self.declared.len() => Phase::Booking(at + 1),
+            (Phase::Reserving(_), None) if self.reserves() => Phase::Confirming(0),
+            (Phase::Confirming(_), Some(_)) => {
                 self.attempts += 1;
                 Phase::Retreating
             }
@@ -217,7 +247,8 @@ impl Turns {
         };
         let is_late = self.declared.len() == 1 && self.held.is_empty() && blocked_us >= self.timeout_us
             || now_us.saturating_sub(self.started_us) >= self.timeout_us.saturating_mul(TIMEOUTS_MAX);
-        if is_late && refused_by.is_some() && !self.is_ready() { Err(waited_too_long()) } else { Ok(()) }
+        let may_give_up = refused_by.is_some() || matches!(self.phase, Phase::Booking(_));
+        if is_late && may_give_up && !self.is_ready() { Err(waited_too_long()) } else { Ok(()) }
     }
 
     /// Returns the next phase of a running unit that has not got `key`. Of two units that wait for each other, only the one
@@ -259,8 +290,41 @@ mod tests {
     fn a_unit_releases_later_keys_before_it_waits_for_an_earlier_one() {
         let mut turns = declaring("c a b");
         let rounds = ["b", "b", "b", "b", "b", "", "", ""].map(|busy| round(&mut turns, (busy, 1), 0).unwrap());
-        assert_eq!(rounds, ["a", "abc", "c", "a", "b", "b", "c", "abc"]);
+        assert_eq!(rounds, ["a", "bc", "c", "a", "b", "b", "c", "abc"]);
         assert!(turns.is_ready());
+    }
+
+    #[test]
+    fn a_unit_asks_for_all_keys_at_once_if_it_has_inherited_reservations() {
+        let mut booked = Turns::new(7, TIMEOUT_US, InjectedBug::None);
+        booked.book(vec![Key::new("b"), Key::new("c")], 0);
+        assert_eq!(["b", "", ""].map(|busy| round(&mut booked, (busy, 1), 0).unwrap()), ["b", "b", "c"]);
+        let mut turns = Turns::new(100, TIMEOUT_US, InjectedBug::None);
+        turns.inherit(&mut booked);
+        turns.declare(vec![Key::new("a"), Key::new("b")], 900);
+        assert!(matches!(turns.requests(900)[1].1, Action::Lock { waited_us: 900, .. }));
+        assert_eq!(round(&mut turns, ("", 0), 0).unwrap(), "abc");
+        assert_eq!(turns.action_for(&Key::new("a")), Some(Action::Run(Hold { unit: 7, node: NodeId(1) })));
+        assert!(turns.is_ready() && booked.for_holds(Action::End).is_empty());
+    }
+
+    #[test]
+    fn a_booking_ends_in_time_even_if_no_key_is_refused() {
+        let mut booked = Turns::new(7, TIMEOUT_US, InjectedBug::None);
+        booked.book(vec![Key::new("a"), Key::new("b")], 0);
+        assert!(round(&mut booked, ("", 0), TIMEOUTS_MAX * TIMEOUT_US).is_err());
+    }
+
+    #[test]
+    fn a_unit_releases_its_lowest_key_last() {
+        let mut turns = declaring("a b");
+        while !turns.is_ready() {
+            round(&mut turns, ("", 0), 0).unwrap();
+        }
+        let may_release = |turns: &Turns, name: &str| turns.may_release(|key| key.bytes == name);
+        assert_eq!([may_release(&turns, "a"), may_release(&turns, "b")], [false, true]);
+        turns.forfeit(&Key::new("b"));
+        assert!(may_release(&turns, "a"));
     }
 
     #[test]

@@ -7,7 +7,7 @@
 //!    job appears twice.
 //! 5. A lock has one holder, and stays expired. No transaction commits after its `WATCH` has failed.
 //! 6. No serial script loses an update. In a healthy cluster, plain scripts and transactions lose none either, do not
-//!    fail, and keep the expiry of a rate limiter.
+//!    fail, keep the expiry of a rate limiter, and see no part of another transaction.
 //!
 //! Rules that need an acknowledged plain write are not checked in a run in which a disk has lost writes. Only a restore
 //! from a backup loses serial writes.

@@ -40,6 +40,37 @@ impl Workload {
         self.note_unit(id, effects);
     }
 
+    /// Runs a plain transaction that writes two slots in either order.
+    pub async fn spread_transaction(&mut self) {
+        let (id, ledgers) = (self.next_number(), *self.client.random.pick(&[[2, 3], [3, 2]]));
+        let effects = self.exec(ledgers.map(|ledger| self.count(ledger, id))).await;
+        if effects[0] != Effect::Applied && effects[1] != Effect::NotApplied && effects[0] != effects[1] {
+            self.report(Excuse::Never, format!("a transaction has gone on after a failure: {effects:?}"));
+        }
+        ledgers.into_iter().zip(effects).for_each(|(ledger, effect)| self.note_count(ledger, id, effect));
+    }
+
+    /// Adds two to each of two counters in different slots, to one of them in two steps. Outside the transaction, the counters
+    /// are therefore equal and even.
+    pub async fn increment_pair(&mut self) {
+        let [one, other] = self.client.random.pick(&[["left", "right"], ["right", "left"]]).map(|name| self.key(name));
+        let (mut commands, at) = ([(); 3].map(|()| format!("INCR {one}")), self.client.random.below(2) as usize);
+        commands[at] = format!("INCRBY {other} 2");
+        let reply = self.multi(commands).await;
+        if !matches!(&reply, Value::Array(counts) if counts[at] == counts[2]) {
+            self.report(Excuse::Fault, format!("a transaction on two equal counters got {reply:?}"));
+        }
+    }
+
+    /// Reads one of the counters of [`Self::increment_pair`] in a transaction.
+    pub async fn read_pair(&mut self) {
+        let name = *self.client.random.pick(&["left", "right"]);
+        let reply = self.multi([format!("GET {}", self.key(name))]).await;
+        if reply.texts().first().is_some_and(|count| number(count) % 2 == 1) {
+            self.report(Excuse::Fault, format!("a transaction has seen {name} in the middle of another: {reply:?}"));
+        }
+    }
+
     pub async fn script(&mut self) {
         let (id, [first, second]) = (self.next_number(), [0, 1].map(|ledger| self.key(LEDGERS[ledger])));
         let ending = if self.client.random.chance(300_000) { format!(" \"{OWN_ERROR}\"") } else { String::new() };

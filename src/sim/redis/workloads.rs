@@ -56,6 +56,8 @@ pub(super) async fn run(mut client: Client, plan: Plan, record: Arc<Mutex<Record
             (b'n', _) => workload.limit().await,
             (b'q', 0..=2) | (b'M', 4..=6) | (b'j', 3) => workload.watch().await,
             (b'q', 3 | 4) => workload.read_counter(plan.keys).await,
+            (b'q', 5 | 6) => workload.increment_pair().await,
+            (b'q', 7) => workload.read_pair().await,
             (b'q', _) | (b'M', 7..) => workload.increment(plan.keys).await,
             (b'M', 0 | 1) | (b'j', 1) => workload.transaction().await,
             (b'M', _) | (b'j', 2) => workload.script().await,
@@ -64,6 +66,7 @@ pub(super) async fn run(mut client: Client, plan: Plan, record: Arc<Mutex<Record
             (_, 0) => workload.pipeline().await,
             (_, 4 | 5) => workload.collection().await,
             _ if is_serial => workload.lock().await,
+            (_, 11) => workload.spread_transaction().await,
             _ => workload.client.disconnect(),
         }
         sleep(Duration::from_micros(workload.client.random.below((4 * plan.rest_us).min(80_000)))).await;

@@ -1,5 +1,6 @@
 //! Decides the isolation of a transaction, and runs its commands.
 
+use super::booking::Booking;
 use super::lease::has_multi_key_units;
 use super::order::{self, CANNOT_OPT_OUT, Leeway, Order, common_slot, cross_slot, has_policy};
 use super::runner::{HeldMessage, Isolation, Runner};
@@ -14,6 +15,7 @@ use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::watches::{PlainWatch, Watched};
 use crate::data::id::Namespace;
 use crate::data::op::Key;
+use crate::host::clock::mono_us;
 
 /// A transaction on several keys takes no turns if it has more keys or more commands than this. Clients load data with such
 /// transactions, and other commands on their keys would time out.
@@ -30,6 +32,7 @@ pub(super) struct Exec {
     /// The keys whose turns the transaction takes first.
     turns: Vec<Key>,
     watches: Vec<PlainWatch>,
+    booking: Option<Booking>,
     scope: Option<SerialScope>,
     /// The commands that commit together in `scope`, each with its index in the transaction.
     serial_steps: Vec<(usize, Step)>,
@@ -58,13 +61,14 @@ impl Exec {
             _ if keys.len() == 1 || can_hold_all(&steps, &keys, backend) => keys.clone(),
             _ => watched.plain.iter().map(|watch| watch.key.clone()).collect(),
         };
-        let Watched { serial, plain } = watched;
+        let Watched { serial, plain, booking } = watched;
         let anchor =
             serial.first().map(|watch| &watch.key).or(keys.first().filter(|_| order == Order::Serial)).cloned();
         let scope = anchor.map(|key| SerialScope { key, watches: serial, session: guarantees.session });
         let mut exec = Self {
             turns,
             watches: plain,
+            booking,
             scope,
             serial_steps: Vec::new(),
             steps: Vec::new(),
@@ -146,12 +150,13 @@ impl<B: Backend> Runner<B> {
 
     /// Runs a transaction. The reply is null if a watched key has changed, and an error stands for the whole transaction.
     async fn try_exec(&mut self, exec: Exec) -> Answer {
-        let Exec { turns, watches, scope, serial_steps, steps, terms, .. } = exec;
+        let Exec { turns, watches, booking, scope, serial_steps, steps, terms, .. } = exec;
         let (mut replies, is_first) = (vec![Frame::Null; serial_steps.len() + steps.len()], serial_steps.is_empty());
         let dispensable = dispensable(&turns, &watches, &steps);
         let mut together = Together::new(steps);
+        let (booked, began_us) = (booking.and_then(Booking::redeem).filter(|_| !watches.is_empty()), mono_us());
         if !turns.is_empty() {
-            let mut lease = self.declare(turns, terms);
+            let mut lease = self.declare(turns.clone(), booked, terms);
             lease.route.dispensable = dispensable.into();
             let route = self.lease.insert(lease).route.clone();
             if watches.is_empty() && scope.is_none() && Box::pin(self.open_together(&route, &mut together)).await? {
@@ -159,8 +164,12 @@ impl<B: Backend> Runner<B> {
             }
             Box::pin(route.acquire(&self.backend, &self.budget.hung_up)).await?;
             self.check_client()?;
-            if self.has_changes(watches, terms).await? {
-                return Ok(Frame::NullArray);
+            if !watches.is_empty() {
+                let has_lost = self.has_changes(watches, terms).await?;
+                self.client.state.guarantees.losses().record(&turns, began_us, has_lost);
+                if has_lost {
+                    return Ok(Frame::NullArray);
+                }
             }
         }
         self.check_client()?;

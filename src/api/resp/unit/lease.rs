@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::sync::oneshot;
 
-use super::order::{common_slot, has_policy};
+use super::order::has_policy;
 use super::settlement::Settlement;
 use crate::api::backend::{Backend, injected_bug};
 use crate::api::resp::execute::{action_request, send_action};
@@ -21,13 +21,16 @@ use crate::host::locks::lock_anyway as lock;
 use crate::host::reply::HungUp;
 use crate::host::runtime;
 use crate::node::coordinator::LEASE_US;
-use crate::node::coordinator::unit_turns::Turns;
+use crate::node::coordinator::unit_turns::{TIMEOUTS_MAX, Turns};
 use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
+use crate::ring::slot::slot;
 use crate::wire::unit::{Action, Hold, Place};
 
 const RENEW_INTERVAL: Duration = Duration::from_micros(LEASE_US / 4);
 /// The most requests for turns or watched keys that one unit sends at once.
 pub(super) const KEYS_AT_ONCE: usize = 32;
+/// A unit in several slots has no key confirmed if it has more than this many. Most confirmations would end before their use.
+const CONFIRMED_KEYS_MAX: usize = 16;
 
 pub(super) const NEEDS_VERSION_7: &str = "ERR WATCH, and scripts with several keys or undeclared keys, need cluster \
     version 7; run `tidewater upgrade finalize`";
@@ -49,17 +52,38 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// Returns a lease that has yet to take the turns of distinct `keys`, or of only the first before cluster version 7.
-    pub fn declare<B: Backend>(backend: &B, unit: u64, keys: Vec<Key>, terms: RequestOptions) -> Self {
-        let grows = has_multi_key_units(backend);
-        let confirmed_slot = common_slot(&keys).filter(|_| backend.has_version_8());
+    /// Returns a lease that has yet to take the turns of distinct `keys`, or of only the first before cluster version 7. It takes
+    /// over the ID and the reservations of `booked`.
+    pub fn declare<B: Backend>(
+        backend: &B,
+        unit: u64,
+        keys: Vec<Key>,
+        booked: Option<Self>,
+        terms: RequestOptions,
+    ) -> Self {
+        let mut slots: BTreeSet<u16> = keys.iter().map(|key| slot(&key.bytes)).collect();
+        if !backend.has_version_8() || slots.len() > 1 && keys.len() > CONFIRMED_KEYS_MAX {
+            slots.clear();
+        }
         let mut turns = Turns::new(unit, terms.timeout_us, injected_bug(backend));
+        booked.into_iter().for_each(|booked| turns.inherit(&mut lock(&booked.route.shared.turns)));
         match keys.first() {
-            Some(key) if !grows => turns.begin(key.clone()),
+            Some(key) if !has_multi_key_units(backend) => turns.begin(key.clone()),
             _ => turns.declare(keys, mono_us()),
         }
-        let (reaching, settlement) = Default::default();
-        let shared = Arc::new(Shared { turns: Mutex::new(turns), reaching, terms, confirmed_slot, settlement });
+        Self::start(backend, turns, slots, terms)
+    }
+
+    /// Returns a lease that has yet to reserve sorted, distinct `keys`, and that waits for about a quarter of a request timeout.
+    pub fn book<B: Backend>(backend: &B, keys: Vec<Key>, terms: RequestOptions) -> Self {
+        let mut turns = Turns::new(backend.random_u64(), terms.timeout_us / (4 * TIMEOUTS_MAX), injected_bug(backend));
+        turns.book(keys, mono_us());
+        Self::start(backend, turns, BTreeSet::new(), terms)
+    }
+
+    fn start<B: Backend>(backend: &B, turns: Turns, confirmed_slots: BTreeSet<u16>, terms: RequestOptions) -> Self {
+        let ((reaching, settlement), grows) = (Default::default(), has_multi_key_units(backend));
+        let shared = Arc::new(Shared { turns: Mutex::new(turns), reaching, terms, confirmed_slots, settlement });
         let (renewing, released) = oneshot::channel();
         runtime::spawn(shared.clone().keep(backend.clone(), released));
         let route = LeaseRoute { shared, grows, dispensable: Arc::default(), pace: Pace::Replicated };
@@ -97,7 +121,7 @@ impl LeaseRoute {
     /// `keys_max`, or have no common slot or owner.
     pub async fn prepare<B: Backend>(&self, backend: &B, keys_max: usize) -> Result<Option<NodeId>, RequestError> {
         let requests = lock(&self.shared.turns).preparations();
-        if self.shared.confirmed_slot.is_none() || requests.len() > keys_max {
+        if self.shared.confirmed_slots.len() != 1 || requests.len() > keys_max {
             return Ok(None);
         }
         let mut owners = BTreeSet::new();
@@ -139,7 +163,12 @@ impl LeaseRoute {
 
     /// Returns the hold on `key` if commands may be sent together under it.
     pub fn hold_for_steps(&self, key: &Key) -> Option<Hold> {
-        self.hold(key).filter(|_| common_slot([key]) == self.shared.confirmed_slot)
+        self.hold(key).filter(|_| self.shared.confirms(key))
+    }
+
+    /// Returns true if the unit may release the keys of one slot before those of the others.
+    pub fn may_release(&self, finished: u16) -> bool {
+        lock(&self.shared.turns).may_release(|key| slot(&key.bytes) == finished)
     }
 
     pub fn settlement(&self) -> &Settlement {
@@ -161,7 +190,8 @@ impl LeaseRoute {
             lock(&self.shared.turns).reach(key.clone(), mono_us());
             Box::pin(self.shared.acquire(backend, &HungUp::default())).await?;
         }
-        let may_defer = is_write && self.pace == Pace::Stored && common_slot([key]) == self.shared.confirmed_slot;
+        let is_in_only_slot = self.shared.confirmed_slots.len() == 1 && self.shared.confirms(key);
+        let may_defer = is_write && self.pace == Pace::Stored && is_in_only_slot;
         match held().filter(|_| !is_serial) {
             Some(Action::Run(hold)) if may_defer && self.settlement().admits(hold) => {
                 // The node puts the elements of a failed pop back, so it must know that outcome before the script gets them.
@@ -180,21 +210,26 @@ struct Shared {
     /// Makes the concurrent requests of one command take their turns one after another.
     reaching: tokio::sync::Mutex<()>,
     terms: RequestOptions,
-    /// The slot of all declared keys. The owner confirms each key of that slot once, instead of reading it for each command.
-    confirmed_slot: Option<u16>,
+    /// The slots of the declared keys. An owner confirms each key of these slots once, instead of reading it for each command.
+    confirmed_slots: BTreeSet<u16>,
     settlement: Settlement,
 }
 
 impl Shared {
-    fn send<B: Backend>(&self, backend: &B, requests: Vec<(Key, Action)>) -> BoxStream<'static, (Key, Response)> {
-        let (backend, terms, confirmed_slot) = (backend.clone(), self.terms, self.confirmed_slot);
+    fn confirms(&self, key: &Key) -> bool {
+        self.confirmed_slots.contains(&slot(&key.bytes))
+    }
+
+    fn send<B: Backend>(&self, backend: &B, mut requests: Vec<(Key, Action)>) -> BoxStream<'static, (Key, Response)> {
+        for (key, action) in &mut requests {
+            if let Action::Lock { unit, claim, waited_us, wait_us } = *action
+                && self.confirms(key)
+            {
+                *action = Action::LockAndConfirm { unit, claim, waited_us, wait_us };
+            }
+        }
+        let (backend, terms) = (backend.clone(), self.terms);
         let replies = stream::iter(requests).map(move |(key, action)| {
-            let action = match action {
-                Action::Lock { unit, claim, waited_us, wait_us } if common_slot([&key]) == confirmed_slot => {
-                    Action::LockAndConfirm { unit, claim, waited_us, wait_us }
-                }
-                action => action,
-            };
             let backend = backend.clone();
             async move { (key.clone(), send_action(&backend, &key, action, terms).await) }
         });

@@ -9,6 +9,7 @@
 //! A transaction, script or isolated command runs as a task of its own, so that a client that disconnects does not leave
 //! it half done.
 
+mod booking;
 mod confinement;
 mod exec;
 mod lease;
@@ -44,6 +45,7 @@ use crate::data::id::hash64;
 use crate::data::op::Key;
 use crate::host::runtime;
 use crate::node::injected_bugs::InjectedBug;
+pub(super) use booking::{Booking, Losses};
 pub(super) use confinement::may_compute_keys;
 use exec::Exec;
 use order::{Order, common_slot};

@@ -193,9 +193,9 @@ impl<B: Backend> Runner<B> {
         self.commit(reply).await
     }
 
-    pub(super) fn declare(&mut self, keys: Vec<Key>, terms: RequestOptions) -> Lease {
+    pub(super) fn declare(&mut self, keys: Vec<Key>, booked: Option<Lease>, terms: RequestOptions) -> Lease {
         let unit = self.prepared_unit.take().unwrap_or_else(|| self.backend.random_u64());
-        Lease::declare(&self.backend, unit, keys, terms)
+        Lease::declare(&self.backend, unit, keys, booked, terms)
     }
 
     /// Isolates the following plans. Returns false if a watched key has changed. None of the plans may then run, nor after
@@ -203,7 +203,7 @@ impl<B: Backend> Runner<B> {
     pub(super) async fn open(&mut self, isolation: Isolation, terms: RequestOptions) -> Result<bool, ErrorReply> {
         match isolation {
             Isolation::Lease(keys) => {
-                let lease = self.declare(keys, terms);
+                let lease = self.declare(keys, None, terms);
                 Box::pin(lease.route.acquire(&self.backend, &self.budget.hung_up)).await?;
                 self.check_client()?;
                 self.lease = Some(lease);

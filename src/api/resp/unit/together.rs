@@ -1,13 +1,14 @@
 //! Sends consecutive commands of a transaction in one slot together, so that they share their round trips.
 //!
 //! The slot's owner keeps their order or declines them (`node::coordinator::unit_steps`). A group has no write after a read,
-//! so a `DEL` never removes data whose earlier read has failed.
+//! so a `DEL` never removes data whose earlier read has failed. The last group in a slot also releases the keys that it uses.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 
+use super::lease::LeaseRoute;
 use super::order::{Order, has_policy};
 use super::runner::Runner;
 use super::step::{Step, Work};
@@ -22,6 +23,7 @@ use crate::data::op::{Key, Op, Outcome, Request, RequestError, Response};
 use crate::host::clock::mono_us;
 use crate::node::coordinator::is_declined;
 use crate::node::injected_bugs::InjectedBug;
+use crate::ring::slot::slot;
 use crate::wire::unit::{Action, Envelope, Hold, Place};
 
 /// The most commands in one group. Their replies count against the transaction's limit only once all have arrived.
@@ -60,6 +62,7 @@ pub(super) struct Member {
     /// The command's request outside its envelope.
     request: Request,
     hold: Hold,
+    /// True if the owner releases the group's keys after this command.
     is_last: bool,
     is_timed: bool,
 }
@@ -98,6 +101,18 @@ impl Step {
         let is_single = Source::of(op).is_none() && !(op.is_read() && paged_read::is_whole(op));
         (is_plain && is_confirmed && is_single).then_some((key, op))
     }
+
+    /// Returns true if the command needs neither a key in the slot `finished` nor one that the transaction has yet to take. A
+    /// `PUBLISH` needs all keys, so that messages leave in the order of their transactions.
+    fn runs_without(&self, finished: u16, lease: &LeaseRoute) -> bool {
+        match &self.work {
+            Work::Plan(Plan::Now(_)) => true,
+            Work::Plan(Plan::One(key, ..)) | Work::Timed(Plan::One(key, ..), ..) => {
+                slot(&key.bytes) != finished && lease.hold(key).is_some()
+            }
+            _ => false,
+        }
+    }
 }
 
 /// Returns the error of a write that has run, but whose effect depends on the command with the index `at`.
@@ -107,13 +122,13 @@ fn in_doubt(what: &str, at: usize) -> RequestError {
 }
 
 impl<B: Backend> Runner<B> {
-    /// Runs the next commands as a group, if there are several and all earlier answers were taken.
+    /// Runs the next commands as a group, if all earlier answers were taken. A group of one pays only if it releases its key.
     pub(super) async fn send_together(&mut self, together: &mut Together) {
-        if together.is_disturbed || !together.answers.is_empty() || together.steps.len() < 2 || self.is_serial() {
+        if together.is_disturbed || !together.answers.is_empty() || self.is_serial() {
             return;
         }
         let (group, sent_us) = (self.next_group(together), mono_us());
-        if group.len() > 1 {
+        if group.len() > 1 || group.last().is_some_and(|only| only.is_last) {
             let requests = group.iter().enumerate().map(|(at, member)| member.enveloped(together.place(at))).collect();
             let responses = self.submit_in_order(requests).await;
             self.take_responses(together, group.into_iter().zip(responses).collect(), sent_us).await;
@@ -127,21 +142,30 @@ impl<B: Backend> Runner<B> {
 
     /// Returns the next commands, as far as they may be sent together.
     pub(super) fn next_group(&self, together: &mut Together) -> Vec<Member> {
-        let (mut group, count) = (Vec::<Member>::new(), together.steps.len());
+        let mut group = Vec::<Member>::new();
         let Some(lease) = &self.lease else { return group };
         for (_, step) in together.steps.iter_mut().take(GROUP_MAX) {
             let Some((key, op)) = self.refresh(&mut step.work).ok().and_then(|()| step.request()) else { break };
             let may_run = !has_policy(&self.backend, key)
                 && execute::refusal(key, op, &step.terms, &self.command_budget()).is_none();
             let fits = |hold: &Hold| {
-                group.last().is_none_or(|last| last.hold == *hold && (op.is_read() || !last.request.op.is_read()))
+                group.last().is_none_or(|Member { request: last, hold: its, .. }| {
+                    (its, slot(&last.key.bytes)) == (hold, slot(&key.bytes)) && (op.is_read() || !last.op.is_read())
+                })
             };
             let Some(hold) = lease.route.hold_for_steps(key).filter(|hold| may_run && fits(hold)) else { break };
             let request = execute::request(&self.backend, key.clone(), op.clone(), &step.terms, 0);
             let request = paged_removal::first_attempt(&self.backend, request);
             let is_timed =
                 matches!(step.work, Work::Timed(..)) && !has_bug(&self.backend, InjectedBug::TtlsCountFromQueueing);
-            group.push(Member { request, hold, is_last: group.len() + 1 == count, is_timed });
+            group.push(Member { request, hold, is_last: false, is_timed });
+        }
+        let mut later = together.steps.iter().skip(group.len());
+        if let Some(last) = group.last_mut() {
+            let finished = slot(&last.request.key.bytes);
+            last.is_last = later.all(|(_, step)| step.runs_without(finished, &lease.route))
+                && lease.route.may_release(finished)
+                || has_bug(&self.backend, InjectedBug::KeysReleasedEarly);
         }
         group
     }

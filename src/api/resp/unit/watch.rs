@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
 
 use super::lease::KEYS_AT_ONCE;
@@ -29,14 +30,18 @@ const STRAGGLER_WAIT: Duration = Duration::from_millis(250);
 impl<B: Backend> Runner<B> {
     /// Records for each key whether it exists, and its serial position or else its baseline.
     pub(super) async fn watch(&mut self, keys: Vec<Key>, is_serial: bool, terms: RequestOptions) -> Answer {
+        if !is_serial {
+            self.book(&keys, terms).await;
+        }
         let routed = &self.routed(Guarantees { serial: is_serial.then_some(true), ..Guarantees::default() });
         let hung_up = &self.budget.hung_up.clone();
         let reads = stream::iter(keys).map(|key| async move {
             let mut since = None;
             if !is_serial {
-                let copies = copies_to_meet(&routed.sender.backend, terms.consistency.read);
+                let backend = &routed.sender.backend;
+                let copies = copies_to_meet(backend, terms.consistency.read);
                 let contexts =
-                    ask_owners(&routed.sender.backend, &key, |node| Action::Context { node }, copies, terms).await?;
+                    ask_owners(backend, &key, |node| Action::Context { node }, (copies, None), terms).await?;
                 since = Some(baseline(&contexts, copies));
             }
             let request = execute::request(routed, key.clone(), Op::Exists, &terms, 0);
@@ -63,12 +68,15 @@ impl<B: Backend> Runner<B> {
     }
 
     /// Returns true if a watched key has been written or has expired. The unit holds the keys' turns.
+    ///
+    /// The previous unit may have released a key while only the owner that grants its turns had the write, so that owner must answer.
     pub(super) async fn has_changes(
         &mut self,
         watches: Vec<PlainWatch>,
         terms: RequestOptions,
     ) -> Result<bool, RequestError> {
         let routed = &self.routed(Guarantees::default());
+        let lease = &self.lease.as_ref().map(|lease| lease.route.clone());
         let checks = stream::iter(watches).map(|PlainWatch { key, since, existed }| async move {
             // An expiry has no dot.
             let request = execute::request(routed, key.clone(), Op::Exists, &terms, 0);
@@ -77,7 +85,9 @@ impl<B: Backend> Runner<B> {
             }
             let copies = copies_to_meet(&routed.sender.backend, terms.consistency.write);
             let ask = |node| Action::Changed { node, since: since.clone() };
-            Ok(ask_owners(&routed.sender.backend, &key, ask, copies, terms).await?.contains(&Reply::Bool(true)))
+            let grantor = lease.as_ref().and_then(|lease| lease.hold(&key)).map(|hold| hold.node);
+            let replies = ask_owners(&routed.sender.backend, &key, ask, (copies, grantor), terms).await?;
+            Ok(replies.contains(&Reply::Bool(true)))
         });
         let mut checks = checks.buffer_unordered(KEYS_AT_ONCE);
         while let Some(has_changed) = checks.next().await {
@@ -95,26 +105,32 @@ fn copies_to_meet<B: Backend>(backend: &B, level: Level) -> usize {
     usize::from(if matches!(level, Level::Quorum | Level::All) { replicas / 2 + 1 } else { replicas })
 }
 
-/// Returns the replies of the key's reachable owners, or only of the first `enough` if those agree. Fails if none replies.
+/// Returns the replies of the key's reachable owners, or only of the first `enough` if those agree. Fails if none replies, or
+/// if `required` is an owner and does not.
 async fn ask_owners<B: Backend>(
     backend: &B,
     key: &Key,
     action: impl Fn(NodeId) -> Action,
-    enough: usize,
+    (enough, required): (usize, Option<NodeId>),
     terms: RequestOptions,
 ) -> Result<Vec<Reply>, RequestError> {
     let view = backend.member().ok_or(TermsError::NotFinalized)?.view();
-    let (mut asked, mut missing) = (FuturesUnordered::new(), Vec::new());
+    let (mut asked, mut missing, mut awaited) = (FuturesUnordered::new(), Vec::new(), None);
     for owner in view.owners(view.partition_of(&key.bytes)) {
         missing.push(view.name_of(owner).to_string());
-        asked.extend(view.is_up(owner).then(|| send_action(backend, key, action(owner), terms)));
+        awaited = awaited.or(required.filter(|required| *required == owner));
+        let ask = || send_action(backend, key, action(owner), terms).map(move |response| (owner, response));
+        asked.extend((view.is_up(owner) || required == Some(owner)).then(ask));
     }
     let (mut replies, mut failure) = (Vec::new(), RequestError::Unavailable { needed: 1, reachable: 0, missing });
-    while replies.len() < enough || replies.windows(2).any(|pair| pair[0] != pair[1]) {
-        let limit = if replies.len() > view.owner_count() / 2 { STRAGGLER_WAIT } else { Duration::MAX };
-        let Ok(Some(response)) = runtime::timeout(limit, asked.next()).await else { break };
+    while awaited.is_some() || replies.len() < enough || replies.windows(2).any(|pair| pair[0] != pair[1]) {
+        let may_end = awaited.is_none() && replies.len() > view.owner_count() / 2;
+        let limit = if may_end { STRAGGLER_WAIT } else { Duration::MAX };
+        let Ok(Some((owner, response))) = runtime::timeout(limit, asked.next()).await else { break };
+        let is_required = awaited.take_if(|awaited| *awaited == owner).is_some();
         match response.result {
             Ok(reply) => replies.push(reply),
+            Err(error) if is_required => return Err(error),
             Err(error) => failure = error,
         }
     }

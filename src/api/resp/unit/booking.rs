@@ -1,0 +1,112 @@
+//! Keeps other transactions from starving a client that uses `WATCH`.
+//!
+//! An `EXEC` waits for its keys behind other transactions, and loses if any of them writes a watched key. On a busy key, it would
+//! lose every time. After two such losses, the connection's next `WATCH` therefore *books* the keys of the lost transaction: it
+//! reserves them, so that other units wait, while ordinary commands still run. `EXEC` takes the booking over.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::lease::Lease;
+use super::runner::Runner;
+use crate::api::backend::Backend;
+use crate::api::resp::plan::RequestOptions;
+use crate::data::op::Key;
+use crate::host::clock::mono_us;
+use crate::host::locks::lock_anyway as lock;
+use crate::host::runtime;
+
+/// The number of consecutive losses that earn a booking.
+const LOSSES: u32 = 2;
+/// A booking ends this long after its last reservation. A client that needs longer from `WATCH` to `EXEC` gets none.
+const BOOKED_US: u64 = 250_000;
+/// The limits on the number of booked keys, and on their total size.
+const KEYS_MAX: usize = 16;
+const BYTES_MAX: usize = 4 << 10;
+
+/// The reservations of one connection. Dropping the booking releases them.
+pub(in crate::api::resp) struct Booking(Arc<Mutex<Option<Lease>>>);
+
+impl Booking {
+    /// Returns the lease, unless its time has ended.
+    pub(super) fn redeem(self) -> Option<Lease> {
+        lock(&self.0).take()
+    }
+}
+
+/// The latest consecutive transactions of one connection that a change of a watched key has aborted.
+#[derive(Default)]
+pub(in crate::api::resp) struct Losses {
+    count: u32,
+    /// The sorted keys of the last of them.
+    keys: Vec<Key>,
+    /// The start of the latest `WATCH`.
+    watched_us: u64,
+}
+
+impl Losses {
+    /// Records a transaction on `keys` whose `EXEC` arrived at `began_us`.
+    pub(super) fn record(&mut self, keys: &[Key], began_us: u64, has_lost: bool) {
+        let is_small = keys.len() <= KEYS_MAX && keys.iter().map(|key| key.bytes.len()).sum::<usize>() <= BYTES_MAX;
+        if !has_lost || !is_small || began_us >= self.watched_us + BOOKED_US {
+            *self = Self::default();
+            return;
+        }
+        // A slice would keep the connection's whole input buffer in memory.
+        let copy = |key: &Key| Key { namespace: key.namespace, bytes: Bytes::copy_from_slice(&key.bytes) };
+        (self.count, self.keys) = (self.count.saturating_add(1), keys.iter().map(copy).collect());
+    }
+
+    /// Records a `WATCH` of `watched`, and returns the keys that it has earned the right to book.
+    fn watch(&mut self, watched: &[Key], now_us: u64) -> Option<Vec<Key>> {
+        self.watched_us = now_us;
+        let is_due = self.count >= LOSSES && watched.iter().any(|key| self.keys.contains(key));
+        is_due.then(|| std::mem::take(self).keys)
+    }
+}
+
+impl<B: Backend> Runner<B> {
+    /// Books keys if the connection has earned that. A failure only leaves the `WATCH` without a booking.
+    pub(super) async fn book(&self, watched: &[Key], terms: RequestOptions) {
+        let connection = &self.client.state.guarantees;
+        let Some(keys) = connection.losses().watch(watched, mono_us()) else { return };
+        let lease = Lease::book(&self.backend, keys, terms);
+        if lease.route.acquire(&self.backend, &self.budget.hung_up).await.is_err() {
+            return;
+        }
+        let booking = Booking(Arc::new(Mutex::new(Some(lease))));
+        let ending = Arc::downgrade(&booking.0);
+        runtime::spawn(async move {
+            runtime::sleep(Duration::from_micros(BOOKED_US)).await;
+            drop(ending.upgrade().map(Booking).and_then(Booking::redeem));
+        });
+        connection.watches().booking = Some(booking);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_consecutive_quick_losses_earn_one_booking() {
+        let keys = [Key::new("a"), Key::new("b")];
+        // Each attempt has its duration and whether it has lost.
+        for (attempts, watched, is_booked) in [
+            (&[(9, true), (9, true)][..], "b", true),
+            (&[(9, true), (9, true)], "c", false),
+            (&[(9, true), (9, false), (9, true)], "b", false),
+            (&[(9, true), (BOOKED_US, true)], "b", false),
+        ] {
+            let mut losses = Losses::default();
+            for (took_us, has_lost) in attempts {
+                assert_eq!(losses.watch(&keys, 1_000_000), None);
+                losses.record(&keys, 1_000_000 + took_us, *has_lost);
+            }
+            assert_eq!(losses.watch(&[Key::new(watched)], 0), is_booked.then(|| keys.to_vec()), "{attempts:?}");
+            assert_eq!(losses.watch(&[Key::new(watched)], 0), None);
+        }
+    }
+}
