@@ -10,6 +10,7 @@ CLIENTS_BUILD := $(if $(CLIENTS_PROGRAM),,build)
 CLIENTS_TIDEWATER := $(abspath $(or $(CLIENTS_PROGRAM),$(TARGET_DIR)/debug/tidewater))
 
 .PHONY: setup-clients-js setup-apps setup-apps-php setup-apps-go lint-clients test-apps test-job-faults test-differential
+.PHONY: bench-busy-key bench-jobs
 
 lint: lint-clients
 
@@ -54,3 +55,10 @@ test-differential: $(CLIENTS_BUILD) ## send random commands to Tidewater and red
 	@missing=""; command -v redis-server >/dev/null || missing=" redis-server"; \
 	command -v python3 >/dev/null || missing="$$missing python3"; $(call install,$$missing)
 	python3 -B tests/clients/differential.py $(CLIENTS_TIDEWATER) $(ARGS)
+
+bench-busy-key: optimized ## rate of each kind of write by 100 clients to one key, with 30 ms round trips (2 minutes)
+	python3 -Bu tests/clients/busy_key.py $(TARGET_DIR)/release/tidewater $(ARGS)
+
+bench-jobs: optimized setup-apps ## jobs per second of the same Celery workers on Tidewater and on Redis (4 minutes)
+	@missing=""; command -v redis-server >/dev/null || missing=" redis-server"; $(call install,$$missing)
+	$(CLIENTS_VENV)/bin/python -Bu tests/clients/job_rate.py $(TARGET_DIR)/release/tidewater $(ARGS)
