@@ -12,15 +12,27 @@ use super::super::world::World;
 use super::{Look, Objects};
 use crate::data::op::{Key, Op};
 
-/// Groups the sibling writes by key.
-pub(super) fn stories(world: &World) -> BTreeMap<&Key, Vec<(&Call, &Bytes)>> {
-    let mut stories: BTreeMap<&Key, Vec<(&Call, &Bytes)>> = BTreeMap::new();
+/// A sibling write, with the writes whose clients had read its value.
+pub(super) struct Written<'a> {
+    call: &'a Call,
+    value: &'a Bytes,
+    replacers: Vec<&'a Call>,
+}
+
+/// Groups the sibling writes by key. A search for the replacers at each read would take minutes in a long history.
+pub(super) fn stories(world: &World) -> BTreeMap<&Key, Vec<Written<'_>>> {
+    let mut stories: BTreeMap<&Key, Vec<Written>> = BTreeMap::new();
+    let mut replacers: BTreeMap<(&Key, &Bytes), Vec<&Call>> = BTreeMap::new();
     for (_, call) in world.history.mutations(b'm') {
         if let Op::SiblingsPut { value, .. } = call.op()
             && call.may_have_happened()
         {
-            stories.entry(&call.request.key).or_default().push((call, value));
+            stories.entry(&call.request.key).or_default().push(Written { call, value, replacers: Vec::new() });
+            call.read.iter().for_each(|read| replacers.entry((&call.request.key, read)).or_default().push(call));
         }
+    }
+    for written in stories.values_mut().flatten() {
+        written.replacers = replacers.get(&(&written.call.request.key, written.value)).cloned().unwrap_or_default();
     }
     stories
 }
@@ -37,13 +49,13 @@ pub fn check(world: &World, objects: &Objects) -> Result<(), String> {
 }
 
 /// Checks that the writes in `story` allow the observation `look` to see exactly the siblings `values`.
-pub(super) fn may_be(look: &Look, story: &[(&Call, &Bytes)], values: &[Bytes]) -> Result<(), String> {
+pub(super) fn may_be(look: &Look, story: &[Written], values: &[Bytes]) -> Result<(), String> {
     let held: BTreeSet<&Bytes> = values.iter().collect();
-    let met = || story.iter().filter(|(call, _)| look.may_meet(call));
-    for (call, value) in met() {
-        let mut replacers = met().map(|(other, _)| other).filter(|other| other.read.contains(value));
+    let met = || story.iter().filter(|written| look.may_meet(written.call));
+    for Written { call, value, replacers } in met() {
+        let mut replacers = replacers.iter().filter(|other| look.may_meet(other));
         if !held.contains(value) {
-            if look.must_meet(call) && replacers.next().is_none() {
+            if replacers.next().is_none() && look.must_meet(call) {
                 return Err(format!("lost the sibling {value:?} of {call:?}; it holds {values:?}"));
             }
         } else if look.world.ghost.is_single(call.op_id())
@@ -52,7 +64,7 @@ pub(super) fn may_be(look: &Look, story: &[(&Call, &Bytes)], values: &[Bytes]) -
             return Err(format!("still holds {value:?}, which was replaced by {replacer:?}"));
         }
     }
-    match held.iter().find(|value| !met().any(|(_, written)| written == *value)) {
+    match held.iter().find(|value| !met().any(|written| written.value == **value)) {
         Some(value) => Err(format!("holds {value:?}, which was never written")),
         None => Ok(()),
     }
