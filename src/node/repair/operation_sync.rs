@@ -122,7 +122,13 @@ impl Repair {
         for partition in closed.map(|(partition, _)| *partition).collect::<Vec<_>>() {
             cx.replica.close_id_gap(partition);
             self.operation_sync.comparisons.remove(&partition);
-            self.operation_sync.caught_up_at.remove(&partition);
+            // On a busy partition, the next round would find a new gap, and would wait for that one too.
+            let was_awaited = self.operation_sync.caught_up_at.remove(&partition).is_some();
+            let state =
+                cx.replica.loaded(partition).filter(|_| was_awaited && cx.view.is_holder(partition, cx.options.me));
+            if state.is_some_and(|state| self.has_caught_up(cx, partition, state, false)) {
+                cx.replica.mark_in_sync(partition, true);
+            }
         }
         self.operation_sync.step_at_us.get_or_insert(cx.now.mono_us);
     }

@@ -174,7 +174,13 @@ impl Repair {
     ///
     /// With `up`, only live owners are considered. That is a weaker result, because a down owner may hold the only copy
     /// of a write.
-    fn has_caught_up(&self, cx: &ShardContext, partition: Partition, state: &PartitionState, up: bool) -> bool {
+    pub(super) fn has_caught_up(
+        &self,
+        cx: &ShardContext,
+        partition: Partition,
+        state: &PartitionState,
+        up: bool,
+    ) -> bool {
         let (me, view) = (cx.options.me, cx.view);
         let counts = |peer: &NodeId| !cx.fences.is_fenced(view, *peer) && (!up || view.is_up(*peer));
         let mut others = view.holders(partition).filter(|peer| *peer != me && counts(peer));

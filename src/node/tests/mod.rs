@@ -43,6 +43,7 @@ use crate::ring::record::tests::layout;
 use crate::ring::record::{LATEST_VERSION, Record};
 use crate::ring::view::View;
 use crate::storage::{self, Batch, MemoryStore, Space, Storage, StoreError, Visitor};
+use crate::wire::control::HandoverBody;
 use crate::wire::shard_message::Message;
 
 /// A store that counts the entries that are read from it.
@@ -107,6 +108,8 @@ struct Cluster {
     full: BTreeSet<usize>,
     /// False if all background messages are lost, so that no owner catches up.
     repairs: bool,
+    /// True if the owners can compare their operation IDs.
+    compares_ids: bool,
     /// The node that runs no batch, and the monotonic time at which it continues.
     stalled: Option<(usize, u64)>,
     /// The node whose wall clock is ahead, and by how many milliseconds. A negative number sets it back.
@@ -168,6 +171,7 @@ impl Cluster {
             cut: BTreeSet::new(),
             full: BTreeSet::new(),
             repairs: true,
+            compares_ids: false,
             stalled: None,
             ahead_ms: None,
             delay_us: 0,
@@ -246,7 +250,9 @@ impl Cluster {
         self.pages.extend(out.pages.into_iter().map(|(_, page)| page.unwrap()));
         for Outgoing { to, epoch, traffic, message } in out.sends {
             // No worker thread runs here, so owners catch up without snapshots.
-            if (self.repairs || traffic == Traffic::Foreground) && !matches!(message, Message::Handover(_)) {
+            let is_lost = matches!(&message, Message::Handover(handover)
+                if !(self.compares_ids && matches!(handover.body, HandoverBody::Compare(_) | HandoverBody::State(_))));
+            if (self.repairs || traffic == Traffic::Foreground) && !is_lost {
                 self.send(node, to, Event::Peer(Received { from, epoch, arrived_us: 0, message }));
             }
         }

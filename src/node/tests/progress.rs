@@ -58,3 +58,20 @@ fn a_departing_member_waits_with_its_hints_only_for_owners_that_are_not_evicted(
         assert_eq!(cluster.nodes[3].1.progress().is_done, evicted_count == 3, "{evicted_count} owners are evicted");
     }
 }
+
+#[test]
+fn a_wiped_owner_catches_up_although_each_round_finds_a_new_gap_in_its_operation_ids() {
+    for phase in 0..5 {
+        let mut cluster = Cluster { compares_ids: true, ..Cluster::new() };
+        cluster.wipe(2);
+        for step in 0..40 {
+            if step == 0 || step % 5 == phase {
+                let unnamed = Request::new(Key::new("k"), put("v"));
+                cluster.submit(0, Request { op_id: None, ..unnamed }, Terms::default());
+            }
+            cluster.tick(100);
+        }
+        let is_bootstrapping = cluster.with_replica(2, |replica, overlay| replica.is_bootstrapping(overlay, PARTITION));
+        assert!(!is_bootstrapping.unwrap(), "phase {phase}");
+    }
+}
