@@ -102,8 +102,13 @@ impl ReplyRow {
     /// Returns the row for `request`, unless that has no operation ID. `if_equal` is the argument of `SET ... IFEQ`.
     pub fn of(request: &Request, if_equal: Option<&Bytes>, view: &View) -> Option<Self> {
         if view.version() < OUTCOMES_VERSION {
-            return Self::of_version_7(request);
+            Self::of_version_7(request)
+        } else {
+            Self::of_version_8(request, if_equal, view)
         }
+    }
+
+    pub fn of_version_8(request: &Request, if_equal: Option<&Bytes>, view: &View) -> Option<Self> {
         // Replicas recognize an ID anywhere in its partition, so a write to any key there must find this row.
         let first_slot = *slots_of(view.partition_of(&request.key.bytes), view.layout.partitions).start();
         let fingerprint = Some(hash64(&codec::encode(&(&request.key, common_to_attempts(&request.op), if_equal))));

@@ -156,8 +156,10 @@ impl Coordinator {
                 // The first reply takes the place of this one.
                 Reply::Bool(true)
             }
-            (None, Some(reply)) => reply,
-            (None, None) => return self.finish(cx, running, Err(reply_lost())),
+            (None, told) => match self.unexpected_reply(cx, &running)?.or(told) {
+                Some(reply) => reply,
+                None => return self.finish(cx, running, Err(reply_lost())),
+            },
         };
         // The write keeps its original timestamp, so that it stays earlier than the writes that followed it.
         self.replicate(cx, running, payload, reply, ROUNDS_MAX)

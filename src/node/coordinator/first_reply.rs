@@ -297,6 +297,30 @@ impl Coordinator {
         Ok(())
     }
 
+    /// Returns the first reply if this node holds it, although its own cluster version keeps none. For example, a node that has
+    /// lost its disk receives writes before it learns that the cluster is finalized.
+    pub(super) fn unexpected_reply(
+        &self,
+        cx: &mut RequestContext,
+        running: &InFlightRequest,
+    ) -> Result<Option<Reply>, StoreError> {
+        let request = &running.request;
+        if cx.view.version() >= OUTCOMES_VERSION || cx.replica.incarnation == Incarnation::SERIAL {
+            return Ok(None);
+        }
+        let mut found = NewestReply::default();
+        found.add(request.op_id.and_then(|op_id| self.recent_replies.get(op_id)));
+        let mut first = found.decode(None);
+        let rows = [ReplyRow::of_version_8(request, None, cx.view), ReplyRow::of_version_7(request)];
+        let is_owner = cx.view.is_owner(running.partition, cx.options.me);
+        for ReplyRow { key, fingerprint } in rows.into_iter().flatten().filter(|_| is_owner) {
+            let mut found = NewestReply::default();
+            found.add_rows(&cx.replica.read(cx.overlay, &key, &Scope::Text)?);
+            first = first.or(found.decode(fingerprint));
+        }
+        Ok(first.and_then(|first| first.result.ok()))
+    }
+
     fn ask_memories(
         &mut self,
         cx: &mut RequestContext,

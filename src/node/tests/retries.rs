@@ -244,6 +244,15 @@ fn a_retry_after_the_finalization_gets_the_reply_from_before_it() {
 /// A hint that was rebuilt from rows carries no operation ID. Its receiver must fetch the ID, or it could apply a retry
 /// a second time.
 #[test]
+fn a_node_that_does_not_know_of_the_finalization_repeats_the_first_reply() {
+    let mut cluster = Cluster::new();
+    let request = named(&mut cluster, Op::SetAdd { members: vec!["a".into(), "b".into()] });
+    assert_eq!(attempt(&mut cluster, 0, &request), Reply::Integer(2));
+    cluster.set_version(5);
+    assert_eq!(attempt(&mut cluster, 1, &request), Reply::Integer(2));
+}
+
+#[test]
 fn a_delta_without_an_operation_id_makes_its_receiver_fetch_the_ids() {
     let mut cluster = Cluster::new();
     let (now, key) = (cluster.now, Key::new("k"));
