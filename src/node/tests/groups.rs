@@ -161,16 +161,16 @@ fn a_transaction_does_not_inherit_a_deleted_ttl_through_a_write_in_flight() {
         let add = |member: &'static str| Op::SetAdd { members: vec![member.into()] };
         let at_ms = Some(cluster.now.wall_ms + 5_000);
         cluster.run(0, "k", add("deleted"));
-        cluster.run(0, "k", Op::SetDeadline { at_ms, condition: DeadlineCondition::Always });
         cluster.wait(1);
         (cluster.cut, cluster.repairs) = ([(0, 2), (1, 2)].into(), false);
+        cluster.run(0, "k", Op::SetDeadline { at_ms, condition: DeadlineCondition::Always });
         cluster.run(0, "k", Op::Delete);
         cluster.tick(100);
         cluster.cut.clear();
 
         cluster.act(0, "k", Action::Prepare { unit: 1 }, Op::Exists);
         (0..20).for_each(|_| cluster.tick(1));
-        // The third owner has missed the deletion, so it gives this member the old TTL until it gets a report.
+        // The third owner has missed the TTL and the deletion, so this member shares that TTL until it is relocated.
         let misplaced = cluster.request("k", add("misplaced"), Consistency::default());
         let mut tickets = vec![cluster.submit(2, misplaced, Terms::default())];
         (0..40).for_each(|_| cluster.tick(1));
