@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 
+use super::booking::Losses;
 use super::error::Refusal;
 use super::frame::Frame;
-use super::unit::Losses;
 use super::watches::Watches;
 use crate::data::terms::TermsError;
 use crate::data::token::SessionToken;

@@ -21,6 +21,7 @@ mod access;
 mod arguments;
 mod backpressure;
 mod blocking;
+mod booking;
 pub mod budget;
 mod client_state;
 pub mod commands;

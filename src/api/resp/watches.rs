@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::booking::Booking;
 use super::error::Refusal;
-use super::unit::Booking;
 use crate::data::op::Key;
 use crate::data::terms::Watch;
 

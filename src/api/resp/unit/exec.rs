@@ -1,6 +1,5 @@
 //! Decides the isolation of a transaction, and runs its commands.
 
-use super::booking::Booking;
 use super::lease::has_multi_key_units;
 use super::order::{self, CANNOT_OPT_OUT, Leeway, Order, common_slot, cross_slot, has_policy};
 use super::runner::{HeldMessage, Isolation, Runner};
@@ -8,6 +7,7 @@ use super::serial::SerialScope;
 use super::step::{Step, Work};
 use super::together::Together;
 use crate::api::backend::Backend;
+use crate::api::resp::booking::Booking;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::guarantees::Guarantees;
 use crate::api::resp::outcome::{self, Answer, Applied, ErrorReply, cluster_failure};

@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 use super::order::has_policy;
 use super::settlement::Settlement;
 use crate::api::backend::{Backend, injected_bug};
+use crate::api::resp::booking::Reservations;
 use crate::api::resp::execute::{action_request, send_action};
 use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::pop::Source;
@@ -58,7 +59,7 @@ impl Lease {
         backend: &B,
         unit: u64,
         keys: Vec<Key>,
-        booked: Option<Self>,
+        booked: Option<Reservations>,
         terms: RequestOptions,
     ) -> Self {
         let mut slots: BTreeSet<u16> = keys.iter().map(|key| slot(&key.bytes)).collect();
@@ -66,7 +67,7 @@ impl Lease {
             slots.clear();
         }
         let mut turns = Turns::new(unit, terms.timeout_us, injected_bug(backend));
-        booked.into_iter().for_each(|booked| turns.inherit(&mut lock(&booked.route.shared.turns)));
+        booked.into_iter().for_each(|booked| turns.inherit(&mut lock(&booked.turns)));
         match keys.first() {
             Some(key) if !has_multi_key_units(backend) => turns.begin(key.clone()),
             _ => turns.declare(keys, mono_us()),
@@ -81,9 +82,14 @@ impl Lease {
         Self::start(backend, turns, BTreeSet::new(), terms)
     }
 
+    pub fn into_reservations(self) -> Reservations {
+        Reservations { turns: self.route.shared.turns.clone(), _renewing: self._renewing }
+    }
+
     fn start<B: Backend>(backend: &B, turns: Turns, confirmed_slots: BTreeSet<u16>, terms: RequestOptions) -> Self {
         let ((reaching, settlement), grows) = (Default::default(), has_multi_key_units(backend));
-        let shared = Arc::new(Shared { turns: Mutex::new(turns), reaching, terms, confirmed_slots, settlement });
+        let shared =
+            Arc::new(Shared { turns: Arc::new(Mutex::new(turns)), reaching, terms, confirmed_slots, settlement });
         let (renewing, released) = oneshot::channel();
         runtime::spawn(shared.clone().keep(backend.clone(), released));
         let route = LeaseRoute { shared, grows, dispensable: Arc::default(), pace: Pace::Replicated };
@@ -206,7 +212,7 @@ impl LeaseRoute {
 }
 
 struct Shared {
-    turns: Mutex<Turns>,
+    turns: Arc<Mutex<Turns>>,
     /// Makes the concurrent requests of one command take their turns one after another.
     reaching: tokio::sync::Mutex<()>,
     terms: RequestOptions,

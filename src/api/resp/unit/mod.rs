@@ -9,7 +9,6 @@
 //! A transaction, script or isolated command runs as a task of its own, so that a client that disconnects does not leave
 //! it half done.
 
-mod booking;
 mod confinement;
 mod exec;
 mod lease;
@@ -45,7 +44,6 @@ use crate::data::id::hash64;
 use crate::data::op::Key;
 use crate::host::runtime;
 use crate::node::injected_bugs::InjectedBug;
-pub(super) use booking::{Booking, Losses};
 pub(super) use confinement::may_compute_keys;
 use exec::Exec;
 use order::{Order, common_slot};

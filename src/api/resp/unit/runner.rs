@@ -6,6 +6,7 @@ use super::lease::{Lease, Pace};
 use super::route::{Route, Routed};
 use super::serial::{Ending, SerialScope, SerialUnit};
 use crate::api::backend::Backend;
+use crate::api::resp::booking::Reservations;
 use crate::api::resp::budget::Budget;
 use crate::api::resp::client_state::Client;
 use crate::api::resp::context::Server;
@@ -193,7 +194,7 @@ impl<B: Backend> Runner<B> {
         self.commit(reply).await
     }
 
-    pub(super) fn declare(&mut self, keys: Vec<Key>, booked: Option<Lease>, terms: RequestOptions) -> Lease {
+    pub(super) fn declare(&mut self, keys: Vec<Key>, booked: Option<Reservations>, terms: RequestOptions) -> Lease {
         let unit = self.prepared_unit.take().unwrap_or_else(|| self.backend.random_u64());
         Lease::declare(&self.backend, unit, keys, booked, terms)
     }

@@ -6,9 +6,10 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
 
-use super::lease::KEYS_AT_ONCE;
+use super::lease::{KEYS_AT_ONCE, Lease};
 use super::runner::Runner;
 use crate::api::backend::{Backend, has_bug};
+use crate::api::resp::booking::Booking;
 use crate::api::resp::execute::{self, send_action};
 use crate::api::resp::frame::Frame;
 use crate::api::resp::guarantees::Guarantees;
@@ -19,6 +20,7 @@ use crate::data::consistency::Level;
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Op, Reply, RequestError, Response};
 use crate::data::terms::{TermsError, Watch};
+use crate::host::clock::mono_us;
 use crate::host::runtime;
 use crate::node::coordinator::unit_watch::baseline;
 use crate::node::injected_bugs::InjectedBug;
@@ -65,6 +67,17 @@ impl<B: Backend> Runner<B> {
             }
         }
         Ok(Frame::OK)
+    }
+
+    /// Books keys if the connection has earned that. A failure only leaves the `WATCH` without a booking.
+    async fn book(&self, watched: &[Key], terms: RequestOptions) {
+        let connection = &self.client.state.guarantees;
+        let Some(keys) = connection.losses().watch(watched, mono_us()) else { return };
+        let lease = Lease::book(&self.backend, keys, terms);
+        if lease.route.acquire(&self.backend, &self.budget.hung_up).await.is_ok() {
+            let booking = Booking::start(lease.into_reservations());
+            connection.watches().booking = Some(booking);
+        }
     }
 
     /// Returns true if a watched key has been written or has expired. The unit holds the keys' turns.

@@ -8,15 +8,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::oneshot;
 
-use super::lease::Lease;
-use super::runner::Runner;
-use crate::api::backend::Backend;
-use crate::api::resp::plan::RequestOptions;
 use crate::data::op::Key;
-use crate::host::clock::mono_us;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime;
+use crate::node::coordinator::unit_turns::Turns;
 
 /// The number of consecutive losses that earn a booking.
 const LOSSES: u32 = 2;
@@ -26,19 +23,35 @@ const BOOKED_US: u64 = 250_000;
 const KEYS_MAX: usize = 16;
 const BYTES_MAX: usize = 4 << 10;
 
-/// The reservations of one connection. Dropping the booking releases them.
-pub(in crate::api::resp) struct Booking(Arc<Mutex<Option<Lease>>>);
+/// Reserved keys. Dropping this value releases those that are still in `turns`.
+pub(super) struct Reservations {
+    pub turns: Arc<Mutex<Turns>>,
+    pub _renewing: oneshot::Sender<()>,
+}
+
+/// The reservations of one connection, until their time ends.
+pub(super) struct Booking(Arc<Mutex<Option<Reservations>>>);
 
 impl Booking {
-    /// Returns the lease, unless its time has ended.
-    pub(super) fn redeem(self) -> Option<Lease> {
+    pub fn start(reservations: Reservations) -> Self {
+        let booking = Self(Arc::new(Mutex::new(Some(reservations))));
+        let ending = Arc::downgrade(&booking.0);
+        runtime::spawn(async move {
+            runtime::sleep(Duration::from_micros(BOOKED_US)).await;
+            drop(ending.upgrade().map(Self).and_then(Self::redeem));
+        });
+        booking
+    }
+
+    /// Returns the reservations, unless their time has ended.
+    pub fn redeem(self) -> Option<Reservations> {
         lock(&self.0).take()
     }
 }
 
 /// The latest consecutive transactions of one connection that a change of a watched key has aborted.
 #[derive(Default)]
-pub(in crate::api::resp) struct Losses {
+pub(super) struct Losses {
     count: u32,
     /// The sorted keys of the last of them.
     keys: Vec<Key>,
@@ -48,7 +61,7 @@ pub(in crate::api::resp) struct Losses {
 
 impl Losses {
     /// Records a transaction on `keys` whose `EXEC` arrived at `began_us`.
-    pub(super) fn record(&mut self, keys: &[Key], began_us: u64, has_lost: bool) {
+    pub fn record(&mut self, keys: &[Key], began_us: u64, has_lost: bool) {
         let is_small = keys.len() <= KEYS_MAX && keys.iter().map(|key| key.bytes.len()).sum::<usize>() <= BYTES_MAX;
         if !has_lost || !is_small || began_us >= self.watched_us + BOOKED_US {
             *self = Self::default();
@@ -60,29 +73,10 @@ impl Losses {
     }
 
     /// Records a `WATCH` of `watched`, and returns the keys that it has earned the right to book.
-    fn watch(&mut self, watched: &[Key], now_us: u64) -> Option<Vec<Key>> {
+    pub fn watch(&mut self, watched: &[Key], now_us: u64) -> Option<Vec<Key>> {
         self.watched_us = now_us;
         let is_due = self.count >= LOSSES && watched.iter().any(|key| self.keys.contains(key));
         is_due.then(|| std::mem::take(self).keys)
-    }
-}
-
-impl<B: Backend> Runner<B> {
-    /// Books keys if the connection has earned that. A failure only leaves the `WATCH` without a booking.
-    pub(super) async fn book(&self, watched: &[Key], terms: RequestOptions) {
-        let connection = &self.client.state.guarantees;
-        let Some(keys) = connection.losses().watch(watched, mono_us()) else { return };
-        let lease = Lease::book(&self.backend, keys, terms);
-        if lease.route.acquire(&self.backend, &self.budget.hung_up).await.is_err() {
-            return;
-        }
-        let booking = Booking(Arc::new(Mutex::new(Some(lease))));
-        let ending = Arc::downgrade(&booking.0);
-        runtime::spawn(async move {
-            runtime::sleep(Duration::from_micros(BOOKED_US)).await;
-            drop(ending.upgrade().map(Booking).and_then(Booking::redeem));
-        });
-        connection.watches().booking = Some(booking);
     }
 }
 
