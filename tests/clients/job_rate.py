@@ -5,6 +5,7 @@
 
 import argparse
 import contextlib
+import math
 import os
 import statistics
 import subprocess
@@ -55,6 +56,17 @@ def workers(ports: list[int]) -> Iterator[tuple[Application, list[subprocess.Pop
             yield app, [app.worker(ports[number % len(ports)]) for number in range(WORKERS)]
 
 
+def time_shutdown(worker: subprocess.Popen[str]) -> float:
+    """Returns the seconds that a warm shutdown takes, or infinity if the worker outlasts the limit."""
+    began = time.monotonic()
+    worker.terminate()
+    try:
+        worker.wait(servers.STOP_SECONDS)
+    except subprocess.TimeoutExpired:
+        return math.inf
+    return time.monotonic() - began
+
+
 def measure(ports: list[int], messages: list[bytes], seconds: float) -> Result:
     with contextlib.ExitStack() as stack:
         clients = [stack.enter_context(redis.from_url(servers.url(port))) for port in ports]
@@ -67,19 +79,16 @@ def measure(ports: list[int], messages: list[bytes], seconds: float) -> Result:
         began, jobs_before, cpu_before = time.monotonic(), app.runs().total(), cpu_seconds(process_ids)
         time.sleep(seconds)
         ended, jobs, cpu = time.monotonic(), app.runs().total() - jobs_before, cpu_seconds(process_ids) - cpu_before
-        processes[0].terminate()
-        processes[0].wait(servers.STOP_SECONDS)
-        shutdown_seconds = time.monotonic() - ended
         if not clients[0].llen(QUEUE):
             raise RuntimeError("the workers emptied the queue too early: use more --jobs")
-        return Result(jobs / (ended - began), 1000 * cpu / jobs, shutdown_seconds)
+        return Result(jobs / (ended - began), 1000 * cpu / jobs, time_shutdown(processes[0]))
 
 
 def print_medians(name: str, results: list[Result]) -> None:
     rate = statistics.median(result.jobs_per_second for result in results)
     cpu_ms = statistics.median(result.server_cpu_ms_per_job for result in results)
-    shutdown = statistics.median(result.shutdown_seconds for result in results)
-    print(f"{name}: {rate:.0f} jobs/s, {cpu_ms:.2f} ms of server CPU per job, warm shutdown in {shutdown:.1f} s")
+    shutdowns = ", ".join(f"{result.shutdown_seconds:.1f}" for result in results)
+    print(f"{name}: {rate:.0f} jobs/s, {cpu_ms:.2f} ms of server CPU per job, warm shutdowns in {shutdowns} s")
 
 
 def main() -> None:

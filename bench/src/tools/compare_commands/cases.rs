@@ -137,6 +137,11 @@ impl Case {
         }
     }
 
+    /// The pipeline depth of calls that are not measured. Deep pipelines of whole collections would outlast the servers' timeout.
+    pub(super) fn preload_depth(self) -> u64 {
+        if self.verb.has_keys_per_run() { PIPELINE } else { PIPELINE.div_ceil(self.verb.entries_per_key()) }
+    }
+
     pub(super) fn key_count(self) -> u64 {
         self.entries.div_ceil(self.verb.entries_per_key())
     }

@@ -20,7 +20,6 @@ use crate::tools::redis_cluster::Redis;
 /// The number of masters in each of the two clusters.
 pub(super) const MASTERS: u64 = 3;
 const CONNECTIONS: usize = 64;
-const PRELOAD_DEPTH: u64 = 16;
 /// The time after the replicas have caught up during which the servers' deferred work still counts.
 const SETTLE_FOR: Duration = Duration::from_secs(1);
 const RUN_TIMEOUT: Duration = Duration::from_secs(1_800);
@@ -148,12 +147,12 @@ impl System {
         if !case.verb.has_keys_per_run() && !self.preloaded.contains(&working_set) {
             let loaded = self.preloaded.iter().filter(|(key, _)| *key == working_set.0).map(|(_, count)| *count).max();
             let missing = loaded.unwrap_or(0)..keys.end;
-            self.load(missing.filter_map(|number| case.preload(0, number)), PRELOAD_DEPTH, None).await?;
+            self.load(missing.filter_map(|number| case.preload(0, number)), case.preload_depth(), None).await?;
             self.servers.settle().await?;
             self.preloaded.push(working_set);
         }
         if case.verb.is_read() {
-            self.load(keys.map(|number| case.call(0, number)), PRELOAD_DEPTH, None).await?;
+            self.load(keys.map(|number| case.call(0, number)), case.preload_depth(), None).await?;
         }
         Ok(())
     }
@@ -164,7 +163,8 @@ impl System {
         let run = self.runs;
         let numbers = (0..requests).map(|at| mix64((run << 32) | at) % case.entries);
         if case.verb == Verb::Pop {
-            self.load(numbers.clone().filter_map(|number| case.preload(run, number)), PRELOAD_DEPTH, None).await?;
+            self.load(numbers.clone().filter_map(|number| case.preload(run, number)), case.preload_depth(), None)
+                .await?;
             self.servers.settle().await?;
         }
         let load = self.load(numbers.map(|number| case.call(run, number)), case.depth, then);
