@@ -238,6 +238,7 @@ injected_bugs! {
     KeysReleasedEarly = 253, "keys_released_early": "a transaction holds each key until its last command on that key";
     DoubtfulAnchorsTrusted = 254, "doubtful_anchors_trusted":
         "a write on a confirmed copy is corrected if the entry whose expiry it adopts is itself misplaced";
+    OneReportTrusted = 255, "one_report_trusted": "a write exceeds the first later timestamp that each owner in its receipt reports";
     TurnsUnordered = 210, "turns_unordered": "a unit waits for its declared keys in one fixed order";
     CyclesKept = 211, "cycles_kept": "units that wait for each other's computed keys break the cycle";
     WatchedWritesMissed = 212, "watched_writes_missed": "a write to a watched key aborts a default transaction";

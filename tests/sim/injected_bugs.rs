@@ -166,6 +166,7 @@ const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
     InjectedBug::OldVouchersTrusted,
     InjectedBug::EarlyRepliesUnchecked,
     InjectedBug::DoubtfulAnchorsTrusted,
+    InjectedBug::OneReportTrusted,
 ];
 
 /// The bugs that a Redis client must notice, each with a seed of `tidewater sim --redis` at which it does.

@@ -38,6 +38,7 @@ mod key_lock;
 mod level_counts;
 pub mod merge;
 mod node_set;
+mod outrank;
 mod peer_latency;
 pub mod plan;
 pub mod provisional;

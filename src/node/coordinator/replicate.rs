@@ -32,7 +32,7 @@ use crate::wire::message::{BESIDE_MAX, Body, Counted, Kept, LogRow, PlacementRep
 /// How long the coordinator waits, after the quorum is met, for an owner whose acknowledgement could force a correction
 /// of the write. This is less than [`AWAITED_US`](super::AWAITED_US), the time for which the client certainly still
 /// waits, so a corrected write may still be sent afterwards.
-const EXTRA_WAIT_US: u64 = 25_000;
+pub(super) const EXTRA_WAIT_US: u64 = 25_000;
 
 impl Coordinator {
     pub(super) fn replicate(
@@ -66,6 +66,7 @@ impl Coordinator {
             replaced: NodeSet::default(),
             refused: None,
             refusers: NodeSet::default(),
+            lost_to: NodeMap::default(),
             rounds,
             sync,
             extra_wait_until_us: None,
@@ -202,13 +203,15 @@ impl Coordinator {
         match result {
             Ok(Kept { newer: Some(stamp), .. })
                 if replicating.rounds < ROUNDS_MAX
+                    && !running.has_outranked(cx, from)
                     && !running.timestamping.retry_read_is_quorum
                     && running.needs.handling != Handling::KeepsTimestamp
                     && cx.options.planted != InjectedBug::NotStampedAgain
                     && replicating.payload.is_timestamped(running.needs) =>
             {
                 if running.is_waited_for(cx) {
-                    return self.retimestamp(cx, running, replicating, stamp.hlc);
+                    replicating.lost_to.insert(from, stamp.hlc);
+                    return self.weigh_newer_writes(cx, ticket, running, replicating);
                 }
                 // A late report must not fail a write whose quorum is met. This owner does not count, because a majority of
                 // the owners in a receipt promises that the write has beaten all earlier ones.
@@ -248,6 +251,9 @@ impl Coordinator {
         mut running: Box<InFlightRequest>,
         replicating: Box<Replicating>,
     ) -> Result<(), StoreError> {
+        if !replicating.lost_to.is_empty() {
+            return self.weigh_newer_writes(cx, ticket, running, replicating);
+        }
         if replicating.quorum.met(&replicating.acks) {
             return self.acknowledged(cx, ticket, running, replicating);
         }

@@ -93,6 +93,8 @@ pub struct Timestamping {
     pub retry_read_is_quorum: bool,
     /// How often the pre-read was repeated because a newer write arrived during it.
     pub rereads: u8,
+    /// The owners that have reported a later timestamp, which the write has then exceeded.
+    pub outranked: NodeSet,
 }
 
 /// The progress of a request that reads only part of its key.
@@ -312,6 +314,8 @@ pub struct Replicating {
     pub refused: Option<RequestError>,
     /// The nodes that refused the write or whose link broke. They are not asked again.
     pub refusers: NodeSet,
+    /// The owners at which this round has lost to a later timestamp, each with that timestamp. They do not count.
+    pub lost_to: NodeMap<Hlc>,
     /// How often this write has been replicated again after a correction. It is also set to `ROUNDS_MAX` to forbid any
     /// further correction of the timestamp or expiry.
     pub rounds: u8,

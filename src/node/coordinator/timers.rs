@@ -130,6 +130,9 @@ impl Coordinator {
             Stage::Recalling(recall) => self.stop_awaiting_recall(cx, ticket, running, recall),
             Stage::AwaitingClock if running.is_waited_for(cx) => self.begin(cx, running),
             Stage::AwaitingClock => self.restart(cx, running, Restart::TreatAsRetry),
+            Stage::Replicating(replicating) if !replicating.lost_to.is_empty() => {
+                self.outrank(cx, running, replicating)
+            }
             Stage::Replicating(replicating) if replicating.quorum.met(&replicating.acks) => {
                 self.acknowledged(cx, ticket, running, replicating)
             }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::{Cluster, ROUND_TRIP_US};
-use crate::data::consistency::Consistency;
+use super::{Cluster, ROUND_TRIP_US, put, text};
+use crate::data::consistency::{Consistency, Level};
 use crate::data::list::{End, ListOp};
 use crate::data::op::{Condition, Op, Reply, Request, SetExpiry};
 use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
@@ -198,5 +198,40 @@ fn a_retry_pops_nothing_more_at_an_owner_that_has_the_removal_without_its_id() {
         cluster.call(0, Request { fresh: false, ..first }, Terms::default());
         let length = if planted == InjectedBug::None { 2 } else { 1 };
         assert_eq!(cluster.run(1, "k", ListOp::Length.into_op()), Reply::Integer(length));
+    }
+}
+
+#[test]
+fn sets_through_all_owners_take_two_round_trips_whichever_owner_answers_first() {
+    let (mut cluster, mut tickets) = (Cluster::distant(), Vec::new());
+    for number in 0..600 {
+        if number % 10 == 0 {
+            cluster.stalled = Some((number / 10 % 3, cluster.now.mono_us + 4_000));
+        }
+        let request = cluster.request("k", put("v"), Consistency::default());
+        tickets.push(cluster.submit(number % 3, request, Terms::default()));
+    }
+    let responses: Vec<_> = tickets.into_iter().map(|ticket| cluster.answer(ticket).0).collect();
+    assert!(responses.iter().all(|response| response.result.is_ok()));
+    assert_eq!(responses.iter().map(|response| response.receipt.took_us / ROUND_TRIP_US).max(), Some(2));
+}
+
+#[test]
+fn a_set_wins_against_the_earlier_value_of_each_owner_that_acknowledges_it() {
+    for (planted, winner) in [(InjectedBug::None, "last"), (InjectedBug::OneReportTrusted, "fastest clock")] {
+        let mut cluster = Cluster::distant_with_bug(planted);
+        (cluster.repairs, cluster.cut) = (false, [(1, 0), (1, 2), (2, 0), (2, 1)].into());
+        for (node, ahead_ms, value) in [(1, 200, "fast clock"), (2, 450, "fastest clock")] {
+            cluster.ahead_ms = Some((node, ahead_ms));
+            let request = cluster.request("k", put(value), Consistency::ONE);
+            cluster.call(node, request, Terms::default()).0.result.unwrap();
+        }
+        cluster.cut.clear();
+        let all = Consistency { read: Level::All, write: Level::All, ..Consistency::default() };
+        let replies = [put("last"), Op::Get].map(|op| {
+            let request = cluster.request("k", op, all);
+            cluster.call(0, request, Terms::default()).0.result.unwrap()
+        });
+        assert_eq!(replies[1], text(winner));
     }
 }

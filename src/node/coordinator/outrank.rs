@@ -1,0 +1,67 @@
+//! Decides when a write that has lost to a later timestamp is repeated.
+//!
+//! A write must win against every write that an acknowledging owner had when the request began. The first report of an owner
+//! covers all of those. Whatever that owner reports about a later round arrived after the request began, so it is concurrent and
+//! may win. On a key that all owners write to all the time, a `SET` therefore takes two rounds.
+
+use super::errors::timeout;
+use super::replicate::EXTRA_WAIT_US;
+use super::request::{InFlightRequest, Replicating, Stage};
+use super::{Coordinator, RequestContext};
+use crate::data::id::NodeId;
+use crate::node::injected_bugs::InjectedBug;
+use crate::storage::StoreError;
+use crate::wire::message::Ticket;
+
+impl InFlightRequest {
+    /// Returns true if the write's timestamp is later than one that `owner` has reported during this request.
+    pub(super) fn has_outranked(&self, cx: &RequestContext, owner: NodeId) -> bool {
+        let outranked = &self.timestamping.outranked;
+        outranked.contains(owner) || !outranked.is_empty() && cx.options.planted == InjectedBug::OneReportTrusted
+    }
+}
+
+impl Coordinator {
+    /// Continues a write that has lost to a later timestamp at some owners. The acknowledgement of an owner that it has already
+    /// outranked may make those owners unnecessary, so the write waits briefly for one before it takes another round.
+    pub(super) fn weigh_newer_writes(
+        &mut self,
+        cx: &mut RequestContext,
+        ticket: Ticket,
+        mut running: Box<InFlightRequest>,
+        mut replicating: Box<Replicating>,
+    ) -> Result<(), StoreError> {
+        // Fallback nodes report nothing, and only an owner itself can confirm its increments or a doubtful expiry.
+        let may_leave_out = replicating.replaced.is_empty()
+            && running.counter_reset.counts.is_empty()
+            && !running.provisional.await_all_owners;
+        let will_count = |node| running.has_outranked(cx, node) && !self.peers.is_silent(node, cx.now.mono_us);
+        if may_leave_out && replicating.quorum.met(&replicating.acks) {
+            replicating.lost_to = Default::default();
+            self.acknowledged(cx, ticket, running, replicating)
+        } else if may_leave_out && replicating.pending.nodes().any(will_count) {
+            running.wake_us = running.wake_us.min(cx.now.mono_us + EXTRA_WAIT_US);
+            running.stage = Stage::Replicating(replicating);
+            self.park(ticket, running);
+            Ok(())
+        } else {
+            self.outrank(cx, running, replicating)
+        }
+    }
+
+    /// Repeats a write with a timestamp later than all that it has lost to, or fails it if its client may have moved on.
+    pub(super) fn outrank(
+        &mut self,
+        cx: &mut RequestContext,
+        mut running: Box<InFlightRequest>,
+        replicating: Box<Replicating>,
+    ) -> Result<(), StoreError> {
+        if !running.is_waited_for(cx) {
+            let error = timeout(cx, &running, replicating.quorum.needed(), &replicating.acks, true);
+            return self.finish(cx, running, Err(error));
+        }
+        running.timestamping.outranked.extend(replicating.lost_to.nodes());
+        let above = replicating.lost_to.values().copied().max().unwrap_or_default();
+        self.retimestamp(cx, running, replicating, above)
+    }
+}
