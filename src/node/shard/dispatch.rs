@@ -141,6 +141,8 @@ impl Shard {
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
                 coordinator.take_forward_reply(&mut cx, from, ticket, *response, None)?;
             }
+            // The pull brings these writes with their operation IDs. Rows alone would force a comparison of all IDs.
+            Body::Repair { ticket: None, .. } if repair.anti_entropy.expects_writes(partition) => {}
             Body::Repair { ticket, key, rows, entries, note, sync } => {
                 let repair = RepairRows { awaited: ticket.is_some(), key, rows, entries, note, sync };
                 let result = self.apply_repair(now, partition, repair, overlay, out)?;

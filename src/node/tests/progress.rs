@@ -3,6 +3,7 @@
 use super::*;
 use crate::data::consistency::Level;
 use crate::data::id::Partition;
+use crate::data::path::{Component, Path};
 use crate::ring::record::{Change, Phase};
 use crate::wire::message::{Body, PeerMessage};
 
@@ -73,5 +74,22 @@ fn a_wiped_owner_catches_up_although_each_round_finds_a_new_gap_in_its_operation
         }
         let is_bootstrapping = cluster.with_replica(2, |replica, overlay| replica.is_bootstrapping(overlay, PARTITION));
         assert!(!is_bootstrapping.unwrap(), "phase {phase}");
+    }
+}
+
+#[test]
+fn an_owner_takes_a_read_repair_only_if_it_does_not_pull_the_partition() {
+    for is_pulling in [false, true] {
+        let (mut cluster, key) = (Cluster { repairs: false, cut: [(0, 2)].into(), ..Cluster::new() }, Key::new("k"));
+        cluster.run(0, "k", put("v"));
+        if is_pulling {
+            let seen = cluster.nodes[0].1.seen(PARTITION).unwrap().clone();
+            cluster.receive(2, 0, Body::Report { seen, answer: false });
+            cluster.wait(3);
+        }
+        let path = Path::new(Component::Register, Bytes::new());
+        let rows = cluster.with_replica(0, |replica, overlay| replica.rows_at(overlay, &key, [&path]).unwrap());
+        cluster.receive(2, 0, Body::Repair { ticket: None, key, rows, entries: Vec::new(), note: None, sync: false });
+        assert_eq!(cluster.count("repairs_taken_total"), u64::from(!is_pulling));
     }
 }
