@@ -7,7 +7,7 @@ use super::node_set::NodeSet;
 use super::request::{InFlightRequest, Stage};
 use super::{Coordinator, RequestContext, expiry, push_answer};
 use crate::data::consistency::Level;
-use crate::data::id::NodeId;
+use crate::data::id::{NodeId, mix64};
 use crate::data::op::{Outcome, Request, RequestError, Response};
 use crate::data::path::Component;
 use crate::data::terms::Proof;
@@ -37,6 +37,8 @@ impl Coordinator {
             Some(hold.node)
         } else if place == Some(0) || place.is_some() && removes_what_one_owner_has(running) {
             None
+        } else if place.is_none() && reads_one_replica(running) {
+            self.usual_owner(cx, running, tried).or_else(|| self.any_owner(cx, running, tried))
         } else if running.unit.action.is_some()
             || running.needs.prefers_first_owner(running.request.alike)
             || place.is_some() && adds_to_key_with_ttl(cx, running)?
@@ -134,6 +136,16 @@ impl Coordinator {
         owners.min_by_key(|node| stays_near && cx.view.zone_of(*node) != cx.view.zone_of(me))
     }
 
+    /// Returns the untried, responsive owner whose replica this node's clients use at `READ one`: one in this zone if
+    /// possible. A node keeps to one owner, so that its clients' reads do not go backwards, but nodes differ in their
+    /// choice, so that a hot key uses all its owners.
+    fn usual_owner(&self, cx: &RequestContext, running: &InFlightRequest, tried: &NodeSet) -> Option<NodeId> {
+        let me = cx.options.me;
+        let responds = |node| cx.view.is_up(node) && !self.peers.is_silent(node, cx.now.mono_us);
+        let owners = cx.view.owners(running.partition).filter(|node| !tried.contains(*node) && responds(*node));
+        owners.min_by_key(|node| (cx.view.zone_of(*node) != cx.view.zone_of(me), mix64(me.0 ^ node.0)))
+    }
+
     /// Returns the first untried owner that is up, preferring a responsive one. A `LocalQuorum` request, and one with
     /// a session token or a maximum age, prefers an owner in this zone.
     fn any_owner(&self, cx: &mut RequestContext, running: &InFlightRequest, tried: &NodeSet) -> Option<NodeId> {
@@ -223,6 +235,15 @@ fn is_for_lack_of_nodes(error: &RequestError) -> bool {
 fn removes_what_one_owner_has(running: &InFlightRequest) -> bool {
     running.needs.is_plain_removal()
         && running.request.consistency.read == Level::Count(1)
+        && running.unit.action.is_none()
+}
+
+/// Returns true for a plain read at `one`. The writes of its client stay with the first owner, so that each of them finds
+/// the effects of the earlier ones.
+fn reads_one_replica(running: &InFlightRequest) -> bool {
+    running.needs.is_read()
+        && running.request.consistency.read == Level::Count(1)
+        && running.bounded.is_none()
         && running.unit.action.is_none()
 }
 

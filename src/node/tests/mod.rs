@@ -10,6 +10,7 @@ mod groups;
 mod limits;
 mod lists;
 mod progress;
+mod read_one;
 mod replacements;
 mod retries;
 mod serial;
@@ -158,7 +159,8 @@ impl Cluster {
 
     /// Starts one node for each item of `zones`.
     fn of(zones: &[&str], partitions: u16) -> Self {
-        let mut layout = layout(3, &["n1", "n2", "n3", "n4", "n5", "n6"][..zones.len()]);
+        let names: Vec<String> = (1..=zones.len()).map(|number| format!("n{number}")).collect();
+        let mut layout = layout(3, &names.iter().map(String::as_str).collect::<Vec<_>>());
         layout.partitions = partitions;
         layout.members.iter_mut().zip(zones).for_each(|(member, zone)| member.zone = zone.to_string());
         let view = View::of_record(&Record { version: LATEST_VERSION, epoch: 1, ..Record::first(layout) }).all_up();
