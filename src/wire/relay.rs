@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::proxy::ProxyMessage;
 use crate::data::context::Context;
+use crate::data::id::NodeId;
 
 /// A message between the frontends of two nodes.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -27,6 +28,16 @@ pub(crate) enum RelayMessage {
     Ask { ticket: u64, question: Question },
     /// The reply to `Ask`.
     Answer { ticket: u64, audience: Audience },
+    /// Like `Wake`, but the receiver passes on each wake-up that its waiters do not use up. Needs cluster version 8.
+    WakeInTurn(Vec<WakeUp>),
+}
+
+/// The news that a key may have new elements. It visits the nodes that wait for the key in the cyclic order of their IDs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct WakeUp {
+    pub hash: u64,
+    /// The node at which the cycle began.
+    pub first: NodeId,
 }
 
 /// The kind of a subscription.
@@ -75,7 +86,7 @@ mod tests {
     use crate::wire::codec;
 
     #[test]
-    fn the_messages_of_version_7_keep_their_encodings() {
+    fn the_messages_keep_their_encodings() {
         let ask = |question| RelayMessage::Ask { ticket: 9, question };
         let answer = |audience| RelayMessage::Answer { ticket: 9, audience };
         let publication = Publication { is_sharded: true, channel: "c".into(), payload: "p".into() };
@@ -89,6 +100,7 @@ mod tests {
             (answer(Audience::Counts(vec![2])), "0709000102"),
             (answer(Audience::Names(Vec::new())), "07090100"),
             (answer(Audience::Refused("e".into())), "0709020165"),
+            (RelayMessage::WakeInTurn(vec![WakeUp { hash: 8, first: NodeId(3) }]), "08010803"),
         ] {
             assert_eq!(format!("{:x}", codec::encode_v6(&message).slice(1..)), wanted);
         }

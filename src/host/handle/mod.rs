@@ -29,7 +29,7 @@ use crate::host::scheduler::Scheduler;
 use crate::host::shared::LaneShared;
 use crate::host::stall_detector::Absence;
 use crate::host::telemetry::{NativeObservation, Telemetry};
-use crate::host::wakeups::Wakeups;
+use crate::host::wakeups::{self, Wakeups};
 use crate::host::{admission, clock};
 use crate::net::link::Link;
 use crate::node::event::News;
@@ -123,6 +123,8 @@ impl Handle {
         (requests_max, waiting_bytes_max): (usize, usize),
     ) -> Self {
         let view = Arc::new(control.snapshot().view.with_up(me, true));
+        let peers = shared.peers.clone();
+        let wakeups = Wakeups::new(me, view.clone(), move |to, message| wakeups::send(&peers, to, message));
         let inner = Inner {
             me,
             incarnation,
@@ -145,7 +147,7 @@ impl Handle {
             expired_in_transit: AtomicU64::new(0),
             relay: relay::Relay::default(),
             censuses: census::Censuses::default(),
-            wakeups: Arc::default(),
+            wakeups: Arc::new(wakeups),
             proxy: proxy::Proxy::new(),
             probes: probes::Probes::default(),
         };
@@ -415,6 +417,7 @@ impl Handle {
     pub(super) fn set_view(&self, view: Arc<View>) {
         *self.inner.view.write().expect("no code panics while holding the view") = view.clone();
         self.inner.telemetry.set_view(view.clone());
+        self.inner.wakeups.set_view(view.clone());
         self.inner.has_policies.store(view.has_policies(), Ordering::SeqCst);
         let takes_requests = view.takes_requests(self.inner.me);
         self.inner.takes_requests.fetch_and(takes_requests, Ordering::SeqCst);

@@ -252,6 +252,7 @@ impl Handle {
                 }
             }
             RelayMessage::Wake(hashes) => self.wakeups().wake(&hashes),
+            RelayMessage::WakeInTurn(wake_ups) => self.wakeups().wake_in_turn(&wake_ups),
             RelayMessage::AskContexts { ticket, mut slots } => {
                 let Ok(permit) = relay.serving.clone().try_acquire_owned() else { return };
                 slots.truncate(KEY_OF_SLOT.len());

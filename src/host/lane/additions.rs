@@ -7,10 +7,8 @@ use crate::data::op::Request;
 use crate::data::path::key_hash;
 use crate::data::terms::{Terms, UnitAction};
 use crate::host::fast_hash::FastMap;
-use crate::host::peers::Peers;
-use crate::host::wakeups::{self, Wakeups};
+use crate::host::wakeups::Wakeups;
 use crate::wire::carriers::op::is_carrier;
-use crate::wire::relay::RelayMessage;
 
 /// A serial unit that has not ended after this time can never commit.
 const UNIT_US_MAX: u64 = 30_000_000;
@@ -55,14 +53,12 @@ impl Additions {
 
     /// Wakes the waiters for the responses of one batch.
     #[inline]
-    pub fn flush(&mut self, peers: &Peers, now_us: u64) {
+    pub fn flush(&mut self, now_us: u64) {
         if self.answered.is_empty() {
             return;
         }
         self.answered.dedup();
-        for (peer, hashes) in self.wakeups.record_writes(&self.answered, now_us) {
-            wakeups::send(peers, peer, RelayMessage::Wake(hashes));
-        }
+        self.wakeups.record_writes(&self.answered, now_us);
         self.answered.clear();
     }
 }

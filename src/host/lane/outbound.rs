@@ -55,7 +55,7 @@ impl Lane {
         let now_us = if replies.is_empty() { 0 } else { clock::mono_us() };
         // A client's next command must not find its key remembered as empty.
         replies.iter().for_each(|reply| self.additions.finish(reply.ticket));
-        self.additions.flush(&self.shared.peers, now_us);
+        self.additions.flush(now_us);
         for ClientReply { ticket, response, proof } in replies {
             if let Some(mut running) = self.replies.remove(&ticket) {
                 if let Some(observer) = &mut self.observer {

@@ -238,7 +238,7 @@ impl<B: Backend> Waiter<B> {
             Ok(_) => self.pop(key).await,
             Err(error) => Err(error),
         };
-        attempt.unwrap_or_else(|error| match error.code_if_not_applied() {
+        attempt.inspect_err(|_| place.pass_on(hash)).unwrap_or_else(|error| match error.code_if_not_applied() {
             Some(Code::WrongType) if self.has_waited => Attempt::Empty,
             _ if error.is_transient() => Attempt::Failed,
             _ => Attempt::Finished(Err(error)),

@@ -1,8 +1,10 @@
 //! Wakes the clients that wait for an element of a list or sorted set.
 //!
-//! A node with a waiter announces the key's hash to all members. The node that answers a write to that key notifies the
-//! nodes that announced it, and each of those wakes only its oldest waiter. A wake-up is only a hint: it may be lost or
-//! spurious, so the oldest waiter also polls, and no element depends on one.
+//! A node with a waiter announces the key's hash to all members. The node that answers a write to that key wakes one
+//! of the nodes that announced it, which wakes only its oldest waiter. The wake-up moves on to the next waiter, and then to
+//! the next node, until a waiter finds the key empty. A job thus costs the same, however many nodes wait.
+//!
+//! A wake-up is only a hint: it may be lost or spurious, so the oldest waiter also polls, and no element depends on one.
 //!
 //! A node remembers for a second that an announced key is empty, unless a wake-up for it arrives. New waiters skip such keys.
 
@@ -14,10 +16,12 @@ use tokio::sync::Notify;
 
 use super::locks::lock_anyway as lock;
 use super::peers::Peers;
-use crate::data::id::NodeId;
+use crate::data::id::{NodeId, mix64};
+use crate::ring::record::OUTCOMES_VERSION;
+use crate::ring::view::View;
 use crate::wire::frame::Class;
 use crate::wire::peer_frame::PeerFrame;
-use crate::wire::relay::RelayMessage;
+use crate::wire::relay::{RelayMessage, WakeUp};
 
 /// A node repeats an announcement at this interval while it has a waiter.
 const RENEW_US: u64 = 4_000_000;
@@ -56,6 +60,13 @@ struct Table {
     /// When each peer last announced each key.
     interested: HashMap<u64, BTreeMap<NodeId, u64>>,
     swept_us: u64,
+    /// This node and its view of the cluster, unless it has no peers.
+    member: Option<(NodeId, Arc<View>)>,
+    /// The wake-ups that this node's waiters hold, each as the node at which its cycle began.
+    held: HashMap<u64, NodeId>,
+    /// The number of cycles that this node has begun. It selects the first node of the next one.
+    cycles: u64,
+    outbox: BTreeMap<NodeId, Vec<WakeUp>>,
 }
 
 impl Table {
@@ -64,6 +75,53 @@ impl Table {
         if let Some((_, oldest)) = self.lines.get(&hash).and_then(BTreeMap::first_key_value) {
             lock(&oldest.ready).insert(hash);
             oldest.woken.notify_one();
+        }
+    }
+
+    fn me(&self) -> NodeId {
+        self.member.as_ref().map_or(NodeId(0), |(me, _)| *me)
+    }
+
+    /// Returns the peers that are up and have announced a key.
+    fn waiting_peers(&self, hash: u64) -> impl Iterator<Item = NodeId> {
+        let peers = self.interested.get(&hash).into_iter().flat_map(BTreeMap::keys).copied();
+        peers.filter(|peer| self.member.as_ref().is_some_and(|(_, view)| view.is_up(*peer)))
+    }
+
+    fn passes_wake_ups_on(&self) -> bool {
+        self.member.as_ref().is_none_or(|(_, view)| view.version() >= OUTCOMES_VERSION)
+    }
+
+    /// Begins a cycle at one of the nodes that wait for a key, so that jobs spread over the nodes.
+    fn begin_cycle(&mut self, hash: u64) {
+        self.quiet.remove(&hash);
+        self.cycles += 1;
+        let nodes: Vec<NodeId> =
+            self.waiting_peers(hash).chain(self.lines.contains_key(&hash).then_some(self.me())).collect();
+        match (mix64(self.cycles) as usize).checked_rem(nodes.len()).map(|at| nodes[at]) {
+            Some(first) if first == self.me() => self.receive(WakeUp { hash, first }),
+            Some(first) => self.outbox.entry(first).or_default().push(WakeUp { hash, first }),
+            None => {}
+        }
+    }
+
+    fn receive(&mut self, WakeUp { hash, first }: WakeUp) {
+        self.wake(hash);
+        // Of two wake-ups for one key, the one that has come less far will visit every node that the other would.
+        let (me, held) = (self.me(), self.held.entry(hash).or_insert(first));
+        *held = std::cmp::min_by_key(*held, first, |first| place_in_cycle(*first, me));
+        if !self.lines.contains_key(&hash) {
+            self.pass_on(hash);
+        }
+    }
+
+    /// Sends the wake-up that this node holds for a key to the next node of its cycle, if there is one.
+    fn pass_on(&mut self, hash: u64) {
+        let Some(first) = self.held.remove(&hash) else { return };
+        let place = |node: &NodeId| place_in_cycle(first, *node);
+        let next = self.waiting_peers(hash).filter(|peer| place(peer) > place(&self.me())).min_by_key(place);
+        if let Some(next) = next {
+            self.outbox.entry(next).or_default().push(WakeUp { hash, first });
         }
     }
 
@@ -81,10 +139,17 @@ impl Table {
     }
 }
 
-/// The waiters of one node, and the keys that its peers wait for.
+fn place_in_cycle(first: NodeId, node: NodeId) -> u64 {
+    node.0.wrapping_sub(first.0)
+}
+
+type Sender = Box<dyn Fn(NodeId, RelayMessage) + Send + Sync>;
+
+/// The waiters of one node, and the keys that its peers wait for. The default is a node without peers.
 #[derive(Default)]
 pub(crate) struct Wakeups {
     table: Mutex<Table>,
+    sender: Option<Sender>,
     /// False if no node waits for any key. Writes then take no lock.
     is_used: AtomicBool,
     pub polls: AtomicU64,
@@ -93,11 +158,36 @@ pub(crate) struct Wakeups {
 }
 
 impl Wakeups {
+    pub(super) fn new(
+        me: NodeId,
+        view: Arc<View>,
+        send: impl Fn(NodeId, RelayMessage) + Send + Sync + 'static,
+    ) -> Self {
+        let table = Mutex::new(Table { member: Some((me, view)), ..Table::default() });
+        Self { table, sender: Some(Box::new(send)), ..Self::default() }
+    }
+
+    pub(super) fn set_view(&self, view: Arc<View>) {
+        if let Some((_, held)) = &mut lock(&self.table).member {
+            *held = view;
+        }
+    }
+
+    /// Changes the table, and sends the wake-ups that result.
     fn change<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
         let mut table = lock(&self.table);
         let result = change(&mut table);
         let is_idle = table.lines.is_empty() && table.interested.is_empty() && table.quiet.is_empty();
         self.is_used.store(!is_idle, Ordering::SeqCst);
+        let (outbox, is_in_turn) = (std::mem::take(&mut table.outbox), table.passes_wake_ups_on());
+        drop(table);
+        for (peer, wake_ups) in outbox {
+            let message = match is_in_turn {
+                true => RelayMessage::WakeInTurn(wake_ups),
+                false => RelayMessage::Wake(wake_ups.iter().map(|wake_up| wake_up.hash).collect()),
+            };
+            self.sender.iter().for_each(|send| send(peer, message.clone()));
+        }
         result
     }
 
@@ -151,20 +241,30 @@ impl Wakeups {
         hashes.iter().for_each(|hash| table.wake(*hash));
     }
 
-    /// Wakes this node's waiters after writes to these keys. Returns the keys to report to each peer.
-    pub(super) fn record_writes(&self, hashes: &[u64], now_us: u64) -> BTreeMap<NodeId, Vec<u64>> {
-        let mut reports = BTreeMap::<NodeId, Vec<u64>>::new();
-        if self.is_used() {
-            self.change(|table| {
-                table.forget_expired(now_us);
-                for hash in hashes {
-                    table.wake(*hash);
-                    let peers = table.interested.get(hash).into_iter().flat_map(BTreeMap::keys);
-                    peers.for_each(|peer| reports.entry(*peer).or_default().push(*hash));
-                }
-            });
+    /// Wakes the oldest waiter of each key, or passes the wake-up on if the key has none.
+    pub(super) fn wake_in_turn(&self, wake_ups: &[WakeUp]) {
+        self.change(|table| wake_ups.iter().for_each(|wake_up| table.receive(*wake_up)));
+    }
+
+    /// Wakes one waiter of each written key. Nodes of earlier releases pass no wake-up on, so until an upgrade is
+    /// finalized, every waiting node gets its own.
+    pub(super) fn record_writes(&self, hashes: &[u64], now_us: u64) {
+        if !self.is_used() {
+            return;
         }
-        reports
+        self.change(|table| {
+            table.forget_expired(now_us);
+            for hash in hashes.iter().copied() {
+                if table.passes_wake_ups_on() {
+                    table.begin_cycle(hash);
+                    continue;
+                }
+                table.wake(hash);
+                for peer in table.waiting_peers(hash).collect::<Vec<_>>() {
+                    table.outbox.entry(peer).or_default().push(WakeUp { hash, first: peer });
+                }
+            }
+        });
     }
 
     pub(super) fn counters(&self) -> [(&'static str, u64); 4] {
@@ -224,6 +324,11 @@ impl Place {
         }
     }
 
+    /// Lets another node try a key that this waiter could not use, for example because it has another type.
+    pub(crate) fn pass_on(&self, hash: u64) {
+        self.wakeups.change(|table| table.pass_on(hash));
+    }
+
     /// Marks as unchecked the keys that have no older waiter on this node.
     pub(crate) fn poll(&mut self) {
         let table = lock(&self.wakeups.table);
@@ -236,71 +341,22 @@ impl Drop for Place {
     fn drop(&mut self) {
         self.wakeups.change(|table| {
             table.waiters -= 1;
+            self.unchecked.append(&mut lock(&self.waiter.ready));
             for hash in &self.hashes {
                 let Some(line) = table.lines.get_mut(hash) else { continue };
                 line.remove(&self.arrival);
                 if line.is_empty() {
                     table.lines.remove(hash);
+                    match self.unchecked.contains(hash) {
+                        true => table.pass_on(*hash),
+                        false => _ = table.held.remove(hash),
+                    }
                 }
             }
-            self.unchecked.append(&mut lock(&self.waiter.ready));
             self.unchecked.iter().for_each(|hash| table.wake(*hash));
         });
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use futures_util::FutureExt;
-
-    use super::*;
-
-    #[test]
-    fn only_the_oldest_waiter_polls_or_wakes_and_it_passes_an_unused_wake_up_on() {
-        let wakeups = Arc::<Wakeups>::default();
-        let [mut first, mut second] = [[1, 2], [2, 3]].map(|hashes| wakeups.join(hashes.into()));
-        first.unchecked.clear();
-        second.unchecked.clear();
-        second.poll();
-        assert_eq!(second.unchecked, [3].into());
-        wakeups.record_writes(&[2], 0);
-        assert!(second.woken().now_or_never().is_none());
-        drop(first);
-        assert!(second.woken().now_or_never().is_some());
-        assert_eq!(second.unchecked, [2, 3].into());
-        drop(second);
-        assert!(!wakeups.is_used.load(Ordering::SeqCst));
-    }
-
-    #[test]
-    fn a_new_waiter_skips_a_key_that_was_empty_within_a_second_and_since_its_last_write() {
-        let wakeups = Arc::<Wakeups>::default();
-        let mut first = wakeups.join([1, 2, 3, 4].into());
-        wakeups.take_due(&first, 0);
-        for hash in [1, 2, 3, 4] {
-            first.begin_read(hash, 0);
-            wakeups.record_writes(&[2], 0);
-            first.end_read(hash, 0, hash != 4);
-        }
-        first.unchecked.clear();
-        drop(first);
-        wakeups.record_writes(&[3], 0);
-        let unchecked = [EMPTY_US - 1, EMPTY_US].map(|now_us| {
-            let mut next = wakeups.join([1, 2, 3, 4].into());
-            next.skip_empty_keys(now_us);
-            std::mem::take(&mut next.unchecked)
-        });
-        assert_eq!(unchecked, [[2, 3, 4].into(), [1, 2, 3, 4].into()]);
-    }
-
-    #[test]
-    fn an_announcement_is_shared_renewed_and_forgotten() {
-        let (waiting, writing, peer) = (Arc::<Wakeups>::default(), Wakeups::default(), NodeId(7));
-        let due = [0, 1, RENEW_US].map(|now_us| waiting.take_due(&waiting.join([1].into()), now_us).len());
-        assert_eq!(due, [1, 0, 1]);
-        assert_eq!(writing.record_interest(peer, vec![1], 0), [1]);
-        assert!(writing.record_interest(peer, vec![1], RENEW_US).is_empty());
-        assert_eq!(writing.record_writes(&[1, 2], LEASE_US), [(peer, vec![1])].into());
-        assert!(writing.record_writes(&[1], 2 * LEASE_US).is_empty());
-    }
-}
+mod tests;

@@ -1,0 +1,153 @@
+//! Tests of the waiters of one node, and of wake-ups between nodes.
+
+use futures_util::FutureExt;
+
+use super::*;
+use crate::ring::record::tests::finalized;
+use crate::ring::record::{Record, SNAPSHOTS_VERSION};
+
+#[test]
+fn only_the_oldest_waiter_polls_or_wakes_and_it_passes_an_unused_wake_up_on() {
+    let wakeups = Arc::<Wakeups>::default();
+    let [mut first, mut second] = [[1, 2], [2, 3]].map(|hashes| wakeups.join(hashes.into()));
+    first.unchecked.clear();
+    second.unchecked.clear();
+    second.poll();
+    assert_eq!(second.unchecked, [3].into());
+    wakeups.record_writes(&[2], 0);
+    assert!(second.woken().now_or_never().is_none());
+    drop(first);
+    assert!(second.woken().now_or_never().is_some());
+    assert_eq!(second.unchecked, [2, 3].into());
+    drop(second);
+    assert!(!wakeups.is_used.load(Ordering::SeqCst));
+}
+
+#[test]
+fn a_new_waiter_skips_a_key_that_was_empty_within_a_second_and_since_its_last_write() {
+    let wakeups = Arc::<Wakeups>::default();
+    let mut first = wakeups.join([1, 2, 3, 4].into());
+    wakeups.take_due(&first, 0);
+    for hash in [1, 2, 3, 4] {
+        first.begin_read(hash, 0);
+        wakeups.record_writes(&[2], 0);
+        first.end_read(hash, 0, hash != 4);
+    }
+    first.unchecked.clear();
+    drop(first);
+    wakeups.record_writes(&[3], 0);
+    let unchecked = [EMPTY_US - 1, EMPTY_US].map(|now_us| {
+        let mut next = wakeups.join([1, 2, 3, 4].into());
+        next.skip_empty_keys(now_us);
+        std::mem::take(&mut next.unchecked)
+    });
+    assert_eq!(unchecked, [[2, 3, 4].into(), [1, 2, 3, 4].into()]);
+}
+
+#[test]
+fn an_announcement_is_shared_renewed_and_forgotten() {
+    let (waiting, writing, peer) = (Arc::<Wakeups>::default(), Wakeups::default(), NodeId(7));
+    let due = [0, 1, RENEW_US].map(|now_us| waiting.take_due(&waiting.join([1].into()), now_us).len());
+    assert_eq!(due, [1, 0, 1]);
+    assert_eq!(writing.record_interest(peer, vec![1], 0), [1]);
+    assert!(writing.record_interest(peer, vec![1], RENEW_US).is_empty());
+    let remembered = [LEASE_US, 2 * LEASE_US].map(|now_us| {
+        writing.record_writes(&[1], now_us);
+        writing.is_used()
+    });
+    assert_eq!(remembered, [true, false]);
+}
+
+const KEY: u64 = 1;
+const NODES: usize = 6;
+
+/// Nodes that have all announced `KEY`. Each has at most one waiter.
+struct Cluster {
+    view: View,
+    nodes: Vec<(NodeId, Arc<Wakeups>, Option<Place>)>,
+    transit: Arc<Mutex<Vec<(NodeId, RelayMessage)>>>,
+}
+
+impl Cluster {
+    fn new(version: u16) -> Self {
+        let view = View::of_record(&Record { version, ..finalized(3, &["a", "b", "c", "d", "e", "f"]) }).all_up();
+        let transit = Arc::<Mutex<Vec<_>>>::default();
+        let start = |me: NodeId| {
+            let transit = transit.clone();
+            let send = move |to, message| lock(&transit).push((to, message));
+            let wakeups = Arc::new(Wakeups::new(me, Arc::new(view.clone()), send));
+            view.peers_of(me).for_each(|peer| drop(wakeups.record_interest(peer.id, vec![KEY], 0)));
+            (me, wakeups, None)
+        };
+        let nodes = view.members().map(|member| start(member.id)).collect();
+        Self { view, nodes, transit }
+    }
+
+    fn wait_on(&mut self, nodes: impl IntoIterator<Item = usize>) {
+        for at in nodes {
+            let (_, wakeups, place) = &mut self.nodes[at];
+            place.get_or_insert_with(|| wakeups.join([KEY].into())).unchecked.clear();
+        }
+    }
+
+    /// Pushes jobs through the first node. Returns the nodes that took one, and the number of reads.
+    fn push(&mut self, jobs: usize) -> (Vec<usize>, usize) {
+        let (mut takers, mut reads) = (Vec::new(), 0);
+        self.nodes[0].1.record_writes(&[KEY], 0);
+        loop {
+            for (at, (.., waiter)) in self.nodes.iter_mut().enumerate() {
+                let Some(place) = waiter else { continue };
+                if place.woken().now_or_never().is_some() {
+                    reads += 1;
+                    if takers.len() < jobs {
+                        takers.push(at);
+                        *waiter = None;
+                    } else {
+                        place.unchecked.clear();
+                    }
+                }
+            }
+            let Some((to, message)) = lock(&self.transit).pop() else { return (takers, reads) };
+            assert!(self.view.is_up(to), "a wake-up went to a node that is down");
+            let wakeups = &self.nodes.iter().find(|(id, ..)| *id == to).unwrap().1;
+            match message {
+                RelayMessage::WakeInTurn(wake_ups) => wakeups.wake_in_turn(&wake_ups),
+                RelayMessage::Wake(hashes) => wakeups.wake(&hashes),
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+}
+
+#[test]
+fn a_job_wakes_two_waiters_and_jobs_spread_over_the_nodes() {
+    let (mut cluster, mut all_takers) = (Cluster::new(OUTCOMES_VERSION), BTreeSet::new());
+    for _ in 0..100 {
+        cluster.wait_on(0..NODES);
+        let (takers, reads) = cluster.push(1);
+        assert_eq!((takers.len(), reads), (1, 2));
+        all_takers.extend(takers);
+    }
+    assert_eq!(all_takers.len(), NODES);
+}
+
+#[test]
+fn one_push_of_many_jobs_reaches_every_waiter_past_nodes_that_have_none_or_are_down() {
+    let mut cluster = Cluster::new(OUTCOMES_VERSION);
+    cluster.view = cluster.view.with_up(cluster.nodes[5].0, false);
+    cluster.nodes.iter().for_each(|(_, wakeups, _)| wakeups.set_view(Arc::new(cluster.view.clone())));
+    for waiting in (0..1 << 5).map(|bits| (0..5).filter(|at| bits >> at & 1 == 1).collect::<Vec<usize>>()) {
+        cluster.wait_on(waiting.clone());
+        let (mut takers, _) = cluster.push(10);
+        takers.sort_unstable();
+        assert_eq!(takers, waiting);
+        assert!(cluster.nodes.iter().all(|(_, wakeups, _)| lock(&wakeups.table).held.is_empty()));
+    }
+}
+
+#[test]
+fn before_finalization_every_waiting_node_is_woken() {
+    let mut cluster = Cluster::new(SNAPSHOTS_VERSION);
+    cluster.wait_on(0..NODES);
+    assert_eq!(cluster.push(1).1, NODES);
+}
