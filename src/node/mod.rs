@@ -47,6 +47,7 @@ mod gc;
 pub mod gc_watermark;
 pub(crate) mod handover;
 pub mod hints;
+mod in_turn;
 pub mod injected_bugs;
 pub mod io;
 pub(crate) mod lane;

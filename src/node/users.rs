@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::in_turn::in_turn;
 use super::replica::decode;
 use crate::data::acl::table::{Entry, EntryV7, Table, Writer};
 use crate::data::acl::user::User;
@@ -27,7 +28,7 @@ use crate::wire::users::UsersMessage;
 const KEY: &[u8] = b"U";
 /// The interval of [`UserSync::tick`], at which unconfirmed changes are resent.
 pub(crate) const TICK_US: u64 = 250_000;
-/// The interval at which a node sends its peers the hash of its user table, once that table is known to be complete.
+/// The interval at which a node sends a few peers the hash of its user table, once that table is known to be complete.
 const SUMMARY_INTERVAL_US: u64 = 1_000_000;
 /// How long a change to the user table waits for the other members to confirm that they have stored it.
 const CONFIRM_WAIT_US: u64 = 3_000_000;
@@ -147,6 +148,8 @@ pub(crate) struct UserSync {
     writer: Writer,
     next_ticket: u64,
     next_summary_us: u64,
+    /// Selects the peers that get the next periodic summary.
+    summary_turn: u64,
     pending: Vec<PendingChange>,
     /// The members that have reported the same user table as this node's, but started empty and may lack users too.
     incomplete_peers: BTreeSet<NodeId>,
@@ -163,6 +166,7 @@ impl UserSync {
             // A confirmation for an earlier process must not match a new ticket.
             next_ticket: writer,
             next_summary_us: 0,
+            summary_turn: writer,
             pending: Vec::new(),
             incomplete_peers: BTreeSet::new(),
         };
@@ -231,7 +235,8 @@ impl UserSync {
         }
         if !self.state.is_complete || now_us >= self.next_summary_us {
             self.next_summary_us = now_us + SUMMARY_INTERVAL_US;
-            out.sends.extend(members.others.iter().map(|member| (*member, self.summary(false))));
+            self.summary_turn = self.summary_turn.wrapping_add(1);
+            out.sends.extend(in_turn(&members.others, self.summary_turn).map(|member| (member, self.summary(false))));
         }
     }
 
@@ -370,6 +375,16 @@ mod tests {
         assert!(!completes(&members(4, false), &[1, 1]) && completes(&members(4, false), &[1, 2]));
         assert!(!completes(&members(2, true), &[1]) && completes(&members(2, true), &[1, 2]));
         assert!(completes(&Members { has_old_release: true, ..members(2, false) }, &[]));
+    }
+
+    #[test]
+    fn a_tick_sends_as_many_summaries_among_a_hundred_members_as_among_five() {
+        let sent = |others| {
+            let mut out = UsersOutbox::default();
+            UserSync::new(UsersState::default(), 1).tick(0, &members(others, true), &mut out);
+            out.sends.len()
+        };
+        assert_eq!([2, 4, 99].map(sent), [2, 4, 4]);
     }
 
     #[test]

@@ -273,7 +273,7 @@ impl Record {
             _ if self.version == FIRST_VERSION => Err(CommandError::NotFinalized),
             Command::Apply(layout) => self.after_apply(layout, is_up),
             Command::Abort { version } => self.after_abort(*version, is_up),
-            Command::Evict { node, accept_data_loss } => self.after_evict(*node, *accept_data_loss, is_up),
+            Command::Evict { node, accept_data_loss } => self.after_evict(&[*node].into(), *accept_data_loss, is_up),
             Command::Recover(recovery) => self.after_recovery(recovery, is_up),
         }
     }
@@ -355,39 +355,47 @@ impl Record {
         Ok(next)
     }
 
+    /// Returns the record in which `nodes` are evicted. It builds at most two placement tables, however many they are.
     pub(super) fn after_evict(
         &self,
-        node: NodeId,
+        nodes: &BTreeSet<NodeId>,
         accept: bool,
         is_up: impl Fn(NodeId) -> bool,
     ) -> Result<Self, CommandError> {
-        let name = self.members().find(|member| member.id == node).ok_or(CommandError::NotAMember)?.name.clone();
-        if is_up(node) {
-            return Err(CommandError::StillUp(name));
-        }
-        let mut next = self.successor();
-        next.evicted.insert(node);
-        if next.voters().next().is_none() {
-            return Err(CommandError::LastMember(name));
+        let (mut next, mut names) = (self.successor(), Vec::new());
+        for node in nodes {
+            let name = self.members().find(|member| member.id == *node).ok_or(CommandError::NotAMember)?.name.clone();
+            if is_up(*node) {
+                return Err(CommandError::StillUp(name));
+            }
+            next.evicted.insert(*node);
+            if next.voters().next().is_none() {
+                return Err(CommandError::LastMember(name));
+            }
+            names.push(name);
         }
         // Reads must not move to a layout in which the dead nodes form a quorum, so such a change is aborted.
-        if next.partitions_at_risk(next.target(), node) > 0
-            && let Some(change) = next.change.as_mut().filter(|change| change.phase < Phase::Switch)
+        if next.phase().is_some_and(|phase| phase < Phase::Switch)
+            && next.partitions_at_risk(next.target(), nodes) > 0
+            && let Some(change) = &mut next.change
         {
             change.phase = Phase::Drain;
         }
-        match next.partitions_at_risk(&next.layout, node) {
-            partitions if partitions == 0 || accept => Ok(next),
-            partitions => Err(CommandError::DataLoss { name, partitions }),
+        match if accept { 0 } else { next.partitions_at_risk(&next.layout, nodes) } {
+            0 => Ok(next),
+            partitions => Err(CommandError::DataLoss { name: names.join(", "), partitions }),
         }
     }
 
-    /// Counts the partitions that `node` owns in `layout` and whose evicted (declared dead) owners form a quorum. Those
-    /// owners may have acknowledged a write that no other node has.
-    fn partitions_at_risk(&self, layout: &Layout, node: NodeId) -> u32 {
+    /// Counts the partitions that one of `nodes` owns in `layout`, and whose evicted owners form a quorum. Those owners
+    /// may have acknowledged a write that no other node has.
+    fn partitions_at_risk(&self, layout: &Layout, nodes: &BTreeSet<NodeId>) -> u32 {
         let view = View::new(Arc::new(layout.clone()));
-        let lost = |partition| view.owners(partition).filter(|owner| self.evicted.contains(owner)).count();
-        view.partitions_owned(node).filter(|partition| lost(*partition) > view.owner_count() / 2).count() as u32
+        let is_at_risk = |partition: &Partition| {
+            let lost = view.owners(*partition).filter(|owner| self.evicted.contains(owner)).count();
+            lost > view.owner_count() / 2 && view.owners(*partition).any(|owner| nodes.contains(&owner))
+        };
+        (0..layout.partitions).map(Partition).filter(is_at_risk).count() as u32
     }
 
     /// Returns the record that follows once every member that is not evicted (declared dead) has finished the current

@@ -45,8 +45,7 @@ impl Record {
         if recovery.epoch != self.epoch {
             return Err(CommandError::Stale { current: self.layout.version });
         }
-        let mut next =
-            recovery.lost.iter().try_fold(self.clone(), |next, node| next.after_evict(*node, true, &is_up))?;
+        let mut next = self.after_evict(&recovery.lost, true, is_up)?;
         next.epoch = self.epoch + EPOCH_LEAP;
         // Clients fetch a layout with a new version, and `[layout]` supplies the addresses only of version 1.
         if !recovery.moved.is_empty() && next.change.is_none() {

@@ -41,6 +41,8 @@ impl Table {
     ///
     /// An invalid layout does not cause a panic: members beyond the limit own nothing, and a weight of 0 counts as 1.
     pub fn build(layout: &Layout) -> Self {
+        #[cfg(test)]
+        BUILT.set(BUILT.get() + 1);
         let members = &layout.members[..layout.members.len().min(MEMBERS_MAX)];
         let names = layout.zones();
         let zone = |name: &str| names.binary_search(&name).expect("a member's zone is among the zones") as u16;
@@ -231,6 +233,12 @@ impl Hasher for TokenPoint {
     fn finish(&self) -> u64 {
         self.0
     }
+}
+
+#[cfg(test)]
+thread_local! {
+    /// The number of tables that this thread has built.
+    pub(crate) static BUILT: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
 #[cfg(test)]

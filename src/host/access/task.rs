@@ -253,7 +253,8 @@ fn members(handle: &Handle, shared: &LaneShared) -> Members {
         up: others.iter().copied().filter(|member| view.is_up(*member)).collect(),
         is_finalized: record.version > FIRST_VERSION,
         allows_command_rules: record.version > RECORD_VERSION,
-        has_old_release: others.iter().any(|member| shared.peers.link_version(*member) == Some(FIRST_VERSION)),
+        has_old_release: record.version == FIRST_VERSION
+            && others.iter().any(|member| shared.peers.link_version(*member) == Some(FIRST_VERSION)),
         may_be_more: others.is_empty() && !knows_record,
         others,
     }

@@ -1,6 +1,9 @@
 //! Follows an operator's command from its submission to its outcome.
 
+use std::collections::BTreeSet;
+
 use super::{Control, ControlOutbox};
+use crate::data::id::NodeId;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::record::{Command, CommandError, LATEST_VERSION, Record};
 
@@ -16,6 +19,15 @@ pub(super) struct PendingCommand {
     /// True once a Paxos voter may have accepted the cluster record that carries out this command. Another proposer can
     /// then complete the command.
     pub may_be_chosen: bool,
+    plan: Option<Plan>,
+}
+
+/// The record that carries out a command, with the facts that it was computed from. Computing it can take placement
+/// tables, which are too slow to build for each message of a vote.
+struct Plan {
+    epoch: u64,
+    up: BTreeSet<NodeId>,
+    next: Result<Record, CommandError>,
 }
 
 impl Control {
@@ -38,7 +50,10 @@ impl Control {
             self.survey = None;
             self.start_survey(out);
         }
-        self.command = Some(PendingCommand { command, submitted_us: now_us, may_be_chosen: false });
+        self.command = Some(PendingCommand { command, submitted_us: now_us, may_be_chosen: false, plan: None });
+        if self.wants_recovery() {
+            self.propose_at_us = now_us;
+        }
         self.drive(now_us, out);
         // A single voter decides at once.
         self.review_command(now_us, out);
@@ -48,14 +63,17 @@ impl Control {
     /// Ends the pending operator command if its outcome is known. Otherwise returns the cluster record to propose for
     /// it. Returns `None` if no command is pending, or the command has ended or must wait.
     pub(super) fn review_command(&mut self, now_us: u64, out: &mut ControlOutbox) -> Option<Record> {
-        let pending = self.command.as_ref()?;
+        let mut pending = self.command.take()?;
         let outcome = if self.state.record.reflects(&pending.command) {
             Ok(())
         } else {
             let may_be_chosen = pending.may_be_chosen && self.state.vote.accepted.is_some();
-            match self.record_for(pending, now_us.saturating_sub(pending.submitted_us)) {
+            let waited_us = now_us.saturating_sub(pending.submitted_us);
+            let next = self.record_for(&mut pending, waited_us);
+            self.command = Some(pending);
+            match next {
                 Ok(record) => return record,
-                Err(_) if may_be_chosen && now_us < pending.submitted_us + COMMAND_TIMEOUT_US => return None,
+                Err(_) if may_be_chosen && waited_us < COMMAND_TIMEOUT_US => return None,
                 Err(_) if may_be_chosen => Err(CommandError::Undecided),
                 Err(error) => Err(error),
             }
@@ -66,7 +84,7 @@ impl Control {
         None
     }
 
-    fn record_for(&self, pending: &PendingCommand, waited_us: u64) -> Result<Option<Record>, CommandError> {
+    fn record_for(&self, pending: &mut PendingCommand, waited_us: u64) -> Result<Option<Record>, CommandError> {
         if pending.command == Command::Finalize && self.bug != InjectedBug::FinalizeUnchecked {
             let version = |node| self.survey.as_ref().and_then(|survey| survey.versions.get(&node).copied());
             let old = self.state.record.active().filter(|member| version(member.id) < Some(LATEST_VERSION));
@@ -78,15 +96,22 @@ impl Control {
         if waited_us >= COMMAND_TIMEOUT_US {
             return Err(CommandError::NoMajority);
         }
+        let epoch = self.state.record.epoch;
+        pending.plan.take_if(|plan| plan.epoch != epoch || plan.up != self.up);
+        let plan = || Plan { epoch, up: self.up.clone(), next: self.record_after(&pending.command) };
+        pending.plan.get_or_insert_with(plan).next.clone().map(Some)
+    }
+
+    fn record_after(&self, command: &Command) -> Result<Record, CommandError> {
         let mut current = self.state.record.clone();
         // A recovery may derive a new layout from this one, and its addresses count from then on.
-        if matches!(pending.command, Command::Recover(_)) {
+        if matches!(command, Command::Recover(_)) {
             current = current.with_current_addresses(self.configured.as_ref());
         }
-        let mut next = current.after(&pending.command, |node| node == self.me || self.up.contains(&node))?;
+        let mut next = current.after(command, |node| node == self.me || self.up.contains(&node))?;
         if self.bug == InjectedBug::RecoveryTakesNextEpoch {
             next.epoch = current.epoch + 1;
         }
-        Ok(Some(next))
+        Ok(next)
     }
 }

@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 
 use super::{Control, ControlOutbox};
 use crate::data::id::NodeId;
+use crate::node::in_turn::in_turn;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::record::{Command, Record};
 use crate::storage::{Batch, Space, Storage, StoreError};
@@ -83,7 +84,7 @@ impl Control {
         out.must_delete_founder_mark |= self.founders.take().is_some();
     }
 
-    /// Announces a founder to the first voter, which proposes the new version, and in a new round to all members.
+    /// Announces a founder to the first voter, which proposes the new version, and in a new round to a few others.
     pub(super) fn announce_founder(&mut self, is_new_round: bool, out: &mut ControlOutbox) {
         let Some(founders) = &mut self.founders else { return };
         // A member that has stopped announcing itself may have been replaced by an earlier release.
@@ -92,8 +93,10 @@ impl Control {
         }
         self.repeat_survey(out);
         self.start_survey(out);
-        let peers = self.state.record.voters().take(if is_new_round { usize::MAX } else { 1 });
-        for peer in peers.filter(|peer| *peer != self.me) {
+        let mut voters = self.state.record.voters();
+        let first = voters.next().filter(|peer| *peer != self.me);
+        let others: Vec<NodeId> = voters.filter(|peer| is_new_round && *peer != self.me).collect();
+        for peer in first.into_iter().chain(in_turn(&others, self.me.0.wrapping_add(self.reports_sent as u64))) {
             self.send(peer, ControlBody::Founder { may_vote: self.state.may_vote }, out);
         }
     }

@@ -73,6 +73,7 @@ pub(crate) struct Control {
     report_at_us: u64,
     /// The number of progress reports sent so far. It selects, round-robin, the peer that gets the next one.
     reports_sent: usize,
+    ticks: u64,
     survey: Option<Survey>,
     proposal: Option<Proposal>,
     /// The earliest monotonic time at which this node may start its next Paxos ballot.
@@ -108,6 +109,7 @@ impl Control {
             done: BTreeSet::new(),
             report_at_us: 0,
             reports_sent: 0,
+            ticks: 0,
             survey: None,
             proposal: None,
             propose_at_us: 0,
@@ -148,6 +150,7 @@ impl Control {
         if self.has_stopped() || self.is_listening() {
             return;
         }
+        self.ticks += 1;
         self.up = up;
         self.up.insert(self.me);
         let record = &self.state.record;

@@ -7,9 +7,15 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::ring::record::{Command, Record};
 use crate::wire::control::{Ballot, ControlBody, Vote};
 
-/// A proposer waits a random time, between this and twice this, before it starts its next Paxos ballot. The randomness
-/// keeps competing proposers from colliding again.
-const BALLOT_US: u64 = 400_000;
+/// A node that has voted on a record's first ballot waits between this time and twice this time before it starts a
+/// ballot. The randomness keeps competing proposers from colliding again.
+const FIRST_BALLOT_US: u64 = 400_000;
+/// The wait doubles with each further ballot up to this time, so that a vote also ends on slow links and machines.
+const BALLOT_US_MAX: u64 = 2_000_000;
+
+fn ballot_us(ballot: Ballot) -> u64 {
+    (FIRST_BALLOT_US << ballot.round.saturating_sub(1).min(16)).min(BALLOT_US_MAX)
+}
 
 impl Control {
     /// Ends the pending operator command if its outcome is known, and starts a Paxos ballot if a new cluster record
@@ -45,6 +51,10 @@ impl Control {
                 // A member that any survivor can reach is not lost.
                 Quorum::AllExcept(lost) => lost.is_disjoint(&self.up),
             }
+    }
+
+    pub(super) fn wants_recovery(&self) -> bool {
+        self.command.as_ref().is_some_and(|pending| matches!(pending.command, Command::Recover(_)))
     }
 
     /// Returns true if this node's current ballot is for a recovery.
@@ -105,8 +115,10 @@ impl Control {
             None => paxos::promise(&mut self.state.vote, ballot),
         }
         out.must_store = true;
-        // Leave the proposer time to finish.
-        self.propose_at_us = now_us + BALLOT_US + self.draw() % BALLOT_US;
+        // Leave the proposer time to finish. Survivors may repeat ordinary ballots in vain, which must not delay a recovery.
+        if *quorum != Quorum::Majority || ballot.proposer == self.me || !self.wants_recovery() {
+            self.propose_at_us = now_us + ballot_us(ballot) + self.draw() % ballot_us(ballot);
+        }
         let vote = self.state.vote.clone();
         match quorum {
             _ if ballot.proposer == self.me => self.count_vote(now_us, self.me, vote, out),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Control, ControlOutbox, paxos};
 use crate::data::id::NodeId;
+use crate::node::in_turn::in_turn;
 use crate::ring::record::LATEST_VERSION;
 use crate::wire::control::{ControlBody, SurveyRoute, Vote};
 
@@ -28,9 +29,17 @@ impl Control {
 
     pub(super) fn repeat_survey(&self, out: &mut ControlOutbox) {
         let Some(survey) = &self.survey else { return };
-        for member in self.state.record.active().filter(|member| !survey.versions.contains_key(&member.id)) {
-            self.send(member.id, ControlBody::Survey { nonce: survey.nonce }, out);
+        for member in self.members_to_ask(survey) {
+            self.send(member, ControlBody::Survey { nonce: survey.nonce }, out);
         }
+    }
+
+    /// Returns the members that have not answered. The founders of a cluster all survey at once and at every tick, so each
+    /// asks only a few at a time.
+    fn members_to_ask(&self, survey: &Survey) -> Vec<NodeId> {
+        let members = self.state.record.active().map(|member| member.id);
+        let silent: Vec<NodeId> = members.filter(|member| !survey.versions.contains_key(member)).collect();
+        if self.is_founding() { in_turn(&silent, self.me.0.wrapping_add(self.ticks)).collect() } else { silent }
     }
 
     /// Records a member's answer to this node's request for Paxos votes and supported versions. A node with an empty
@@ -59,8 +68,8 @@ impl Control {
         let Some(survey) = self.survey.as_ref().filter(|_| !self.state.may_vote) else { return };
         let relays: Vec<NodeId> = survey.versions.keys().copied().filter(|node| *node != self.me).collect();
         let Some(at) = self.reports_sent.checked_rem(relays.len()) else { return };
-        for member in self.state.record.active().filter(|member| !survey.versions.contains_key(&member.id)) {
-            let route = SurveyRoute { asker: self.me, target: member.id, nonce: survey.nonce };
+        for target in self.members_to_ask(survey) {
+            let route = SurveyRoute { asker: self.me, target, nonce: survey.nonce };
             self.send(relays[at], ControlBody::RelayedSurvey(route), out);
         }
     }

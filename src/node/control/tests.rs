@@ -22,6 +22,10 @@ struct Cluster {
     apart: BTreeSet<NodeId>,
     now_us: u64,
     outcome: Option<Result<(), CommandError>>,
+    /// The time that a message takes.
+    delay_us: u64,
+    /// The messages in transit, as (arrival time, sender, recipient, message), in order.
+    transit: VecDeque<(u64, NodeId, NodeId, ControlMessage)>,
 }
 
 impl Cluster {
@@ -36,19 +40,21 @@ impl Cluster {
     }
 
     fn call(&mut self, node: NodeId, call: impl FnOnce(&mut Control, u64, &mut ControlOutbox)) {
-        let mut out = ControlOutbox::default();
-        call(self.running.get_mut(&node).unwrap(), self.now_us, &mut out);
-        let mut queue = VecDeque::from([(node, out)]);
-        while let Some((from, out)) = queue.pop_front() {
-            self.outcome = out.outcome.or(self.outcome.take());
-            for (to, message) in out.sends {
-                if self.is_linked(from, to) {
-                    let mut out = ControlOutbox::default();
-                    self.running.get_mut(&to).unwrap().handle(self.now_us, from, message, &mut out);
-                    queue.push_back((to, out));
-                }
+        self.step(node, call);
+        while self.transit.front().is_some_and(|(at_us, ..)| *at_us <= self.now_us) {
+            let (_, from, to, message) = self.transit.pop_front().unwrap();
+            if self.is_linked(from, to) {
+                self.step(to, |control, now_us, out| control.handle(now_us, from, message, out));
             }
         }
+    }
+
+    fn step(&mut self, node: NodeId, call: impl FnOnce(&mut Control, u64, &mut ControlOutbox)) {
+        let mut out = ControlOutbox::default();
+        call(self.running.get_mut(&node).unwrap(), self.now_us, &mut out);
+        self.outcome = out.outcome.or(self.outcome.take());
+        let at_us = self.now_us + self.delay_us;
+        self.transit.extend(out.sends.into_iter().map(|(to, message)| (at_us, node, to, message)));
     }
 
     /// Runs the nodes for longer than a command may take. They finish each phase at once.
@@ -274,4 +280,52 @@ fn a_recovery_replaces_an_interrupted_one_that_would_fence_a_survivor() {
     assert_eq!(cluster.submit(recover(&["b"])), Ok(()));
     cluster.start("b", ControlState::new(interrupted), false);
     assert!(cluster.state("b").is_retired && !cluster.state("c").is_retired);
+}
+
+#[test]
+fn a_vote_of_many_distant_members_ends_and_builds_at_most_one_placement_table() {
+    let names: Vec<String> = (1..24).map(|number| format!("n{number}")).collect();
+    let names: Vec<&str> = ["a"].into_iter().chain(names.iter().map(String::as_str)).collect();
+    let evict = Command::Evict { node: id("n23"), accept_data_loss: false };
+    for (command, survivors) in [(evict, 23), (recover(&names[8..]), 8)] {
+        let mut cluster = Cluster { delay_us: 500_000, ..Cluster::default() };
+        let state = ControlState { may_vote: true, ..ControlState::new(finalized(3, &names)) };
+        let start = |name: &&str| (id(name), Control::new(id(name), state.clone(), id(name).0, InjectedBug::None));
+        cluster.running = names[..survivors].iter().map(start).collect();
+        cluster.run();
+        let before = crate::ring::table::BUILT.get();
+        assert_eq!(cluster.submit(command), Ok(()), "{survivors} survivors");
+        assert!(crate::ring::table::BUILT.get() - before <= 1, "{survivors} survivors");
+    }
+}
+
+#[test]
+fn the_founders_of_a_large_cluster_send_few_messages_at_a_time_and_finalize_it() {
+    let names: Vec<String> = (0..30).map(|number| format!("n{number}")).collect();
+    let state = ControlState::new(Record::first(layout(3, &names.iter().map(String::as_str).collect::<Vec<_>>())));
+    let start = |name: &String| {
+        (id(name), Control::new(id(name), state.clone(), id(name).0, InjectedBug::None).with_founder_mark(true))
+    };
+    let (mut out, (_, mut lone)) = (ControlOutbox::default(), start(&names[1]));
+    lone.tick(0, BTreeSet::new(), None, &mut out);
+    assert!(out.sends.len() < names.len() / 2, "{} messages", out.sends.len());
+    let mut cluster = Cluster { running: names.iter().map(start).collect(), ..Cluster::default() };
+    cluster.run();
+    assert!(cluster.running.values().all(|control| control.record().version == LATEST_VERSION));
+}
+
+#[test]
+fn survivors_that_repeat_an_interrupted_vote_do_not_delay_a_recovery() {
+    let names = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l", "m", "n", "o", "p"];
+    let record = finalized(3, &names);
+    let ballot = Ballot { round: 9, proposer: id("p") };
+    let vote = Vote { promised: Some(ballot), accepted: Some((ballot, Record { epoch: 2, ..record.clone() })) };
+    let state = ControlState { may_vote: true, vote, ..ControlState::new(record) };
+    for seed in 0..10 {
+        let start =
+            |name: &&str| (id(name), Control::new(id(name), state.clone(), id(name).0 ^ seed, InjectedBug::None));
+        let mut cluster = Cluster { running: names[..8].iter().map(start).collect(), ..Cluster::default() };
+        cluster.run();
+        assert_eq!(cluster.submit(recover(&names[8..])), Ok(()), "seed {seed}");
+    }
 }
