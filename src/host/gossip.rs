@@ -24,8 +24,8 @@ use crate::ring::view::View;
 
 /// Capacity of the gossip task's input queue. Further inputs are dropped, which SWIM treats as packet loss.
 const QUEUE_MAX: usize = 4_096;
-/// The interval at which the task samples the packet loss of the links.
-const LOSS_SAMPLE_US: u64 = 1_000_000;
+/// The interval at which the task samples the counters of the links.
+const LINK_SAMPLE_US: u64 = 1_000_000;
 
 pub enum GossipInput {
     Datagram {
@@ -118,8 +118,8 @@ pub async fn run(
         }
         let now_us = clock::mono_us();
         if now_us >= sample_at_us {
-            sample_at_us = now_us + LOSS_SAMPLE_US;
-            peers.sample_losses(now_us);
+            sample_at_us = now_us + LINK_SAMPLE_US;
+            peers.sample_links(now_us);
         }
         let wait_us = membership.poll_timeout().map_or(HEARTBEAT_US, |at_us| at_us.saturating_sub(now_us));
         let wait = Duration::from_micros(wait_us.min(HEARTBEAT_US));

@@ -219,6 +219,8 @@ impl Host {
         }
         let net = NetOptions {
             stream_window_bytes: settings.stream_window_bytes.try_into().unwrap_or(u32::MAX),
+            keep_alive_ms: peers::KEEP_ALIVE_MS,
+            idle_timeout_ms: 3 * peers::KEEP_ALIVE_MS,
             ..NetOptions::for_frames(config.quic.frame_bytes_max as usize)
         };
         let control = config.allow_faults.then(|| FaultControl::new(clock::random_u64()));

@@ -20,6 +20,7 @@ pub mod layouts;
 mod links;
 mod loss;
 mod peer;
+mod silence;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -44,6 +45,7 @@ use guests::Guests;
 use layouts::Layouts;
 use peer::Peer;
 pub use peer::{Dropped, PeerMember, PeerReport, SendError};
+pub(super) use silence::KEEP_ALIVE_MS;
 
 /// The reason given for closing a link to a node of an older release once the upgrade is finalized.
 const OUTDATED: &str = "the cluster has finalized a version that this link does not speak";
@@ -268,10 +270,10 @@ impl Peers {
         Some(self.0.peer(node)?.current()?.path())
     }
 
-    /// Updates the measurement of each member's packet loss. Call it about once a second.
-    pub(super) fn sample_losses(&self, now_us: u64) {
+    /// Measures each member's packet loss, and closes the links to members that no longer answer. Call it once a second.
+    pub(super) fn sample_links(&self, now_us: u64) {
         let peers = self.0.peers.read().expect("no code panics under the lock");
-        peers.values().for_each(|peer| peer.sample_loss(now_us));
+        peers.values().for_each(|peer| peer.sample_link(now_us));
     }
 
     /// Returns the name of each member to which packets were lost lately, with the lost share in thousandths.

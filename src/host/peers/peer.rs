@@ -7,11 +7,12 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use super::loss::LossWindow;
+use super::silence::Silence;
 use crate::data::id::NodeId;
 use crate::host::breaker::{Breaker, Circuit};
 use crate::host::clock;
 use crate::host::locks::lock;
-use crate::net::link::{self, Link, Route};
+use crate::net::link::{self, CloseCode, Link, Route};
 use crate::wire::frame::FrameError;
 
 /// A member to which a link is maintained.
@@ -110,6 +111,8 @@ pub(super) struct Links {
     pub accepted: Option<Link>,
     /// The number of links that closed while they were in use for sending.
     pub ended: u64,
+    /// Judges the link that is in use for sending.
+    silence: Silence,
 }
 
 impl Peer {
@@ -232,14 +235,24 @@ impl Peer {
         if current.is_some() && *current != links.dialled && *current != links.accepted {
             links.ended += 1;
         }
+        if *current != chosen {
+            links.silence = Silence::default();
+        }
         *current = chosen;
     }
 
-    /// Updates the measurement of packet loss from the current link, or discards it if there is no link.
-    pub fn sample_loss(&self, now_us: u64) {
-        match self.current().map(|link| link.path()) {
-            Some(path) => lock(&self.loss).sample(now_us, path.packets_sent, path.packets_lost),
-            None => *lock(&self.loss) = LossWindow::default(),
+    /// Updates the measurement of packet loss from the current link, or discards it if there is no link. If that link is
+    /// dead, closes the spare one too, which has the same path.
+    pub fn sample_link(&self, now_us: u64) {
+        let mut links = lock(&self.links);
+        let Some(path) = self.current().map(|link| link.path()) else {
+            *lock(&self.loss) = LossWindow::default();
+            return;
+        };
+        lock(&self.loss).sample(now_us, path.packets_sent, path.packets_lost);
+        if links.silence.sample(path) {
+            let both = links.dialled.iter().chain(&links.accepted);
+            both.for_each(|link| link.close(CloseCode::Done, "timed out: the packets on the link got no answer"));
         }
     }
 

@@ -373,3 +373,23 @@ async fn clients_are_answered_on_their_link_and_bounded() {
     assert_eq!(peers.clients(), 0);
     client.dial(&addr, "n1", sink).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_link_whose_packets_get_no_answer_is_closed_and_dialled_again() {
+    let (authority, control) = (authority("shop"), FaultControl::new(0));
+    let options = NetOptions { keep_alive_ms: KEEP_ALIVE_MS, idle_timeout_ms: 600_000, ..NetOptions::default() };
+    let mut a = Node::start_with(&authority, "n1", free_socket(), FaultControl::new(0), options.clone());
+    let b = Node::start_with(&authority, "n2", free_socket(), control.clone(), options);
+    introduce(&[&a, &b]);
+    let b_id = b.member.id;
+    a.sees(Seen::Up(b_id)).await;
+    control.set_default_rule(Rule { cut_in: true, cut_out: true, ..Rule::default() });
+    for _ in 0..10 * silence::SAMPLES_MAX {
+        let _ = a.peers.send_datagram(b_id, Bytes::from_static(b"ping"));
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        a.peers.sample_links(clock::mono_us());
+    }
+    a.sees(Seen::Down(b_id)).await;
+    control.heal();
+    a.sees(Seen::Up(b_id)).await;
+}
