@@ -16,7 +16,8 @@ pub struct SwimOptions {
     /// the round-trip time, including scheduling delay on busy machines.
     pub probe_rtt_ms: u64,
     /// How long a suspected member has to refute the suspicion before it is declared down. Use a small multiple of
-    /// `probe_period_ms`, and raise it if busy nodes are wrongly declared down.
+    /// `probe_period_ms`, and raise it if busy nodes are wrongly declared down. A cluster of more than ten members
+    /// multiplies it by the decimal logarithm of their number.
     pub suspect_ms: u64,
     /// Number of members asked to probe a peer that did not answer a direct ping. More probes tolerate more packet loss
     /// and one-way partitions; 3 is usually enough.
@@ -110,6 +111,13 @@ impl SwimOptions {
         }
     }
 
+    /// Returns the settings for a cluster of this size. A suspicion and its refutation travel by gossip, whose number of
+    /// steps grows with the logarithm of the size.
+    pub(super) fn for_members(&self, members: usize) -> Self {
+        let factor = (members as f64).log10().max(1.0);
+        Self { suspect_ms: (self.suspect_ms as f64 * factor).round() as u64, ..self.clone() }
+    }
+
     /// Converts the settings to a `foca` configuration. Foca's periodic announcements are disabled because they stop
     /// when all peers are down, which is when they are needed most.
     pub(super) fn to_foca(&self) -> foca::Config {
@@ -151,6 +159,12 @@ impl SwimOptions {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn suspicion_lasts_longer_in_a_large_cluster() {
+        let times = [1, 3, 10, 100, 1_000].map(|members| SwimOptions::default().for_members(members).suspect_ms);
+        assert_eq!(times, [1_200, 1_200, 1_200, 2_400, 3_600]);
+    }
 
     #[test]
     fn defaults_are_valid_and_invalid_settings_are_reported_and_clamped() {

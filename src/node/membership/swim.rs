@@ -130,10 +130,11 @@ impl Membership {
     ) -> Self {
         let options = options.clamped();
         let identity = Identity { node: me, generation, renewals: 0, store };
-        let peers = members.iter().filter(|node| **node != me).map(|node| (*node, Peer::default())).collect();
+        let peers: BTreeMap<NodeId, Peer> =
+            members.iter().filter(|node| **node != me).map(|node| (*node, Peer::default())).collect();
         Self {
             me,
-            foca: Foca::new(identity, options.to_foca(), Random::new(seed), PacketCodec),
+            foca: Foca::new(identity, options.for_members(peers.len() + 1).to_foca(), Random::new(seed), PacketCodec),
             options,
             effects: Effects::default(),
             peers,
@@ -259,6 +260,10 @@ impl Membership {
             self.peers.insert(node, Peer::default());
             self.announce(node);
         }
+        if !self.left {
+            let outcome = self.foca.set_config(self.scaled_options().to_foca());
+            self.apply_effects(outcome);
+        }
     }
 
     /// Reports a new connection to `node`. This node announces itself immediately, so that a returning peer is up after
@@ -286,7 +291,7 @@ impl Membership {
                 incarnation: member.incarnation(),
                 token: self.token,
             },
-            Duration::from_millis(self.options.suspect_ms),
+            Duration::from_millis(self.scaled_options().suspect_ms),
         ));
         self.apply_effects(outcome);
     }
@@ -318,6 +323,10 @@ impl Membership {
     pub(super) fn held(&self) -> usize {
         let members = self.foca.iter_membership_state().len() + self.peers.len();
         self.timers.len() + self.transmits.len() + self.events.len() + members + self.foca.updates_backlog()
+    }
+
+    fn scaled_options(&self) -> SwimOptions {
+        self.options.for_members(self.peers.len() + 1)
     }
 
     fn advance(&mut self, now_us: u64) {
