@@ -39,6 +39,7 @@ pub mod quic_dispatch;
 mod released;
 pub mod reply;
 pub mod request_metrics;
+pub(crate) mod resources;
 pub(crate) mod runtime;
 mod scheduler;
 pub mod shared;
@@ -195,7 +196,9 @@ impl Host {
         let (folder, start) = open_folder(config)?;
         let quick = incarnation::after_quick_restart(&start, clock::wall_ms());
         tracing::info!(node = config.name, first = start.first, "starting");
-        let scheduler = Scheduler::new(config.thread_count());
+        let resources = resources::of(config);
+        resources.excesses().for_each(|excess| tracing::warn!("this node {}. {}", excess.problem, excess.advice));
+        let scheduler = Scheduler::new(resources.usable_millicores());
         let store_bytes = memory_shares(config).store_bytes;
         let engine =
             open_paced_store(&folder.store_path(), store_bytes, spare_files(config), scheduler.compaction_pacer())?;
@@ -258,7 +261,7 @@ impl Host {
         let (timekeeper, mut settled) = Timekeeper::start(Clocks::new(peer_count + 1, config.clock_ahead_max_ms));
         let (port, control_inputs) = ControlPort::new(config, &state, lane_count.into());
         let view = Arc::new(port.snapshot().view.with_up(me, true));
-        let telemetry = Telemetry::start(&settings.telemetry, &config.cluster, &config.name, view.clone())
+        let telemetry = Telemetry::start(&settings.telemetry, &config.cluster, &config.name, view.clone(), resources)
             .map_err(HostError::Config)?;
         let mut senders = Vec::new();
         let mut lanes = Vec::new();
@@ -277,7 +280,7 @@ impl Host {
             tracing::error!(%cause, "the store is marked as damaged; this node serves no data");
         }
         let requests_max = config.limits.requests_max as usize;
-        let waiting_bytes_max = (config.memory_bytes / 4).max(WAITING_BYTES_MIN) as usize;
+        let waiting_bytes_max = resources::waiting_bytes_max(config.memory_bytes) as usize;
         let limits = (requests_max, waiting_bytes_max);
         let handle =
             Handle::new(me, incarnation, senders, port, shared.clone(), (access, telemetry, scheduler), limits);
@@ -501,10 +504,6 @@ fn shard_options(config: &NodeConfig, lane: u16, lanes: u16) -> ShardOptions {
 const WORKING_BYTES: u64 = 128 << 20;
 const STORE_BYTES_MIN: u64 = 32 << 20;
 const OBJECTS_BYTES_MIN: u64 = 4 << 20;
-
-/// Lower bound on the memory allowed for peer messages and large requests in lane inboxes, which fill when the disk is
-/// slow. The allowance is a quarter of the `memory` setting, but it must hold several maximum-size values.
-const WAITING_BYTES_MIN: u64 = 64 << 20;
 
 struct MemoryShares {
     /// Size of the object cache.

@@ -22,8 +22,8 @@ thread_local! {
 pub(crate) struct Scheduler(Arc<Mutex<Budget>>);
 
 impl Scheduler {
-    pub(super) fn new(threads: u16) -> Self {
-        Self(Arc::new(Mutex::new(Budget::new(threads, clock::mono_us()))))
+    pub(super) fn new(millicores: u64) -> Self {
+        Self(Arc::new(Mutex::new(Budget::new(millicores, clock::mono_us()))))
     }
 
     pub(super) fn budget(&self) -> MutexGuard<'_, Budget> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::resources::{CPU_LIMIT, MEMORY_ALLOWED, MEMORY_LIMIT, THREADS};
 use super::status::{
     CERTIFICATE_DAYS, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED, EPOCH, HINT_BYTES_MAX,
     HINTS_FULLEST, IS_MEMBER, LANES_SILENT, LAYOUT_HASH, OUTVOTED, PARTITIONS_LEFT, PHASE, TIME, WALL_CLOCK,
@@ -107,6 +108,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("commits_total", "batches committed to the store"),
     (COPIES_MISSING, "copies that each key lacks because the cluster has fewer members than replicas"),
     ("counter_rows_dropped_total", "removed counter rows garbage-collected"),
+    (CPU_LIMIT, "CPU quota of the container when the node started, in thousandths of a core; absent without one"),
     ("confirmed_requests_total", "read phases in which this owner's confirmed copy stood for a quorum"),
     ("deferred_writes_total", "writes of scripts that replicated while their script went on"),
     ("counts_reset_total", "overwrites that needed a second write to remove increments held by other owners"),
@@ -158,6 +160,8 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ),
     (IS_MEMBER, "1 if this node is a member, and 0 if it waits to be added or has been removed"),
     ("logins_failed_total", "logins refused for a wrong password, or for a missing or disabled user"),
+    (MEMORY_ALLOWED, "the memory setting and the buffers that come on top of it"),
+    (MEMORY_LIMIT, "memory of the machine or container when the node started"),
     ("members_fenced_total", "members fenced for exceeding the maximum downtime (horizon)"),
     ("messages_dropped_total", "peer messages dropped because a lane's queue was full"),
     ("max_age_quorum_reads_total", "reads with a maximum age that needed a quorum, for lack of a recent proof"),
@@ -228,6 +232,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("udp_receive_buffer_bytes", "size of the UDP receive buffer that the kernel granted"),
     ("udp_send_buffer_bytes", "size of the UDP send buffer that the kernel granted"),
     (WALL_CLOCK, "this machine's wall clock, in Unix milliseconds"),
+    (THREADS, "worker threads of the node"),
     ("writes_total", "write requests received from clients"),
 ];
 

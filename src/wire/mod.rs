@@ -25,6 +25,7 @@ pub(crate) mod peer_frame;
 mod plain_acks;
 pub(crate) mod proxy;
 pub(crate) mod relay;
+pub(crate) mod resources;
 pub(crate) mod serial;
 pub(crate) mod shard_message;
 pub(crate) mod snapshot;

@@ -19,11 +19,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use crate::data::op::RequestError;
+use crate::host::resources::client_bytes_max;
 
-/// The lower bound of the node's memory budget for client buffers. Between this and `LIMIT_MAX`, the budget equals the
-/// node's `memory` setting.
-const LIMIT_MIN: u64 = 64 << 20;
-const LIMIT_MAX: u64 = 1 << 30;
 /// The lower bound of the buffer size that every connection is guaranteed. Between this and `SHARE_MAX`, that size is
 /// the node's client buffer budget divided by the number of connections.
 const SHARE_MIN: usize = 16 << 10;
@@ -34,7 +31,7 @@ const CHARGE_UNIT: usize = 16 << 10;
 
 /// Returns the size in bytes of the client buffer budget for a node with the given `memory` setting.
 pub(super) fn limit_for(memory_bytes: u64) -> usize {
-    memory_bytes.clamp(LIMIT_MIN, LIMIT_MAX) as usize
+    client_bytes_max(memory_bytes) as usize
 }
 
 /// Returns the error for a command that failed, without changing any data, because the node's memory budget for client

@@ -14,6 +14,7 @@ use crate::net::options::NetOptions;
 use crate::ring::record::FIRST_VERSION;
 use crate::wire::admin::ControlStatus;
 use crate::wire::counters::{DEFAULT_USER_OPEN, PACKET_LOSS, UNKNOWN_COMMAND, UNSUPPORTED_COMMANDS};
+use crate::wire::resources::Resources;
 use crate::wire::status::{
     CERTIFICATE_DAYS, CERTIFICATE_DAYS_TOLD, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED,
     LANES_SILENT, NodeStatus,
@@ -40,6 +41,7 @@ pub(super) fn all(probed: &Probed, own_certificate_days: i64) -> Vec<Check> {
         clocks(cluster),
         certificates(cluster, own_certificate_days),
         disks(probed),
+        resources(cluster),
         udp_buffers(cluster),
         versions(probed),
         replication(probed),
@@ -231,6 +233,19 @@ fn disks(probed: &Probed) -> Check {
     }
     let least = statuses(cluster).filter_map(|status| counter(status, DISK_FREE)).min().unwrap_or(0);
     Check { name: "disks", passed: format!("every store works and has at least {} free", bytes(least)), findings }
+}
+
+fn resources(cluster: &ClusterStatus) -> Check {
+    let (mut findings, mut reporting) = (Vec::new(), 0);
+    for status in statuses(cluster) {
+        let Some(resources) = Resources::of_counters(&status.counters) else { continue };
+        reporting += 1;
+        for excess in resources.excesses() {
+            findings.push(Finding::warning(format!("{} {}", status.name, excess.problem), excess.advice));
+        }
+    }
+    let passed = format!("{} reported settings within the limits on memory and CPU", counted(reporting, "node"));
+    Check { name: "resources", passed, findings }
 }
 
 fn udp_buffers(cluster: &ClusterStatus) -> Check {

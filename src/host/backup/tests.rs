@@ -44,7 +44,7 @@ impl Fixture {
     /// Stores `contents` as a file, and returns it with the number of uploaded bytes.
     async fn store(&self, contents: &[u8]) -> (BackupFile, u64) {
         fs::write(self.folder.path().join("f"), contents).unwrap();
-        let mut uploader = Uploader::new(&self.target, &self.settings, Scheduler::new(1));
+        let mut uploader = Uploader::new(&self.target, &self.settings, Scheduler::new(1_000));
         (uploader.store(self.folder.path(), "f").await.unwrap(), uploader.uploaded_bytes)
     }
 

@@ -45,7 +45,7 @@ pub(super) struct Background {
 impl Background {
     pub(super) fn new() -> Self {
         let (done_sender, done) = mpsc::unbounded_channel();
-        Self { scheduler: Scheduler::new(1), jobs: None, done_sender, done, requests: (0, 0) }
+        Self { scheduler: Scheduler::new(1_000), jobs: None, done_sender, done, requests: (0, 0) }
     }
 
     /// Records a client request's latency, which is used to adjust the time budget for background work.

@@ -35,6 +35,7 @@ use crate::data::op::Key;
 use crate::host::clock;
 use crate::host::locks::lock_anyway as lock;
 use crate::ring::view::View;
+use crate::wire::resources::Resources;
 use crate::wire::trace::TraceParent;
 
 pub(crate) use commands::{Access, CommandName, CommandReport, Frontend, Histogram};
@@ -71,6 +72,7 @@ pub(crate) struct Telemetry {
     view: Mutex<Arc<View>>,
     /// The receive and send buffer sizes that the kernel granted to a UDP socket when the node started.
     udp_buffer_bytes: Option<[u64; 2]>,
+    resources: Resources,
 }
 
 /// A command that has been answered.
@@ -110,6 +112,7 @@ impl Telemetry {
         cluster: &str,
         node: &str,
         view: Arc<View>,
+        resources: Resources,
     ) -> Result<Arc<Self>, String> {
         let start_exporter = |url| Exporter::start(url, &settings.trace_headers, cluster, node);
         let exporter = settings.trace_endpoint.clone().map(start_exporter).transpose();
@@ -121,6 +124,7 @@ impl Telemetry {
             hot_keys: Mutex::default(),
             view: Mutex::new(view),
             udp_buffer_bytes: process::udp_buffer_bytes(),
+            resources,
             settings: settings.clone(),
         }))
     }
@@ -257,6 +261,7 @@ impl Telemetry {
             ("trace_spans_exported_total", exported),
             ("trace_spans_dropped_total", dropped),
         ];
+        counters.extend(self.resources.counters());
         if let Some([receive, send]) = self.udp_buffer_bytes {
             counters.extend([("udp_receive_buffer_bytes", receive), ("udp_send_buffer_bytes", send)]);
         }

@@ -27,7 +27,8 @@ pub(crate) const REST_US_MAX: u64 = 250_000;
 
 /// Decides when each kind of background work may continue. All times are monotonic, in microseconds.
 pub(crate) struct Budget {
-    threads: u64,
+    /// The processor time of the node's threads, in thousandths of a core. A container's quota can reduce it.
+    millicores: u64,
     percent: u64,
     /// The time from which each kind of work may continue.
     ready_us: PerWork<u64>,
@@ -49,9 +50,9 @@ struct Window {
 }
 
 impl Budget {
-    pub(crate) fn new(threads: u16, now_us: u64) -> Self {
+    pub(crate) fn new(millicores: u64, now_us: u64) -> Self {
         Self {
-            threads: threads.max(1).into(),
+            millicores: millicores.max(1),
             percent: PERCENT_MIN + UNUSED_PERCENT_MAX,
             ready_us: PerWork::default(),
             used_us: PerWork::default(),
@@ -92,12 +93,12 @@ impl Budget {
         self.window.used_us += cost_us;
         let is_waiting = |other: &Work| *other == work || self.ready_us[*other as usize] > now_us;
         let shares: u64 = Work::ALL.into_iter().filter(is_waiting).map(Work::share).sum();
-        let period_us = (cost_us * shares * 100).checked_div(work.share() * self.percent * self.threads);
+        let period_us = (cost_us * shares * 100_000).checked_div(work.share() * self.percent * self.millicores);
         let (mut period_us, mut latest_us) = (period_us.unwrap_or(u64::MAX), u64::MAX);
         if self.planted != InjectedBug::FloorIgnored {
             latest_us = now_us + REST_US_MAX;
             if work == Work::CatchUp {
-                period_us = period_us.min(cost_us * 100 / (CATCH_UP_PERCENT_MIN * self.threads));
+                period_us = period_us.min(cost_us * 100_000 / (CATCH_UP_PERCENT_MIN * self.millicores));
             }
         }
         let ready_us = &mut self.ready_us[work as usize];
@@ -117,7 +118,7 @@ impl Budget {
             self.percent = PERCENT_MAX;
             return;
         };
-        let used_percent = window.used_us * 100 / (length_us * self.threads);
+        let used_percent = window.used_us * 100_000 / length_us.saturating_mul(self.millicores);
         let quiet_us = *self.quiet_us.get_or_insert(latency_us);
         let is_delayed = latency_us > DELAY_US_MIN.max(quiet_us * DELAYED_PERCENT / 100);
         if used_percent <= PERCENT_MIN + UNUSED_PERCENT_MAX {
@@ -148,7 +149,7 @@ mod tests {
 
     impl Thread {
         fn new() -> Self {
-            Self { budget: Budget::new(1, 0), now_us: 0 }
+            Self { budget: Budget::new(1_000, 0), now_us: 0 }
         }
 
         /// Runs for a second and returns the percentage that each of `works` got. `latency_us` maps the budget to the
@@ -217,6 +218,15 @@ mod tests {
 
     #[test]
     fn a_stalled_step_causes_a_bounded_rest() {
-        assert_eq!(Budget::new(1, 0).charge(60 * SECOND_US, Work::Scrub, 60 * SECOND_US), 60 * SECOND_US + REST_US_MAX);
+        assert_eq!(
+            Budget::new(1_000, 0).charge(60 * SECOND_US, Work::Scrub, 60 * SECOND_US),
+            60 * SECOND_US + REST_US_MAX
+        );
+    }
+
+    #[test]
+    fn a_quarter_of_a_core_gives_background_work_a_quarter_of_the_time() {
+        let period_us = |millicores| Budget::new(millicores, 0).charge(0, Work::CatchUp, 1_600);
+        assert_eq!([1_000, 250].map(period_us), [10_000, 40_000]);
     }
 }

@@ -208,7 +208,7 @@ impl World {
                 disk: SimDisk::default(),
                 store: StoreId(identity.draw()),
                 lanes: Vec::new(),
-                budget: Budget::new(1, 0),
+                budget: Budget::new(1_000, 0),
                 control: None,
                 placement: base.clone(),
                 incarnation: Incarnation(identity.draw()),

@@ -61,7 +61,7 @@ impl World {
         let process = node.process;
         // The number of lanes may change across restarts.
         options.lanes = self.lanes.between(1, self.plan.lanes_max.into()) as u16;
-        node.budget = Budget::new(options.lanes, now.mono_us);
+        node.budget = Budget::new(u64::from(options.lanes) * 1_000, now.mono_us);
         node.budget.planted = self.planted;
         // In the plans that limit the log's entries, its bytes sometimes reach their limit first.
         let log_bytes_max = self.plan.log_entries_max.saturating_mul(self.lanes.between(20, 200));
