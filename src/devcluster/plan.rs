@@ -9,7 +9,7 @@ use super::roster::Roster;
 use crate::admin::CliError;
 
 /// The maximum number of nodes of a local cluster.
-pub(super) const NODES_MAX: u16 = 64;
+pub(super) const NODES_MAX: u16 = 100;
 
 /// The parameters with which a local cluster was created, stored in `dev.toml`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -139,7 +139,7 @@ mod tests {
         for (wrong, expected) in [
             (Plan { replicas: 4, ..plan.clone() }, "--replicas 4: use 1 to 3"),
             (Plan { zones: 4, ..plan.clone() }, "--zones 4: use 1 to 3"),
-            (Plan { nodes: 65, ..plan.clone() }, "--nodes 65: use 1 to 64"),
+            (Plan { nodes: 101, ..plan.clone() }, "--nodes 101: use 1 to 100"),
             (Plan { resp_port: 65_534, ..plan.clone() }, "--resp-port 65534: with 3 nodes use 1 to 65533"),
             (Plan { http_port: 7003, ..plan.clone() }, "overlap"),
         ] {

@@ -643,7 +643,7 @@ async fn usage_and_connection_errors_give_advice() {
             ("import", "<PATH>"),
             ("import nowhere.ndjson", "nowhere.ndjson: No such file"),
             ("status --wait calm", "[possible values: up, level]"),
-            ("dev --nodes 0", "1..=64"),
+            ("dev --nodes 0", "1..=100"),
             ("dev --nodes 2 --replicas 3", "--replicas 3: use 1 to 2"),
             ("tls issue --dir x --name n", "--role"),
             ("completions cmd", "[possible values: bash"),

@@ -490,7 +490,7 @@ mod tests {
             ("tidewater put k", "VALUE"),
             ("tidewater put k v --file f", "cannot be used"),
             ("tidewater siblings put k v --context xyz", "hexadecimal"),
-            ("tidewater dev --nodes 0", "1..=64"),
+            ("tidewater dev --nodes 0", "1..=100"),
             ("tidewater dev --restart 1 --nodes 3", "cannot be used"),
             ("tidewater gett k", "get"),
             ("tidewater get k --raed one", "--read"),

@@ -27,7 +27,7 @@ with --restart or with `tidewater node --config DIR/nK/node.toml`.
 --restart and --add-node keep the --set and --allow-faults that the cluster was started with.")]
 pub struct DevArgs {
     /// Number of nodes [default: 3, or the number that the data directory has]
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=64))]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=100))]
     pub nodes: Option<u16>,
     /// Directory for certificates, settings, stores and logs
     #[arg(long, value_name = "DIR", default_value = "./tidewater-data")]
@@ -45,7 +45,7 @@ pub struct DevArgs {
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=7))]
     pub replicas: Option<u8>,
     /// Assign the nodes to this many zones, round-robin [default: 1]
-    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=64))]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=100))]
     pub zones: Option<u16>,
     /// Restart node K of a running cluster, then exit
     #[arg(

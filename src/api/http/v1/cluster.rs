@@ -9,7 +9,7 @@ use axum::body::Body;
 use axum::http::header::AUTHORIZATION;
 use axum::http::{Request, StatusCode};
 use axum::response::Response;
-use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use http_body_util::{BodyExt, Limited};
 use serde::Serialize;
 use serde_json::Value;
@@ -28,8 +28,8 @@ use crate::ring::layout::Member;
 /// The time that each member gets to report its status.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(1_500);
 const STATUS_BYTES_MAX: usize = 1 << 20;
-/// Only this many members are asked for their status.
-const ASKED_MAX: usize = 64;
+/// The most members that are asked at once. Each question takes a file descriptor.
+const ASKED_AT_ONCE: usize = 128;
 /// How long the members' status reports are cached, so that many clients cause no more traffic between nodes than one.
 const REUSE_US: u64 = 300_000;
 
@@ -61,11 +61,8 @@ pub(super) async fn respond(call: &Call) -> Result<Response, Problem> {
     let members = match latest.as_ref().filter(|survey| is_fresh(survey)) {
         Some(survey) => survey.members.clone(),
         None => {
-            let mut reports = Vec::new();
-            for (at, member) in view.members().enumerate() {
-                reports.push(report(call, member, at < ASKED_MAX));
-            }
-            let members = join_all(reports).await;
+            let reports: Vec<_> = view.members().map(|member| report(call, member)).collect();
+            let members: Vec<MemberReport> = stream::iter(reports).buffered(ASKED_AT_ONCE).collect().await;
             *latest = Some(Survey { finished_us: clock::mono_us(), epoch: view.epoch(), members: members.clone() });
             members
         }
@@ -85,13 +82,9 @@ pub(super) async fn respond(call: &Call) -> Result<Response, Problem> {
     }))
 }
 
-async fn report(call: &Call, member: &Member, is_asked: bool) -> MemberReport {
-    let status = if is_asked || member.id == call.api.node.me() {
-        let status = tokio::time::timeout(STATUS_TIMEOUT, status_of(call, member)).await;
-        status.unwrap_or_else(|_| Err(format!("no answer within {} ms", STATUS_TIMEOUT.as_millis())))
-    } else {
-        Err(format!("only the first {ASKED_MAX} members are asked"))
-    };
+async fn report(call: &Call, member: &Member) -> MemberReport {
+    let status = tokio::time::timeout(STATUS_TIMEOUT, status_of(call, member)).await;
+    let status = status.unwrap_or_else(|_| Err(format!("no answer within {} ms", STATUS_TIMEOUT.as_millis())));
     let Member { name, zone, weight, quic, resp, http, .. } = member.clone();
     MemberReport { name, zone, weight, quic, resp, http, error: status.as_ref().err().cloned(), status: status.ok() }
 }
