@@ -97,8 +97,7 @@ pub fn main() -> ExitCode {
         Some(("user", args)) => wait(users::run(parsed(args))),
         Some(("policy", args)) => wait(policy::run(parsed(args))),
         Some(("doctor", args)) => wait(doctor::run(parsed(args))),
-        Some(("sim", args)) if args.get_flag("redis") => wait(sim::run_plans(parsed(args), sim::Plans::Redis)),
-        Some(("sim", args)) if args.get_flag("swarm") => wait(sim::run_plans(parsed(args), sim::Plans::Swarm)),
+        Some(("sim", args)) => wait(sim::run_plans(parsed(args), sim::Plans::chosen_in(args))),
         Some(("man-pages", args)) => man_pages::run(parsed(args)),
         _ => run(parsed::<Cli>(&matches).verb, &matches),
     };

@@ -9,6 +9,7 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use clap::ArgMatches;
 use serde_json::{Value, json};
 
 use super::args::Output;
@@ -36,7 +37,20 @@ const LISTED_MAX: usize = 12;
 pub(super) enum Plans {
     OfAim,
     Swarm,
+    /// The swarm plan on this many nodes.
+    SwarmOf(u16),
     Redis,
+}
+
+impl Plans {
+    pub(super) fn chosen_in(args: &ArgMatches) -> Self {
+        match args.get_one::<u16>("nodes") {
+            Some(nodes) => Self::SwarmOf(*nodes),
+            None if args.get_flag("redis") => Self::Redis,
+            None if args.get_flag("swarm") => Self::Swarm,
+            None => Self::OfAim,
+        }
+    }
 }
 
 /// The released arguments, with those that they have no field for.
@@ -59,6 +73,7 @@ impl Run {
         match self.plans {
             Plans::OfAim => Scenario::of_aim(seed, Plan::draw(&Random::new(seed), hurt_us, self.aim), self.aim),
             Plans::Swarm => swarm::draw(seed, hurt_us),
+            Plans::SwarmOf(nodes) => swarm::draw_for_nodes(seed, hurt_us, nodes.into()),
             Plans::Redis => swarm::draw_for_redis(seed, hurt_us),
         }
     }
@@ -132,6 +147,7 @@ fn command(args: &Run, seed: u64, more: &str) -> String {
     let plant = args.plant.map(|planted| format!(" --plant {}", planted.name())).unwrap_or_default();
     let aim = match args.plans {
         Plans::Swarm => " --swarm".into(),
+        Plans::SwarmOf(nodes) => format!(" --nodes {nodes}"),
         Plans::Redis => " --redis".into(),
         Plans::OfAim if args.aim == Aim::Usual => String::new(),
         Plans::OfAim => format!(" --aim {}", args.aim.name()),
@@ -273,7 +289,11 @@ type Unmet = (String, &'static str);
 /// The faults and rare code paths that the run should have covered but did not. A run focused with `--aim` is not
 /// expected to cover them all.
 fn unmet(args: &Run, summary: &Summary) -> Vec<Unmet> {
-    if args.aim == Aim::Usual && args.plans != Plans::Redis { summary.unmet() } else { Vec::new() }
+    if args.aim == Aim::Usual && matches!(args.plans, Plans::OfAim | Plans::Swarm) {
+        summary.unmet()
+    } else {
+        Vec::new()
+    }
 }
 
 fn summary_text(args: &Run, summary: &Summary, unmet: &[Unmet], took: Duration) -> String {

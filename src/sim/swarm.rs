@@ -47,12 +47,33 @@ pub(crate) fn draw(seed: u64, hurt_us: u64) -> Scenario {
         let aim = *draw.pick(&Aim::ALL);
         return Scenario::of_aim(seed, Plan::draw(&random, hurt_us, aim), aim);
     }
+    combine(&random, draw, hurt_us)
+}
+
+/// Draws the swarm scenario of a seed for a cluster of `nodes`. Each node has about as many faults as in a small cluster.
+pub(crate) fn draw_for_nodes(seed: u64, hurt_us: u64, nodes: usize) -> Scenario {
+    let random = Random::new(seed);
+    let draw = &mut random.fork("swarm");
+    let mut scenario = combine(&random, draw, hurt_us);
+    let plan = &mut scenario.plan;
+    for fault in std::mem::take(&mut plan.faults) {
+        let hits_all = matches!(fault.kind, Kind::Blackout | Kind::Split | Kind::Weather);
+        for _ in 0..if hits_all { 1 } else { nodes.div_ceil(plan.nodes) } {
+            let [node, other] = [0; 2].map(|_: usize| draw.below(nodes as u64) as usize);
+            plan.faults.push(Fault { node, other, draw: draw.draw(), ..fault.clone() });
+        }
+    }
+    plan.nodes = nodes;
+    scenario
+}
+
+fn combine(random: &Random, draw: &mut Random, hurt_us: u64) -> Scenario {
     let mut kinds = draw.pick(&WORKLOADS).1.to_vec();
     kinds.extend(WORKLOADS.iter().filter(|_| draw.chance(WORKLOAD_PPM)).flat_map(|(_, letters)| *letters));
     // Redis clients send serial commands, so the run must have their cluster version and stay within their limits.
     kinds.extend(kinds.iter().any(is_redis).then_some(b'W'));
     let (has_moves, has_restore) = (draw.chance(MOVES_PPM), draw.chance(BACKUP_PPM));
-    let mut plan = Plan::draw(&random, hurt_us, *draw.pick(&BASES));
+    let mut plan = Plan::draw(random, hurt_us, *draw.pick(&BASES));
     if kinds.iter().any(u8::is_ascii_uppercase) {
         plan = plan.with_dense_faults(draw);
     }
@@ -131,6 +152,14 @@ impl Meetings {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_large_cluster_has_faults_on_its_later_nodes_too() {
+        let plans: Vec<Plan> = (0..5).map(|seed| draw_for_nodes(seed, 8_000_000, 100).plan).collect();
+        assert!(plans.iter().all(|plan| plan.nodes == 100));
+        let hit: BTreeSet<usize> = plans.iter().flat_map(|plan| &plan.faults).map(|fault| fault.node).collect();
+        assert!(hit.len() > 50 && hit.last() < Some(&100), "{hit:?}");
+    }
 
     #[test]
     fn only_the_pairs_of_one_run_have_met() {

@@ -370,7 +370,7 @@ pub(super) fn command() -> Command {
     let command = command.subcommand(users::command()).subcommand(doctor::command()).subcommand(man_pages::command());
     command
         .mut_subcommand("import", |import| super::import_redis::add_flag(import.arg(format)))
-        .mut_subcommand("sim", |command| command.args([sim::swarm_flag(), sim::redis_flag()]))
+        .mut_subcommand("sim", |command| command.args([sim::swarm_flag(), sim::redis_flag(), sim::nodes_option()]))
         .mut_subcommand("dev", |dev| {
             backup::DevRestore::add_flags(start::Resize::add_flags(dev)).arg(start::dev_set_flag())
         })

@@ -111,3 +111,9 @@ pub(super) fn redis_flag() -> Arg {
     let help = "Run Redis clients against the real frontend, and check only their replies";
     Arg::new("redis").long("redis").action(ArgAction::SetTrue).conflicts_with_all(["aim", "swarm"]).help(help)
 }
+
+pub(super) fn nodes_option() -> Arg {
+    let option = Arg::new("nodes").long("nodes").value_name("COUNT").conflicts_with_all(["aim", "redis"]);
+    let help = "Run the plans of --swarm on this many nodes, from 10 to 100 [default: 3 to 9, by seed]";
+    option.value_parser(clap::value_parser!(u16).range(10..=100)).help(help)
+}

@@ -77,7 +77,7 @@ impl World {
             Kind::Split => {
                 for one in 0..count {
                     for two in one + 1..count {
-                        if (draw >> one) & 1 != (draw >> two) & 1 {
+                        if (draw >> (one % 64)) & 1 != (draw >> (two % 64)) & 1 {
                             self.cut(one, two, for_us, true);
                         }
                     }
