@@ -30,7 +30,7 @@ use crate::ring::record::{FIRST_VERSION, Phase, Record};
 use crate::ring::view::View;
 use crate::sim::oracle::Knowledge;
 use crate::storage::{Batch, Op, Space};
-use crate::wire::control::{ControlBody, ControlMessage, Vote};
+use crate::wire::control::{Ballot, ControlBody, ControlMessage, Vote};
 use crate::wire::message::{Answer, Body, PeerMessage, Role};
 
 /// Checks a cluster record that a node has stored (rules 1, 3, 4 and 7 of this module): it agrees with the other nodes'
@@ -151,13 +151,15 @@ pub(crate) fn votes(
         }
     }
     let accepted = |vote: &Vote| vote.accepted.as_ref().map(|(ballot, _)| *ballot);
-    // A promise to the node's own ballot binds nobody once its proposer has ended with the node's disk.
-    let promised = |vote: &Vote| vote.promised.filter(|ballot| ballot.proposer != world.nodes[at].id);
+    // Only a ballot's proposer counts its votes, so a vote for the node's own ballot binds nobody once the node has lost its
+    // disk. If the ballot had chosen a record, another voter has accepted it too, and the epoch has ended.
+    let binding = |ballot: Option<Ballot>| ballot.filter(|ballot| ballot.proposer != world.nodes[at].id);
     match moves.votes.get(&at) {
         Some((epoch, sent, sent_us))
             if *epoch == state.record.epoch
                 && state.may_vote
-                && (state.vote.promised < promised(sent) || accepted(&state.vote) < accepted(sent))
+                && (state.vote.promised < binding(sent.promised)
+                    || accepted(&state.vote) < binding(accepted(sent)))
                 && !(0..world.nodes.len()).any(|other| other != at && world.ghost.forgot_since(other, *sent_us))
                 && state.record.epoch == moves.latest().record.epoch =>
         {
