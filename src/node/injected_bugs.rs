@@ -239,6 +239,7 @@ injected_bugs! {
     DoubtfulAnchorsTrusted = 254, "doubtful_anchors_trusted":
         "a write on a confirmed copy is corrected if the entry whose expiry it adopts is itself misplaced";
     OneReportTrusted = 255, "one_report_trusted": "a write exceeds the first later timestamp that each owner in its receipt reports";
+    LateEntriesTrusted = 227, "late_entries_trusted": "a matching digest says nothing about an entry that arrives during the read";
     TurnsUnordered = 210, "turns_unordered": "a unit waits for its declared keys in one fixed order";
     CyclesKept = 211, "cycles_kept": "units that wait for each other's computed keys break the cycle";
     WatchedWritesMissed = 212, "watched_writes_missed": "a write to a watched key aborts a default transaction";

@@ -167,6 +167,7 @@ const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
     InjectedBug::EarlyRepliesUnchecked,
     InjectedBug::DoubtfulAnchorsTrusted,
     InjectedBug::OneReportTrusted,
+    InjectedBug::LateEntriesTrusted,
 ];
 
 /// The bugs that a Redis client must notice, each with a seed of `tidewater sim --redis` at which it does.

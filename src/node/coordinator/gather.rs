@@ -530,7 +530,7 @@ impl Coordinator {
                     }
                 }
             }
-            Err(_) if is_reread => return self.restart(cx, running, Restart::RereadFailed),
+            Err(_) if is_reread => return self.restart(cx, running, Restart::DigestsInsufficient),
             // Handle this like a key that is too large on the local replica.
             Err(Refusal::TooLarge { .. })
                 if running.needs.handling == Handling::DeletesAll
@@ -630,14 +630,15 @@ fn read_locally(
         None => cx.replica.held_digest(cx.overlay, key, scope),
     };
     let version = cx.replica.rows_version(cx.overlay, partition)?;
-    let resets = cx.replica.state(cx.overlay, partition)?.forgotten;
+    let state = cx.replica.state(cx.overlay, partition)?;
+    let (resets, seen) = (state.forgotten, (!alone && plain.is_none()).then(|| state.seen.clone()));
     let held = ReplicaRows::new(rows, Default::default());
     // A key that is cached here is probably cached on the other owners too, where its rows are as cheap to compare, unless
     // an index must find them. A write's pre-read needs more than live rows: it also acts on tombstones and operation IDs.
     let is_costly = cx.replica.objects.misses != misses || running.paging.walk.is_some();
     let by_context = is_costly && !alone && running.needs.is_read() && cx.view.version() >= SNAPSHOTS_VERSION;
     let context = if by_context { cx.replica.context_digest(partition) } else { None };
-    Ok(LocalRead { held, plain, digest, context, version, resets })
+    Ok(LocalRead { held, plain, digest, context, seen, version, resets })
 }
 
 /// Returns true if the key has several owners and a reply from any one of them satisfies `quorum`. Always false for

@@ -14,6 +14,7 @@ use crate::data::id::NodeId;
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::Reply;
+use crate::data::path::Component;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::read;
 use crate::node::types::facts::Reach;
@@ -79,7 +80,7 @@ pub(super) fn merge_replies(
     let as_of = cx.as_of(running.partition)?;
     let owner = local.is_some();
     let mut held: Vec<(NodeId, ReplicaRows)> = Vec::with_capacity(1 + same.len() + replies.len());
-    if let Some(LocalRead { held: mut local, plain, version, resets, .. }) = local {
+    if let Some(LocalRead { held: mut local, plain, seen, version, resets, .. }) = local {
         let state = cx.replica.state(cx.overlay, running.partition)?;
         if state.forgotten != resets {
             // The partition was reset since the local read, so the local rows no longer match the causal context.
@@ -109,6 +110,9 @@ pub(super) fn merge_replies(
         } else {
             std::mem::take(&mut asked)
         };
+        if overtaken && !same.is_empty() && seen.is_some_and(|seen| has_late_entries(cx, &now, &seen)) {
+            return Ok(ReadDecision::Restart(Restart::DigestsInsufficient));
+        }
         // If no increment can be counted twice, the replies need not be distinguished.
         if agreed && now.counted_beside().is_empty() {
             if matches!(running.probe.state, ProbeState::Reading(_)) {
@@ -171,6 +175,17 @@ pub(super) fn merge_replies(
     }
     let has_demand = demand.is_some();
     Ok(ReadDecision::Merged(Merged { object, held, hinted, scope, op_known, mixed, has_demand, owner, as_of }))
+}
+
+/// Returns true if `object` has an entry of another coordinator that arrived after the local replica had the context `seen`.
+///
+/// An owner with a matching digest may have removed that entry long ago. For example, n1 misses a push and the pop of its
+/// element, so its list equals that of n2. A hint then delivers the push to n1, whose next pop must not return the element.
+fn has_late_entries(cx: &RequestContext, object: &Object, seen: &Context) -> bool {
+    let entries = object.rows.iter().filter(|(path, _)| path.component != Component::Register);
+    let mut dots = entries.flat_map(|(_, row)| row.removable());
+    dots.any(|dot| dot.incarnation != cx.replica.incarnation && !seen.contains(dot))
+        && cx.options.planted != InjectedBug::LateEntriesTrusted
 }
 
 /// Returns the part of the key to read next for an operation that reads only some rows (such as `SPOP` or `EXISTS`), or

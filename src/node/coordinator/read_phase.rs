@@ -6,6 +6,7 @@ use super::node_set::{NodeMap, NodeSet};
 use super::quorum::Quorum;
 use super::{RequestContext, ack};
 use crate::data::consistency::Ack;
+use crate::data::context::Context;
 use crate::data::id::NodeId;
 use crate::data::mutation::Delta;
 use crate::node::replica::packed::{Packed, digest};
@@ -79,6 +80,8 @@ pub struct LocalRead {
     pub digest: Option<u128>,
     /// The digest of the causal context under which the rows were read, if other owners may confirm the read by it.
     pub context: Option<u128>,
+    /// The causal context under which the rows were read. `None` for a plain string, or if no other owner is asked.
+    pub seen: Option<Context>,
     /// The partition's change counter at the time of the local read, to detect later changes to the key's rows.
     pub version: u64,
     /// How often the local copy of the partition had been discarded at the time of the read. If the count changes, the

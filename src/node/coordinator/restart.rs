@@ -32,9 +32,9 @@ pub(super) enum Restart {
     TreatAsRetry,
     /// An increment found that the local value is not a number, but another replica may hold a newer value.
     RecheckNumber,
-    /// An owner that had replied with a matching digest did not send its rows and causal context. It may know of a
-    /// removal that no other reply shows, so its first reply must not count.
-    RereadFailed,
+    /// An owner with a matching digest may know of a removal that no other reply shows, so its reply must not count. Either
+    /// it did not send its rows and causal context when asked again, or the local replica has received an entry since.
+    DigestsInsufficient,
     /// The request has waited too long for the key lock.
     SkipKeyLock,
     /// The local rows do not suffice after all. They hold a retried increment, which another owner may know to be counted
@@ -88,7 +88,7 @@ impl Coordinator {
                 // The replica that reported the newer write may not reply again, and this node's clock may be behind.
                 running.timestamping.min = running.timestamping.min.max(timestamp);
             }
-            Restart::RereadFailed => running.skips_digests = true,
+            Restart::DigestsInsufficient => running.skips_digests = true,
             Restart::SkipKeyLock => running.skips_key_lock = true,
             Restart::Unconfirmed => running.confirmation = Confirmation::Refused,
             Restart::TreatAsRetry => {

@@ -105,7 +105,9 @@ impl Coordinator {
                 running.stage = Stage::Forwarded { to, tried };
                 self.forward_on(cx, running, true)
             }
-            Stage::Reading(reads) if reads.reread.is_waiting() => self.restart(cx, running, Restart::RereadFailed),
+            Stage::Reading(reads) if reads.reread.is_waiting() => {
+                self.restart(cx, running, Restart::DigestsInsufficient)
+            }
             Stage::Reading(reads) if reads.best_effort => self.decide(cx, running, reads),
             Stage::Reading(reads) if reads.is_met() => self.decide(cx, running, reads),
             Stage::Reading(mut reads) => {
@@ -207,7 +209,7 @@ impl Coordinator {
                     self.forward_on(cx, running, true)?;
                 }
                 Stage::Reading(reads) if reads.reread.waits_for(node) => {
-                    self.restart(cx, running, Restart::RereadFailed)?;
+                    self.restart(cx, running, Restart::DigestsInsufficient)?;
                 }
                 Stage::Reading(mut reads) => {
                     reads.failed.insert(node);

@@ -235,3 +235,26 @@ fn a_set_wins_against_the_earlier_value_of_each_owner_that_acknowledges_it() {
         assert_eq!(replies[1], text(winner));
     }
 }
+
+#[test]
+fn a_pop_does_not_take_a_popped_element_whose_push_arrives_during_its_pre_read() {
+    for (planted, popped) in [(InjectedBug::None, "v0"), (InjectedBug::LateEntriesTrusted, "late")] {
+        let mut cluster = Cluster::distant_with_bug(planted);
+        cluster.set_version(7);
+        cluster.run(0, "k", push(values(2)));
+        cluster.wait(1);
+        cluster.repairs = false;
+        cluster.isolate(Some(0));
+        let late = ListOp::Push { end: End::Left, values: vec!["late".into()], if_exists: false }.into_op();
+        let request = cluster.request("k", late, Consistency::default());
+        let pushed = cluster.submit(1, request, Terms::default());
+        let delayed = cluster.copy_next_write();
+        cluster.answer(pushed).0.result.unwrap();
+        assert_eq!(cluster.run(1, "k", pop(1)), Reply::Members(vec!["late".into()]));
+        cluster.isolate(None);
+        let request = cluster.request("k", pop(1), Consistency::default());
+        let ticket = cluster.submit(0, request, Terms::default());
+        cluster.deliver(0, delayed);
+        assert_eq!(cluster.answer(ticket).0.result, Ok(Reply::Members(vec![popped.into()])));
+    }
+}

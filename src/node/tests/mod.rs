@@ -45,6 +45,7 @@ use crate::ring::record::{LATEST_VERSION, Record};
 use crate::ring::view::View;
 use crate::storage::{self, Batch, MemoryStore, Space, Storage, StoreError, Visitor};
 use crate::wire::control::HandoverBody;
+use crate::wire::message::Body;
 use crate::wire::shard_message::Message;
 
 /// A store that counts the entries that are read from it.
@@ -267,6 +268,26 @@ impl Cluster {
         if self.are_linked(node, to) && !self.cut.contains(&(node, to)) {
             self.schedule(self.now.mono_us + if is_far { self.delay_us } else { 0 }, to, Some(event));
         }
+    }
+
+    /// Lets time pass until a write is on its way to an owner, and returns a copy of that message.
+    fn copy_next_write(&mut self) -> Event {
+        for _ in 0..1_000 {
+            for (_, event) in self.queue.values() {
+                if let Some(Event::Peer(Received { from, epoch, message, .. })) = event
+                    && matches!(message, Message::Data { message, .. } if matches!(message.body, Body::Replicate { .. }))
+                {
+                    return Event::Peer(Received {
+                        from: *from,
+                        epoch: *epoch,
+                        arrived_us: 0,
+                        message: message.clone(),
+                    });
+                }
+            }
+            self.tick(1);
+        }
+        panic!("no write was sent within a second")
     }
 
     fn tick(&mut self, ms: u64) {
