@@ -1,5 +1,9 @@
 //! Dials a member whenever there is no link to it, and backs off after failures.
+//!
+//! Dials take turns. If 64 nodes on a busy machine all dialled each other at once, most handshakes would time out after they
+//! had used the CPU, and their repetitions would keep the machine busy.
 
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -15,6 +19,10 @@ use crate::net::tls::TlsError;
 
 /// A link that lasted this long resets the redial backoff.
 const STABLE_LINK_US: u64 = 1_000_000;
+/// The number of dials that have a turn at once.
+pub(super) const TURNS: usize = 2;
+/// A dial gives up its turn after this time and goes on, so that members that are down delay the others only a little.
+const TURN: Duration = Duration::from_millis(250);
 
 /// Dials one peer whenever it has no link. Ends when the peer is removed or `Peers` is dropped.
 pub(super) async fn maintain_link(inner: Weak<Inner>, peer: Arc<Peer>) {
@@ -35,6 +43,7 @@ pub(super) async fn maintain_link(inner: Weak<Inner>, peer: Arc<Peer>) {
         }
         let Some(peers) = inner.upgrade() else { return };
         let courtesy_ms = if peer.dials_first { 0 } else { peers.options.courtesy_ms };
+        let turns = peers.dial_turns.clone();
         drop(peers);
         // A kick ends the wait early. An incoming link is noticed after the wait.
         let kicked = async {
@@ -43,10 +52,17 @@ pub(super) async fn maintain_link(inner: Weak<Inner>, peer: Arc<Peer>) {
             }
         };
         let _ = timeout(Duration::from_millis(wait_ms + courtesy_ms), kicked).await;
+        let turn = turns.acquire().await;
         let Some(peers) = inner.upgrade() else { return };
         if peer.current().is_none() && !peer.removed.load(Ordering::Relaxed) {
             peer.kicked.store(false, Ordering::Relaxed);
-            wait_ms = dial(&peers, &peer).await;
+            let mut dialling = pin!(dial(&peers, &peer));
+            let early = timeout(TURN, &mut dialling).await;
+            drop(turn);
+            wait_ms = match early {
+                Ok(wait_ms) => wait_ms,
+                Err(_) => dialling.await,
+            };
         }
     }
 }
