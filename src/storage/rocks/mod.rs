@@ -434,7 +434,7 @@ impl Storage for RocksStore {
         let written_bytes = self
             .files_bytes(|name| name.extension().is_some_and(|kind| kind == "sst"))
             .saturating_sub(in_use.iter().sum());
-        (compacting_mib(&levels) << 20).saturating_sub(written_bytes)
+        (compacting_mib(&levels, tuning::background_jobs()) << 20).saturating_sub(written_bytes)
     }
 }
 
@@ -505,14 +505,14 @@ fn levels_mib(value: &str) -> Vec<u64> {
 /// result never exceeds the total size.
 ///
 /// A space's level-0 tables are merged all at once with its first non-empty sorted level. Under heavy writes both grow
-/// far beyond their targets; 1.8 GB has been observed. One ordinary compaction may run at the same time.
-fn compacting_mib(spaces: &[Vec<u64>]) -> u64 {
+/// far beyond their targets; 1.8 GB has been observed. Each job but the flushing one and that one may run an ordinary compaction at the same time.
+fn compacting_mib(spaces: &[Vec<u64>], jobs: u64) -> u64 {
     let newest = |levels: &Vec<u64>| {
         let sorted = levels.iter().skip(1).find(|mib| **mib > 0);
         levels.first().into_iter().chain(sorted).sum::<u64>()
     };
     let all = spaces.iter().flatten().sum::<u64>();
-    all.min(spaces.iter().map(newest).sum::<u64>() + 2 * (COMPACTION_BYTES_MAX >> 20))
+    all.min(spaces.iter().map(newest).sum::<u64>() + (jobs - 2) * 2 * (COMPACTION_BYTES_MAX >> 20))
 }
 
 /// Returns true if every key in `from <= key < to` starts with the first [`ROW_PREFIX_BYTES`] bytes of `from`.
@@ -625,9 +625,9 @@ mod tests {
     fn estimates_the_space_needed_for_compaction() {
         let value = "Level Files Size(MB)\n--------------------\n  0        2       12\n  1        0        0\n";
         assert_eq!(levels_mib(value), [12, 0]);
-        assert_eq!(compacting_mib(&[vec![], vec![0, 0]]), 0);
-        assert_eq!(compacting_mib(&[vec![20, 0, 280], vec![7, 0, 0]]), 307, "capped at the total size");
-        assert_eq!(compacting_mib(&[vec![20, 0, 250, 100_000], vec![30, 0, 0, 5_000]]), 270 + 5_030 + 512);
+        assert_eq!(compacting_mib(&[vec![], vec![0, 0]], 3), 0);
+        assert_eq!(compacting_mib(&[vec![20, 0, 280], vec![7, 0, 0]], 3), 307, "capped at the total size");
+        assert_eq!(compacting_mib(&[vec![20, 0, 250, 100_000], vec![30, 0, 0, 5_000]], 3), 270 + 5_030 + 512);
 
         let folder = tempfile::tempdir().unwrap();
         let store = RocksStore::open(folder.path(), RocksOptions::default()).unwrap();

@@ -1,6 +1,7 @@
 //! The options with which RocksDB is opened.
 
 use std::hash::{BuildHasher, RandomState};
+use std::sync::LazyLock;
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LogLevel, LruCacheOptions,
@@ -60,6 +61,28 @@ pub(super) fn block_cache(memory_bytes: usize) -> Cache {
     Cache::new_lru_cache_opts(&options)
 }
 
+/// Returns the number of threads that flush and compact. It follows the cores that this process may use.
+pub(super) fn background_jobs() -> u64 {
+    static JOBS: LazyLock<u64> =
+        LazyLock::new(|| jobs_for(std::thread::available_parallelism().map_or(1, usize::from)));
+    *JOBS
+}
+
+fn jobs_for(cores: usize) -> u64 {
+    (cores as u64 / 2).clamp(3, 16)
+}
+
+/// Returns the size of a space's write buffer. Beyond 64 MiB it grows at a quarter of the rate, because a larger memtable
+/// makes each insert slower.
+fn write_buffer_bytes(space: Space, memory_bytes: usize) -> usize {
+    let share = match space {
+        Space::Rows => memory_bytes / 8,
+        Space::Log => memory_bytes / 16,
+        Space::Hints | Space::Meta => memory_bytes / 32,
+    };
+    share.clamp(1 << 20, (share / 4).clamp(64 << 20, 256 << 20))
+}
+
 pub(super) fn db_options(memory_bytes: usize, buffers: &WriteBufferManager) -> Options {
     let mut options = Options::default();
     options.create_missing_column_families(true);
@@ -73,9 +96,9 @@ pub(super) fn db_options(memory_bytes: usize, buffers: &WriteBufferManager) -> O
     // A rarely written space keeps old logs alive. Beyond this size it is flushed, which also bounds replay time.
     options.set_max_total_wal_size((memory_bytes as u64).clamp(64 << 20, 1 << 30));
 
-    // One thread flushes and one compacts. A second compaction thread starts when level-0 tables pile up, because the
-    // first may be busy with deeper levels until writes stall.
-    options.set_max_background_jobs(3);
+    // RocksDB gives a quarter of the jobs to flushes. It runs one compaction at a time until level-0 tables pile up, because
+    // that one may be busy with deeper levels until writes stall.
+    options.set_max_background_jobs(background_jobs() as i32);
     // Have the kernel write steadily, because bursts make an fsync wait. Durability does not depend on this.
     options.set_bytes_per_sync(1 << 20);
     options.set_wal_bytes_per_sync(1 << 20);
@@ -143,12 +166,7 @@ pub(super) fn space_options(
     // Compact a table early if half of any 10,000 consecutive entries are tombstones, so that scans need not skip them.
     options.add_compact_on_deletion_collector_factory(10_000, 5_000, 0.5);
 
-    let write_buffer_bytes = match space {
-        Space::Rows => memory_bytes / 8,
-        Space::Log => memory_bytes / 16,
-        Space::Hints | Space::Meta => memory_bytes / 32,
-    };
-    let write_buffer_bytes = write_buffer_bytes.clamp(1 << 20, 64 << 20);
+    let write_buffer_bytes = write_buffer_bytes(space, memory_bytes);
     options.set_write_buffer_size(write_buffer_bytes / 256 * buffer_share);
     // Keys are hashed, so every four flushed tables are merged with the whole first sorted level. That level must
     // therefore be no larger than they are. RocksDB's default of 256 MiB suits only the largest write buffers.
@@ -189,4 +207,16 @@ pub(super) fn space_options(
 /// Returns the number of level-0 tables at which a space has a compaction backlog.
 pub(super) fn level0_tables_max(space: Space) -> u64 {
     if space == Space::Log { 2 * LOG_TABLES } else { LEVEL0_TABLES_MAX }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn jobs_and_write_buffers_follow_the_machine() {
+        assert_eq!([1, 2, 8, 32, 128].map(jobs_for), [3, 3, 4, 16, 16]);
+        let rows_mib = |memory_mib: usize| write_buffer_bytes(Space::Rows, memory_mib << 20) >> 20;
+        assert_eq!([32, 256, 2_048, 4_096, 8_192, 65_536].map(rows_mib), [4, 32, 64, 128, 256, 256]);
+    }
 }

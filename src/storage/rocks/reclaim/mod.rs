@@ -18,6 +18,7 @@ use rocksdb::properties::{
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB, Range};
 
 use super::files::{self, BLOB_BYTES, BLOB_FILES, BLOB_GARBAGE_BYTES, space_property};
+use super::tuning::background_jobs;
 use super::{compacting_mib, family, flush_all, has_backlog, levels_mib};
 use crate::storage::contract::{Batch, Op, Space};
 use policy::{Changes, REVIEW_SECONDS, Usage};
@@ -171,7 +172,7 @@ impl Reviewer {
     fn headroom(&self, space: Space) -> Result<u64, rocksdb::Error> {
         let levels = self.db.property_value_cf(family(&self.db, space), LEVELSTATS)?.unwrap_or_default();
         let buffered_bytes = space_property(&self.db, space, rocksdb::properties::CUR_SIZE_ALL_MEM_TABLES);
-        let step_bytes = compacting_mib(&[levels_mib(&levels)]) << 20;
+        let step_bytes = compacting_mib(&[levels_mib(&levels)], background_jobs()) << 20;
         let needed_bytes = self.changes[space.index()].needed_bytes(&self.usage(space)?, step_bytes);
         Ok(self.free_bytes().saturating_sub(needed_bytes + buffered_bytes))
     }
