@@ -50,6 +50,7 @@ impl QuicDispatcher {
 
     pub fn ready(&self, handle: &Handle) {
         let _ = self.handle.set(handle.downgrade());
+        handle.announce_interest(None);
     }
 
     fn handle(&self) -> Option<Handle> {
@@ -212,6 +213,8 @@ impl Inbound for QuicDispatcher {
         if let Some(handle) = self.handle() {
             handle.control().greet(node);
             handle.access().greet(node);
+            // The caller holds the locks of the link.
+            self.runtime.spawn(async move { handle.announce_interest(Some(node)) });
         }
     }
 

@@ -16,6 +16,7 @@ pub mod counters;
 pub mod fault;
 #[doc(hidden)]
 pub mod frame;
+pub(crate) mod interest;
 pub(crate) mod levels;
 #[doc(hidden)]
 pub mod message;

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::interest::Announcement;
 use super::proxy::ProxyMessage;
 use crate::data::context::Context;
 use crate::data::id::NodeId;
@@ -15,21 +16,42 @@ pub(crate) enum RelayMessage {
     /// A message for the receiver's subscribers.
     Publish(Publication),
     /// Asks for the receiver's causal contexts of the partitions that contain these slots.
-    AskContexts { ticket: u64, slots: Vec<u16> },
+    AskContexts {
+        ticket: u64,
+        slots: Vec<u16>,
+    },
     /// The reply to `AskContexts`, in the order of the slots. An entry is `None` if the context could not be read.
-    Contexts { ticket: u64, contexts: Vec<Option<Context>> },
+    Contexts {
+        ticket: u64,
+        contexts: Vec<Option<Context>>,
+    },
     /// A request that a leaving node passes on, or the reply with the same ticket. Needs a link of version 7.
-    Proxy { ticket: u64, message: Box<ProxyMessage> },
+    Proxy {
+        ticket: u64,
+        message: Box<ProxyMessage>,
+    },
     /// The sender has clients that wait for the keys with these hashes. This and the rest need cluster version 7.
     Await(Vec<u64>),
     /// The keys with these hashes may have new elements.
     Wake(Vec<u64>),
     /// A question about the receiver's subscribers.
-    Ask { ticket: u64, question: Question },
+    Ask {
+        ticket: u64,
+        question: Question,
+    },
     /// The reply to `Ask`.
-    Answer { ticket: u64, audience: Audience },
+    Answer {
+        ticket: u64,
+        audience: Audience,
+    },
     /// Like `Wake`, but the receiver passes on each wake-up that its waiters do not use up. Needs cluster version 8.
     WakeInTurn(Vec<WakeUp>),
+    /// The messages that the sender may have subscribers for. This and its acknowledgement need a link of version 8.
+    Interest(Announcement),
+    InterestKnown {
+        process: u64,
+        number: u64,
+    },
 }
 
 /// The news that a key may have new elements. It visits the nodes that wait for the key in the cyclic order of their IDs.
@@ -101,6 +123,11 @@ mod tests {
             (answer(Audience::Names(Vec::new())), "07090100"),
             (answer(Audience::Refused("e".into())), "0709020165"),
             (RelayMessage::WakeInTurn(vec![WakeUp { hash: 8, first: NodeId(3) }]), "08010803"),
+            (
+                RelayMessage::Interest(Announcement { process: 7, number: 2, interest: Default::default() }),
+                "0907020000",
+            ),
+            (RelayMessage::InterestKnown { process: 7, number: 2 }, "0a0702"),
         ] {
             assert_eq!(format!("{:x}", codec::encode_v6(&message).slice(1..)), wanted);
         }

@@ -137,3 +137,19 @@ fn a_subscriber_that_loses_its_rights_is_disconnected() {
     admin.line("PUBLISH news secret");
     assert_eq!(restricted.reply(), "(end)");
 }
+
+#[test]
+fn a_subscriber_gets_the_first_message_after_its_confirmation_from_any_node() {
+    let cluster = Cluster::shared();
+    let (mut subscriber, mut publishers) = (cluster.resp(1), [cluster.patient(2), cluster.patient(3)]);
+    for at in 0..100 {
+        let publisher = &mut publishers[at % 2];
+        assert_eq!(publisher.line(&format!("SPUBLISH fresh:{at} early")), ":0");
+        assert_eq!(
+            subscriber.line(&format!("SSUBSCRIBE fresh:{at}")),
+            format!("[ssubscribe, fresh:{at}, :{}]", at + 1)
+        );
+        assert_eq!(publisher.line(&format!("SPUBLISH fresh:{at} x")), ":1");
+        assert_eq!(subscriber.reply(), format!("[smessage, fresh:{at}, x]"));
+    }
+}

@@ -23,11 +23,19 @@ pub(super) struct Censuses {
 
 impl Censuses {
     pub fn receive(&self, from: NodeId, ticket: u64, answer: Audience) {
-        lock(&self.unresponsive).remove(&from);
+        self.note_answer(from);
         if let Some(census) = lock(&self.pending).get(&ticket) {
             // The caller may have stopped waiting.
             drop(census.send((from, answer)));
         }
+    }
+
+    pub fn note_answer(&self, from: NodeId) {
+        lock(&self.unresponsive).remove(&from);
+    }
+
+    pub fn note_silence(&self, nodes: &[NodeId]) {
+        lock(&self.unresponsive).extend(nodes);
     }
 
     pub fn is_responsive(&self, node: NodeId) -> bool {
@@ -62,7 +70,7 @@ impl Census {
             }
         };
         if tokio::time::timeout(timeout, all).await.is_err() {
-            lock(&self.node.inner.censuses.unresponsive).extend(&self.awaited);
+            self.node.inner.censuses.note_silence(&self.awaited);
         }
         answers
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod census;
 mod http;
+mod interest;
 mod machine;
 mod member;
 mod namespaces;
@@ -107,6 +108,7 @@ struct Inner {
     expired_in_transit: AtomicU64,
     relay: relay::Relay,
     censuses: census::Censuses,
+    interests: interest::Interests,
     wakeups: Arc<Wakeups>,
     proxy: proxy::Proxy,
     probes: probes::Probes,
@@ -147,6 +149,7 @@ impl Handle {
             expired_in_transit: AtomicU64::new(0),
             relay: relay::Relay::default(),
             censuses: census::Censuses::default(),
+            interests: interest::Interests::default(),
             wakeups: Arc::new(wakeups),
             proxy: proxy::Proxy::new(),
             probes: probes::Probes::default(),

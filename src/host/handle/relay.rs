@@ -26,6 +26,7 @@ use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::ring::slot;
 use crate::ring::view::View;
 use crate::wire::frame::Class;
+use crate::wire::interest::Interest;
 use crate::wire::peer_frame::PeerFrame;
 use crate::wire::relay::{Audience, Question, RelayMessage};
 
@@ -68,6 +69,9 @@ impl Backlog {
 pub(crate) trait Subscribers: Send + Sync {
     /// Answers a question, and queues its message, if any, for each matching subscriber. Must not block.
     fn answer(&self, question: &Question) -> Audience;
+
+    /// Returns the summary of all subscriptions.
+    fn interest(&self) -> Interest;
 }
 
 type Contexts = Vec<Option<Context>>;
@@ -130,11 +134,13 @@ impl Handle {
         }
     }
 
-    /// Sends a message or question to every other member, at most once. Fails, without sending it to any member, if the
-    /// link to a member that is up has no capacity for it. Before cluster version 7, no member answers.
+    /// Sends a question to every other member, or a message to those that may have subscribers for it, at most once. Fails,
+    /// without sending it to any member, if the link to a member that is up has no capacity for it. Before cluster version 7,
+    /// no member answers.
     pub(crate) fn broadcast(&self, question: Question) -> Result<Census, RequestError> {
         let (view, mut census) = (self.view(), Census::new(self));
-        let (is_answered, publishes) = (view.version() >= SNAPSHOTS_VERSION, matches!(question, Question::Deliver(_)));
+        let publication = if let Question::Deliver(publication) = &question { Some(publication.clone()) } else { None };
+        let (is_answered, publishes) = (view.version() >= SNAPSHOTS_VERSION, publication.is_some());
         let message = match question {
             question if is_answered => RelayMessage::Ask { ticket: census.ticket, question },
             Question::Deliver(publication) => RelayMessage::Publish(publication),
@@ -148,6 +154,9 @@ impl Handle {
         }
         for member in view.peers_of(self.me()) {
             let link = self.inner.shared.peers.control_link(member.id);
+            if publication.as_ref().zip(link.as_ref()).is_some_and(|(it, link)| self.is_unwanted(it, member.id, link)) {
+                continue;
+            }
             let link = link.filter(|link| view.is_up(member.id) || !CONGESTED.is_reached_on(link));
             if link.is_none_or(|link| link.send(Class::Transfer, &frame).is_err()) {
                 self.inner.relay.unsent.fetch_add(publishes.into(), Ordering::Relaxed);
@@ -163,7 +172,12 @@ impl Handle {
 
     fn ask_subscribers(&self, question: &Question) -> Audience {
         let subscribers = lock(&self.inner.relay.subscribers).as_ref().and_then(Weak::upgrade);
-        subscribers.map_or(Audience::Counts(Vec::new()), |subscribers| subscribers.answer(question))
+        let Some(subscribers) = subscribers else { return Audience::Counts(Vec::new()) };
+        let audience = subscribers.answer(question);
+        if matches!((question, &audience), (Question::Deliver(_), Audience::Counts(counts)) if counts == &[0]) {
+            self.narrow_interest(|| subscribers.interest());
+        }
+        audience
     }
 
     fn send_answer(&self, to: NodeId, ticket: u64, audience: Audience) {
@@ -245,6 +259,10 @@ impl Handle {
             RelayMessage::Publish(publication) => drop(self.ask_subscribers(&Question::Deliver(publication))),
             RelayMessage::Ask { ticket, question } => self.send_answer(from, ticket, self.ask_subscribers(&question)),
             RelayMessage::Answer { ticket, audience } => self.inner.censuses.receive(from, ticket, audience),
+            RelayMessage::Interest(announcement) => self.take_interest(from, announcement),
+            RelayMessage::InterestKnown { process, number } => {
+                self.take_interest_acknowledgement(from, process, number)
+            }
             RelayMessage::Await(hashes) => {
                 let new = self.wakeups().record_interest(from, hashes, clock::mono_us());
                 if !new.is_empty() {

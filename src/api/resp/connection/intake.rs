@@ -142,6 +142,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.exclusive
             || is_delivering
             || self.awaited.is_some()
+            || self.announcing.is_some()
             || (self.held.is_some() && !self.queue.is_empty())
             || self.queue.len() >= pipeline_max
             || self.out.len() >= self.out_bytes_high()

@@ -124,7 +124,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 None => Action::Run(Runnable::Plan(plan)),
             },
             Task::Publish(request) => Action::Run(Runnable::Job(self.pubsub_job(request, terms))),
-            Task::Subscribe(change, names) => self.change_subscriptions(change, &names).map(|()| Action::Pushed)?,
+            Task::Subscribe(change, names) => {
+                self.change_subscriptions(change, &names, terms).map(|()| Action::Pushed)?
+            }
             Task::Wait { known, wanted, timeout } => self.wait_action(known, wanted, timeout, terms),
             Task::Info { plan, is_fresh } => self.info_action(plan, is_fresh, terms),
             Task::Flush(namespace) => Action::Run(Runnable::Job(self.flush_job(namespace, terms, backend.clone()))),

@@ -3,7 +3,9 @@
 //! Waiting messages are written before waiting replies. The confirmation of a subscription change is queued as a
 //! message, but keeps its place among the replies because such a command runs alone on its connection.
 
+use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -14,12 +16,22 @@ use crate::api::resp::error;
 use crate::api::resp::frame::{Frame, Version};
 use crate::api::resp::memory::{self, Threshold};
 use crate::api::resp::outcome::ErrorReply;
-use crate::api::resp::pubsub::Change;
+use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::pubsub::subscriber::Subscriber;
+use crate::api::resp::pubsub::{Change, Topic};
 use crate::data::acl::Action;
+use crate::wire::interest::Interest;
+
+/// The wait until the other members know of a subscription. Its confirmation and all later commands wait too.
+pub(super) type Announcing = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    pub(super) fn change_subscriptions(&mut self, change: Change, names: &[Bytes]) -> Result<(), ErrorReply> {
+    pub(super) fn change_subscriptions(
+        &mut self,
+        change: Change,
+        names: &[Bytes],
+        terms: RequestOptions,
+    ) -> Result<(), ErrorReply> {
         let subscriber = self
             .subscriber
             .get_or_insert_with(|| Subscriber::new(self.server.broker.clone(), self.session.client.clone()));
@@ -29,13 +41,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 if !self.backpressure.account.allows(bytes, Threshold::Reject) {
                     return Err(memory::exhausted().into());
                 }
-                subscriber.subscribe(topic, names, self.server.memory.subscription_bytes_max())
+                subscriber.subscribe(topic, names, self.server.memory.subscription_bytes_max())?;
+                self.announcing = self.announce(topic, names, terms);
+                Ok(())
             }
             Change::Unsubscribe(topic) => {
                 subscriber.unsubscribe(topic, names);
                 Ok(())
             }
         }
+    }
+
+    /// Tells the other members of new subscriptions. Returns the wait for their acknowledgements, if one is needed.
+    fn announce(&self, topic: Topic, names: &[Bytes], terms: RequestOptions) -> Option<Announcing> {
+        let (node, mut added) = (self.server.node()?, Interest::default());
+        names.iter().for_each(|name| added.add(topic, name));
+        let (number, timeout) = (node.widen_interest(&added)?, Duration::from_micros(terms.timeout_us / 2));
+        Some(Box::pin(async move { node.until_interest_is_known(number, timeout).await }))
     }
 
     /// Returns the reply to a command that a subscribed connection treats differently. In RESP2 a message looks like a
@@ -59,9 +81,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Returns false once a closing connection has encoded its last reply, so that a busy channel cannot keep it open.
+    /// Returns false while a confirmation waits for the other members. Also returns false once a closing connection has
+    /// encoded its last reply, so that a busy channel cannot keep it open.
     fn takes_pushes(&self) -> bool {
-        !self.session.closing || !self.queue.is_empty()
+        self.announcing.is_none() && (!self.session.closing || !self.queue.is_empty())
     }
 
     /// Encodes waiting messages until the output buffer holds `out_bytes_max` bytes.
@@ -92,6 +115,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// has fallen too far behind or its user has been revoked.
     pub(super) fn poll_pushes(&mut self, context: &mut Context<'_>) -> Poll<bool> {
         let Some(subscriber) = &mut self.subscriber else { return Poll::Pending };
+        if self.announcing.take_if(|announcing| announcing.as_mut().poll(context).is_ready()).is_some() {
+            return Poll::Ready(true);
+        }
         if subscriber.is_revoked(context) {
             return Poll::Ready(false);
         }

@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 
 use super::pacing::Pacing;
 use super::pipeline::{Pipeline, Role};
+use super::pushes::Announcing;
 use crate::api::backend::Backend;
 use crate::api::resp::access;
 use crate::api::resp::backpressure::Backpressure;
@@ -171,6 +172,7 @@ pub(super) struct Connection<S> {
     pub watches_eof: bool,
     /// A login or a change to users that has not finished. No later command starts before it has.
     pub awaited: Option<(Deferred, ReplyStyle)>,
+    pub announcing: Option<Announcing>,
     pub wait: Option<Wait>,
     /// The blocking commands whose replies have not been written yet, by ticket. Dropping one puts its elements back.
     pub undelivered: Vec<(u64, oneshot::Sender<()>)>,
@@ -222,6 +224,7 @@ impl<S> Connection<S> {
             transaction: Transaction::default(),
             watches_eof: false,
             awaited: None,
+            announcing: None,
             wait: None,
             undelivered: Vec::new(),
             publishing: None,
@@ -243,7 +246,11 @@ impl<S> Connection<S> {
     }
 
     pub(super) fn is_over(&self) -> bool {
-        let quiet = self.queue.is_empty() && self.awaited.is_none() && self.out.is_empty() && !self.unflushed;
+        let quiet = self.queue.is_empty()
+            && self.awaited.is_none()
+            && self.announcing.is_none()
+            && self.out.is_empty()
+            && !self.unflushed;
         quiet && (self.session.closing || (self.ended && self.held.is_none() && !self.blocked))
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! ```text
 //!  PUBLISH -> Broker -> the inbox of each local subscriber -> its connection
-//!               '-> every other member (`host::handle::relay`) -> its Broker -> ...
+//!               '-> each member that may want it (`host::handle::relay`) -> its Broker -> ...
 //! ```
 //!
-//! Subscriptions are local to their node, because every message goes to every member. No message is skipped without
+//! The other members know only a summary of a node's subscriptions (`host::handle::interest`). No message is skipped without
 //! notice while the members are up and linked: a publisher waits for congested links (see [`pace`]), and a subscriber
 //! whose inbox overflows is disconnected.
 
@@ -25,6 +25,7 @@ use crate::api::resp::glob::Matcher;
 use crate::api::resp::plan::RequestOptions;
 use crate::host::handle::Handle;
 use crate::host::handle::relay::Subscribers;
+use crate::wire::interest::Interest;
 pub(super) use crate::wire::relay::Topic;
 use crate::wire::relay::{Audience, Publication, Question};
 
@@ -141,6 +142,14 @@ impl Subscribers for Broker {
                 return names.map_or_else(|refusal| Audience::Refused(refusal.into()), Audience::Names);
             }
         })
+    }
+
+    fn interest(&self) -> Interest {
+        let mut interest = Interest::default();
+        for topic in [Topic::Channel, Topic::Pattern, Topic::Shard] {
+            self.read()[topic as usize].keys().for_each(|name| interest.add(topic, name));
+        }
+        interest
     }
 }
 
