@@ -34,4 +34,4 @@ pub(crate) use operator::Operator;
 pub(crate) use plan::{NodePlan, Plan, PlanHash};
 pub(crate) use progress::ChangeProgress;
 pub(crate) use recovery::RecoveryPlan;
-pub(crate) use survey::Survey;
+pub(crate) use survey::{Survey, awaited_members};

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{ChangeError, Operator, Survey};
+use super::{ChangeError, Operator, Survey, awaited_members};
 use crate::admin::sync_barrier::SyncBarrier;
 use crate::client::Client;
 use crate::net::entropy;
@@ -57,17 +57,19 @@ impl Operator {
     async fn obstacles(&self, survey: &Survey, command: &Command, delivered: &mut Vec<String>) -> Vec<String> {
         let is_addition = matches!(command, Command::AddPolicy(_));
         let describe = |member: &Member| {
-            let reason = match survey.status(member) {
-                None => "does not answer",
-                Some(status) if status.record.epoch < survey.record.epoch || !status.record.reflects(command) => {
+            let reason = match survey.status(member)? {
+                status if status.record.epoch < survey.record.epoch || !status.record.reflects(command) => {
                     "does not have the change"
                 }
-                Some(status) if is_addition && !status.is_done => "has not finished its earlier work",
-                Some(_) => return None,
+                status if is_addition && !status.is_done => "has not finished its earlier work",
+                _ => return None,
             };
             Some(format!("{} {reason}", member.name))
         };
+        let silent = survey.record.active().filter(|member| survey.status(member).is_none());
+        let silent: Vec<String> = silent.map(|member| member.name.clone()).collect();
         let mut obstacles: Vec<String> = survey.record.active().filter_map(describe).collect();
+        obstacles.extend((!silent.is_empty()).then(|| awaited_members(&silent)));
         if !obstacles.is_empty() || !is_addition {
             return obstacles;
         }

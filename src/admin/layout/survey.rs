@@ -19,6 +19,14 @@ pub(crate) struct Survey {
     pub(super) replies: Replies,
 }
 
+/// Tells the operator that a procedure cannot end without the members `names`, and what to do about it.
+pub(crate) fn awaited_members(names: &[String]) -> String {
+    match names {
+        [name] => format!("{name} does not answer (start it or, if it is lost, run `tidewater layout evict {name}`)"),
+        _ => format!("{} do not answer (start them, or see `tidewater doctor` if they are lost)", names.join(", ")),
+    }
+}
+
 impl Survey {
     /// Returns the status of a member and the address at which it answered. A member that has moved may have answered
     /// at a seed address instead of the one in the layout.

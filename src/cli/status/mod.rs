@@ -22,6 +22,7 @@ use super::{CliError, connect, emit, exit_code, render};
 use crate::admin::ClusterStatus;
 #[doc(hidden)]
 pub use crate::admin::ClusterStatus as Census;
+use crate::admin::layout::awaited_members;
 use crate::admin::sync_barrier::SyncBarrier;
 use crate::client::{Client, ClientError};
 use crate::data::consistency::Consistency;
@@ -31,6 +32,9 @@ use crate::net::entropy;
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The timeout of one status request while `--wait` is polling.
 const POLL_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// `--wait` names the members that do not answer once it has waited this long. They may merely be starting.
+const QUIET_WAIT: Duration = Duration::from_secs(2);
 
 /// Prints the cluster's status. With `--wait`, first polls until the cluster reaches the requested state.
 pub async fn run(args: StatusArgs) -> Result<ExitCode, CliError> {
@@ -79,6 +83,7 @@ async fn wait(
     timeout: Duration,
 ) -> Result<ClusterStatus, CliError> {
     let (mut barrier, asker) = (SyncBarrier::new(client.layout().0), client.within(POLL_TIMEOUT));
+    let (began, mut named) = (entropy::instant(), Vec::new());
     loop {
         let left = until.saturating_duration_since(entropy::instant());
         let cluster = ClusterStatus::poll(client, POLL_TIMEOUT.min(left.max(POLL_INTERVAL))).await;
@@ -93,6 +98,12 @@ async fn wait(
         };
         if is_reached {
             return Ok(cluster);
+        }
+        let silent = cluster.nodes.iter().filter(|(_, status)| status.is_err()).map(|(member, _)| member.name.clone());
+        let silent: Vec<String> = silent.collect();
+        if began.elapsed() >= QUIET_WAIT && silent.iter().any(|name| !named.contains(name)) {
+            eprintln!("waiting: {}", awaited_members(&silent));
+            named.extend(silent);
         }
         if left < POLL_INTERVAL {
             let wanted = match state {
