@@ -20,7 +20,7 @@ export BENCH_COMMIT := $(COMMIT)$(if $(and $(COMMIT),$(shell git --no-optional-l
 .PHONY: help setup setup-build setup-test setup-compilers build optimized install release demo lint clean
 .PHONY: test test-pure test-others test-install test-upgrade
 .PHONY: bench bench-compare bench-micro bench-floor bench-outage bench-deletes bench-growth bench-overload
-.PHONY: bench-commands bench-levels bench-soak
+.PHONY: bench-commands bench-levels bench-scale bench-soak
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)

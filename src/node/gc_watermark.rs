@@ -17,8 +17,8 @@
 //!    everything that the owners had at that point, which includes the writes that they made before they learned of a
 //!    removal.
 //!
-//! A member that is down or stores hints blocks garbage collection for all owners, and `tidewater status` names it.
-//! After the maximum downtime it is fenced and excluded (`node::fence`).
+//! The members of a round are those of the partition's circle (`ring::circle`). One that is down or stores hints blocks
+//! the round, and `tidewater status` names it. After the maximum downtime it is fenced and excluded (`node::fence`).
 //!
 //! Steps 4 and 5 establish causal stability (Baquero, Almeida and Shoker, "Making operation-based CRDTs
 //! operation-based", 2014). The watermark is the equivalent for data ordered by timestamps instead of dots.
@@ -299,15 +299,28 @@ impl GcRounds {
     /// Restarts each GC round that is waiting for a member newly listed in `without` (the members excluded for being
     /// down too long), or that left out a member no longer listed. A restarted round asks the rest of `members`.
     pub fn leave_out(&mut self, without: &[Fence], members: &[NodeId]) {
-        for round in self.rounds.values_mut() {
-            let back = round.without.iter().any(|fence| !without.contains(fence));
-            let waits =
-                without.iter().any(|fence| round.waiting.contains(&fence.node) && !round.without.contains(fence));
-            if back || waits {
-                round.without = without.to_vec();
-                round.start_over(members.iter().copied());
-            }
+        self.partitions().into_iter().for_each(|partition| self.leave_out_of(partition, without, members));
+    }
+
+    /// Like [`Self::leave_out`], for the round of one partition.
+    pub(crate) fn leave_out_of(&mut self, partition: Partition, without: &[Fence], members: &[NodeId]) {
+        let Some(round) = self.rounds.get_mut(&partition) else { return };
+        let back = round.without.iter().any(|fence| !without.contains(fence));
+        let waits = without.iter().any(|fence| round.waiting.contains(&fence.node) && !round.without.contains(fence));
+        if back || waits {
+            round.without = without.to_vec();
+            round.start_over(members.iter().copied());
         }
+    }
+
+    /// Returns the partitions that have a round in progress.
+    pub(crate) fn partitions(&self) -> Vec<Partition> {
+        self.rounds.keys().copied().collect()
+    }
+
+    /// Returns the members that the partition's round leaves out.
+    pub(crate) fn left_out(&self, partition: Partition) -> &[Fence] {
+        self.rounds.get(&partition).map_or(&[], |round| &round.without)
     }
 
     /// Returns a partition that is ready for garbage collection, with its bounds, and starts the pause before its next

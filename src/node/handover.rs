@@ -176,14 +176,15 @@ impl Handover {
     }
 
     /// Returns true if all requests and scans that started before the current phase of the layout change have ended. In
-    /// the last phase, the old copies of partitions and a departing member's hints must also have been handed over.
+    /// the last phase, this node must also have handed over its old copies, and its hints for the circles that it has left.
     fn has_finished_phase(&self, cx: &ShardContext, has_older: bool) -> bool {
         let bug = cx.options.planted;
         // A copy or hint without a live holder has no recipient until a later change removes the evicted members.
         let has_copies = self.outgoing.keys().any(|partition| self.has_live_holder(cx, *partition));
         let is_departing = cx.view.layout.member(cx.options.me).is_none();
-        let has_hints = cx.hints.owed().any(|(_, partition)| self.has_live_holder(cx, partition));
-        let must_give_up_hints = is_departing && has_hints && bug != InjectedBug::DepartingKeepsHints;
+        let has_left = |partition| is_departing || cx.view.is_outside_circle(partition, cx.options.me);
+        let must_give_up_hints = bug != InjectedBug::DepartingKeepsHints
+            && cx.hints.owed().any(|(_, partition)| has_left(partition) && self.has_live_holder(cx, partition));
         (!has_older || bug == InjectedBug::BarrierIgnoresRequests)
             && (cx.view.phase() != Some(Phase::Release) || !has_copies && !must_give_up_hints)
     }

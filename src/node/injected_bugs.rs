@@ -240,6 +240,7 @@ injected_bugs! {
         "a write on a confirmed copy is corrected if the entry whose expiry it adopts is itself misplaced";
     OneReportTrusted = 255, "one_report_trusted": "a write exceeds the first later timestamp that each owner in its receipt reports";
     LateEntriesTrusted = 227, "late_entries_trusted": "a matching digest says nothing about an entry that arrives during the read";
+    OutsidersCoordinate = 228, "outsiders_coordinate": "a node outside a partition's circle only forwards its requests";
     TurnsUnordered = 210, "turns_unordered": "a unit waits for its declared keys in one fixed order";
     CyclesKept = 211, "cycles_kept": "units that wait for each other's computed keys break the cycle";
     WatchedWritesMissed = 212, "watched_writes_missed": "a write to a watched key aborts a default transaction";

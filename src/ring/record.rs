@@ -10,6 +10,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::circle::Fallbacks;
 use super::layout::{Layout, Member};
 use super::policy::{self, Policy};
 use super::record_encoding::EncodedRecord;
@@ -101,6 +102,8 @@ pub(crate) struct Record {
     /// A random number that distinguishes new clusters with the same first layout. It is 0 in an upgraded cluster,
     /// because an earlier release must be able to read the votes of an interrupted finalization.
     pub salt: u64,
+    /// Always `All` below cluster version 8.
+    pub fallbacks: Fallbacks,
 }
 
 /// An operator's request to change the cluster's layout, policies or protocol version.
@@ -124,6 +127,8 @@ pub(crate) enum Command {
     /// This and the following variant need cluster version 7.
     AddPolicy(Policy),
     RemovePolicy(Policy),
+    /// Needs cluster version 8.
+    SetFallbacks(Fallbacks),
 }
 
 /// The reason why a [`Command`] was not carried out.
@@ -187,6 +192,7 @@ impl Record {
             joined: BTreeMap::new(),
             policies: BTreeSet::new(),
             salt: 0,
+            fallbacks: Fallbacks::All,
         }
     }
 
@@ -260,6 +266,7 @@ impl Record {
             Command::Recover(recovery) => recovery.lost.iter().all(|node| !self.is_active(*node)),
             Command::AddPolicy(policy) => self.policies.contains(policy),
             Command::RemovePolicy(policy) => !self.policies.contains(policy),
+            Command::SetFallbacks(wanted) => self.fallbacks.settled() == wanted.settled(),
         }
     }
 
@@ -270,6 +277,7 @@ impl Record {
             Command::Finalize => Ok(Self { version: LATEST_VERSION, ..self.successor() }),
             Command::AddPolicy(policy) => self.with_policies(|all| all.insert(policy.clone())),
             Command::RemovePolicy(policy) => self.with_policies(|all| all.remove(policy)),
+            Command::SetFallbacks(wanted) => self.with_fallbacks(*wanted, is_up),
             _ if self.version == FIRST_VERSION => Err(CommandError::NotFinalized),
             Command::Apply(layout) => self.after_apply(layout, is_up),
             Command::Abort { version } => self.after_abort(*version, is_up),
@@ -328,8 +336,12 @@ impl Record {
         if layout.hash() == self.layout.hash() {
             return Ok(Self { layout: layout.clone(), ..self.successor() });
         }
+        self.check_all_up(is_up).map(|()| self.starting(layout.clone()))
+    }
+
+    pub(super) fn check_all_up(&self, is_up: impl Fn(NodeId) -> bool) -> Result<(), CommandError> {
         let down: Vec<String> = self.members().filter(|one| !is_up(one.id)).map(|one| one.name.clone()).collect();
-        if down.is_empty() { Ok(self.starting(layout.clone())) } else { Err(CommandError::MembersDown(down)) }
+        if down.is_empty() { Ok(()) } else { Err(CommandError::MembersDown(down)) }
     }
 
     fn starting(&self, layout: Layout) -> Self {
@@ -405,7 +417,7 @@ impl Record {
         let Some(Change { phase, other }) = &self.change else {
             return (!self.evicted.is_empty()).then(|| self.starting(self.layout_without_evicted()));
         };
-        let mut next = Self { settled: self.epoch, ..self.successor() };
+        let mut next = Self { settled: self.epoch, fallbacks: self.fallbacks.settled(), ..self.successor() };
         next.change = match Phase::ALL.into_iter().find(|later| later > phase) {
             Some(Phase::Switch) => {
                 next.layout = other.clone();

@@ -1,9 +1,10 @@
-//! The encoded form of the cluster record. Without policies and salt, it has the bytes of protocol version 6.
+//! The encoded form of the cluster record. Without policies, salt and circles, it has the bytes of protocol version 6.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::circle::Fallbacks;
 use super::layout::Layout;
 use super::policy::Policy;
 use super::record::{Change, Record};
@@ -32,12 +33,21 @@ enum OptionalParts {
         policies: BTreeSet<Policy>,
         salt: u64,
     },
+    /// Needs cluster version 8.
+    WithFallbacks {
+        change: Option<Change>,
+        policies: BTreeSet<Policy>,
+        salt: u64,
+        fallbacks: Fallbacks,
+    },
 }
 
 impl From<Record> for EncodedRecord {
     fn from(record: Record) -> Self {
-        let Record { origin, epoch, settled, version, layout, change, evicted, joined, policies, salt } = record;
+        let Record { origin, epoch, settled, version, layout, change, evicted, joined, policies, salt, fallbacks } =
+            record;
         let optional = match change {
+            change if !fallbacks.is_all() => OptionalParts::WithFallbacks { change, policies, salt, fallbacks },
             change if !policies.is_empty() || salt != 0 => OptionalParts::All { change, policies, salt },
             Some(change) => OptionalParts::Change(change),
             None => OptionalParts::None,
@@ -49,11 +59,12 @@ impl From<Record> for EncodedRecord {
 impl From<EncodedRecord> for Record {
     fn from(encoded: EncodedRecord) -> Self {
         let EncodedRecord { origin, epoch, settled, version, layout, optional, evicted, joined } = encoded;
-        let (change, policies, salt) = match optional {
-            OptionalParts::None => (None, BTreeSet::new(), 0),
-            OptionalParts::Change(change) => (Some(change), BTreeSet::new(), 0),
-            OptionalParts::All { change, policies, salt } => (change, policies, salt),
+        let (change, policies, salt, fallbacks) = match optional {
+            OptionalParts::None => (None, BTreeSet::new(), 0, Fallbacks::All),
+            OptionalParts::Change(change) => (Some(change), BTreeSet::new(), 0, Fallbacks::All),
+            OptionalParts::All { change, policies, salt } => (change, policies, salt, Fallbacks::All),
+            OptionalParts::WithFallbacks { change, policies, salt, fallbacks } => (change, policies, salt, fallbacks),
         };
-        Self { origin, epoch, settled, version, layout, change, evicted, joined, policies, salt }
+        Self { origin, epoch, settled, version, layout, change, evicted, joined, policies, salt, fallbacks }
     }
 }

@@ -11,6 +11,7 @@
 
 use std::sync::Arc;
 
+use super::circle::Fallbacks;
 use super::layout::Member;
 use super::policy::Policy;
 use super::record::{FIRST_VERSION, Phase, Record};
@@ -24,6 +25,7 @@ pub(super) struct Epoch {
     number: u64,
     origin: u64,
     policies: Vec<Policy>,
+    fallbacks: Fallbacks,
     version: u16,
     settled: u64,
     evicted: Vec<NodeId>,
@@ -42,6 +44,7 @@ impl Epoch {
         number: 0,
         origin: 0,
         policies: Vec::new(),
+        fallbacks: Fallbacks::All,
         version: FIRST_VERSION,
         settled: 0,
         evicted: Vec::new(),
@@ -62,6 +65,7 @@ impl View {
             number: record.epoch,
             origin: record.origin ^ record.salt,
             policies: record.policies.iter().cloned().collect(),
+            fallbacks: record.fallbacks,
             version: record.version,
             settled: record.settled,
             evicted: record.evicted.iter().copied().collect(),
@@ -91,6 +95,12 @@ impl View {
 
     pub(crate) fn has_policies(&self) -> bool {
         !self.epoch.policies.is_empty()
+    }
+
+    /// Returns true if each partition has only as many fallback nodes as owners.
+    #[inline]
+    pub(crate) fn has_circles(&self) -> bool {
+        !self.epoch.fallbacks.is_all()
     }
 
     /// Returns true if a policy makes the commands on `key` serial.

@@ -109,16 +109,17 @@ impl View {
         self.owner_ids(partition).contains(&node)
     }
 
-    /// Returns the partition's fallback nodes, in order of preference: all members other than its owners. During a
-    /// layout change, both its old and its new owners are left out.
+    /// Returns the partition's fallback nodes, in order of preference: all members other than its owners, or only
+    /// the first few if the cluster has circles. During a layout change, both its old and its new owners are left out.
     pub fn stand_ins(&self, partition: Partition) -> impl ExactSizeIterator<Item = NodeId> + Clone + '_ {
         let preference = self.lookup.table.preference(partition);
         let owners = self.owner_count().min(preference.len());
-        let nodes = preference[owners..].iter().map(|at| self.layout.members[usize::from(*at)].id);
+        let end = if self.has_circles() { preference.len().min(2 * owners) } else { preference.len() };
+        let nodes = preference[owners..end].iter().map(|at| self.layout.members[usize::from(*at)].id);
         // A node cannot be both a fallback node and a holder of one partition.
         let co_owners = self.co_owners(partition);
-        let excluded = co_owners.iter().filter(|node| !self.is_owner(partition, **node));
-        let count = nodes.len() - excluded.filter(|node| self.layout.member(**node).is_some()).count();
+        let count =
+            nodes.len() - co_owners.iter().filter(|excluded| nodes.clone().any(|node| node == **excluded)).count();
         let mut nodes = nodes.filter(move |node| !co_owners.contains(node));
         (0..count).map(move |_| nodes.next().expect("the count leaves out exactly the filtered nodes"))
     }

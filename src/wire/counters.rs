@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use super::resources::{CPU_LIMIT, MEMORY_ALLOWED, MEMORY_LIMIT, THREADS};
 use super::status::{
-    CERTIFICATE_DAYS, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED, EPOCH, HINT_BYTES_MAX,
-    HINTS_FULLEST, IS_MEMBER, LANES_SILENT, LAYOUT_HASH, OUTVOTED, PARTITIONS_LEFT, PHASE, TIME, WALL_CLOCK,
+    CERTIFICATE_DAYS, CIRCLES, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED, EPOCH,
+    HINT_BYTES_MAX, HINTS_FULLEST, IS_MEMBER, LANES_SILENT, LAYOUT_HASH, OUTVOTED, PARTITIONS_LEFT, PHASE, TIME,
+    WALL_CLOCK,
 };
 
 pub(crate) const BACKUP_AGE: &str = "backup_last_success_age_seconds";
@@ -100,6 +101,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     (CERTIFICATE_DAYS, "days until the node's certificate expires"),
     ("clients_refused_total", "client connections rejected"),
     ("clock_ahead_refused_total", "writes rejected because their timestamp was too far ahead"),
+    (CIRCLES, "1 if each partition has only as many fallback nodes as owners"),
     (EPOCH, "epoch of the cluster record, which rises with every layout command and every phase of a change"),
     (FOUNDING, "1 while this node belongs to a new cluster that waits for its members"),
     (CLUSTER_VERSION, "cluster version: 5 until an upgrade is finalized"),

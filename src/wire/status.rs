@@ -27,6 +27,8 @@ pub const TIME: &str = "time_ms";
 pub const LAYOUT_HASH: &str = "layout_hash";
 /// 1 while the node rejects requests because most members have a different layout.
 pub const OUTVOTED: &str = "layout_outvoted";
+/// 1 if the cluster limits the fallback nodes of each partition to its circle.
+pub(crate) const CIRCLES: &str = "cluster_circles";
 /// The revision number of the node's cluster record (the agreed layout and protocol version).
 pub(crate) const EPOCH: &str = "cluster_epoch";
 /// The protocol version that the cluster has agreed on, as far as the node knows.

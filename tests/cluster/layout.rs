@@ -216,3 +216,22 @@ async fn a_joiner_with_a_full_disk_is_refused_until_it_has_space() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn circles_survive_a_restart_and_change_only_while_every_member_is_up() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.operate("layout fallbacks circle").await.expect(2);
+    cluster.operate("layout fallbacks circle --yes --wait").await.expect(0);
+    cluster.stop(3).await;
+    cluster.until_seen_up(1, &["n2"]).await;
+    cluster.until_seen_up(2, &["n1"]).await;
+    let refused = cluster.operate("layout fallbacks all").await.expect(1);
+    assert!(refused.err.contains("n3"), "{refused:?}");
+    let waited = cluster.operate("status --wait in-sync --timeout 4s").await.expect(1);
+    assert!(waited.err.contains("waiting: n3 does not answer") && waited.err.contains("layout evict"), "{waited:?}");
+    cluster.restart(3).await;
+    cluster.until_all_see_each_other().await;
+    assert_eq!(cluster.metric(3, "cluster_circles").await, 1);
+    cluster.operate("layout fallbacks all --wait").await.expect(0);
+    assert_eq!(cluster.metric(3, "cluster_circles").await, 0);
+}

@@ -167,6 +167,7 @@ const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
     InjectedBug::EarlyRepliesUnchecked,
     InjectedBug::DoubtfulAnchorsTrusted,
     InjectedBug::OneReportTrusted,
+    InjectedBug::OutsidersCoordinate,
     InjectedBug::LateEntriesTrusted,
 ];
 

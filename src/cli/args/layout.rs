@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use clap::{ArgGroup, Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
 use super::{ConnectArgs, duration, host_port};
 use crate::admin::layout::PlanHash;
@@ -17,6 +17,7 @@ Examples:
   tidewater layout apply HASH --wait           carry out a plan and show its progress
   tidewater layout members db1:9001 db2:9001 db4:9001 --yes
                                                make exactly these nodes the members, and wait
+  tidewater layout fallbacks circle --wait     let a large cluster collect garbage beside a dead node
   tidewater layout evict n3                    give up on a dead node
   tidewater layout recover                     preview how to continue after losing the majority
 
@@ -117,6 +118,13 @@ pub(in crate::cli) enum LayoutVerb {
         #[command(flatten)]
         connect: AdminConnectArgs,
     },
+    /// Choose which members may stand in for a key's owners
+    Fallbacks {
+        #[arg(value_enum, value_name = "NODES")]
+        nodes: FallbackNodes,
+        #[command(flatten)]
+        step: StepArgs,
+    },
     /// Abandon the running change, unless reads have already moved to the new layout
     Abort {
         #[command(flatten)]
@@ -175,6 +183,14 @@ pub(in crate::cli) struct MembersArgs {
     pub wait_timeout: Option<Duration>,
     #[command(flatten)]
     pub connect: AdminConnectArgs,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(in crate::cli) enum FallbackNodes {
+    /// Every member, so any node accepts a write alone, and one that is down blocks all garbage collection
+    All,
+    /// As many members as a key has owners, so a node that is down blocks only the partitions that it serves
+    Circle,
 }
 
 /// Flags of the subcommands that print a plan.
@@ -239,12 +255,16 @@ pub(in crate::cli) struct AdminConnectArgs {
 
 impl ClusterVerb {
     pub(in crate::cli) fn connect(&self) -> ConnectArgs {
-        use LayoutVerb::{Abort, Add, Apply, Evict, Members, Recover, Remove, Set, Show};
+        use LayoutVerb::{Abort, Add, Apply, Evict, Fallbacks, Members, Recover, Remove, Set, Show};
         let AdminConnectArgs { connect, tls_dir, timeout, output } = match self {
             Self::Layout(Add { plan, .. } | Remove { plan, .. } | Set { plan, .. }) => &plan.connect,
-            Self::Layout(Apply { step, .. } | Abort { step } | Evict { step, .. } | Recover { step, .. }) => {
-                &step.connect
-            }
+            Self::Layout(
+                Apply { step, .. }
+                | Abort { step }
+                | Evict { step, .. }
+                | Recover { step, .. }
+                | Fallbacks { step, .. },
+            ) => &step.connect,
             Self::Layout(Members(args)) => &args.connect,
             Self::Layout(Show { connect, .. }) | Self::Upgrade(UpgradeVerb::Finalize { connect, .. }) => connect,
         };

@@ -16,8 +16,8 @@ use crate::wire::admin::ControlStatus;
 use crate::wire::counters::{DEFAULT_USER_OPEN, PACKET_LOSS, UNKNOWN_COMMAND, UNSUPPORTED_COMMANDS};
 use crate::wire::resources::Resources;
 use crate::wire::status::{
-    CERTIFICATE_DAYS, CERTIFICATE_DAYS_TOLD, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED,
-    LANES_SILENT, NodeStatus,
+    CERTIFICATE_DAYS, CERTIFICATE_DAYS_TOLD, CIRCLES, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW,
+    DISK_NEEDED, LANES_SILENT, NodeStatus,
 };
 
 /// A disk gets a warning when its free space is below this multiple of the required minimum.
@@ -28,6 +28,8 @@ const GC_WARNING_MS: u64 = 600_000;
 const BEHIND_WARNING: u64 = 10_000;
 /// A link gets a warning when it has lately lost at least this share of its packets, in thousandths.
 const LOSS_WARNING_PERMILLE: u64 = 50;
+/// A cluster with this many members gets a warning if it has no circles.
+const MEMBERS_WITHOUT_CIRCLES: usize = 16;
 /// The most unsupported commands that a finding names.
 const COMMANDS_SHOWN: usize = 10;
 
@@ -48,6 +50,7 @@ pub(super) fn all(probed: &Probed, own_certificate_days: i64) -> Vec<Check> {
         requests(probed),
         serial(probed),
         layout(probed),
+        fallbacks(cluster),
         security(cluster),
         commands(cluster),
     ]
@@ -410,6 +413,23 @@ fn layout(probed: &Probed) -> Check {
         )),
     };
     Check { name: "layout", passed: "no layout change is in progress".into(), findings: finding.into_iter().collect() }
+}
+
+fn fallbacks(cluster: &ClusterStatus) -> Check {
+    let (members, has_circles) =
+        (cluster.nodes.len(), statuses(cluster).any(|status| counter(status, CIRCLES) == Some(1)));
+    let finding = (!has_circles && members >= MEMBERS_WITHOUT_CIRCLES).then(|| {
+        let problem = format!("any of the {members} members stops all garbage collection while it is down");
+        let advice =
+            "Run `tidewater layout fallbacks circle`, unless a node that is cut off must accept writes to every key.";
+        Finding::warning(problem, advice)
+    });
+    let passed = if has_circles {
+        "each partition has as many as it has owners"
+    } else {
+        "every member can stand in for any owner"
+    };
+    Check { name: "fallbacks", passed: passed.into(), findings: finding.into_iter().collect() }
 }
 
 fn security(cluster: &ClusterStatus) -> Check {

@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use serde_json::{Value, json};
 
 use self::confirm::confirm;
-use super::args::layout::{ClusterVerb, LayoutVerb, PlanArgs, StepArgs, UpgradeVerb, WaitArgs};
+use super::args::layout::{ClusterVerb, FallbackNodes, LayoutVerb, PlanArgs, StepArgs, UpgradeVerb, WaitArgs};
 use super::args::{ConnectArgs, DEFAULT_SEEDS, Output};
 use super::{CliError, connect, emit, print};
 use crate::admin::certificates::{admin_identity, identity};
@@ -19,6 +19,7 @@ use crate::admin::layout::{
     ChangeError, ChangeProgress, Edit, MemberEdit, Nodes, Operator, PlanHash, RecoveryPlan, Survey,
 };
 use crate::admin::progress::ShareProgress;
+use crate::ring::circle::Fallbacks;
 use crate::ring::layout::Layout;
 use crate::ring::record::{Command, LATEST_VERSION};
 
@@ -90,6 +91,7 @@ impl Session {
             LayoutVerb::Show { wait, .. } if wait.wait => self.follow(None, &wait).await,
             LayoutVerb::Show { .. } => self.print(|| show::text(&survey), || show::json(&survey)),
             LayoutVerb::Recover { hash, step } => self.recover(&survey, hash, &step).await,
+            LayoutVerb::Fallbacks { nodes, step } => self.set_fallbacks(&survey, nodes, &step).await,
             LayoutVerb::Abort { step } => {
                 let command = Operator::abort_command(&survey)?;
                 confirm("Aborting discards the data that the new owners have copied so far.", step.yes)?;
@@ -139,6 +141,26 @@ impl Session {
         self.operator.apply(survey, &plan).await?;
         self.note(&format!("Plan {hash} is applied."))?;
         self.follow(Some(&plan.after), &step.wait).await
+    }
+
+    async fn set_fallbacks(&mut self, survey: &Survey, nodes: FallbackNodes, step: &StepArgs) -> Result<(), Failure> {
+        let (wanted, outcome) = match nodes {
+            FallbackNodes::All => (Fallbacks::All, "Every member is a fallback node of every partition."),
+            FallbackNodes::Circle => (Fallbacks::Circle, "Each partition has only as many fallback nodes as owners."),
+        };
+        // A node of an earlier release could not decode the command.
+        if survey.record.version < LATEST_VERSION {
+            survey.record.after(&Command::SetFallbacks(wanted), |_| true).map_err(ChangeError::from)?;
+        }
+        if wanted == Fallbacks::Circle {
+            confirm(
+                "With circles, a node that reaches none of a key's owners and fallback nodes refuses it, even at level any.",
+                step.yes,
+            )?;
+        }
+        self.operator.run(survey, Command::SetFallbacks(wanted)).await?;
+        self.note(outcome)?;
+        self.follow(None, &step.wait).await
     }
 
     /// Prints the preview of a recovery or, if `previewed` is the hash of that preview, carries the recovery out.

@@ -188,6 +188,7 @@ impl Job<'_> {
             members,
             missing,
             policies: self.record.policies.clone(),
+            fallbacks: self.record.fallbacks.settled(),
         };
         publish(&self.target, lock, &manifest).await?;
         Ok(manifest)

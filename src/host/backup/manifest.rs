@@ -13,6 +13,7 @@ use super::objects::{is_sha256, sha256};
 use super::settings::is_plain_name;
 use crate::data::id::{Incarnation, NodeId};
 use crate::node::backup::restored_record;
+use crate::ring::circle::Fallbacks;
 use crate::ring::layout::Layout;
 use crate::ring::policy::{self, Policy};
 use crate::ring::record::{LATEST_VERSION, RECORD_VERSION, Record};
@@ -52,6 +53,8 @@ pub(crate) struct Manifest {
     /// Omitted if empty, which keeps the checksum of a manifest that an earlier release wrote or reads.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub policies: BTreeSet<Policy>,
+    #[serde(default, skip_serializing_if = "Fallbacks::is_all")]
+    pub fallbacks: Fallbacks,
 }
 
 /// The size limits set on the backup's coordinator. A restored node needs them to serve the largest keys and values.
@@ -140,7 +143,7 @@ impl Manifest {
     /// Returns the record of the cluster that the restore `restore_id` creates. `layout` has the new addresses.
     pub(crate) fn restored_record(&self, restore_id: &str, layout: &Layout) -> Record {
         let record = restored_record(&self.id, restore_id, (self.epoch, self.cluster_version), layout);
-        Record { policies: self.policies.clone(), ..record }
+        Record { policies: self.policies.clone(), fallbacks: self.fallbacks, ..record }
     }
 
     /// Returns the files and inventories of all members.

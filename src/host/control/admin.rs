@@ -18,6 +18,7 @@ use crate::net::link::Link;
 use crate::net::tls::Role;
 use crate::node::handover::Progress;
 use crate::node::replica::upper_bound;
+use crate::ring::circle::Fallbacks;
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::{Command, CommandError, LATEST_VERSION, SNAPSHOTS_VERSION};
 use crate::storage::Space;
@@ -145,8 +146,11 @@ impl AdminTask {
             (disk.free_bytes.load(Ordering::Relaxed), disk.needed_bytes.load(Ordering::Relaxed));
         let mut record = (*snapshot.record).clone();
         // An earlier command line cannot decode these fields. A joining node stores the record, so it gets all of it.
-        if link.protocol().version() < SNAPSHOTS_VERSION && link.peer().role() == Role::Client {
-            (record.policies, record.salt) = Default::default();
+        if link.peer().role() == Role::Client {
+            record.fallbacks = Fallbacks::All;
+            if link.protocol().version() < SNAPSHOTS_VERSION {
+                (record.policies, record.salt) = Default::default();
+            }
         }
         ControlStatus {
             member: self.member.clone(),

@@ -44,6 +44,7 @@ fn record() -> Record {
         joined: [(NodeId(4), 5)].into(),
         policies: [].into(),
         salt: 0,
+        fallbacks: Default::default(),
     }
 }
 

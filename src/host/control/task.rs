@@ -18,6 +18,7 @@ use crate::host::shared::LaneShared;
 use crate::node::clock_sync;
 use crate::node::control::{Control, ControlOutbox, ControlState, FounderMark, LISTEN_US, SupersededMark, TICK_US};
 use crate::node::injected_bugs::InjectedBug;
+use crate::ring::circle::Fallbacks;
 use crate::ring::layout::Layout;
 use crate::ring::record::{Command, CommandError, LATEST_VERSION, Record};
 use crate::storage::{DataFolder, StoreError};
@@ -258,6 +259,8 @@ fn describe_command(command: &Command, record: &Record) -> String {
         Command::Abort { version } => format!("abort the change to layout {version}"),
         Command::AddPolicy(policy) => format!("add the serial policy for {policy}"),
         Command::RemovePolicy(policy) => format!("remove the serial policy for {policy}"),
+        Command::SetFallbacks(Fallbacks::Circle) => "limit the fallback nodes to circles".to_owned(),
+        Command::SetFallbacks(_) => "make all members fallback nodes".to_owned(),
         Command::Recover(recovery) => {
             let lost = record.members().filter(|member| recovery.lost.contains(&member.id));
             lost.fold("recover without".to_owned(), |text, member| format!("{text} {}", member.name))

@@ -19,9 +19,9 @@ use crate::wire::counters::{
     CAUGHT_UP, COPIES_MISSING, COUNTERS, DEFAULT_USER_OPEN, FOUNDING, PACKET_LOSS, UNSUPPORTED_COMMANDS,
 };
 use crate::wire::status::{
-    AbsenceStatus, CERTIFICATE_DAYS, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED, EPOCH,
-    HINT_BYTES_MAX, HINTS_FULLEST, IS_MEMBER, LANES_SILENT, LAYOUT_HASH, NodeStatus, OUTVOTED, PARTITIONS_LEFT, PHASE,
-    PeerStatus, RequestStatus, SyncStatus, TIME, WALL_CLOCK,
+    AbsenceStatus, CERTIFICATE_DAYS, CIRCLES, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED,
+    EPOCH, HINT_BYTES_MAX, HINTS_FULLEST, IS_MEMBER, LANES_SILENT, LAYOUT_HASH, NodeStatus, OUTVOTED, PARTITIONS_LEFT,
+    PHASE, PeerStatus, RequestStatus, SyncStatus, TIME, WALL_CLOCK,
 };
 
 /// How long a status request waits for all lanes together. It is shorter than the caller's timeout, so that the caller
@@ -59,13 +59,14 @@ impl Handle {
     }
 
     /// Returns the metrics that describe the cluster record and this node's part in a layout change.
-    fn record_gauges(&self) -> [(&'static str, u64); 10] {
+    fn record_gauges(&self) -> [(&'static str, u64); 11] {
         let (control, snapshot) = (self.control(), self.control().snapshot());
         let record = &snapshot.record;
         let phase = Phase::ALL.into_iter().position(|phase| Some(phase) == record.phase());
         [
             (LAYOUT_HASH, record.origin),
             (EPOCH, record.epoch),
+            (CIRCLES, (!record.fallbacks.is_all()).into()),
             (CLUSTER_VERSION, record.version.into()),
             (CLUSTER_VERSION_MAX, LATEST_VERSION.into()),
             (PHASE, phase.map_or(0, |at| at as u64 + 1)),

@@ -7,7 +7,7 @@ use super::node_set::NodeSet;
 use super::request::{InFlightRequest, Stage};
 use super::{Coordinator, RequestContext, expiry, push_answer};
 use crate::data::consistency::Level;
-use crate::data::id::{NodeId, mix64};
+use crate::data::id::{NodeId, Partition, mix64};
 use crate::data::op::{Outcome, Request, RequestError, Response};
 use crate::data::path::Component;
 use crate::data::terms::Proof;
@@ -49,7 +49,17 @@ impl Coordinator {
         } else {
             None
         };
-        Ok(node.filter(|node| *node != me))
+        let node = node.filter(|node| *node != me);
+        Ok(node.or_else(|| self.other_coordinator(cx, running, tried)))
+    }
+
+    /// Returns the next node of the key's circle to try, if this node may not coordinate the request itself.
+    fn other_coordinator(&self, cx: &RequestContext, running: &InFlightRequest, tried: &NodeSet) -> Option<NodeId> {
+        if !is_outsider(cx, running.partition) || running.remaining_us(cx) == 0 {
+            return None;
+        }
+        let untried = cx.view.circle(running.partition).filter(|node| cx.view.is_up(*node) && !tried.contains(*node));
+        untried.min_by_key(|node| self.peers.is_silent(*node, cx.now.mono_us))
     }
 
     /// Sends a request to an owner. The request is still in the stage `Forwarded` if that owner has sent it back as waiting.
@@ -116,7 +126,7 @@ impl Coordinator {
             return self.finish(cx, running, Err(RequestError::Disconnected { node, mutation }));
         }
         // Another unanswered attempt would use up the time that this node needs to coordinate the request itself.
-        if silent && running.remaining_us(cx) < 2 * RETRY_US {
+        if silent && running.remaining_us(cx) < 2 * RETRY_US && !is_outsider(cx, running.partition) {
             return self.begin(cx, running);
         }
         match self.route(cx, &running, &tried)? {
@@ -207,6 +217,8 @@ impl Coordinator {
             || response.result.as_ref().is_err_and(is_for_lack_of_nodes)
                 && running.request.op_id.is_some()
                 && running.remaining_us(cx) >= 2 * RETRY_US;
+        // The last node of the circle gives a better reason than this node could.
+        let again = again && (!is_outsider(cx, running.partition) || has_untried_node(cx, &running));
         if again && running.hold().is_none() && cx.now.mono_us < running.deadline_us {
             let unknown = response.result.is_err_and(|error| error.outcome() == Outcome::Unknown);
             return self.forward_on(cx, running, unknown);
@@ -222,6 +234,18 @@ impl Coordinator {
         }
         Ok(())
     }
+}
+
+/// Returns true if this node may only forward the partition's requests, because garbage collection does not ask it.
+#[inline]
+pub(super) fn is_outsider(cx: &RequestContext, partition: Partition) -> bool {
+    cx.view.is_outside_circle(partition, cx.options.me) && cx.options.planted != InjectedBug::OutsidersCoordinate
+}
+
+/// Returns true if a node of the key's circle is up, and has not received this forwarded request.
+fn has_untried_node(cx: &RequestContext, running: &InFlightRequest) -> bool {
+    let Stage::Forwarded { to, tried } = &running.stage else { return false };
+    cx.view.circle(running.partition).any(|node| node != *to && !tried.contains(node) && cx.view.is_up(node))
 }
 
 /// Returns true if a coordinator lacked acknowledgements, or what only other nodes know about an earlier attempt.

@@ -4,6 +4,7 @@ use smallvec::SmallVec;
 
 use super::bounds::Coverage;
 use super::errors::too_many_entries;
+use super::forward::is_outsider;
 use super::merge::ReplicaRows;
 use super::node_set::{NodeMap, NodeSet};
 use super::peer_latency::SILENT_US;
@@ -33,6 +34,10 @@ use crate::wire::shard_message::Message;
 
 impl Coordinator {
     pub(super) fn begin(&mut self, cx: &mut RequestContext, running: Box<InFlightRequest>) -> Result<(), StoreError> {
+        if is_outsider(cx, running.partition) {
+            let missing = cx.view.circle(running.partition).map(|node| cx.view.name_of(node).to_owned()).collect();
+            return self.finish(cx, running, Err(RequestError::Unavailable { needed: 1, reachable: 0, missing }));
+        }
         let Some(running) = self.pass_group(cx, running)? else { return Ok(()) };
         let Some(running) = self.pass_unit_lock(cx, running)? else { return Ok(()) };
         let Some(mut running) = self.pass_decision(cx, running)? else { return Ok(()) };

@@ -11,6 +11,7 @@ use crate::node::gc_watermark::{GcBounds, GcRounds};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::repair::Repair;
 use crate::node::replica::gc::Position;
+use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::message::{Answer, Body, Fence, Question, Ticket};
 
@@ -27,6 +28,16 @@ pub(super) struct Gc {
     /// The partition being garbage-collected, the agreed bounds of that collection, and the collector's position.
     collecting: Option<(Partition, GcBounds, Position)>,
     pub collect_at_us: u64,
+}
+
+/// Returns the members of a partition's round, and those of `without` that it leaves out. A fence applies to the whole
+/// cluster, so a round that needs one asks every member.
+fn participants<'a>(view: &View, partition: Partition, without: &'a [Fence]) -> (Vec<NodeId>, &'a [Fence]) {
+    if without.iter().all(|fence| view.is_outside_circle(partition, fence.node)) {
+        (view.circle(partition).collect(), &[])
+    } else {
+        (view.layout.members.iter().map(|member| member.id).collect(), without)
+    }
 }
 
 impl Gc {
@@ -84,8 +95,10 @@ impl Gc {
             return Ok(());
         }
         let without = cx.fences.without(cx.overlay, view, me, cx.now.mono_us)?;
-        let all: Vec<NodeId> = view.layout.members.iter().map(|member| member.id).collect();
-        self.rounds.leave_out(&without, &all);
+        for partition in self.rounds.partitions() {
+            let (members, without) = participants(view, partition, &without);
+            self.rounds.leave_out_of(partition, without, &members);
+        }
         let wall_ms = cx.replica.clock.last().wall_ms().max(cx.now.wall_ms);
         let begin: Vec<Partition> = cx
             .replica
@@ -105,8 +118,8 @@ impl Gc {
                 self.collect_at_us = cx.now.mono_us;
                 break;
             }
-            let number = cx.tickets.issue();
-            self.rounds.begin(partition, number, began, cx.now.mono_us, all.iter().copied(), without.clone());
+            let (number, (members, without)) = (cx.tickets.issue(), participants(view, partition, &without));
+            self.rounds.begin(partition, number, began, cx.now.mono_us, members.into_iter(), without.to_vec());
         }
         self.start_outage_rounds(cx, repair)?;
         self.send_gc_questions(cx, repair, None)
@@ -121,12 +134,16 @@ impl Gc {
         only: Option<Partition>,
     ) -> Result<(), StoreError> {
         let view = cx.view;
-        let members: Vec<NodeId> = view.layout.members.iter().map(|member| member.id).collect();
+        let partitions = only.map_or_else(|| self.rounds.partitions(), |only| vec![only]);
         loop {
             let me = cx.options.me;
             let owners = |partition| view.owners(partition).collect();
             let (wall, is_up) = (Hlc::from_wall_ms(cx.now.wall_ms), |node| node == me || view.is_up(node));
-            let questions = self.rounds.poll(only, cx.now.mono_us, wall, &members, owners, is_up);
+            let mut questions = Vec::new();
+            for partition in partitions.iter().copied() {
+                let (members, _) = participants(view, partition, self.rounds.left_out(partition));
+                questions.extend(self.rounds.poll(Some(partition), cx.now.mono_us, wall, &members, owners, is_up));
+            }
             let own = self.ask_gc_questions(cx, repair, questions)?;
             if own.is_empty() {
                 break;

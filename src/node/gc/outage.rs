@@ -70,15 +70,17 @@ fn witnesses(view: &View, partition: Partition) -> Vec<NodeId> {
 }
 
 impl Gc {
-    /// While a member is down, starts and advances a round for each partition with notes that have fallen due.
+    /// Starts and advances a round for each partition whose circle has a member that is down, if its notes have fallen due.
     pub fn start_outage_rounds(&mut self, cx: &mut ShardContext, repair: &Repair) -> Result<(), StoreError> {
         let (view, me) = (cx.view, cx.options.me);
-        let is_absent = |node: NodeId| !view.is_up(node) && !cx.fences.is_fenced(view, node);
+        let is_absent = |node: NodeId| node != me && !view.is_up(node) && !cx.fences.is_fenced(view, node);
         if !view.peers_of(me).any(|member| is_absent(member.id)) {
             return Ok(());
         }
         let loaded = cx.replica.partitions_loaded().map(|(partition, _)| partition);
-        let owned: Vec<Partition> = loaded.filter(|partition| view.is_owner(*partition, me)).collect();
+        let is_blocked =
+            |partition: &Partition| view.is_owner(*partition, me) && view.circle(*partition).any(is_absent);
+        let owned: Vec<Partition> = loaded.filter(is_blocked).collect();
         let mut started = 0;
         for partition in owned {
             let owners = reachable_owners(view, partition);

@@ -221,8 +221,8 @@ impl Shard {
             return Ok(Err(Refusal::ClockAhead { bound_ms }));
         }
         if let Role::StandInFor(owner) = role {
-            // A departing member must get rid of its hints.
-            if !self.view.takes_requests(self.options.me) {
+            // A member that leaves the cluster or the partition's circle must get rid of its hints.
+            if !self.view.takes_requests(self.options.me) || self.view.is_outside_circle(partition, self.options.me) {
                 return Ok(Err(Refusal::NotOwner { layout: self.view.layout.version }));
             }
             let limit = self.options.hint_bytes_max;

@@ -1,6 +1,7 @@
 //! Tests of whole shards that need the private operations, with a harness that delays messages and counts store reads.
 
 mod busy_key;
+mod circles;
 mod confirmations;
 mod counts;
 mod fences;

@@ -7,6 +7,9 @@
 //! The check applies to runs whose only faults are two-way partitions, and to attempts that have the default timeout
 //! and during which no partition begins or ends. Conditional writes, zone levels and `durable` are not checked.
 //!
+//! Only the nodes of the key's circle count. A node outside it must succeed only if it has noticed which of them it can
+//! reach, and if those reach each other, because it tries them one at a time.
+//!
 //! A retry may report that it cannot find the first attempt's reply, but only while an owner is unreachable. For
 //! example, the count of a `SADD` may be stored only on the other side of the partition, and a guess could be false. If the log has a
 //! size limit, the same holds for the list of the entries that the first attempt removed.
@@ -53,8 +56,13 @@ pub(crate) fn check(
     if !is_checked {
         return Ok(());
     }
-    let reachable: Vec<usize> = (0..world.nodes.len()).filter(|node| world.is_reachable(at, *node)).collect();
     let (view, partition) = (world.view_of(at), world.partition_of(&call.request.key));
+    let circle: Vec<usize> = view.circle(partition).filter_map(|node| world.number_of(node)).collect();
+    let reachable: Vec<usize> = circle.iter().copied().filter(|node| world.is_reachable(at, *node)).collect();
+    let has_clear_side = |one: &usize| reachable.iter().all(|other| world.is_reachable(*one, *other));
+    if !circle.contains(&at) && (!reachable.iter().all(has_clear_side) || !is_noticed(world, at, &circle)) {
+        return Ok(());
+    }
     let is_owner = |node: usize| view.is_owner(partition, world.nodes[node].id);
     let misses_owner = (0..world.nodes.len()).any(|node| is_owner(node) && !reachable.contains(&node));
     let may_lack_log = run.log_entries_max != u64::MAX;
@@ -71,4 +79,10 @@ pub(crate) fn check(
         return Err(format!("node {at} reaches {reachable:?} and still failed {call:?} with {error:?}"));
     }
     Ok(())
+}
+
+/// Returns true if node `at` regards exactly those of `nodes` as up that it can reach.
+fn is_noticed(world: &World, at: usize, nodes: &[usize]) -> bool {
+    let view = world.view_of(at);
+    nodes.iter().all(|node| view.is_up(world.nodes[*node].id) == world.is_reachable(at, *node))
 }

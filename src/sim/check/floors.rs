@@ -1,6 +1,6 @@
 //! Checks that garbage collection is safe, by inspecting all disks when an owner starts collecting.
 //!
-//! 1. Every member has promised to create no more writes below the GC watermark (a timestamp), or all other members
+//! 1. Every member of the circle has promised to create no more writes below the GC watermark (a timestamp), or all other members
 //!    have fenced it (excluded it for being down too long).
 //! 2. Every write below the watermark that is not lost is in the stable frontier (the join of all owners' causal
 //!    contexts), including writes held only in a hint or by one owner.
@@ -49,7 +49,8 @@ pub fn cut(world: &World, at: usize, partition: Partition, cut: &GcBounds, since
         fences.into_iter().map(|(member, _)| member).collect()
     };
     let fenced = fences_of(at);
-    for member in all.clone().filter(|member| ghost.promised(*member, partition) < cut.floor && !forgot(*member)) {
+    let circle = all.clone().filter(|member| !view.is_outside_circle(partition, world.nodes[*member].id));
+    for member in circle.filter(|member| ghost.promised(*member, partition) < cut.floor && !forgot(*member)) {
         let id = world.nodes[member].id;
         let mut others = all.clone().filter(|other| !fenced.contains(&world.nodes[*other].id) && !forgot(*other));
         if let Some(other) = others.find(|other| *other != member && !fences_of(*other).contains(&id)) {

@@ -11,7 +11,7 @@
 //! 6. A node that lost its record gets no acknowledgement from other nodes, and must catch up again afterwards. No node
 //!    accepts messages from an evicted node.
 //! 7. An old copy is deleted only when every current owner has fsynced its writes. A hint is deleted only after it was
-//!    sent on or applied. A member that leaves has no hints, unless all owners of their partition are evicted.
+//!    sent on or applied. A member that leaves the cluster or a circle has no hints, unless all owners of their partition are evicted.
 //! 8. A node with an old copy promises no GC watermark. If a partition's first owner changes while an increment with a
 //!    client's operation ID is in flight, only the earlier first owner may add the increment to its running total.
 //! 9. After healing, every command and change ends, every node has the last record, and no old copy remains.
@@ -114,18 +114,20 @@ fn caught_up(world: &World, view: &View, since_us: u64) -> Result<(), String> {
 }
 
 fn left_without_hints(world: &World, record: &Record) -> Result<(), String> {
-    for node in world.members().into_iter().filter(|node| !record.is_active(world.nodes[*node].id)) {
-        let mut has_hints = false;
+    let next = View::of_record(record);
+    for node in world.members() {
+        let (id, mut has_hints) = (world.nodes[node].id, false);
         floors::read(world, node, |disk| {
             disk.scan(Space::Hints, &[], &[u8::MAX; 32], &mut |key, _| {
-                let view = world.placement();
-                has_hints = view.holders(Partition(u16::from_be_bytes([key[0], key[1]]))).any(|id| view.is_active(id));
+                let (view, partition) = (world.placement(), Partition(u16::from_be_bytes([key[0], key[1]])));
+                has_hints = (!record.is_active(id) || next.is_outside_circle(partition, id))
+                    && view.holders(partition).any(|id| view.is_active(id));
                 !has_hints
             })
         });
         // A lost tail or an old copy of the disk brings back hints that were delivered.
         if has_hints && !world.ghost.forgot_since(node, 0) {
-            return Err(format!("node {node} leaves the cluster with hints"));
+            return Err(format!("node {node} leaves the cluster or a circle with hints"));
         }
     }
     Ok(())

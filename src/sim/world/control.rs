@@ -93,9 +93,10 @@ impl World {
         node.placement = moves.epochs[&state.record.epoch].view.clone();
         let has_mark = state.record.version == FIRST_VERSION && !moves.unmarked.contains(&node.store);
         // As on a real host, an empty node waits for the record, on which policies and stored replies depend. The runs
-        // without levels also test that such a node may serve, unless it is the only member of its record.
+        // without levels and circles also test that such a node may serve, unless it is the only member of its record.
         let is_sole = state.record.has_sole_member(node.id);
-        let waits = (level_load::has_levels(&self.plan) || is_sole) && moves.reached.get(&at) > Some(&0);
+        let has_circles = moves.latest().view.has_circles();
+        let waits = (level_load::has_levels(&self.plan) || is_sole || has_circles) && moves.reached.get(&at) > Some(&0);
         node.control = Some(
             Control::new(node.id, state, moves.random.draw(), self.planted)
                 .with_founder_mark(has_mark)

@@ -46,6 +46,7 @@ use crate::node::control::Control;
 use crate::node::event::{Event as Input, News};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::scheduler::Budget;
+use crate::ring::circle::Fallbacks;
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::{FIRST_VERSION, LATEST_VERSION, RECORD_VERSION, Record};
 use crate::ring::view::View;
@@ -572,7 +573,15 @@ fn first_record(layout: Layout, plan: &Plan, has_moves: bool, random: &mut Rando
         false => FIRST_VERSION,
     };
     let policies = level_load::policies(plan).filter(|_| !has_moves).collect();
-    Record { version, policies, epoch: u64::from(!has_moves && version > FIRST_VERSION), ..Record::first(layout) }
+    let has_circles = version == LATEST_VERSION && random.fork("circles").chance(500_000);
+    let fallbacks = if has_circles { Fallbacks::Circle } else { Fallbacks::All };
+    Record {
+        version,
+        policies,
+        fallbacks,
+        epoch: u64::from(!has_moves && version > FIRST_VERSION),
+        ..Record::first(layout)
+    }
 }
 
 fn layout(plan: &Plan) -> Layout {

@@ -3,6 +3,7 @@
 use super::events::Event;
 use super::{World, layout};
 use crate::node::control::ControlState;
+use crate::ring::circle::Fallbacks;
 use crate::ring::layout::Layout;
 use crate::ring::record::{Command, FIRST_VERSION, LATEST_VERSION, Record};
 use crate::sim::level_load;
@@ -13,6 +14,7 @@ use crate::sim::random::Random;
 pub(super) fn random_layout(plan: &Plan, random: &mut Random) -> Layout {
     let mut layout = layout(plan);
     let size = (*random.pick(&[1, 2, 3, 3, 3, 4, 4, 5])).min(plan.nodes);
+    let size = large_size(plan, random).unwrap_or(size);
     while layout.members.len() > size {
         layout.members.remove(random.below(layout.members.len() as u64) as usize);
     }
@@ -26,10 +28,19 @@ pub(super) fn random_layout(plan: &Plan, random: &mut Random) -> Layout {
     layout
 }
 
-/// Returns the first layout of a run: the first few nodes.
+/// Returns the size of a layout with most of the nodes: always in a large cluster, and sometimes in one that is large enough
+/// to have nodes outside a circle.
+fn large_size(plan: &Plan, random: &Random) -> Option<usize> {
+    let draw = &mut random.fork("large");
+    (plan.nodes >= 10 || plan.nodes >= 5 && draw.chance(300_000))
+        .then(|| plan.nodes - draw.below(plan.nodes as u64 / 4 + 1) as usize)
+}
+
+/// Returns the first layout of a run, which has the first nodes.
 pub(super) fn first_layout(plan: &Plan, random: &mut Random) -> Layout {
     let mut layout = layout(plan);
-    layout.members.truncate(*random.pick(&[1, 3, 3, 3, 4]));
+    let size = *random.pick(&[1, 3, 3, 3, 4]);
+    layout.members.truncate(large_size(plan, random).unwrap_or(size));
     layout.replicas = plan.replicas.min(layout.members.len() as u8);
     layout
 }
@@ -98,6 +109,11 @@ impl World {
             Some(Command::Evict { node: self.nodes[stopped].id, accept_data_loss: random.chance(300_000) })
         } else if record.change.is_some() {
             random.chance(80_000).then(|| Command::Abort { version: record.target().version })
+        } else if record.version == LATEST_VERSION
+            && record.layout.members.len() > 2 * usize::from(record.layout.replicas)
+            && random.fork("circles").chance(if record.fallbacks.is_all() { 500_000 } else { 150_000 })
+        {
+            Some(Command::SetFallbacks(if record.fallbacks.is_all() { Fallbacks::Circle } else { Fallbacks::All }))
         } else {
             // Returning to the first layout makes nodes own partitions again that they have deleted.
             let first = self.moves.as_ref().map(|moves| moves.epochs[&0].record.layout.clone());
