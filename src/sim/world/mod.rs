@@ -587,7 +587,9 @@ fn first_record(layout: Layout, plan: &Plan, has_moves: bool, random: &mut Rando
 fn layout(plan: &Plan) -> Layout {
     let member = |number: usize| {
         let addresses = [9000, 7000, 8000].map(|port| format!("sim:{}", port + number));
-        Member::named(&format!("n{number}"), &format!("z{}", number % plan.zones), addresses)
+        // A layout's members are sorted by name.
+        let digits = if plan.nodes > 10 { 2 } else { 1 };
+        Member::named(&format!("n{number:0digits$}"), &format!("z{}", number % plan.zones), addresses)
     };
     let members = (0..plan.nodes).map(member).collect();
     Layout { version: 1, parent: 0, replicas: plan.replicas, partitions: plan.partitions, members }
