@@ -133,7 +133,7 @@ pub fn idle(world: &World) -> Result<(), String> {
     let fences = |shard: &Shard| shard.status().stats.get(FENCED) > 0;
     let fenced = || world.coverage.contains_key(FENCED) || world.nodes.iter().flat_map(Node::shards).any(fences);
     let may_lack = LOSING.iter().any(suffered) || fenced() || world.moves.is_some();
-    for (at, node) in world.nodes.iter().enumerate() {
+    for (at, node) in world.nodes.iter().enumerate().filter(|(at, _)| !world.is_gone(*at)) {
         if !node.is_running() {
             return Err(format!("node {at} is down"));
         }

@@ -313,7 +313,7 @@ pub(crate) fn ended(world: &World) -> Result<(), String> {
         let progress: Vec<_> = world.members().into_iter().map(progress).collect();
         return Err(format!("epoch {} ({:?}) does not end: {progress:?}", latest.record.epoch, latest.record.phase()));
     }
-    for (at, node) in world.nodes.iter().enumerate() {
+    for (at, node) in world.nodes.iter().enumerate().filter(|(at, _)| !world.is_gone(*at)) {
         let vote = node.control.as_ref().map(|control| &control.state().vote);
         if !node.is_running() || node.placement.epoch() != latest.record.epoch {
             return Err(format!("node {at} has not reached epoch {}", latest.record.epoch));

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::World;
 use super::events::Event;
+use super::operator::LARGE;
 use crate::data::id::{Dot, NodeId, Partition, StoreId, hash64};
 use crate::node::control::{Control, ControlOutbox, ControlState, TICK_US};
 use crate::node::event::{Event as Input, News};
@@ -47,6 +48,8 @@ pub(crate) struct Moves {
     pub disasters: Option<Random>,
     /// True if the operator changes the layout only once, and then wipes members.
     pub changes_once: bool,
+    /// The nodes that never start again. In a large cluster, these are the members that were evicted while they were stopped.
+    pub gone: BTreeSet<usize>,
     pub random: Random,
 }
 
@@ -197,6 +200,11 @@ impl World {
             self.count(&format!("sim_phase_{}", record.phase().map_or("stable", |phase| phase.name())), 1);
             for evicted in (0..self.nodes.len()).filter(|node| record.evicted.contains(&self.nodes[*node].id)) {
                 self.ghost.losses.push((self.now_us, evicted));
+                let node = &self.nodes[evicted];
+                let is_lost = self.plan.nodes >= LARGE && !node.is_running() && record.layout.member(node.id).is_some();
+                if is_lost && self.moves.as_mut().is_some_and(|moves| moves.gone.insert(evicted)) {
+                    *self.coverage.entry("sim_members_gone".into()).or_default() += 1;
+                }
             }
         }
         if std::mem::replace(&mut self.nodes[at].placement, view).epoch() != record.epoch {
@@ -254,6 +262,11 @@ impl World {
         self.moves.as_ref().zip(epoch).map_or(&self.nodes[at].placement, |(moves, epoch)| &moves.epochs[&epoch].view)
     }
 
+    /// Returns true if node `at` never starts again.
+    pub(crate) fn is_gone(&self, at: usize) -> bool {
+        self.moves.as_ref().is_some_and(|moves| moves.gone.contains(&at))
+    }
+
     /// Returns true if the layout has never changed, so that a receipt certainly refers to the first one.
     pub(crate) fn has_first_layout(&self) -> bool {
         self.placement().epoch() <= 1
@@ -292,6 +305,7 @@ impl Moves {
             disasters: history.chance(250_000).then_some(history),
             epochs: BTreeMap::from([(0, Decided { record: first, view, at_us: 0 })]),
             changes_once: false,
+            gone: BTreeSet::new(),
             votes: BTreeMap::new(),
             reached: BTreeMap::new(),
             old_release,

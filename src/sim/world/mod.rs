@@ -503,7 +503,7 @@ impl World {
                 }
             }
             Event::Start { node } => {
-                if !self.nodes[node].is_running() {
+                if !self.nodes[node].is_running() && !self.is_gone(node) {
                     self.start(node);
                     self.announce_liveness(node);
                 }

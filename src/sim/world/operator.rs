@@ -10,6 +10,9 @@ use crate::sim::level_load;
 use crate::sim::plan::Plan;
 use crate::sim::random::Random;
 
+/// The smallest number of nodes that only `sim --nodes` has.
+pub(super) const LARGE: usize = 10;
+
 /// Returns a random layout over the plan's nodes, with at most the plan's number of replicas.
 pub(super) fn random_layout(plan: &Plan, random: &mut Random) -> Layout {
     let mut layout = layout(plan);
@@ -32,7 +35,7 @@ pub(super) fn random_layout(plan: &Plan, random: &mut Random) -> Layout {
 /// to have nodes outside a circle.
 fn large_size(plan: &Plan, random: &Random) -> Option<usize> {
     let draw = &mut random.fork("large");
-    (plan.nodes >= 10 || plan.nodes >= 5 && draw.chance(300_000))
+    (plan.nodes >= LARGE || plan.nodes >= 5 && draw.chance(300_000))
         .then(|| plan.nodes - draw.below(plan.nodes as u64 / 4 + 1) as usize)
 }
 
@@ -117,8 +120,9 @@ impl World {
         } else {
             // Returning to the first layout makes nodes own partitions again that they have deleted.
             let first = self.moves.as_ref().map(|moves| moves.epochs[&0].record.layout.clone());
-            let Layout { replicas, members, .. } =
+            let Layout { replicas, mut members, .. } =
                 first.filter(|_| random.chance(250_000)).unwrap_or_else(|| random_layout(&self.plan, random));
+            members.retain(|member| self.number_of(member.id).is_some_and(|node| !self.is_gone(node)));
             random.chance(600_000).then(|| Command::Apply(Layout { replicas, members, ..record.layout.successor() }))
         }
     }
