@@ -141,6 +141,9 @@ bench-growth: optimized ## CPU, memory and start-up time with ten million keys a
 bench-overload: optimized ## goodput and recovery when clients offer more than the cluster's capacity
 	$(BENCH) overload $(ARGS)
 
+bench-scale: optimized ## idle cost, and CPU and packets per request, on 3 to 50 nodes (about 8 minutes)
+	$(BENCH) scale $(ARGS)
+
 bench-soak: optimized ## CPU, memory and disk while keys are emptied and refilled and nodes restart (20 minutes)
 	$(BENCH) soak $(ARGS)
 

@@ -184,6 +184,16 @@ fn growth_tool_reads_its_data_and_restarts_nodes() {
 }
 
 #[test]
+fn scale_plots_the_cost_of_each_command() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let words = "scale --port 22970 --nodes 3 --requests 100 --idle 1 --out".split(' ');
+    let ended = Command::new(PROGRAM).args(words).arg(folder.path()).output().expect("it was built for this test");
+    assert!(ended.status.success() && String::from_utf8_lossy(&ended.stdout).contains("DEL, packets"), "{ended:?}");
+    let page = std::fs::read_to_string(folder.path().join("report.html")).expect("the report");
+    assert!(page.contains("PUBLISH on 3 nodes") && !page.contains("NaN"), "{page}");
+}
+
+#[test]
 fn soak_keeps_the_live_data_of_every_pattern_constant_across_a_restart() {
     let folder = tempfile::tempdir().expect("a folder");
     let words = "soak --port 22920 --duration 4s --rate 400 --restart-every 3s --out".split(' ');
@@ -330,6 +340,7 @@ fn each_developer_tool_has_its_own_help() {
         ("levels", "--link-delay"),
         ("micro", "--json"),
         ("outage", "--away"),
+        ("scale", "--fallbacks"),
         ("soak", "--restart-every"),
     ] {
         let ended = bench(&[tool, "--help"]);

@@ -14,6 +14,7 @@ mod micro;
 mod outage;
 mod overload;
 mod redis_cluster;
+mod scale;
 mod soak;
 mod stores;
 
@@ -35,6 +36,7 @@ const TOOLS: &[(&str, Main)] = &[
     ("micro", micro::main),
     ("outage", outage::main),
     ("overload", overload::main),
+    ("scale", scale::main),
     ("soak", soak::main),
     ("stores", stores::main),
 ];
