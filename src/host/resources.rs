@@ -17,7 +17,7 @@ pub(crate) fn client_bytes_max(memory_bytes: u64) -> u64 {
     memory_bytes.clamp(64 << 20, 1 << 30)
 }
 
-/// Returns what the settings let the node use, and the limits of its machine.
+/// Returns the memory and threads that the settings allow, beside the memory and CPU that the machine or container provides.
 pub(super) fn of(config: &NodeConfig) -> Resources {
     let (memory, kernel) = (config.memory_bytes, Kernel { root: Path::new("/") });
     Resources {

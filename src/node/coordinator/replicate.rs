@@ -203,7 +203,7 @@ impl Coordinator {
         match result {
             Ok(Kept { newer: Some(stamp), .. })
                 if replicating.rounds < ROUNDS_MAX
-                    && !running.has_outranked(cx, from)
+                    && !running.has_exceeded(cx, from)
                     && !running.timestamping.retry_read_is_quorum
                     && running.needs.handling != Handling::KeepsTimestamp
                     && cx.options.planted != InjectedBug::NotStampedAgain

@@ -94,7 +94,7 @@ pub struct Timestamping {
     /// How often the pre-read was repeated because a newer write arrived during it.
     pub rereads: u8,
     /// The owners that have reported a later timestamp, which the write has then exceeded.
-    pub outranked: NodeSet,
+    pub exceeded: NodeSet,
 }
 
 /// The progress of a request that reads only part of its key.

@@ -133,7 +133,7 @@ impl Coordinator {
             Stage::AwaitingClock if running.is_waited_for(cx) => self.begin(cx, running),
             Stage::AwaitingClock => self.restart(cx, running, Restart::TreatAsRetry),
             Stage::Replicating(replicating) if !replicating.lost_to.is_empty() => {
-                self.outrank(cx, running, replicating)
+                self.exceed_reports(cx, running, replicating)
             }
             Stage::Replicating(replicating) if replicating.quorum.met(&replicating.acks) => {
                 self.acknowledged(cx, ticket, running, replicating)

@@ -69,7 +69,8 @@ impl Coordinator {
             }
             WriteDecision::Confirm(reply) => self.confirm(cx, running, object, owner, surplus, reply),
             WriteDecision::Replicate(mut delta, reply) => {
-                // What a confirmed copy finds in its log stays a repetition, or each removal would inherit all earlier ones.
+                // The earlier removals in a confirmed copy's log are only sent along. If they became part of this mutation, each
+                // removal on a busy key would list all the removals before it.
                 let repeats_all = running.needs.is_plain_removal() && running.confirmed.is_some();
                 merge::name_superseded(&mut delta, &object, if repeats_all { &[] } else { &surplus });
                 if running.needs.is_plain_removal() {

@@ -1,8 +1,8 @@
 //! Decides when a write that has lost to a later timestamp is repeated.
 //!
-//! A write must win against every write that an acknowledging owner had when the request began. The first report of an owner
-//! covers all of those. Whatever that owner reports about a later round arrived after the request began, so it is concurrent and
-//! may win. On a key that all owners write to all the time, a `SET` therefore takes two rounds.
+//! A write must win against every write that an acknowledging owner had when the request began. For example, n2 reports that it
+//! has timestamp 9, so n1 repeats its write with timestamp 10. If n2 then reports 11, that write has arrived during the request.
+//! It is concurrent and may win, so n1 does not repeat its own again. A `SET` of a busy key therefore takes two rounds.
 
 use super::errors::timeout;
 use super::replicate::EXTRA_WAIT_US;
@@ -15,15 +15,15 @@ use crate::wire::message::Ticket;
 
 impl InFlightRequest {
     /// Returns true if the write's timestamp is later than one that `owner` has reported during this request.
-    pub(super) fn has_outranked(&self, cx: &RequestContext, owner: NodeId) -> bool {
-        let outranked = &self.timestamping.outranked;
-        outranked.contains(owner) || !outranked.is_empty() && cx.options.planted == InjectedBug::OneReportTrusted
+    pub(super) fn has_exceeded(&self, cx: &RequestContext, owner: NodeId) -> bool {
+        let exceeded = &self.timestamping.exceeded;
+        exceeded.contains(owner) || !exceeded.is_empty() && cx.options.planted == InjectedBug::OneReportTrusted
     }
 }
 
 impl Coordinator {
     /// Continues a write that has lost to a later timestamp at some owners. The acknowledgement of an owner that it has already
-    /// outranked may make those owners unnecessary, so the write waits briefly for one before it takes another round.
+    /// exceeded may make those owners unnecessary, so the write waits briefly for one before it takes another round.
     pub(super) fn weigh_newer_writes(
         &mut self,
         cx: &mut RequestContext,
@@ -35,7 +35,7 @@ impl Coordinator {
         let may_leave_out = replicating.replaced.is_empty()
             && running.counter_reset.counts.is_empty()
             && !running.provisional.await_all_owners;
-        let will_count = |node| running.has_outranked(cx, node) && !self.peers.is_silent(node, cx.now.mono_us);
+        let will_count = |node| running.has_exceeded(cx, node) && !self.peers.is_silent(node, cx.now.mono_us);
         if may_leave_out && replicating.quorum.met(&replicating.acks) {
             replicating.lost_to = Default::default();
             self.acknowledged(cx, ticket, running, replicating)
@@ -45,12 +45,12 @@ impl Coordinator {
             self.park(ticket, running);
             Ok(())
         } else {
-            self.outrank(cx, running, replicating)
+            self.exceed_reports(cx, running, replicating)
         }
     }
 
     /// Repeats a write with a timestamp later than all that it has lost to, or fails it if its client may have moved on.
-    pub(super) fn outrank(
+    pub(super) fn exceed_reports(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
@@ -60,7 +60,7 @@ impl Coordinator {
             let error = timeout(cx, &running, replicating.quorum.needed(), &replicating.acks, true);
             return self.finish(cx, running, Err(error));
         }
-        running.timestamping.outranked.extend(replicating.lost_to.nodes());
+        running.timestamping.exceeded.extend(replicating.lost_to.nodes());
         let above = replicating.lost_to.values().copied().max().unwrap_or_default();
         self.retimestamp(cx, running, replicating, above)
     }
