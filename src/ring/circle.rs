@@ -64,9 +64,12 @@ impl Record {
 }
 
 impl View {
-    /// Returns the nodes that may hold writes of the partition: its old and new owners, and then its fallback nodes.
+    /// Returns the nodes that may hold writes of the partition: its owners, and then its fallback nodes.
+    ///
+    /// A new owner enters the circle only once writes count it, which is after the first phase of a layout change. Until
+    /// then the other nodes may not have heard of the change, and may be collecting garbage without it.
     pub(crate) fn circle(&self, partition: Partition) -> impl Iterator<Item = NodeId> + '_ {
-        self.holders(partition).chain(self.stand_ins(partition))
+        self.write_owners(partition).chain(self.stand_ins(partition))
     }
 
     /// Returns true if `node` may only forward the partition's requests, and must keep none of its hints.
@@ -106,6 +109,21 @@ mod tests {
         assert_eq!(sizes, [6, 6, 6]);
         let (sizes, wide) = change(&narrow, Fallbacks::All);
         assert_eq!((sizes, wide.fallbacks, wide.layout), (vec![6, 9, 9], Fallbacks::All, narrow.layout));
+    }
+
+    #[test]
+    fn a_layout_change_adds_no_node_to_a_circle_before_every_member_has_entered_the_change() {
+        let (_, before) = change(&nine_members(), Fallbacks::Circle);
+        let mut layout = before.layout.successor();
+        layout.members[0].weight = 50;
+        let copy = before.after(&Command::Apply(layout.clone()), |_| true).unwrap();
+        let aborted = copy.after(&Command::Abort { version: layout.version }, |_| true).unwrap();
+        let old = View::of_record(&before);
+        let adds_a_node = |record: &Record| {
+            let view = View::of_record(record);
+            (0..layout.partitions).map(Partition).any(|at| view.circle(at).any(|node| old.is_outside_circle(at, node)))
+        };
+        assert_eq!([&copy, &aborted, &copy.advanced().unwrap()].map(adds_a_node), [false, false, true]);
     }
 
     #[test]

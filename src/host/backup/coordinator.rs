@@ -188,7 +188,8 @@ impl Job<'_> {
             members,
             missing,
             policies: self.record.policies.clone(),
-            fallbacks: self.record.fallbacks.settled(),
+            // During a change, nodes outside a circle may hold its writes. The restored cluster must then ask every member.
+            fallbacks: if self.record.is_stable() { self.record.fallbacks } else { Default::default() },
         };
         publish(&self.target, lock, &manifest).await?;
         Ok(manifest)
