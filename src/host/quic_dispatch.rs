@@ -221,6 +221,9 @@ impl Inbound for QuicDispatcher {
     fn on_down(&self, node: NodeId, why: &str) {
         tracing::debug!(?node, why, "the link is down");
         self.send_to_gossip(GossipInput::LinkDown(node));
+        if let Some(handle) = self.handle() {
+            handle.forget_interest(node);
+        }
     }
 
     fn on_client_frames(&self, link: &Link, frames: Vec<Bytes>) {

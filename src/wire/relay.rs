@@ -46,8 +46,12 @@ pub(crate) enum RelayMessage {
     },
     /// Like `Wake`, but the receiver passes on each wake-up that its waiters do not use up. Needs cluster version 8.
     WakeInTurn(Vec<WakeUp>),
-    /// The messages that the sender may have subscribers for. This and its acknowledgement need a link of version 8.
-    Interest(Announcement),
+    /// The messages that the sender may have subscribers for. If it `asks`, it lacks the receiver's announcement. This and its
+    /// acknowledgement need a link of version 8.
+    Interest {
+        announcement: Announcement,
+        asks: bool,
+    },
     InterestKnown {
         process: u64,
         number: u64,
@@ -112,6 +116,7 @@ mod tests {
         let ask = |question| RelayMessage::Ask { ticket: 9, question };
         let answer = |audience| RelayMessage::Answer { ticket: 9, audience };
         let publication = Publication { is_sharded: true, channel: "c".into(), payload: "p".into() };
+        let announcement = Announcement { process: 7, number: 2, interest: Default::default() };
         for (message, wanted) in [
             (RelayMessage::Await(vec![8]), "040108"),
             (RelayMessage::Wake(vec![8]), "050108"),
@@ -123,10 +128,7 @@ mod tests {
             (answer(Audience::Names(Vec::new())), "07090100"),
             (answer(Audience::Refused("e".into())), "0709020165"),
             (RelayMessage::WakeInTurn(vec![WakeUp { hash: 8, first: NodeId(3) }]), "08010803"),
-            (
-                RelayMessage::Interest(Announcement { process: 7, number: 2, interest: Default::default() }),
-                "0907020000",
-            ),
+            (RelayMessage::Interest { announcement, asks: true }, "090702000001"),
             (RelayMessage::InterestKnown { process: 7, number: 2 }, "0a0702"),
         ] {
             assert_eq!(format!("{:x}", codec::encode_v6(&message).slice(1..)), wanted);

@@ -1,7 +1,7 @@
 //! Tells the other members which channels have subscribers here, so that a message goes only to the nodes that may want it.
 //!
 //! A node announces its [`Interest`] on each new link and after each change. A publisher skips a peer only if that peer's
-//! latest announcement excludes the channel, so a missing announcement costs messages and loses none. `SUBSCRIBE` replies
+//! latest announcement since their link came up excludes the channel, so a missing announcement costs messages and loses none. `SUBSCRIBE` replies
 //! once the members have acknowledged an announcement that includes its channels.
 
 use std::collections::HashMap;
@@ -149,7 +149,8 @@ impl Handle {
     fn send_interest(&self, own: &mut Own, to: NodeId) {
         let Some(link) = self.inner.shared.peers.control_link(to).filter(has_interests) else { return };
         own.known_to.entry(to).or_default();
-        let frame = PeerFrame::Relay(RelayMessage::Interest(own.announced.clone())).encode();
+        let asks = !lock(&self.inner.interests.of_peers).contains_key(&to);
+        let frame = PeerFrame::Relay(RelayMessage::Interest { announcement: own.announced.clone(), asks }).encode();
         // A link that has closed is followed by a new one, which gets an announcement of its own.
         if !matches!(link.send(Class::Foreground, &frame), Ok(()) | Err(SendError::Closed))
             && !own.resending.contains(&to)
@@ -166,8 +167,13 @@ impl Handle {
         }
     }
 
-    /// Records and acknowledges a member's announcement.
-    pub(super) fn take_interest(&self, from: NodeId, new: Announcement) {
+    /// Forgets the interest of a member whose link has closed, because its subscribers no longer wait for this node.
+    pub(in crate::host) fn forget_interest(&self, of: NodeId) {
+        lock(&self.inner.interests.of_peers).remove(&of);
+    }
+
+    /// Records and acknowledges a member's announcement. `asks` is true if that member lacks this node's.
+    pub(super) fn take_interest(&self, from: NodeId, new: Announcement, asks: bool) {
         let acknowledgement = RelayMessage::InterestKnown { process: new.process, number: new.number };
         let mut of_peers = lock(&self.inner.interests.of_peers);
         let known = of_peers.get(&from).filter(|known| known.process == new.process).map(|known| known.number);
@@ -179,8 +185,7 @@ impl Handle {
             // The member stops waiting for an acknowledgement that is lost.
             let _ = link.send(Class::Foreground, &PeerFrame::Relay(acknowledgement).encode());
         }
-        // A process drops the announcements that arrive before it is ready.
-        if known.is_none() {
+        if asks {
             self.announce_interest(Some(from));
         }
     }

@@ -259,7 +259,7 @@ impl Handle {
             RelayMessage::Publish(publication) => drop(self.ask_subscribers(&Question::Deliver(publication))),
             RelayMessage::Ask { ticket, question } => self.send_answer(from, ticket, self.ask_subscribers(&question)),
             RelayMessage::Answer { ticket, audience } => self.inner.censuses.receive(from, ticket, audience),
-            RelayMessage::Interest(announcement) => self.take_interest(from, announcement),
+            RelayMessage::Interest { announcement, asks } => self.take_interest(from, announcement, asks),
             RelayMessage::InterestKnown { process, number } => {
                 self.take_interest_acknowledgement(from, process, number)
             }
