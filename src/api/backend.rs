@@ -12,6 +12,7 @@ use crate::host::member::Member;
 use crate::host::paged_delete::StepExecutor;
 use crate::host::reply::{HungUp, Reply};
 use crate::host::stall_detector::Absence;
+use crate::node::availability::PartitionNodes;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::layout::Layout;
 use crate::ring::record::{OUTCOMES_VERSION, SNAPSHOTS_VERSION};
@@ -250,6 +251,15 @@ pub(crate) fn layout_of(view: &View) -> (Arc<Layout>, Vec<bool>) {
 /// See [`Backend::owners`].
 pub(crate) fn owners_in(view: &View, partition: Partition) -> Vec<usize> {
     view.owners(partition).filter_map(|owner| view.layout.index_of(owner)).collect()
+}
+
+/// Returns the owners and fallback nodes of a partition, as `backend` knows them.
+pub(crate) fn nodes_of(backend: &impl Backend, partition: Partition) -> PartitionNodes {
+    let view = backend.member().map(Member::view).filter(|view| view.has_circles());
+    PartitionNodes {
+        owners: backend.owners(partition),
+        fallbacks: view.map(|view| view.stand_ins(partition).collect()),
+    }
 }
 
 // Names used by the first release.

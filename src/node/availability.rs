@@ -31,16 +31,23 @@ impl Coverage {
     }
 }
 
+/// The nodes that can serve one partition.
+pub(crate) struct PartitionNodes {
+    /// Indices into the layout's members.
+    pub owners: Vec<usize>,
+    /// `None` if every other member is a fallback node.
+    pub fallbacks: Option<Vec<NodeId>>,
+}
+
 /// Counts the partitions for which node `me` can meet `consistency`.
 ///
-/// `up[i]` is the liveness of `layout.members[i]`, and `owners_of` returns a partition's owners as indices into the
-/// same list. `consistency` must be valid for the layout. The cost is linear in the number of partitions, unless all
-/// members are up.
+/// `up[i]` is the liveness of `layout.members[i]`. `consistency` must be valid for the layout. The cost is linear in the
+/// number of partitions, unless all members are up.
 pub(crate) fn coverage(
     layout: &Layout,
     up: &[bool],
     me: NodeId,
-    owners_of: impl Fn(Partition) -> Vec<usize>,
+    nodes_of: impl Fn(Partition) -> PartitionNodes,
     consistency: &Consistency,
 ) -> Coverage {
     let (partitions, members) = (layout.partitions, layout.members.len());
@@ -49,25 +56,34 @@ pub(crate) fn coverage(
         return Coverage { served: partitions, partitions, members_up, members };
     }
     let is_served = predictor(layout, up, me, consistency);
-    let served = (0..partitions).filter(|partition| is_served(owners_of(Partition(*partition)))).count() as u16;
+    let served = (0..partitions).filter(|partition| is_served(nodes_of(Partition(*partition)))).count() as u16;
     Coverage { served, partitions, members_up, members }
 }
 
-/// Returns true if node `me` can meet `consistency` for a partition with these `owners`. The arguments are as in
+/// Returns true if node `me` can meet `consistency` for a partition with these `nodes`. The arguments are as in
 /// [`coverage`].
-pub(crate) fn serves(layout: &Layout, up: &[bool], me: NodeId, owners: Vec<usize>, consistency: &Consistency) -> bool {
-    predictor(layout, up, me, consistency)(owners)
+pub(crate) fn serves(
+    layout: &Layout,
+    up: &[bool],
+    me: NodeId,
+    nodes: PartitionNodes,
+    consistency: &Consistency,
+) -> bool {
+    predictor(layout, up, me, consistency)(nodes)
 }
 
-fn predictor(layout: &Layout, up: &[bool], me: NodeId, consistency: &Consistency) -> impl Fn(Vec<usize>) -> bool {
+fn predictor(layout: &Layout, up: &[bool], me: NodeId, consistency: &Consistency) -> impl Fn(PartitionNodes) -> bool {
     let zones = layout.zones();
     let zone_number = |zone: &str| zones.binary_search(&zone).map_or(u16::MAX, |at| at as u16);
     let nodes: Vec<(NodeId, u16)> =
         layout.members.iter().map(|member| (member.id, zone_number(&member.zone))).collect();
     let live: Vec<(NodeId, u16)> = nodes.iter().zip(up).filter(|(_, is_up)| **is_up).map(|(node, _)| *node).collect();
     let my_zone = nodes.iter().find(|node| node.0 == me).map_or(u16::MAX, |node| node.1);
-    move |owners| {
+    move |PartitionNodes { owners, fallbacks }| {
         let owners: Owners = owners.into_iter().filter_map(|at| nodes.get(at).copied()).collect();
+        let is_in_circle =
+            |node: &(NodeId, u16)| owners.contains(node) || fallbacks.as_ref().is_none_or(|all| all.contains(&node.0));
+        let live: Vec<(NodeId, u16)> = live.iter().copied().filter(is_in_circle).collect();
         can_serve(&owners, &live, my_zone, consistency)
     }
 }
@@ -99,6 +115,10 @@ mod tests {
     /// Coverage of the first member. Member `i` is in zone `zones[i]` and is up if `up[i]` is `+`. Partition `p` is
     /// owned by members `p`, `p + 1` and `p + 2`, wrapping around.
     fn cover(zones: &str, up: &str, consistency: Consistency) -> Coverage {
+        cover_with(None, zones, up, consistency)
+    }
+
+    fn cover_with(fallbacks: Option<Vec<NodeId>>, zones: &str, up: &str, consistency: Consistency) -> Coverage {
         let member = |(at, zone): (usize, char)| Member {
             id: NodeId(at as u64),
             ..Member::named(&format!("n{at}"), &zone.to_string(), Default::default())
@@ -108,7 +128,8 @@ mod tests {
         let layout = Layout { version: 1, parent: 0, replicas: 3, partitions: count as u16, members };
         let up: Vec<bool> = up.chars().map(|sign| sign == '+').collect();
         let owners = |partition: Partition| (0..3).map(|at| (usize::from(partition.0) + at) % count).collect();
-        coverage(&layout, &up, NodeId(0), owners, &consistency)
+        let nodes = |partition| PartitionNodes { owners: owners(partition), fallbacks: fallbacks.clone() };
+        coverage(&layout, &up, NodeId(0), nodes, &consistency)
     }
 
     fn at(level: Level) -> Consistency {
@@ -132,6 +153,11 @@ mod tests {
     fn fallback_nodes_count_unless_only_owners_may() {
         assert_eq!(cover("aaaaa", "+++--", at(Level::Quorum)).served, 5);
         assert_eq!(cover("aaaaa", "+++--", Consistency { owners_only: true, ..at(Level::Quorum) }).served, 3);
+    }
+
+    #[test]
+    fn a_live_node_outside_the_circle_does_not_count() {
+        assert_eq!(cover_with(Some(vec![NodeId(3), NodeId(4)]), "aaaaa", "+++--", at(Level::Quorum)).served, 3);
     }
 
     #[test]

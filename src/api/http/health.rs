@@ -17,7 +17,7 @@ use axum::response::Response;
 use serde::Serialize;
 
 use super::{AppState, response, url};
-use crate::api::backend::Backend;
+use crate::api::backend::{Backend, nodes_of};
 use crate::data::consistency::{Consistency, Level};
 use crate::host::control::{RETIRED, SUPERSEDED};
 use crate::host::handle::Handle;
@@ -69,7 +69,7 @@ pub async fn ready<B: Backend>(State(state): State<AppState<B>>, RawQuery(query)
         return unavailable("down", &format!("node {name} sees itself as down: it is joining or leaving"));
     }
     if let Some(required) = required {
-        let coverage = coverage(&layout, &up, me, |partition| node.owners(partition), &required);
+        let coverage = coverage(&layout, &up, me, |partition| nodes_of(node, partition), &required);
         if !coverage.is_sufficient() {
             let reason = format!(
                 "node {name} sees {} of {} members up, and can meet level {} for {} of {} partitions",

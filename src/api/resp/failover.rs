@@ -34,7 +34,7 @@ pub(super) fn is_cut_off(node: &dyn NodeInfo, consistency: &Consistency) -> bool
         return true;
     }
     let (layout, up) = node.layout();
-    let here = coverage(&layout, &up, node.me(), |partition| node.owners(partition), consistency);
+    let here = coverage(&layout, &up, node.me(), |partition| node.nodes(partition), consistency);
     if here.served > here.partitions / 2 {
         return false;
     }
@@ -42,7 +42,7 @@ pub(super) fn is_cut_off(node: &dyn NodeInfo, consistency: &Consistency) -> bool
     let Some((other, _)) = layout.members.iter().zip(&unreachable).find(|(_, is_other)| **is_other) else {
         return false;
     };
-    coverage(&layout, &unreachable, other.id, |partition| node.owners(partition), consistency).is_sufficient()
+    coverage(&layout, &unreachable, other.id, |partition| node.nodes(partition), consistency).is_sufficient()
 }
 
 /// Returns one flag per member: true for each unreachable peer, or for every peer if this node is misconfigured.
@@ -119,9 +119,9 @@ pub(super) fn invites_resend(error: &ErrorReply, settings: &ServerSettings) -> b
 /// depends on the votes of the remaining owners, which only the request itself can find out.
 pub(super) fn may_be_unavailable(node: &dyn NodeInfo, slot: u16, consistency: &Consistency, is_serial: bool) -> bool {
     let (layout, up) = node.layout();
-    let owners = node.owners(slot::partition_of_slot(slot, layout.partitions));
-    owners.iter().any(|owner| up.get(*owner) != Some(&true))
-        && (is_serial || !serves(&layout, &up, node.me(), owners, consistency))
+    let nodes = node.nodes(slot::partition_of_slot(slot, layout.partitions));
+    nodes.owners.iter().any(|owner| up.get(*owner) != Some(&true))
+        && (is_serial || !serves(&layout, &up, node.me(), nodes, consistency))
 }
 
 /// Decides whether one connection belongs to a cluster client that should be disconnected from a cut-off node.

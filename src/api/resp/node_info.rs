@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use crate::api::backend::{Backend, injected_bug};
+use crate::api::backend::{Backend, injected_bug, nodes_of};
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, KeyLocation};
+use crate::node::availability::PartitionNodes;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::layout::Layout;
 
@@ -16,6 +17,12 @@ pub trait NodeInfo {
     fn layout(&self) -> (Arc<Layout>, Vec<bool>);
     fn owners(&self, partition: Partition) -> Vec<usize>;
     fn me(&self) -> NodeId;
+
+    #[doc(hidden)]
+    #[expect(private_interfaces, reason = "only this crate knows of circles")]
+    fn nodes(&self, partition: Partition) -> PartitionNodes {
+        PartitionNodes { owners: self.owners(partition), fallbacks: None }
+    }
 
     /// Returns true if the node rejects all requests because of a configuration error.
     fn is_misconfigured(&self) -> bool {
@@ -47,6 +54,11 @@ impl<B: Backend> NodeInfo for B {
 
     fn owners(&self, partition: Partition) -> Vec<usize> {
         Backend::owners(self, partition)
+    }
+
+    #[expect(private_interfaces, reason = "only this crate knows of circles")]
+    fn nodes(&self, partition: Partition) -> PartitionNodes {
+        nodes_of(self, partition)
     }
 
     fn me(&self) -> NodeId {

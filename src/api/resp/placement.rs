@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::api::resp::node_info::NodeInfo;
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, KeyLocation};
+use crate::node::availability::PartitionNodes;
 use crate::ring::layout::{Layout, Member};
 
 /// A view of a node in which the layout, the members' liveness and the owners all belong to one layout version.
@@ -83,6 +84,10 @@ impl NodeInfo for Placement<'_> {
 
     fn owners(&self, partition: Partition) -> Vec<usize> {
         self.owners.get(usize::from(partition.0)).cloned().unwrap_or_default()
+    }
+
+    fn nodes(&self, partition: Partition) -> PartitionNodes {
+        PartitionNodes { owners: self.owners(partition), ..self.node.nodes(partition) }
     }
 
     fn me(&self) -> NodeId {
