@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::Inner;
@@ -19,10 +20,22 @@ use crate::net::tls::TlsError;
 
 /// A link that lasted this long resets the redial backoff.
 const STABLE_LINK_US: u64 = 1_000_000;
-/// The number of dials that have a turn at once.
-pub(super) const TURNS: usize = 2;
+/// The number of dials of one queue that have a turn at once.
+const TURNS: usize = 2;
 /// A dial gives up its turn after this time and goes on, so that members that are down delay the others only a little.
 const TURN: Duration = Duration::from_millis(250);
+
+/// The queues of the dials. A link that has just broken does not wait behind the members that keep failing.
+pub(super) struct Turns {
+    first: Semaphore,
+    repeated: Semaphore,
+}
+
+impl Default for Turns {
+    fn default() -> Self {
+        Self { first: Semaphore::new(TURNS), repeated: Semaphore::new(TURNS) }
+    }
+}
 
 /// Dials one peer whenever it has no link. Ends when the peer is removed or `Peers` is dropped.
 pub(super) async fn maintain_link(inner: Weak<Inner>, peer: Arc<Peer>) {
@@ -52,7 +65,8 @@ pub(super) async fn maintain_link(inner: Weak<Inner>, peer: Arc<Peer>) {
             }
         };
         let _ = timeout(Duration::from_millis(wait_ms + courtesy_ms), kicked).await;
-        let turn = turns.acquire().await;
+        let is_first = wait_ms == 0 || peer.kicked.load(Ordering::Relaxed);
+        let turn = if is_first { &turns.first } else { &turns.repeated }.acquire().await;
         let Some(peers) = inner.upgrade() else { return };
         if peer.current().is_none() && !peer.removed.load(Ordering::Relaxed) {
             peer.kicked.store(false, Ordering::Relaxed);

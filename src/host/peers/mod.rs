@@ -28,7 +28,6 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 
 use bytes::Bytes;
-use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
 use super::breaker::{Backoff, Breaker};
@@ -117,7 +116,7 @@ struct Inner {
     /// Locked before `peers` and a peer's `links`, if they are held together.
     guests: Mutex<Guests>,
     layouts: Layouts,
-    dial_turns: Arc<Semaphore>,
+    dial_turns: Arc<dial::Turns>,
     clients: AtomicUsize,
     clients_refused: AtomicU64,
     strangers_refused: AtomicU64,
@@ -138,7 +137,7 @@ impl Peers {
             peers: RwLock::default(),
             guests: Mutex::default(),
             layouts: Layouts::default(),
-            dial_turns: Arc::new(Semaphore::new(dial::TURNS)),
+            dial_turns: Arc::default(),
             clients: AtomicUsize::new(0),
             clients_refused: AtomicU64::new(0),
             strangers_refused: AtomicU64::new(0),
