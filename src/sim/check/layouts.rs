@@ -155,7 +155,9 @@ pub(crate) fn votes(
     let accepted = |vote: &Vote| vote.accepted.as_ref().map(|(ballot, _)| *ballot);
     // Only a ballot's proposer counts its votes, so a vote for the node's own ballot binds nobody once the node has lost its
     // disk. If the ballot had chosen a record, another voter has accepted it too, and the epoch has ended.
-    let binding = |ballot: Option<Ballot>| ballot.filter(|ballot| ballot.proposer != world.nodes[at].id);
+    let has_forgotten = moves.votes.get(&at).is_some_and(|(.., sent_us)| world.ghost.forgot_since(at, *sent_us));
+    let binding =
+        |ballot: Option<Ballot>| ballot.filter(|ballot| !has_forgotten || ballot.proposer != world.nodes[at].id);
     match moves.votes.get(&at) {
         Some((epoch, sent, sent_us))
             if *epoch == state.record.epoch
