@@ -26,6 +26,8 @@ use crate::node::coordinator::plan;
 const ABSENT_MEMBER: &[u8] = b"nobody";
 /// A value that expires within this many milliseconds of a read may be reported as present or as absent.
 const SLACK_MS: u64 = 1_000;
+/// The requests of more nodes than this could exceed the limit on the serial commands that wait for one partition.
+const NODES_AT_ONCE: usize = 9;
 /// Keys per scan page. It is small, so that scans need several pages.
 const PAGE_KEYS: u32 = 3;
 /// Time limit for a node to return one scan page.
@@ -34,6 +36,10 @@ const PAGE_WITHIN_US: u64 = 1_000_000;
 /// Scans and reads every key through every node, and checks the replies against the stored rows.
 pub fn hold(world: &mut World) -> Result<(), String> {
     check_scans(world)?;
+    world.members().chunks(NODES_AT_ONCE).try_for_each(|nodes| check_reads(world, nodes))
+}
+
+fn check_reads(world: &mut World, nodes: &[usize]) -> Result<(), String> {
     let objects = objects(world);
     let keys: BTreeSet<Key> = world.history.calls.iter().map(|call| call.request.key.clone()).collect();
     let mut asked = Vec::new();
@@ -41,7 +47,7 @@ pub fn hold(world: &mut World) -> Result<(), String> {
         let read = expected_read(&objects, key, world.true_ms());
         let around_ms = [world.true_ms() - SLACK_MS, world.true_ms() + SLACK_MS];
         let indexed = objects.get(key).map(|object| sorted_sets::final_reads(key, object, around_ms));
-        for node in world.members() {
+        for node in nodes.iter().copied() {
             for (op, reply) in read.iter().chain(indexed.iter().flatten()) {
                 asked.push((node, world.ask(node, key.clone(), op.clone()), Some(reply.clone())));
             }
