@@ -76,6 +76,7 @@ impl World {
         if has_finished {
             return;
         }
+        self.lose_machine(&record, &mut random.fork("machines"));
         // Sometimes two operators act at once, on different nodes.
         for _ in 0..1 + u64::from(random.chance(300_000)) {
             let at = *random.pick(&self.members());
@@ -87,6 +88,22 @@ impl World {
                 }
                 self.command(at, command);
             }
+        }
+    }
+
+    /// Sometimes stops a member of a large cluster and evicts it, after which it never returns.
+    fn lose_machine(&mut self, record: &Record, random: &mut Random) {
+        if self.plan.nodes < LARGE || record.version == FIRST_VERSION || !record.is_stable() || random.chance(500_000) {
+            return;
+        }
+        let members = self.members();
+        let (victim, asked) = (*random.pick(&members), *random.pick(&members));
+        match members.iter().find(|node| !self.nodes[**node].is_running()) {
+            None => self.kill(victim, false, 5_000_000),
+            Some(stopped) if self.may_lose_votes() && self.nodes[asked].placement.epoch() >= record.settled => {
+                self.command(asked, Command::Evict { node: self.nodes[*stopped].id, accept_data_loss: false });
+            }
+            Some(_) => {}
         }
     }
 
