@@ -2,17 +2,21 @@
 //!
 //! Under any faults, that node coordinates all commands of the unit on a key, and no other command on that key in between.
 //!
+//! A unit that gets no reply to a `Take`, and has only read, discards what it has read and takes its keys again. Those reads do
+//! not count.
+//!
 //! Not checked: isolation from visits and from commands that other nodes coordinate, which is not promised.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::data::id::NodeId;
-use crate::data::op::{Key, Reply, Response};
+use crate::data::op::{Key, Reply, Request, Response};
 use crate::wire::unit::Hold;
 
 #[derive(Debug)]
 struct Command {
     hold: Option<Hold>,
+    is_read: bool,
     begun_us: u64,
     ended_us: u64,
 }
@@ -23,24 +27,39 @@ pub(crate) struct Isolation {
     /// The holds that were asked for together with their first commands, each with the time at which its grant arrived.
     granted_us: BTreeMap<(u64, Key), Option<u64>>,
     taking: BTreeMap<u64, (u64, Key)>,
+    /// The units whose latest attempt to take their keys has ended in an error.
+    unanswered: BTreeSet<u64>,
     /// The successful commands of each coordinator on each key, in the order of their replies.
     done: BTreeMap<(Option<NodeId>, Key), Vec<Command>>,
 }
 
 impl Isolation {
-    pub fn begin(&mut self, ticket: u64, key: Key, hold: Option<Hold>, now_us: u64) {
-        self.running.insert(ticket, (key, Command { hold, begun_us: now_us, ended_us: now_us }));
+    pub fn begin(&mut self, ticket: u64, request: &Request, hold: Option<Hold>, now_us: u64) {
+        let command = Command { hold, is_read: request.op.is_read(), begun_us: now_us, ended_us: now_us };
+        self.running.insert(ticket, (request.key.clone(), command));
+    }
+
+    /// Records that a unit asks for a key. After a `Take` that has failed, the unit thereby starts over.
+    pub fn ask(&mut self, unit: u64) {
+        if self.unanswered.remove(&unit) {
+            let is_discarded =
+                |command: &Command| command.is_read && command.hold.is_some_and(|hold| hold.unit == unit);
+            self.done.values_mut().for_each(|done| done.retain(|command| !is_discarded(command)));
+        }
     }
 
     /// Records a request for the turn of `key` that the unit's commands follow without waiting for its reply.
     pub fn take(&mut self, ticket: u64, key: Key, hold: Hold) {
+        self.ask(hold.unit);
         self.granted_us.insert((hold.unit, key.clone()), None);
         self.taking.insert(ticket, (hold.unit, key));
     }
 
     pub fn end(&mut self, ticket: u64, response: &Response, now_us: u64) -> Result<(), String> {
-        if let Some(name) = self.taking.remove(&ticket).filter(|_| response.result == Ok(Reply::Bool(true))) {
-            self.granted_us.insert(name, Some(now_us));
+        match (self.taking.remove(&ticket), &response.result) {
+            (Some(name), Ok(Reply::Bool(true))) => drop(self.granted_us.insert(name, Some(now_us))),
+            (Some((unit, _)), Err(_)) => drop(self.unanswered.insert(unit)),
+            _ => {}
         }
         let Some((key, command)) = self.running.remove(&ticket).filter(|_| response.result.is_ok()) else {
             return Ok(());

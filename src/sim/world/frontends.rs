@@ -96,11 +96,14 @@ impl World {
         self.trace.line(|| format!("{:>10} frontend {at} submits {ticket:x} {request:?} {terms:?}", self.now_us));
         let (key, now_us) = (request.key.clone(), self.now_us);
         match Decoded::open(&request.op).ok().and_then(|(_, action)| action).as_deref() {
-            None => self.frontends.isolation.begin(ticket, key, None, now_us),
+            None => self.frontends.isolation.begin(ticket, &request, None, now_us),
             Some(Action::Run(hold) | Action::Defer(hold) | Action::Step { hold, .. }) => {
-                self.frontends.isolation.begin(ticket, key, Some(*hold), now_us)
+                self.frontends.isolation.begin(ticket, &request, Some(*hold), now_us)
             }
             Some(Action::Take { hold, .. }) => self.frontends.isolation.take(ticket, key, *hold),
+            Some(Action::Lock { unit, .. } | Action::LockAndConfirm { unit, .. }) => {
+                self.frontends.isolation.ask(*unit)
+            }
             Some(Action::Visit { .. }) => self.count("sim_unit_visits", 1),
             Some(Action::Changed { .. }) => self.count("sim_watches_checked", 1),
             Some(_) => {}
