@@ -51,6 +51,22 @@ pub(super) struct Command {
     pub rounds_before: u64,
 }
 
+/// Returns true for an error that says "not applied", and has no position in the partition's order. No stored reply then
+/// keeps another attempt of the command from running.
+pub(super) fn is_refusal(answer: &Answer) -> bool {
+    answer.place.is_none() && answer.response.result.as_ref().is_err_and(|error| error.outcome() != Outcome::Unknown)
+}
+
+fn in_doubt(refusal: RequestError) -> RequestError {
+    match refusal {
+        RequestError::Unavailable { needed, reachable: got, missing }
+        | RequestError::Timeout { needed, got, missing, .. } => {
+            RequestError::Timeout { needed, got, missing, mutation: true }
+        }
+        error => RequestError::Timeout { needed: 0, got: 0, missing: vec![error.to_string()], mutation: true },
+    }
+}
+
 impl Command {
     pub fn new(cx: &SerialContext, origin: Origin, partition: Partition, task: Task, timeout_us: u64) -> Self {
         Self {
@@ -137,22 +153,18 @@ impl Command {
         }
     }
 
-    /// Fails the command. If it may still take effect, the error says that the outcome is unknown.
     pub fn fail(self, cx: &mut SerialContext, error: RequestError) {
-        let error = match error {
-            error if !self.is_in_doubt || error.outcome() == Outcome::Unknown => error,
-            RequestError::Unavailable { needed, reachable: got, missing }
-            | RequestError::Timeout { needed, got, missing, .. } => {
-                RequestError::Timeout { needed, got, missing, mutation: true }
-            }
-            error => RequestError::Timeout { needed: 0, got: 0, missing: vec![error.to_string()], mutation: true },
-        };
         let response = Response { result: Err(error), receipt: Receipt::default() };
         self.conclude(cx, Answer { response, place: None }, &[]);
     }
 
-    /// Answers the command as its coordinator. `acks` lists the voters on which the answer rests.
+    /// Answers the command as its coordinator. `acks` lists the voters on which the answer rests. A refusal becomes an
+    /// unknown outcome if an earlier attempt may still take effect.
     pub fn conclude(self, cx: &mut SerialContext, mut answer: Answer, acks: &[Ack]) {
+        if self.is_in_doubt && is_refusal(&answer) {
+            answer.response =
+                Response { result: answer.response.result.map_err(in_doubt), receipt: Receipt::default() };
+        }
         let has_answered = |node: &NodeId| acks.iter().any(|ack| ack.node == *node);
         answer.response.receipt = Receipt {
             coordinator: Some(cx.options.me),

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::SerialContext;
-use super::command::Command;
+use super::command::{Command, is_refusal};
 use super::context::missed;
 use super::draft::{Draft, SoloView};
 use super::peers::Peers;
@@ -390,7 +390,9 @@ impl Leader {
     pub fn submit(&mut self, cx: &mut SerialContext, seat: &mut Seat, draft: &mut Draft) -> Result<Stage, StoreError> {
         self.flight.seen = cx.seen(self.partition)?.clone();
         if draft.must_be_chosen() || self.must_propose {
-            self.flight.commands.iter_mut().for_each(|(command, _)| command.is_in_doubt |= command.writes());
+            for (command, answer) in &mut self.flight.commands {
+                command.is_in_doubt |= command.writes() && !is_refusal(answer);
+            }
             return self.propose(cx, seat, draft.time_ms, Arc::new(std::mem::take(&mut draft.deltas)));
         }
         if self.flight.commands.iter().any(|(command, _)| !self.is_confirmed(cx, command)) {

@@ -2,7 +2,7 @@
 
 use super::serial::{serial, typed_writes};
 use super::*;
-use crate::data::op::DeadlineCondition;
+use crate::data::op::{DeadlineCondition, RequestError};
 
 const STEPS_MS: [u64; 4] = [400, 4_500, 60_000, 3_600_000];
 
@@ -155,4 +155,17 @@ fn an_expiry_is_recorded_once_and_leaves_no_rows() {
     assert_eq!(positions, [Some(2); 3]);
     cluster.wait(180);
     assert_eq!((0..3).map(|node| cluster.rows(node)).sum::<usize>(), 0);
+}
+
+#[test]
+fn an_expired_operation_id_has_an_unknown_outcome_while_a_stalled_leader_may_run_it() {
+    let mut cluster = Cluster { remember: true, ..Cluster::new() };
+    cluster.serially(0, put("v")).unwrap();
+    cluster.stalled = Some((0, cluster.now.mono_us + 10_000_000));
+    let window_ms = ShardOptions::new(cluster.nodes[0].0).op_id_window_ms;
+    let op_id = Some(OpId::new(cluster.now.wall_ms + 50 - window_ms, [1; 10]));
+    let request = Request { op_id, fresh: false, ..cluster.request("k", put("w"), Consistency::default()) };
+    let error = cluster.call(1, request, serial()).0.result.unwrap_err();
+    let expired = RequestError::OpIdExpired { window_ms }.to_string();
+    assert_eq!(error, RequestError::Timeout { needed: 0, got: 0, missing: vec![expired], mutation: true });
 }
