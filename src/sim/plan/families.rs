@@ -187,11 +187,12 @@ impl Plan {
         if draw.chance(650_000) {
             return aimed;
         }
-        // A healthy cluster, in which units must be exact. The run is short and busy.
+        // A healthy cluster, in which units must be exact. The run is short and busy. New nodes confirm no copy
+        // during their first second, so it needs a further one.
         Self {
             faults: Vec::new(),
             weather: NetworkConditions { delay_max_us, ..NetworkConditions::FAIR },
-            hurt_us: 1_000_000,
+            hurt_us: 2_000_000,
             rest_us: 2_000,
             skew_ms: 0,
             ..aimed
