@@ -84,7 +84,7 @@ mod tests {
     use super::*;
     use crate::ring::record::tests::layout;
     use crate::ring::record::{Command, LATEST_VERSION};
-    use crate::wire::codec;
+    use crate::ring::record_encoding::EncodedRecord;
 
     fn nine_members() -> Record {
         let layout = layout(3, &["a", "b", "c", "d", "e", "f", "g", "h", "i"]);
@@ -97,7 +97,7 @@ mod tests {
         let records: Vec<Record> = std::iter::successors(first, Record::advanced).collect();
         for record in &records {
             assert!(record.reflects(&Command::SetFallbacks(wanted)));
-            assert_eq!(codec::decode::<Record>(&codec::encode(record), 1 << 20).as_ref().ok(), Some(record));
+            assert_eq!(&Record::from(EncodedRecord::from(record.clone())), record);
         }
         let sizes = records.iter().map(|record| View::of_record(record).circle(Partition(0)).count()).collect();
         (sizes, records[records.len() - 1].clone())

@@ -3,14 +3,13 @@
 //! Waiting messages are written before waiting replies. The confirmation of a subscription change is queued as a
 //! message, but keeps its place among the replies because such a command runs alone on its connection.
 
-use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::state::{Connection, OUT_BYTES_HIGH};
+use super::state::{Announcing, Connection, OUT_BYTES_HIGH};
 use crate::api::resp::dispatch::Resolved;
 use crate::api::resp::error;
 use crate::api::resp::frame::{Frame, Version};
@@ -21,9 +20,6 @@ use crate::api::resp::pubsub::subscriber::Subscriber;
 use crate::api::resp::pubsub::{Change, Topic};
 use crate::data::acl::Action;
 use crate::wire::interest::Interest;
-
-/// The wait until the other members know of a subscription. Its confirmation and all later commands wait too.
-pub(super) type Announcing = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     pub(super) fn change_subscriptions(

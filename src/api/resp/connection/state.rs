@@ -9,7 +9,6 @@ use tokio::sync::oneshot;
 
 use super::pacing::Pacing;
 use super::pipeline::{Pipeline, Role};
-use super::pushes::Announcing;
 use crate::api::backend::Backend;
 use crate::api::resp::access;
 use crate::api::resp::backpressure::Backpressure;
@@ -33,6 +32,9 @@ use crate::data::op::{Key, Op};
 use crate::host::runtime::Sleep;
 use crate::host::telemetry::Scope;
 use crate::node::injected_bugs::InjectedBug;
+
+/// The wait until the other members know of a subscription. Its confirmation and all later commands wait too.
+pub(super) type Announcing = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Size of unsent output above which no more commands are started and no more replies are encoded.
 pub(super) const OUT_BYTES_HIGH: usize = 1 << 20;
