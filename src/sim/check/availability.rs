@@ -10,8 +10,8 @@
 //! Only the nodes of the key's circle count. A node outside it must succeed only if it has noticed which of them it can
 //! reach, and if those reach each other, because it tries them one at a time.
 //!
-//! A retry may report that it cannot find the first attempt's reply, but only while an owner is unreachable. For
-//! example, the count of a `SADD` may be stored only on the other side of the partition, and a guess could be false. If the log has a
+//! A retry may report that it cannot find the first attempt's reply, but only while an owner, or the fallback node that
+//! coordinated that attempt, is unreachable. For example, the count of a `SADD` may be stored only on the other side of the partition, and a guess could be false. If the log has a
 //! size limit, the same holds for the list of the entries that the first attempt removed.
 
 use super::super::history::Call;
@@ -65,6 +65,10 @@ pub(crate) fn check(
     }
     let is_owner = |node: usize| view.is_owner(partition, world.nodes[node].id);
     let misses_owner = (0..world.nodes.len()).any(|node| is_owner(node) && !reachable.contains(&node));
+    let misses_coordinator = world.ghost.minted(call.op_id()).any(|(_, node)| !world.is_reachable(at, node));
+    if misses_coordinator && *error == reply_lost() {
+        return Ok(());
+    }
     let may_lack_log = run.log_entries_max != u64::MAX;
     if misses_owner && (*error == reply_lost() || *error == removals_lost() && may_lack_log) {
         return Ok(());
