@@ -168,8 +168,10 @@ impl Handover {
         self.find_old_copies(cx);
         self.finish_catch_ups(cx);
         self.finish_releases(cx)?;
-        let is_done =
-            self.incoming.is_empty() && self.has_finished_phase(cx, has_older) && cx.serial.has_moved_votes(cx.view);
+        let is_done = !cx.replica.has_replays()
+            && self.incoming.is_empty()
+            && self.has_finished_phase(cx, has_older)
+            && cx.serial.has_moved_votes(cx.view);
         self.is_done = is_done;
         self.step_at_us = (!is_done || !self.outgoing.is_empty()).then_some(cx.now.mono_us + STEP_US);
         self.ask_holders(cx, repair)
@@ -192,7 +194,9 @@ impl Handover {
     fn finish_catch_ups(&mut self, cx: &mut ShardContext) {
         let (replica, is_final) = (&mut *cx.replica, cx.view.phase() == Some(Phase::CatchUp));
         self.incoming.retain(|partition, sources| {
-            let Some(state) = replica.loaded(*partition) else { return true };
+            let Some(state) = replica.loaded(*partition).filter(|_| !replica.is_replaying(*partition)) else {
+                return true;
+            };
             let is_covered = |source: &Peer| source.target.as_ref().is_some_and(|target| state.seen.covers(target));
             let is_complete =
                 !state.unsure && sources.values().all(|source| source.operations_from.is_none() && is_covered(source));
@@ -211,8 +215,9 @@ impl Handover {
     fn finish_releases(&mut self, cx: &mut ShardContext) -> Result<(), StoreError> {
         let outgoing = &self.outgoing;
         // If every holder is evicted, this copy is the last one.
-        let released =
-            outgoing.iter().filter(|(partition, waiting)| waiting.is_empty() && self.has_live_holder(cx, **partition));
+        let released = outgoing.iter().filter(|(partition, waiting)| {
+            waiting.is_empty() && self.has_live_holder(cx, **partition) && !cx.replica.is_replaying(**partition)
+        });
         for partition in released.map(|(partition, _)| *partition).collect::<Vec<_>>() {
             debug_assert!(!cx.view.is_holder(partition, cx.options.me), "no old or new owner deletes its copy");
             self.outgoing.remove(&partition);
@@ -234,7 +239,7 @@ impl Handover {
             for (node, peer) in peers.iter_mut().filter(|(node, _)| cx.view.is_up(**node)) {
                 // While a pull is queued or running, a repeated answer would add nothing.
                 let is_fetching =
-                    || repair.anti_entropy.will_pull(partition) || repair.snapshots.is_expected(partition);
+                    || repair.anti_entropy.will_pull(partition) || repair.snapshots.is_expected(cx.replica, partition);
                 let is_busy = |target| state.seen.covers(target) || is_fetching();
                 let is_needed = peer.operations_from.is_some() || !peer.target.as_ref().is_some_and(is_busy);
                 if !is_needed || cx.now.mono_us < peer.ask_at_us {

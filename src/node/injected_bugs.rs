@@ -241,6 +241,9 @@ injected_bugs! {
     OneReportTrusted = 255, "one_report_trusted": "a write exceeds the first later timestamp that each owner in its receipt reports";
     LateEntriesTrusted = 227, "late_entries_trusted": "a matching digest says nothing about an entry that arrives during the read";
     OutsidersCoordinate = 228, "outsiders_coordinate": "a node outside a partition's circle only forwards its requests";
+    ReplaysNotResumed = 229, "replays_not_resumed": "a start continues the replay of the writes that preceded a snapshot";
+    ReplayingOwnersAnswer = 230, "replaying_owners_answer": "an owner answers no peer while it replays its own writes";
+    EmptyBucketsSkipped = 232, "empty_buckets_skipped": "a full sync removes the rows of a bucket in which its sender has none";
     TurnsUnordered = 210, "turns_unordered": "a unit waits for its declared keys in one fixed order";
     CyclesKept = 211, "cycles_kept": "units that wait for each other's computed keys break the cycle";
     WatchedWritesMissed = 212, "watched_writes_missed": "a write to a watched key aborts a default transaction";

@@ -20,6 +20,10 @@ pub(crate) struct Pairs {
 }
 
 impl Pairs {
+    pub(crate) fn with_capacity(bytes: usize) -> Self {
+        Self { bytes: Vec::with_capacity(bytes), last_key: Vec::new() }
+    }
+
     pub(crate) fn push(&mut self, space: Space, key: &[u8], value: &[u8]) {
         let shared = key.iter().zip(&self.last_key).take_while(|(new, old)| new == old).count();
         self.bytes.push(space.index() as u8);

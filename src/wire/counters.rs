@@ -211,6 +211,10 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("silent_asked_total", "requests sent to owners that were marked unresponsive"),
     ("silent_passed_over_total", "times an unresponsive owner was skipped"),
     ("slow_commands_total", "commands that took longer than the threshold of the slow log"),
+    (
+        "snapshot_replays_total",
+        "installed snapshots after which the node applied several pages of its own writes again",
+    ),
     ("snapshots_failed_total", "snapshots that could not be installed, so that their rows were merged instead"),
     ("snapshots_installed_total", "partitions that were copied as a snapshot and ingested as tables"),
     ("stamped_again_total", "writes re-timestamped to follow a newer write"),

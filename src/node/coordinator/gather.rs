@@ -104,7 +104,7 @@ impl Coordinator {
         let (mut acks, mut bootstrapping) = (NodeMap::default(), NodeMap::default());
         if let Some(confirmed) = &running.confirmed {
             acks = confirmed.acks.clone();
-        } else if owner {
+        } else if owner && !cx.replica.is_replaying(partition) {
             let novice =
                 is_lagging || running.undecided.is_some() || cx.replica.is_bootstrapping(cx.overlay, partition)?;
             let own = if novice { &mut bootstrapping } else { &mut acks };

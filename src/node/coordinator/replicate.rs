@@ -71,13 +71,14 @@ impl Coordinator {
             sync,
             extra_wait_until_us: None,
         });
-        // The coordinator counts itself only if it stored the write.
+        // The coordinator counts itself only if it stored the write, beside all that it has acknowledged before.
+        let is_whole = !cx.replica.is_replaying(partition);
         let stands = matches!(&replicating.payload, Payload::ExistingState(ExistingState { note: None, .. }));
-        let keeps = if owner { !running.skip_local_apply } else { !stands };
+        let keeps = if owner { is_whole && !running.skip_local_apply } else { !stands };
         if keeps && owner {
             replicating.acks.insert(me, ack(cx, me, None, sync));
         } else if !owner && cx.view.write_owners(partition).any(|node| node == me) {
-            let is_stored = store_as_co_owner(cx, &running, &replicating.payload)?;
+            let is_stored = store_as_co_owner(cx, &running, &replicating.payload)? && is_whole;
             replicating.acks.extend(is_stored.then(|| (me, ack(cx, me, None, sync))));
         } else if keeps {
             let mut stand_ins = fallbacks_for_down_owners(cx, partition, &replicating.quorum).into_iter();

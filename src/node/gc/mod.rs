@@ -191,7 +191,8 @@ impl Gc {
         // A round must know every node that has data of the partition. It waits while that set is changing.
         let has_old_copy = cx.has_old_copy(partition) && cx.options.planted != InjectedBug::OldCopiesIgnoredByGc;
         // A snapshot that is not installed yet may hold writes that no causal context reports.
-        let keeps = keeps || has_old_copy || cx.view.is_changing() || repair.snapshots.is_receiving(partition);
+        let keeps =
+            keeps || has_old_copy || cx.view.is_changing() || repair.snapshots.is_receiving(cx.replica, partition);
         Ok(match question {
             Question::Floor { without, .. } if !self.fence(cx, &without)? || keeps => Answer::Floor(None),
             Question::Floor { upto, .. } => {

@@ -149,7 +149,7 @@ impl Gc {
         });
         outage.step_at_us = sweep.is_some().then_some(cx.now.mono_us);
         // The rows of a partition that is being copied are incomplete, so an expiry row may be missing.
-        let is_copied = |at| repair.anti_entropy.promised(at).is_some() || repair.snapshots.is_receiving(at);
+        let is_copied = |at| repair.anti_entropy.promised(at).is_some() || repair.snapshots.is_receiving(replica, at);
         let Some(mut sweep) = sweep.filter(|sweep| !is_copied(sweep.partition)) else { return Ok(()) };
         let is_done = replica.sweep(cx.overlay, cx.now, &mut sweep)?;
         cx.stats.add("expired_rows_dropped_total", std::mem::take(&mut sweep.removed));

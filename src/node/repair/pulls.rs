@@ -80,7 +80,8 @@ impl Repair {
             // Skip the pull if the missing dots have arrived meanwhile. Do pull if the peer's report is withdrawn: two
             // owners whose rounds coincide could otherwise withdraw each other's reports in every round and never pull.
             let lacking = self.anti_entropy.seen_by(from, partition).map(|theirs| have.lacks(theirs));
-            let is_useless = lacking == Some(0) || !cx.view.is_up(from) || self.snapshots.is_expected(partition);
+            let is_useless =
+                lacking == Some(0) || !cx.view.is_up(from) || self.snapshots.is_expected(cx.replica, partition);
             if is_useless || lacking >= Some(SNAPSHOT_DOTS_MIN) && self.expect_snapshot(cx, from, partition) {
                 self.anti_entropy.end_pull(partition);
                 continue;

@@ -71,7 +71,7 @@ impl Repair {
         // writes (its disk may be full) and may stay that way for days.
         let is_longest = self.is_log_over(cx, 2);
         for (partition, state) in cx.replica.partitions_loaded() {
-            if !is_in(partition) || !view.is_holder(partition, me) {
+            if !is_in(partition) || !view.is_holder(partition, me) || cx.replica.is_replaying(partition) {
                 continue;
             }
             let mut digest = None;

@@ -68,6 +68,14 @@ pub struct LogPage {
     pub trimmed: bool,
 }
 
+/// Where the reader of a log page finds the mutations that have removed the page's writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Removers {
+    Included,
+    /// In later pages, which the reader is certain to apply.
+    Follow,
+}
+
 /// A normal log page holds the page size limit divided by this: about 200 rows, which take a few milliseconds to read
 /// and to apply. Only a page that needed a search for removing mutations may use the whole limit.
 const PAGES_IN_LARGEST: usize = 8;
@@ -90,6 +98,17 @@ impl Replica {
         have: &Context,
         bytes_max: usize,
         whole_max: usize,
+    ) -> Result<LogPage, StoreError> {
+        self.read_log(overlay, partition, have, (bytes_max, whole_max), Removers::Included)
+    }
+
+    pub(super) fn read_log(
+        &mut self,
+        overlay: &Overlay,
+        partition: Partition,
+        have: &Context,
+        (bytes_max, whole_max): (usize, usize),
+        place: Removers,
     ) -> Result<LogPage, StoreError> {
         let state = self.state(overlay, partition)?;
         let trimmed = have.lacks(&state.log_start) > 0;
@@ -163,7 +182,7 @@ impl Replica {
                             queue.extend(log_entry(overlay, partition, other)?.map(|entry| (other, entry)));
                         }
                     }
-                    if may_be_removed(&one) {
+                    if place == Removers::Included && may_be_removed(&one) {
                         if lacking > SEARCHED_MAX {
                             return Ok(LogPage { trimmed: true, ..LogPage::default() });
                         }
@@ -222,7 +241,8 @@ impl Replica {
     /// writes. Returns `None` if the operation is unknown.
     ///
     /// The list is empty if the entries were trimmed. Usually every owner has them by then, but not if the log was
-    /// trimmed for its size or replaced by a full sync. The list is also empty if the later mutations are too many.
+    /// trimmed for its size or replaced by a full sync. The list is also empty if the later mutations are too many, or
+    /// may still await a replay.
     pub fn op_rows(
         &mut self,
         overlay: &Overlay,
@@ -231,6 +251,9 @@ impl Replica {
     ) -> Result<Option<Vec<LogRow>>, StoreError> {
         let Some(known) = self.known_op(overlay, partition, op_id)? else { return Ok(None) };
         let mut rows = Vec::new();
+        if self.is_replaying(partition) {
+            return Ok(Some(rows));
+        }
         let belongs_to_op = |entry: &LogEntry| entry.op_id == Some(op_id);
         let Dot { incarnation, counter } = known.dot;
         let mut at = counter;

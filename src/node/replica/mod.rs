@@ -14,6 +14,7 @@
 //! Meta   'g', partition, due time, row key                            a GC index entry (see `gc`)
 //! Meta   'z', partition, key, ...                                     an entry of `score_index` or `list_index`
 //! Meta   'p', partition                                               the marker of an installation (see `snapshot`)
+//! Meta   'q', partition, ...                                          writes to replay after it (see `own_writes`)
 //! ```
 //!
 //! Invariants:
@@ -52,6 +53,7 @@ mod lookup;
 pub mod misplaced;
 pub mod object_cache;
 mod operations;
+pub(crate) mod own_writes;
 pub mod packed;
 pub(crate) mod probe;
 pub mod read;
@@ -124,6 +126,7 @@ pub struct Replica {
     scores: ScoreIndex,
     bookmarks: Bookmarks,
     censuses: census::Censuses,
+    own_pages: own_writes::OwnPages,
     pub recent: RecentOps,
     /// Partitions whose checkpoint must be written in the current batch.
     due: BTreeSet<Partition>,
@@ -171,6 +174,7 @@ impl Replica {
             scores: ScoreIndex::default(),
             bookmarks: Bookmarks::default(),
             censuses: Default::default(),
+            own_pages: Default::default(),
             due: BTreeSet::new(),
             resets: BTreeMap::new(),
             id_gaps: BTreeMap::new(),

@@ -10,31 +10,25 @@
 //!    had sent them, and deletes the marker.
 //!
 //! A node that starts with a marker deletes whatever was ingested and applies the marker's entries, which restores the
-//! copy from before step 1.
+//! copy from before step 1. `own_writes` keeps the writes for which a marker has no room.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::keys::{dead_key, tagged, upper_bound};
-use super::sync::size as row_bytes;
+use super::own_writes::{OwnWrites, awaits_replay, dots_in_pages};
 use super::type_filter::TypeFilter;
 use super::{Overlay, Replica, STORED_BYTES_MAX, corrupt, decode, gc, score_index, state};
 use crate::data::clock::{Hlc, Now};
 use crate::data::context::Context;
-use crate::data::id::{Dot, OpId, Partition};
+use crate::data::id::{Dot, Partition};
 use crate::node::injected_bugs::InjectedBug;
 use crate::storage::{Pairs, Space, Storage, StoreError};
 use crate::wire::codec;
-use crate::wire::control::HandoverState;
-use crate::wire::message::LogRow;
 use crate::wire::snapshot::Cursor;
 
 /// The first byte of the metadata key of a marker: the record that saves local writes while a snapshot is installed.
 const MARKER: u8 = b'p';
-/// A snapshot replaces a local copy only if it has at most this many log entries, as reapplying them blocks the shard.
-const OWN_ENTRIES_MAX: u64 = 8_192;
-/// The maximum bytes of local writes that are saved for reapplying, over all partitions of one snapshot installation.
-pub(crate) const OWN_BYTES_MAX: usize = 16 << 20;
 
 /// Returns the space and key prefix of each section of a partition's snapshot: its rows, GC index, operation IDs and
 /// score index.
@@ -108,7 +102,7 @@ pub(crate) fn read_chunk(
     bytes_max: usize,
     bug: InjectedBug,
 ) -> Result<(Bytes, Option<Cursor>), StoreError> {
-    let (mut pairs, mut next) = (Pairs::default(), None);
+    let (mut pairs, mut next) = (Pairs::with_capacity(bytes_max), None);
     for (section, (space, prefix)) in (0..).zip(sections(partition)).skip(from.section.into()) {
         if next.is_some() || space == Space::Meta && bug == InjectedBug::SnapshotOmitsMeta {
             break;
@@ -140,53 +134,7 @@ pub(crate) fn check_chunk(partition: Partition, pairs: &[u8]) -> Result<u64, Sto
     Ok(rows)
 }
 
-/// Everything that the replica held of a partition before installing a snapshot, saved on disk to be applied again.
-#[derive(Serialize, Deserialize)]
-pub(crate) struct OwnWrites {
-    entries: Vec<LogRow>,
-    /// The stored operation IDs and the garbage-collection timestamps. The causal context in this value is left empty.
-    state: HandoverState,
-}
-
-impl OwnWrites {
-    /// Returns the approximate bytes of the saved writes. A row written several times counts once per log entry.
-    pub(crate) fn bytes(&self) -> usize {
-        let entry_bytes = |entry: &LogRow| {
-            let rows = entry.rows.iter().map(|(path, row)| path.member.len() + row.as_ref().map_or(0, row_bytes));
-            entry.key.bytes.len() + rows.sum::<usize>()
-        };
-        self.entries.iter().map(entry_bytes).sum()
-    }
-}
-
 impl Replica {
-    /// Returns true if a snapshot may replace the local copy of a partition: the replica is bootstrapping, and its
-    /// short log still describes everything that it holds.
-    pub(crate) fn is_replaceable(&self, partition: Partition) -> bool {
-        self.loaded(partition).is_some_and(|state| {
-            state.novice && !state.unsure && state.log_start.is_empty() && state.log_entries <= OWN_ENTRIES_MAX
-        })
-    }
-
-    /// Returns the local writes to apply again after the snapshot that `head` describes has replaced the local copy.
-    /// Returns `None` if the snapshot must not replace the copy. Also sets [`Replica::amnesia`] if the snapshot has
-    /// dots of this incarnation that were never allocated here, which proves local data loss.
-    pub(crate) fn own_writes(
-        &mut self,
-        overlay: &Overlay,
-        partition: Partition,
-        head: &Head,
-    ) -> Result<Option<OwnWrites>, StoreError> {
-        if self.has_lost_own_writes(overlay, partition, &head.seen)? || !self.is_replaceable(partition) {
-            return Ok(None);
-        }
-        let log = self.log_page(overlay, partition, &Context::default(), OWN_BYTES_MAX, OWN_BYTES_MAX)?;
-        let state = self.handover_state(overlay, partition, Some(OpId([0; 16])), OWN_BYTES_MAX / 16)?;
-        let is_whole = !log.more && !log.trimmed && state.next_operation.is_none();
-        let state = HandoverState { seen: Context::default(), ..state };
-        Ok(is_whole.then_some(OwnWrites { entries: log.entries, state }))
-    }
-
     /// Deletes the local copy of a partition and saves its writes, `own`, in a marker record. The batch must be fsynced
     /// before any of the snapshot's tables is ingested.
     pub(crate) fn begin_installation(
@@ -195,8 +143,9 @@ impl Replica {
         partition: Partition,
         own: &OwnWrites,
     ) -> Result<(), StoreError> {
+        self.save_operations(overlay, partition, own.state.next_operation)?;
         // The range tombstones would make the store flush its write buffers, so an empty partition gets none.
-        if !own.entries.is_empty() && self.planted != InjectedBug::RowsWrittenAmidInstall {
+        if !self.state(overlay, partition)?.seen.is_empty() && self.planted != InjectedBug::RowsWrittenAmidInstall {
             self.discard_partition(overlay, partition)?;
         }
         overlay.put(Space::Meta, tagged(MARKER, partition), codec::encode(own));
@@ -220,9 +169,8 @@ impl Replica {
         now: Now,
         partition: Partition,
         head: Head,
-        mut own: OwnWrites,
+        own: OwnWrites,
     ) -> Result<(), StoreError> {
-        own.entries.retain(|entry| !head.seen.contains(entry.dot));
         self.agree(overlay, partition, head.agreed)?;
         let state = self.state(overlay, partition)?;
         state.seen.join(&head.seen);
@@ -267,6 +215,7 @@ impl Replica {
                 self.apply_own_writes(overlay, now, partition, decode(&own, "a marker")?)?;
             }
         }
+        self.resume_replays(overlay, is_mine)?;
         if !overlay.is_empty() {
             self.finish(overlay);
         }
@@ -281,21 +230,20 @@ impl Replica {
         own: OwnWrites,
     ) -> Result<(), StoreError> {
         overlay.delete(Space::Meta, tagged(MARKER, partition));
-        self.take_handover_state(overlay, partition, &own.state)?;
-        if self.planted == InjectedBug::HeldWritesDropped {
-            return Ok(());
-        }
-        self.apply_log_page(overlay, now, partition, own.entries)
+        self.restore_own_writes(overlay, now, partition, own)
     }
 }
 
 /// Returns true if a store, such as a backup's checkpoint, holds an unfinished snapshot installation of the partition.
 pub(crate) fn is_installing(store: &dyn Storage, partition: Partition) -> Result<bool, StoreError> {
-    Ok(store.get(Space::Meta, &tagged(MARKER, partition))?.is_some())
+    Ok(store.get(Space::Meta, &tagged(MARKER, partition))?.is_some() || awaits_replay(store, partition)?)
 }
 
 /// Returns the dots of the local writes saved by an unfinished snapshot installation, for the simulator's checkers.
 pub(crate) fn dots_in_marker(store: &dyn Storage, partition: Partition) -> Result<Vec<Dot>, StoreError> {
-    let Some(marker) = store.get(Space::Meta, &tagged(MARKER, partition))? else { return Ok(Vec::new()) };
-    Ok(decode::<OwnWrites>(&marker, "a marker")?.entries.iter().map(|entry| entry.dot).collect())
+    let mut dots = if is_installing(store, partition)? { dots_in_pages(store, partition)? } else { Vec::new() };
+    if let Some(marker) = store.get(Space::Meta, &tagged(MARKER, partition))? {
+        dots.extend(decode::<OwnWrites>(&marker, "a marker")?.entries.iter().map(|entry| entry.dot));
+    }
+    Ok(dots)
 }

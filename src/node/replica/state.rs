@@ -202,7 +202,9 @@ impl Replica {
     /// Records that this replica has caught up with the reachable owners of a partition. `all` is true if it also has
     /// everything that the unreachable owners last reported, which ends bootstrapping.
     pub fn mark_in_sync(&mut self, partition: Partition, all: bool) {
-        if let Some(state) = self.partitions[partition.0 as usize].as_deref_mut() {
+        if !self.is_replaying(partition)
+            && let Some(state) = self.partitions[partition.0 as usize].as_deref_mut()
+        {
             state.behind = false;
             state.tail_lost &= !all;
             if all && std::mem::take(&mut state.novice) {

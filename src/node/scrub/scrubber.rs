@@ -60,7 +60,7 @@ impl Scrubber {
         // back: some owners have collected values that expired early, and others keep them until they expire again.
         let busy = cx.view.is_changing()
             || repair.anti_entropy.is_pulling(partition)
-            || repair.snapshots.is_expected(partition)
+            || repair.snapshots.is_expected(cx.replica, partition)
             || cx.replica.state(cx.overlay, partition)?.unsure
             || cx.replica.as_of(cx.overlay, cx.now, partition)?.is_behind();
         if busy || !others.iter().all(|owner| cx.view.is_up(*owner)) {

@@ -256,6 +256,10 @@ impl Shard {
         }
         let anew = self.replica.is_first_arrival(overlay, delta)?;
         let taken = self.replica.apply_delta(overlay, now, delta, false)?;
+        // The acknowledgement could not report the saved writes that this one replaces or loses to.
+        if role == Role::Owner && self.replica.is_replaying(partition) {
+            return Ok(Err(Refusal::Syncing));
+        }
         let counted =
             if role == Role::Owner { self.replica.replaced_entries(overlay, now, delta, anew)? } else { None };
         Ok(Ok(Kept { fsynced: false, newer: taken.newer, strays, counted }))

@@ -8,6 +8,7 @@
 //! | `dispatch` | handles messages from peers |
 //! | `levels`, `serial` | pass on the requests and messages of the levels that do not just count replicas |
 //! | `undecided` | delays the messages and scans that must not miss an undecided serial write |
+//! | `replay` | keeps a partition out of quorums while it replays its writes after a snapshot |
 //! | `view` | reacts to peers going down, returning or losing their disk |
 //! | `status` | reports statistics, alarms and per-key diagnostics |
 //! | `steps` | divides background work into steps for the scheduler |
@@ -16,6 +17,7 @@
 mod dispatch;
 mod key_listing;
 mod levels;
+mod replay;
 mod scans;
 mod serial;
 mod status;
@@ -203,6 +205,10 @@ impl Shard {
                 Some(scan) => self.handle_scan(now, ticket, scan, overlay, out),
                 None => Ok(()),
             },
+            Event::Peer(ref received) if self.is_barred_by_replay(&received.message) => {
+                refuse(event, self.view.name_of(self.options.me), Refusal::Syncing, out);
+                Ok(())
+            }
             Event::Peer(Received { from, epoch, message, .. }) => match message {
                 Message::Data { message, context } => self.handle_message(now, from, message, context, overlay, out),
                 Message::Level(message) => self.handle_level_message(now, (from, epoch), *message, overlay, out),
@@ -248,7 +254,7 @@ impl Shard {
         self.steps_due_us().into_iter().fold(self.deadlines_due_us(), u64::min)
     }
 
-    /// Runs the timers of requests and scans.
+    /// Runs the timers of requests, scans and replays.
     pub(super) fn handle_deadlines(
         &mut self,
         now: Now,
@@ -264,6 +270,7 @@ impl Shard {
             self.with_serial(now, overlay, out, Serial::handle_timeout)?;
         }
         self.release_decided(now, overlay, out)?;
+        self.continue_replay(now, overlay, out)?;
         if self.coordinator.freshness.due_us() <= now.mono_us {
             self.send_probes(now, out);
         }
@@ -274,7 +281,7 @@ impl Shard {
     pub(crate) fn deadlines_due_us(&self) -> u64 {
         let due_us = self.scans.values().map(PendingScan::due_us).chain(self.coordinator.poll_timeout()).min();
         let levels_due_us = self.serial.due_us().min(self.coordinator.freshness.due_us()).min(self.held.due_us());
-        if self.fenced_out { u64::MAX } else { due_us.unwrap_or(u64::MAX).min(levels_due_us) }
+        if self.fenced_out { u64::MAX } else { due_us.unwrap_or(u64::MAX).min(levels_due_us).min(self.replay_due_us()) }
     }
 
     pub(crate) fn options(&self) -> &ShardOptions {

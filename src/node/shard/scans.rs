@@ -283,6 +283,7 @@ impl Shard {
     ) -> Result<Result<ToldPage, RequestError>, StoreError> {
         let is_empty = self.replica.state(overlay, scan.partition)?.seen == Context::default();
         let is_filling = self.background.repair.anti_entropy.promised(scan.partition).is_some()
+            || self.replica.is_replaying(scan.partition)
             || is_empty && self.background.repair.anti_entropy.is_pulling(scan.partition);
         if !is_filling && self.view.is_holder(scan.partition, self.options.me) {
             let novice = self.replica.is_bootstrapping(overlay, scan.partition)?;

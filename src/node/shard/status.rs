@@ -134,7 +134,8 @@ impl Shard {
         }
         let Background { repair, gc, .. } = &self.background;
         let held = gc.rounds.held(partition, now.mono_us).map(|held| blocker_status(held, &self.view));
-        let syncing = repair.anti_entropy.promised(partition).is_some() || repair.snapshots.is_expected(partition);
+        let syncing =
+            repair.anti_entropy.promised(partition).is_some() || repair.snapshots.is_expected(&self.replica, partition);
         let state = self.replica.state(overlay, partition)?;
         Ok(KeyStatus {
             name: self.view.name_of(self.options.me).to_string(),

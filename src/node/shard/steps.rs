@@ -165,7 +165,7 @@ impl Shard {
             Task::Handover => handover.step(cx, repair, has_older),
             Task::Operations => repair.request_operations(cx),
             Task::Snapshots => {
-                repair.step_snapshots(cx);
+                repair.step_snapshots(cx)?;
                 repair.pull_next(cx)
             }
         }

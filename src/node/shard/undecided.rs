@@ -168,6 +168,7 @@ impl Shard {
                 // The shard admitted the message under the epoch and the fences of its arrival.
                 HeldInput::Message { from, epoch, .. }
                     if is_undecided || epoch != self.view.epoch() || self.fences.refuses(&self.view, from) => {}
+                HeldInput::Message { .. } if self.replica.is_replaying(held.partition) => {}
                 HeldInput::Message { from, body, .. } => {
                     self.dispatch(now, from, held.partition, *body, overlay, out)?
                 }

@@ -23,6 +23,7 @@ use crate::data::row::{Generation, Row};
 use crate::node::fence;
 use crate::node::gc_watermark::GcBounds;
 use crate::node::replica::gc::content_of;
+use crate::node::replica::snapshot::dots_in_marker;
 use crate::node::replica::{inspect, inspect_log};
 use crate::node::replies::REPLIES;
 use crate::sim::disk::Broken;
@@ -79,7 +80,11 @@ pub fn cut(world: &World, at: usize, partition: Partition, cut: &GcBounds, since
         }
     }
     for owner in view.owners(partition).filter_map(|owner| world.number_of(owner)) {
-        let seen = read(world, owner, |disk| inspect(disk, partition)).seen;
+        let mut seen = read(world, owner, |disk| inspect(disk, partition)).seen;
+        // The owner applies these again before it answers anybody.
+        for dot in read(world, owner, |disk| dots_in_marker(disk, partition)) {
+            seen.insert(dot);
+        }
         if asked.contains(&owner) && !forgot(owner) && !seen.covers(&cut.target) {
             return Err(format!(
                 "node {at} collects up to {:?} of {partition:?}, but node {owner} has applied only {seen:?}",

@@ -6,15 +6,31 @@ use crate::data::id::Partition;
 use crate::node::context::ShardContext;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::repair::Repair;
-use crate::node::replica::snapshot::{Head, OWN_BYTES_MAX, OwnWrites};
+use crate::node::replica::own_writes::{OWN_BYTES_MAX, OwnWrites, Saving, SavingLimits};
+use crate::node::replica::snapshot::Head;
 use crate::storage::{StoreError, Tables};
 use crate::wire::message::Ticket;
 
 /// Snapshots are installed in groups. A group is full at this many times `page_bytes` (32 MiB in all by default).
-const GROUP_CHUNKS: usize = 128;
+pub(super) const GROUP_CHUNKS: usize = 128;
 /// A group of snapshots is also full at this many partitions, or at `GROUP_ENTRIES` local log entries to apply again.
 const GROUP_PARTITIONS: usize = 128;
 const GROUP_ENTRIES: u64 = 1_024;
+/// The batch that ends an installation replays one page of local writes for each multiple of this in `page_bytes`: about
+/// 8,000 writes by default. Each later batch of the replay applies one page, after a pause for other work.
+const PAGE_BYTES_PER_PROMPT_PAGE: usize = 16 << 10;
+const REPLAY_PAUSE_US: u64 = 1_000;
+
+/// The progress of the group of snapshots that is installed next.
+#[derive(Default)]
+pub(super) enum Builder {
+    #[default]
+    Idle,
+    /// The worker builds the group's tables.
+    Building,
+    /// The replica saves its own writes to the group's partitions.
+    Built { group: Vec<(Partition, Ticket)>, tables: Tables },
+}
 
 /// A group of partitions whose snapshots are being installed: their local writes are saved, to be applied again after.
 pub(super) struct Installation {
@@ -34,7 +50,7 @@ impl Repair {
     /// Queues a job that builds storage tables from the snapshots of the lowest-numbered incoming partitions. Waits
     /// until those snapshots have fully arrived, and they either fill a group or are all the incoming ones.
     pub(super) fn build_next_group(&mut self, cx: &mut ShardContext) {
-        if self.snapshots.is_building {
+        if !matches!(self.snapshots.builder, Builder::Idle) {
             return;
         }
         let (mut group, mut bytes, mut entries) = (Vec::new(), 0, 0);
@@ -54,46 +70,62 @@ impl Repair {
             }
         }
         if !group.is_empty() {
-            self.snapshots.is_building = true;
+            self.snapshots.builder = Builder::Building;
             self.snapshots.jobs.push(Job::Build { group });
         }
     }
 
-    /// Starts installing a group of snapshots whose tables are built: saves each partition's local writes and deletes
-    /// its copy. If a partition can no longer accept its snapshot, the tables are dropped and later rebuilt without it.
-    pub(super) fn begin_installation(
+    /// Takes the tables that the worker has built for a group of snapshots.
+    pub(super) fn take_built(
         &mut self,
         cx: &mut ShardContext,
-        group: &[(Partition, Ticket)],
+        group: Vec<(Partition, Ticket)>,
         tables: Result<Tables, StoreError>,
     ) -> Result<(), StoreError> {
-        self.snapshots.is_building = false;
+        self.snapshots.builder = Builder::Idle;
         self.schedule_snapshots(cx);
-        let (mut partitions, mut room) = (Vec::new(), OWN_BYTES_MAX);
-        for (partition, ticket) in group.iter().copied() {
-            let incoming = self.snapshots.incoming.get(&partition).filter(|one| one.ticket == ticket);
-            let Some((from, head)) = incoming.and_then(|one| Some((one.from, one.head.clone()?))) else { continue };
-            let is_valid = tables.is_ok() && !cx.fences.is_fenced(cx.view, from);
-            match cx.replica.own_writes(cx.overlay, partition, &head)?.filter(|own| is_valid && own.bytes() <= room) {
-                Some(own) => {
-                    room -= own.bytes();
-                    partitions.push((partition, head, own));
+        match tables {
+            Ok(tables) => self.snapshots.builder = Builder::Built { group, tables },
+            Err(error) => {
+                cx.alarms.push(format!("cannot build tables from snapshots, so their rows are merged: {error}"));
+                for (partition, ticket) in group {
+                    if self.snapshots.incoming.get(&partition).is_some_and(|one| one.ticket == ticket) {
+                        self.fail_transfer(cx, partition);
+                    }
                 }
-                None => self.fail_transfer(cx, partition),
             }
         }
-        match tables {
-            Ok(tables) if partitions.len() == group.len() => {
-                for (partition, _, own) in &partitions {
-                    cx.replica.begin_installation(cx.overlay, *partition, own)?;
+        self.begin_installation(cx)
+    }
+
+    /// Saves some of the local writes of the group whose tables are built. Once all are saved, starts the installation and
+    /// deletes the local copies. If a partition can no longer accept its snapshot, the tables are rebuilt without it.
+    pub(super) fn begin_installation(&mut self, cx: &mut ShardContext) -> Result<(), StoreError> {
+        let Builder::Built { group, .. } = &self.snapshots.builder else { return Ok(()) };
+        let (group, mut partitions) = (group.clone(), Vec::new());
+        self.schedule_snapshots(cx);
+        let mut limits = SavingLimits { page: cx.options.page_bytes, marker: OWN_BYTES_MAX, pages: self.log_bytes_max };
+        // A long log ends its group, so the other partitions are not read in each of its steps.
+        for (partition, ticket) in group.iter().copied().rev() {
+            let incoming = self.snapshots.incoming.get(&partition).filter(|one| one.ticket == ticket);
+            let Some((from, head)) = incoming.and_then(|one| Some((one.from, one.head.clone()?))) else { break };
+            match cx.replica.save_own_writes(cx.overlay, partition, &head.seen, &limits)? {
+                Saving::Continues => return Ok(()),
+                Saving::Done(own) if !cx.fences.is_fenced(cx.view, from) => {
+                    limits.marker -= own.bytes();
+                    partitions.push((partition, head, own));
                 }
-                cx.out.sync_if(cx.options.planted != InjectedBug::MarkerNotSynced);
-                self.snapshots.installation = Some(Installation { tables: Some(tables), partitions });
+                Saving::Done(_) | Saving::Impossible => self.fail_transfer(cx, partition),
             }
-            Ok(_) => {}
-            Err(error) => {
-                cx.alarms.push(format!("cannot build tables from snapshots, so their rows are merged: {error}"))
+        }
+        if let Builder::Built { tables, .. } = std::mem::take(&mut self.snapshots.builder)
+            && partitions.len() == group.len()
+        {
+            for (partition, _, own) in &partitions {
+                cx.replica.begin_installation(cx.overlay, *partition, own)?;
             }
+            cx.out.sync_if(cx.options.planted != InjectedBug::MarkerNotSynced);
+            self.snapshots.installation = Some(Installation { tables: Some(tables), partitions });
         }
         Ok(())
     }
@@ -116,6 +148,18 @@ impl Repair {
             cx.stats.add("snapshots_installed_total", 1);
             self.end_transfer(cx, partition);
         }
+        self.replay_own_writes(cx, cx.options.page_bytes / PAGE_BYTES_PER_PROMPT_PAGE)?;
         Ok(installed)
+    }
+
+    /// Applies some of the writes that installations have saved. The partitions count toward no quorum meanwhile, so this
+    /// does not wait for the budget of background work.
+    pub fn replay_own_writes(&mut self, cx: &mut ShardContext, pages: usize) -> Result<(), StoreError> {
+        for partition in cx.replica.replay(cx.overlay, cx.now, pages)? {
+            cx.stats.add("snapshot_replays_total", 1);
+            self.queue_pulls(cx, partition);
+        }
+        self.snapshots.replay_at_us = cx.now.mono_us + REPLAY_PAUSE_US;
+        Ok(())
     }
 }

@@ -44,7 +44,7 @@ pub(crate) struct Read {
 /// The result of a [`Job`]. An error in `Read` means that the store has failed; other errors only end the transfers.
 pub(crate) enum Outcome {
     Read { to: NodeId, partition: Partition, ticket: Ticket, body: Result<SnapshotBody, StoreError> },
-    Staged { partition: Partition, ticket: Ticket, rows: Result<u64, StoreError> },
+    Staged { partition: Partition, ticket: Ticket, bytes: usize, rows: Result<u64, StoreError> },
     Built { group: Vec<(Partition, Ticket)>, tables: Result<Tables, StoreError> },
 }
 
@@ -56,8 +56,9 @@ impl Job {
                 Some(Outcome::Read { to: read.to, partition: read.partition, ticket: read.ticket, body: read.run() })
             }
             Job::Stage { partition, ticket, pairs } => {
+                let bytes = pairs.len();
                 let rows = check_chunk(partition, &pairs).and_then(|rows| staging.append(ticket, pairs).map(|()| rows));
-                Some(Outcome::Staged { partition, ticket, rows })
+                Some(Outcome::Staged { partition, ticket, bytes, rows })
             }
             Job::Build { group } => {
                 let streams: Vec<Ticket> = group.iter().map(|(_, ticket)| *ticket).collect();

@@ -4,7 +4,7 @@
 //!  receiver: worker       receiver: shard                 sender: shard        sender: worker
 //!                              | -- Ask ------------------> pins a snapshot -- Read --> |
 //!      | <-- Stage ----------- | <- Chunk ----------------- | <------------------------ |
-//!      | --------------------> | -- Ask (next cursor) ----> |            until the last chunk
+//!      |                       | -- Ask (next cursor) ----> |            until the last chunk
 //!      | <-- Build (a group) - |
 //!      | --------------------> | installs the group (`replica::snapshot`), then pulls the log
 //! ```
@@ -22,11 +22,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Repair;
 use crate::data::id::{NodeId, Partition};
 use crate::node::context::ShardContext;
+use crate::node::replica::Replica;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
 use crate::wire::snapshot::SnapshotBody;
 use crate::wire::status::SyncStatus;
-use install::Installation;
+use install::{Builder, Installation};
 pub(crate) use jobs::{Job, Outcome};
 use receive::Incoming;
 use send::Pinned;
@@ -41,23 +42,26 @@ pub(crate) struct Snapshots {
     incoming: BTreeMap<Partition, Incoming>,
     /// The partitions whose transfer has failed. Their next full sync merges rows instead.
     failed: BTreeSet<Partition>,
-    /// True while the worker builds the tables of a group of partitions.
-    is_building: bool,
+    /// The bytes of the chunks that have arrived, and that the worker has not staged yet.
+    unstaged_bytes: usize,
+    builder: Builder,
     installation: Option<Installation>,
     jobs: Vec<Job>,
     /// The monotonic time at which the incoming transfers next need attention.
     pub step_at_us: Option<u64>,
+    /// The monotonic time at which a replay of local writes continues, if one is running.
+    pub replay_at_us: u64,
 }
 
 impl Snapshots {
-    /// Returns true if a snapshot of the partition has been asked for and is not installed yet.
-    pub fn is_receiving(&self, partition: Partition) -> bool {
-        self.incoming.contains_key(&partition)
+    /// Returns true if a snapshot of the partition has been asked for, and its installation or replay has not ended.
+    pub fn is_receiving(&self, replica: &Replica, partition: Partition) -> bool {
+        self.incoming.contains_key(&partition) || replica.is_replaying(partition)
     }
 
     /// Returns true if a snapshot transfer of the partition is running or queued. No log is pulled for it meanwhile.
-    pub fn is_expected(&self, partition: Partition) -> bool {
-        self.wanted.contains_key(&partition) || self.is_receiving(partition)
+    pub fn is_expected(&self, replica: &Replica, partition: Partition) -> bool {
+        self.wanted.contains_key(&partition) || self.is_receiving(replica, partition)
     }
 
     pub fn expects_any(&self) -> bool {
@@ -99,8 +103,11 @@ impl Repair {
     pub fn handle_outcome(&mut self, cx: &mut ShardContext, outcome: Outcome) -> Result<(), StoreError> {
         match outcome {
             Outcome::Read { to, partition, ticket, body } => self.send_chunk(cx, to, partition, ticket, body?)?,
-            Outcome::Staged { partition, ticket, rows } => self.take_staged(cx, partition, ticket, rows),
-            Outcome::Built { group, tables } => self.begin_installation(cx, &group, tables)?,
+            Outcome::Staged { partition, ticket, bytes, rows } => {
+                self.snapshots.unstaged_bytes -= bytes;
+                self.take_staged(cx, partition, ticket, rows);
+            }
+            Outcome::Built { group, tables } => self.take_built(cx, group, tables)?,
         }
         Ok(())
     }

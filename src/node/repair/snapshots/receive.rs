@@ -1,5 +1,6 @@
 //! The receiver's side of a snapshot transfer: chooses the senders, asks for the chunks and has them staged.
 
+use super::install::GROUP_CHUNKS;
 use super::jobs::Job;
 use crate::data::id::{NodeId, Partition};
 use crate::node::context::ShardContext;
@@ -34,9 +35,7 @@ pub(super) struct Incoming {
 pub(super) enum Stage {
     /// Waiting for a chunk that has been requested `tries` times so far. The next request is due at `at_us`.
     Asking { at_us: u64, tries: u32 },
-    /// The worker is staging a chunk.
-    Staging,
-    /// All chunks are staged.
+    /// All chunks have arrived. The worker stages them before it runs any later job.
     Complete,
 }
 
@@ -64,16 +63,19 @@ impl Repair {
             && !self.snapshots.failed.contains(&partition)
     }
 
-    /// Returns true if the partition waits for a snapshot and can still install it.
+    /// Returns true if the partition waits for a snapshot and can still install it. The log is kept for that purpose
+    /// as long as for a live peer.
     pub fn expects_snapshot(&self, cx: &ShardContext, partition: Partition) -> bool {
-        self.snapshots.is_expected(partition) && self.may_take_snapshot(cx, partition)
+        self.snapshots.is_expected(cx.replica, partition)
+            && self.may_take_snapshot(cx, partition)
+            && !self.is_log_over(cx, 2)
     }
 
     /// Queues a snapshot transfer of the partition, because `peer` has writes that this replica lacks. Returns false if
     /// the partition must catch up from the log or by a row-by-row full sync instead.
     pub fn expect_snapshot(&mut self, cx: &mut ShardContext, peer: NodeId, partition: Partition) -> bool {
         let may_take = self.may_take_snapshot(cx, partition);
-        if may_take && !self.snapshots.is_expected(partition) {
+        if may_take && !self.snapshots.is_expected(cx.replica, partition) {
             self.snapshots.wanted.insert(partition, peer);
             self.schedule_snapshots(cx);
         }
@@ -85,11 +87,14 @@ impl Repair {
             Some(self.snapshots.step_at_us.map_or(cx.now.mono_us, |at_us| at_us.min(cx.now.mono_us)));
     }
 
-    /// Starts queued transfers, sends the chunk requests that are due, and queues the next job that builds tables.
-    pub fn step_snapshots(&mut self, cx: &mut ShardContext) {
+    /// Starts queued transfers, sends the chunk requests that are due, and advances the group that is installed next.
+    pub fn step_snapshots(&mut self, cx: &mut ShardContext) -> Result<(), StoreError> {
         self.start_transfers(cx);
+        // The next group arrives while the worker builds tables, as far as the node's memory allows.
+        let chunks = (cx.options.objects_bytes as usize / 2 / cx.options.page_bytes).clamp(STREAMS_MAX, GROUP_CHUNKS);
+        let may_ask = self.snapshots.unstaged_bytes < chunks * cx.options.page_bytes;
         let (mut asked, mut failed) = (Vec::new(), Vec::new());
-        for (partition, incoming) in &mut self.snapshots.incoming {
+        for (partition, incoming) in self.snapshots.incoming.iter_mut().filter(|_| may_ask) {
             let Stage::Asking { at_us, tries } = &mut incoming.stage else { continue };
             if cx.now.mono_us < self.transfer_at_us.max(*at_us) {
                 continue;
@@ -104,12 +109,13 @@ impl Repair {
             cx.out.send_handover(to, partition, ticket, HandoverBody::Snapshot(SnapshotBody::Ask(cursor)));
         }
         let due_us = |incoming: &Incoming| match incoming.stage {
-            Stage::Asking { at_us, .. } => Some(at_us.max(self.transfer_at_us)),
-            Stage::Staging | Stage::Complete => None,
+            Stage::Asking { at_us, .. } => may_ask.then_some(at_us.max(self.transfer_at_us)),
+            Stage::Complete => None,
         };
         self.snapshots.step_at_us = self.snapshots.incoming.values().filter_map(due_us).min();
         failed.into_iter().for_each(|partition| self.fail_transfer(cx, partition));
         self.build_next_group(cx);
+        self.begin_installation(cx)
     }
 
     /// Starts the waiting transfers in partition order, so that each group of tables covers a range of keys of its own.
@@ -171,7 +177,11 @@ impl Repair {
             return self.fail_transfer(cx, partition);
         }
         let bytes = chunk.pairs.len();
-        (incoming.cursor, incoming.bytes, incoming.stage) = (chunk.next, incoming.bytes + bytes, Stage::Staging);
+        let stage =
+            if chunk.next.is_some() { Stage::Asking { at_us: cx.now.mono_us, tries: 0 } } else { Stage::Complete };
+        (incoming.cursor, incoming.bytes, incoming.stage) = (chunk.next, incoming.bytes + bytes, stage);
+        self.snapshots.unstaged_bytes += bytes;
+        self.schedule_snapshots(cx);
         self.snapshots.jobs.push(Job::Stage { partition, ticket, pairs: chunk.pairs });
         cx.stats.add("sync_bytes_total", bytes as u64);
         self.limit_rate(cx, bytes);
@@ -199,16 +209,12 @@ impl Repair {
         ticket: Ticket,
         rows: Result<u64, StoreError>,
     ) {
-        let Some(incoming) = self.snapshots.incoming.get_mut(&partition).filter(|one| one.ticket == ticket) else {
+        self.schedule_snapshots(cx);
+        if self.snapshots.incoming.get(&partition).is_none_or(|one| one.ticket != ticket) {
             return;
-        };
+        }
         match rows {
-            Ok(rows) => {
-                let next = Stage::Asking { at_us: cx.now.mono_us, tries: 0 };
-                incoming.stage = if incoming.cursor.is_some() { next } else { Stage::Complete };
-                cx.stats.add("sync_rows_total", rows);
-                self.schedule_snapshots(cx);
-            }
+            Ok(rows) => cx.stats.add("sync_rows_total", rows),
             Err(error) => {
                 cx.alarms.push(format!("cannot stage the snapshot of {partition:?}, so its rows are merged: {error}"));
                 self.fail_transfer(cx, partition);
@@ -227,6 +233,11 @@ impl Repair {
     pub(super) fn end_transfer(&mut self, cx: &mut ShardContext, partition: Partition) {
         let Some(incoming) = self.snapshots.incoming.remove(&partition) else { return };
         self.snapshots.jobs.push(Job::Discard { ticket: incoming.ticket });
+        cx.replica.drop_saved_writes(cx.overlay, partition);
+        self.queue_pulls(cx, partition);
+    }
+
+    pub(super) fn queue_pulls(&mut self, cx: &mut ShardContext, partition: Partition) {
         let (view, me) = (cx.view, cx.options.me);
         for peer in view.holders(partition).filter(|peer| *peer != me && view.is_holder(partition, me)) {
             self.anti_entropy.queue_pull(partition, peer);

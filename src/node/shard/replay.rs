@@ -1,0 +1,60 @@
+//! Keeps a partition out of quorums and repairs while it replays its own writes after a snapshot (`replica::own_writes`).
+
+use super::{Background, Shard};
+use crate::data::clock::Now;
+use crate::node::effects::Effects;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::Overlay;
+use crate::storage::StoreError;
+use crate::wire::levels::LevelBody;
+use crate::wire::message::Body;
+use crate::wire::shard_message::Message;
+
+impl Shard {
+    /// Returns true if a replay keeps the shard from handling a peer's message, because the message asks what the replica
+    /// holds or repairs it.
+    #[inline]
+    pub(super) fn is_barred_by_replay(&self, message: &Message) -> bool {
+        self.replica.is_replaying(message.partition())
+            && self.options.planted != InjectedBug::ReplayingOwnersAnswer
+            && match message {
+                // The replica stores a write, so that it need not fetch it later. `Shard::replicate` does not acknowledge it.
+                Message::Data { message, .. } => !matches!(
+                    message.body,
+                    Body::Replicate { .. }
+                        | Body::ReplicateAck { .. }
+                        | Body::ReadReply { .. }
+                        | Body::Tallied { .. }
+                        | Body::Forward { .. }
+                        | Body::ForwardReply { .. }
+                        | Body::ScanReply { .. }
+                        | Body::Fences { .. }
+                        | Body::Fenced { .. }
+                ),
+                Message::Level(level) => {
+                    matches!(level.body, LevelBody::DecidedRead(_) | LevelBody::Serial(_))
+                        && !message.is_forward()
+                        && message.response().is_none()
+                }
+                Message::Handover(_) => true,
+            }
+    }
+
+    /// Returns the monotonic time at which [`Shard::continue_replay`] should next be called.
+    pub(super) fn replay_due_us(&self) -> u64 {
+        if self.replica.has_replays() { self.background.repair.snapshots.replay_at_us } else { u64::MAX }
+    }
+
+    pub(super) fn continue_replay(
+        &mut self,
+        now: Now,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
+        if now.mono_us < self.replay_due_us() {
+            return Ok(());
+        }
+        let (Background { repair, .. }, cx) = &mut self.split_background(now, overlay, out);
+        repair.replay_own_writes(cx, 1)
+    }
+}
