@@ -92,6 +92,7 @@ pub struct RocksStore {
     /// without the lock it could miss ingested tables and yet contain a batch that was committed after them.
     table_list: Mutex<()>,
     sparse: SparseCache,
+    staging_room: Arc<staging::MemoryRoom>,
     path: PathBuf,
     /// True if RocksDB was throttling writes at the last attempt.
     throttled: AtomicBool,
@@ -168,6 +169,7 @@ impl RocksStore {
             space_options: Arc::new(space_options),
             table_list: Mutex::new(()),
             sparse: SparseCache::new(sparse_bytes),
+            staging_room: staging::MemoryRoom::new(memory_bytes),
             path: path.to_owned(),
             throttled: AtomicBool::new(false),
             throttled_writer: Mutex::new(()),
@@ -349,7 +351,7 @@ impl Storage for RocksStore {
     }
 
     fn staging(&self) -> Box<dyn Staging> {
-        Box::new(staging::FileStaging::new(self.db.clone(), self.space_options.clone()))
+        Box::new(staging::FileStaging::new(self.db.clone(), self.space_options.clone(), self.staging_room.clone()))
     }
 
     fn ingest(&self, tables: Tables) -> Result<(), StoreError> {

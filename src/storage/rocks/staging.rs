@@ -1,13 +1,14 @@
-//! Stages streams of keys and values in files, builds RocksDB tables from them, and ingests those.
+//! Stages streams of keys and values, builds RocksDB tables from them, and ingests those.
 //!
-//! All files are in the directory `staging` inside the store, which is emptied whenever the store opens. Streams are
-//! not kept in memory, because one may hold a whole partition.
+//! All files are in the directory `staging` inside the store, which is emptied whenever the store opens. A stream may
+//! hold a whole partition, so only a limited part of the streams stays in memory.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -19,6 +20,8 @@ use crate::storage::bulk::{Pairs, Staging, Tables};
 use crate::storage::contract::{Batch, Op, Space, StoreError};
 
 const FOLDER: &str = "staging";
+/// The streams may take the store's memory budget divided by this. A store that is being filled has caches to spare.
+const MEMORY_DIVISOR: usize = 4;
 /// The minimum data for a table; less is committed as a batch. Each table costs an fsync and can cause write stalls.
 const TABLE_BYTES_MIN: usize = 256 << 10;
 /// A table ends at this size, like those that RocksDB writes.
@@ -50,32 +53,74 @@ pub(super) fn ingest(db: &DB, files: &[(Space, TempPath)]) -> Result<(), StoreEr
     Ok(())
 }
 
-/// The files in which one lane (the task that runs one shard) collects keys and values for bulk loading.
+/// The bytes of staged data that all lanes of a store may still keep in memory.
+pub(super) struct MemoryRoom(AtomicUsize);
+
+impl MemoryRoom {
+    pub(super) fn new(memory_bytes: usize) -> Arc<Self> {
+        Arc::new(Self(AtomicUsize::new(memory_bytes / MEMORY_DIVISOR)))
+    }
+
+    fn take(&self, bytes: usize) -> bool {
+        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |room| room.checked_sub(bytes)).is_ok()
+    }
+}
+
+/// One encoded sequence of pairs in a stream.
+enum Part {
+    Memory(Bytes, Arc<MemoryRoom>),
+    /// The next so many bytes of the stream's file.
+    File(usize),
+}
+
+impl Drop for Part {
+    fn drop(&mut self) {
+        if let Self::Memory(pairs, room) = self {
+            room.0.fetch_add(pairs.len(), Ordering::Relaxed);
+        }
+    }
+}
+
+#[derive(Default)]
+struct Stream {
+    parts: Vec<Part>,
+    file: Option<TempPath>,
+}
+
+/// The place in which one lane (the task that runs one shard) collects keys and values for bulk loading.
 pub(super) struct FileStaging {
     db: Arc<DB>,
     /// The options of each space, so that the tables have the same filters and format as the store's own.
     options: Arc<[Options; Space::ALL.len()]>,
     folder: PathBuf,
-    /// Each stream's file, with the size in bytes of each encoded sequence of pairs that was appended to it.
-    streams: BTreeMap<u64, (TempPath, Vec<usize>)>,
+    room: Arc<MemoryRoom>,
+    streams: BTreeMap<u64, Stream>,
 }
 
 impl FileStaging {
-    pub(super) fn new(db: Arc<DB>, options: Arc<[Options; Space::ALL.len()]>) -> Self {
-        Self { folder: db.path().join(FOLDER), db, options, streams: BTreeMap::new() }
+    pub(super) fn new(db: Arc<DB>, options: Arc<[Options; Space::ALL.len()]>, room: Arc<MemoryRoom>) -> Self {
+        Self { folder: db.path().join(FOLDER), db, options, room, streams: BTreeMap::new() }
     }
 }
 
 impl Staging for FileStaging {
     fn append(&mut self, stream: u64, pairs: Bytes) -> Result<(), StoreError> {
-        let (path, mut sizes) = match self.streams.remove(&stream) {
-            Some(staged) => staged,
-            None => (new_file(&self.folder)?, Vec::new()),
-        };
-        // The file is not kept open, because hundreds of streams may be staged.
-        OpenOptions::new().append(true).open(&path).and_then(|mut file| file.write_all(&pairs)).map_err(unusable)?;
-        sizes.push(pairs.len());
-        self.streams.insert(stream, (path, sizes));
+        // After an error, the stream is not staged.
+        let mut staged = self.streams.remove(&stream).unwrap_or_default();
+        if self.room.take(pairs.len()) {
+            staged.parts.push(Part::Memory(pairs, self.room.clone()));
+        } else {
+            let path = staged.file.take().map_or_else(|| new_file(&self.folder), Ok)?;
+            // The file is not kept open, because hundreds of streams may be staged.
+            OpenOptions::new()
+                .append(true)
+                .open(&path)
+                .and_then(|mut file| file.write_all(&pairs))
+                .map_err(unusable)?;
+            staged.parts.push(Part::File(pairs.len()));
+            staged.file = Some(path);
+        }
+        self.streams.insert(stream, staged);
         Ok(())
     }
 
@@ -91,15 +136,21 @@ impl Staging for FileStaging {
             std::thread::sleep(BACKLOG_PAUSE);
         }
         let mut sections: BTreeMap<(Space, Option<u8>), Section> = BTreeMap::new();
-        let (mut tables, mut pairs) = (Tables::default(), Vec::new());
+        let (mut tables, mut buffer) = (Tables::default(), Vec::new());
         for stream in streams {
             let missing = || StoreError::Invalid { what: format!("the stream {stream} is not staged") };
-            let (path, sizes) = self.streams.get(stream).ok_or_else(missing)?;
-            let mut file = File::open(path).map_err(unusable)?;
-            for size in sizes {
-                pairs.resize(*size, 0);
-                file.read_exact(&mut pairs).map_err(unusable)?;
-                Pairs::visit(&pairs, &mut |space, key, value| {
+            let staged = self.streams.get(stream).ok_or_else(missing)?;
+            let mut file = staged.file.as_ref().map(File::open).transpose().map_err(unusable)?;
+            for part in &staged.parts {
+                let pairs = match part {
+                    Part::Memory(pairs, _) => &pairs[..],
+                    Part::File(size) => {
+                        buffer.resize(*size, 0);
+                        file.as_mut().ok_or_else(missing)?.read_exact(&mut buffer).map_err(unusable)?;
+                        &buffer[..]
+                    }
+                };
+                Pairs::visit(pairs, &mut |space, key, value| {
                     let index = key.first().copied().filter(|_| space != Space::Rows);
                     let new = || Section::new(space, &self.options[space.index()], &self.folder);
                     sections.entry((space, index)).or_insert_with(new).put(key, value, &mut tables)
