@@ -75,6 +75,8 @@ struct Pull {
     /// The next full-sync page to request: its monotonic due time and the row key to continue after. `None` if no
     /// request is pending.
     due: Option<(u64, Option<Bytes>)>,
+    /// The ticket of the latest request for a full-sync page that described the local rows.
+    compared: Option<u64>,
 }
 
 /// The receiver's state of a running full sync (a copy of a whole partition from a peer): the sender's causal context
@@ -298,7 +300,15 @@ impl AntiEntropy {
         self.ready.remove(&next);
         self.last_pulled = Some(next.0);
         let deadline_us = now_us + PULL_TIMEOUT_US;
-        let pull = Pull { from: next.1, asked_us: now_us, deadline_us, is_full_sync: false, full: None, due: None };
+        let pull = Pull {
+            from: next.1,
+            asked_us: now_us,
+            deadline_us,
+            is_full_sync: false,
+            full: None,
+            due: None,
+            compared: None,
+        };
         self.pulls.insert(next.0, pull);
         Some(next)
     }
@@ -353,7 +363,7 @@ impl AntiEntropy {
     /// Records the state of a full sync whose first page has arrived, including the sender's causal context.
     pub fn begin_full_sync(&mut self, partition: Partition, sync: FullSync) {
         if let Some(pull) = self.pulls.get_mut(&partition) {
-            pull.full = Some(sync);
+            (pull.full, pull.compared) = (Some(sync), None);
         }
     }
 
@@ -393,6 +403,17 @@ impl AntiEntropy {
             let (_, after) = pull.due.take_if(|(due_us, _)| *due_us <= now_us)?;
             Some((pull.from, *partition, after))
         })
+    }
+
+    /// Records that the request for a full-sync page, with this ticket, describes the local rows.
+    pub(crate) fn compare_page(&mut self, partition: Partition, ticket: u64) {
+        self.pulls.get_mut(&partition).into_iter().for_each(|pull| pull.compared = Some(ticket));
+    }
+
+    /// Returns true if `ticket` is that of the latest such request. An earlier one described rows that may have changed
+    /// before the current full sync began.
+    pub(crate) fn is_compared(&self, partition: Partition, ticket: u64) -> bool {
+        self.pulls.get(&partition).is_some_and(|pull| pull.compared == Some(ticket))
     }
 
     /// Returns the monotonic time at which the next full-sync page request is due.

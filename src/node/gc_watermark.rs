@@ -1,4 +1,4 @@
-//! The protocol that decides when garbage collection is safe, run by each owner for one partition at a time.
+//! The protocol that decides when garbage collection is safe, run by an owner for one partition at a time.
 //!
 //! A tombstone, an expired TTL generation or an operation ID may be dropped only when no write that it must suppress
 //! can still arrive. A GC round establishes that in five steps:
@@ -33,6 +33,7 @@ use crate::data::clock::Hlc;
 use crate::data::context::Context;
 use crate::data::id::{NodeId, Partition};
 use crate::node::injected_bugs::InjectedBug;
+use crate::wire::control::RoundResult;
 use crate::wire::message::{Answer, Fence, Question, Ticket};
 
 /// A question that gets no reply within this time is sent again.
@@ -92,13 +93,15 @@ struct Round {
     /// The union of the causal contexts with which the owners answered the GC round's last question. This replica must
     /// have applied all of it before it collects garbage.
     confirmed: Context,
+    /// True once the result has been given to the other owners, or if it came from one of them.
+    is_shared: bool,
 }
 
 impl Round {
     fn start_over(&mut self, members: impl Iterator<Item = NodeId>) {
         self.step = if self.without.is_empty() { Step::Watermark } else { Step::ConfirmDown };
         self.bounds = GcBounds { floor: Hlc(u64::MAX), began: self.bounds.began, target: Context::default() };
-        self.confirmed = Context::default();
+        (self.confirmed, self.is_shared) = (Context::default(), false);
         self.waiting = members.filter(|node| !is_excluded(&self.without, *node)).collect();
         self.not_ready.clear();
         self.retry_at_us.clear();
@@ -311,6 +314,36 @@ impl GcRounds {
             round.without = without.to_vec();
             round.start_over(members.iter().copied());
         }
+    }
+
+    /// Returns the ID and the result of the partition's round, once, when the round is complete.
+    pub(crate) fn take_result(&mut self, partition: Partition) -> Option<(Ticket, RoundResult)> {
+        let round = self.rounds.get_mut(&partition).filter(|round| round.step == Step::Done && !round.is_shared)?;
+        round.is_shared = true;
+        let GcBounds { floor, target, .. } = round.bounds.clone();
+        Some((round.number, RoundResult { floor, target, confirmed: round.confirmed.clone() }))
+    }
+
+    /// Records another owner's result as a complete round with the ID `number`, unless the partition has a round in
+    /// progress. `began` is this node's hybrid logical clock when it first answered that owner.
+    pub(crate) fn adopt(
+        &mut self,
+        partition: Partition,
+        (number, began): (Ticket, Hlc),
+        now_us: u64,
+        result: RoundResult,
+    ) {
+        let RoundResult { floor, target, confirmed } = result;
+        self.rounds.entry(partition).or_insert_with(|| Round {
+            number,
+            step: Step::Done,
+            since_us: now_us,
+            frontier_at_us: now_us,
+            bounds: GcBounds { floor, began, target },
+            confirmed,
+            is_shared: true,
+            ..Round::default()
+        });
     }
 
     /// Returns the partitions that have a round in progress.

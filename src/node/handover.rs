@@ -18,7 +18,7 @@ use crate::node::repair::Repair;
 use crate::node::replica::{OPERATION_BYTES, operation_digests};
 use crate::ring::record::{Phase, SNAPSHOTS_VERSION};
 use crate::storage::StoreError;
-use crate::wire::control::{HandoverBody, HandoverMessage, HandoverState};
+use crate::wire::control::{HandoverBody, HandoverState};
 use crate::wire::message::{Body, Ticket};
 
 /// The interval at which a shard advances its part of a layout change, while it has work left.
@@ -273,41 +273,19 @@ impl Handover {
         Ok(())
     }
 
-    /// Handles a peer's question or answer about a partition that is changing owners.
-    pub fn handle(
+    /// Handles a peer's answer about its state of a partition.
+    pub fn handle_state(
         &mut self,
         cx: &mut ShardContext,
         repair: &mut Repair,
-        from: NodeId,
-        HandoverMessage { partition, ticket, body }: HandoverMessage,
+        (from, partition, ticket): (NodeId, Partition, Ticket),
+        state: HandoverState,
     ) -> Result<(), StoreError> {
-        if partition.0 >= cx.view.layout.partitions || cx.fences.refuses(cx.view, from) {
-            return Ok(());
+        if self.questions.remove(&ticket).is_none_or(|(about, node, _)| (about, node) != (partition, from)) {
+            return repair.handle_operations(cx, from, partition, ticket, state);
         }
-        match body {
-            HandoverBody::Ask { durable, operations_from } => {
-                cx.out.sync_if(durable);
-                let state = cx.replica.handover_state(cx.overlay, partition, operations_from, cx.options.page_bytes)?;
-                let body = HandoverBody::State(Box::new(state));
-                cx.out.send_handover(from, partition, ticket, body);
-            }
-            HandoverBody::Compare(digests) => {
-                let state = cx.replica.differing_operations(cx.overlay, partition, &digests, cx.options.page_bytes)?;
-                let body = HandoverBody::State(Box::new(state));
-                cx.out.send_handover(from, partition, ticket, body);
-            }
-            HandoverBody::Snapshot(body) => repair.handle_snapshot(cx, (from, partition, ticket), body),
-            HandoverBody::State(state) => {
-                let asked = self.questions.remove(&ticket);
-                if asked.is_some_and(|(about, node, _)| (about, node) == (partition, from)) {
-                    self.take_holder_state(cx, repair, from, partition, *state)?;
-                    self.ask_holders(cx, repair)?;
-                } else {
-                    repair.handle_operations(cx, from, partition, ticket, *state)?;
-                }
-            }
-        }
-        Ok(())
+        self.take_holder_state(cx, repair, from, partition, state)?;
+        self.ask_holders(cx, repair)
     }
 
     fn take_holder_state(

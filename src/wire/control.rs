@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::row_digests::{RowDigests, SyncPage};
 use super::snapshot::SnapshotBody;
 use crate::data::clock::Hlc;
 use crate::data::context::Context;
@@ -101,7 +102,7 @@ pub(crate) struct SurveyRoute {
     pub nonce: u64,
 }
 
-/// A message between two shards about one partition that is changing owners.
+/// A message between two shards about the copy of one partition, such as one that is changing owners.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct HandoverMessage {
     pub partition: Partition,
@@ -126,6 +127,23 @@ pub(crate) enum HandoverBody {
     Compare(OperationDigests),
     /// A step in copying a snapshot of the partition, during a layout change or outside one. Needs cluster version 7.
     Snapshot(SnapshotBody),
+    /// This and the following variants need cluster version 8.
+    CompareRows(Box<RowDigests>),
+    /// The answer to `CompareRows`.
+    DifferingRows(Box<SyncPage>),
+    /// The ticket is the number of the sender's GC round.
+    RoundResult(Box<RoundResult>),
+}
+
+/// The result of a GC round, with which the partition's other owners collect garbage too.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct RoundResult {
+    /// The GC watermark.
+    pub floor: Hlc,
+    /// The stable frontier.
+    pub target: Context,
+    /// The dots that an owner must have applied before it collects.
+    pub confirmed: Context,
 }
 
 /// The digests of consecutive ranges of the operation IDs that a node stores for one partition.

@@ -223,6 +223,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("stood_still_total", "times a lane stalled and read pending replies before timing requests out"),
     ("strangers_refused_total", "connections rejected from nodes that are not members"),
     ("sync_bytes_total", "bytes received in full syncs"),
+    ("sync_pages_compared_total", "pages of full syncs for which only the rows that differ were requested"),
     ("sync_rows_entered_total", "pages of rows from interrupted full syncs added to the causal context"),
     ("sync_rows_total", "rows received in full syncs"),
     ("syncing_refused_total", "writes rejected during a full sync of their partition"),

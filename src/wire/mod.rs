@@ -27,6 +27,7 @@ mod plain_acks;
 pub(crate) mod proxy;
 pub(crate) mod relay;
 pub(crate) mod resources;
+pub(crate) mod row_digests;
 pub(crate) mod serial;
 pub(crate) mod shard_message;
 pub(crate) mod snapshot;

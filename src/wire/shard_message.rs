@@ -125,7 +125,11 @@ impl Message {
             Self::Handover(message) => match &message.body {
                 HandoverBody::State(state) => !state.operations.is_empty(),
                 HandoverBody::Snapshot(body) => matches!(body, SnapshotBody::Chunk(_)),
-                HandoverBody::Ask { .. } | HandoverBody::Compare(_) => false,
+                HandoverBody::DifferingRows(_) => true,
+                HandoverBody::Ask { .. }
+                | HandoverBody::Compare(_)
+                | HandoverBody::CompareRows(_)
+                | HandoverBody::RoundResult(_) => false,
             },
         }
     }
@@ -136,7 +140,9 @@ impl Message {
         match self {
             Self::Data { message, .. } => message.body.grows(),
             Self::Level(_) => self.forwarded().is_some_and(|request| request.op.asks_for_room()),
-            Self::Handover(message) => matches!(message.body, HandoverBody::Snapshot(SnapshotBody::Chunk(_))),
+            Self::Handover(message) => {
+                matches!(message.body, HandoverBody::Snapshot(SnapshotBody::Chunk(_)) | HandoverBody::DifferingRows(_))
+            }
         }
     }
 

@@ -1,6 +1,7 @@
 //! Garbage collection: runs the watermark rounds of `node::gc_watermark`, answers the questions of
 //! other members' rounds, drives the collector, and fences members that have been down too long.
 
+mod following;
 mod outage;
 
 use crate::data::clock::Hlc;
@@ -16,6 +17,7 @@ use crate::storage::StoreError;
 use crate::wire::message::{Answer, Body, Fence, Question, Ticket};
 
 use crate::node::io::ShardOptions;
+use following::Following;
 use outage::Outage;
 
 /// Maximum number of partitions that start a GC round during one anti-entropy round.
@@ -25,6 +27,7 @@ const GC_ROUND_STARTS_MAX: usize = 64;
 pub(super) struct Gc {
     pub rounds: GcRounds,
     pub outage: Outage,
+    following: Following,
     /// The partition being garbage-collected, the agreed bounds of that collection, and the collector's position.
     collecting: Option<(Partition, GcBounds, Position)>,
     pub collect_at_us: u64,
@@ -44,7 +47,13 @@ impl Gc {
     pub fn new(options: &ShardOptions) -> Self {
         let mut rounds = GcRounds::new(options.me, options.settle_us, options.collect_rest_us);
         rounds.planted = options.planted;
-        Self { rounds, outage: Outage::new(options), collecting: None, collect_at_us: u64::MAX }
+        Self {
+            rounds,
+            outage: Outage::new(options),
+            following: Following::default(),
+            collecting: None,
+            collect_at_us: u64::MAX,
+        }
     }
 
     /// Discards the state of the current outage, which rests on the members that were down.
@@ -55,6 +64,7 @@ impl Gc {
     /// Discards all rounds and the running collection, because their owners or their timestamps no longer hold.
     pub fn begin_anew(&mut self) {
         self.rounds.begin_anew();
+        self.following = Following::default();
         self.collecting = None;
     }
 
@@ -100,14 +110,17 @@ impl Gc {
             self.rounds.leave_out_of(partition, without, &members);
         }
         let wall_ms = cx.replica.clock.last().wall_ms().max(cx.now.wall_ms);
+        let is_due =
+            |partition| cx.replica.has_due(partition, wall_ms) && self.rounds.may_begin(partition, cx.now.mono_us);
+        self.following.forget_waits(cx.now.mono_us, is_due);
         let begin: Vec<Partition> = cx
             .replica
             .partitions_loaded()
             .map(|(partition, _)| partition)
             .filter(|partition| view.is_owner(*partition, cx.options.me))
-            .filter(|partition| cx.replica.has_due(*partition, wall_ms))
-            .filter(|partition| self.rounds.may_begin(*partition, cx.now.mono_us))
+            .filter(|partition| is_due(*partition))
             .filter(|partition| self.collecting.as_ref().is_none_or(|(at, ..)| at != partition))
+            .filter(|partition| self.following.is_my_turn(cx, *partition))
             .take(GC_ROUND_STARTS_MAX)
             .collect();
         for partition in begin {
@@ -152,6 +165,7 @@ impl Gc {
                 self.rounds.take(cx.now.mono_us, me, partition, number, answer);
             }
         }
+        partitions.into_iter().for_each(|partition| self.share_result(cx, partition));
         self.begin_collecting(cx);
         Ok(())
     }

@@ -5,15 +5,18 @@ use std::collections::BTreeSet;
 use super::Repair;
 use crate::data::context::Context;
 use crate::data::id::{Dot, NodeId, Partition};
-use crate::data::row::Row;
 use crate::node::anti_entropy::FullSync;
 use crate::node::context::ShardContext;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::PartitionState;
+use crate::node::replica::row_digests::{Buckets, describe_page};
 use crate::node::replica::sync::{RowPage, size as row_bytes};
+use crate::ring::record::OUTCOMES_VERSION;
 use crate::storage::StoreError;
-use crate::wire::message::{Body, LogRow};
+use crate::wire::control::HandoverBody;
+use crate::wire::message::{Body, LogRow, Ticket};
 use crate::wire::packed_log::PackedLog;
+use crate::wire::row_digests::{RowDigests, SyncPage};
 
 /// A full-sync page holds about `page_bytes` divided by this, so that reading or merging it barely delays requests.
 const ROW_PAGE_DIVISOR: usize = 8;
@@ -128,7 +131,7 @@ impl Repair {
         if begins_sync {
             cx.stats.add("full_syncs_total", 1);
             self.anti_entropy.ask_page(partition, None, cx.now.mono_us.max(self.transfer_at_us));
-            self.request_sync_pages(cx);
+            self.request_sync_pages(cx)?;
         }
         if trimmed {
             return Ok(());
@@ -143,22 +146,16 @@ impl Repair {
 
     /// Merges one page of a full sync, then requests the next page or, after the last one, adopts the causal context
     /// that the sender had at the first page.
-    ///
-    /// `seen` is the sender's causal context, and `dead` lists the writes whose removal reached the sender before they
-    /// did. The page starts after row key `after` (`None` for the first page), and the following one after `next`
-    /// (`None` if this is the last).
-    #[allow(clippy::too_many_arguments)]
+    /// `ticket` is that of the request, if the page answers a comparison.
     pub fn handle_sync_page(
         &mut self,
         cx: &mut ShardContext,
-        from: NodeId,
-        partition: Partition,
-        seen: Context,
-        dead: Vec<Dot>,
-        after: Option<bytes::Bytes>,
-        rows: Vec<(bytes::Bytes, Row)>,
-        next: Option<bytes::Bytes>,
+        (from, partition, ticket): (NodeId, Partition, Option<Ticket>),
+        SyncPage { seen, dead, after, rows, next, equal }: SyncPage,
     ) -> Result<(), StoreError> {
+        if ticket.is_some_and(|ticket| !self.anti_entropy.is_compared(partition, ticket)) {
+            return Ok(());
+        }
         if !self.anti_entropy.answers_pull(partition, from, cx.now.mono_us) {
             return Ok(());
         }
@@ -200,20 +197,14 @@ impl Repair {
         let FullSync { seen: promised, dead, left, .. } =
             self.anti_entropy.promised(partition).cloned().unwrap_or_default();
         cx.stats.add("sync_rows_total", rows.len() as u64);
-        let bytes: usize = rows.iter().map(|(at, row)| at.len() + row_bytes(row)).sum();
+        let bytes: usize = rows.iter().map(|(at, row)| at.len() + row_bytes(row)).sum::<usize>() + equal.len();
         cx.stats.add("sync_bytes_total", bytes as u64);
         self.limit_rate(cx, bytes);
         let bytes_max = self.row_page_bytes(cx);
-        let next = cx.replica.apply_row_page(
-            cx.overlay,
-            cx.now,
-            partition,
-            &context,
-            after.as_ref(),
-            rows,
-            next,
-            bytes_max,
-        )?;
+        let buckets = Buckets { seed: ticket.unwrap_or_default(), count: equal.len() };
+        let is_omitted = |at: &[u8]| !equal.is_empty() && equal[buckets.of(at)];
+        let (range, rows) = ((after.as_ref(), next), (rows, &is_omitted as _));
+        let next = cx.replica.merge_row_page(cx.overlay, cx.now, partition, &context, range, rows, bytes_max)?;
         let dead = if cx.options.planted == InjectedBug::DeadNotSent { Vec::new() } else { dead };
         if cx.options.planted == InjectedBug::SyncTrustedEarly {
             cx.replica.finish_sync(cx.overlay, partition, &promised, &dead, left)?;
@@ -221,7 +212,7 @@ impl Repair {
         match next {
             Some(next) => {
                 self.anti_entropy.ask_page(partition, Some(next), cx.now.mono_us.max(self.transfer_at_us));
-                self.request_sync_pages(cx);
+                self.request_sync_pages(cx)?;
             }
             None => {
                 cx.replica.finish_sync(cx.overlay, partition, &promised, &dead, left)?;
@@ -235,10 +226,38 @@ impl Repair {
     }
 
     /// Requests every full-sync page that the rate limit allows by now.
-    pub fn request_sync_pages(&mut self, cx: &mut ShardContext) {
+    ///
+    /// Only the pages after the first are compared. Before it, the replica still accepts writes that the sender has removed,
+    /// and a bucket that was equal would keep such a write for good.
+    pub fn request_sync_pages(&mut self, cx: &mut ShardContext) -> Result<(), StoreError> {
         while let Some((from, partition, after)) = self.anti_entropy.next_page(cx.now.mono_us) {
-            cx.out.send_background(from, partition, Body::SyncPull { after });
+            let (ticket, page_bytes) = (cx.tickets.issue(), self.row_page_bytes(cx));
+            let digests = match after.as_ref().filter(|_| cx.view.version() >= OUTCOMES_VERSION) {
+                Some(after) => describe_page(cx.overlay, partition, after, ticket, page_bytes)?,
+                None => None,
+            };
+            if let Some(digests) = digests {
+                self.anti_entropy.compare_page(partition, ticket);
+                cx.stats.add("sync_pages_compared_total", 1);
+                cx.stats.add("sync_bytes_total", size_of_val(&digests.buckets[..]) as u64);
+                cx.out.send_handover(from, partition, ticket, HandoverBody::CompareRows(Box::new(digests)));
+            } else {
+                cx.out.send_background(from, partition, Body::SyncPull { after });
+            }
         }
+        Ok(())
+    }
+
+    /// Sends a peer the rows of a full-sync page that differ from its own.
+    pub fn serve_comparison(
+        &mut self,
+        cx: &mut ShardContext,
+        (from, partition, ticket): (NodeId, Partition, Ticket),
+        theirs: RowDigests,
+    ) -> Result<(), StoreError> {
+        let page = cx.replica.differing_rows(cx.overlay, partition, (theirs, ticket), self.row_page_bytes(cx))?;
+        cx.out.send_handover(from, partition, ticket, HandoverBody::DifferingRows(Box::new(page)));
+        Ok(())
     }
 
     /// Sends a peer the next page of the log entries that its causal context `have` lacks.

@@ -60,6 +60,7 @@ pub mod read;
 pub mod recent_ops;
 mod replaced;
 pub(crate) mod resume;
+pub(crate) mod row_digests;
 pub(crate) mod score_index;
 mod score_read;
 mod small_object;

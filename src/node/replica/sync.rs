@@ -33,6 +33,8 @@ const POINT_DELETES_MAX: u64 = 16;
 /// While a full-sync page is merged, local rows of up to this size stay in memory. Larger ones are read again.
 const HELD_BYTES_MAX: usize = 4 << 10;
 
+type KeyFilter<'a> = dyn Fn(&[u8]) -> bool + 'a;
+
 /// One page of a partition's rows, sent during a full sync.
 pub struct RowPage {
     /// The sender's causal context.
@@ -352,7 +354,22 @@ impl Replica {
         theirs: &Context,
         after: Option<&Bytes>,
         rows: Vec<(Bytes, Row)>,
-        mut next: Option<Bytes>,
+        next: Option<Bytes>,
+        bytes_max: usize,
+    ) -> Result<Option<Bytes>, StoreError> {
+        self.merge_row_page(overlay, now, partition, theirs, (after, next), (rows, &|_| false), bytes_max)
+    }
+
+    /// Like [`Replica::apply_row_page`], for a page that omits the rows for whose keys `is_omitted` returns true.
+    #[allow(clippy::too_many_arguments)]
+    pub(crate) fn merge_row_page(
+        &mut self,
+        overlay: &mut Overlay,
+        now: Now,
+        partition: Partition,
+        theirs: &Context,
+        (after, mut next): (Option<&Bytes>, Option<Bytes>),
+        (rows, is_omitted): (Vec<(Bytes, Row)>, &KeyFilter),
         bytes_max: usize,
     ) -> Result<Option<Bytes>, StoreError> {
         let mine = self.state(overlay, partition)?.knowledge();
@@ -365,6 +382,9 @@ impl Replica {
         // The local rows in the page's range. `None` stands for one that is too large to hold on to.
         let mut local: BTreeMap<Bytes, Option<Bytes>> = BTreeMap::new();
         overlay.scan(Space::Rows, &from, &end(&next), &mut |at, value| {
+            if !rows.contains_key(at) && is_omitted(at) {
+                return true;
+            }
             local.insert(Bytes::copy_from_slice(at), (value.len() <= HELD_BYTES_MAX).then(|| value.to_vec().into()));
             if !rows.contains_key(at) {
                 lacking.push(Bytes::copy_from_slice(at));

@@ -13,7 +13,9 @@ use crate::node::replica::packed::digest;
 use crate::node::replica::{Overlay, Replica};
 use crate::node::scrub::scrubber::read_once;
 use crate::storage::StoreError;
+use crate::wire::control::{HandoverBody, HandoverMessage};
 use crate::wire::message::{Body, Fence, Kept, LogRow, PeerMessage, Reading, Refusal, RepairRow, Role, Rows, Scope};
+use crate::wire::row_digests::SyncPage;
 
 use super::{Background, Shard, reply};
 
@@ -158,9 +160,11 @@ impl Shard {
             }
             Body::SyncPull { after } => repair.serve_sync_page(cx, from, partition, after)?,
             Body::SyncPage { seen, dead, after, rows, next } => {
-                repair.handle_sync_page(cx, from, partition, seen, dead, after, rows, next)?
+                let page = SyncPage { seen, dead, after, rows, next, equal: Vec::new() };
+                repair.handle_sync_page(cx, (from, partition, None), page)?
             }
             Body::Ask { number, question } => {
+                gc.follow(cx, (from, partition, number), &question);
                 let answer = gc.answer_gc_question(cx, repair, partition, question)?;
                 out.send_background(from, partition, Body::Answered { number, answer });
             }
@@ -199,6 +203,39 @@ impl Shard {
             Body::ScanReply { ticket, page } => {
                 self.handle_scan_page(now, from, ticket, page, overlay, out)?;
             }
+        }
+        Ok(())
+    }
+
+    /// Passes a peer's message about its copy of a partition to the component that handles it.
+    pub(super) fn dispatch_handover(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        HandoverMessage { partition, ticket, body }: HandoverMessage,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
+        let (Background { handover, repair, gc, .. }, cx) = &mut self.split_background(now, overlay, out);
+        if partition.0 >= cx.view.layout.partitions || cx.fences.refuses(cx.view, from) {
+            return Ok(());
+        }
+        let (origin, page_bytes) = ((from, partition, ticket), cx.options.page_bytes);
+        match body {
+            HandoverBody::Ask { durable, operations_from } => {
+                cx.out.sync_if(durable);
+                let state = cx.replica.handover_state(cx.overlay, partition, operations_from, page_bytes)?;
+                cx.out.send_handover(from, partition, ticket, HandoverBody::State(Box::new(state)));
+            }
+            HandoverBody::Compare(digests) => {
+                let state = cx.replica.differing_operations(cx.overlay, partition, &digests, page_bytes)?;
+                cx.out.send_handover(from, partition, ticket, HandoverBody::State(Box::new(state)));
+            }
+            HandoverBody::State(state) => handover.handle_state(cx, repair, origin, *state)?,
+            HandoverBody::Snapshot(body) => repair.handle_snapshot(cx, origin, body),
+            HandoverBody::CompareRows(digests) => repair.serve_comparison(cx, origin, *digests)?,
+            HandoverBody::DifferingRows(page) => repair.handle_sync_page(cx, (from, partition, Some(ticket)), *page)?,
+            HandoverBody::RoundResult(result) => gc.handle_result(cx, origin, *result),
         }
         Ok(())
     }

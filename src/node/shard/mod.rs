@@ -212,10 +212,7 @@ impl Shard {
             Event::Peer(Received { from, epoch, message, .. }) => match message {
                 Message::Data { message, context } => self.handle_message(now, from, message, context, overlay, out),
                 Message::Level(message) => self.handle_level_message(now, (from, epoch), *message, overlay, out),
-                Message::Handover(message) => {
-                    let (Background { handover, repair, .. }, cx) = &mut self.split_background(now, overlay, out);
-                    handover.handle(cx, repair, from, *message)
-                }
+                Message::Handover(message) => self.dispatch_handover(now, from, *message, overlay, out),
             },
             Event::Job(outcome) => {
                 let (Background { repair, .. }, cx) = &mut self.split_background(now, overlay, out);

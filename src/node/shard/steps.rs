@@ -13,6 +13,7 @@ use crate::node::effects::Effects;
 use crate::node::replica::Overlay;
 use crate::node::scheduler::{PerWork, Work};
 use crate::storage::StoreError;
+use crate::wire::control::HandoverBody;
 use crate::wire::message::{Body, Role};
 use crate::wire::shard_message::Message;
 
@@ -68,7 +69,13 @@ impl Shard {
         let body = match message {
             Message::Data { message, .. } => &message.body,
             Message::Level(_) => return None,
-            Message::Handover(_) => return Some(Work::Transfer),
+            Message::Handover(message) => {
+                return Some(match message.body {
+                    HandoverBody::CompareRows(_) | HandoverBody::DifferingRows(_) => Work::CatchUp,
+                    HandoverBody::RoundResult(_) => Work::Cleanup,
+                    _ => Work::Transfer,
+                });
+            }
         };
         match body {
             Body::Pull { .. }
@@ -156,7 +163,7 @@ impl Shard {
             Task::Sweep => gc.step_sweep(cx, repair),
             Task::Trim => repair.trim_logs(cx),
             Task::Pulls => {
-                repair.request_sync_pages(cx);
+                repair.request_sync_pages(cx)?;
                 repair.pull_next(cx)
             }
             Task::LeftoverRows => repair.adopt_leftover_rows(cx),

@@ -22,6 +22,7 @@ use crate::node::io::{Input, Outbox};
 use crate::node::replica::inspect;
 use crate::storage::{Space, Storage, StoreError};
 use crate::wire::codec;
+use crate::wire::control::HandoverBody;
 use crate::wire::message::{Answer, Body, Kept, PeerMessage, Question, Role, Ticket};
 use crate::wire::shard_message::Message;
 
@@ -141,6 +142,9 @@ fn may_change_rows(input: &Event, partition: Partition) -> bool {
             )
         }
         Event::Request(_) | Event::Peer(Received { message: Message::Level(_), .. }) => true,
+        Event::Peer(Received { message: Message::Handover(message), .. }) => {
+            message.partition == partition && matches!(message.body, HandoverBody::DifferingRows(_))
+        }
         _ => false,
     }
 }

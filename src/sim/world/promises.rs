@@ -191,11 +191,25 @@ impl World {
                 self.full_syncs = full_syncs;
                 self.ghost.saw_page(at, *partition, seen);
             }
-            Message::Handover(message) if matches!(message.body, HandoverBody::Snapshot(SnapshotBody::Ask(None))) => {
-                let seen = floors::read(self, at, |disk| inspect(disk, message.partition)).seen;
-                self.snapshots.asked(at, message.ticket, &seen);
-            }
-            _ => {}
+            Message::Handover(message) => match &message.body {
+                HandoverBody::Snapshot(SnapshotBody::Ask(None)) => {
+                    let seen = floors::read(self, at, |disk| inspect(disk, message.partition)).seen;
+                    self.snapshots.asked(at, message.ticket, &seen);
+                }
+                HandoverBody::DifferingRows(page) => self.ghost.saw_page(at, message.partition, &page.seen),
+                // The receiver adopts the sender's round, unless it runs one of its own.
+                HandoverBody::RoundResult(_) => {
+                    let (place, shard) = ((at, message.partition), self.nodes[at].shard(message.partition));
+                    let own = self.gc_rounds.get(&place).zip(shard);
+                    if !own.is_some_and(|((number, _), shard)| shard.is_gc_round(message.partition, *number)) {
+                        let theirs =
+                            self.number_of(*from).and_then(|from| self.gc_rounds.get(&(from, message.partition)));
+                        self.gc_rounds.extend(theirs.copied().map(|round| (place, round)));
+                    }
+                }
+                _ => {}
+            },
+            Message::Level(_) => {}
         }
     }
 
