@@ -96,6 +96,7 @@ use crate::node::io::ShardOptions;
 use crate::node::membership::Membership;
 use crate::node::replica::Overlay;
 use crate::node::shard::Shard;
+use crate::ring::lanes::LaneMap;
 use crate::ring::layout::Layout;
 use crate::storage::wipe::{self, Wiped};
 use crate::storage::{
@@ -261,6 +262,7 @@ impl Host {
         let (timekeeper, mut settled) = Timekeeper::start(Clocks::new(peer_count + 1, config.clock_ahead_max_ms));
         let (port, control_inputs) = ControlPort::new(config, &state, lane_count.into());
         let view = Arc::new(port.snapshot().view.with_up(me, true));
+        let lane_map = LaneMap::of(&view, me, lane_count);
         let telemetry = Telemetry::start(&settings.telemetry, &config.cluster, &config.name, view.clone(), resources)
             .map_err(HostError::Config)?;
         let mut senders = Vec::new();
@@ -268,7 +270,7 @@ impl Host {
         for lane in 0..lane_count {
             let options = ShardOptions { store: store_id, tail_lost, ..shard_options(config, lane, lane_count) };
             let mut overlay = Overlay::new(&*store as &dyn Storage);
-            let mut shard = Shard::start(options, view.clone(), incarnation, clock::now(), &mut overlay)?;
+            let mut shard = Shard::start_in(&lane_map, options, view.clone(), incarnation, clock::now(), &mut overlay)?;
             shard.obey_hint_lease(port.backups().lease.clone());
             store.commit(&overlay.into_batch(), false)?;
             let (sender, lane) = Lane::new(lane.into(), shard, view.clone(), shared.clone());
@@ -282,8 +284,15 @@ impl Host {
         let requests_max = config.limits.requests_max as usize;
         let waiting_bytes_max = resources::waiting_bytes_max(config.memory_bytes) as usize;
         let limits = (requests_max, waiting_bytes_max);
-        let handle =
-            Handle::new(me, incarnation, senders, port, shared.clone(), (access, telemetry, scheduler), limits);
+        let handle = Handle::new(
+            me,
+            incarnation,
+            (senders, lane_map),
+            port,
+            shared.clone(),
+            (access, telemetry, scheduler),
+            limits,
+        );
         lanes.iter_mut().for_each(|lane| lane.report_additions_to(handle.wakeups().clone()));
         let backups = Backups::start(config, &settings.backup, admin_identity, &handle, &shared)?;
         let disk_monitor = DiskMonitor::start(shared.clone(), gossip_sender.clone(), config.fsync_interval_ms)

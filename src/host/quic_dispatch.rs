@@ -20,6 +20,7 @@ pub use crate::host::shared::TrafficCounts;
 use crate::net::link::{CloseCode, Link};
 use crate::net::tls::Role;
 use crate::node::event::News;
+use crate::ring::lanes::LaneMap;
 use crate::wire::admin::AdminFrame;
 use crate::wire::client::{ClientMessage, ClientMessageV7, ServerMessage};
 use crate::wire::codec;
@@ -187,7 +188,7 @@ impl QuicDispatcher {
 impl Inbound for QuicDispatcher {
     fn on_frames(&self, from: NodeId, _: Class, frames: Vec<Bytes>) {
         let Some(handle) = self.handle() else { return };
-        let mut sorted = Sorted::new(handle.lanes().len());
+        let mut sorted = Sorted::new(handle.lane_map());
         for frame in frames {
             match PeerFrame::decode_shared(&frame, self.frame_bytes_max) {
                 Ok(PeerFrame::Control(message)) => handle.control().receive(from, message),
@@ -247,7 +248,8 @@ impl Inbound for QuicDispatcher {
 }
 
 /// The messages of one epoch from one network read, by lane.
-struct Sorted {
+struct Sorted<'a> {
+    map: &'a LaneMap,
     epoch: u64,
     by_lane: Vec<Share>,
 }
@@ -258,9 +260,9 @@ struct Share {
     bytes: usize,
 }
 
-impl Sorted {
-    fn new(lanes: usize) -> Self {
-        Self { epoch: 0, by_lane: (0..lanes).map(|_| Share::default()).collect() }
+impl<'a> Sorted<'a> {
+    fn new(map: &'a LaneMap) -> Self {
+        Self { map, epoch: 0, by_lane: (0..map.count()).map(|_| Share::default()).collect() }
     }
 
     /// Distributes the messages of one frame to their lanes and accounts for their memory.
@@ -272,9 +274,9 @@ impl Sorted {
             return;
         }
         // Peers usually have the same number of lanes and each lane builds its own frames, so a frame rarely splits.
-        let (each_bytes, lanes) = (frame_bytes / messages.len().max(1) + MESSAGE_BYTES, self.by_lane.len());
+        let each_bytes = frame_bytes / messages.len().max(1) + MESSAGE_BYTES;
         for message in messages {
-            let share = &mut self.by_lane[usize::from(message.partition().0) % lanes];
+            let share = &mut self.by_lane[self.map.lane_of(message.partition())];
             share.messages.push(message);
             share.bytes += each_bytes;
         }
@@ -299,8 +301,8 @@ mod tests {
                 body: Body::Pull { have: Context::default() },
             })
         };
-        for lanes in [1, 2] {
-            let mut sorted = Sorted::new(lanes);
+        for map in [1, 2].map(LaneMap::by_number) {
+            let mut sorted = Sorted::new(&map);
             sorted.add(vec![message(0), message(1), message(2), message(4)], 4_000);
             sorted.add(vec![message(4)], 100);
             sorted.add(Vec::new(), 1);

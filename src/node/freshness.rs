@@ -145,7 +145,7 @@ impl Freshness {
         self.rounds.push_back((round, now));
         let mut lists: BTreeMap<(NodeId, u16), Vec<_>> = BTreeMap::new();
         let is_watched = |at: &Partition| self.watches.len() >= WATCHES_FOR_ALL || self.watches.contains_key(at);
-        let served = (options.lane..view.layout.partitions).step_by(options.lanes.into()).map(Partition);
+        let served = replica.share.partitions(view.layout.partitions);
         for partition in served.filter(is_watched).filter(|at| view.is_owner(*at, options.me)) {
             let Some(state) = replica.loaded(partition).filter(|state| !is_bootstrapping(state)) else { continue };
             if self.evidence.get(&partition).is_none_or(|evidence| evidence.resets != state.forgotten) {
@@ -199,7 +199,7 @@ pub(crate) fn answer(
 ) -> ProbeReply {
     let mut contexts = Vec::new();
     for (partition, theirs) in probe.digests {
-        if partition.0 % options.lanes != options.lane || !view.is_owner(partition, options.me) {
+        if !replica.share.contains(partition) || !view.is_owner(partition, options.me) {
             continue;
         }
         let differs = theirs.is_none() || theirs != digest(replica, partition);
@@ -208,7 +208,7 @@ pub(crate) fn answer(
             contexts.push((partition, with_undecided(differs.then(|| state.seen.clone()), serial, partition)));
         }
     }
-    ProbeReply { round: probe.round, lanes: options.lanes, contexts }
+    ProbeReply { round: probe.round, lanes: replica.share.modulus(), contexts }
 }
 
 /// Adds the serial writes that this owner has accepted but not applied, because their leader may have acknowledged them.

@@ -95,8 +95,7 @@ impl Handover {
         if cx.view.epoch() == 0 {
             return Ok(());
         }
-        let partitions = (cx.options.lane..cx.view.layout.partitions).step_by(cx.options.lanes.into());
-        for partition in partitions.map(Partition) {
+        for partition in cx.replica.share.partitions(cx.view.layout.partitions) {
             cx.replica.state(cx.overlay, partition)?;
             let sources = self.catch_up_sources(cx, partition);
             self.incoming.extend(sources.map(|sources| (partition, sources)));

@@ -26,8 +26,8 @@ pub enum Traffic {
 #[derive(Clone, Debug)]
 pub struct ShardOptions {
     pub me: NodeId,
-    /// The index of this shard among the node's `lanes` shards. It serves the partitions with `partition % lanes ==
-    /// lane`.
+    /// The index of this shard among the node's `lanes` shards. After [`Shard::start`](super::shard::Shard::start),
+    /// it serves the partitions with `partition % lanes == lane`.
     pub lane: u16,
     pub lanes: u16,
     pub key_size_max: u64,

@@ -19,6 +19,7 @@
 
 pub(crate) mod circle;
 pub(crate) mod departures;
+pub(crate) mod lanes;
 pub mod layout;
 pub(crate) mod policy;
 pub(crate) mod record;

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use super::circle::Fallbacks;
-use super::layout::Member;
+use super::layout::{Layout, Member};
 use super::policy::Policy;
 use super::record::{FIRST_VERSION, Phase, Record};
 use super::view::View;
@@ -122,6 +122,11 @@ impl View {
     /// Returns the phase of the layout change in progress, if there is one.
     pub(crate) fn phase(&self) -> Option<Phase> {
         self.epoch.change.as_ref().map(|(phase, _)| *phase)
+    }
+
+    /// Returns the layout that does not serve reads, during a layout change.
+    pub(super) fn other_layout(&self) -> Option<&Layout> {
+        self.epoch.change.as_ref().map(|(_, other)| &*other.layout)
     }
 
     /// Returns the placement of the old or aborted layout, from [`Phase::Switch`] until the change ends.

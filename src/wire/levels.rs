@@ -102,7 +102,7 @@ pub(crate) struct Probe {
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct ProbeReply {
     pub round: Ticket,
-    /// The replying node's number of shards, by which later probes are divided.
+    /// Partitions that are equal modulo this number share a shard on the replying node, and so may share a probe.
     pub lanes: u16,
     /// The dots that the prober must have, besides the context whose digest it sent.
     pub contexts: Vec<(Partition, Option<Context>)>,

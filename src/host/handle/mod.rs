@@ -35,6 +35,7 @@ use crate::host::{admission, clock};
 use crate::net::link::Link;
 use crate::node::event::News;
 use crate::node::shard::ShardStatus;
+use crate::ring::lanes::LaneMap;
 use crate::ring::record::RECORD_VERSION;
 use crate::ring::view::View;
 use crate::wire::fault::{FaultOrder, FaultStatus};
@@ -84,6 +85,7 @@ struct Inner {
     incarnation: Incarnation,
     started_us: u64,
     lanes: Vec<LaneSender>,
+    lane_map: LaneMap,
     /// The latest status reported by each lane.
     last_status: Mutex<Vec<ShardStatus>>,
     view: RwLock<Arc<View>>,
@@ -118,7 +120,7 @@ impl Handle {
     pub(super) fn new(
         me: NodeId,
         incarnation: Incarnation,
-        lanes: Vec<LaneSender>,
+        (lanes, lane_map): (Vec<LaneSender>, LaneMap),
         control: Arc<ControlPort>,
         shared: Arc<LaneShared>,
         (access, telemetry, scheduler): (Access, Arc<Telemetry>, Scheduler),
@@ -133,6 +135,7 @@ impl Handle {
             started_us: clock::mono_us(),
             last_status: Mutex::new(vec![ShardStatus::default(); lanes.len()]),
             lanes,
+            lane_map,
             takes_requests: AtomicBool::new(view.takes_requests(me)),
             knows_record: AtomicBool::new(false),
             has_policies: AtomicBool::new(view.has_policies()),
@@ -386,7 +389,11 @@ impl Handle {
     }
 
     fn lane(&self, partition: Partition) -> &LaneSender {
-        &self.inner.lanes[partition.0 as usize % self.inner.lanes.len()]
+        &self.inner.lanes[self.lane_map().lane_of(partition)]
+    }
+
+    pub(super) fn lane_map(&self) -> &LaneMap {
+        &self.inner.lane_map
     }
 
     pub(super) fn lanes(&self) -> &[LaneSender] {

@@ -267,8 +267,7 @@ impl Gc {
         if fences.is_empty() {
             return;
         }
-        let (lane, lanes) = (cx.options.lane, cx.options.lanes);
-        for partition in (lane..cx.view.layout.partitions).step_by(usize::from(lanes)).map(Partition) {
+        for partition in cx.replica.share.partitions(cx.view.layout.partitions) {
             cx.out.send_background(peer, partition, Body::Fences { fences: fences.clone() });
         }
     }

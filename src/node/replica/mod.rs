@@ -79,6 +79,7 @@ use crate::data::op::Key;
 use crate::data::path::{Component, Path, key_prefix, parse_row_key, split_row_key};
 use crate::data::row::Row;
 use crate::node::injected_bugs::InjectedBug;
+use crate::ring::lanes::{LaneMap, LaneShare};
 use crate::ring::record::FIRST_VERSION;
 use crate::ring::slot;
 use crate::storage::{Space, Storage, StoreError};
@@ -120,6 +121,8 @@ const KIND_INDEX_DIVISOR: u64 = 8;
 pub struct Replica {
     pub incarnation: Incarnation,
     partitions: Vec<Option<Box<PartitionState>>>,
+    /// The partitions that this replica's lane serves.
+    pub(super) share: LaneShare,
     pub clock: HybridClock,
     pub(super) objects: Objects,
     context_digests: context_digest::ContextDigests,
@@ -167,6 +170,7 @@ impl Replica {
         Self {
             incarnation,
             partitions: (0..partitions).map(|_| None).collect(),
+            share: LaneMap::by_number(1).share(0),
             clock: HybridClock::default(),
             recent: RecentOps::new(objects.hasher()),
             kinds: KindIndex::new(objects.capacity() / KIND_INDEX_DIVISOR),

@@ -11,6 +11,7 @@ use crate::data::id::{Partition, mix64};
 use crate::node::context::ShardContext;
 use crate::node::io::ShardOptions;
 use crate::node::replica::{Overlay, decode};
+use crate::ring::lanes::LaneShare;
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::ring::view::View;
 use crate::storage::{Space, StoreError};
@@ -24,7 +25,7 @@ const START_DELAY_US: u64 = 10_000_000;
 
 #[derive(Serialize, Deserialize)]
 struct Record {
-    /// The number of lanes, which determines the partitions that `position` refers to.
+    /// The fingerprint of the node's division into lanes, which determines the partitions that `position` refers to.
     lanes: u16,
     /// The Unix millisecond at which the next scrub starts.
     next_ms: u64,
@@ -45,11 +46,11 @@ impl Scrubber {
     }
 
     /// Adds the record to the batch if it has changed.
-    pub fn save(&mut self, options: &ShardOptions, view: &View, overlay: &mut Overlay) {
+    pub fn save(&mut self, options: &ShardOptions, share: &LaneShare, view: &View, overlay: &mut Overlay) {
         if self.scrub.is_unsaved && view.version() >= SNAPSHOTS_VERSION {
             self.scrub.is_unsaved = false;
             let record = Record {
-                lanes: options.lanes,
+                lanes: share.fingerprint(),
                 next_ms: self.scrub.next_pass_ms,
                 position: self.scrub.position().map(|range| (range.partition, range.from.clone())),
                 report: self.scrub.report(),
@@ -75,7 +76,7 @@ impl Scrubber {
             }
             if let Some((partition, from)) = position {
                 self.begin(cx, earliest_us);
-                if lanes == cx.options.lanes {
+                if lanes == cx.replica.share.fingerprint() {
                     self.scrub.skip_to(RowRange { partition, from }, report);
                 }
             }

@@ -41,9 +41,8 @@ impl Scrubber {
     /// Starts a scrub (a comparison of stored rows with the other owners) of all partitions that this shard owns.
     pub fn begin(&mut self, cx: &mut ShardContext, at_us: u64) {
         let me = cx.options.me;
-        let (lane, lanes) = (cx.options.lane, cx.options.lanes);
         let view = cx.view;
-        let mine = view.partitions_owned(me).filter(|partition| partition.0 % lanes == lane);
+        let mine = view.partitions_owned(me).filter(|partition| cx.replica.share.contains(*partition));
         self.scrub.begin(mine, at_us, 0);
     }
 

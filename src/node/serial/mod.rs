@@ -44,6 +44,7 @@ use crate::data::mutation::Delta;
 use crate::data::op::{Key, RequestError};
 use crate::node::effects::Effects;
 use crate::node::io::{RequestTicket, ShardOptions};
+use crate::ring::lanes::LaneShare;
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
@@ -70,6 +71,7 @@ pub(crate) struct Sender {
 pub(crate) struct Serial {
     /// An entry for each partition that this node holds, from cluster version 7 on.
     registers: BTreeMap<Partition, Register>,
+    share: LaneShare,
     wakes: BTreeSet<(u64, Partition)>,
     /// The partitions that have had an input in this batch. They keep their timers, which mostly do not change.
     ready: Vec<Partition>,
@@ -98,10 +100,17 @@ impl Register {
 
 impl Serial {
     /// Loads the votes of the shard's partitions. The caller must commit `overlay`.
-    pub fn load(options: &ShardOptions, view: &View, first: Ticket, overlay: &mut Overlay) -> Result<Self, StoreError> {
-        let voters = Voter::load_all(overlay, |partition| partition.0 % options.lanes == options.lane)?;
+    pub fn load(
+        options: &ShardOptions,
+        share: LaneShare,
+        view: &View,
+        first: Ticket,
+        overlay: &mut Overlay,
+    ) -> Result<Self, StoreError> {
+        let voters = Voter::load_all(overlay, |partition| share.contains(partition))?;
         let mut serial = Self {
             registers: voters.into_iter().map(|voter| (voter.partition, Register::new(voter))).collect(),
+            share,
             wakes: BTreeSet::new(),
             ready: Vec::new(),
             router: Router::default(),

@@ -145,7 +145,7 @@ impl Serial {
     /// voter keeps more trust than `trust`.
     pub(super) fn plan_inquiries(&mut self, options: &ShardOptions, view: &View, trust: Trust, overlay: &mut Overlay) {
         self.next += 1;
-        for partition in (options.lane..view.layout.partitions).step_by(options.lanes.into()).map(Partition) {
+        for partition in self.share.partitions(view.layout.partitions) {
             if view.version() < SNAPSHOTS_VERSION || !view.is_holder(partition, options.me) {
                 self.wake(partition, u64::MAX);
                 self.registers.remove(&partition).iter().for_each(|register| register.voter.delete(overlay));
@@ -174,7 +174,7 @@ impl Serial {
     /// waits for an owner that is down.
     pub fn count_obstacles(&self, options: &ShardOptions, view: &View, fences: &Fences) -> (u64, u64) {
         let (mut stopped, mut waiting) = (0, 0);
-        let partitions = (options.lane..view.layout.partitions).step_by(options.lanes.into()).map(Partition);
+        let partitions = self.share.partitions(view.layout.partitions);
         for partition in partitions.filter(|_| view.version() >= SNAPSHOTS_VERSION) {
             let is_up = |node| node == options.me || view.is_up(node);
             let is_awaited = |node| !is_up(node) && view.is_active(node) && !fences.is_fenced(view, node);

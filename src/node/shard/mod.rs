@@ -31,6 +31,7 @@ use std::sync::Arc;
 use crate::data::clock::Now;
 use crate::data::id::{Incarnation, NodeId, Partition, mix64};
 use crate::data::op::RequestError;
+use crate::ring::lanes::LaneMap;
 use crate::ring::view::View;
 use crate::storage::{StoreError, Tables};
 use crate::wire::message::{Body, PeerMessage, Refusal, Ticket};
@@ -110,6 +111,20 @@ impl Shard {
         now: Now,
         overlay: &mut Overlay,
     ) -> Result<Self, StoreError> {
+        let lanes = LaneMap::by_number(options.lanes);
+        Self::start_in(&lanes, options, view, incarnation, now, overlay)
+    }
+
+    /// Like [`Shard::start`], on a node that divides its partitions by `lanes`.
+    pub(crate) fn start_in(
+        lanes: &LaneMap,
+        options: ShardOptions,
+        view: Arc<View>,
+        incarnation: Incarnation,
+        now: Now,
+        overlay: &mut Overlay,
+    ) -> Result<Self, StoreError> {
+        let share = lanes.share(options.lane);
         let partitions = view.layout.partitions;
         let mut replica = Replica::new(incarnation, partitions, Objects::new(options.objects_bytes, options.seed));
         replica.now_us = now.mono_us;
@@ -117,7 +132,8 @@ impl Shard {
         replica.recent.divide(options.lanes);
         replica.op_id_window_ms = options.op_id_window_ms;
         replica.cluster_version = view.version();
-        let mine = |partition: &Partition| partition.0 % options.lanes == options.lane;
+        replica.share = share.clone();
+        let mine = |partition: &Partition| share.contains(*partition);
         replica.undo_installations(overlay, now, mine)?;
         for partition in (0..partitions).map(Partition).filter(|at| mine(at) && view.is_holder(*at, options.me)) {
             replica.state(overlay, partition)?.tail_lost = options.tail_lost;
@@ -132,7 +148,7 @@ impl Shard {
         fences.observe(&view, options.me, now.mono_us);
         let mut shard = Self {
             coordinator: Coordinator::new(tickets),
-            serial: Serial::load(&options, &view, tickets, overlay)?,
+            serial: Serial::load(&options, share, &view, tickets, overlay)?,
             has_room: true,
             held: Default::default(),
             replica,
@@ -316,7 +332,7 @@ impl Shard {
     pub(super) fn end_batch(&mut self, overlay: &mut Overlay, out: &mut Effects) {
         self.apply_scan_lookups(out);
         self.key_lister.finish(overlay);
-        self.background.scrubber.save(&self.options, &self.view, overlay);
+        self.background.scrubber.save(&self.options, &self.replica.share, &self.view, overlay);
         self.replica.finish(overlay);
     }
 

@@ -75,3 +75,30 @@ fn a_node_outside_the_circle_forwards_to_a_fallback_node_if_no_owner_is_up() {
     cluster.isolate(None);
     assert_eq!(cluster.run(OUTSIDER, "k", Op::Get), text("v"));
 }
+
+#[test]
+fn one_owner_runs_the_round_with_which_all_owners_collect() {
+    let mut cluster = seven_nodes(Fallbacks::Circle);
+    cluster.run(0, "k", put("deleted"));
+    cluster.run(0, "k", Op::Delete);
+    for _ in 0..15 {
+        cluster.wait(1);
+        assert!(cluster.nodes[1..].iter().all(|(_, shard, _)| shard.status().held.is_none()));
+    }
+    assert_eq!(cluster.count("delete_rows_dropped_total"), 3);
+}
+
+#[test]
+fn an_owner_runs_its_own_round_if_the_result_is_lost() {
+    let mut cluster = seven_nodes(Fallbacks::Circle);
+    cluster.run(0, "k", put("deleted"));
+    cluster.run(0, "k", Op::Delete);
+    cluster.wait(5);
+    // The first owner forgets its round.
+    cluster.wipe(0);
+    cluster.cut.insert((0, 1));
+    cluster.wait(5);
+    cluster.cut.clear();
+    cluster.wait(45);
+    assert_eq!([1, 2].map(|node| cluster.rows(node)), [0, 0]);
+}

@@ -3,6 +3,7 @@
 mod busy_key;
 mod circles;
 mod confirmations;
+mod copies;
 mod counts;
 mod fences;
 mod first_owner;
@@ -96,6 +97,19 @@ impl Storage for Counting {
     fn size_bytes(&self) -> u64 {
         self.store.size_bytes()
     }
+
+    fn snapshot(&self) -> Option<storage::SharedStorage> {
+        let (copy, mut batch) = (MemoryStore::new(), Batch::new());
+        for space in Space::ALL {
+            let mut visit = |key: &[u8], value: &[u8]| {
+                batch.put(space, key.to_vec(), value.to_vec());
+                true
+            };
+            self.store.scan(space, &[], &[u8::MAX; 32], &mut visit).unwrap();
+        }
+        copy.commit(&batch, false).unwrap();
+        Some(Arc::new(copy))
+    }
 }
 
 /// Nodes with one shard each, in the order of preference of the key `k`. The first three own that key.
@@ -111,6 +125,8 @@ struct Cluster {
     full: BTreeSet<usize>,
     /// False if all background messages are lost, so that no owner catches up.
     repairs: bool,
+    /// The staging area of the worker threads, and how long each of their jobs takes. Without it, no snapshot is copied.
+    worker: Option<(Box<dyn storage::Staging>, u64)>,
     /// True if the owners can compare their operation IDs.
     compares_ids: bool,
     /// The node that runs no batch, and the monotonic time at which it continues.
@@ -175,6 +191,7 @@ impl Cluster {
             cut: BTreeSet::new(),
             full: BTreeSet::new(),
             repairs: true,
+            worker: None,
             compares_ids: false,
             stalled: None,
             ahead_ms: None,
@@ -248,14 +265,29 @@ impl Cluster {
         shard.run_timers(now, &mut overlay, &mut out)?;
         shard.end_batch(&mut overlay, &mut out);
         store.commit(&overlay.into_batch(), out.needs_sync())?;
+        if let Some(tables) = shard.take_tables() {
+            store.ingest(tables)?;
+            let mut overlay = Overlay::new(store as &dyn Storage);
+            shard.finish_installation(now, &mut overlay, &mut out)?;
+            shard.end_batch(&mut overlay, &mut out);
+            store.commit(&overlay.into_batch(), false)?;
+        }
+        for job in shard.take_jobs() {
+            let Some((staging, job_us)) = &mut self.worker else { break };
+            let (at_us, outcome) = (self.now.mono_us + *job_us, job.run(&mut **staging, &mut || true));
+            self.schedule(at_us, node, outcome.map(|outcome| Event::Job(Box::new(outcome))));
+        }
         for ClientReply { ticket, response, proof } in out.replies {
             self.answers.insert(ticket, (response, *proof.unwrap_or_default()));
         }
         self.pages.extend(out.pages.into_iter().map(|(_, page)| page.unwrap()));
         for Outgoing { to, epoch, traffic, message } in out.sends {
-            // No worker thread runs here, so owners catch up without snapshots.
-            let is_lost = matches!(&message, Message::Handover(handover)
-                if !(self.compares_ids && matches!(handover.body, HandoverBody::Compare(_) | HandoverBody::State(_))));
+            let is_lost = matches!(&message, Message::Handover(handover) if match handover.body {
+                HandoverBody::Compare(_) | HandoverBody::State(_) => !self.compares_ids,
+                HandoverBody::Snapshot(_) => self.worker.is_none(),
+                HandoverBody::Ask { .. } => true,
+                _ => false,
+            });
             if (self.repairs || traffic == Traffic::Foreground) && !is_lost {
                 self.send(node, to, Event::Peer(Received { from, epoch, arrived_us: 0, message }));
             }

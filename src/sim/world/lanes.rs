@@ -74,6 +74,6 @@ impl Node {
     }
 
     pub(super) fn lane_of(&self, partition: Partition) -> Option<usize> {
-        usize::from(partition.0).checked_rem(self.lanes.len())
+        Some(self.lane_map.lane_of(partition)).filter(|lane| *lane < self.lanes.len())
     }
 }

@@ -47,6 +47,7 @@ use crate::node::event::{Event as Input, News};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::scheduler::Budget;
 use crate::ring::circle::Fallbacks;
+use crate::ring::lanes::LaneMap;
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::{FIRST_VERSION, LATEST_VERSION, RECORD_VERSION, Record};
 use crate::ring::view::View;
@@ -83,6 +84,7 @@ pub struct Node {
     pub store: StoreId,
     /// The node's lanes, each of which runs one shard. Empty while the node's process is not running.
     lanes: Vec<Lane>,
+    lane_map: LaneMap,
     budget: Budget,
     /// The control plane, which agrees on layout changes. Set only while the process runs in a scenario that has them.
     pub(crate) control: Option<Control>,
@@ -209,6 +211,7 @@ impl World {
                 disk: SimDisk::default(),
                 store: StoreId(identity.draw()),
                 lanes: Vec::new(),
+                lane_map: LaneMap::by_number(1),
                 budget: Budget::new(1_000, 0),
                 control: None,
                 placement: base.clone(),

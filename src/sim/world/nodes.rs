@@ -15,6 +15,7 @@ use crate::node::replica::Overlay;
 use crate::node::scheduler::Budget;
 use crate::node::serial::distrust_votes;
 use crate::node::shard::Shard;
+use crate::ring::lanes::LaneMap;
 use crate::sim::check::{receipts, rows};
 use crate::sim::disk::Broken;
 use crate::sim::oracle::{GlobalDot, Knowledge};
@@ -61,6 +62,7 @@ impl World {
         let process = node.process;
         // The number of lanes may change across restarts.
         options.lanes = self.lanes.between(1, self.plan.lanes_max.into()) as u16;
+        node.lane_map = LaneMap::of(&view, node.id, options.lanes);
         node.budget = Budget::new(u64::from(options.lanes) * 1_000, now.mono_us);
         node.budget.planted = self.planted;
         // In the plans that limit the log's entries, its bytes sometimes reach their limit first.
@@ -69,7 +71,7 @@ impl World {
             let node = &mut self.nodes[at];
             let mut overlay = Overlay::new(&node.disk as &dyn Storage);
             let (options, incarnation) = (ShardOptions { lane, ..options.clone() }, node.incarnation);
-            let mut shard = Shard::start(options, view.clone(), incarnation, now, &mut overlay)
+            let mut shard = Shard::start_in(&node.lane_map, options, view.clone(), incarnation, now, &mut overlay)
                 .expect("a node starts on a disk that works");
             shard.limit_log(log_bytes_max);
             if let Some(entries) = self.levels.token_entries {

@@ -1,0 +1,115 @@
+//! Snapshots and full syncs cost what the receiver lacks, whatever it holds or accepts meanwhile.
+
+use super::*;
+use crate::data::consistency::Level;
+use crate::data::id::Partition;
+
+const PARTITION: Partition = Partition(0);
+const RECEIVER: usize = 2;
+
+impl Cluster {
+    /// Adds members to the set `k` through the first node, each with a mutation of its own.
+    fn add_members(&mut self, numbers: std::ops::Range<usize>, consistency: Consistency) {
+        for first in numbers.step_by(1_000) {
+            let members = (first..first + 1_000).map(|number| format!("{number:0100}").into()).collect();
+            let request = self.request("k", Op::SetAdd { members }, consistency);
+            self.call(0, request, Terms::default()).0.result.unwrap();
+        }
+    }
+
+    fn is_replaying(&self) -> bool {
+        self.nodes[RECEIVER].1.replica().is_replaying(PARTITION)
+    }
+
+    /// Wipes the receiver, gives it `writes` writes while its snapshot arrives, and stops when their replay has begun.
+    fn refill_under_writes(writes: usize, planted: InjectedBug) -> Self {
+        let mut cluster = Self { compares_ids: true, ..Self::new() };
+        cluster.add_members(0..1_000, Consistency::default());
+        cluster.wait(15);
+        cluster.worker = Some((MemoryStore::new().staging(), 500_000));
+        cluster.nodes[RECEIVER] =
+            cluster.boot(ShardOptions { planted, ..ShardOptions::new(cluster.nodes[RECEIVER].0) });
+        while cluster.count("full_syncs_total") == 0 {
+            cluster.tick(10);
+        }
+        cluster.tick(10);
+        cluster.add_members(1_000..1_000 + writes, Consistency::default());
+        // Only the receiver stores the last write.
+        cluster.cut = [(RECEIVER, 0), (RECEIVER, 1)].into();
+        let request = cluster.request("own", put("v"), Consistency::ONE);
+        cluster.call(RECEIVER, request, Terms::default()).0.result.unwrap();
+        (cluster.cut, cluster.repairs) = (BTreeSet::new(), false);
+        assert!((0..5_000).any(|_| {
+            cluster.tick(1);
+            cluster.is_replaying()
+        }));
+        cluster.repairs = true;
+        cluster
+    }
+
+    fn assert_refilled(&mut self, rows: usize) {
+        self.wait(5);
+        assert_eq!([0, 1, 2].map(|node| self.rows(node)), [rows; 3]);
+        assert_eq!((self.count("snapshots_failed_total"), self.stored(RECEIVER, Space::Meta, b'q').0), (0, 0));
+        assert!(self.count("sync_rows_total") <= 1_000, "the snapshot's rows are sent once");
+        assert_eq!(self.run(0, "own", Op::Get), text("v"));
+    }
+}
+
+#[test]
+fn writes_during_a_copy_cancel_no_snapshot() {
+    let mut cluster = Cluster::refill_under_writes(25_000, InjectedBug::None);
+    cluster.assert_refilled(26_001);
+    assert_eq!(["snapshots_installed_total", "snapshot_replays_total"].map(|name| cluster.count(name)), [1, 1]);
+}
+
+#[test]
+fn a_restart_continues_a_replay() {
+    let mut cluster = Cluster::refill_under_writes(12_000, InjectedBug::None);
+    let (id, shard, store) = &mut cluster.nodes[RECEIVER];
+    let (view, mut overlay) = (Arc::new(cluster.view.clone()), Overlay::new(store as &dyn Storage));
+    *shard = Shard::start(ShardOptions::new(*id), view, Incarnation(7), cluster.now, &mut overlay).unwrap();
+    store.commit(&overlay.into_batch(), false).unwrap();
+    assert!(cluster.is_replaying());
+    cluster.assert_refilled(13_001);
+}
+
+#[test]
+fn a_replaying_owner_counts_toward_no_quorum() {
+    let every_owner = Consistency { read: Level::All, write: Level::All, owners_only: true, ..Consistency::default() };
+    let mut cluster = Cluster::refill_under_writes(20_000, InjectedBug::None);
+    for (node, op) in [(0, Op::Get), (RECEIVER, Op::Get), (0, put("new"))] {
+        let request = cluster.request("own", op, every_owner);
+        let result = cluster.call(node, request, Terms::default()).0.result;
+        assert!(result.is_err() && cluster.is_replaying(), "{result:?}");
+    }
+    for node in [0, RECEIVER] {
+        let (response, _) = cluster.run_with(node, "other", put("v"), Terms::default());
+        assert!(response.result.is_ok() && cluster.is_replaying(), "{response:?}");
+        assert_eq!(response.receipt.missing, [cluster.nodes[RECEIVER].0]);
+    }
+
+    let mut cluster = Cluster::refill_under_writes(20_000, InjectedBug::ReplayingOwnersAnswer);
+    let request = cluster.request("k", Op::SetContains { members: vec!["absent".into()] }, every_owner);
+    assert!(cluster.call(0, request, Terms::default()).0.result.is_ok(), "the injected bug lets it answer");
+}
+
+#[test]
+fn a_returning_owner_receives_only_the_rows_that_differ() {
+    let mut cluster = Cluster::new();
+    cluster.add_members(0..20_000, Consistency::default());
+    cluster.wait(3);
+    cluster.isolate(Some(RECEIVER));
+    let changed =
+        |offset: usize| (0..20_000).step_by(200).map(move |number| format!("{:0100}", number + offset).into());
+    cluster.run(0, "k", Op::SetRemove { members: changed(0).collect() });
+    cluster.run(0, "k", Op::SetAdd { members: changed(100).collect() });
+    cluster.nodes.iter_mut().for_each(|(_, shard, _)| shard.limit_log(0));
+    cluster.wait(25);
+    cluster.isolate(None);
+    let (rows, values_bytes) = cluster.stored(RECEIVER, Space::Rows, 0);
+    assert_eq!((rows, cluster.nodes[RECEIVER].1.seen(PARTITION)), (19_900, cluster.nodes[0].1.seen(PARTITION)));
+    assert_eq!(cluster.count("syncs_done_total"), 1);
+    let (sent, stored) = (cluster.count("sync_bytes_total") as usize, values_bytes + rows * 100);
+    assert!(sent * 10 <= stored, "{sent} of {stored} bytes");
+}
