@@ -38,8 +38,7 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::LogDroppedEarly, Aim::Usual, 14),
     (InjectedBug::BootstrapsMergeRows, Aim::Partitions, 3),
     (InjectedBug::LoggedRemovalsDoubted, Aim::Partitions, 27),
-    (InjectedBug::ReplaysNotResumed, Aim::Refills, 0),
-    (InjectedBug::ReplayingOwnersAnswer, Aim::Refills, 0),
+    (InjectedBug::ReplaysNotResumed, Aim::LostRecords, 0),
     (InjectedBug::EmptyBucketsSkipped, Aim::FullSyncs, 0),
     (InjectedBug::SyncTrustedEarly, Aim::Usual, 1),
     (InjectedBug::SyncTrustedLate, Aim::FullSyncs, 3),
@@ -172,6 +171,7 @@ const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
     InjectedBug::OneReportTrusted,
     InjectedBug::OutsidersCoordinate,
     InjectedBug::LateEntriesTrusted,
+    InjectedBug::ReplayingOwnersAnswer,
 ];
 
 /// The bugs that a Redis client must notice, each with a seed of `tidewater sim --redis` at which it does.

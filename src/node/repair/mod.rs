@@ -21,10 +21,13 @@ use crate::ring::view::View;
 use operation_sync::OperationSync;
 use rounds::ROUND_PARTS;
 use snapshots::Snapshots;
-pub(crate) use snapshots::{Job, Outcome};
+pub(crate) use snapshots::{Job, Outcome, ReplayPace};
 
 /// Once a node's replication log exceeds this many bytes, entries that only unreachable owners lack may be trimmed.
 const LOG_BYTES_MAX: u64 = 2 << 30;
+/// Transfers may use the part of `sync_rate` that they left unused for this long. Without that, each page that arrives
+/// would delay all requests, however slow the transfers are.
+const RATE_CREDIT_US: u64 = 50_000;
 
 /// One shard's anti-entropy, read repairs, snapshot transfers and log trimming.
 pub(super) struct Repair {
@@ -116,7 +119,7 @@ impl Repair {
     /// Counts transferred bytes against `sync_rate`, which delays the next request for any kind of transfer.
     pub fn limit_rate(&mut self, cx: &mut ShardContext, bytes: usize) {
         if let Some(wait_us) = (bytes as u64 * 1_000_000).checked_div(cx.options.sync_bytes_per_second) {
-            self.transfer_at_us = self.transfer_at_us.max(cx.now.mono_us) + wait_us;
+            self.transfer_at_us = self.transfer_at_us.max(cx.now.mono_us.saturating_sub(RATE_CREDIT_US)) + wait_us;
             self.anti_entropy.rest(cx.now.mono_us, wait_us);
         }
     }

@@ -4,6 +4,7 @@ use super::{Background, Shard};
 use crate::data::clock::Now;
 use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::repair::ReplayPace;
 use crate::node::replica::Overlay;
 use crate::storage::StoreError;
 use crate::wire::levels::LevelBody;
@@ -11,6 +12,11 @@ use crate::wire::message::Body;
 use crate::wire::shard_message::Message;
 
 impl Shard {
+    /// Changes the pace of replays, so that short tests meet one with requests and faults.
+    pub(crate) fn pace_replays(&mut self, pace: ReplayPace) {
+        self.background.repair.snapshots.replay_pace = pace;
+    }
+
     /// Returns true if a replay keeps the shard from handling a peer's message, because the message asks what the replica
     /// holds or repairs it.
     #[inline]

@@ -5,6 +5,7 @@ use super::World;
 use super::events::Event;
 use crate::data::id::Partition;
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::repair::Job;
 use crate::node::scheduler::{REST_US_MAX, SLICE_US, Step, Work};
 use crate::sim::check::answers::Facts;
 use crate::sim::check::rows;
@@ -12,6 +13,7 @@ use crate::storage::{Batch, Op, Storage, Tables};
 
 /// The longest time until a job ends, until an fsync reaches the disk, and from then until the lane learns of it.
 const SLOW_US: u64 = 100_000;
+const BUILD_US_MAX: u64 = 1_000_000;
 /// The longest wait of a reply for the running fsync and for its own, with one more step for a node that was paused.
 pub(super) const PARKED_US_MAX: u64 = 6 * SLOW_US;
 
@@ -140,8 +142,16 @@ impl World {
         let was_idle = held.jobs.is_empty();
         held.jobs.extend(held.core.shard.take_jobs());
         if was_idle && !held.jobs.is_empty() {
-            self.after_random(at, lane, 0, Background::Job);
+            self.schedule_job(at, lane, 0);
         }
+    }
+
+    /// Some table builds are slow, so that the receiver of a snapshot collects writes of its own.
+    fn schedule_job(&mut self, at: usize, lane: usize, rest_us: u64) {
+        let builds = matches!(self.nodes[at].lanes[lane].jobs.front(), Some(Job::Build { .. }));
+        let build_us =
+            if builds && !self.healed && self.lanes.chance(500_000) { self.lanes.below(BUILD_US_MAX) } else { 0 };
+        self.after_random(at, lane, rest_us + build_us, Background::Job);
     }
 
     fn after_random(&mut self, node: usize, lane: usize, least_us: u64, what: Background) {
@@ -161,7 +171,7 @@ impl World {
                 let (has_more, cost_us) = (!held.jobs.is_empty(), self.lanes.between(10, 300));
                 let rest_us = self.charge(at, Work::Transfer, cost_us);
                 if has_more {
-                    self.after_random(at, lane, rest_us, Background::Job);
+                    self.schedule_job(at, lane, rest_us);
                 }
                 if let Some(outcome) = outcome {
                     let now_us = self.now_of(at).mono_us;

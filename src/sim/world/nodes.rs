@@ -11,6 +11,7 @@ use crate::node::effects::{ClientReply, Effects};
 use crate::node::event::{Event as Input, News};
 use crate::node::io::ShardOptions;
 use crate::node::lane;
+use crate::node::repair::ReplayPace;
 use crate::node::replica::Overlay;
 use crate::node::scheduler::Budget;
 use crate::node::serial::distrust_votes;
@@ -19,6 +20,7 @@ use crate::ring::lanes::LaneMap;
 use crate::sim::check::{receipts, rows};
 use crate::sim::disk::Broken;
 use crate::sim::oracle::{GlobalDot, Knowledge};
+use crate::sim::plan::Kind;
 use crate::storage::{Batch, Storage, StoreError};
 
 /// Size of the object cache. It is small, so that evictions are frequent.
@@ -67,6 +69,11 @@ impl World {
         node.budget.planted = self.planted;
         // In the plans that limit the log's entries, its bytes sometimes reach their limit first.
         let log_bytes_max = self.plan.log_entries_max.saturating_mul(self.lanes.between(20, 200));
+        // A replay takes an owner out of its quorums, which the availability checker does not expect of a mere partition.
+        let pace = match self.plan.faults.iter().all(|fault| matches!(fault.kind, Kind::Cut | Kind::Split)) {
+            true => ReplayPace { first_pages: 8_192, pause_us: 0 },
+            false => ReplayPace { first_pages: 0, pause_us: *self.lanes.pick(&[1_000, 10_000, 30_000]) },
+        };
         for lane in 0..options.lanes {
             let node = &mut self.nodes[at];
             let mut overlay = Overlay::new(&node.disk as &dyn Storage);
@@ -74,6 +81,7 @@ impl World {
             let mut shard = Shard::start_in(&node.lane_map, options, view.clone(), incarnation, now, &mut overlay)
                 .expect("a node starts on a disk that works");
             shard.limit_log(log_bytes_max);
+            shard.pace_replays(pace);
             if let Some(entries) = self.levels.token_entries {
                 shard.limit_session_entries(entries);
             }

@@ -16,10 +16,22 @@ pub(super) const GROUP_CHUNKS: usize = 128;
 /// A group of snapshots is also full at this many partitions, or at `GROUP_ENTRIES` local log entries to apply again.
 const GROUP_PARTITIONS: usize = 128;
 const GROUP_ENTRIES: u64 = 1_024;
-/// The batch that ends an installation replays one page of local writes for each multiple of this in `page_bytes`: about
-/// 8,000 writes by default. Each later batch of the replay applies one page, after a pause for other work.
-const PAGE_BYTES_PER_PROMPT_PAGE: usize = 16 << 10;
-const REPLAY_PAUSE_US: u64 = 1_000;
+
+/// How a shard replays its own writes after an installation.
+#[derive(Clone, Copy)]
+pub(crate) struct ReplayPace {
+    /// The pages that the batch that ends the installation applies. Each later batch applies one.
+    pub first_pages: usize,
+    /// The time for other work between two such batches.
+    pub pause_us: u64,
+}
+
+impl Default for ReplayPace {
+    /// About 8,000 writes are replayed at once, so that most partitions never miss a quorum.
+    fn default() -> Self {
+        Self { first_pages: 16, pause_us: 1_000 }
+    }
+}
 
 /// The progress of the group of snapshots that is installed next.
 #[derive(Default)]
@@ -148,7 +160,7 @@ impl Repair {
             cx.stats.add("snapshots_installed_total", 1);
             self.end_transfer(cx, partition);
         }
-        self.replay_own_writes(cx, cx.options.page_bytes / PAGE_BYTES_PER_PROMPT_PAGE)?;
+        self.replay_own_writes(cx, self.snapshots.replay_pace.first_pages)?;
         Ok(installed)
     }
 
@@ -159,7 +171,7 @@ impl Repair {
             cx.stats.add("snapshot_replays_total", 1);
             self.queue_pulls(cx, partition);
         }
-        self.snapshots.replay_at_us = cx.now.mono_us + REPLAY_PAUSE_US;
+        self.snapshots.replay_at_us = cx.now.mono_us + self.snapshots.replay_pace.pause_us;
         Ok(())
     }
 }

@@ -27,6 +27,7 @@ use crate::storage::StoreError;
 use crate::wire::message::Ticket;
 use crate::wire::snapshot::SnapshotBody;
 use crate::wire::status::SyncStatus;
+pub(crate) use install::ReplayPace;
 use install::{Builder, Installation};
 pub(crate) use jobs::{Job, Outcome};
 use receive::Incoming;
@@ -51,6 +52,7 @@ pub(crate) struct Snapshots {
     pub step_at_us: Option<u64>,
     /// The monotonic time at which a replay of local writes continues, if one is running.
     pub replay_at_us: u64,
+    pub replay_pace: ReplayPace,
 }
 
 impl Snapshots {
