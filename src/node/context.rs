@@ -23,6 +23,8 @@ pub(super) struct ShardContext<'a, 'b> {
     pub hints: &'a mut Hints,
     pub fences: &'a mut Fences,
     pub serial: &'a Serial,
+    /// False while this node's disk is nearly full.
+    pub has_room: bool,
     pub tickets: &'a mut Tickets,
     pub overlay: &'a mut Overlay<'b>,
     pub out: &'a mut Effects,

@@ -99,6 +99,13 @@ impl Fences {
         Ok(fences)
     }
 
+    /// Stores every lane's records under this lane's number too, because a start may have moved their partitions here.
+    pub(crate) fn share_records(&mut self, overlay: &mut Overlay) {
+        for (away, since) in self.lost_since_sync.clone() {
+            since.into_iter().for_each(|(gone, _)| self.gone_since(overlay, [away].into_iter(), gone));
+        }
+    }
+
     /// Returns true if some member was fenced or wiped and this node has not caught up with all remaining members
     /// since.
     pub fn waits(&self) -> bool {

@@ -36,7 +36,7 @@ pub(crate) struct Freshness {
     /// The latest rounds of probes, each with the time before it was sent.
     rounds: VecDeque<(Ticket, Now)>,
     next_round: Ticket,
-    /// The number of shards of each peer. One message can only list partitions of one shard.
+    /// Each peer's `ProbeReply::lanes`. One message can only list partitions of one shard.
     peer_lanes: BTreeMap<NodeId, u16>,
     due_us: Option<u64>,
 }

@@ -49,7 +49,7 @@ const CONFIRMATION_TIMEOUT_US: u64 = 30_000_000;
 pub struct GcBounds {
     /// The GC watermark: every write with an earlier timestamp has already been applied here.
     pub floor: Hlc,
-    /// This node's hybrid logical clock when the GC round started.
+    /// This node's hybrid logical clock when it started the GC round, or first answered it.
     pub began: Hlc,
     /// The stable frontier: dots that every owner has applied.
     pub target: Context,
@@ -124,7 +124,7 @@ pub struct GcBlocker {
     pub told: bool,
 }
 
-/// Tracks the GC rounds that one shard has started, at most one per partition.
+/// Tracks the GC rounds that one shard has started or adopted, at most one per partition.
 pub struct GcRounds {
     /// The local node, which initiates the GC rounds.
     me: NodeId,

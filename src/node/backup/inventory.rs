@@ -14,6 +14,7 @@ use crate::data::row::Row;
 use crate::node::coordinator::plan;
 use crate::node::fence;
 use crate::node::hints::inspect_hint;
+use crate::node::replica::own_writes::dots_in_pages;
 use crate::node::replica::snapshot::is_installing;
 use crate::node::replica::{decode, inspect, upper_bound};
 use crate::storage::{Space, Storage, StoreError};
@@ -42,10 +43,10 @@ pub(crate) struct Inventory {
 pub(crate) struct PartitionInventory {
     /// The causal context.
     pub seen: Context,
-    /// The dots of the stored hints.
+    /// The dots of the stored hints, and of the saved writes that a start would replay.
     pub hinted: Context,
     pub is_bootstrapping: bool,
-    /// True if an unfinished full sync or snapshot installation has left rows with dots outside the causal context.
+    /// True if an unfinished full sync or snapshot installation may have left rows with dots outside the causal context.
     pub has_sync_rows: bool,
     pub rows: u64,
     /// The number of rows with a dot outside the causal context; 0 if `has_sync_rows` is set or the store is sound.
@@ -111,6 +112,9 @@ fn read_partition(
         has_sync_rows: state.unsure || is_installing(store, partition)?,
         ..PartitionInventory::default()
     };
+    if found.has_sync_rows {
+        found.hinted = dots_in_pages(store, partition)?.into_iter().collect();
+    }
     let (mut digest, mut key) = (Xxh3::new(), KeyRows::default());
     scan(store, Space::Rows, partition, &mut digest, |at, value| {
         let (prefix, (.., path)) = row_prefix(at).zip(parse_row_key(at)).ok_or_else(|| undecodable("a row key"))?;

@@ -35,6 +35,11 @@ impl Coordinator {
         let place = cx.view.owners(running.partition).position(|owner| owner == me);
         let node = if let Some(hold) = running.hold() {
             Some(hold.node)
+        } else if cx.replica.is_replaying(running.partition)
+            && running.unit.action.is_none()
+            && !running.needs.prefers_first_owner(running.request.alike)
+        {
+            cx.view.owners(running.partition).find(|node| *node != me && cx.view.is_up(*node) && !tried.contains(*node))
         } else if place == Some(0) || place.is_some() && removes_what_one_owner_has(running) {
             None
         } else if place.is_none() && reads_one_replica(running) {

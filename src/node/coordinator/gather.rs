@@ -32,6 +32,9 @@ use crate::wire::message::PeerMessage;
 use crate::wire::message::{Body, Reading, Refusal, Rows, Scope, Ticket};
 use crate::wire::shard_message::Message;
 
+/// A request that no other owner can coordinate checks at this interval whether the local replay has ended.
+const REPLAY_POLL_MS: u64 = 10;
+
 impl Coordinator {
     pub(super) fn begin(&mut self, cx: &mut RequestContext, running: Box<InFlightRequest>) -> Result<(), StoreError> {
         if is_outsider(cx, running.partition) {
@@ -41,6 +44,11 @@ impl Coordinator {
         let Some(running) = self.pass_group(cx, running)? else { return Ok(()) };
         let Some(running) = self.pass_unit_lock(cx, running)? else { return Ok(()) };
         let Some(mut running) = self.pass_decision(cx, running)? else { return Ok(()) };
+        // Between two pages of a replay, the local copy may hold half of an overwrite.
+        if cx.replica.is_replaying(running.partition) && cx.view.is_owner(running.partition, cx.options.me) {
+            self.delay(cx, running, REPLAY_POLL_MS);
+            return Ok(());
+        }
         let coverage = if running.bounded.is_some() { self.apply_bounds(cx, &mut running)? } else { Coverage::Local };
         let demand = match coverage {
             Coverage::Local => None,
@@ -104,7 +112,7 @@ impl Coordinator {
         let (mut acks, mut bootstrapping) = (NodeMap::default(), NodeMap::default());
         if let Some(confirmed) = &running.confirmed {
             acks = confirmed.acks.clone();
-        } else if owner && !cx.replica.is_replaying(partition) {
+        } else if owner {
             let novice =
                 is_lagging || running.undecided.is_some() || cx.replica.is_bootstrapping(cx.overlay, partition)?;
             let own = if novice { &mut bootstrapping } else { &mut acks };

@@ -134,6 +134,10 @@ impl Coordinator {
         (from, partition): (NodeId, Partition),
         early: EarlyReply,
     ) -> Result<(), StoreError> {
+        // The reply's quorum counts this replica.
+        if cx.replica.is_replaying(partition) {
+            return Ok(());
+        }
         let write = Interval { incarnation: early.last.incarnation, first: early.first, last: early.last.counter };
         if cx.replica.state(cx.overlay, partition)?.seen.missing_in(write).next().is_none()
             || cx.options.planted == InjectedBug::EarlyRepliesUnchecked

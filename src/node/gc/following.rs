@@ -1,4 +1,4 @@
-//! Lets one owner run a partition's GC round for all owners, which saves two thirds of the messages.
+//! Lets one owner run a partition's GC round for all owners, so that the other members are asked only once.
 //!
 //! An owner that answers another owner's round *follows* it: it starts no round of its own, and collects when the result
 //! arrives. Later owners in the preference list wait a little before they start a round, so that usually only the first

@@ -80,6 +80,8 @@ impl Gc {
         let loaded = cx.replica.partitions_loaded().map(|(partition, _)| partition);
         let is_blocked =
             |partition: &Partition| view.is_owner(*partition, me) && view.circle(*partition).any(is_absent);
+        // During a replay, the causal context omits writes that the absent member may know.
+        let loaded = loaded.filter(|partition| !cx.replica.is_replaying(*partition));
         let owned: Vec<Partition> = loaded.filter(is_blocked).collect();
         let mut started = 0;
         for partition in owned {

@@ -227,7 +227,7 @@ impl Repair {
 
     /// Requests every full-sync page that the rate limit allows by now.
     ///
-    /// Only the pages after the first are compared. Before it, the replica still accepts writes that the sender has removed,
+    /// Only the pages after the first are compared. Until the first page arrives, the replica still accepts writes that the sender has removed,
     /// and a bucket that was equal would keep such a write for good.
     pub fn request_sync_pages(&mut self, cx: &mut ShardContext) -> Result<(), StoreError> {
         while let Some((from, partition, after)) = self.anti_entropy.next_page(cx.now.mono_us) {

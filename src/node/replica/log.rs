@@ -164,6 +164,10 @@ impl Replica {
                     if self.planted == InjectedBug::RemovalsUnnamed {
                         one.removes.clear();
                     }
+                    // An earlier page holds this version of the row, which a busy key would otherwise repeat in every page.
+                    for (_, row) in one.rows.iter_mut().filter(|_| place == Removers::Follow) {
+                        row.take_if(|row| row.dots().into_iter().all(|dot| have.contains(dot)));
+                    }
                     let row_bytes = |(path, row): &(Path, Option<Row>)| {
                         one.key.bytes.len() + path.member.len() + row.as_ref().map_or(0, size)
                     };

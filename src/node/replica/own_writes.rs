@@ -1,4 +1,4 @@
-//! Keeps the writes that a replica has accepted while it waited for a snapshot, however many they are.
+//! Keeps the writes that a replica has accepted while it waited for a snapshot, if they exceed its marker.
 //!
 //! The snapshot replaces the rows, and the log holds no values. So the replica first pulls its own log, as a peer would,
 //! and stores the pages. Once the rest fits into one page, that page becomes the marker of the installation (see
@@ -9,7 +9,7 @@
 //! Meta   'q', partition, page number     a page
 //! ```
 //!
-//! During a replay the copy lacks writes that it has acknowledged, so it counts toward no quorum and answers no peer.
+//! During a replay the copy lacks writes that it has acknowledged, so nothing may read it (see `shard::replay`).
 
 use std::collections::BTreeMap;
 
@@ -35,6 +35,8 @@ const TAG: u8 = b'q';
 const UNPAGED_ENTRIES_MAX: u64 = 8_192;
 /// The most bytes of local writes in the markers of one installation, and in one page.
 pub(crate) const OWN_BYTES_MAX: usize = 16 << 20;
+/// The most pages that one step saves: about 30,000 writes.
+const SAVED_AT_ONCE: usize = 64;
 /// Reading a page whose writes the snapshot contains counts as this fraction of applying one.
 const SKIPPED_PER_APPLIED: usize = 16;
 
@@ -151,8 +153,8 @@ impl Replica {
         !self.own_pages.replays.is_empty()
     }
 
-    /// Stores pages of the partition's log. Each call leaves fewer writes unsaved than the previous one, whatever has
-    /// arrived since. Sets [`Replica::amnesia`] if the snapshot's context, `theirs`, proves local data loss.
+    /// Stores pages of the partition's log. Each call saves more writes than have arrived since the previous one, up
+    /// to [`SAVED_AT_ONCE`] pages. Sets [`Replica::amnesia`] if the snapshot's context, `theirs`, proves local data loss.
     pub(crate) fn save_own_writes(
         &mut self,
         overlay: &mut Overlay,
@@ -166,7 +168,7 @@ impl Replica {
         let may_page = self.cluster_version >= OUTCOMES_VERSION;
         let (page_bytes, removers) =
             if may_page { (limits.page, Removers::Follow) } else { (OWN_BYTES_MAX, Removers::Included) };
-        loop {
+        for _ in 0..SAVED_AT_ONCE {
             let have = self.own_pages.saved.get(&partition).map(|saved| saved.dots.clone()).unwrap_or_default();
             let log = self.read_log(overlay, partition, &have, (page_bytes, OWN_BYTES_MAX), removers)?;
             let is_last = log.entries.is_empty() || !log.more && entry_bytes(&log.entries) <= limits.marker;
@@ -180,7 +182,7 @@ impl Replica {
                     OwnWrites { entries: log.entries, state: HandoverState { seen: Context::default(), ..state } };
                 return Ok(if is_whole { Saving::Done(own) } else { Saving::Impossible });
             }
-            if self.own_pages.saved.values().map(|saved| saved.bytes).sum::<u64>() > limits.pages {
+            if self.own_pages.saved.values().map(|saved| saved.bytes).sum::<u64>() >= limits.pages {
                 return Ok(Saving::Impossible);
             }
             let all = self.state(overlay, partition)?.seen.clone();
@@ -192,9 +194,10 @@ impl Replica {
             let left = saved.dots.lacks(&all);
             if saved.left.is_none_or(|before| left < before) {
                 saved.left = Some(left);
-                return Ok(Saving::Continues);
+                break;
             }
         }
+        Ok(Saving::Continues)
     }
 
     /// Stores the partition's operation IDs from `from` on, for which its marker has no room.
@@ -326,7 +329,7 @@ pub(super) fn awaits_replay(store: &dyn Storage, partition: Partition) -> Result
 }
 
 /// Returns the dots in a store's pages of the partition.
-pub(super) fn dots_in_pages(store: &dyn Storage, partition: Partition) -> Result<Vec<Dot>, StoreError> {
+pub(crate) fn dots_in_pages(store: &dyn Storage, partition: Partition) -> Result<Vec<Dot>, StoreError> {
     let (overlay, mut dots) = (Overlay::new(store), Vec::new());
     try_scan(&overlay, Space::Meta, &page_key(partition, 0), &upper_bound(&tagged(TAG, partition)), |_, value| {
         dots.extend(decode::<Page>(value, "a page of saved writes")?.entries.unpack().iter().map(|entry| entry.dot));

@@ -145,6 +145,7 @@ impl Shard {
         let begin = begin & mix64(incarnation.0 ^ now.wall_ms.rotate_left(20) ^ now.mono_us) & ((1 << 40) - 1);
         let tickets = Ticket::from(options.lane) << 48 | begin;
         let mut fences = Fences::load(overlay, options.horizon_us, options.lane, options.lanes)?;
+        fences.share_records(overlay);
         fences.observe(&view, options.me, now.mono_us);
         let mut shard = Self {
             coordinator: Coordinator::new(tickets),
@@ -418,7 +419,21 @@ impl Shard {
         let Self { view, options, replica, hints, fences, serial, tickets, stats, alarms, background, .. } = self;
         (
             background,
-            ShardContext { now, view, options, replica, hints, fences, serial, tickets, overlay, out, stats, alarms },
+            ShardContext {
+                now,
+                view,
+                options,
+                replica,
+                hints,
+                fences,
+                serial,
+                has_room: self.has_room,
+                tickets,
+                overlay,
+                out,
+                stats,
+                alarms,
+            },
         )
     }
 

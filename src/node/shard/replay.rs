@@ -18,7 +18,7 @@ impl Shard {
     }
 
     /// Returns true if a replay keeps the shard from handling a peer's message, because the message asks what the replica
-    /// holds or repairs it.
+    /// holds, repairs it, or advances a GC round or a vote.
     #[inline]
     pub(super) fn is_barred_by_replay(&self, message: &Message) -> bool {
         self.replica.is_replaying(message.partition())

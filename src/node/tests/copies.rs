@@ -95,6 +95,16 @@ fn a_replaying_owner_counts_toward_no_quorum() {
 }
 
 #[test]
+fn a_request_that_no_other_owner_can_coordinate_waits_for_the_replay() {
+    let mut cluster = Cluster::refill_under_writes(20_000, InjectedBug::None);
+    cluster.isolated = Some(RECEIVER);
+    let view = [0, 1].iter().fold(cluster.view.clone(), |view, node| view.with_up(cluster.nodes[*node].0, false));
+    cluster.deliver(RECEIVER, Event::News(News::View(Arc::new(view))));
+    assert!(cluster.is_replaying());
+    assert_eq!(cluster.run(RECEIVER, "own", Op::Get), text("v"));
+}
+
+#[test]
 fn a_returning_owner_receives_only_the_rows_that_differ() {
     let mut cluster = Cluster::new();
     cluster.add_members(0..20_000, Consistency::default());

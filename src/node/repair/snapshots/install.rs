@@ -22,7 +22,7 @@ const GROUP_ENTRIES: u64 = 1_024;
 pub(crate) struct ReplayPace {
     /// The pages that the batch that ends the installation applies. Each later batch applies one.
     pub first_pages: usize,
-    /// The time for other work between two such batches.
+    /// The least time from the start of one such batch to that of the next.
     pub pause_us: u64,
 }
 
@@ -116,7 +116,8 @@ impl Repair {
         let Builder::Built { group, .. } = &self.snapshots.builder else { return Ok(()) };
         let (group, mut partitions) = (group.clone(), Vec::new());
         self.schedule_snapshots(cx);
-        let mut limits = SavingLimits { page: cx.options.page_bytes, marker: OWN_BYTES_MAX, pages: self.log_bytes_max };
+        let pages = if cx.has_room { self.log_bytes_max } else { 0 };
+        let mut limits = SavingLimits { page: cx.options.page_bytes, marker: OWN_BYTES_MAX, pages };
         // A long log ends its group, so the other partitions are not read in each of its steps.
         for (partition, ticket) in group.iter().copied().rev() {
             let incoming = self.snapshots.incoming.get(&partition).filter(|one| one.ticket == ticket);

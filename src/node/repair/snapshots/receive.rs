@@ -201,7 +201,7 @@ impl Repair {
         is_awaited.then_some(incoming)
     }
 
-    /// Continues a transfer after the worker has staged a chunk with `rows` rows.
+    /// Counts the `rows` of a chunk that the worker has staged, which makes room for another chunk.
     pub(super) fn take_staged(
         &mut self,
         cx: &mut ShardContext,
