@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use super::reply::{AwaitedReply, HungUp, Reply};
-use super::telemetry::scoped_reply;
+use super::telemetry::{Promise, scoped_reply};
 use super::wakeups::{Place, Wakeups};
 use crate::data::op::{Key, Request, Response};
 use crate::data::terms::{Proof, Terms, UnitAction};
@@ -62,7 +62,8 @@ impl dyn Member + '_ {
     ) -> impl Future<Output = (Response, Option<Proof>)> + Send + '_ {
         let commits = terms.as_ref().is_some_and(|terms| terms.action() == Some(&UnitAction::Commit));
         let (mutation, (answer, awaited)) = (commits || !request.op.is_read(), oneshot::channel());
-        let reply = scoped_reply(&request, AwaitedReply { answer, hung_up, proof: None });
+        let promise = Promise::of(terms.as_deref(), || self.is_serial(&request.key));
+        let reply = scoped_reply(&request, promise, AwaitedReply { answer, hung_up, proof: None });
         self.enter_with(request, terms, reply, sole);
         async move { awaited.await.unwrap_or_else(|_| (self.lost(mutation), None)) }
     }

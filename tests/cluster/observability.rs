@@ -153,6 +153,9 @@ async fn metrics_cover_commands_peers_and_hot_keys_and_every_name_that_the_monit
             for _ in 0..1_000 {
                 assert_eq!(resp.reply().await, "1");
             }
+            for option in ["SERIAL yes", "MAXAGE 500", "SESSION yes"] {
+                assert_eq!(resp.line(&format!("TW.WITH {option} TIMEOUT 10000 -- GET private")).await, "1");
+            }
             assert_eq!(field(&flat(&mut resp, "TW.HOTKEYS").await, "key"), "private");
         }
 
@@ -162,6 +165,9 @@ async fn metrics_cover_commands_peers_and_hot_keys_and_every_name_that_the_monit
         let value = |name: &str| *samples.get(name).unwrap_or_else(|| panic!("no {name} in\n{page}"));
         for (name, expected) in [
             (r#"commands_total{frontend="resp",command="get",level="one",result="OK"}"#, 1_000.0),
+            (r#"commands_total{frontend="resp",command="get",level="serial",result="OK"}"#, 1.0),
+            (r#"commands_total{frontend="resp",command="get",level="max-age",result="OK"}"#, 1.0),
+            (r#"commands_total{frontend="resp",command="get",level="session",result="OK"}"#, 1.0),
             (r#"commands_total{frontend="resp",command="sadd",level="quorum",result="WRONGTYPE"}"#, 1.0),
             (r#"commands_total{frontend="resp",command="rejected",level="none",result="ERR"}"#, 1.0),
             (r#"command_duration_seconds_count{frontend="resp",command="get",level="one"}"#, 1_000.0),

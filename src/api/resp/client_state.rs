@@ -175,7 +175,7 @@ impl Client {
     /// Returns the keys that the connection's key scans cover.
     pub(super) fn scope(&self) -> Scope {
         let has_own_slots_only = self.state.asks_every_master.load(Ordering::Relaxed);
-        Scope { namespace: Some(self.namespace()), has_own_slots_only }
+        Scope { namespace: Some(self.namespace()), has_own_slots_only, needs_majority: false }
     }
 }
 

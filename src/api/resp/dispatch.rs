@@ -78,6 +78,11 @@ impl Resolved {
         (command.keys.0 > 0 || command.has(MOVABLE)) && command.group != "pubsub" && command.name != "tw.where"
     }
 
+    /// Returns true for `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY`.
+    pub(super) fn lists_keys(&self) -> bool {
+        self.command.barrier && self.command.has(READ) && !self.uses_keys()
+    }
+
     /// Returns the error of a conditional write that exists only as a serial command.
     pub(super) fn error_unless_serial(&self) -> Option<Refusal> {
         match &self.overrides {
@@ -92,7 +97,8 @@ impl Resolved {
         let (connection, name) = (&session.client.state.guarantees, || self.name().to_ascii_uppercase());
         let is_scan = self.command.barrier && self.command.has(READ | WRITE);
         let mut inherited = if is_scan { connection.chosen() } else { Guarantees::default() };
-        inherited.max_age_ms = inherited.max_age_ms.filter(|_| self.is_read());
+        // A scan that only reads makes up for these two by asking a majority. `MAXAGE` does not concern a flush.
+        (inherited.max_age_ms, inherited.session) = (None, inherited.session.filter(|_| !self.is_read()));
         let guarantees = inherited.with(self.overrides.as_deref(), connection)?;
         let Some((option, off)) = guarantees.promise() else { return Ok(()) };
         let text = if is_scan {

@@ -48,9 +48,9 @@ pub(super) async fn run<B: Backend>(
     terms: RequestOptions,
     budget: &Budget,
 ) -> Answer {
-    let mut scanner = Scanner::new(backend, Scope { namespace, has_own_slots_only: false }, &terms);
     // A minority of the owners may lack acknowledged keys, which would survive a flush that reports success.
-    scanner.needs_majority = terms.consistency.read != Level::Count(1);
+    let needs_majority = terms.consistency.read != Level::Count(1);
+    let scanner = Scanner::new(backend, Scope { namespace, has_own_slots_only: false, needs_majority }, &terms);
     let partitions = scanner.partitions;
     let flush = &Flush { backend, scanner, terms, budget, deleted: AtomicU64::new(0) };
     let emptied = stream::iter(0..partitions).map(|partition| flush.empty(partition));

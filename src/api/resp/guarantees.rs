@@ -102,6 +102,11 @@ impl Guarantees {
         serial.or(self.session.as_ref().map(|_| ("SESSION", "no"))).or(self.max_age_ms.map(|_| ("MAXAGE", "none")))
     }
 
+    /// Returns true if a key scan must ask a majority of the owners, in place of a session or a maximum age.
+    pub fn is_bounded(&self) -> bool {
+        self.session.is_some() || self.max_age_ms.is_some()
+    }
+
     /// Applies the options of a command on `connection`, and refuses those that contradict each other.
     pub fn with(mut self, given: Option<&Overrides>, connection: &ConnectionGuarantees) -> Result<Self, Refusal> {
         let Some(given) = given else { return Ok(self) };

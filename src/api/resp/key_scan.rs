@@ -44,7 +44,7 @@ pub(super) struct Scanner<'a, B> {
     timeout_us: u64,
     pub partitions: u16,
     /// See [`ScanRequest::majority`].
-    pub needs_majority: bool,
+    needs_majority: bool,
 }
 
 impl<'a, B: Backend> Scanner<'a, B> {
@@ -61,7 +61,7 @@ impl<'a, B: Backend> Scanner<'a, B> {
             caller: None,
             timeout_us: terms.timeout_us,
             partitions: backend.layout().0.partitions,
-            needs_majority: false,
+            needs_majority: scope.needs_majority,
         }
     }
 

@@ -179,10 +179,11 @@ impl Observer {
         ended_us: u64,
     ) {
         let Some(telemetry) = &self.telemetry else { return };
-        let Running { place, arguments, offset, consistency, began_us, span, .. } = running;
+        let Running { place, arguments, offset, consistency, began_us, span, scope } = running;
+        let promise = scope.and_then(|scope| scope.promise());
         let completed = Completed {
             command: NAMES[place],
-            access: receipt.map(|(_, is_write)| Access::new(&consistency, is_write)),
+            access: receipt.map(|(_, is_write)| Access::new(&consistency, is_write, promise)),
             error: error_word(answer),
             receipt: receipt.map(|(receipt, _)| receipt),
             began_us,

@@ -73,11 +73,13 @@ pub(super) struct Scope {
     pub namespace: Option<Namespace>,
     /// True to cover only the slots that have this node as their master in its slot map.
     pub has_own_slots_only: bool,
+    /// True to cover every write that a majority has acknowledged, and to fail without a majority.
+    pub needs_majority: bool,
 }
 
 impl Default for Scope {
     fn default() -> Self {
-        Self { namespace: Some(Namespace::default()), has_own_slots_only: false }
+        Self { namespace: Some(Namespace::default()), has_own_slots_only: false, needs_majority: false }
     }
 }
 

@@ -29,7 +29,7 @@ use crate::host::reply::{HungUp, Reply, ReplyTo, Requester, ScanReplyTo};
 use crate::host::scheduler::Scheduler;
 use crate::host::shared::LaneShared;
 use crate::host::stall_detector::Absence;
-use crate::host::telemetry::{NativeObservation, Telemetry};
+use crate::host::telemetry::{NativeObservation, Promise, Telemetry};
 use crate::host::wakeups::{self, Wakeups};
 use crate::host::{admission, clock};
 use crate::net::link::Link;
@@ -244,7 +244,8 @@ impl Handle {
         let refusal = expired.or_else(|| self.refusal(lane)).or_else(|| self.slow_reader_error(&link));
         let now_us = clock::mono_us();
         let mut under_way = lane.requests.begin(now_us);
-        under_way.native = Some(NativeObservation::begin(self.telemetry(), &request, now_us));
+        let promise = Promise::of(terms.as_deref(), || self.as_member().is_serial(&request.key));
+        under_way.native = Some(NativeObservation::begin(self.telemetry(), &request, promise, now_us));
         let reply = ReplyTo::Native { link, ticket, under_way };
         let reply = match request.op {
             Op::Delete => {

@@ -9,6 +9,7 @@ use std::sync::{LazyLock, Mutex, OnceLock};
 use super::{Completed, lock};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::op::WORDS;
+use crate::data::terms::Terms;
 use crate::wire::status::TOOK_US;
 
 /// The most distinct command names in a process. Further names share one entry.
@@ -21,8 +22,8 @@ const FRONTEND_ERRORS: [&str; 7] = ["BADSESSION", "BEHIND", "CROSSSLOT", "MOVED"
 const ERRORS: usize = WORDS.len() + FRONTEND_ERRORS.len();
 /// The number of consistency levels: five named ones, plus the replica counts from 1 to [`OWNERS_MAX`].
 const LEVELS: usize = 5 + OWNERS_MAX as usize;
-/// One series for each level of reads, one for each level of writes, and one for commands without a level.
-const SERIES: usize = 2 * LEVELS + 1;
+/// Reads and writes have one series for each level and each [`Promise`]. One more is for commands without a level.
+const SERIES: usize = 2 * (LEVELS + 3) + 1;
 
 /// The protocol by which a command arrived.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -86,22 +87,55 @@ impl CommandName {
     }
 }
 
+/// The guarantee that a command asked for. Of two, the later variant names a command that has both.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Promise {
+    Session,
+    MaxAge,
+    Serial,
+}
+
+impl Promise {
+    /// Returns the guarantee of a request with these terms. `has_policy` tells whether a policy makes its key serial.
+    pub(in crate::host) fn of(terms: Option<&Terms>, has_policy: impl FnOnce() -> bool) -> Option<Self> {
+        if terms.and_then(Terms::is_serial).unwrap_or_else(has_policy) {
+            return Some(Self::Serial);
+        }
+        let terms = terms?;
+        terms.max_age_ms.map(|_| Self::MaxAge).or(terms.session.as_ref().map(|_| Self::Session))
+    }
+}
+
 /// Whether a command read or wrote, and the consistency level that it asked for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Access {
     pub is_write: bool,
-    pub level: Level,
+    level: Level,
+    promise: Option<Promise>,
 }
 
 impl Access {
     #[inline]
-    pub(crate) fn new(consistency: &Consistency, is_write: bool) -> Self {
-        Self { is_write, level: if is_write { consistency.write } else { consistency.read } }
+    pub(crate) fn new(consistency: &Consistency, is_write: bool, promise: Option<Promise>) -> Self {
+        Self { is_write, level: if is_write { consistency.write } else { consistency.read }, promise }
+    }
+
+    /// Returns the level under which metrics, the slow log and traces show the command.
+    pub(crate) fn label(self) -> String {
+        match self.promise {
+            Some(Promise::Session) => "session".to_owned(),
+            Some(Promise::MaxAge) => "max-age".to_owned(),
+            Some(Promise::Serial) => "serial".to_owned(),
+            None => self.level.to_string(),
+        }
     }
 
     /// Returns the index of this access's counters, or `None` if its level is a replica count that no cluster can meet.
     #[inline]
     fn index(self) -> Option<usize> {
+        if let Some(promise) = self.promise {
+            return Some(1 + 2 * (LEVELS + promise as usize) + usize::from(self.is_write));
+        }
         let level = match self.level {
             Level::Any => 0,
             Level::Quorum => 1,
@@ -210,7 +244,7 @@ impl CommandReport {
     fn add(&mut self, command: &CommandName, series: &Series) {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let (frontend, name) = (command.frontend.name(), command.name());
-        let level = series.access.map_or("none".to_owned(), |access| access.level.to_string());
+        let level = series.access.map_or("none".to_owned(), Access::label);
         let level = level.as_str();
         let mut succeeded = read(&series.succeeded);
         for (degraded, by_owners) in ["false", "true"].into_iter().zip(&series.achieved) {
@@ -244,7 +278,7 @@ mod tests {
     fn count(table: &CommandTable, level: Option<Level>, error: Option<&str>, receipt: Option<&Receipt>, took_us: u64) {
         let completed = Completed {
             command: CommandName::of(Frontend::Resp, "set"),
-            access: level.map(|level| Access { is_write: true, level }),
+            access: level.map(|level| Access { is_write: true, level, promise: None }),
             error,
             receipt,
             began_us: 0,
@@ -289,7 +323,10 @@ mod tests {
     fn every_level_has_a_series_of_its_own() {
         let named = [Level::Any, Level::Quorum, Level::All, Level::LocalQuorum, Level::EachQuorum];
         let levels = named.into_iter().chain((1..=OWNERS_MAX).map(Level::Count));
-        let accesses = levels.flat_map(|level| [false, true].map(|is_write| Access { is_write, level }));
+        let promises = [Promise::Session, Promise::MaxAge, Promise::Serial].map(|it| (Level::Quorum, Some(it)));
+        let kinds = levels.map(|level| (level, None)).chain(promises);
+        let accesses =
+            kinds.flat_map(|(level, promise)| [false, true].map(|is_write| Access { is_write, level, promise }));
         assert!(accesses.filter_map(Access::index).eq(1..SERIES));
     }
 }

@@ -38,7 +38,7 @@ use crate::ring::view::View;
 use crate::wire::resources::Resources;
 use crate::wire::trace::TraceParent;
 
-pub(crate) use commands::{Access, CommandName, CommandReport, Frontend, Histogram};
+pub(crate) use commands::{Access, CommandName, CommandReport, Frontend, Histogram, Promise};
 pub(crate) use describe::key_text;
 pub(super) use describe::op_name;
 pub(crate) use hot_keys::HotKey;
@@ -184,7 +184,7 @@ impl Telemetry {
         span.set("client.address", details.client);
         span.set("tidewater.frontend", completed.command.frontend().name());
         if let Some(access) = completed.access {
-            span.set("tidewater.level", access.level.to_string());
+            span.set("tidewater.level", access.label());
         }
         if let Some(key) = &details.key {
             self.describe_key(&mut span, key);

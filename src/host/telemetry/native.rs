@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 
 use super::describe::{OP_NAMES, op_index};
-use super::{Access, CommandName, Completed, Details, Frontend, Phases, Span, Telemetry, shorten_arguments};
+use super::{Access, CommandName, Completed, Details, Frontend, Phases, Promise, Span, Telemetry, shorten_arguments};
 use crate::data::op::{Request, Response};
 use crate::data::terms::Proof;
 use crate::net::link::Link;
@@ -26,12 +26,17 @@ pub(in crate::host) struct NativeObservation {
 }
 
 impl NativeObservation {
-    pub(in crate::host) fn begin(telemetry: &Arc<Telemetry>, request: &Request, now_us: u64) -> Box<Self> {
+    pub(in crate::host) fn begin(
+        telemetry: &Arc<Telemetry>,
+        request: &Request,
+        promise: Option<Promise>,
+        now_us: u64,
+    ) -> Box<Self> {
         let command = COMMANDS[op_index(&request.op)];
         Box::new(Self {
             telemetry: telemetry.clone(),
             command,
-            access: Access::new(&request.consistency, !request.op.is_read()),
+            access: Access::new(&request.consistency, !request.op.is_read(), promise),
             key: request.key.bytes.clone(),
             began_us: now_us,
             span: telemetry.sample(command, || None, now_us),

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
-use super::{Access, Phases, lock};
+use super::{Access, Phases, Promise, lock};
 use crate::data::consistency::Receipt;
 use crate::data::op::{Request, Response};
 use crate::data::terms::Proof;
@@ -23,6 +23,7 @@ pub(crate) struct Scope {
     /// The command's span, if it is sampled.
     trace: Option<TraceContext>,
     slowest: Mutex<Phases>,
+    promise: Mutex<Option<Promise>>,
     /// The key, consistency level and outcome of the requests. `None` if the frontend tracks these itself.
     summary: Option<Mutex<Summary>>,
 }
@@ -50,16 +51,21 @@ pub(super) struct Failure {
 
 impl Scope {
     pub(crate) fn new(trace: Option<TraceContext>) -> Arc<Self> {
-        Arc::new(Self { trace, slowest: Mutex::default(), summary: None })
+        Arc::new(Self { trace, slowest: Mutex::default(), promise: Mutex::default(), summary: None })
     }
 
     pub(super) fn summarizing(trace: Option<TraceContext>) -> Arc<Self> {
-        Arc::new(Self { trace, slowest: Mutex::default(), summary: Some(Mutex::default()) })
+        Arc::new(Self { trace, slowest: Mutex::default(), promise: Mutex::default(), summary: Some(Mutex::default()) })
     }
 
     /// The timing of the slowest request so far.
     pub(crate) fn phases(&self) -> Phases {
         *lock(&self.slowest)
+    }
+
+    /// Returns the strongest guarantee that a request has asked for so far.
+    pub(crate) fn promise(&self) -> Option<Promise> {
+        *lock(&self.promise)
     }
 
     pub(super) fn take_summary(&self) -> Summary {
@@ -78,13 +84,17 @@ pub(crate) fn in_current_scope<F: Future>(future: F) -> impl Future<Output = F::
 }
 
 /// Returns the reply handle for `request`, joined to the calling future's scope if it has one.
-pub(in crate::host) fn scoped_reply(request: &Request, awaited: AwaitedReply) -> Reply {
+pub(in crate::host) fn scoped_reply(request: &Request, promise: Option<Promise>, awaited: AwaitedReply) -> Reply {
     let Ok(Some(scope)) = CURRENT.try_with(Clone::clone) else { return Box::new(awaited) };
+    if promise.is_some() {
+        let mut strongest = lock(&scope.promise);
+        *strongest = promise.max(*strongest);
+    }
     if let Some(summary) = &scope.summary {
         let (mut summary, is_write) = (lock(summary), !request.op.is_read());
         summary.key.get_or_insert_with(|| request.key.bytes.clone());
         if summary.access.is_none_or(|access| is_write && !access.is_write) {
-            summary.access = Some(Access::new(&request.consistency, is_write));
+            summary.access = Some(Access::new(&request.consistency, is_write, promise));
         }
     }
     Box::new(ScopedReply { awaited, scope })

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use super::commands::known_error;
 use super::describe::{key_text, receipt_text};
 use super::{CommandName, Completed, Details, Phases, lock};
-use crate::data::consistency::Level;
 use crate::host::clock;
 use crate::ring::view::View;
 
@@ -35,7 +34,7 @@ pub(crate) struct SlowEntry {
     pub arguments: Vec<Bytes>,
     pub client: String,
     pub client_name: String,
-    pub level: Option<Level>,
+    pub level: Option<String>,
     /// `OK` or the error code.
     pub result: &'static str,
     pub phases: Phases,
@@ -53,7 +52,7 @@ impl SlowEntry {
             arguments: details.arguments.clone(),
             client: details.client.clone(),
             client_name: details.client_name.chars().take(NAME_CHARS_MAX).collect(),
-            level: completed.access.map(|access| access.level),
+            level: completed.access.map(|access| access.label()),
             result: completed.error.map_or("OK", known_error),
             phases: completed.phases,
             receipt: completed.receipt.map(|receipt| receipt_text(receipt, view)),
@@ -74,7 +73,7 @@ impl SlowEntry {
             frontend = self.command.frontend().name(),
             command = self.command.name(),
             key = key.map(|key| key_text(key)),
-            consistency = self.level.map(|level| level.to_string()),
+            consistency = self.level,
             result = self.result,
             took_us = self.took_us,
             frontend_us = self.frontend_us(),

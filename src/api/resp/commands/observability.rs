@@ -92,7 +92,7 @@ fn detailed_entry(entry: SlowEntry) -> Frame {
         ("command", Frame::Array(Frame::bulks(entry.arguments))),
         ("client", Frame::text(entry.client)),
         ("client-name", Frame::text(entry.client_name)),
-        ("consistency", text(entry.level.map(|level| level.to_string()))),
+        ("consistency", text(entry.level.clone())),
         ("result", Frame::text(entry.result)),
         ("receipt", text(entry.receipt)),
         ("took-us", Frame::unsigned(entry.took_us)),

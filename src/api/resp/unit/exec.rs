@@ -24,7 +24,7 @@ const ISOLATED_MAX: usize = 256;
 const SMALL_REPLY_BYTES: usize = 1 << 10;
 
 const REPLY_DROPPED: &str = "ERR the command was executed, but the transaction's reply has no room for its result";
-const GUARANTEED_SCAN: &str = "ERR a key scan cannot be part of a transaction with SERIAL, MAXAGE or SESSION";
+const GUARANTEED_SCAN: &str = "ERR a key scan cannot be part of a serial transaction";
 const PLAIN_WATCH: &str = "ERR a serial transaction needs a serial WATCH: put TW.WITH SERIAL yes before WATCH";
 
 /// A transaction that is ready to run.
@@ -76,7 +76,7 @@ impl Exec {
             left_namespace: None,
         };
         for (at, mut step) in steps.into_iter().enumerate() {
-            if matches!(step.work, Work::Scan(..)) && (exec.scope.is_some() || step.guarantees.promise().is_some()) {
+            if matches!(step.work, Work::Scan(..)) && (exec.scope.is_some() || step.guarantees.serial == Some(true)) {
                 return Err(GUARANTEED_SCAN.into());
             }
             if order == Order::Serial || exec.is_in_scope(&step)? {

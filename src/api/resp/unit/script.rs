@@ -39,7 +39,7 @@ const KEYLESS: [&str; 6] = ["time", "ping", "echo", "publish", "scan", "keys"];
 const OTHER_DATABASE: &str = "ERR a script may use only the keys of its own database";
 const UNDECLARED_SERIAL_KEY: &str = "CROSSSLOT a script that is not serial cannot write a serial key: declare the key \
     in KEYS, and give all keys of the script one hash tag";
-const GUARANTEED_SCAN: &str = "ERR a key scan cannot be part of a script with SERIAL, MAXAGE or SESSION";
+const GUARANTEED_SCAN: &str = "ERR a key scan cannot be part of a serial script";
 const OWN_GUARANTEES: &str = "ERR SERIAL, MAXAGE and SESSION apply to a whole script: put TW.WITH before EVAL";
 const TOO_MANY_MESSAGES: &str = "there is no memory to hold the script's messages until it commits";
 /// The approximate memory of a held message, without its channel and payload.
@@ -327,10 +327,14 @@ impl<B: Backend> Runner<B> {
         add_plan_keys(&plan, invocation.namespace, &mut keys);
         self.admit(invocation, &keys, resolved.is_read(), guarantees).await?;
         if matches!(plan, Plan::Walk(_)) {
-            if self.is_serial() || guarantees.promise().is_some() {
+            if self.is_serial() || guarantees.serial == Some(true) {
                 return Err(GUARANTEED_SCAN.into());
             }
-            self.budget.key_scope = Scope { namespace: Some(invocation.namespace), has_own_slots_only: false };
+            self.budget.key_scope = Scope {
+                namespace: Some(invocation.namespace),
+                has_own_slots_only: false,
+                needs_majority: guarantees.is_bounded(),
+            };
         }
         if let Some(refusal) = resolved.error_unless_serial().filter(|_| !self.is_serial()) {
             return Err(refusal.into());

@@ -81,7 +81,9 @@ impl Step {
             Task::Plan(plan @ Plan::One(..)) if counts_from_now(resolved) => {
                 Work::Timed(plan, Box::new(resolved.clone()), planned_ms)
             }
-            Task::Plan(plan @ Plan::Walk(_)) => Work::Scan(plan, session.client.scope()),
+            Task::Plan(plan @ Plan::Walk(_)) => {
+                Work::Scan(plan, Scope { needs_majority: guarantees.is_bounded(), ..session.client.scope() })
+            }
             Task::Plan(plan) | Task::Blocking(_, plan) | Task::Info { plan, .. } => Work::Plan(plan),
             Task::Wait { known, .. } => Work::Plan(Plan::Now(Frame::unsigned(known as u64))),
             Task::Script => {
@@ -177,7 +179,7 @@ pub(in crate::api::resp) fn guarantees_of(
 #[inline]
 pub(super) fn may_have_guarantees<B: Backend>(resolved: &Resolved, client: &Client, backend: &B) -> bool {
     if resolved.overrides.is_some() || client.state.guarantees.is_used() {
-        return resolved.uses_keys();
+        return resolved.uses_keys() || resolved.lists_keys();
     }
     backend.member().is_some_and(|node| node.has_policies()) && may_have_policy(resolved, client, backend)
 }
