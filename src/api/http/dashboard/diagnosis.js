@@ -54,6 +54,9 @@ const backlog = (writes) => (writes > 0 ? ` (at least ${counted(writes, "write")
 /** @param {Member[]} members */
 const names = (members) => listed(members.map((member) => member.name));
 
+/** A zone is named with its exceptions if it has this many times as many other members. */
+const NEARLY_WHOLE = 8;
+
 /**
  * Returns the names of some of the members. In a large cluster, `zone z1` replaces the names of that whole zone.
  * @param {Member[]} some @param {Member[]} members
@@ -63,7 +66,10 @@ export function byZone(some, members) {
   return zones.flatMap((zone) => {
     const present = zone.filter((member) => some.includes(member));
     const isWhole = members.length > FEW_MEMBERS && zones.length > 1 && zone.length > 1 && present.length === zone.length;
-    return isWhole ? [`zone ${zone[0].zone}`] : present.map(({ name }) => name);
+    if (isWhole) return [`zone ${zone[0].zone}`];
+    const absent = zone.filter((member) => !some.includes(member));
+    const isNearlyWhole = absent.length > 0 && present.length >= NEARLY_WHOLE * absent.length;
+    return isNearlyWhole ? [`zone ${zone[0].zone} (without ${names(absent)})`] : present.map(({ name }) => name);
   });
 }
 

@@ -88,6 +88,8 @@ export function condensed(names, most = LISTED_MAX) {
     runs[runs.length - 1].push(name);
   });
   const items = runs.flatMap((run) => (run.length >= RANGE_MIN ? [run] : run.map((name) => [name])));
+  // A zone must not be counted among the rest as if it were one node. No node's name has a space.
+  if (items.length > most) items.sort((one, other) => Number(other[0].includes(" ")) - Number(one[0].includes(" ")));
   const texts = items.map((run) => (run.length > 1 ? `${run[0]}–${run.at(-1)}` : run[0]));
   return texts.length > most ? [...texts.slice(0, most - 1), `${items.slice(most - 1).flat().length} more`] : texts;
 }

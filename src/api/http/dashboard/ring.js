@@ -12,6 +12,8 @@ const MEMBERS_RADIUS = 76;
 const ALL_LINKS_MAX = 8;
 /** With more members than this, a name does not fit into its circle. */
 const LABELS_INSIDE_MAX = 12;
+/** With more members than this, names would overlap, so only the members that do not answer show theirs. */
+const ALL_LABELS_MAX = 32;
 const LINK_TONES = { "up": "good", "no link": "warn", "down": "bad", "unknown": "muted" };
 
 /** @param {number} turn the fraction of a full turn, clockwise from the top @param {number} radius */
@@ -72,13 +74,15 @@ function network({ members }) {
     }),
   );
   const radius = Math.min(22, 220 / members.length);
+  const isCrowded = members.length > ALL_LABELS_MAX;
   const nodes = members.map(({ name, zone, status }, at) =>
     svg(
       "g",
       { class: `member ${nodeClass(at)} ${status ? "" : "silent"}`, transform: `translate(${places[at]})` },
       svg("title", {}, `${name} in zone ${zone}`),
-      svg("circle", { r: radius }),
-      svg("text", members.length > LABELS_INSIDE_MAX ? beside(at / members.length, radius) : {}, shortened(name)),
+      svg("circle", { r: radius, class: isCrowded ? "small" : "" }),
+      (!isCrowded || !status) &&
+        svg("text", members.length > LABELS_INSIDE_MAX ? beside(at / members.length, radius) : {}, shortened(name)),
     ),
   );
   return [...links, ...nodes];
