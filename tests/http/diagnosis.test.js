@@ -54,3 +54,8 @@ test("a cluster with fewer members than replicas is not healthy", () => {
   const lines = ["Each key is stored on 1 node instead of 3. Add 2 nodes."];
   assert.deepEqual(findings, [{ tone: "bad", title: "Copies are missing", lines }]);
 });
+
+test("a long list names its zones, and counts only nodes as the rest", () => {
+  const nodes = [1, 3, 5, 7, 9, 11, 13].map((number) => `n${number}`);
+  assert.equal(listed([...nodes, "zone z1"]), "zone z1, n1, n3, n5, n7 and 3 more");
+});

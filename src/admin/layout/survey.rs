@@ -19,7 +19,7 @@ pub(crate) struct Survey {
     pub(super) replies: Replies,
 }
 
-/// Tells the operator that a procedure cannot end without the members `names`, and what to do about it.
+/// Returns the message for a procedure that waits for the unreachable members `names`, with the operator's next step.
 pub(crate) fn awaited_members(names: &[String]) -> String {
     match names {
         [name] => format!("{name} does not answer (start it or, if it is lost, run `tidewater layout evict {name}`)"),

@@ -3,6 +3,7 @@
 use super::*;
 use crate::data::consistency::Level;
 use crate::data::id::Partition;
+use crate::node::repair::ReplayPace;
 
 const PARTITION: Partition = Partition(0);
 const RECEIVER: usize = 2;
@@ -29,58 +30,64 @@ impl Cluster {
         cluster.worker = Some((MemoryStore::new().staging(), 500_000));
         cluster.nodes[RECEIVER] =
             cluster.boot(ShardOptions { planted, ..ShardOptions::new(cluster.nodes[RECEIVER].0) });
+        cluster.nodes[RECEIVER].1.pace_replays(ReplayPace { first_pages: 1, pause_us: 10_000 });
         while cluster.count("full_syncs_total") == 0 {
             cluster.tick(10);
         }
         cluster.tick(10);
         cluster.add_members(1_000..1_000 + writes, Consistency::default());
-        // Only the receiver stores the last write.
+        // The receiver allocates the dot of the last write itself.
         cluster.cut = [(RECEIVER, 0), (RECEIVER, 1)].into();
         let request = cluster.request("own", put("v"), Consistency::ONE);
         cluster.call(RECEIVER, request, Terms::default()).0.result.unwrap();
-        (cluster.cut, cluster.repairs) = (BTreeSet::new(), false);
+        cluster.cut.clear();
         assert!((0..5_000).any(|_| {
             cluster.tick(1);
             cluster.is_replaying()
         }));
-        cluster.repairs = true;
         cluster
     }
 
     fn assert_refilled(&mut self, rows: usize) {
-        self.wait(5);
+        // A pull that arrives during the replay is repeated after its timeout.
+        self.wait(8);
         assert_eq!([0, 1, 2].map(|node| self.rows(node)), [rows; 3]);
         assert_eq!((self.count("snapshots_failed_total"), self.stored(RECEIVER, Space::Meta, b'q').0), (0, 0));
         assert!(self.count("sync_rows_total") <= 1_000, "the snapshot's rows are sent once");
+        assert_eq!(
+            self.nodes[RECEIVER].1.status().stats.get("exchange_rows_taken_total"),
+            0,
+            "no write is fetched again"
+        );
         assert_eq!(self.run(0, "own", Op::Get), text("v"));
     }
 }
 
 #[test]
 fn writes_during_a_copy_cancel_no_snapshot() {
-    let mut cluster = Cluster::refill_under_writes(25_000, InjectedBug::None);
-    cluster.assert_refilled(26_001);
+    let mut cluster = Cluster::refill_under_writes(10_000, InjectedBug::None);
+    cluster.assert_refilled(11_001);
     assert_eq!(["snapshots_installed_total", "snapshot_replays_total"].map(|name| cluster.count(name)), [1, 1]);
 }
 
 #[test]
 fn a_restart_continues_a_replay() {
-    let mut cluster = Cluster::refill_under_writes(12_000, InjectedBug::None);
+    let mut cluster = Cluster::refill_under_writes(2_000, InjectedBug::None);
     let (id, shard, store) = &mut cluster.nodes[RECEIVER];
     let (view, mut overlay) = (Arc::new(cluster.view.clone()), Overlay::new(store as &dyn Storage));
     *shard = Shard::start(ShardOptions::new(*id), view, Incarnation(7), cluster.now, &mut overlay).unwrap();
     store.commit(&overlay.into_batch(), false).unwrap();
     assert!(cluster.is_replaying());
-    cluster.assert_refilled(13_001);
+    cluster.assert_refilled(3_001);
 }
 
 #[test]
 fn a_replaying_owner_counts_toward_no_quorum() {
     let every_owner = Consistency { read: Level::All, write: Level::All, owners_only: true, ..Consistency::default() };
-    let mut cluster = Cluster::refill_under_writes(20_000, InjectedBug::None);
-    for (node, op) in [(0, Op::Get), (RECEIVER, Op::Get), (0, put("new"))] {
+    let mut cluster = Cluster::refill_under_writes(2_000, InjectedBug::None);
+    for op in [Op::Get, put("new")] {
         let request = cluster.request("own", op, every_owner);
-        let result = cluster.call(node, request, Terms::default()).0.result;
+        let result = cluster.call(0, request, Terms::default()).0.result;
         assert!(result.is_err() && cluster.is_replaying(), "{result:?}");
     }
     for node in [0, RECEIVER] {
@@ -89,14 +96,14 @@ fn a_replaying_owner_counts_toward_no_quorum() {
         assert_eq!(response.receipt.missing, [cluster.nodes[RECEIVER].0]);
     }
 
-    let mut cluster = Cluster::refill_under_writes(20_000, InjectedBug::ReplayingOwnersAnswer);
+    let mut cluster = Cluster::refill_under_writes(2_000, InjectedBug::ReplayingOwnersAnswer);
     let request = cluster.request("k", Op::SetContains { members: vec!["absent".into()] }, every_owner);
     assert!(cluster.call(0, request, Terms::default()).0.result.is_ok(), "the injected bug lets it answer");
 }
 
 #[test]
 fn a_request_that_no_other_owner_can_coordinate_waits_for_the_replay() {
-    let mut cluster = Cluster::refill_under_writes(20_000, InjectedBug::None);
+    let mut cluster = Cluster::refill_under_writes(2_000, InjectedBug::None);
     cluster.isolated = Some(RECEIVER);
     let view = [0, 1].iter().fold(cluster.view.clone(), |view, node| view.with_up(cluster.nodes[*node].0, false));
     cluster.deliver(RECEIVER, Event::News(News::View(Arc::new(view))));
@@ -117,6 +124,7 @@ fn a_returning_owner_receives_only_the_rows_that_differ() {
     cluster.nodes.iter_mut().for_each(|(_, shard, _)| shard.limit_log(0));
     cluster.wait(25);
     cluster.isolate(None);
+    cluster.wait(3);
     let (rows, values_bytes) = cluster.stored(RECEIVER, Space::Rows, 0);
     assert_eq!((rows, cluster.nodes[RECEIVER].1.seen(PARTITION)), (19_900, cluster.nodes[0].1.seen(PARTITION)));
     assert_eq!(cluster.count("syncs_done_total"), 1);

@@ -221,3 +221,33 @@ fn unusable(error: io::Error) -> StoreError {
 fn unwritable(error: rocksdb::Error) -> StoreError {
     StoreError::Invalid { what: format!("cannot write a table: {error}") }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::{RocksOptions, RocksStore, Storage};
+
+    #[test]
+    fn a_stream_may_alternate_between_memory_and_its_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = RocksStore::open(folder.path(), RocksOptions::default()).unwrap();
+        let room = Arc::new(MemoryRoom(AtomicUsize::new(100)));
+        let mut staging = FileStaging::new(store.db.clone(), store.space_options.clone(), room.clone());
+        let rows =
+            [(b"a", 10), (b"b", 300_000), (b"c", 10), (b"d", 200)].map(|(key, bytes)| (key, vec![key[0]; bytes]));
+        for (key, value) in &rows {
+            let mut pairs = Pairs::default();
+            pairs.push(Space::Rows, *key, value);
+            staging.append(1, pairs.finish()).unwrap();
+        }
+        let in_memory: Vec<bool> =
+            staging.streams[&1].parts.iter().map(|part| matches!(part, Part::Memory(..))).collect();
+        assert_eq!(in_memory, [true, false, true, false]);
+        store.ingest(staging.build(&[1], &mut || true).unwrap()).unwrap();
+        for (key, value) in rows {
+            assert_eq!(store.get(Space::Rows, key).unwrap(), Some(value.into()));
+        }
+        staging.discard(1);
+        assert_eq!(room.0.load(Ordering::Relaxed), 100);
+    }
+}

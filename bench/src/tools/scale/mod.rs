@@ -1,7 +1,7 @@
 //! `tidewater-bench scale`: measures the idle cost and the cost of a request in growing clusters of real processes.
 //!
 //! Each cluster gets the same requests at the same rate, through all its nodes in turn. A request's cost is the CPU time
-//! and the UDP packets of all nodes, less what they use in that time when idle.
+//! and the UDP packets of all nodes, minus their idle cost for the same time.
 
 mod output;
 
@@ -138,7 +138,7 @@ fn set_fallbacks(cluster: &Cluster, options: &Options) -> Outcome<()> {
     }
 }
 
-/// Returns what the cluster has used during `work`, and the seconds that it took.
+/// Returns the cluster's CPU time and packets during `work`, and the duration of `work` in seconds.
 async fn cost_of(cluster: &Cluster, work: impl Future<Output = Outcome<()>>) -> Outcome<(Cost, f64)> {
     let (mut meter, packets, began) = (Meter::default(), packets_sent()?, Instant::now());
     meter.look(&cluster.pids());
