@@ -55,6 +55,7 @@ for (const [name, cluster, summary, opinions, copies] of [
   ["9-partition", clusterOf(9, "n", (number) => number > 6), /^Network partition: n1–n6 \| n7, n8, n9/, 2, 3],
   ["30-partition", clusterOf(30, "n", (number) => (number === 30 ? null : number > 20)), /n1–n20 can serve quorum requests for 73 %/, 3, 4],
   ["30-zone", clusterOf(30, "store-eu-", (number) => number % 3 === 0), /^Network partition: zone z1, zone z2 \| zone z3/, 2, 3],
+  ["100-one-dead", clusterOf(100, "n", (number) => (number === 77 ? null : 0)), /zone z2 \(without n77\) and zone z3 can serve/, 2, 4],
 ]) {
   test(`${name} fits the page`, async (context) => {
     const server = await serve(cluster);
@@ -66,7 +67,8 @@ for (const [name, cluster, summary, opinions, copies] of [
     assert.match(await page.textContent("#summary"), summary);
     assert.equal(await page.locator("#liveness tbody tr").count(), opinions);
     assert.equal(await page.locator(".replica").count(), copies);
-    assert.equal(await page.locator(".member text").count(), cluster.members.length);
+    const named = cluster.members.filter(({ status }) => cluster.members.length <= 32 || !status);
+    assert.equal(await page.locator(".member text").count(), named.length);
     assert.ok((await page.locator("#summary").boundingBox()).height < 300, "the summary fills the screen");
     const tooWide = (selector) => page.$$eval(selector, (all) => all.filter((one) => one.scrollWidth > one.clientWidth).map((one) => one.id));
     assert.deepEqual(await tooWide("html, .scroll"), []);
