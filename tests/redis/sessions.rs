@@ -32,7 +32,6 @@ fn no_guarantee_is_ignored() {
         ),
         ("SET scanned:in:session 1", "+OK"),
         ("KEYS scanned:in:*", "[scanned:in:session]"),
-        ("DBSIZE", ":"),
         ("EVAL return(redis.call('KEYS','scanned:in:*')) 0", "[scanned:in:session]"),
         ("TW.WITH SESSION new -- DBSIZE", "-ERR SESSION cannot cover DBSIZE"),
         ("FLUSHDB", "-ERR SESSION cannot cover FLUSHDB"),
@@ -42,6 +41,15 @@ fn no_guarantee_is_ignored() {
         ("RESET", "+RESET"),
         ("TW.SESSION", "-ERR this connection has no session"),
     ]);
+}
+
+#[test]
+fn a_connection_with_a_session_counts_its_own_keys() {
+    let cluster = Cluster::shared();
+    let resp = &mut cluster.patient(1);
+    resp.check(&[("TW.CONSISTENCY READ one SESSION yes", "+OK"), ("SET counted:in:session 1", "+OK")]);
+    let reply = resp.line("DBSIZE");
+    assert!(reply.strip_prefix(':').is_some_and(|count| count != "0"), "{reply}");
 }
 
 #[test]
