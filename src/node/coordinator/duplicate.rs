@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::errors::{hints_full, refused};
-use super::merge::ReplicaRows;
+use super::merge::{MissedRemovals, ReplicaRows};
 use super::node_set::{NodeMap, NodeSet};
 use super::read::with_expiry;
 use super::request::{ExistingState, InFlightRequest, Payload};
@@ -12,7 +12,7 @@ use super::{Coordinator, ROUNDS_MAX, RequestContext, ack, write_quorum};
 use crate::data::clock::Hlc;
 use crate::data::consistency::Ack;
 use crate::data::id::NodeId;
-use crate::data::mutation::{Delta, Effect, Mutation};
+use crate::data::mutation::{Delta, Mutation};
 use crate::data::object::Object;
 use crate::data::op::Reply;
 use crate::data::row::Row;
@@ -76,7 +76,7 @@ impl Coordinator {
         owner: bool,
         known: Vec<LogRow>,
         hinted: Option<Delta>,
-        surplus: Vec<Effect>,
+        surplus: MissedRemovals,
     ) -> Result<(), StoreError> {
         cx.stats.add("duplicates_total", 1);
         running.receipt.duplicate = true;
@@ -125,7 +125,7 @@ impl Coordinator {
             }
             // The log may have been trimmed before every owner had the write, so replicate the current rows.
             None if known.is_empty() && cx.options.planted != InjectedBug::TrimmedRetriesNotSent => {
-                let note = match surplus {
+                let note = match running.removals_to_note(surplus, owner) {
                     surplus if surplus.is_empty() => None,
                     effects => Some(cx.replica.build_delta(
                         cx.overlay,

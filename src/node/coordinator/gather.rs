@@ -147,7 +147,7 @@ impl Coordinator {
             running.receipt.needed = quorum.needed();
             running.receipt.acks = acks.values().cloned().collect();
             return match self.check_reachable(cx, &running) {
-                Ok(()) => self.mutate(cx, running, Object::default(), Object::default(), owner, Vec::new()),
+                Ok(()) => self.mutate(cx, running, Object::default(), Object::default(), owner, Default::default()),
                 Err(error) => self.finish(cx, running, Err(error)),
             };
         }

@@ -109,6 +109,45 @@ pub fn surplus(held: &[(NodeId, ReplicaRows)], merged: &Object) -> Vec<Effect> {
         .collect()
 }
 
+/// The removals that some owner has missed.
+#[derive(Default)]
+pub(super) struct MissedRemovals {
+    /// The result of [`surplus`].
+    pub effects: Vec<Effect>,
+    /// The removed entries that the merged state of their own row hides.
+    overwritten: BTreeSet<Dot>,
+}
+
+impl MissedRemovals {
+    pub fn new(held: &[(NodeId, ReplicaRows)], merged: &Object) -> Self {
+        let (effects, mut overwritten) = (surplus(held, merged), BTreeSet::new());
+        for Effect { path, .. } in &effects {
+            let Some(kept) = merged.rows.get(path) else { continue };
+            for row in held.iter().filter_map(|(_, held)| held.rows.get(path)) {
+                match row {
+                    Row::Field(entries) => overwritten
+                        .extend(entries.iter().filter(|entry| Some(entry.stamp) < kept.stamp()).map(|entry| entry.dot)),
+                    Row::Births(_) => overwritten.extend(row.removable()),
+                    _ => {}
+                }
+            }
+        }
+        Self { effects, overwritten }
+    }
+
+    /// Returns the removals that a coordinator may store without the merged rows.
+    ///
+    /// An overwritten entry must stay until its successor arrives. For example, n1 has `f = 1`, and has missed `HSET k f 2`.
+    /// If n1 stored only the removal of `f = 1`, it would report that a field is absent which was never deleted.
+    pub fn without_overwritten(mut self) -> Vec<Effect> {
+        self.effects.retain_mut(|effect| {
+            effect.removes.retain(|dot| !self.overwritten.contains(dot));
+            !effect.removes.is_empty()
+        });
+        self.effects
+    }
+}
+
 /// Extends each removal in `delta` to the older entries that the removed entries had superseded. Otherwise an owner
 /// that missed the newer entry would acknowledge the removal and keep returning the older one. The older entries are
 /// found in the rows of `merged`, and in `surplus`: the removals that some owner has missed.

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use super::errors::{removals_lost, too_many_entries};
 use super::gather::has_too_many_entries;
-use super::merge::ReplicaRows;
+use super::merge::{MissedRemovals, ReplicaRows};
 use super::read_decision::{Merged, ReadDecision, merge_replies};
 use super::read_phase::ReadPhase;
 use super::request::{InFlightRequest, ProbeState};
@@ -113,7 +113,7 @@ impl Coordinator {
                         None => self.finish(cx, running, Err(removals_lost())),
                     };
                 }
-                let surplus = if is_told { Vec::new() } else { merge::surplus(&held, &object) };
+                let surplus = if is_told { MissedRemovals::default() } else { MissedRemovals::new(&held, &object) };
                 return self.answer_duplicate(cx, running, object, owner, known.entries, hinted, surplus);
             }
         }
@@ -135,7 +135,7 @@ impl Coordinator {
             }
         }
         let is_sure = running.request.fresh && running.receipt.disagreed.is_empty();
-        let surplus = if is_sure { Vec::new() } else { merge::surplus(&held, &object) };
+        let surplus = if is_sure { MissedRemovals::default() } else { MissedRemovals::new(&held, &object) };
         let Some((running, object, _)) = self.walk(cx, running, object)? else { return Ok(()) };
         let others = self.others(cx, &running, &with_expiry(&object, as_of), owner)?;
         self.mutate(cx, running, object, others, owner, surplus)

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::admit::check_op_id;
 use super::errors::{hints_full, too_many_entries};
+use super::merge::MissedRemovals;
 use super::read::with_expiry;
 use super::request::{ExistingState, InFlightRequest, Payload, ProbeState};
 use super::restart::Restart;
@@ -44,7 +45,7 @@ impl Coordinator {
         mut object: Object,
         mut others: Object,
         owner: bool,
-        mut surplus: Vec<Effect>,
+        mut surplus: MissedRemovals,
     ) -> Result<(), StoreError> {
         if running.cancelled {
             return self.finish(cx, running, Err(RequestError::given_up()));
@@ -54,7 +55,7 @@ impl Coordinator {
         }
         let mut decision = self.plan_write(cx, &mut running, &object, &mut others, owner)?;
         if running.confirmed.is_some() {
-            decision = unshared::revise(cx, &running, decision, (&mut object, &mut surplus))?;
+            decision = unshared::revise(cx, &running, decision, (&mut object, &mut surplus.effects))?;
         }
         match decision {
             WriteDecision::Refuse(error) => self.finish(cx, running, Err(error)),
@@ -71,6 +72,7 @@ impl Coordinator {
             WriteDecision::Replicate(mut delta, reply) => {
                 // The earlier removals in a confirmed copy's log are only sent along. If they became part of this mutation, each
                 // removal on a busy key would list all the removals before it.
+                let mut surplus = surplus.effects;
                 let repeats_all = running.needs.is_plain_removal() && running.confirmed.is_some();
                 merge::name_superseded(&mut delta, &object, if repeats_all { &[] } else { &surplus });
                 if running.needs.is_plain_removal() {
@@ -231,7 +233,7 @@ impl Coordinator {
         mut running: Box<InFlightRequest>,
         object: Object,
         owner: bool,
-        surplus: Vec<Effect>,
+        surplus: MissedRemovals,
         reply: Reply,
     ) -> Result<(), StoreError> {
         running.skip_local_apply =
@@ -240,6 +242,7 @@ impl Coordinator {
         // level. Also record the operation ID: a later attempt in flight must not act on data that arrives after
         // this reply.
         let Request { ref key, op_id, remember, .. } = running.request;
+        let surplus = running.removals_to_note(surplus, owner);
         let note = cx.replica.build_delta(cx.overlay, cx.now, key, op_id, remember, Hlc(0), |mint| {
             // The last, empty mutation records that the operation had no effect. The removals before it only repair
             // replicas.
@@ -387,6 +390,14 @@ impl Coordinator {
             Some(note) if rows.is_empty() => Payload::Delta(Arc::new(note)),
             note => Payload::ExistingState(ExistingState { rows, note, ..ExistingState::default() }),
         }))
+    }
+}
+
+impl InFlightRequest {
+    /// Returns the removals that accompany the merged rows of a write without effect. The coordinator stores them in any case,
+    /// but it stores the rows only if it owns the key (`owner`) and no full sync is about to deliver them.
+    pub(super) fn removals_to_note(&self, missed: MissedRemovals, owner: bool) -> Vec<Effect> {
+        if owner && !self.skip_local_apply { missed.effects } else { missed.without_overwritten() }
     }
 }
 

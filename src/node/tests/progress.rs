@@ -14,6 +14,19 @@ impl Cluster {
         let (from, message) = (self.nodes[sender].0, PeerMessage { partition: PARTITION, body }.into());
         self.deliver(node, Event::Peer(Received { from, epoch: 1, arrived_us: 0, message }));
     }
+
+    /// Starts a full sync of the first owner from the second, which stays at its first page.
+    fn begin_full_sync(&mut self) {
+        let seen = self.nodes[1].1.seen(PARTITION).unwrap().clone();
+        let is_syncing = (0..100).any(|_| {
+            self.receive(0, 1, Body::Report { seen: seen.clone(), answer: false });
+            self.tick(100);
+            let (dead, rows, next) = (Vec::new(), Vec::new(), Some(Bytes::from_static(&[0, 0, 0])));
+            self.receive(0, 1, Body::SyncPage { seen: seen.clone(), dead, after: None, rows, next });
+            self.nodes[0].1.is_syncing(PARTITION)
+        });
+        assert!(is_syncing);
+    }
 }
 
 #[test]
@@ -23,21 +36,30 @@ fn an_owner_in_a_full_sync_asks_a_fallback_node_to_stand_in_for_it() {
     let first = cluster.request("k", Op::SetAdd { members: vec!["m".into()] }, Consistency::default());
     cluster.call(1, first.clone(), Terms::default()).0.result.unwrap();
     cluster.cut.clear();
-    let seen = cluster.nodes[1].1.seen(PARTITION).unwrap().clone();
-    let is_syncing = (0..100).any(|_| {
-        cluster.receive(0, 1, Body::Report { seen: seen.clone(), answer: false });
-        cluster.tick(100);
-        let (dead, rows, next) = (Vec::new(), Vec::new(), Some(Bytes::from_static(&[0, 0, 0])));
-        cluster.receive(0, 1, Body::SyncPage { seen: seen.clone(), dead, after: None, rows, next });
-        cluster.nodes[0].1.is_syncing(PARTITION)
-    });
-    assert!(is_syncing);
+    cluster.begin_full_sync();
 
     let consistency = Consistency { write: Level::All, ..Consistency::default() };
     let (Response { result, receipt }, _) =
         cluster.call(0, Request { fresh: false, consistency, ..first }, Terms::default());
     assert_eq!((result, receipt.duplicate), (Ok(Reply::Integer(1)), true));
     assert!(receipt.acks.iter().any(|ack| ack.stand_in_for == Some(cluster.nodes[0].0)), "{receipt:?}");
+}
+
+#[test]
+fn an_owner_in_a_full_sync_keeps_an_overwritten_entry_until_its_successor_arrives() {
+    let set = |value: &'static str, absent_only| Op::HashSet { fields: vec![("f".into(), value.into())], absent_only };
+    let mut cluster = Cluster::new();
+    cluster.run(0, "k", set("old", false));
+    (cluster.repairs, cluster.cut) = (false, [(1, 0)].into());
+    cluster.run(1, "k", set("new", false));
+    cluster.cut.clear();
+    cluster.begin_full_sync();
+
+    let without_effect = cluster.request("k", set("other", true), Consistency::default());
+    let (response, _) = cluster.call(0, Request { fresh: false, ..without_effect }, Terms::default());
+    assert_eq!(response.result, Ok(Reply::Integer(0)));
+    cluster.isolate(Some(0));
+    assert_eq!(cluster.run(0, "k", Op::HashAll), Reply::Pairs(vec![("f".into(), "old".into())]));
 }
 
 #[test]

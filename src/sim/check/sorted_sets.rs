@@ -123,7 +123,8 @@ pub(crate) fn reads(world: &World) -> Result<(), String> {
     }
     for read in world.history.reads(b'g') {
         let sketch = read.reply.as_ref().and_then(Sketch::of_reply).unwrap_or_default();
-        may_show_sketch(&Look::of(world, read), &read.request.key, &sketch)?;
+        may_show_sketch(&Look::of(world, read), &read.request.key, &sketch)
+            .map_err(|message| format!("{message}; read: {:?}", Call { reply: None, ..read.clone() }))?;
     }
     Ok(())
 }
