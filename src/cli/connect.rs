@@ -5,6 +5,7 @@ use super::args::{ConnectArgs, DEFAULT_SEEDS, RequestArgs};
 use crate::admin::certificates::admin_identity;
 pub use crate::admin::certificates::{AUTHORITY, identity};
 use crate::client::{Client, ClientOptions};
+use crate::data::choices::Choices;
 use crate::data::consistency::Consistency;
 use crate::devcluster::member_addresses;
 use crate::net::tls::Identity;
@@ -16,12 +17,17 @@ pub const FRAME_BYTES_MAX: usize = MESSAGE_BYTES_MAX;
 
 /// Connects with the connection and consistency flags of a key subcommand.
 pub async fn for_request(args: &RequestArgs) -> Result<Client, CliError> {
-    connect(&args.connect, args.consistency.consistency()).await
+    choosing(&args.connect, args.consistency.choices()).await
 }
 
-/// Connects to the cluster; `consistency` becomes the client's default for all requests.
+/// Connects to the cluster; requests take the options that are not `chosen` from their keys' policies.
+pub(super) async fn choosing(args: &ConnectArgs, chosen: Choices) -> Result<Client, CliError> {
+    Ok(Client::connect(options(args, identity(&args.tls_dir)?, Consistency::default())).await?.choosing(chosen))
+}
+
+/// Connects to the cluster; all requests use `consistency`, whatever levels their keys' policies set.
 pub async fn connect(args: &ConnectArgs, consistency: Consistency) -> Result<Client, CliError> {
-    Ok(Client::connect(options(args, identity(&args.tls_dir)?, consistency)).await?)
+    Ok(Client::connect(options(args, identity(&args.tls_dir)?, consistency)).await?.with(consistency))
 }
 
 /// Connects to the cluster with the admin certificate.

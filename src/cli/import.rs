@@ -27,9 +27,9 @@ pub(super) async fn run_as(args: ImportArgs, format: ImportFormat, namespace: Na
     let sources = classify(&args, format)?;
     sources.iter().try_for_each(Source::verify)?;
     let total = count(&args, &sources);
-    let consistency = args.consistency.consistency();
-    let client = connect::connect(&args.connect, consistency).await?.in_namespace(namespace);
-    let client_large = connect::connect(&args.connect, consistency).await?;
+    let chosen = args.consistency.choices();
+    let client = connect::choosing(&args.connect, chosen).await?.in_namespace(namespace);
+    let client_large = connect::choosing(&args.connect, chosen).await?;
     // Operation IDs contain a timestamp and are journalled before they are sent, so a client cannot replace an ID that
     // the nodes reject for clock skew. The clients therefore learn the cluster's time first.
     tokio::join!(client.learn_time(), client_large.learn_time());

@@ -81,8 +81,8 @@ pub(super) async fn run(
     if namespace.is_some() && !source.names_a_database() {
         return Err(CliError::usage("with --db, --from must name one database, as in redis://HOST:PORT/0"));
     }
-    let client = connect::connect(&args.connect, args.consistency.consistency()).await?;
-    let client_large = connect::connect(&args.connect, args.consistency.consistency()).await?;
+    let client = connect::choosing(&args.connect, args.consistency.choices()).await?;
+    let client_large = connect::choosing(&args.connect, args.consistency.choices()).await?;
     tokio::join!(client.learn_time(), client_large.learn_time());
     let journal = match &args.journal {
         Some(named) => named.clone(),

@@ -20,6 +20,7 @@ use super::render::{self, Names, columns, json_bytes, text};
 use super::terms::{Proven, prove};
 use super::{CliError, EXIT_ABSENT, connect, emit, print};
 use crate::client::Client;
+use crate::data::choices::Rule;
 use crate::data::decimal::Decimal;
 use crate::data::id::{Namespace, OpId};
 use crate::data::op::{Condition, Op, Reply, SetExpiry};
@@ -37,7 +38,7 @@ pub(super) async fn run_in(verb: KeysVerb, namespace: Namespace, terms: TermsArg
     check(&verb)?;
     terms.check(verb.is_write())?;
     let client = connect_for(verb.request(), verb.change_id()).await?.in_namespace(namespace);
-    let client = terms.apply(client, verb.request());
+    let client = terms.apply(client);
     let done = match &verb {
         KeysVerb::Where(args) => whereabouts(&client, args).await,
         KeysVerb::Explain(args) => super::explain::run(&client, args).await,
@@ -88,7 +89,7 @@ pub(super) async fn run_one(
     let is_read = op.is_read();
     terms.check(!is_read)?;
     let client = connect_for(request, request.op_id.filter(|_| !is_read)).await?.in_namespace(namespace);
-    let client = terms.apply(client, request);
+    let client = terms.apply(client);
     let done = ask(&client, request, key, op).await.and_then(|answer| {
         let shown = describe(&answer.value).ok_or_else(|| unexpected(&answer.value))?;
         show(&client, request, key, is_read, &answer, shown)
@@ -189,7 +190,13 @@ pub(super) fn show<T>(
 /// Prints the receipt if `--explain` asks for it, and a session's next token in any case.
 fn print_receipt<T>(request: &RequestArgs, read: bool, answer: &Proven<T>, names: &Names) {
     if request.explain {
-        eprint!("{}", render::proven_receipt(answer, &answer.proof, read, &request.consistency.consistency(), names));
+        let own = request.consistency.choices();
+        let chosen = match answer.proof.policy.as_ref().map(|policy| policy.rule) {
+            Some(Rule::Levels(policy)) => own.or(policy),
+            _ => own,
+        };
+        let asked = chosen.consistency(Default::default());
+        eprint!("{}", render::proven_receipt(answer, &answer.proof, read, &asked, names));
     }
     if let Some(token) = &answer.proof.session {
         eprintln!("session {token}");
@@ -423,7 +430,7 @@ async fn flag(client: &Client, args: &FlagArgs) -> Result<ExitCode, CliError> {
 }
 
 async fn whereabouts(client: &Client, args: &KeyArgs) -> Result<ExitCode, CliError> {
-    let found = client.whereabouts(&args.key).await?;
+    let (found, policy) = client.locate(&args.key).await?;
     let (mut rows, mut nodes) = (Vec::new(), Vec::new());
     for (_, name, zone, owner, up) in found.nodes {
         nodes.push(json!({ "node": name, "zone": zone, "owner": owner, "up": up }));
@@ -431,8 +438,13 @@ async fn whereabouts(client: &Client, args: &KeyArgs) -> Result<ExitCode, CliErr
         rows.push(vec![name, part.to_owned(), format!("zone {zone}"), up.to_owned()]);
     }
     let (key, slot, partition, layout) = (json_bytes(&args.key), found.slot, found.partition, found.layout);
-    let text = || format!("slot {slot}, partition {partition}, layout {layout}\n{}", columns(&rows));
-    let json = || json!({ "key": key, "slot": slot, "partition": partition.0, "layout": layout, "nodes": nodes });
+    let named = policy.as_ref().map_or(String::new(), |policy| format!("policy {}\n", render::policy(policy)));
+    let text = || format!("slot {slot}, partition {partition}, layout {layout}\n{}{named}", columns(&rows));
+    let json = || {
+        let mut found = json!({ "key": key, "slot": slot, "partition": partition.0, "layout": layout, "nodes": nodes });
+        policy.iter().for_each(|policy| found["policy"] = policy.name().into());
+        found
+    };
     emit(args.request.connect.output, text, json)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,4 +1,4 @@
-//! `tidewater policy`: lists and changes the rules that make keys serial.
+//! `tidewater policy`: lists and changes the rules that choose the consistency of keys.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -11,8 +11,8 @@ use super::render::{columns, json_bytes, text};
 use super::{CliError, EXIT_ABSENT, EXIT_DONE, connect, emit};
 use crate::admin::certificates::{admin_identity, identity};
 use crate::admin::layout::{Nodes, Operator};
+use crate::data::choices::{KeyPolicy, Rule};
 use crate::data::id::Namespace;
-use crate::data::op::Key;
 use crate::net::entropy;
 use crate::ring::policy::Policy;
 use crate::ring::record::Command;
@@ -32,28 +32,34 @@ pub(super) async fn run(action: PolicyAction) -> Result<ExitCode, CliError> {
     let mut operator = Operator::new(Nodes::new(identity, connect::seeds(args), args.timeout)?);
     let code = match &action {
         PolicyAction::List { .. } => list(&mut operator, args.output).await,
-        PolicyAction::Add { rule, .. } => change(&mut operator, rule, Command::AddPolicy).await,
-        PolicyAction::Remove { rule } => change(&mut operator, rule, Command::RemovePolicy).await,
+        PolicyAction::Add { rule, levels } => change(&mut operator, rule, Some(levels.rule())).await,
+        PolicyAction::Remove { rule } => change(&mut operator, rule, None).await,
     };
     operator.close().await;
     code.map(ExitCode::from)
 }
 
 async fn list(operator: &mut Operator, output: Output) -> Result<u8, CliError> {
-    let policies = operator.survey().await?.record.policies;
+    let mut policies = operator.survey().await?.record.key_policies();
+    policies.sort_by(|one, other| (one.namespace, &one.prefix).cmp(&(other.namespace, &other.prefix)));
     let mut rows = vec![["DB", "PREFIX", "LEVEL"].map(str::to_owned).to_vec()];
     for policy in &policies {
         let prefix = if policy.prefix.is_empty() { "(all keys)".to_owned() } else { text(&policy.prefix) };
-        rows.push(vec![policy.namespace.0.to_string(), prefix, "serial".to_owned()]);
+        rows.push(vec![policy.namespace.0.to_string(), prefix, policy.rule.to_string()]);
     }
     let table = || if policies.is_empty() { "The cluster has no policies.\n".to_owned() } else { columns(&rows) };
     emit(output, table, || json!({ "policies": policies.iter().map(to_json).collect::<Vec<_>>() }))?;
     Ok(EXIT_DONE)
 }
 
-async fn change(operator: &mut Operator, rule: &RuleArgs, command: fn(Policy) -> Command) -> Result<u8, CliError> {
-    let policy = Policy::serial(Namespace(rule.db), rule.prefix.clone());
-    let (command, survey) = (command(policy.clone()), operator.survey().await?);
+/// Gives the keys that `rule` names the `wanted` rule, or removes their policy.
+async fn change(operator: &mut Operator, rule: &RuleArgs, wanted: Option<Rule>) -> Result<u8, CliError> {
+    let (policy, survey) = (Policy::new(Namespace(rule.db), rule.prefix.clone()), operator.survey().await?);
+    let command = match wanted {
+        Some(Rule::Serial) => Command::AddPolicy(policy.clone()),
+        Some(Rule::Levels(choices)) => Command::SetLevels(policy.clone(), choices),
+        None => Command::RemovePolicy(policy.clone()),
+    };
     let (began, mut printed) = (entropy::instant(), String::new());
     let watch = |reasons: &str| {
         if began.elapsed() >= QUIET_WAIT && std::mem::replace(&mut printed, reasons.to_owned()) != reasons {
@@ -68,22 +74,33 @@ async fn change(operator: &mut Operator, rule: &RuleArgs, command: fn(Policy) ->
         return Ok(error.exit_code());
     }
     let has_changed = !survey.record.reflects(&command);
-    let (mut message, code) = match command {
-        Command::AddPolicy(_) => (format!("Keys with {policy} are serial on every member.\n"), EXIT_DONE),
-        _ if has_changed => (format!("The policy for {policy} is removed.\n"), EXIT_DONE),
-        _ => (format!("There is no policy for {policy}.\n"), EXIT_ABSENT),
+    let (mut message, code) = match wanted {
+        Some(Rule::Serial) => (format!("Keys with {policy} are serial on every member.\n"), EXIT_DONE),
+        Some(levels) => (format!("Keys with {policy} use {levels} on every member.\n"), EXIT_DONE),
+        None if has_changed => (format!("The policy for {policy} is removed.\n"), EXIT_DONE),
+        None => (format!("There is no policy for {policy}.\n"), EXIT_ABSENT),
     };
-    let shortest = Key { namespace: policy.namespace, bytes: policy.prefix.clone() };
-    if let Some(wider) = survey.record.policies.iter().find(|other| **other != policy && other.covers(&shortest)) {
-        message += &format!("The policy for {wider} covers these keys in any case.\n");
+    if let Some(KeyPolicy { namespace, prefix, rule: its }) = survey.record.wider_policy(&policy) {
+        let wider = Policy::new(namespace, prefix);
+        message += &match wanted {
+            Some(wanted) if wanted != its => format!("The policy for {wider} ({its}) does not apply to these keys.\n"),
+            _ => format!("The policy for {wider} covers these keys in any case.\n"),
+        };
     }
-    if matches!(command, Command::AddPolicy(_)) && policy.prefix.ends_with(b"*") {
+    if wanted.is_some() && policy.prefix.ends_with(b"*") {
         eprintln!("warning: a prefix is not a pattern, so its * matches only a * in the key");
     }
-    emit(rule.connect.output, || message, || json!({ "policy": to_json(&policy), "changed": has_changed }))?;
+    let removed = survey.record.levels.get(&policy).map_or(Rule::Serial, |choices| Rule::Levels(*choices));
+    let json = || json!({ "policy": to_json(&policy.with_rule(wanted.unwrap_or(removed))), "changed": has_changed });
+    emit(rule.connect.output, || message, json)?;
     Ok(code)
 }
 
-fn to_json(policy: &Policy) -> Value {
-    json!({ "db": policy.namespace.0, "prefix": json_bytes(&policy.prefix), "serial": true })
+fn to_json(policy: &KeyPolicy) -> Value {
+    let is_serial = policy.rule == Rule::Serial;
+    let mut object = json!({ "db": policy.namespace.0, "prefix": json_bytes(&policy.prefix), "serial": is_serial });
+    if let Rule::Levels(choices) = policy.rule {
+        object["levels"] = choices.options().into_iter().collect();
+    }
+    object
 }

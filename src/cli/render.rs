@@ -10,6 +10,7 @@ pub use crate::admin::format::{
 };
 use crate::api::http::JsonReceipt;
 use crate::client::{Answer, Proof};
+use crate::data::choices::KeyPolicy;
 use crate::data::consistency::{Ack, Consistency, Receipt};
 use crate::data::id::NodeId;
 use crate::ring::layout::Layout;
@@ -63,6 +64,7 @@ pub(super) fn proven_receipt<T>(
     }];
     lines.extend(proof.position.map(|position| ("position", position.to_string())));
     lines.extend(proof.age_ms.map(|age_ms| ("age", format!("at most {age_ms} ms"))));
+    lines.extend(proof.policy.as_ref().map(|applied| ("policy", policy(applied))));
     let took = duration(Duration::from_micros(receipt.took_us));
     match receipt.coordinator {
         Some(node) => lines.push((
@@ -120,6 +122,11 @@ pub(super) fn proven_receipt<T>(
         let _ = writeln!(out, "  {label:<13} {line}");
         out
     })
+}
+
+/// Formats a policy like `"cache:" (read one, write one)`.
+pub(super) fn policy(policy: &KeyPolicy) -> String {
+    format!("\"{}\" ({})", policy.name(), policy.rule)
 }
 
 fn requested(read: bool, asked: &Consistency, needed: u8) -> String {

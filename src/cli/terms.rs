@@ -3,9 +3,9 @@
 use std::ops::Deref;
 
 use super::CliError;
-use super::args::RequestArgs;
 use super::args::terms::TermsArgs;
 use crate::client::{Answer, Client, ClientError, Proof, ProofError, TermsError, WithProof};
+use crate::data::choices::Choices;
 use crate::data::op::Outcome;
 
 /// An answer with its proof.
@@ -48,7 +48,8 @@ impl TermsArgs {
     }
 
     /// Returns `client` with these options.
-    pub(super) fn apply(self, mut client: Client, request: &RequestArgs) -> Client {
+    pub(super) fn apply(self, client: Client) -> Client {
+        let mut client = client.choosing(Choices { fallback: self.fallback, ..Choices::default() });
         if let Some(is_serial) = self.serial {
             client = if is_serial { client.serial() } else { client.non_serial() };
         }
@@ -56,7 +57,7 @@ impl TermsArgs {
             client = client.max_age(age);
         }
         if let Some(token) = self.session {
-            client = client.resume_session(token).with(request.consistency.consistency());
+            client = client.in_session(token);
         }
         client.if_equal(self.if_equal)
     }

@@ -19,6 +19,7 @@ use tokio::time::{Instant, timeout};
 use super::messages::{Outgoing, Received};
 use crate::data::op::{RequestError, Response};
 use crate::net::entropy;
+use crate::ring::record::FIRST_VERSION;
 use crate::wire::client::{ClientMessage, ServerMessage};
 use crate::wire::transit;
 
@@ -54,9 +55,9 @@ pub(crate) trait FrameSender: Send + Sync + 'static {
     fn path_stats(&self) -> PathStats;
     fn close(&self, why: &str);
 
-    /// Returns true if the node can decode a request with terms.
-    fn has_terms(&self) -> bool {
-        false
+    /// Returns the protocol version of the link.
+    fn version(&self) -> u16 {
+        FIRST_VERSION
     }
 }
 
@@ -374,7 +375,7 @@ impl Link {
             ClientMessage::Request { request, .. } => Duration::from_micros(request.timeout_us),
             _ => Duration::ZERO,
         };
-        let Some(frame) = outgoing.encode(self.wire.has_terms()) else { return Ok(Received::not_finalized(id)) };
+        let Some(frame) = outgoing.encode(self.wire.version()) else { return Ok(Received::not_finalized(id)) };
         let (asker, mut answer) = oneshot::channel();
         {
             let mut waiting = self.shared.lock();

@@ -1,9 +1,12 @@
 //! Encodes and decodes the frames of a client link in the form that the node's release understands.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use crate::data::op::Response;
 use crate::data::terms::{Proof, TermsError};
+use crate::ring::record::{OUTCOMES_VERSION, SNAPSHOTS_VERSION};
 use crate::wire::client::{ClientMessage, ClientMessageV7, ClientTerms, ServerMessage, ServerMessageV7};
 use crate::wire::codec::{self, DecodeError};
 
@@ -27,9 +30,19 @@ impl From<ClientMessage> for Outgoing {
 
 impl Outgoing {
     /// Returns the frame, or `None` if the request needs a guarantee that the node's release does not have.
-    pub fn encode(self, has_terms: bool) -> Option<Bytes> {
+    ///
+    /// A node below protocol `version` 8 has no policies with levels and no fallback level, so it runs the request as it is.
+    pub fn encode(self, version: u16) -> Option<Bytes> {
         match (self.message, self.terms) {
-            (ClientMessage::Request { ticket, request }, Some(terms)) if has_terms => {
+            (ClientMessage::Request { ticket, request }, Some(terms @ ClientTerms { own: Some(own), .. }))
+                if version >= OUTCOMES_VERSION =>
+            {
+                Some(codec::encode_v7(&ClientMessageV7::RequestWithChoices { ticket, request, terms, own }))
+            }
+            (ClientMessage::Where { ticket, key }, Some(_)) if version >= OUTCOMES_VERSION => {
+                Some(codec::encode_v7(&ClientMessageV7::Where { ticket, key }))
+            }
+            (ClientMessage::Request { ticket, request }, Some(terms)) if version >= SNAPSHOTS_VERSION => {
                 Some(codec::encode_v7(&ClientMessageV7::Request { ticket, request, terms }))
             }
             (_, Some(terms)) if terms.asks_for_guarantee() => None,
@@ -43,8 +56,15 @@ impl Received {
         if !codec::is_v7(frame) {
             return Ok(Self { message: codec::decode(frame, limit)?, proof: None });
         }
-        let ServerMessageV7::Response { ticket, response, proof } = codec::decode_v7(frame, limit)?;
-        Ok(Self { message: ServerMessage::Response { ticket, response }, proof: Some(Box::new(proof)) })
+        let (message, proof) = match codec::decode_v7(frame, limit)? {
+            ServerMessageV7::Response { ticket, response, proof } => {
+                (ServerMessage::Response { ticket, response }, proof)
+            }
+            ServerMessageV7::WithPolicy { message, proof, policy } => {
+                (*message, Proof { policy: Some(Arc::new(policy)), ..proof })
+            }
+        };
+        Ok(Self { message, proof: Some(Box::new(proof)) })
     }
 
     /// Returns the refusal that an upgraded node gives while its cluster still has nodes of an earlier release.
@@ -63,7 +83,7 @@ mod tests {
     #[test]
     fn an_earlier_release_gets_the_released_message_or_none() {
         let message = ClientMessage::Request { ticket: 1, request: Request::new(Key::new("k"), Op::Get) };
-        let encode = |terms| Outgoing { message: message.clone(), terms: Some(terms) }.encode(false);
+        let encode = |terms| Outgoing { message: message.clone(), terms: Some(terms) }.encode(6);
         let none = ClientTerms::default;
         assert_eq!(encode(ClientTerms { serial: Some(false), ..none() }), Some(codec::encode(&message)));
         assert_eq!(encode(ClientTerms { serial: Some(true), ..none() }), None);

@@ -68,6 +68,7 @@ use error::{refused, unexpected};
 pub use options::ClientOptions;
 pub use proof::{ProofError, Proving, WithProof};
 
+use crate::data::choices::{Choices, KeyPolicy};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
 pub use crate::data::failure::ErrorKind;
@@ -138,6 +139,8 @@ struct CallSettings {
     namespace: Namespace,
     serial: Option<bool>,
     max_age_ms: Option<u64>,
+    /// The options that override a key's policy.
+    own: Choices,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -180,6 +183,7 @@ impl Client {
             namespace: Namespace::default(),
             serial: None,
             max_age_ms: None,
+            own: Choices::implied(options.consistency),
         };
         let calls = Calls::connect(transport, options).await?;
         Ok(Self { calls, settings, has_namespaces: Arc::default(), session: None, expected: None })
@@ -193,9 +197,15 @@ impl Client {
 
     // Per-call options.
 
-    /// Returns a clone that uses `consistency`.
+    /// Returns a clone that uses `consistency`, whatever levels the policy of a key sets.
     pub fn with(&self, consistency: Consistency) -> Self {
-        Self { settings: CallSettings { consistency, ..self.settings }, ..self.clone() }
+        self.choosing(Choices::exactly(consistency))
+    }
+
+    /// Returns a clone that names these options too.
+    pub(crate) fn choosing(&self, chosen: Choices) -> Self {
+        let (consistency, own) = (chosen.consistency(self.settings.consistency), chosen.or(self.settings.own));
+        Self { settings: CallSettings { consistency, own, ..self.settings }, ..self.clone() }
     }
 
     /// Returns a clone that uses `timeout` for each call, including its retries.
@@ -599,10 +609,22 @@ impl Client {
 
     /// Returns a key's slot, partition, owners and fallback nodes.
     pub async fn whereabouts(&self, key: impl AsRef<[u8]>) -> Result<KeyLocation, ClientError> {
+        Ok(self.locate(key).await?.0)
+    }
+
+    /// Like [`Client::whereabouts`], and also returns the key's policy.
+    pub(crate) async fn locate(
+        &self,
+        key: impl AsRef<[u8]>,
+    ) -> Result<(KeyLocation, Option<Arc<KeyPolicy>>), ClientError> {
         let key = self.key(copy(key));
-        let build_message = |ticket| ClientMessage::Where { ticket, key: key.clone() };
-        match self.calls.ask_any(Some(&key), build_message, self.settings.timeout).await? {
-            ServerMessage::Where { whereabouts, .. } => Ok(whereabouts),
+        let build_message = |ticket| messages::Outgoing {
+            message: ClientMessage::Where { ticket, key: key.clone() },
+            terms: Some(Default::default()),
+        };
+        let reply = self.calls.ask_for_proof(Some(&key), build_message, self.settings.timeout).await?;
+        match reply.message {
+            ServerMessage::Where { whereabouts, .. } => Ok((whereabouts, reply.proof.and_then(|proof| proof.policy))),
             other => Err(unexpected("a key location", &other)),
         }
     }

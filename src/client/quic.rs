@@ -13,7 +13,6 @@ use crate::net::link::{CloseCode, Link, LinkEnd, SendError, Sink};
 use crate::net::options::NetOptions;
 use crate::net::resolve::LOOKUP_TIMEOUT;
 use crate::net::task;
-use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::wire::frame::{Class, FrameError};
 
 /// The time allowed for notifying nodes that the client is closing.
@@ -82,8 +81,8 @@ impl FrameSender for QuicSender {
         })
     }
 
-    fn has_terms(&self) -> bool {
-        self.0.protocol().version() >= SNAPSHOTS_VERSION
+    fn version(&self) -> u16 {
+        self.0.protocol().version()
     }
 
     fn path_stats(&self) -> PathStats {

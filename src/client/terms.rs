@@ -1,4 +1,4 @@
-//! The client's options for serial, bounded-staleness and session calls.
+//! The client's options for serial, bounded-staleness and session calls, and for a fallback level.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -7,7 +7,8 @@ use bytes::Bytes;
 
 use super::calls::Success;
 use super::{Answer, CallSettings, Client, ClientError, boolean, proof};
-use crate::data::consistency::{Consistency, Level};
+use crate::data::choices::Choices;
+use crate::data::consistency::Level;
 use crate::data::op::{Condition, Op, Request, SetExpiry};
 use crate::data::terms::{Proof, TermsError};
 use crate::data::token::SessionToken;
@@ -32,6 +33,13 @@ impl Client {
         Self { settings: CallSettings { max_age_ms, ..self.settings }, ..self.clone() }
     }
 
+    /// Returns a clone whose calls settle for `level` if their node reaches too few others. The receipt of such a call is
+    /// [degraded](crate::data::consistency::Receipt::is_degraded). `None` turns the fallback of a key's policy off. Serial
+    /// calls and scans are not affected.
+    pub fn fallback(&self, level: Option<Level>) -> Self {
+        self.choosing(Choices { fallback: level.into(), ..Choices::default() })
+    }
+
     /// Returns a clone that begins a new session, which its own clones share. Each call on a key follows everything that
     /// the session has read from that key or written to it. The clone reads at level `one`; call
     /// [`with`](Client::with) afterwards for another level.
@@ -41,8 +49,12 @@ impl Client {
 
     /// Like [`session`](Client::session), but continues the session of `token`, which may come from any interface.
     pub fn resume_session(&self, token: SessionToken) -> Self {
-        let consistency = Consistency { read: Level::Count(1), ..self.settings.consistency };
-        Self { session: Some(Arc::new(Mutex::new(token))), ..self.with(consistency) }
+        self.choosing(Choices { read: Some(Level::Count(1)), ..Choices::default() }).in_session(token)
+    }
+
+    /// Returns this client with the session of `token`, and with its levels unchanged.
+    pub(crate) fn in_session(self, token: SessionToken) -> Self {
+        Self { session: Some(Arc::new(Mutex::new(token))), ..self }
     }
 
     /// Returns the session's current token, or `None` if this client has no session.
@@ -90,6 +102,7 @@ impl Client {
             max_age_ms: self.settings.max_age_ms.filter(|_| is_read),
             session: self.session_token(),
             if_equal: self.expected.clone(),
+            own: Some(self.settings.own).filter(|own| *own != Choices::implied(request.consistency)),
         };
         let terms = (terms != ClientTerms::default() || proof::is_wanted()).then_some(&terms);
         let mut proof = Proof::default();

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use toml::de::DeValue;
 
 use super::syntax;
+use crate::data::choices::check_fallback;
 use crate::data::consistency::Level;
 use crate::net::fingerprint::Fingerprint;
 
@@ -169,6 +170,16 @@ pub fn listen() -> Kind<SocketAddr> {
 pub fn level() -> Kind<Level> {
     let allowed = "one, two, three, quorum, all, local-quorum, each-quorum, any (to write) or a number";
     Kind::new(|raw| level_of(&raw), Level::to_string, allowed)
+}
+
+/// A fallback level for a cluster with `replicas` owners, or `none`.
+pub(super) fn fallback_level(replicas: u8) -> Kind<Option<Level>> {
+    let read = move |raw: Raw| match raw.text() {
+        Some("none") => Some(None),
+        _ => level_of(&raw).filter(|level| check_fallback(*level, replicas).is_ok()).map(Some),
+    };
+    let show = |level: &Option<Level>| level.map_or("none".into(), |level| level.to_string());
+    Kind::new(read, show, "none, any, one, quorum, local-quorum or a number up to the number of replicas")
 }
 
 /// A consistency level, or `none`.

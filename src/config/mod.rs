@@ -20,12 +20,12 @@ use crate::data::consistency::Consistency;
 use crate::data::id::NodeId;
 use crate::host::options::{HostSettings, LogConfig, NodeConfig, Password, TlsConfig};
 use crate::node::membership::SwimOptions;
-use crate::ring::layout::{Layout, Member};
+use crate::ring::layout::{Layout, Member, REPLICAS_MAX};
 use crate::wire::codec::MESSAGE_BYTES_MAX;
 
 use kinds::{
-    address, addresses, advertised, fingerprints, level, level_or_none, listen, name, passwords, path, size, switch,
-    text_kind, time_ms, whole,
+    address, addresses, advertised, fallback_level, fingerprints, level, level_or_none, listen, name, passwords, path,
+    size, switch, text_kind, time_ms, whole,
 };
 use reader::{ConfigError, Meaning, Place, Problem, Reader, Section, place_in};
 pub use syntax::{duration, host_port};
@@ -215,7 +215,7 @@ fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path, extra: &mu
         config.layout = first_layout.unwrap_or(config.layout);
     }
     read_limits(reader, root, &mut config);
-    read_consistency(reader, root, &mut config);
+    read_consistency(reader, root, &mut config, &mut extra.host);
     config.swim = read_swim(reader, root);
     extra.host.backup = backup::read(reader, root, base);
     let log = reader.section(root, "log");
@@ -356,7 +356,7 @@ fn read_limits<'a>(reader: &mut Reader<'a>, root: &Section<'a>, config: &mut Nod
     limits.requests_max = reader.or(&section, "requests_max", whole(1, 1_000_000), limits.requests_max);
 }
 
-fn read_consistency<'a>(reader: &mut Reader<'a>, root: &Section<'a>, config: &mut NodeConfig) {
+fn read_consistency<'a>(reader: &mut Reader<'a>, root: &Section<'a>, config: &mut NodeConfig, host: &mut HostSettings) {
     let section = reader.section(root, "consistency");
     let default = config.consistency;
     config.consistency = Consistency {
@@ -366,6 +366,8 @@ fn read_consistency<'a>(reader: &mut Reader<'a>, root: &Section<'a>, config: &mu
         zones: reader.or(&section, "zones", whole(1, 7), default.zones),
         owners_only: reader.or(&section, "owners_only", switch(), default.owners_only),
     };
+    let replicas = config.first_layout().map_or(REPLICAS_MAX, |layout| layout.replicas);
+    host.fallback = reader.or(&section, "fallback", fallback_level(replicas), None);
     config.timeout_ms = reader.or(&section, "timeout", time_ms(1, 600_000), config.timeout_ms);
 }
 

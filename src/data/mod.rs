@@ -19,6 +19,7 @@
 #![warn(missing_docs)]
 
 pub(crate) mod acl;
+pub(crate) mod choices;
 pub mod clock;
 pub mod consistency;
 pub mod context;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::consistency::{Consistency, Receipt};
+use super::consistency::{Consistency, Level, Receipt};
 use super::decimal::Decimal;
 use super::extended::{self, Access, Extended, Tag};
 use super::id::{Namespace, NodeId, OpId, Partition};
@@ -607,10 +607,17 @@ fn at_once(entries: u64, bytes: u64) -> String {
 
 fn unavailable(needed: u8, reachable: u8, missing: &[String]) -> String {
     let missing = names(missing);
-    if reachable < needed {
-        return format!("needs {needed} replicas and only {reachable} can be reached; missing: {missing}");
+    let (cause, enough) = match reachable < needed {
+        true => (format!("needs {needed} replicas and only {reachable} can be reached"), reachable),
+        false => (format!("needs other replicas than the {reachable} that can be reached"), reachable.min(1)),
+    };
+    match enough {
+        0 => format!("{cause}; missing: {missing}"),
+        count => {
+            let level = Level::Count(count);
+            format!("{cause}; missing: {missing}; level {level} would have worked, unless the command is serial")
+        }
     }
-    format!("needs other replicas than the {reachable} that can be reached; missing: {missing}")
 }
 
 /// Formats a timeout. `needed` is 0 if the coordinator had not started counting replies or was not waiting for them.

@@ -4,6 +4,11 @@ use super::terms::{Proof, TermsError};
 use super::token::SessionToken;
 
 impl Proof {
+    /// Returns the prefix of the policy that covers the request's key, if one does.
+    pub fn policy_prefix(&self) -> Option<&[u8]> {
+        self.policy.as_ref().map(|policy| &policy.prefix[..])
+    }
+
     /// Returns the error code of a failure for which the response's error has none.
     pub(crate) fn error_code(&self) -> Option<&'static str> {
         match self.error.as_ref()? {
@@ -36,6 +41,7 @@ impl Proof {
             session,
             time_ms: later.time_ms.or(self.time_ms),
             error: later.error,
+            policy: later.policy.or(self.policy),
         }
     }
 }

@@ -2,9 +2,13 @@
 //!
 //! `Request`, `Receipt` and `RequestError` have been released and cannot grow, so these types travel beside them.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::choices::KeyPolicy;
+use super::consistency::Level;
 use super::op::{Key, RequestError};
 use super::token::SessionToken;
 
@@ -21,6 +25,12 @@ pub(crate) struct Terms {
     pub if_equal: Option<Bytes>,
     /// The request's part in a serial transaction or script.
     pub step: Option<UnitStep>,
+    /// The level to settle for if too few nodes can be reached. Protocol 7 has no place for this and the next field.
+    #[serde(skip)]
+    pub fallback: Option<Level>,
+    /// The policy of the request's key, which the receipt names.
+    #[serde(skip)]
+    pub policy: Option<Arc<KeyPolicy>>,
 }
 
 impl Terms {
@@ -99,6 +109,9 @@ pub struct Proof {
     pub(crate) time_ms: Option<u64>,
     /// The exact cause of a failure. The response holds the nearest released error.
     pub(crate) error: Option<TermsError>,
+    /// The policy of the request's key. It travels beside the proof, because protocol 7 has no place for it.
+    #[serde(skip)]
+    pub(crate) policy: Option<Arc<KeyPolicy>>,
 }
 
 /// The reason why a request did not get the guarantee that it asked for. The request was not applied.

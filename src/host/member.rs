@@ -5,11 +5,14 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 
 use super::reply::{AwaitedReply, HungUp, Reply};
-use super::telemetry::{Promise, scoped_reply};
+use super::telemetry::{Promise, note_consistency, scoped_reply};
 use super::wakeups::{Place, Wakeups};
-use crate::data::op::{Key, Request, Response};
+use crate::data::choices::{Choices, KeyPolicy, Rule};
+use crate::data::consistency::{Consistency, Level};
+use crate::data::op::{Key, Op, Request, Response};
 use crate::data::terms::{Proof, Terms, UnitAction};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::policies::{self, Sources};
 use crate::ring::view::View;
 
 /// A member of a cluster, as its Redis frontend sees it.
@@ -19,6 +22,11 @@ pub(crate) trait Member: Send + Sync {
     fn view(&self) -> Arc<View>;
 
     fn has_policies(&self) -> bool;
+
+    /// Returns the setting `consistency.fallback`.
+    fn fallback(&self) -> Option<Level> {
+        None
+    }
 
     /// Queues a request for its lane. `sole` is as in `ReplyTo::Door`.
     fn enter_with(&self, request: Request, terms: Option<Box<Terms>>, reply: Reply, sole: bool);
@@ -40,6 +48,33 @@ impl dyn Member + '_ {
     /// Returns true if a policy makes the commands on `key` serial.
     pub(crate) fn is_serial(&self, key: &Key) -> bool {
         self.has_policies() && self.view().is_serial(key)
+    }
+
+    /// Returns the policy that applies to `key`.
+    pub(crate) fn policy_of(&self, key: &Key) -> Option<Arc<KeyPolicy>> {
+        self.has_policies().then(|| self.view().policy_of(key).cloned())?
+    }
+
+    pub(crate) fn has_level_policies(&self) -> bool {
+        self.has_policies() && self.view().policies().iter().any(|policy| policy.rule != Rule::Serial)
+    }
+
+    /// Completes a Redis or HTTP client's request, which has named its `own` options, from its key's policy and this node.
+    pub(crate) fn complete(&self, request: &mut Request, terms: &mut Terms, own: Choices) {
+        let sources = Sources { own, fallback: self.fallback(), planted: self.injected_bug() };
+        if self.has_policies() || sources.fallback.or(own.fallback.value()).is_some() {
+            policies::apply(&self.view(), request, terms, sources);
+            note_consistency(request.consistency);
+        }
+    }
+
+    /// Returns the consistency and the fallback level that a request on `key` would get.
+    pub(crate) fn levels_of(&self, key: &Key, consistency: Consistency, own: Choices) -> (Consistency, Option<Level>) {
+        let (mut request, mut terms) =
+            (Request { consistency, ..Request::new(key.clone(), Op::Exists) }, Terms::default());
+        let sources = Sources { own, fallback: self.fallback(), planted: self.injected_bug() };
+        policies::apply(&self.view(), &mut request, &mut terms, sources);
+        (request.consistency, terms.fallback)
     }
 
     /// Runs the request of a client that waits for its response. It has a proof if it has terms, or its key has a policy.

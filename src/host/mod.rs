@@ -283,7 +283,7 @@ impl Host {
         }
         let requests_max = config.limits.requests_max as usize;
         let waiting_bytes_max = resources::waiting_bytes_max(config.memory_bytes) as usize;
-        let limits = (requests_max, waiting_bytes_max);
+        let limits = (requests_max, waiting_bytes_max, settings.fallback);
         let handle = Handle::new(
             me,
             incarnation,

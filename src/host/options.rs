@@ -9,7 +9,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
-use crate::data::consistency::Consistency;
+use crate::data::consistency::{Consistency, Level};
 use crate::data::id::NodeId;
 use crate::host::backup::BackupSettings;
 use crate::host::telemetry::TelemetrySettings;
@@ -103,6 +103,8 @@ pub(crate) struct HostSettings {
     pub restores_default_user: bool,
     /// True if [`NEW_CLUSTER_VARIABLE`] is set.
     pub is_new_cluster: bool,
+    /// `consistency.fallback`: the level that a Redis or HTTP request settles for, unless it names a level itself.
+    pub fallback: Option<Level>,
 }
 
 impl Default for HostSettings {
@@ -110,6 +112,7 @@ impl Default for HostSettings {
         Self {
             restores_default_user: false,
             is_new_cluster: false,
+            fallback: None,
             join: Vec::new(),
             configured_origin: None,
             member: None,

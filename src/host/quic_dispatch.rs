@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use crate::data::id::NodeId;
+use crate::data::terms::Terms;
 use crate::host::access::quic as access;
 use crate::host::clock;
 use crate::host::faults;
@@ -14,7 +15,7 @@ use crate::host::gossip::{GossipInput, GossipSender};
 use crate::host::handle::{Handle, WeakHandle};
 use crate::host::inbox::{Arrival, PeerMessages};
 use crate::host::peers::Inbound;
-use crate::host::reply::{ScanReplyTo, send_to_client};
+use crate::host::reply::{ScanReplyTo, send_to_client, send_with_policy};
 #[doc(hidden)]
 pub use crate::host::shared::TrafficCounts;
 use crate::net::link::{CloseCode, Link};
@@ -117,11 +118,11 @@ impl QuicDispatcher {
                 AdminFrame::Reply { .. } => return Err("the frame is a reply, not a request".to_owned()),
             }
         } else if codec::is_v7(frame) && link.peer().role() == Role::Client {
-            let ClientMessageV7::Request { ticket, request, terms } =
-                codec::decode_v7(frame, self.frame_bytes_max).map_err(|error| error.to_string())?;
-            if access::admit_terms(handle.access(), link, ticket, &request, &terms) {
-                handle.submit_native(request, Some(Box::new(terms.into())), link.clone(), ticket);
-            }
+            handle_message_v7(
+                handle,
+                link,
+                codec::decode_v7(frame, self.frame_bytes_max).map_err(|error| error.to_string())?,
+            );
         } else if link.peer().role() == Role::Client {
             let message = codec::decode(frame, self.frame_bytes_max).map_err(|error| error.to_string())?;
             if access::admit(handle.access(), link, &message) {
@@ -285,6 +286,25 @@ impl<'a> Sorted<'a> {
 
 #[doc(hidden)]
 pub use QuicDispatcher as Reception;
+
+fn handle_message_v7(handle: &Handle, link: &Link, message: ClientMessageV7) {
+    let (ticket, request, terms, own) = match message {
+        ClientMessageV7::Request { ticket, request, terms } => (ticket, request, terms, None),
+        ClientMessageV7::RequestWithChoices { ticket, request, terms, own } => (ticket, request, terms, Some(own)),
+        ClientMessageV7::Where { ticket, key } => {
+            if access::admit(handle.access(), link, &ClientMessage::Where { ticket, key: key.clone() }) {
+                let message = ServerMessage::Where { ticket, whereabouts: handle.whereabouts(&key) };
+                send_with_policy(link, message, handle.as_member().policy_of(&key));
+            }
+            return;
+        }
+    };
+    if access::admit_terms(handle.access(), link, ticket, &request, &terms) {
+        // A client that only names its options asks for no proof.
+        let terms = if own.is_some() { Terms::from(terms).unless_default() } else { Some(Box::new(terms.into())) };
+        handle.submit_native(request, (terms, own), link.clone(), ticket);
+    }
+}
 
 #[cfg(test)]
 mod tests {

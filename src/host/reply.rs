@@ -10,10 +10,12 @@ use super::handle::Handle;
 use super::request_metrics::InFlight;
 use super::telemetry::Phases;
 use super::{clock, submit};
+use crate::data::choices::KeyPolicy;
 use crate::data::op::{self, Request, RequestError, Response, ScanPage};
 use crate::data::terms::{Proof, Terms, UnitAction};
 use crate::net::link::{Link, SendError};
 use crate::node::coordinator::AWAITED_US;
+use crate::ring::record::{OUTCOMES_VERSION, SNAPSHOTS_VERSION};
 use crate::wire::client::{ServerMessage, ServerMessageV7};
 use crate::wire::codec;
 use crate::wire::frame::{Class, FrameError};
@@ -207,7 +209,8 @@ impl Requester {
                 reply.answer(response);
             }
             ReplyTo::Native { link, ticket, mut under_way } => {
-                let proof = self.terms.map(|_| proof.unwrap_or_default());
+                let proof =
+                    self.terms.map(|terms| Box::new(Proof { policy: terms.policy, ..*proof.unwrap_or_default() }));
                 if let Some(observation) = &mut under_way.native {
                     observation.finish(&response, proof.as_deref(), &link, now_us);
                 }
@@ -375,10 +378,18 @@ fn send_response(link: &Link, ticket: u64, mut response: Response, proof: Option
     if response.result.as_ref().is_ok_and(|reply| reply_bytes(reply) > ANSWER_BYTES_MAX) {
         response = response.too_large(ANSWER_BYTES_MAX as u64);
     }
-    let (frame, response) = match proof {
+    // A policy can give terms to the request of a client that knows none.
+    let version = link.protocol().version();
+    let (frame, response) = match proof.filter(|_| version >= SNAPSHOTS_VERSION).map(|proof| *proof) {
+        Some(ref proof @ Proof { policy: Some(ref policy), .. }) if version >= OUTCOMES_VERSION => {
+            let message = ServerMessage::Response { ticket, response: response.clone() };
+            (frame_with_policy(message, proof.clone(), policy), response)
+        }
         Some(proof) => {
-            let message = ServerMessageV7::Response { ticket, response, proof: *proof };
-            let (frame, ServerMessageV7::Response { response, .. }) = (codec::encode_v7(&message), message);
+            let message = ServerMessageV7::Response { ticket, response, proof };
+            let (frame, ServerMessageV7::Response { response, .. }) = (codec::encode_v7(&message), message) else {
+                return;
+            };
             (frame, response)
         }
         None => {
@@ -390,6 +401,17 @@ fn send_response(link: &Link, ticket: u64, mut response: Response, proof: Option
     if let Err(SendError::Unframeable(FrameError::TooLarge { max, .. })) = try_send_to_client(link, &frame) {
         send_to_client(link, &ServerMessage::Response { ticket, response: response.too_large(max as u64) });
     }
+}
+
+/// Like [`send_to_client`], for a client of protocol 8 that has asked for the policy of a key too.
+pub(super) fn send_with_policy(link: &Link, message: ServerMessage, policy: Option<Arc<KeyPolicy>>) {
+    let Some(policy) = policy else { return send_to_client(link, &message) };
+    // The error has already been logged.
+    let _ = try_send_to_client(link, &frame_with_policy(message, Proof::default(), &policy));
+}
+
+fn frame_with_policy(message: ServerMessage, proof: Proof, policy: &KeyPolicy) -> Bytes {
+    codec::encode_v7(&ServerMessageV7::WithPolicy { message: Box::new(message), proof, policy: policy.clone() })
 }
 
 fn try_send_to_client(link: &Link, frame: &Bytes) -> Result<(), SendError> {

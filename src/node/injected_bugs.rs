@@ -244,6 +244,11 @@ injected_bugs! {
     ReplaysNotResumed = 229, "replays_not_resumed": "a start continues the replay of the writes that preceded a snapshot";
     ReplayingOwnersAnswer = 230, "replaying_owners_answer": "an owner answers no peer while it replays its own writes";
     EmptyBucketsSkipped = 232, "empty_buckets_skipped": "a full sync removes the rows of a bucket in which its sender has none";
+    ShortestPrefixWins = 213, "shortest_prefix_wins": "of the policies that cover a key, the longest prefix applies";
+    PoliciesOverrideRequests = 214, "policies_override_requests": "a request's own option overrides its key's policy";
+    FallbacksUnmarked = 215, "fallbacks_unmarked": "the receipt of a request that has settled for a lower level is degraded";
+    FallbacksTooLate = 216, "fallbacks_too_late": "a request settles for its fallback level before its deadline";
+    FallbacksWriteAgain = 217, "fallbacks_write_again": "a write that falls back is the same operation, applied once";
     TurnsUnordered = 210, "turns_unordered": "a unit waits for its declared keys in one fixed order";
     CyclesKept = 211, "cycles_kept": "units that wait for each other's computed keys break the cycle";
     WatchedWritesMissed = 212, "watched_writes_missed": "a write to a watched key aborts a default transaction";

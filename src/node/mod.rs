@@ -52,6 +52,7 @@ pub mod injected_bugs;
 pub mod io;
 pub(crate) mod lane;
 pub mod membership;
+pub(crate) mod policies;
 pub mod read_repair;
 mod released;
 #[doc(hidden)]

@@ -1,12 +1,14 @@
-//! Policies: rules in the cluster record that make all commands on some keys serial.
+//! Policies: rules in the cluster record that choose the consistency of all commands on some keys.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::record::{CommandError, Record, SNAPSHOTS_VERSION};
+use super::record::{CommandError, OUTCOMES_VERSION, Record, SNAPSHOTS_VERSION};
+use crate::data::choices::{Choices, KeyPolicy, Rule, check_fallback};
+use crate::data::consistency::Consistency;
 use crate::data::id::Namespace;
 use crate::data::op::Key;
 
@@ -14,7 +16,7 @@ use crate::data::op::Key;
 const POLICIES_MAX: usize = 64;
 const PREFIX_BYTES_MAX: usize = 256;
 
-/// The rule that commands on the keys with a prefix are serial.
+/// The keys that a policy covers.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub(crate) struct Policy {
     pub namespace: Namespace,
@@ -22,12 +24,12 @@ pub(crate) struct Policy {
 }
 
 impl Policy {
-    pub(crate) fn serial(namespace: Namespace, prefix: impl Into<Bytes>) -> Self {
+    pub(crate) fn new(namespace: Namespace, prefix: impl Into<Bytes>) -> Self {
         Self { namespace, prefix: prefix.into() }
     }
 
-    pub(crate) fn covers(&self, key: &Key) -> bool {
-        key.namespace == self.namespace && key.bytes.starts_with(&self.prefix)
+    pub(crate) fn with_rule(&self, rule: Rule) -> KeyPolicy {
+        KeyPolicy { namespace: self.namespace, prefix: self.prefix.clone(), rule }
     }
 }
 
@@ -37,38 +39,77 @@ impl fmt::Display for Policy {
     }
 }
 
-/// Fails unless a cluster at `version` may have these policies.
-pub(crate) fn validate(policies: &BTreeSet<Policy>, version: u16) -> Result<(), CommandError> {
-    let longest = policies.iter().map(|policy| policy.prefix.len()).max();
-    Err(CommandError::BadPolicy(match longest {
-        Some(_) if version < SNAPSHOTS_VERSION => {
-            format!("policies need cluster version {SNAPSHOTS_VERSION}; run `tidewater upgrade finalize` first")
+/// Fails unless a cluster at `version` may have policies that make the keys `serial` serial, and give others these `levels`.
+pub(crate) fn validate(
+    serial: &BTreeSet<Policy>,
+    levels: &BTreeMap<Policy, Choices>,
+    version: u16,
+) -> Result<(), CommandError> {
+    let all = || serial.iter().chain(levels.keys());
+    let needed = if levels.is_empty() { SNAPSHOTS_VERSION } else { OUTCOMES_VERSION };
+    Err(CommandError::BadPolicy(match all().map(|policy| policy.prefix.len()).max() {
+        Some(_) if version < needed => {
+            format!("such policies need cluster version {needed}; run `tidewater upgrade finalize` first")
         }
         Some(bytes) if bytes > PREFIX_BYTES_MAX => {
             format!("the prefix has {bytes} bytes; at most {PREFIX_BYTES_MAX} are allowed")
         }
-        _ if policies.len() > POLICIES_MAX => format!("a cluster can have at most {POLICIES_MAX} policies"),
-        _ if policies.iter().any(|policy| policy.namespace.0 >= Namespace::COUNT) => {
+        _ if all().count() > POLICIES_MAX => format!("a cluster can have at most {POLICIES_MAX} policies"),
+        _ if all().any(|policy| policy.namespace.0 >= Namespace::COUNT) => {
             format!("the database must be from 0 to {}", Namespace::COUNT - 1)
         }
-        _ => return Ok(()),
+        _ => match levels.keys().find(|policy| serial.contains(policy)) {
+            Some(policy) => format!("keys with {policy} are serial; remove that policy first"),
+            None => return Ok(()),
+        },
     }))
 }
 
 impl Record {
-    /// Returns the next record, in which `edit` has changed the policies.
-    pub(super) fn with_policies(&self, edit: impl FnOnce(&mut BTreeSet<Policy>) -> bool) -> Result<Self, CommandError> {
+    /// Returns all policies, in the order in which a key is compared with them: the longest prefix comes first.
+    pub(crate) fn key_policies(&self) -> Vec<KeyPolicy> {
+        let levels = self.levels.iter().map(|(policy, choices)| policy.with_rule(Rule::Levels(*choices)));
+        let mut all: Vec<_> = self.policies.iter().map(|policy| policy.with_rule(Rule::Serial)).chain(levels).collect();
+        all.sort_by_key(|policy| std::cmp::Reverse(policy.prefix.len()));
+        all
+    }
+
+    /// Returns the policy that would apply to the keys of `policy` without it.
+    pub(crate) fn wider_policy(&self, policy: &Policy) -> Option<KeyPolicy> {
+        let shortest = Key { namespace: policy.namespace, bytes: policy.prefix.clone() };
+        self.key_policies().into_iter().find(|other| other.covers(&shortest) && other.prefix != policy.prefix)
+    }
+
+    /// Returns the next record, in which the keys of `policy` have this rule, or none.
+    pub(super) fn with_policy(&self, policy: &Policy, rule: Option<Rule>) -> Result<Self, CommandError> {
         let mut next = self.successor();
-        edit(&mut next.policies);
-        validate(&next.policies, next.version)?;
+        next.levels.remove(policy);
+        match rule {
+            None => drop(next.policies.remove(policy)),
+            Some(Rule::Serial) => drop(next.policies.insert(policy.clone())),
+            Some(Rule::Levels(choices)) => {
+                self.check_levels(choices).map_err(CommandError::BadPolicy)?;
+                next.levels.insert(policy.clone(), choices);
+            }
+        }
+        validate(&next.policies, &next.levels, next.version)?;
         // A new epoch would restart the current phase of a layout change.
         if self.is_stable() { Ok(next) } else { Err(CommandError::InProgress) }
+    }
+
+    fn check_levels(&self, choices: Choices) -> Result<(), String> {
+        let (consistency, replicas) = (choices.consistency(Consistency::default()), self.layout.replicas);
+        consistency.check_zones(self.layout.zones().len())?;
+        consistency.check(replicas)?;
+        choices.fallback.value().map_or(Ok(()), |level| check_fallback(level, replicas))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data::choices::Choice;
+    use crate::data::consistency::Level;
     use crate::data::id::NodeId;
     use crate::ring::record::tests::finalized;
     use crate::ring::record::{Command, RECORD_VERSION};
@@ -76,7 +117,7 @@ mod tests {
     use crate::ring::view::View;
 
     fn add(record: &Record, db: u16, prefix: impl Into<Bytes>) -> Result<Record, CommandError> {
-        record.after(&Command::AddPolicy(Policy::serial(Namespace(db), prefix)), |_| true)
+        record.after(&Command::AddPolicy(Policy::new(Namespace(db), prefix)), |_| true)
     }
 
     #[test]
@@ -101,6 +142,38 @@ mod tests {
             (add(&empty, 0, vec![0; 257]), "at most 256"),
             (add(&empty, 16, "x"), "0 to 15"),
             (add(&Record { version: RECORD_VERSION, ..empty }, 0, "x"), "upgrade finalize"),
+        ] {
+            assert!(refused.unwrap_err().to_string().contains(cause), "{cause}");
+        }
+    }
+
+    fn set(record: &Record, prefix: &'static str, choices: Choices) -> Result<Record, CommandError> {
+        record.after(&Command::SetLevels(Policy::new(Namespace(0), prefix), choices), |_| true)
+    }
+
+    #[test]
+    fn the_longest_prefix_wins_whichever_rule_it_has() {
+        let one = Choices::exactly(Consistency::ONE);
+        let record = set(&add(&finalized(3, &["a", "b", "c"]), 0, "a:").unwrap(), "", one).unwrap();
+        let record = set(&record, "a:soft:", one).unwrap();
+        let is_serial =
+            |record: &Record| ["b", "a:1", "a:soft:1"].map(|key| View::of_record(record).is_serial(&Key::new(key)));
+        assert_eq!(is_serial(&record), [false, true, false]);
+        assert_eq!(is_serial(&add(&record, 0, "").unwrap()), [true, true, false]);
+        let removal = Command::RemovePolicy(Policy::new(Namespace(0), "a:soft:"));
+        assert_eq!(is_serial(&record.after(&removal, |_| true).unwrap()), [false, true, true]);
+    }
+
+    #[test]
+    fn levels_must_be_possible_and_replace_no_serial_policy() {
+        let (record, none) = (add(&finalized(3, &["a", "b", "c"]), 0, "lock:").unwrap(), Choices::default());
+        let one = Choices::exactly(Consistency::ONE);
+        for (refused, cause) in [
+            (set(&record, "lock:", one), "remove that policy first"),
+            (set(&record, "x", Choices { read: Some(Level::Any), ..none }), "READ any"),
+            (set(&record, "x", Choices { durable: Choice::On(Level::All), ..none }), "raise WRITE"),
+            (set(&record, "x", Choices { fallback: Choice::On(Level::Count(4)), ..none }), "FALLBACK 4"),
+            (set(&Record { version: SNAPSHOTS_VERSION, ..record.clone() }, "x", one), "version 8"),
         ] {
             assert!(refused.unwrap_err().to_string().contains(cause), "{cause}");
         }

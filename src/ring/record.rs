@@ -16,6 +16,7 @@ use super::policy::{self, Policy};
 use super::record_encoding::EncodedRecord;
 use super::recovery::{EPOCH_LEAP, Recovery};
 use super::view::View;
+use crate::data::choices::{Choices, Rule};
 use crate::data::id::{NodeId, Partition};
 
 /// The cluster (protocol) version until the cluster is finalized. Nodes of the first release support only this version.
@@ -97,8 +98,10 @@ pub(crate) struct Record {
     /// The epoch (revision of this record) in which each member joined, unless it belongs to the first layout. It
     /// distinguishes a member from an earlier one of the same name.
     pub joined: BTreeMap<NodeId, u64>,
-    /// The rules that make keys serial. Empty below cluster version 7.
+    /// The policies that make keys serial. Empty below cluster version 7.
     pub policies: BTreeSet<Policy>,
+    /// The policies that give keys other levels. Empty below cluster version 8.
+    pub levels: BTreeMap<Policy, Choices>,
     /// A random number that distinguishes new clusters with the same first layout. It is 0 in an upgraded cluster,
     /// because an earlier release must be able to read the votes of an interrupted finalization.
     pub salt: u64,
@@ -127,8 +130,9 @@ pub(crate) enum Command {
     /// This and the following variant need cluster version 7.
     AddPolicy(Policy),
     RemovePolicy(Policy),
-    /// Needs cluster version 8.
+    /// This and the following variant need cluster version 8.
     SetFallbacks(Fallbacks),
+    SetLevels(Policy, Choices),
 }
 
 /// The reason why a [`Command`] was not carried out.
@@ -191,6 +195,7 @@ impl Record {
             evicted: BTreeSet::new(),
             joined: BTreeMap::new(),
             policies: BTreeSet::new(),
+            levels: BTreeMap::new(),
             salt: 0,
             fallbacks: Fallbacks::All,
         }
@@ -265,7 +270,8 @@ impl Record {
             Command::Evict { node, .. } => !self.is_active(*node),
             Command::Recover(recovery) => recovery.lost.iter().all(|node| !self.is_active(*node)),
             Command::AddPolicy(policy) => self.policies.contains(policy),
-            Command::RemovePolicy(policy) => !self.policies.contains(policy),
+            Command::RemovePolicy(policy) => !self.policies.contains(policy) && !self.levels.contains_key(policy),
+            Command::SetLevels(policy, choices) => self.levels.get(policy) == Some(choices),
             Command::SetFallbacks(wanted) => self.fallbacks.settled() == wanted.settled(),
         }
     }
@@ -275,8 +281,9 @@ impl Record {
         match command {
             Command::Finalize if !self.is_stable() => Err(CommandError::InProgress),
             Command::Finalize => Ok(Self { version: LATEST_VERSION, ..self.successor() }),
-            Command::AddPolicy(policy) => self.with_policies(|all| all.insert(policy.clone())),
-            Command::RemovePolicy(policy) => self.with_policies(|all| all.remove(policy)),
+            Command::AddPolicy(policy) => self.with_policy(policy, Some(Rule::Serial)),
+            Command::SetLevels(policy, choices) => self.with_policy(policy, Some(Rule::Levels(*choices))),
+            Command::RemovePolicy(policy) => self.with_policy(policy, None),
             Command::SetFallbacks(wanted) => self.with_fallbacks(*wanted, is_up),
             _ if self.version == FIRST_VERSION => Err(CommandError::NotFinalized),
             Command::Apply(layout) => self.after_apply(layout, is_up),
@@ -305,7 +312,7 @@ impl Record {
         let is_valid = |layout: &Layout| layout.validate().is_ok() && layout.partitions == self.layout.partitions;
         is_valid(&self.layout)
             && self.change.as_ref().is_none_or(|change| is_valid(&change.other))
-            && policy::validate(&self.policies, self.version).is_ok()
+            && policy::validate(&self.policies, &self.levels, self.version).is_ok()
     }
 
     /// Returns true if all owners of some partition are evicted (declared dead), so that no node can take over its data.

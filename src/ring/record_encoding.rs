@@ -8,6 +8,7 @@ use super::circle::Fallbacks;
 use super::layout::Layout;
 use super::policy::Policy;
 use super::record::{Change, Record};
+use crate::data::choices::Choices;
 use crate::data::id::NodeId;
 
 #[derive(Serialize, Deserialize)]
@@ -33,20 +34,40 @@ enum OptionalParts {
         policies: BTreeSet<Policy>,
         salt: u64,
     },
-    /// Needs cluster version 8.
+    /// This and the following variant need cluster version 8.
     WithFallbacks {
         change: Option<Change>,
         policies: BTreeSet<Policy>,
         salt: u64,
         fallbacks: Fallbacks,
     },
+    WithLevels {
+        change: Option<Change>,
+        policies: BTreeSet<Policy>,
+        salt: u64,
+        fallbacks: Fallbacks,
+        levels: BTreeMap<Policy, Choices>,
+    },
 }
 
 impl From<Record> for EncodedRecord {
     fn from(record: Record) -> Self {
-        let Record { origin, epoch, settled, version, layout, change, evicted, joined, policies, salt, fallbacks } =
-            record;
+        let Record {
+            origin,
+            epoch,
+            settled,
+            version,
+            layout,
+            change,
+            evicted,
+            joined,
+            policies,
+            levels,
+            salt,
+            fallbacks,
+        } = record;
         let optional = match change {
+            change if !levels.is_empty() => OptionalParts::WithLevels { change, policies, salt, fallbacks, levels },
             change if !fallbacks.is_all() => OptionalParts::WithFallbacks { change, policies, salt, fallbacks },
             change if !policies.is_empty() || salt != 0 => OptionalParts::All { change, policies, salt },
             Some(change) => OptionalParts::Change(change),
@@ -59,12 +80,17 @@ impl From<Record> for EncodedRecord {
 impl From<EncodedRecord> for Record {
     fn from(encoded: EncodedRecord) -> Self {
         let EncodedRecord { origin, epoch, settled, version, layout, optional, evicted, joined } = encoded;
+        let mut levels = BTreeMap::new();
         let (change, policies, salt, fallbacks) = match optional {
             OptionalParts::None => (None, BTreeSet::new(), 0, Fallbacks::All),
             OptionalParts::Change(change) => (Some(change), BTreeSet::new(), 0, Fallbacks::All),
             OptionalParts::All { change, policies, salt } => (change, policies, salt, Fallbacks::All),
             OptionalParts::WithFallbacks { change, policies, salt, fallbacks } => (change, policies, salt, fallbacks),
+            OptionalParts::WithLevels { change, policies, salt, fallbacks, levels: stored } => {
+                levels = stored;
+                (change, policies, salt, fallbacks)
+            }
         };
-        Self { origin, epoch, settled, version, layout, change, evicted, joined, policies, salt, fallbacks }
+        Self { origin, epoch, settled, version, layout, change, evicted, joined, policies, levels, salt, fallbacks }
     }
 }

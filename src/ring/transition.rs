@@ -13,9 +13,9 @@ use std::sync::Arc;
 
 use super::circle::Fallbacks;
 use super::layout::{Layout, Member};
-use super::policy::Policy;
 use super::record::{FIRST_VERSION, Phase, Record};
 use super::view::View;
+use crate::data::choices::{KeyPolicy, Rule};
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::Key;
 
@@ -24,7 +24,7 @@ use crate::data::op::Key;
 pub(super) struct Epoch {
     number: u64,
     origin: u64,
-    policies: Vec<Policy>,
+    policies: Vec<Arc<KeyPolicy>>,
     fallbacks: Fallbacks,
     version: u16,
     settled: u64,
@@ -64,7 +64,7 @@ impl View {
         let epoch = Epoch {
             number: record.epoch,
             origin: record.origin ^ record.salt,
-            policies: record.policies.iter().cloned().collect(),
+            policies: record.key_policies().into_iter().map(Arc::new).collect(),
             fallbacks: record.fallbacks,
             version: record.version,
             settled: record.settled,
@@ -106,7 +106,18 @@ impl View {
     /// Returns true if a policy makes the commands on `key` serial.
     #[inline]
     pub(crate) fn is_serial(&self, key: &Key) -> bool {
-        self.epoch.policies.iter().any(|policy| policy.covers(key))
+        self.policy_of(key).is_some_and(|policy| policy.rule == Rule::Serial)
+    }
+
+    /// Returns the policy that applies to `key`: of those that cover it, the one with the longest prefix.
+    #[inline]
+    pub(crate) fn policy_of(&self, key: &Key) -> Option<&Arc<KeyPolicy>> {
+        self.policies().iter().find(|policy| policy.covers(key))
+    }
+
+    /// Returns all policies, with the longest prefix first.
+    pub(crate) fn policies(&self) -> &[Arc<KeyPolicy>] {
+        &self.epoch.policies
     }
 
     /// Returns the cluster version, which determines the messages and formats that a node may use.

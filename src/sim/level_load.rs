@@ -11,6 +11,7 @@
 //! | `U` | like `G` under a policy, of which most reads opt out |
 //! | `A`, `B` | a string and a set with plain writes, which are read with a maximum age |
 //! | `Q`, `R`, `X` | lists (`list_load`) |
+//! | `F` | not a key: fallback levels and policies with levels (`policy_load`) |
 //! | `M`, `D` | not keys: Redis clients (`redis`) |
 
 use std::collections::BTreeMap;
@@ -45,7 +46,7 @@ pub(crate) fn has_clock_leap(plan: &Plan) -> bool {
 /// Returns the policies that the plan's keys need.
 pub(crate) fn policies(plan: &Plan) -> impl Iterator<Item = Policy> {
     let kinds = [b'P', b'U'].into_iter().filter(|kind| plan.kinds.contains(kind));
-    kinds.map(|kind| Policy::serial(Namespace::default(), vec![kind]))
+    kinds.map(|kind| Policy::new(Namespace::default(), vec![kind]))
 }
 
 /// A request that a client is going to send. The client fills in its session token.

@@ -28,6 +28,7 @@ mod list_load;
 pub mod load;
 pub mod oracle;
 pub mod plan;
+mod policy_load;
 pub mod random;
 mod redis;
 pub mod shrink;

@@ -11,7 +11,7 @@ use super::redis::is_redis;
 use super::{Checks, Layouts, Scenario};
 
 /// Each workload, with the letters of its keys (`load`, `typed_load`, `level_load`, `redis`).
-const WORKLOADS: [(&str, &[u8]); 14] = [
+const WORKLOADS: [(&str, &[u8]); 15] = [
     ("counters", b"cdt"),
     ("strings", b"r"),
     ("sets", b"s"),
@@ -26,6 +26,7 @@ const WORKLOADS: [(&str, &[u8]); 14] = [
     ("sessions", b"VG"),
     ("max_age", b"AB"),
     ("lists", b"QQRX"),
+    ("fallbacks", b"F"),
 ];
 
 /// The aims whose plans take any workload and any further fault. The checkers of the others rely on their exact plans.

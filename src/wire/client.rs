@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::data::choices::{Choices, KeyPolicy};
 use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::data::terms::{Proof, Terms};
 use crate::data::token::SessionToken;
@@ -77,6 +78,10 @@ pub(crate) struct ClientTerms {
     pub max_age_ms: Option<u64>,
     pub session: Option<SessionToken>,
     pub if_equal: Option<Bytes>,
+    /// The options that the request names itself, if its consistency does not show them. They travel beside the terms,
+    /// because protocol 7 has no place for them.
+    #[serde(skip)]
+    pub own: Option<Choices>,
 }
 
 impl ClientTerms {
@@ -87,19 +92,45 @@ impl ClientTerms {
 }
 
 impl From<ClientTerms> for Terms {
-    fn from(ClientTerms { serial, max_age_ms, session, if_equal }: ClientTerms) -> Self {
-        Self { serial, max_age_ms, session, if_equal, step: None }
+    fn from(ClientTerms { serial, max_age_ms, session, if_equal, .. }: ClientTerms) -> Self {
+        Self { serial, max_age_ms, session, if_equal, ..Self::default() }
     }
 }
 
 /// A request that needs a client link of version 7. A later release may only append variants.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum ClientMessageV7 {
-    Request { ticket: u64, request: Request, terms: ClientTerms },
+    Request {
+        ticket: u64,
+        request: Request,
+        terms: ClientTerms,
+    },
+    /// This and the following variant need a client link of version 8.
+    RequestWithChoices {
+        ticket: u64,
+        request: Request,
+        terms: ClientTerms,
+        own: Choices,
+    },
+    /// Like [`ClientMessage::Where`], and also asks for the key's policy.
+    Where {
+        ticket: u64,
+        key: Key,
+    },
 }
 
 /// A node's reply to a [`ClientMessageV7`]. A response without a proof may also be a [`ServerMessage::Response`].
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum ServerMessageV7 {
-    Response { ticket: u64, response: Response, proof: Proof },
+    Response {
+        ticket: u64,
+        response: Response,
+        proof: Proof,
+    },
+    /// The reply about a key that has a policy. It needs a client link of version 8.
+    WithPolicy {
+        message: Box<ServerMessage>,
+        proof: Proof,
+        policy: KeyPolicy,
+    },
 }

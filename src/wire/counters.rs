@@ -164,6 +164,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("logins_failed_total", "logins refused for a wrong password, or for a missing or disabled user"),
     (MEMORY_ALLOWED, "the memory setting and the buffers that come on top of it"),
     (MEMORY_LIMIT, "memory of the machine or container when the node started"),
+    ("level_fallbacks_total", "requests that succeeded at their fallback level, because too few nodes were reachable"),
     ("members_fenced_total", "members fenced for exceeding the maximum downtime (horizon)"),
     ("messages_dropped_total", "peer messages dropped because a lane's queue was full"),
     ("max_age_quorum_reads_total", "reads with a maximum age that needed a quorum, for lack of a recent proof"),

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::unit::ScriptId;
-use crate::data::consistency::{Consistency, Receipt};
+use crate::data::consistency::{Consistency, Level, Receipt};
 use crate::data::failure::{Applied, Code};
 use crate::data::id::Namespace;
 use crate::data::op::{Request, RequestError, Response, ScanPage, ScanRequest};
@@ -32,6 +32,13 @@ pub(crate) enum ProxyMessage {
     },
     ResponseWithProof(Response, Box<Proof>),
     Script(ScriptMessage),
+    /// Needs a link of version 8.
+    RequestWithFallback {
+        request: Request,
+        deadline_ms: u64,
+        terms: Box<Terms>,
+        fallback: Level,
+    },
 }
 
 /// A message between the node that has received a script (the sender) and the owner that is to run it.

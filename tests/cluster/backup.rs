@@ -476,11 +476,13 @@ async fn a_running_backup_excludes_others_and_a_killed_member_fails_only_that_ba
 async fn a_restore_keeps_policies_and_ends_sessions() {
     let mut cluster = start(1, DIRECTORY).await;
     cluster.operate("policy add --prefix id: --serial").await.expect(0);
+    cluster.operate("policy add --prefix cache: --read one --fallback any").await.expect(0);
     let session = patient_client(&cluster).await.session();
     let (_, before) = session.increment("id:order", 1).with_proof().await.unwrap();
     create(&cluster).await;
     destroy(&mut cluster).await;
     let client = restore(&mut cluster).await;
+    assert!(cluster.operate("policy list").await.expect(0).out.contains("read one, fallback any"));
     let (id, after) = client.increment("id:order", 1).with_proof().await.unwrap();
     assert!(id.value == 2 && after.position > before.position, "{id:?} {before:?} {after:?}");
     for key in ["id:order", "other"] {

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use tidewater::client::WithProof;
-use tidewater::data::consistency::Consistency;
+use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::id::Namespace;
 
 use crate::harness::{WAIT_MAX, until};
@@ -88,4 +88,66 @@ async fn a_policy_is_in_force_only_once_every_owner_has_the_earlier_writes() {
     for member in client.layout().0.members {
         assert!(!client.explain(member.id, "lock:a").await.unwrap().rows.is_empty(), "{}", member.name);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn policies_and_fallbacks_keep_a_node_answering_that_is_cut_off() {
+    let (mut cluster, client) = start().await;
+    for flags in
+        ["cache: --read one --write one", "cache:paid: --write quorum", "page: --fallback one", "lock: --serial"]
+    {
+        cluster.operate(&format!("policy add --prefix {flags}")).await.expect(0);
+    }
+    for flags in ["lock: --read one", "x --write 9", "x --serial --fallback one", "x"] {
+        assert_ne!(cluster.operate(&format!("policy add --prefix {flags}")).await.code, 0, "{flags}");
+    }
+    let listed = cluster.operate("policy list --output json").await.expect(0).json();
+    assert_eq!(listed["policies"][0]["levels"], json!({ "read": "one", "write": "one" }));
+    assert_eq!(cluster.operate("where cache:paid:a --output json").await.expect(0).json()["policy"], "cache:paid:");
+    let (answer, proof) = client.set("cache:a", "1").with_proof().await.unwrap();
+    assert_eq!((answer.receipt.needed, proof.policy_prefix()), (1, Some(&b"cache:"[..])));
+    assert_eq!(client.with(Consistency::default()).set("cache:a", "1").await.unwrap().receipt.needed, 2);
+
+    cluster.operate("faults cut n3 n1,n2").await.expect(0);
+    cluster.until_seen_up(3, &[]).await;
+    let mut resp = cluster.resp(3).await;
+    for (line, reply) in [
+        ("SET cache:b 1", "+OK"),
+        ("MSET cache:c 1 page:c 1", "+OK"),
+        ("SET cache:paid:b 1", "-NOREPLICAS"),
+        ("TW.WITH WRITE quorum -- SET cache:b 2", "-NOREPLICAS"),
+        ("TW.WITH FALLBACK none -- SET page:b 1", "-NOREPLICAS"),
+        ("TW.WITH FALLBACK one -- SET lock:b 1", "-NOREPLICAS"),
+        ("TW.WITH FALLBACK one -- INCR visits", ":1"),
+    ] {
+        let answer = resp.line(line).await;
+        assert!(answer.starts_with(reply), "{line}: {answer}");
+    }
+    assert!(resp.line("GET visits").await.contains("level one would have worked"));
+    assert_eq!(
+        resp.line("EVAL redis.call('GET',KEYS[1])return(redis.call('INCR',KEYS[2])) 2 page:e cache:e").await,
+        ":1"
+    );
+    resp.line("TW.RECEIPT").await;
+    while resp.reply().await != "degraded" {}
+    assert_eq!(resp.reply().await, ":1", "the script's read has settled");
+    let http = Http::new(&cluster, 3);
+    assert_eq!(http.send("PUT /v1/kv/other?fallback=one", "1").await.ok()["receipt"]["degraded"], true);
+    let receipt = http.send("PUT /v1/kv/page:d", "1").await.ok()["receipt"].clone();
+    assert_eq!((&receipt["degraded"], &receipt["policy"]), (&json!(true), &json!("page:")));
+    assert_eq!(cluster.metric(3, "level_fallbacks_total").await, 5);
+
+    cluster.operate("faults heal").await.expect(0);
+    cluster.until_in_sync(&client).await;
+    assert_eq!(cluster.resp(1).await.line("TW.WITH FALLBACK one -- INCR visits").await, ":2");
+    assert_eq!(cluster.metric(1, "level_fallbacks_total").await, 0);
+
+    cluster.until_in_sync(&client).await;
+    cluster.kill(1).await;
+    cluster.kill(2).await;
+    cluster.until_seen_up(3, &[]).await;
+    let counted = client.fallback(Some(Level::Count(1))).increment("visits", 1).await.unwrap();
+    assert!(counted.value == 3 && counted.receipt.is_degraded(), "{counted:?}");
+    let counted = cluster.operate("incr visits --fallback one --explain --timeout 20s").await.expect(0);
+    assert!(counted.out == "4\n" && counted.err.contains("degraded"), "{counted:?}");
 }

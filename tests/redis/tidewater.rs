@@ -27,7 +27,7 @@ fn consistency_of_a_connection() {
         ("TW.CONSISTENCY TIMEOUT 0", "(error) ERR TIMEOUT is in milliseconds, from 1 to 600000"),
         (
             "TW.CONSISTENCY FOO bar",
-            "(error) ERR unknown option 'FOO': use READ, WRITE, DURABLE, ZONES, OWNERS, TIMEOUT, SERIAL, MAXAGE or SESSION",
+            "(error) ERR unknown option 'FOO': use READ, WRITE, DURABLE, ZONES, OWNERS, TIMEOUT, SERIAL, MAXAGE, SESSION or FALLBACK",
         ),
         ("TW.CONSISTENCY READ", "(error) ERR syntax error"),
         // A rejected command changes none of the options.

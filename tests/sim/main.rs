@@ -86,6 +86,7 @@ fn new_seeds_of_every_aim_pass() {
             Aim::Turns => &["sim_unit_visits", "sim_watches_checked"],
             Aim::Staleness => &["sim_aged_answers"],
             Aim::Sessions => &["sim_session_answers", "sim_sessions_refused"],
+            Aim::Fallbacks => &["level_fallbacks_total"],
             Aim::Lists => &["sim_other_answers", "duplicates_total"],
             Aim::ListMoves => &["sim_other_answers", "sim_phase_switch"],
             Aim::SessionMoves => &["sim_session_answers", "sim_aged_answers", "sim_phase_switch"],

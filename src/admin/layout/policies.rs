@@ -5,9 +5,10 @@ use std::time::Duration;
 use super::{ChangeError, Operator, Survey, awaited_members};
 use crate::admin::sync_barrier::SyncBarrier;
 use crate::client::Client;
+use crate::data::choices::Rule;
 use crate::net::entropy;
 use crate::ring::layout::Member;
-use crate::ring::record::Command;
+use crate::ring::record::{Command, Record};
 use crate::wire::admin::{AdminReply, AdminRequest};
 
 const POLL: Duration = Duration::from_millis(100);
@@ -16,7 +17,7 @@ impl Operator {
     /// Carries out a policy command unless the record reflects it, and then waits for at most `longest`. `watch` receives
     /// the reasons for the wait.
     ///
-    /// A write that is not serial could overwrite a serial one. After a new policy, the wait therefore lasts until all
+    /// A write that is not serial could overwrite a serial one. If keys become serial, the wait therefore lasts until all
     /// members have finished their older requests, then until each has delivered the hints of those requests, and then
     /// until all owners have those writes. `client` asks the owners.
     pub(crate) async fn change_policy(
@@ -40,8 +41,10 @@ impl Operator {
                 Ok(survey) => self.obstacles(&survey, command, &mut delivered).await,
                 Err(_) => vec!["no member answers".to_owned()],
             };
-            let is_addition = matches!(command, Command::AddPolicy(_));
-            if obstacles.is_empty() && is_addition && !barrier.have_owners_caught_up(client).await {
+            if obstacles.is_empty()
+                && makes_serial(&survey.record, command)
+                && !barrier.have_owners_caught_up(client).await
+            {
                 obstacles.push("earlier writes have not reached all their owners; see `tidewater status`".to_owned());
             }
             match obstacles.join("; ") {
@@ -55,7 +58,7 @@ impl Operator {
 
     /// Describes the members that the change waits for. `delivered` lists those that have been seen without hints.
     async fn obstacles(&self, survey: &Survey, command: &Command, delivered: &mut Vec<String>) -> Vec<String> {
-        let is_addition = matches!(command, Command::AddPolicy(_));
+        let is_addition = makes_serial(&survey.record, command);
         let describe = |member: &Member| {
             let reason = match survey.status(member)? {
                 status if status.record.epoch < survey.record.epoch || !status.record.reflects(command) => {
@@ -87,5 +90,13 @@ impl Operator {
             }
         }
         obstacles
+    }
+}
+
+/// Returns true if the keys of the command's prefix are serial after it. A removal can uncover a shorter serial prefix.
+fn makes_serial(record: &Record, command: &Command) -> bool {
+    match command {
+        Command::RemovePolicy(policy) => record.wider_policy(policy).is_some_and(|wider| wider.rule == Rule::Serial),
+        command => matches!(command, Command::AddPolicy(_)),
     }
 }

@@ -52,7 +52,11 @@ pub(super) fn status_json(status: &NodeStatus) -> Value {
 
 pub async fn key_location<B: Backend>(State(state): State<AppState<B>>, RawQuery(query): RawQuery) -> Response {
     match key_of(query.as_deref().unwrap_or_default(), state.key_size_max) {
-        Ok(key) => response::json(StatusCode::OK, &WherePage::new(state.node.whereabouts(&Key::new(key)))),
+        Ok(key) => {
+            let key = Key::new(key);
+            let policy = state.node.member().and_then(|node| node.policy_of(&key)).map(|policy| policy.name());
+            response::json(StatusCode::OK, &WherePage { policy, ..WherePage::new(state.node.whereabouts(&key)) })
+        }
         Err(error) => response::error(StatusCode::BAD_REQUEST, "bad request", &error.to_string()),
     }
 }
@@ -64,6 +68,9 @@ struct WherePage {
     layout: u64,
     /// Owners first, then fallback nodes, in order of preference.
     nodes: Vec<WhereNode>,
+    /// The prefix of the key's policy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    policy: Option<String>,
 }
 
 #[derive(Serialize)]
@@ -84,7 +91,13 @@ impl WherePage {
             owner,
             up,
         });
-        Self { slot: found.slot, partition: found.partition.0, layout: found.layout, nodes: nodes.collect() }
+        Self {
+            slot: found.slot,
+            partition: found.partition.0,
+            layout: found.layout,
+            nodes: nodes.collect(),
+            policy: None,
+        }
     }
 }
 

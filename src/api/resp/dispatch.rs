@@ -17,6 +17,7 @@ use crate::api::resp::outcome::ErrorReply;
 use crate::api::resp::parser::{self, Oversize};
 use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::task::Task;
+use crate::data::choices::Choices;
 use crate::data::consistency::Consistency;
 use crate::data::op::RequestError;
 
@@ -40,6 +41,8 @@ pub struct Resolved {
     /// The number of leading arguments that belong to `TW.WITH` and `TW.ID` prefixes and not to the wrapped command.
     offset: usize,
     pub(super) terms: RequestOptions,
+    /// The options that `TW.WITH` has named.
+    pub(super) own: Choices,
     pub(super) overrides: Option<Box<Overrides>>,
     oversize: Option<Oversize>,
 }
@@ -58,6 +61,12 @@ impl Resolved {
     /// Returns the command's own arguments, starting with its name.
     pub(super) fn arguments(&self) -> &[Bytes] {
         &self.arguments[self.offset..]
+    }
+
+    /// Returns true if the command gives an option that its requests carry in their terms.
+    #[inline]
+    pub(super) fn has_terms(&self) -> bool {
+        self.overrides.is_some() || self.own.fallback.value().is_some()
     }
 
     /// Returns true if the command only reads.
@@ -137,7 +146,7 @@ pub fn resolve(command: parser::Command, session: &Session, facts: &dyn NodeInfo
         timeout_us: session.timeout_ms.saturating_mul(1_000),
         op_id: None,
     };
-    let (mut offset, mut overrides) = (0, None);
+    let (mut offset, mut own, mut overrides) = (0, Choices::default(), None);
     loop {
         let rest = &arguments[offset..];
         let Some((place, found)) = commands::find(&rest[0]) else { return Err(commands::unknown(rest)) };
@@ -148,7 +157,7 @@ pub fn resolve(command: parser::Command, session: &Session, facts: &dyn NodeInfo
             return Err(error::NO_AUTH.into());
         }
         if tidewater::is_prefix(found.name) {
-            offset += tidewater::apply_prefix(found.name, rest, &mut terms, &mut overrides, facts)?;
+            offset += tidewater::apply_prefix(found.name, rest, (&mut terms, &mut own), &mut overrides, facts)?;
             continue;
         }
         if rest.len() > 4
@@ -158,16 +167,16 @@ pub fn resolve(command: parser::Command, session: &Session, facts: &dyn NodeInfo
             overrides.get_or_insert_default().if_equal = Some(expected.clone());
         }
         if overrides.is_none() && !found.barrier {
-            return Ok(Resolved { command: found, place, arguments, offset, terms, overrides, oversize });
+            return Ok(Resolved { command: found, place, arguments, offset, terms, own, overrides, oversize });
         }
-        let resolved = Resolved { command: found, place, arguments, offset, terms, overrides, oversize };
+        let resolved = Resolved { command: found, place, arguments, offset, terms, own, overrides, oversize };
         return resolved.check_guarantees(session).map(|()| resolved);
     }
 }
 
 /// Checks the user's rights, and runs the command's handler to build its plan. Handlers change session state here, so
-/// changes happen in command order. A command with `SERIAL`, `MAXAGE` or `SESSION` is refused, because a plan cannot carry
-/// those options.
+/// changes happen in command order. A command with `SERIAL`, `MAXAGE`, `SESSION` or `FALLBACK` is refused, because a plan
+/// cannot carry those options.
 pub fn prepare(
     resolved: Resolved,
     session: &mut Session,
@@ -175,7 +184,7 @@ pub fn prepare(
     facts: &dyn NodeInfo,
 ) -> Result<Prepared, Refusal> {
     let inherits = resolved.uses_keys() && session.client.state.guarantees.is_used();
-    if inherits || resolved.overrides.is_some() || resolved.command.has(SERIAL_ONLY) {
+    if inherits || resolved.has_terms() || resolved.command.has(SERIAL_ONLY) {
         return Err(tidewater::NEEDS_CONNECTION.into());
     }
     let prepared = plan(&resolved, session, server, facts).map_err(|error| error.text);

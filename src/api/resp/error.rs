@@ -115,7 +115,9 @@ mod tests {
         let timeout = RequestError::Timeout { needed: 2, got: 1, missing: missing.clone(), mutation: true };
         assert!(of(&timeout).starts_with("TIMEOUT 1 of 2 replicas answered in time; missing: b (it may have happened"));
         let unavailable = RequestError::Unavailable { needed: 2, reachable: 1, missing };
-        assert_eq!(of(&unavailable), "NOREPLICAS needs 2 replicas and only 1 can be reached; missing: b");
+        let text = "NOREPLICAS needs 2 replicas and only 1 can be reached; missing: b; level one would have worked, unless \
+                    the command is serial";
+        assert_eq!(of(&unavailable), text);
         assert_eq!(of(&unavailable.in_part()), of(&timeout));
         let node = || "n1".to_owned();
         for error in [

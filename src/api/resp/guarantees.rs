@@ -1,7 +1,7 @@
-//! The options `SERIAL`, `MAXAGE` and `SESSION`, and the state that a connection keeps for them.
+//! The options `SERIAL`, `MAXAGE`, `SESSION` and `FALLBACK`, and the state that a connection keeps for them.
 //!
-//! The released `Session` and `RequestOptions` cannot gain fields, so these types travel beside them. A connection that
-//! has never used the options takes none of this module's locks.
+//! The released `Session` and `RequestOptions` cannot gain fields, so these types travel beside them. The plain commands
+//! of a connection that has never used the options take none of this module's locks.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -12,6 +12,7 @@ use super::booking::Losses;
 use super::error::Refusal;
 use super::frame::Frame;
 use super::watches::Watches;
+use crate::data::choices::{Choice, Choices};
 use crate::data::terms::TermsError;
 use crate::data::token::SessionToken;
 use crate::host::locks::lock_anyway as lock;
@@ -93,6 +94,8 @@ pub(super) struct Guarantees {
     pub max_age_ms: Option<u64>,
     pub session: Option<SharedToken>,
     pub if_equal: Option<Bytes>,
+    /// The options that the connection or the command has named, which override a key's policy.
+    pub own: Choices,
 }
 
 impl Guarantees {
@@ -107,12 +110,18 @@ impl Guarantees {
         self.session.is_some() || self.max_age_ms.is_some()
     }
 
+    /// Keeps a key's policy from giving reads a maximum age, because something depends on what they return.
+    pub fn without_policy_age(self) -> Self {
+        Self { own: Choices { max_age_ms: Choice::Off, ..self.own }, ..self }
+    }
+
     /// Applies the options of a command on `connection`, and refuses those that contradict each other.
     pub fn with(mut self, given: Option<&Overrides>, connection: &ConnectionGuarantees) -> Result<Self, Refusal> {
         let Some(given) = given else { return Ok(self) };
         // A serial read satisfies any inherited bound.
         let inherited_age = self.max_age_ms.filter(|_| given.serial != Some(Some(true)));
         self.max_age_ms = given.max_age_ms.unwrap_or(inherited_age);
+        self.own.max_age_ms = if given.max_age_ms.is_some() { Choice::Off } else { self.own.max_age_ms };
         self.serial = given.serial.unwrap_or(self.serial);
         self.if_equal = given.if_equal.clone();
         match &given.session {
@@ -130,10 +139,12 @@ impl Guarantees {
 }
 
 /// The entries that the guarantees add to a command's receipt.
-#[derive(Clone, Copy, Default, PartialEq, Debug)]
+#[derive(Clone, Default, PartialEq, Debug)]
 pub(super) struct Evidence {
     pub position: Option<u64>,
     pub age_ms: Option<u64>,
+    /// The prefixes of the policies of the command's keys.
+    pub policies: Vec<Bytes>,
 }
 
 /// The guarantees, session token and watched keys of one connection.
@@ -141,6 +152,7 @@ pub(super) struct Evidence {
 pub(super) struct ConnectionGuarantees {
     /// True once the connection has chosen a guarantee or watched a key.
     is_used: AtomicBool,
+    /// Its `own` options count even if `is_used` is false, because they matter only beside a policy or a fallback level.
     chosen: Mutex<Guarantees>,
     token: Mutex<SharedToken>,
     watches: Mutex<Watches>,
@@ -159,15 +171,25 @@ impl ConnectionGuarantees {
 
     /// Returns the guarantees that the connection's commands inherit.
     pub fn chosen(&self) -> Guarantees {
-        if self.is_used() { lock(&self.chosen).clone() } else { Guarantees::default() }
+        lock(&self.chosen).clone()
+    }
+
+    /// Records that the connection has named these options.
+    pub fn name(&self, named: Choices) {
+        let own = &mut lock(&self.chosen).own;
+        *own = named.or(*own);
+        self.is_used.fetch_or(named.fallback.value().is_some(), Ordering::Relaxed);
     }
 
     /// Changes the connection's guarantees. Nothing changes after an error.
     pub fn choose(&self, given: &Overrides) -> Result<(), Refusal> {
-        let before = self.chosen();
+        let (before, names_age) = (self.chosen(), given.max_age_ms.is_some());
         // The bound must not vanish unnoticed, because it would still be missing after `SERIAL auto`.
         let given = Overrides { max_age_ms: given.max_age_ms.or(Some(before.max_age_ms)), ..given.clone() };
-        let chosen = before.with(Some(&given), self)?;
+        let mut chosen = before.clone().with(Some(&given), self)?;
+        if !names_age {
+            chosen.own = before.own;
+        }
         if let Some(token) = &chosen.session {
             *lock(&self.token) = token.clone();
         }
@@ -199,6 +221,7 @@ impl ConnectionGuarantees {
         let chosen = self.chosen();
         chosen.serial.is_some()
             || chosen.promise().is_some()
+            || chosen.own.fallback != Choice::Open
             || self.token().get() != SessionToken::default()
             || self.watches().has_positions()
     }
@@ -227,8 +250,8 @@ impl ConnectionGuarantees {
 
     /// Returns the evidence that belongs to the session's receipt. No command may be in flight.
     pub fn evidence(&self) -> Evidence {
-        let (ticket, evidence) = *lock(&self.evidence);
-        if ticket == self.receipt_ticket.load(Ordering::Relaxed) { evidence } else { Evidence::default() }
+        let (ticket, evidence) = &*lock(&self.evidence);
+        if *ticket == self.receipt_ticket.load(Ordering::Relaxed) { evidence.clone() } else { Evidence::default() }
     }
 }
 
@@ -239,7 +262,7 @@ mod tests {
     #[test]
     fn a_receipt_shows_only_the_evidence_of_its_own_command() {
         let connection = ConnectionGuarantees::default();
-        let at = |position| Evidence { position: Some(position), age_ms: None };
+        let at = |position| Evidence { position: Some(position), ..Evidence::default() };
         connection.record_evidence(2, at(20));
         connection.record_evidence(1, at(10));
         connection.record_receipt(2);

@@ -95,8 +95,9 @@ impl<B: Backend> OpenPop<B> {
             return;
         }
         for op in writes {
-            let request =
-                Request { op, op_id: Some(self.sender.backend.op_id()), fresh: false, ..self.request.clone() };
+            // Unlike a known retry, this request may settle for the fallback level at which the pop may have run.
+            let op_id = Some(self.sender.backend.op_id());
+            let request = Request { op, op_id, fresh: false, alike: true, ..self.request.clone() };
             if let Err(error) = self.insist(&request).await.result {
                 return self.report(Err(error));
             }

@@ -1,11 +1,14 @@
 //! Sends a request with the guarantees of its command, and collects the proofs that come back.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
 
 use crate::api::backend::Backend;
 use crate::api::resp::guarantees::{Evidence, Guarantees};
 use crate::api::resp::outcome::ErrorReply;
-use crate::data::op::{Request, RequestError, Response};
+use crate::data::op::{Key, Request, RequestError, Response};
 use crate::data::terms::{Proof, Terms, TermsError};
 use crate::host::locks::lock_anyway as lock;
 use crate::host::reply::HungUp;
@@ -14,6 +17,8 @@ use crate::host::reply::HungUp;
 #[derive(Default)]
 pub(super) struct Findings {
     pub evidence: Evidence,
+    /// True once a request may have settled for its fallback level.
+    pub has_settled: bool,
     /// The errors that stand for a [`TermsError`] in a released [`Response`], each with that cause.
     causes: Vec<(ErrorReply, TermsError)>,
 }
@@ -36,13 +41,22 @@ pub(super) struct Sender<B> {
 
 impl<B: Backend> Sender<B> {
     /// Submits a request that is not part of a serial unit. Also returns the request's position, if it has one.
-    pub async fn send(&self, request: Request, hung_up: &Arc<HungUp>) -> (Response, Option<u64>) {
-        let Guarantees { serial, max_age_ms, ref session, ref if_equal } = self.guarantees;
+    pub async fn send(&self, mut request: Request, hung_up: &Arc<HungUp>) -> (Response, Option<u64>) {
+        let Guarantees { serial, max_age_ms, ref session, ref if_equal, own } = self.guarantees;
         // The token is read only now, so that it includes the earlier commands of the pipeline on this key.
         let sent = session.as_ref().map(|token| token.get());
-        let terms = Terms { serial, max_age_ms, session: sent.clone(), if_equal: if_equal.clone(), step: None };
+        let mut terms =
+            Terms { serial, max_age_ms, session: sent.clone(), if_equal: if_equal.clone(), ..Terms::default() };
         let (mut response, proof) = match self.backend.member() {
-            Some(node) => node.submit_terms(request, terms, hung_up).await,
+            Some(node) => {
+                node.complete(&mut request, &mut terms, own);
+                let has_fallback = terms.fallback.is_some();
+                let (response, proof) = node.submit_terms(request, terms, hung_up).await;
+                if has_fallback && response.result.is_ok() && response.receipt.is_degraded() {
+                    lock(&self.findings).has_settled = true;
+                }
+                (response, proof)
+            }
             None if terms == Terms::default() => (self.backend.submit(request, hung_up).await, None),
             None => (refused(TermsError::NotFinalized.into()), None),
         };
@@ -54,8 +68,8 @@ impl<B: Backend> Sender<B> {
         {
             response.result = Err(RequestError::from(error).in_part());
         }
-        let Findings { evidence, causes } = &mut *lock(&self.findings);
-        *evidence = Evidence { position: evidence.position.max(position), age_ms: evidence.age_ms.max(age_ms) };
+        let Findings { evidence, causes, .. } = &mut *lock(&self.findings);
+        (evidence.position, evidence.age_ms) = (evidence.position.max(position), evidence.age_ms.max(age_ms));
         if let (Err(error), Some(cause)) = (&response.result, cause)
             && !causes.iter().any(|(_, known)| *known == cause)
         {
@@ -68,4 +82,13 @@ impl<B: Backend> Sender<B> {
 /// Returns the response to a request that was not sent.
 pub(super) fn refused(error: RequestError) -> Response {
     Response { result: Err(error), receipt: Default::default() }
+}
+
+/// Returns the distinct prefixes of the policies that apply to `keys`.
+pub(super) fn policies_of<B: Backend>(backend: &B, keys: &[Key]) -> Vec<Bytes> {
+    let Some(view) = backend.member().filter(|node| node.has_policies()).map(|node| node.view()) else {
+        return Vec::new();
+    };
+    let prefixes: BTreeSet<&Bytes> = keys.iter().filter_map(|key| Some(&view.policy_of(key)?.prefix)).collect();
+    prefixes.into_iter().cloned().collect()
 }

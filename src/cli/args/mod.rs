@@ -29,6 +29,7 @@ use clap::{Arg, ArgMatches, Args, Command, CommandFactory, Parser, Subcommand, V
 use clap_complete::Shell;
 
 pub use crate::config::{duration, host_port};
+use crate::data::choices::{Choice, Choices};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::id::OpId;
 use crate::net::tls::PROTOCOL;
@@ -201,12 +202,18 @@ impl ReadArgs {
 impl ConsistencyArgs {
     /// Converts the read and write flags to a [`Consistency`], filling in defaults.
     pub fn consistency(&self) -> Consistency {
-        let reads = self.reads.consistency();
-        Consistency {
-            write: self.write.unwrap_or(reads.write),
-            durable: self.durable.or(reads.durable),
-            zones: self.zones.unwrap_or(reads.zones),
-            ..reads
+        self.choices().consistency(Consistency::default())
+    }
+
+    /// Returns the options that the flags name.
+    pub(super) fn choices(&self) -> Choices {
+        Choices {
+            read: self.reads.read,
+            write: self.write,
+            durable: self.durable.map_or(Choice::Open, Choice::On),
+            zones: self.zones,
+            owners_only: self.reads.owners.then_some(true),
+            ..Choices::default()
         }
     }
 }

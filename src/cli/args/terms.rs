@@ -1,4 +1,4 @@
-//! The flags with which a key subcommand asks for a serial, bounded-staleness or session guarantee.
+//! The flags with which a key subcommand asks for a serial, bounded-staleness or session guarantee, or a fallback.
 
 use std::time::Duration;
 
@@ -7,6 +7,8 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 
 use super::database::takes_a_key;
 use super::{bytes, duration};
+use crate::data::choices::Choice;
+use crate::data::consistency::Level;
 use crate::data::terms::TermsError;
 use crate::data::token::SessionToken;
 
@@ -17,6 +19,7 @@ pub(in crate::cli) struct TermsArgs {
     pub max_age: Option<Duration>,
     pub session: Option<SessionToken>,
     pub if_equal: Option<Bytes>,
+    pub fallback: Choice<Level>,
 }
 
 impl TermsArgs {
@@ -31,6 +34,7 @@ impl TermsArgs {
             max_age: get(matches, "max-age"),
             session: get(matches, "session"),
             if_equal: get(matches, "if-equal"),
+            fallback: get(matches, "fallback").unwrap_or_default(),
         }
     }
 }
@@ -41,7 +45,7 @@ pub(super) fn add_flags(command: Command) -> Command {
     let flags = [
         flag("serial", "Make the request linearizable; it needs a majority of the key's owners")
             .action(ArgAction::SetTrue)
-            .conflicts_with_all(["no-serial", "max-age", "session"]),
+            .conflicts_with_all(["no-serial", "max-age", "session", "fallback"]),
         flag("no-serial", "Read at the --read level even if the key has a serial policy").action(ArgAction::SetTrue),
         flag("max-age", "Let one replica answer a read if its copy is at most this old, such as 500ms")
             .value_name("TIME")
@@ -50,6 +54,12 @@ pub(super) fn add_flags(command: Command) -> Command {
             .value_name("TOKEN")
             .allow_hyphen_values(true)
             .value_parser(token),
+        flag(
+            "fallback",
+            "Settle for this level, such as one, if too few nodes can be reached; none turns a policy's off",
+        )
+        .value_name("LEVEL")
+        .value_parser(Choice::parse),
     ]
     .map(|flag| flag.global(true).help_heading("Consistency"));
     let if_equal =

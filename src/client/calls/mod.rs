@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use super::error::{ClientError, unexpected};
 use super::link::{Transport, WaitLimits};
-use super::messages::Outgoing;
+use super::messages::{Outgoing, Received};
 use super::options::ClientOptions;
 use super::pool::{Pool, PoolOptions};
 use super::routing::RetryBudget;
@@ -193,10 +193,20 @@ impl Calls {
         build_message: impl Fn(u64) -> ClientMessage,
         timeout: Duration,
     ) -> Result<ServerMessage, ClientError> {
+        Ok(self.ask_for_proof(key, |ticket| build_message(ticket).into(), timeout).await?.message)
+    }
+
+    /// Like [`Self::ask_any`], for a message whose reply may have a proof.
+    pub async fn ask_for_proof(
+        self: &Arc<Self>,
+        key: Option<&Key>,
+        build_message: impl Fn(u64) -> Outgoing,
+        timeout: Duration,
+    ) -> Result<Received, ClientError> {
         let mut tries = Attempts::begin(self, timeout, false);
         loop {
             match tries.ask(key.map_or(Subject::Nothing, Subject::Key), |ticket, _| build_message(ticket)).await {
-                Ok(reply) => return Ok(reply.message),
+                Ok(reply) => return Ok(reply),
                 Err(failure) => tries.handle_failure(failure, None).await?,
             }
         }

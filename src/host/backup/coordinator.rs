@@ -188,6 +188,7 @@ impl Job<'_> {
             members,
             missing,
             policies: self.record.policies.clone(),
+            levels: self.record.levels.clone().into_iter().collect(),
             // During a change, nodes outside a circle may hold its writes. The restored cluster must then ask every member.
             fallbacks: if self.record.is_stable() { self.record.fallbacks } else { Default::default() },
         };

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::objects::{is_sha256, sha256};
 use super::settings::is_plain_name;
+use crate::data::choices::Choices;
 use crate::data::id::{Incarnation, NodeId};
 use crate::node::backup::restored_record;
 use crate::ring::circle::Fallbacks;
@@ -55,6 +56,8 @@ pub(crate) struct Manifest {
     pub policies: BTreeSet<Policy>,
     #[serde(default, skip_serializing_if = "Fallbacks::is_all")]
     pub fallbacks: Fallbacks,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub levels: Vec<(Policy, Choices)>,
 }
 
 /// The size limits set on the backup's coordinator. A restored node needs them to serve the largest keys and values.
@@ -120,7 +123,8 @@ impl Manifest {
             ));
         }
         self.layout.validate().map_err(|error| format!("its layout is invalid: {error}"))?;
-        policy::validate(&self.policies, version).map_err(|error| format!("its policies are invalid: {error}"))?;
+        policy::validate(&self.policies, &self.levels.iter().cloned().collect(), version)
+            .map_err(|error| format!("its policies are invalid: {error}"))?;
         let mut named: Vec<&String> = self.members.keys().chain(self.missing.keys()).collect();
         named.sort_unstable();
         if self.members.is_empty() || !named.into_iter().eq(self.layout.members.iter().map(|member| &member.name)) {
@@ -143,7 +147,8 @@ impl Manifest {
     /// Returns the record of the cluster that the restore `restore_id` creates. `layout` has the new addresses.
     pub(crate) fn restored_record(&self, restore_id: &str, layout: &Layout) -> Record {
         let record = restored_record(&self.id, restore_id, (self.epoch, self.cluster_version), layout);
-        Record { policies: self.policies.clone(), fallbacks: self.fallbacks, ..record }
+        let levels = self.levels.iter().cloned().collect();
+        Record { policies: self.policies.clone(), levels, fallbacks: self.fallbacks, ..record }
     }
 
     /// Returns the files and inventories of all members.

@@ -78,6 +78,7 @@ fn manifest(second: u64, file: BackupFile, inventory: BackupFile) -> Manifest {
         began_ms: second * 1_000,
         duration_ms: 1,
         policies: [].into(),
+        levels: [].into(),
         fallbacks: Default::default(),
         layout: layout(1, &["a"]),
         limits: SizeLimits { key_bytes_max: 1, value_bytes_max: 1, frame_bytes_max: 1 },

@@ -20,7 +20,7 @@ use crate::node::handover::Progress;
 use crate::node::replica::upper_bound;
 use crate::ring::circle::Fallbacks;
 use crate::ring::layout::{Layout, Member};
-use crate::ring::record::{Command, CommandError, LATEST_VERSION, SNAPSHOTS_VERSION};
+use crate::ring::record::{Command, CommandError, LATEST_VERSION, OUTCOMES_VERSION, SNAPSHOTS_VERSION};
 use crate::storage::Space;
 use crate::wire::admin::{AdminReply, AdminRequest, ControlStatus};
 use crate::wire::status::{LANES_SILENT, SyncStatus};
@@ -148,6 +148,9 @@ impl AdminTask {
         // An earlier command line cannot decode these fields. A joining node stores the record, so it gets all of it.
         if link.peer().role() == Role::Client {
             record.fallbacks = Fallbacks::All;
+            if link.protocol().version() < OUTCOMES_VERSION {
+                record.levels.clear();
+            }
             if link.protocol().version() < SNAPSHOTS_VERSION {
                 (record.policies, record.salt) = Default::default();
             }

@@ -43,6 +43,7 @@ fn record() -> Record {
         evicted: [NodeId(3)].into(),
         joined: [(NodeId(4), 5)].into(),
         policies: [].into(),
+        levels: [].into(),
         salt: 0,
         fallbacks: Default::default(),
     }

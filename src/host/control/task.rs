@@ -10,6 +10,7 @@ use tokio::time::MissedTickBehavior;
 use super::port::{AdminCaller, Snapshot};
 use super::startup::{StoreAge, is_store_empty, store_state};
 use super::{RETIRED, SUPERSEDED, refused};
+use crate::data::choices::Rule;
 use crate::data::id::NodeId;
 use crate::host::clock;
 use crate::host::handle::Handle;
@@ -258,7 +259,8 @@ fn describe_command(command: &Command, record: &Record) -> String {
         Command::Apply(layout) => format!("apply {}", describe_layout(layout)),
         Command::Abort { version } => format!("abort the change to layout {version}"),
         Command::AddPolicy(policy) => format!("add the serial policy for {policy}"),
-        Command::RemovePolicy(policy) => format!("remove the serial policy for {policy}"),
+        Command::RemovePolicy(policy) => format!("remove the policy for {policy}"),
+        Command::SetLevels(policy, choices) => format!("set the policy for {policy} to {}", Rule::Levels(*choices)),
         Command::SetFallbacks(Fallbacks::Circle) => "limit the fallback nodes to circles".to_owned(),
         Command::SetFallbacks(_) => "make all members fallback nodes".to_owned(),
         Command::Recover(recovery) => {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Handle;
+use crate::data::consistency::Level;
 use crate::data::op::{Request, RequestError, Response};
 use crate::data::terms::Terms;
 use crate::host::member::Member;
@@ -22,6 +23,10 @@ impl Member for Handle {
 
     fn has_policies(&self) -> bool {
         self.inner.has_policies.load(Ordering::Relaxed)
+    }
+
+    fn fallback(&self) -> Option<Level> {
+        self.inner.fallback
     }
 
     fn enter_with(&self, request: Request, terms: Option<Box<Terms>>, reply: Reply, sole: bool) {

@@ -16,7 +16,8 @@ use std::sync::{Arc, Mutex, RwLock, Weak};
 
 use tokio::sync::oneshot;
 
-use crate::data::consistency::Receipt;
+use crate::data::choices::Choices;
+use crate::data::consistency::{Level, Receipt};
 use crate::data::failure::{Failure, Feature};
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation, Op, Request, RequestError, Response, ScanPage, ScanRequest};
@@ -34,6 +35,7 @@ use crate::host::wakeups::{self, Wakeups};
 use crate::host::{admission, clock};
 use crate::net::link::Link;
 use crate::node::event::News;
+use crate::node::policies::{self, Sources};
 use crate::node::shard::ShardStatus;
 use crate::ring::lanes::LaneMap;
 use crate::ring::record::RECORD_VERSION;
@@ -104,6 +106,8 @@ struct Inner {
     /// False while this node, having started with an empty store, may lack the cluster record.
     knows_record: AtomicBool,
     has_policies: AtomicBool,
+    /// The setting `consistency.fallback`.
+    fallback: Option<Level>,
     starting: AtomicBool,
     stopping: AtomicBool,
     /// Native requests that were refused because they arrived after their deadline.
@@ -124,7 +128,7 @@ impl Handle {
         control: Arc<ControlPort>,
         shared: Arc<LaneShared>,
         (access, telemetry, scheduler): (Access, Arc<Telemetry>, Scheduler),
-        (requests_max, waiting_bytes_max): (usize, usize),
+        (requests_max, waiting_bytes_max, fallback): (usize, usize, Option<Level>),
     ) -> Self {
         let view = Arc::new(control.snapshot().view.with_up(me, true));
         let peers = shared.peers.clone();
@@ -139,6 +143,7 @@ impl Handle {
             takes_requests: AtomicBool::new(view.takes_requests(me)),
             knows_record: AtomicBool::new(false),
             has_policies: AtomicBool::new(view.has_policies()),
+            fallback,
             view: RwLock::new(view),
             shared,
             control,
@@ -234,11 +239,24 @@ impl Handle {
 
     /// Runs a native client's request and sends the response on `link`.
     pub fn submit_to(&self, request: Request, link: Link, ticket: u64) {
-        self.submit_native(request, None, link, ticket);
+        self.submit_native(request, (None, None), link, ticket);
     }
 
-    /// Like [`Handle::submit_to`]. The response to a request with terms includes its proof.
-    pub(super) fn submit_native(&self, mut request: Request, terms: Option<Box<Terms>>, link: Link, ticket: u64) {
+    /// Like [`Handle::submit_to`]. The response to a request with terms includes its proof. If the client does not say which
+    /// options are its `own`, those that differ from its built-in default count.
+    pub(super) fn submit_native(
+        &self,
+        mut request: Request,
+        (mut terms, own): (Option<Box<Terms>>, Option<Choices>),
+        link: Link,
+        ticket: u64,
+    ) {
+        if self.as_member().has_policies() || own.is_some_and(|own| own.fallback.value().is_some()) {
+            let own = own.unwrap_or_else(|| Choices::implied(request.consistency));
+            let mut completed = terms.as_deref().cloned().unwrap_or_default();
+            policies::apply(&self.view(), &mut request, &mut completed, Sources { own, ..Sources::default() });
+            terms = completed.unless_default().or(terms);
+        }
         let lane = self.lane_of(&request.key);
         let expired = self.deduct_transit(&mut request, link.transit_delay_us(ticket));
         let refusal = expired.or_else(|| self.refusal(lane)).or_else(|| self.slow_reader_error(&link));

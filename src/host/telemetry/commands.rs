@@ -96,7 +96,7 @@ pub(crate) enum Promise {
 }
 
 impl Promise {
-    /// Returns the guarantee of a request with these terms. `has_policy` tells whether a policy makes its key serial.
+    /// Returns the guarantee of a request with these terms. `has_policy` returns true if the key has a serial policy.
     pub(in crate::host) fn of(terms: Option<&Terms>, has_policy: impl FnOnce() -> bool) -> Option<Self> {
         if terms.and_then(Terms::is_serial).unwrap_or_else(has_policy) {
             return Some(Self::Serial);

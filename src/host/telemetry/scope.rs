@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 
 use super::{Access, Phases, Promise, lock};
-use crate::data::consistency::Receipt;
+use crate::data::consistency::{Consistency, Receipt};
 use crate::data::op::{Request, Response};
 use crate::data::terms::Proof;
 use crate::host::reply::{Answered, AwaitedReply, Reply};
@@ -24,6 +24,8 @@ pub(crate) struct Scope {
     trace: Option<TraceContext>,
     slowest: Mutex<Phases>,
     promise: Mutex<Option<Promise>>,
+    /// The consistency of the latest request that a policy may have changed.
+    consistency: Mutex<Option<Consistency>>,
     /// The key, consistency level and outcome of the requests. `None` if the frontend tracks these itself.
     summary: Option<Mutex<Summary>>,
 }
@@ -51,11 +53,16 @@ pub(super) struct Failure {
 
 impl Scope {
     pub(crate) fn new(trace: Option<TraceContext>) -> Arc<Self> {
-        Arc::new(Self { trace, slowest: Mutex::default(), promise: Mutex::default(), summary: None })
+        Self::with_summary(trace, None)
     }
 
     pub(super) fn summarizing(trace: Option<TraceContext>) -> Arc<Self> {
-        Arc::new(Self { trace, slowest: Mutex::default(), promise: Mutex::default(), summary: Some(Mutex::default()) })
+        Self::with_summary(trace, Some(Mutex::default()))
+    }
+
+    fn with_summary(trace: Option<TraceContext>, summary: Option<Mutex<Summary>>) -> Arc<Self> {
+        let (slowest, promise, consistency) = Default::default();
+        Arc::new(Self { trace, slowest, promise, consistency, summary })
     }
 
     /// The timing of the slowest request so far.
@@ -66,6 +73,10 @@ impl Scope {
     /// Returns the strongest guarantee that a request has asked for so far.
     pub(crate) fn promise(&self) -> Option<Promise> {
         *lock(&self.promise)
+    }
+
+    pub(crate) fn consistency(&self) -> Option<Consistency> {
+        *lock(&self.consistency)
     }
 
     pub(super) fn take_summary(&self) -> Summary {
@@ -81,6 +92,11 @@ pub(crate) fn in_scope<F: Future>(scope: Option<Arc<Scope>>, future: F) -> impl 
 /// Keeps the calling future's scope for a `future` that runs as another task.
 pub(crate) fn in_current_scope<F: Future>(future: F) -> impl Future<Output = F::Output> {
     in_scope(CURRENT.try_with(Clone::clone).ok().flatten(), future)
+}
+
+/// Records in the calling future's scope, if it has one, the consistency at which its command runs.
+pub(in crate::host) fn note_consistency(consistency: Consistency) {
+    let _ = CURRENT.try_with(|scope| scope.iter().for_each(|scope| *lock(&scope.consistency) = Some(consistency)));
 }
 
 /// Returns the reply handle for `request`, joined to the calling future's scope if it has one.

@@ -11,6 +11,7 @@
 //! | `tidewater/6 node ORIGIN` | nodes, up to cluster version 6 | a peer link of version 6 |
 //! | `tidewater/5 layout HASH` | nodes, at cluster version 5 | a peer link of version 5 |
 //! | `tidewater/5 layout` | nodes | the link is refused: the nodes have no layout or version in common |
+//! | `tidewater/8` | nodes and clients | a client link of version 8 |
 //! | `tidewater/7` | nodes and clients | a client link of version 7 |
 //! | `tidewater/6` | nodes and clients | a client link of version 6 |
 //! | `tidewater/5` | nodes and clients | a client link of version 5 |
@@ -37,6 +38,8 @@ pub(crate) enum Protocol {
     ClientV6,
     /// A client link that can also carry terms, proofs and policies.
     ClientV7,
+    /// A client link that can also carry a request's own options, and policies with levels.
+    ClientV8,
 }
 
 /// The protocols of links between members, most preferred first.
@@ -52,7 +55,7 @@ impl Protocol {
             Self::PeerV5 | Self::ClientV5 => 5,
             Self::PeerV6 | Self::ClientV6 => 6,
             Self::PeerV7 | Self::ClientV7 => 7,
-            Self::PeerV8 | Self::OtherCluster => 8,
+            Self::PeerV8 | Self::ClientV8 | Self::OtherCluster => 8,
         }
     }
 
@@ -86,11 +89,11 @@ impl Identity {
                 let peers = PEER_PROTOCOLS.into_iter().filter(|protocol| !self.refuses(*protocol));
                 let peers = peers.map(|protocol| peer_string(protocol, origin));
                 let clusters = self.cluster_strings().into_iter().flatten();
-                clusters.chain(peers).chain([mismatch(), client_v7(), client_v6(), client_v5()]).collect()
+                clusters.chain(peers).chain([mismatch(), client_v8(), client_v7(), client_v6(), client_v5()]).collect()
             }
             // A listener without a layout has no cluster record, on which all of version 6 depends.
             None if listens => vec![client_v5()],
-            None => vec![client_v7(), client_v6(), client_v5()],
+            None => vec![client_v8(), client_v7(), client_v6(), client_v5()],
         };
         strings.into_iter().map(String::into_bytes).collect()
     }
@@ -99,7 +102,9 @@ impl Identity {
     pub(in crate::net) fn negotiated(&self, peer: &PeerIdentity, selected: &[u8]) -> Result<Protocol, TlsError> {
         let are_nodes = peer.role() == Role::Node && self.bearer().role() == Role::Node;
         let is = |string: String| selected == string.as_bytes();
-        if is(client_v7()) {
+        if is(client_v8()) {
+            Ok(Protocol::ClientV8)
+        } else if is(client_v7()) {
             Ok(Protocol::ClientV7)
         } else if is(client_v6()) {
             Ok(Protocol::ClientV6)
@@ -139,6 +144,10 @@ fn peer_string(protocol: Protocol, origin: u64) -> String {
 
 fn mismatch() -> String {
     format!("{} layout", client_v5())
+}
+
+fn client_v8() -> String {
+    format!("{DOMAIN}/8")
 }
 
 fn client_v7() -> String {

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use super::bounds::Bounded;
 use super::confirmation::Confirmation;
+use super::lower_level::LowerLevel;
 use super::node_set::NodeSet;
 use super::request::{CounterReset, InFlightRequest, Paging, Probe, Provisional, Stage, Timestamping};
 use super::unit_lock::UnitRole;
 use super::{Coordinator, Origin, RequestContext, expiry, not_in_layout};
-use crate::data::consistency::Receipt;
+use crate::data::consistency::{Level, Receipt};
 use crate::data::context::Context;
 use crate::data::id::{NodeId, OpId};
 use crate::data::op::{Request, RequestError};
@@ -59,6 +60,8 @@ pub(crate) enum Enclosure {
     None,
     /// The client's session token or maximum age.
     Bounds(Bounds),
+    /// The client's fallback level, and its bounds if it has any.
+    Fallback(Level, Option<Bounds>),
     /// The causal context of the owner that has forwarded the request.
     Voucher(Context),
 }
@@ -92,11 +95,13 @@ impl Coordinator {
         let needs = decoded.operation(&request.op).needs();
         // A transaction or script acts on an increment's result, which must include increments that this replica missed.
         let numeric_recheck = action.is_some() && needs.handling == Handling::Increments;
-        let (bounded, confirmation) = match enclosure {
-            Enclosure::None => (None, Confirmation::Unasked),
-            Enclosure::Bounds(bounds) => (Some(Bounded::new(bounds, undecided)), Confirmation::Unasked),
-            Enclosure::Voucher(seen) => (None, Confirmation::Vouched(Arc::new(seen))),
+        let (bounds, fallback, confirmation) = match enclosure {
+            Enclosure::None => (None, None, Confirmation::Unasked),
+            Enclosure::Bounds(bounds) => (Some(bounds), None, Confirmation::Unasked),
+            Enclosure::Fallback(level, bounds) => (bounds, Some(level), Confirmation::Unasked),
+            Enclosure::Voucher(seen) => (None, None, Confirmation::Vouched(Arc::new(seen))),
         };
+        let bounded = bounds.map(|bounds| Bounded::new(bounds, undecided));
         let mut running = Box::new(InFlightRequest {
             origin,
             partition,
@@ -126,6 +131,7 @@ impl Coordinator {
             bounded,
             undecided,
             first_reply: None,
+            lower_level: LowerLevel::None,
             stage: Stage::Starting,
             request,
             decoded,
@@ -149,6 +155,11 @@ impl Coordinator {
         }
         if running.bounded.is_some()
             && let Err(error) = running.check_bounds(cx)
+        {
+            return self.finish(cx, running, Err(error));
+        }
+        if let Some(level) = fallback
+            && let Err(error) = self.offer_lower_level(cx, &mut running, level)
         {
             return self.finish(cx, running, Err(error));
         }

@@ -51,11 +51,21 @@ impl Bounded {
     pub fn new(bounds: Bounds, undecided: Option<u64>) -> Box<Self> {
         Box::new(Self { bounds, age_ms: None, undecided, read: Dots::default(), written: Dots::default(), error: None })
     }
+
+    /// Gives up the maximum age, so that the proof states no age.
+    pub fn drop_max_age(&mut self) {
+        (self.bounds.max_age_ms, self.age_ms) = (None, None);
+    }
 }
 
 impl InFlightRequest {
     pub(super) fn has_max_age(&self) -> bool {
         self.bounded.as_ref().is_some_and(|bounded| bounded.bounds.max_age_ms.is_some())
+    }
+
+    /// Returns true if the request's error stands for one of its session.
+    pub(super) fn is_refused_by_bounds(&self) -> bool {
+        self.bounded.as_ref().is_some_and(|bounded| bounded.error.is_some())
     }
 
     /// Returns true if the request may rely on a quorum read to find every write that a majority has acknowledged.

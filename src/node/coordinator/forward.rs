@@ -21,7 +21,7 @@ use crate::wire::message::{Body, Ticket};
 const RETRY_US: u64 = 300_000;
 /// A request that relies on the first owner skips an owner that is up only after the owner has been unresponsive for
 /// this long. Other requests skip it sooner, but two owners could grant the same lock or hand out the same member.
-const UNRESPONSIVE_US: u64 = 500_000;
+pub(super) const UNRESPONSIVE_US: u64 = 500_000;
 
 impl Coordinator {
     /// Returns the node to which a client's request goes after those in `tried`, or `None` if this node coordinates it.
@@ -122,6 +122,9 @@ impl Coordinator {
         tried.insert(to);
         if silent {
             running.unanswered_forward = Some(to);
+            if !running.needs.may_run_twice() {
+                running.forgo_lower_level();
+            }
         }
         // A silent owner may have applied the request. One that has refused it has not.
         running.request.fresh &= !silent && running.is_waited_for(cx);
@@ -228,8 +231,14 @@ impl Coordinator {
             let unknown = response.result.is_err_and(|error| error.outcome() == Outcome::Unknown);
             return self.forward_on(cx, running, unknown);
         }
-        let result = response.result.map_err(|error| in_doubt(cx.view, &running, error));
-        let response = Response { result, receipt: response.receipt };
+        let Response { result, mut receipt } = response;
+        if running.falls_back_on(&result) && proof.as_ref().is_none_or(|proof| proof.error.is_none()) {
+            return self.restart_at_lower_level(cx, running);
+        }
+        if result.is_ok() {
+            running.lower_level.mark(cx, &mut receipt);
+        }
+        let response = Response { result: result.map_err(|error| in_doubt(cx.view, &running, error)), receipt };
         match proof {
             Some(mut proof) => {
                 proof.session.iter_mut().for_each(|token| holders(cx).confirm(token, running.partition));

@@ -293,7 +293,11 @@ impl Coordinator {
         let possible = (!owners_suffice && !reads.best_effort).then(|| reads.with_replies_from(cx, reads.awaited()));
         if let Some(possible) = possible.filter(|possible| !reads.could_be_met_by(possible)) {
             let mut error = self.unavailable(cx, running.partition, reads.quorum.needed(), &possible);
-            if let RequestError::Unavailable { missing, .. } = &mut error {
+            if let RequestError::Unavailable { missing, reachable, .. } = &mut error {
+                // The error names the level that would have worked, but no level reads fallback nodes alone.
+                if reads.write_quorum.is_none() && missing.len() == cx.view.owner_count() {
+                    *reachable = 0;
+                }
                 let is_novice = |name: &str| reads.bootstrapping.nodes().any(|node| cx.view.name_of(node) == name);
                 missing.iter_mut().filter(|name| is_novice(name)).for_each(|name| *name += " (still catching up)");
             }

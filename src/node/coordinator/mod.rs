@@ -37,6 +37,7 @@ mod gather;
 mod key_lock;
 mod later_timestamp;
 mod level_counts;
+mod lower_level;
 pub mod merge;
 mod node_set;
 mod peer_latency;
@@ -298,6 +299,7 @@ impl Coordinator {
     }
 
     fn park(&mut self, ticket: Ticket, mut running: Box<InFlightRequest>) {
+        running.wake_us = running.wake_us.min(self.lower_level_due_us(&running).unwrap_or(u64::MAX));
         // The next batch would take a timer in the past for a stall of this node.
         running.wake_us = running.wake_us.max(self.batch_us);
         self.wakes.insert((running.wake_us, ticket));
@@ -316,6 +318,12 @@ impl Coordinator {
         mut running: Box<InFlightRequest>,
         mut result: Result<Reply, RequestError>,
     ) -> Result<(), StoreError> {
+        if running.falls_back_on(&result) {
+            return self.restart_at_lower_level(cx, running);
+        }
+        if result.is_ok() {
+            running.lower_level.mark(cx, &mut running.receipt);
+        }
         self.release_key(cx, &mut running)?;
         if running.unit.step.is_some() {
             self.finish_step(&mut running, &mut result, cx.now.mono_us);

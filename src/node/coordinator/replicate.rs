@@ -234,6 +234,10 @@ impl Coordinator {
             Err(refusal) => {
                 replicating.refused = Some(refused(cx, from, refusal.clone()));
                 replicating.refusers.insert(from);
+                // A lower level would hide that an owner objects to the write itself.
+                if matches!(refusal, Refusal::ClockAhead { .. } | Refusal::Ended(_)) {
+                    running.forgo_lower_level();
+                }
                 if !matches!(refusal, Refusal::ClockAhead { .. }) {
                     let owner = place.unwrap_or(from);
                     replicating.replaced.remove(owner);
@@ -527,6 +531,10 @@ impl Coordinator {
         mut running: Box<InFlightRequest>,
         replicating: Box<Replicating>,
     ) -> Result<(), StoreError> {
+        if running.may_fall_back() {
+            let ticket = self.ticket();
+            return self.replicate_at_lower_level(cx, ticket, running, replicating);
+        }
         (running.receipt.needed, running.receipt.acks) = replicating.quorum.summary(&replicating.acks);
         let short = timeout(cx, &running, replicating.quorum.needed(), &replicating.acks, true);
         let error = match replicating.refused {

@@ -7,6 +7,7 @@ use super::confirmation::{Confirmation, Confirmed};
 use super::counter_dedup::CounterDedup;
 use super::counter_reset::Counts;
 use super::first_reply::{FirstReply, Recall};
+use super::lower_level::LowerLevel;
 use super::node_set::{NodeMap, NodeSet};
 use super::peer_latency::SILENT_US;
 use super::quorum::Quorum;
@@ -77,6 +78,7 @@ pub struct InFlightRequest {
     /// The position of a serial write to the key that this node had accepted when the request began, until it is decided.
     pub(super) undecided: Option<u64>,
     pub(super) first_reply: Option<FirstReply>,
+    pub(super) lower_level: LowerLevel,
     pub stage: Stage,
 }
 

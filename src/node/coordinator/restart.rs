@@ -15,6 +15,8 @@ pub(super) enum Restart {
     PartitionReset,
     /// The partition has new owners.
     OwnersChanged,
+    /// The request has settled for its fallback level.
+    LowerLevel,
     /// An operation that reads only some rows (such as `SPOP`, `EXISTS`, a range of a sorted set or the `DEL` of a huge
     /// key) needs another part of the key.
     ReadMore(Reach),
@@ -72,7 +74,7 @@ impl Coordinator {
         reason: Restart,
     ) -> Result<(), StoreError> {
         match reason {
-            Restart::PartitionReset | Restart::OwnersChanged => {}
+            Restart::PartitionReset | Restart::OwnersChanged | Restart::LowerLevel => {}
             Restart::ReadMore(reach) => running.paging.reach = reach,
             Restart::CheckType => running.probe.state = ProbeState::Reading(Scope::Glance),
             Restart::FindAnchor => {

@@ -100,7 +100,12 @@ impl Coordinator {
                 reads.settle();
             }
         }
+        let settles = self.lower_level_due_us(&running).is_some_and(|due_us| due_us <= cx.now.mono_us);
         match std::mem::replace(&mut running.stage, Stage::Starting) {
+            Stage::Reading(_) if settles => self.restart_at_lower_level(cx, running),
+            Stage::Replicating(replicating) if settles => {
+                self.replicate_at_lower_level(cx, ticket, running, replicating)
+            }
             Stage::Forwarded { to, tried } => {
                 running.stage = Stage::Forwarded { to, tried };
                 self.forward_on(cx, running, true)

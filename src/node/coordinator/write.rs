@@ -154,7 +154,8 @@ impl Coordinator {
         let is_level = owner && !cx.replica.state(cx.overlay, running.partition)?.behind;
         let hears = |owner| cx.view.is_up(owner) && !self.peers.is_silent(owner, cx.now.mono_us);
         let knows_all = || is_level && cx.view.owners(running.partition).all(hears);
-        let is_checked = cx.replica.incarnation == Incarnation::SERIAL || running.writes_to_majority(cx);
+        let is_checked =
+            cx.replica.incarnation == Incarnation::SERIAL || running.writes_to_majority(cx) && !running.may_fall_back();
         let lags = needs.replaces() && !(knows_all() && is_checked);
         let pool = (owner && with_expiry.will_end(wall_ms)).then(|| {
             let probed = if let ProbeState::Done(probed) = &running.probe.state { Some(probed) } else { None };

@@ -195,6 +195,7 @@ impl Command {
                 age_ms: reports_age.then_some(0),
                 session: session.take().map(extend),
                 error: None,
+                policy: None,
             });
         }
         self.deliver(cx.out, answer, proof);

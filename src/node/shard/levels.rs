@@ -41,9 +41,13 @@ impl Shard {
                 }
                 Ok(true) => return self.with_serial(now, overlay, out, |serial, cx| serial.handle_request(cx, call)),
                 Ok(false) => {
-                    if let Some(terms) = call.terms.filter(|terms| terms.is_bounded()) {
-                        enclosure = Enclosure::Bounds(Bounds { max_age_ms: terms.max_age_ms, session: terms.session });
-                    }
+                    let fallback = call.terms.as_ref().and_then(|terms| terms.fallback);
+                    let bounds = call.terms.filter(|terms| terms.is_bounded());
+                    let bounds = bounds.map(|terms| Bounds { max_age_ms: terms.max_age_ms, session: terms.session });
+                    enclosure = match fallback {
+                        Some(level) => Enclosure::Fallback(level, bounds),
+                        None => bounds.map_or(Enclosure::None, Enclosure::Bounds),
+                    };
                 }
             }
         }

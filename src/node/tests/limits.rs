@@ -58,7 +58,7 @@ fn a_removal_of_too_many_elements_is_refused_from_the_length_of_the_list() {
 #[test]
 fn a_large_key_under_a_policy_is_deleted_at_one_position() {
     let mut cluster = Cluster::new();
-    let policies = [Policy::serial(Default::default(), "k")].into();
+    let policies = [Policy::new(Default::default(), "k")].into();
     let record =
         Record { version: LATEST_VERSION, epoch: 1, policies, ..Record::first((*cluster.view.layout).clone()) };
     cluster.view = View::of_record(&record).all_up();

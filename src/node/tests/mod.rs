@@ -11,6 +11,7 @@ mod freshness;
 mod groups;
 mod limits;
 mod lists;
+mod lower_level;
 mod progress;
 mod read_one;
 mod replacements;

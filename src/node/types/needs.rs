@@ -146,6 +146,12 @@ impl Needs {
             || self.handling == Handling::ReturnsDots
     }
 
+    /// Returns true if two attempts of the request that know nothing of each other act as one. Two pops can take different
+    /// elements, and two pushes can choose different places.
+    pub fn may_run_twice(self) -> bool {
+        self.is_read() || !self.is_conditional() && self.rows != OwnRows::Of(Type::List)
+    }
+
     /// Returns true for a removal without a condition, such as `DEL` or `ZREM`.
     pub fn is_plain_removal(self) -> bool {
         self.access == Access::Remove && self.pre_read == PreRead::Observes

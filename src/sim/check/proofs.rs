@@ -6,7 +6,9 @@
 //! 3. A retry of a serial write, or of a plain write that ran once, gets the reply and the position of the first attempt.
 //! 4. If a run has one lasting fault, the nodes that reach a majority answer serial commands within three seconds of it,
 //!    and keep answering.
+//! 5. A reply meets the level that the request and its policy ask for, unless it has a fallback level and says `degraded`.
 
+use super::receipts;
 use crate::data::consistency::Level;
 use crate::data::op::{Op, Response};
 use crate::data::terms::Proof;
@@ -47,6 +49,9 @@ impl Sent<'_> {
         if self.level.is_serial && self.response.result == Err(reply_lost()) && !has_clock_leap(&world.plan) {
             return fail("retries", "has lost the reply to the first attempt");
         }
+        if let Err(message) = self.meets_wish(world) {
+            return fail("levels", &message);
+        }
         match answer {
             Some(answer) if !self.is_complete(&answer.proof) || self.omits_write(world, &answer.proof) => {
                 fail("proofs", "gives an insufficient proof")
@@ -59,11 +64,33 @@ impl Sent<'_> {
         }
     }
 
+    fn has_settled(&self) -> bool {
+        self.level.wish.is_some_and(|wish| wish.fallback.is_some()) && self.response.receipt.is_degraded()
+    }
+
+    fn meets_wish(&self, world: &World) -> Result<(), String> {
+        let Some(wish) = self.level.wish.filter(|_| self.response.result.is_ok() && !self.has_settled()) else {
+            return Ok(());
+        };
+        let (receipt, mut call) = (&self.response.receipt, self.call.clone());
+        call.request.consistency = wish.expected;
+        // A maximum age replaces the read level, and the zones decide what their levels need.
+        let is_counted = self.level.terms.max_age_ms.is_none()
+            && !matches!(wish.expected.read, Level::LocalQuorum | Level::EachQuorum);
+        let owners = world.fewest_owners_around(receipt.layout);
+        if call.op().is_read() && is_counted && receipt.needed < wish.expected.read.needed(owners).min(owners) {
+            return Err("reads at too low a level".to_owned());
+        }
+        receipts::check(world, self.at, &call, self.response)
+    }
+
     fn is_complete(&self, proof: &Proof) -> bool {
         let terms = &self.level.terms;
         let has_token = || proof.session.as_ref().is_some_and(|token| token.to_string().len() <= TOKEN_BYTES_MAX);
         proof.position.is_some() == self.level.is_serial
-            && terms.max_age_ms.is_none_or(|bound_ms| proof.age_ms.is_some_and(|age_ms| age_ms <= bound_ms))
+            && terms
+                .max_age_ms
+                .is_none_or(|bound_ms| proof.age_ms.map_or(self.has_settled(), |age_ms| age_ms <= bound_ms))
             && (terms.session.is_none() || has_token())
     }
 

@@ -41,6 +41,19 @@ impl Plan {
         Self { kinds: b"VGGABB", ..self.with_moves(draw) }
     }
 
+    pub(super) fn of_fallbacks(self, draw: &mut Random) -> Self {
+        if draw.chance(500_000) {
+            return Self { kinds: *draw.pick(&[&b"FFdmigzp"[..], b"FVGAB", b"FQQ"]), ..self.with_dense_faults(draw) };
+        }
+        let mut plan = Self { kinds: b"F", ..self.of_partitions(draw) };
+        // Three nodes have no fallback node, so a node that is cut off depends on the lower level.
+        if draw.chance(500_000) {
+            plan.nodes = 3;
+            plan.faults.retain(|fault| fault.node < 3 && fault.other < 3);
+        }
+        plan
+    }
+
     pub(super) fn of_lists(self, draw: &mut Random) -> Self {
         let plan = self.with_dense_faults(draw).with_lists(draw);
         match draw.below(8) {

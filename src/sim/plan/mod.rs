@@ -129,6 +129,8 @@ named_enum! {
         Lists = "lists",
         /// Queues and other lists, plain and serial, during an upgrade and layout changes.
         ListMoves = "list_moves",
+        /// Fallback levels and policies with levels, in partitions or under all faults.
+        Fallbacks = "fallbacks",
     }
 }
 
@@ -248,6 +250,7 @@ impl Plan {
             Aim::Staleness => usual.of_staleness(&mut draw),
             Aim::Sessions => usual.of_sessions(&mut draw),
             Aim::SessionMoves => usual.of_session_moves(&mut draw),
+            Aim::Fallbacks => usual.of_fallbacks(&mut draw),
             Aim::Lists => usual.of_lists(&mut draw),
             Aim::ListMoves => usual.with_moves(&mut draw).with_lists(&mut draw),
             Aim::Units => usual.of_units(&mut draw),

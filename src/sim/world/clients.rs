@@ -7,6 +7,7 @@ use super::{Client, SLACK_US, TRIES_MAX, WALL_START_MS, World};
 use crate::data::consistency::Consistency;
 use crate::data::id::OpId;
 use crate::data::op::{Key, Op, Outcome, Request, Response};
+use crate::node::coordinator::plan;
 use crate::node::event::{ClientRequest, Event as Input};
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::sim::check::{availability, layouts};
@@ -90,6 +91,7 @@ impl World {
         }
         if let Err(error) = &response.result
             && self.levels.terms(ticket).is_none()
+            && (plan::needs(call.op()).may_run_twice() || !self.levels.has_fallback(ticket))
             && let Err(message) = availability::check(self, at, call, admitted_us, error)
         {
             self.violate("availability", message);
@@ -203,7 +205,7 @@ impl World {
         let at_us = self.nodes[node].paused_until.max(self.now_us + wait);
         let slow_us = if self.nodes[node].slow_until > self.now_us { 100_000 } else { 0 };
         self.nodes[node].pending_requests.insert(ticket, at_us + timeout_us + SLACK_US + slow_us);
-        let terms = self.levels.terms(ticket).cloned().map(Box::new);
+        let terms = self.complete_request(ticket, &mut request);
         let input = Input::Request(ClientRequest { ticket, request, terms, sole });
         self.after(wait, Event::Input { to: node, process, input });
         self.after(timeout_us + 100_000, Event::GiveUp { ticket });

@@ -9,12 +9,14 @@ use crate::data::id::Partition;
 use crate::data::op::{Key, Op, Reply, Request, RequestError, Response};
 use crate::data::terms::{Proof, Terms, TermsError};
 use crate::data::token::SessionToken;
+use crate::node::policies::{self, Sources};
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::ring::view::View;
 use crate::sim::check::proofs;
 use crate::sim::check::votes::Votes;
 use crate::sim::level_load::{self, SERIAL_KEYS, Script, Step};
 use crate::sim::load;
+use crate::sim::policy_load::{self, Wish};
 use crate::sim::random::Random;
 use crate::wire::carriers::op::finish_delete;
 
@@ -25,6 +27,8 @@ const LOST_REPLY_PPM: u32 = 50_000;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LevelCall {
     pub terms: Terms,
+    /// Set if the call leaves options to its key's policy, or has a fallback level.
+    pub wish: Option<Wish>,
     /// True if the terms or a policy make the call serial.
     pub is_serial: bool,
     /// True if every member had been finalized when the call began.
@@ -94,6 +98,10 @@ impl Levels {
         Some(&self.calls.get(&((ticket >> 8) as usize))?.terms).filter(|terms| **terms != Terms::default())
     }
 
+    pub(super) fn has_fallback(&self, ticket: u64) -> bool {
+        self.calls.get(&((ticket >> 8) as usize)).and_then(|call| call.wish?.fallback).is_some()
+    }
+
     pub(super) fn is_serial(&self, ticket: u64) -> bool {
         self.calls.get(&((ticket >> 8) as usize)).is_some_and(|call| call.is_serial)
     }
@@ -134,13 +142,17 @@ impl World {
         if held.script.is_empty() && self.takes_load() {
             held.script = self.draw_script(&held, kinds).into();
         }
-        let step = held.script.pop_front()?;
+        let mut step = held.script.pop_front()?;
+        let (random, has_policies) = (&mut self.levels.load, self.moves.is_none());
+        let wish = policy_load::is_on(&self.plan)
+            .then(|| policy_load::draw_wish(random, &self.plan, has_policies, &mut step))
+            .flatten();
         let mut terms = step.terms.clone();
         terms.session = terms.session.map(|_| held.token.clone());
         let (number, is_serial) =
             (self.history.calls.len(), terms.serial.unwrap_or(self.placement().is_serial(&step.key)));
         let is_finalized = self.all_views(|view| view.version() >= SNAPSHOTS_VERSION);
-        let call = LevelCall { terms, is_serial, is_finalized, session: held.session, ..LevelCall::default() };
+        let call = LevelCall { terms, wish, is_serial, is_finalized, session: held.session, ..LevelCall::default() };
         self.levels.calls.insert(number, call);
         self.levels.clients.insert(client, LevelClient { previous: Some(number), ..held });
         Some(step)
@@ -150,7 +162,10 @@ impl World {
         self.levels.has_policies = self.levels.has_policies || self.all_have_policies();
         let (number, wall_ms, plan) = (self.history.calls.len(), self.true_ms(), &self.plan);
         let (random, has_policies) = (&mut self.levels.load, self.levels.has_policies);
-        let kind = *random.pick(kinds);
+        let kind = match *random.pick(kinds) {
+            b'F' => *random.pick(policy_load::OWN_KEYS),
+            kind => kind,
+        };
         if kind.is_ascii_uppercase() {
             return Script { random, plan, number, wall_ms, read: &client.read, has_policies }.draw(kind);
         }
@@ -162,6 +177,18 @@ impl World {
             consistency: load::consistency(random, plan.replicas, plan.zones),
             terms: Terms::default(),
         }]
+    }
+
+    /// Returns the terms of an attempt, and completes its request as a frontend would.
+    pub(super) fn complete_request(&self, ticket: u64, request: &mut Request) -> Option<Box<Terms>> {
+        let call = self.levels.calls.get(&((ticket >> 8) as usize))?;
+        let mut terms = call.terms.clone();
+        if let Some(Wish { own, own_max_age_ms, .. }) = call.wish {
+            (request.consistency, terms.max_age_ms) = (own.consistency(Default::default()), own_max_age_ms);
+            let sources = Sources { own, fallback: None, planted: self.planted };
+            policies::apply(self.placement(), request, &mut terms, sources);
+        }
+        terms.unless_default()
     }
 
     fn all_have_policies(&self) -> bool {

@@ -581,6 +581,7 @@ fn first_record(layout: Layout, plan: &Plan, has_moves: bool, random: &mut Rando
     Record {
         version,
         policies,
+        levels: if has_moves { Default::default() } else { super::policy_load::policies(plan) },
         fallbacks,
         epoch: u64::from(!has_moves && version > FIRST_VERSION),
         ..Record::first(layout)

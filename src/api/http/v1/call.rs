@@ -22,9 +22,11 @@ use crate::api::http::connection::Connection;
 use crate::api::http::response;
 use crate::data::acl::commands::Scope;
 use crate::data::acl::{Action, Category, Denial};
+use crate::data::choices::Choices;
 use crate::data::consistency::Consistency;
 use crate::data::id::{Namespace, OpId, hash64, mix64};
 use crate::data::op::{Key, Op, Reply, Request, RequestError};
+use crate::data::terms::Proof;
 use crate::host::access::Caller;
 use crate::host::reply::HungUp;
 use crate::host::{clock, submit};
@@ -50,6 +52,8 @@ pub(super) struct Call {
     pub connection: Arc<Connection>,
     pub terms: CallTerms,
     consistency: Consistency,
+    /// The options that override a key's policy.
+    own: Choices,
     idempotency_key: Option<OpId>,
     /// The monotonic time at which the whole body had arrived. The request times out at `deadline_us`.
     began_us: u64,
@@ -76,7 +80,9 @@ impl Call {
         let namespace = query.number(&query::DB).and_then(|db| Namespace::numbered(db.into())).unwrap_or_default();
         // Like SCAN, a listing needs only one owner of each partition unless it asks for more.
         let default = if matches!(route.handler, Handler::Keys) { Consistency::ONE } else { api.config.consistency };
-        let consistency = query.consistency(default)?;
+        let own = query.choices()?;
+        let consistency = own.consistency(default);
+        let own = if route.handler.is_data_request() { own } else { Choices::exactly(consistency) };
         let terms = CallTerms::parse(route, &query, &head.headers)?;
         let timeout_ms = query.timeout_ms(api.config.timeout_ms)?;
         let idempotency_key = idempotency_key(&head, route)?;
@@ -104,6 +110,7 @@ impl Call {
             connection,
             terms,
             consistency,
+            own,
             idempotency_key,
             began_us,
             deadline_us: began_us + timeout_ms * 1_000,
@@ -178,13 +185,13 @@ impl Call {
         if if_equal.is_some() {
             caller.authorize(Action::ReadWrite(&key.bytes), &self.route.name())?;
         }
-        let terms = self.terms.of(&op, if_equal);
+        let mut terms = self.terms.of(&op, if_equal);
         self.check_consistency()?;
         if !op.is_read() {
             self.check_not_abandoned().await?;
         }
         let given_id = self.idempotency_key.filter(|_| !op.is_read()).map(|id| derive_op_id(id, &key, number));
-        let request = Request {
+        let mut request = Request {
             consistency: self.consistency,
             timeout_us: self.time_left_us()?,
             op_id: given_id.or_else(|| (!op.is_read()).then(|| node.op_id())),
@@ -194,10 +201,11 @@ impl Call {
             alike: given_id.is_some(),
             ..Request::new(key, op)
         };
+        node.as_member().complete(&mut request, &mut terms, self.own);
         let in_flight = CancelOnDrop(self);
         let (response, proof) = submit::run_terms(node, request, terms.clone(), &self.hung_up, self.deadline_us).await;
         std::mem::forget(in_flight);
-        let proof = proof.unwrap_or_default();
+        let proof = Proof { policy: terms.policy, ..proof.unwrap_or_default() };
         self.terms.extend(&proof, terms.session.as_ref())?;
         let receipt = Receipt::new(&response.receipt, &node.view().layout).with_proof(&proof);
         match response.result {

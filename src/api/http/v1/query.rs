@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::problem::Problem;
 use crate::api::http::url;
-use crate::data::consistency::{Consistency, Level};
+use crate::data::choices::{Choice, Choices};
 use crate::data::id::Namespace;
 
 /// The longest timeout of a request.
@@ -63,6 +63,11 @@ pub(super) const MAX_AGE: Parameter = parameter(
     "max-age",
     DURATION,
     "One replica answers a read if it can prove that its copy is at most this old, as `500ms`.",
+);
+pub(super) const FALLBACK: Parameter = parameter(
+    "fallback",
+    Values::Pattern("^(none|any|one|two|three|quorum|all|local-quorum|each-quorum|[1-7])$"),
+    "The level to settle for if too few nodes can be reached. The receipt is then `degraded`.",
 );
 pub(super) const IF_EQUAL: Parameter =
     parameter("if-equal", Values::Text, "Writes only if the key holds this string. Needs `serial=yes` or a policy.");
@@ -146,23 +151,24 @@ impl Query {
         self.text(parameter)?.parse().ok()
     }
 
-    /// Returns `default`, overridden by this request's parameters. Does not check that the cluster can meet the result.
-    pub fn consistency(&self, default: Consistency) -> Result<Consistency, Problem> {
-        let level = |parameter: &Parameter| {
-            let parsed = self.text(parameter).map(|text| text.parse::<Level>()).transpose();
+    /// Returns the consistency options that this request names. Does not check that the cluster can meet them.
+    pub fn choices(&self) -> Result<Choices, Problem> {
+        fn parse<T>(
+            query: &Query,
+            parameter: &Parameter,
+            parser: fn(&str) -> Result<T, String>,
+        ) -> Result<Option<T>, Problem> {
+            let parsed = query.text(parameter).map(|text| parser(&text)).transpose();
             parsed.map_err(|error| Problem::malformed(format!("{}: {error}", parameter.name)))
-        };
-        let durable = match self.text(&DURABLE).as_deref() {
-            None => default.durable,
-            Some("none") => None,
-            Some(_) => level(&DURABLE)?,
-        };
-        Ok(Consistency {
-            read: level(&READ)?.unwrap_or(default.read),
-            write: level(&WRITE)?.unwrap_or(default.write),
-            durable,
-            zones: self.number(&ZONES).map_or(default.zones, |zones| zones as u8),
-            owners_only: self.text(&OWNERS).map_or(default.owners_only, |text| text == "yes"),
+        }
+        Ok(Choices {
+            read: parse(self, &READ, str::parse)?,
+            write: parse(self, &WRITE, str::parse)?,
+            durable: parse(self, &DURABLE, Choice::parse)?.unwrap_or_default(),
+            zones: self.number(&ZONES).map(|zones| zones as u8),
+            owners_only: self.text(&OWNERS).map(|text| text == "yes"),
+            max_age_ms: Choice::Open,
+            fallback: parse(self, &FALLBACK, Choice::parse)?.unwrap_or_default(),
         })
     }
 
@@ -225,8 +231,8 @@ mod tests {
         let parse = |query| Query::parse(query, &[&READ, &OWNERS, &MATCH, &LIMIT]);
         let query = parse("read=one&owners=yes&match=a+%ff*").unwrap();
         assert_eq!(query.bytes(&MATCH).unwrap(), &b"a \xff*"[..]);
-        let expected = Consistency { read: Level::Count(1), owners_only: true, ..Consistency::default() };
-        assert_eq!(query.consistency(Consistency::default()).unwrap(), expected);
+        let expected = Choices { read: "one".parse().ok(), owners_only: Some(true), ..Choices::default() };
+        assert_eq!(query.choices().unwrap(), expected);
         for wrong in ["raed=one", "write=all", "read=one&read=all", "owners=1", "limit=0", "match=%", "match=%1g"] {
             assert!(parse(wrong).is_err(), "{wrong}");
         }

@@ -26,7 +26,8 @@ pub(crate) struct Receipt {
     disagreed: Vec<String>,
     /// Reads: the owners that lacked data and are being repaired.
     repaired: Vec<String>,
-    /// True if fallback nodes, or owners that are still catching up, made up the quorum.
+    /// True if fallback nodes, or owners that are still catching up, made up the quorum, or if the request has settled for
+    /// its fallback level.
     degraded: bool,
     /// True if the `Idempotency-Key` was already known, so that the write was not applied again.
     pub duplicate: bool,
@@ -47,6 +48,9 @@ pub(crate) struct Receipt {
     /// Requests with `Tidewater-Session`: the token for the next request.
     #[serde(skip_serializing_if = "Option::is_none")]
     session: Option<String>,
+    /// The prefix of the key's policy, if it has one. Bytes other than printable ASCII are escaped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    policy: Option<String>,
 }
 
 /// One node's reply to the coordinator.
@@ -63,18 +67,22 @@ struct Ack {
 pub(super) const SESSION: &str = "tidewater-session";
 
 /// The response headers that repeat the receipt, each with its description.
-pub(super) const HEADERS: [(&str, &str); 11] = [
+pub(super) const HEADERS: [(&str, &str); 12] = [
     ("tidewater-coordinator", "The node that coordinated the request."),
     ("tidewater-needed", "The number of replies that the consistency level required."),
     ("tidewater-acks", "The nodes that answered. A fallback node appears as `n4;for=n2`."),
     ("tidewater-missing", "The owners that had not answered."),
     ("tidewater-disagreed", "The owners whose copy differed from the merged result."),
-    ("tidewater-degraded", "`true` if fallback nodes made up the quorum."),
+    (
+        "tidewater-degraded",
+        "`true` if fallback nodes made up the quorum, or the request settled for its fallback level.",
+    ),
     ("tidewater-duplicate", "`true` if the write had been applied before."),
     ("tidewater-took-us", "Microseconds at the coordinator."),
     ("tidewater-position", "The position of a serial request."),
     ("tidewater-age-ms", "The proven age of a read with `max-age`."),
     (SESSION, "The token for the session's next request."),
+    ("tidewater-policy", "The prefix of the key's policy, in quotes."),
 ];
 
 type Describe<'a> = &'a dyn Fn(NodeId) -> String;
@@ -112,12 +120,14 @@ impl Receipt {
             position: None,
             age_ms: None,
             session: None,
+            policy: None,
         }
     }
 
     pub fn with_proof(self, proof: &Proof) -> Self {
         let session = proof.session.as_ref().map(ToString::to_string);
-        Self { position: proof.position, age_ms: proof.age_ms, session, ..self }
+        let policy = proof.policy.as_ref().map(|policy| policy.name());
+        Self { position: proof.position, age_ms: proof.age_ms, session, policy, ..self }
     }
 
     /// Adds the [`HEADERS`], except those whose value would be empty.
@@ -138,6 +148,7 @@ impl Receipt {
             self.position.map(|position| position.to_string()).unwrap_or_default(),
             self.age_ms.map(|age_ms| age_ms.to_string()).unwrap_or_default(),
             self.session.clone().unwrap_or_default(),
+            self.policy.as_ref().map(|prefix| format!("\"{prefix}\"")).unwrap_or_default(),
         ];
         for ((name, _), value) in HEADERS.into_iter().zip(values).filter(|(_, value)| !value.is_empty()) {
             if let Ok(value) = HeaderValue::try_from(value) {

@@ -5,7 +5,7 @@ use axum::routing::MethodFilter;
 use utoipa::ToSchema;
 use utoipa::openapi::{Ref, RefOr, Schema};
 
-use super::query::{DB, DURABLE, MAX_AGE, OWNERS, Parameter, READ, SERIAL, TIMEOUT, VIA, WRITE, ZONES};
+use super::query::{DB, DURABLE, FALLBACK, MAX_AGE, OWNERS, Parameter, READ, SERIAL, TIMEOUT, VIA, WRITE, ZONES};
 
 /// The named schemas of the OpenAPI document.
 pub(super) type Schemas = Vec<(String, RefOr<Schema>)>;
@@ -111,8 +111,10 @@ impl Route {
     /// Returns every query parameter that the route takes.
     pub fn parameters(&self) -> Vec<&'static Parameter> {
         let common: &'static [Parameter] = match self.handler {
-            Handler::Action(_) if !self.verb.is_write() => &[READ, OWNERS, SERIAL, MAX_AGE, DB, TIMEOUT, VIA],
-            Handler::Action(_) | Handler::Batch => &[READ, WRITE, DURABLE, ZONES, OWNERS, SERIAL, DB, TIMEOUT, VIA],
+            Handler::Action(_) if !self.verb.is_write() => &[READ, OWNERS, SERIAL, MAX_AGE, FALLBACK, DB, TIMEOUT, VIA],
+            Handler::Action(_) | Handler::Batch => {
+                &[READ, WRITE, DURABLE, ZONES, OWNERS, SERIAL, FALLBACK, DB, TIMEOUT, VIA]
+            }
             Handler::Keys | Handler::Replica => &[DB, TIMEOUT, VIA],
             Handler::Faults => &[TIMEOUT, VIA],
             Handler::Cluster => &[],

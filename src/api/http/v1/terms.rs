@@ -49,7 +49,7 @@ impl CallTerms {
             max_age_ms: self.max_age_ms.filter(|_| op.is_read()),
             session,
             if_equal,
-            step: None,
+            ..Terms::default()
         }
     }
 

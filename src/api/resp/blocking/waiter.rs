@@ -19,7 +19,7 @@ use crate::api::resp::guarantees::{Evidence, Guarantees, Overrides};
 use crate::api::resp::outcome::{Answer, Applied, Code, ErrorReply, Outcome};
 use crate::api::resp::pop::{Source, Take, is_empty};
 use crate::api::resp::recovery::{OpenPop, RETRY_PAUSE};
-use crate::api::resp::sender::Sender;
+use crate::api::resp::sender::{Sender, policies_of};
 use crate::api::resp::unit::guarantees_of;
 use crate::api::resp::unit::transaction::{Dispatched, single};
 use crate::data::consistency::{Consistency, Receipt};
@@ -126,8 +126,13 @@ impl<B: Backend> Waiter<B> {
         if let Some(token) = self.sender.guarantees.session.as_ref().filter(|_| lacks_token) {
             answer = answer.map(|frame| token.attach(frame));
         }
-        if let position @ Some(_) = self.position {
-            self.session.client.state.guarantees.record_evidence(ticket, Evidence { position, age_ms: None });
+        let evidence = Evidence {
+            position: self.position,
+            age_ms: None,
+            policies: policies_of(&self.sender.backend, &self.keys()),
+        };
+        if evidence != Evidence::default() {
+            self.session.client.state.guarantees.record_evidence(ticket, evidence);
         }
         // If the connection has ended, it never confirms the delivery.
         drop(reply.send(Outcome { answer, receipt: self.receipt.take(), mutation: self.has_written }));
@@ -156,8 +161,9 @@ impl<B: Backend> Waiter<B> {
 
     /// Returns true if the command may rely on another waiter's read of a key, and that waiter on its own.
     fn may_share_reads(&self) -> bool {
-        let Guarantees { session, max_age_ms, .. } = &self.sender.guarantees;
-        let is_ordinary = self.resolved.terms.consistency == Consistency::default();
+        let Guarantees { session, max_age_ms, own, .. } = &self.sender.guarantees;
+        let is_ordinary = self.resolved.terms.consistency == Consistency::default()
+            && !(own.names_replicas() && self.node.has_level_policies());
         is_ordinary && session.is_none() && max_age_ms.is_none() && !self.is_serial()
     }
 

@@ -8,6 +8,7 @@ use super::prelude::*;
 use crate::api::resp::guarantees::{Evidence, Guarantees, Overrides, SessionChoice};
 use crate::api::resp::node_info::NodeInfo;
 use crate::api::resp::plan::RequestOptions;
+use crate::data::choices::{Choice, Choices, check_fallback};
 use crate::data::consistency::{Consistency, Level, Receipt};
 use crate::data::extended::is_reserved_context;
 use crate::data::id::NodeId;
@@ -20,7 +21,8 @@ use crate::wire::trace::TraceParent;
 
 /// Maximum timeout that a client can set, in milliseconds.
 const TIMEOUT_MAX_MS: i64 = 600_000;
-pub(in crate::api::resp) const NEEDS_CONNECTION: &str = "ERR SERIAL, MAXAGE and SESSION work only on a connection";
+pub(in crate::api::resp) const NEEDS_CONNECTION: &str =
+    "ERR SERIAL, MAXAGE, SESSION and FALLBACK work only on a connection";
 /// The flags of a command that makes no request.
 const LOCAL: Flags = LOADING | STALE | FAST;
 
@@ -53,10 +55,11 @@ pub const COMMANDS: &[Command] = &[
 
 const HELP: &[&str] = &[
     "TW.CONSISTENCY [READ level] [WRITE level] [DURABLE level|none] [ZONES n] [OWNERS yes|no] [TIMEOUT ms]",
-    "               [SERIAL yes|no|auto] [MAXAGE ms|none] [SESSION yes|no|new|token]",
+    "               [SERIAL yes|no|auto] [MAXAGE ms|none] [SESSION yes|no|new|token] [FALLBACK level|none]",
     "    Sets the connection's consistency; without arguments, shows it.",
     "    level: any (writes only), one, two, three, quorum, all, local-quorum, each-quorum or a number.",
     "    SERIAL: linearizable, within one slot. MAXAGE: reads of bounded age. SESSION: read your own writes.",
+    "    FALLBACK: the level to settle for if too few nodes can be reached; the receipt then says degraded.",
     "TW.WITH <the same options> [TRACEPARENT context] -- <command>",
     "    Sets the consistency of one command, and the W3C trace context that it belongs to.",
     "    With SESSION new or a token, returns the command's reply and the next token.",
@@ -67,7 +70,7 @@ const HELP: &[&str] = &[
     "TW.RECEIPT",
     "    Shows which nodes acknowledged this connection's last command, were missing or were repaired.",
     "TW.WHERE key",
-    "    Shows a key's slot, partition, owners and fallback nodes (stand-in).",
+    "    Shows a key's slot, partition, owners, fallback nodes (stand-in) and policy.",
     "TW.HOTKEYS",
     "    Lists the keys that this node's clients request most often.",
     "TW.GET key",
@@ -84,28 +87,31 @@ fn replicas(facts: &dyn NodeInfo) -> u8 {
     layout.replicas.min(u8::try_from(layout.members.len()).unwrap_or(u8::MAX))
 }
 
-/// Parses consistency options into `chosen`, `timeout_ms` and `overrides`. After an error, any of them may be changed.
+/// Parses consistency options into `chosen`, `timeout_ms` and `overrides`, and returns those that it has named.
+/// After an error, any of them may be changed.
 fn options(
     arguments: &[Bytes],
     chosen: &mut Consistency,
     timeout_ms: &mut u64,
     overrides: &mut Option<Box<Overrides>>,
     facts: &dyn NodeInfo,
-) -> Result<(), Refusal> {
-    let mut rest = arguments;
+) -> Result<Choices, Refusal> {
+    let (mut rest, mut named) = (arguments, Choices::default());
     while let [option, value, after @ ..] = rest {
         let text = String::from_utf8_lossy(&value[..value.len().min(64)]);
         let level = || text.parse::<Level>().map_err(|error| Refusal::from(format!("ERR {error}")));
+        let level_or_none = || Choice::parse(&text).map_err(|error| Refusal::from(format!("ERR {error}")));
         match word(option).as_str() {
-            "READ" => chosen.read = level()?,
-            "WRITE" => chosen.write = level()?,
-            "DURABLE" if is(value, "none") => chosen.durable = None,
-            "DURABLE" => chosen.durable = Some(level()?),
+            "READ" => named.read = Some(level()?),
+            "WRITE" => named.write = Some(level()?),
+            "DURABLE" => named.durable = level_or_none()?,
+            "FALLBACK" => named.fallback = level_or_none()?,
             "ZONES" => {
-                chosen.zones = text.parse().map_err(|_| format!("ERR ZONES '{text}' is not a number from 1 to 255"))?;
+                let zones = text.parse().map_err(|_| format!("ERR ZONES '{text}' is not a number from 1 to 255"))?;
+                named.zones = Some(zones);
             }
-            "OWNERS" if is(value, "yes") => chosen.owners_only = true,
-            "OWNERS" if is(value, "no") => chosen.owners_only = false,
+            "OWNERS" if is(value, "yes") => named.owners_only = Some(true),
+            "OWNERS" if is(value, "no") => named.owners_only = Some(false),
             "OWNERS" => return Err(format!("ERR OWNERS '{text}' is neither yes nor no").into()),
             "TIMEOUT" => {
                 const RANGE: &str = "ERR TIMEOUT is in milliseconds, from 1 to 600000";
@@ -123,17 +129,19 @@ fn options(
     }
     if let [option] = rest {
         return Err(match word(option).as_str() {
-            "READ" | "WRITE" | "DURABLE" | "ZONES" | "OWNERS" | "TIMEOUT" | "SERIAL" | "MAXAGE" | "SESSION" => {
-                SYNTAX.into()
-            }
+            "READ" | "WRITE" | "DURABLE" | "ZONES" | "OWNERS" | "TIMEOUT" | "SERIAL" | "MAXAGE" | "SESSION"
+            | "FALLBACK" => SYNTAX.into(),
             other => unknown_option(other),
         });
     }
+    *chosen = named.consistency(*chosen);
     if chosen.zones > 1 {
         chosen.check_zones(facts.layout().0.zones().len()).map_err(|error| format!("ERR {error}"))?;
     }
-    chosen.check(replicas(facts)).map_err(|error| format!("ERR {error}"))?;
-    Ok(())
+    let replicas = replicas(facts);
+    let fallback = named.fallback.value().map_or(Ok(()), |level| check_fallback(level, replicas));
+    chosen.check(replicas).and(fallback).map_err(|error| format!("ERR {error}"))?;
+    Ok(named)
 }
 
 fn parse_serial(text: &str) -> Result<Option<bool>, Refusal> {
@@ -173,7 +181,7 @@ fn check_token(call: &Call<'_>, token: &SessionToken) -> Result<(), TermsError> 
 
 fn unknown_option(option: &str) -> Refusal {
     format!(
-        "ERR unknown option '{option}': use READ, WRITE, DURABLE, ZONES, OWNERS, TIMEOUT, SERIAL, MAXAGE or SESSION"
+        "ERR unknown option '{option}': use READ, WRITE, DURABLE, ZONES, OWNERS, TIMEOUT, SERIAL, MAXAGE, SESSION or FALLBACK"
     )
     .into()
 }
@@ -189,9 +197,9 @@ pub fn unwrap(
     if !is_prefix(name) {
         return Ok(None);
     }
-    let (mut applied, mut overrides) = (*terms, None);
-    let taken = apply_prefix(name, arguments, &mut applied, &mut overrides, facts)?;
-    if overrides.is_some() {
+    let (mut applied, mut own, mut overrides) = (*terms, Choices::default(), None);
+    let taken = apply_prefix(name, arguments, (&mut applied, &mut own), &mut overrides, facts)?;
+    if overrides.is_some() || own.fallback.value().is_some() {
         return Err(NEEDS_CONNECTION.into());
     }
     *terms = applied;
@@ -207,7 +215,7 @@ pub(in crate::api::resp) fn is_prefix(name: &str) -> bool {
 pub(in crate::api::resp) fn apply_prefix(
     name: &'static str,
     arguments: &[Bytes],
-    terms: &mut RequestOptions,
+    (terms, own): (&mut RequestOptions, &mut Choices),
     overrides: &mut Option<Box<Overrides>>,
     facts: &dyn NodeInfo,
 ) -> Result<usize, Refusal> {
@@ -218,7 +226,8 @@ pub(in crate::api::resp) fn apply_prefix(
     let given = &arguments[1..dashes];
     if name == "tw.with" {
         let mut timeout_ms = terms.timeout_us / 1_000;
-        options(&without_traceparent(given)?, &mut terms.consistency, &mut timeout_ms, overrides, facts)?;
+        *own =
+            options(&without_traceparent(given)?, &mut terms.consistency, &mut timeout_ms, overrides, facts)?.or(*own);
         terms.timeout_us = timeout_ms.saturating_mul(1_000);
     } else {
         let [id] = given else { return Err("ERR TW.ID takes one operation id before --".into()) };
@@ -256,13 +265,14 @@ fn consistency(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     if call.arguments.len() > 1 {
         let (mut consistency, mut timeout_ms, mut overrides) =
             (call.session.consistency, call.session.timeout_ms, None);
-        options(&call.arguments[1..], &mut consistency, &mut timeout_ms, &mut overrides, call.facts)?;
+        let named = options(&call.arguments[1..], &mut consistency, &mut timeout_ms, &mut overrides, call.facts)?;
         if let Some(given) = overrides {
             if let Some(SessionChoice::Token(token)) = &given.session {
                 check_token(call, token)?;
             }
             call.session.client.state.guarantees.choose(&given)?;
         }
+        call.session.client.state.guarantees.name(named);
         (call.session.consistency, call.session.timeout_ms) = (consistency, timeout_ms);
         return Ok(Plan::Now(Frame::OK));
     }
@@ -276,10 +286,13 @@ fn consistency(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         ("owners", yes_or_no(owners_only)),
         ("timeout", Frame::unsigned(call.session.timeout_ms)),
     ];
-    let Guarantees { serial, max_age_ms, session, .. } = call.session.client.state.guarantees.chosen();
+    let Guarantees { serial, max_age_ms, session, own, .. } = call.session.client.state.guarantees.chosen();
     entries.extend(serial.map(|is_on| ("serial", yes_or_no(is_on))));
     entries.extend(max_age_ms.map(|ms| ("maxage", Frame::unsigned(ms))));
     entries.extend(session.map(|_| ("session", yes_or_no(true))));
+    let inherited = call.server.node().and_then(|node| node.as_member().fallback()).filter(|_| !own.names_replicas());
+    let fallback = own.fallback.or(inherited.into()).value();
+    entries.extend(fallback.map(|level| ("fallback", Frame::text(level.to_string()))));
     Ok(Plan::Now(Frame::map(entries)))
 }
 
@@ -369,9 +382,10 @@ fn receipt(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         ("requests", Frame::Integer(*requests as i64)),
         ("degraded", Frame::Boolean(degraded)),
     ];
-    let Evidence { position, age_ms } = call.session.client.state.guarantees.evidence();
+    let Evidence { position, age_ms, policies } = call.session.client.state.guarantees.evidence();
     entries.extend(position.map(|position| ("position", Frame::unsigned(position))));
     entries.extend(age_ms.map(|ms| ("age-ms", Frame::unsigned(ms))));
+    entries.extend((!policies.is_empty()).then(|| ("policy", Frame::Array(Frame::bulks(policies)))));
     Ok(Plan::Now(Frame::map(entries)))
 }
 
@@ -385,12 +399,16 @@ fn whereabouts(call: &mut Call<'_>) -> Result<Plan, Refusal> {
             ("up", Frame::Boolean(up)),
         ])
     });
-    Ok(Plan::Now(Frame::map(vec![
+    let mut entries = vec![
         ("slot", Frame::Integer(i64::from(found.slot))),
         ("partition", Frame::Integer(i64::from(found.partition.0))),
         ("layout", Frame::Integer(found.layout as i64)),
         ("nodes", Frame::Array(nodes.collect())),
-    ])))
+    ];
+    let key = Key { namespace: call.session.client.namespace(), bytes: call.arguments[1].clone() };
+    let policy = call.server.node().and_then(|node| node.as_member().policy_of(&key));
+    entries.extend(policy.map(|policy| ("policy", Frame::Bulk(policy.prefix.clone()))));
+    Ok(Plan::Now(Frame::map(entries)))
 }
 
 /// Formats a sibling read as the values followed by the causal context in hexadecimal.

@@ -106,7 +106,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         Ok(match self.transaction.dispatch(resolved, bytes, &mut self.session, &self.server, backend)? {
             Dispatched::Reply(reply) => (Action::Reply(reply), terms),
-            Dispatched::Unit(unit) => (Action::Run(Runnable::Unit(unit)), terms),
+            Dispatched::Unit(unit) => {
+                let consistency = unit.consistency(backend, terms.consistency);
+                (Action::Run(Runnable::Unit(unit)), RequestOptions { consistency, ..terms })
+            }
         })
     }
 

@@ -13,6 +13,7 @@ use crate::api::resp::guarantees::Guarantees;
 use crate::api::resp::outcome::{self, Answer, Applied, ErrorReply, cluster_failure};
 use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::watches::{PlainWatch, Watched};
+use crate::data::choices::Choices;
 use crate::data::id::Namespace;
 use crate::data::op::Key;
 use crate::host::clock::mono_us;
@@ -39,6 +40,7 @@ pub(super) struct Exec {
     /// The other commands, which run afterwards.
     steps: Vec<(usize, Step)>,
     terms: RequestOptions,
+    own: Choices,
     /// The database to return to if a watch aborts a transaction that selects another.
     pub left_namespace: Option<Namespace>,
 }
@@ -73,6 +75,7 @@ impl Exec {
             serial_steps: Vec::new(),
             steps: Vec::new(),
             terms,
+            own: guarantees.own,
             left_namespace: None,
         };
         for (at, mut step) in steps.into_iter().enumerate() {
@@ -150,7 +153,7 @@ impl<B: Backend> Runner<B> {
 
     /// Runs a transaction. The reply is null if a watched key has changed, and an error stands for the whole transaction.
     async fn try_exec(&mut self, exec: Exec) -> Answer {
-        let Exec { turns, watches, booking, scope, serial_steps, steps, terms, .. } = exec;
+        let Exec { turns, watches, booking, scope, serial_steps, steps, terms, own, .. } = exec;
         let (mut replies, is_first) = (vec![Frame::Null; serial_steps.len() + steps.len()], serial_steps.is_empty());
         let dispensable = dispensable(&turns, &watches, &steps);
         let mut together = Together::new(steps);
@@ -165,7 +168,7 @@ impl<B: Backend> Runner<B> {
             Box::pin(route.acquire(&self.backend, &self.budget.hung_up)).await?;
             self.check_client()?;
             if !watches.is_empty() {
-                let has_lost = self.has_changes(watches, terms).await?;
+                let has_lost = self.has_changes(watches, terms, own).await?;
                 self.client.state.guarantees.losses().record(&turns, began_us, has_lost);
                 if has_lost {
                     return Ok(Frame::NullArray);

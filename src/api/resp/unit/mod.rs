@@ -37,9 +37,11 @@ use super::guarantees::{Evidence, SharedToken};
 use super::outcome::{Answer, ErrorReply, Outcome};
 use super::plan::Plan;
 use super::queue::Touched;
+use super::sender::policies_of;
 use super::session::Session;
 use super::{dispatch, namespace};
 use crate::api::backend::{Backend, has_bug};
+use crate::data::consistency::Consistency;
 use crate::data::id::hash64;
 use crate::data::op::Key;
 use crate::host::runtime;
@@ -101,6 +103,13 @@ impl Unit {
         self.order != Order::Eventual
     }
 
+    /// Returns the consistency that the policy of the unit's first key gives a request that has `asked` for one by default.
+    pub fn consistency<B: Backend>(&self, backend: &B, asked: Consistency) -> Consistency {
+        let own = if let Body::Single(step) = &self.body { step.guarantees.own } else { Default::default() };
+        let covered = backend.member().filter(|node| node.has_policies()).zip(self.keys.first());
+        covered.map_or(asked, |(node, key)| node.levels_of(key, asked, own).0)
+    }
+
     /// Returns the slot of the unit's keys, if they share one.
     pub fn slot(&self) -> Option<u16> {
         common_slot(&self.keys)
@@ -141,6 +150,7 @@ impl Unit {
         let mut evidence = runner.evidence();
         // The positions of different partitions are not comparable.
         evidence.position = evidence.position.filter(|_| self.order == Order::Serial || self.keys.is_empty());
+        evidence.policies = policies_of(&runner.backend, &self.keys);
         if evidence != Evidence::default() {
             runner.client.state.guarantees.record_evidence(ticket, evidence);
         }
@@ -184,7 +194,7 @@ impl<B: Backend> Runner<B> {
             Work::Publish(request) => self.publish(request, terms).await,
             Work::Script(invocation) => Box::pin(self.script(*invocation, isolation, guarantees)).await,
             Work::Cache(command) => Box::pin(self.server.scripts.run(command, &self.backend, terms)).await,
-            Work::Watch => Box::pin(self.watch(keys, order == Order::Serial, terms)).await,
+            Work::Watch => Box::pin(self.watch(keys, order == Order::Serial, terms, guarantees.own)).await,
         };
         self.lease.take_if(|_| !is_leased);
         reply

@@ -24,6 +24,7 @@ use crate::api::resp::guarantees::{Evidence, Guarantees, SharedToken};
 use crate::api::resp::lua;
 use crate::api::resp::outcome::{self, Answer, Applied, Code, ErrorReply};
 use crate::api::resp::session::{Client, Server};
+use crate::data::choices::{Choice, Choices};
 use crate::data::consistency::Level;
 use crate::data::id::NodeId;
 use crate::data::op::RequestError;
@@ -58,6 +59,12 @@ impl<B: Backend> Runner<B> {
         guarantees: &Guarantees,
     ) -> Option<Answer> {
         let node = self.backend.as_handle().filter(|_| has_multi_key_units(&self.backend))?.clone();
+        // A call does not say which options it has named, and has no place for a fallback level.
+        let (member, own) = (node.as_member(), guarantees.own);
+        let has_fallback = member.fallback().is_some() || own.fallback != Choice::Open;
+        if has_fallback || own != Choices::default() && member.has_level_policies() {
+            return None;
+        }
         let (owner, login) = (choose_owner(&node, invocation, source)?, self.budget.caller()?.delegation()?);
         let (mut channel, round_trip) = node.offer_script(owner, invocation.id)?;
         if round_trip >= PREPARED_FROM && !is_serial && self.backend.has_version_8() {
@@ -101,7 +108,7 @@ impl<B: Backend> Runner<B> {
         };
         let ScriptOutcome { mut reply, receipt, mutation, position, age_ms, session } = outcome;
         (self.receipt, self.mutation) = (receipt, mutation);
-        self.set_evidence(Evidence { position, age_ms });
+        self.set_evidence(Evidence { position, age_ms, ..Evidence::default() });
         if let (Some(token), Some(sent), Some(received)) = (&guarantees.session, sent_token, session)
             && let Err(error) = token.advance(&sent, received)
         {
@@ -266,7 +273,10 @@ async fn run(mut runner: Runner<Handle>, mut call: ScriptCall, id: ScriptId, has
         let _ = token.advance(&token.get(), sent);
         token
     });
-    let guarantees = Guarantees { max_age_ms: call.max_age_ms, session: session.clone(), ..Guarantees::default() };
+    // The sender has no fallback level, and names no option that could override a policy. Otherwise it keeps the script.
+    let fallback = if runner.backend.as_member().fallback().is_some() { Choice::Off } else { Choice::Open };
+    let own = Choices { fallback, ..Choices::default() };
+    let guarantees = Guarantees { max_age_ms: call.max_age_ms, session: session.clone(), own, ..Guarantees::default() };
     let is_serial = call.is_serial;
     let invocation = Invocation::received(id, call, runner.client.clone(), &runner.server);
     let isolation = Isolation::of(&invocation.declared, is_serial, &guarantees);
@@ -277,7 +287,7 @@ async fn run(mut runner: Runner<Handle>, mut call: ScriptCall, id: ScriptId, has
         }
         answer => outcome::frame(answer).encode(Version::Three, &mut reply),
     }
-    let (Evidence { position, age_ms }, session) = (runner.evidence(), session.map(|token| token.get()));
+    let (Evidence { position, age_ms, .. }, session) = (runner.evidence(), session.map(|token| token.get()));
     let (reply, receipt, mutation) = (reply.freeze(), runner.receipt, runner.mutation);
     (ScriptOutcome { reply, receipt, mutation, position, age_ms, session }, failure)
 }

@@ -95,7 +95,7 @@ impl<B: Backend> Routed<B> {
         match &self.route {
             Route::Direct => self.sender.send(request, hung_up).await.0,
             Route::Lease(lease) => Box::pin(self.submit_leased(lease, request, hung_up)).await,
-            Route::Serial(unit) => Box::pin(unit.run(request, self.sender.guarantees.if_equal.clone())).await,
+            Route::Serial(unit) => Box::pin(unit.run(request, &self.sender.guarantees)).await,
         }
     }
 

@@ -17,6 +17,7 @@ use crate::api::resp::outcome::{self, Answer, ErrorReply, Outcome, cluster_failu
 use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::sender::{Findings, Sender};
 use crate::api::resp::{paged_read, pubsub};
+use crate::data::choices::Choices;
 use crate::data::consistency::{Level, Receipt};
 use crate::data::op::{Key, RequestError, Response};
 use crate::host::locks::lock_anyway as lock;
@@ -99,7 +100,7 @@ impl<B: Backend> Runner<B> {
     }
 
     pub(super) fn evidence(&self) -> Evidence {
-        lock(&self.findings).evidence
+        lock(&self.findings).evidence.clone()
     }
 
     pub(super) fn set_evidence(&self, evidence: Evidence) {
@@ -141,6 +142,7 @@ impl<B: Backend> Runner<B> {
                 level => level,
             };
             terms.consistency.owners_only = true;
+            guarantees.own = Choices { read: Some(terms.consistency.read), owners_only: Some(true), ..guarantees.own };
         }
         let mut routed = self.routed(guarantees);
         match (&mut routed.route, &plan) {
@@ -153,7 +155,10 @@ impl<B: Backend> Runner<B> {
         let Outcome { answer, receipt, mutation } =
             Box::pin(execute::run(routed, plan, terms, self.command_budget())).await;
         let answer = self.explain(answer);
-        if is_strict && receipt.is_some() && cluster_failure(&answer).is_none() {
+        if is_strict
+            && receipt.as_ref().is_some_and(|(receipt, _)| !receipt.is_degraded())
+            && cluster_failure(&answer).is_none()
+        {
             lock(&self.findings).evidence.age_ms = Some(0);
         }
         // A serial unit reports the receipt of its commit.
@@ -269,6 +274,10 @@ impl<B: Backend> Runner<B> {
         if is_write || !self.has_write_receipt {
             keep_weaker(&mut self.receipt, receipt);
             self.receipt.iter_mut().for_each(|(_, count)| *count += requests - 1);
+        }
+        // The reply may rest on a read that has settled for less, or on a deferred write whose own receipt does not show that.
+        if let Some((kept, _)) = self.receipt.as_mut().filter(|_| lock(&self.findings).has_settled) {
+            kept.needed = kept.needed.max(kept.owners() as u8 + 1);
         }
     }
 

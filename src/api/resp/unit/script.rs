@@ -341,7 +341,8 @@ impl<B: Backend> Runner<B> {
         }
         let max_age_ms = guarantees.max_age_ms.filter(|_| resolved.is_read());
         let if_equal = resolved.overrides.and_then(|given| given.if_equal);
-        Ok(self.plan(plan, terms, Guarantees { max_age_ms, if_equal, ..guarantees.clone() }).await)
+        let own = resolved.own.or(guarantees.own);
+        Ok(self.plan(plan, terms, Guarantees { max_age_ms, if_equal, own, ..guarantees.clone() }).await)
     }
 
     /// Publishes a script's message, or holds it until a serial script commits.

@@ -4,20 +4,22 @@
 //! a script or a plan that ignores an error cannot make half of a unit take effect.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::api::backend::Backend;
-use crate::api::resp::guarantees::SharedToken;
+use crate::api::resp::guarantees::{Guarantees, SharedToken};
 use crate::api::resp::outcome::ErrorReply;
 use crate::api::resp::plan::RequestOptions;
+use crate::data::choices::Choices;
 use crate::data::consistency::{Consistency, Receipt};
 use crate::data::op::{Key, Op, Outcome, Reply, Request, RequestError, Response};
 use crate::data::terms::{Proof, Terms, TermsError, UnitAction, UnitStep, Watch};
 use crate::host::clock;
+use crate::host::locks::lock_anyway as lock;
 use crate::host::member::Member;
 use crate::host::runtime;
 use crate::node::injected_bugs::InjectedBug;
@@ -107,8 +109,8 @@ impl Steps {
 pub(super) struct SerialRoute {
     steps: Steps,
     requests: AtomicUsize,
-    /// The consistency of the unit's writes, once it has one.
-    write_consistency: OnceLock<Consistency>,
+    /// The consistency that the unit's writes ask for, once it has one, and the strictest that their policies make of it.
+    write_consistency: Mutex<Option<(Consistency, Consistency)>>,
     failure: OnceLock<ErrorReply>,
 }
 
@@ -119,11 +121,9 @@ impl SerialRoute {
     }
 
     /// Runs one request in the unit.
-    pub async fn run(&self, request: Request, if_equal: Option<Bytes>) -> Response {
-        let (is_write, asked) = (!request.op.is_read(), request.consistency);
-        let level = |consistency: &Consistency| (consistency.write, consistency.durable, consistency.zones);
-        if is_write && level(self.write_consistency.get_or_init(|| asked)) != level(&asked) {
-            self.fail(&MIXED_LEVELS.into());
+    pub async fn run(&self, request: Request, guarantees: &Guarantees) -> Response {
+        if !request.op.is_read() {
+            self.note_write(&request, guarantees.own);
         }
         if let Some(cause) = self.failure.get() {
             return Response {
@@ -132,13 +132,25 @@ impl SerialRoute {
             };
         }
         self.requests.fetch_add(1, Ordering::Relaxed);
-        let (response, proof) = self.steps.send(UnitAction::Run, request, if_equal).await;
+        let (response, proof) = self.steps.send(UnitAction::Run, request, guarantees.if_equal.clone()).await;
         if let Err(error) = &response.result
             && (error.retryable() || error.outcome() == Outcome::Unknown || proof.error.is_some())
         {
             self.fail(&exact(error.clone(), proof.error));
         }
         response
+    }
+
+    fn note_write(&self, Request { key, consistency: asked, .. }: &Request, own: Choices) {
+        let node = &self.steps.node;
+        let (raised, _) = node.levels_of(key, *asked, own);
+        let mut written = lock(&self.write_consistency);
+        let (first, strictest) = written.get_or_insert((*asked, raised));
+        *strictest = strictest.with_writes_of(raised, node.view().layout.replicas);
+        let level = |consistency: &Consistency| (consistency.write, consistency.durable, consistency.zones);
+        if level(first) != level(asked) {
+            self.fail(&MIXED_LEVELS.into());
+        }
     }
 
     /// Prevents the commit. The first `cause` becomes the unit's reply.
@@ -185,7 +197,7 @@ impl SerialUnit {
         let route = SerialRoute {
             steps,
             requests: AtomicUsize::new(0),
-            write_consistency: OnceLock::new(),
+            write_consistency: Mutex::default(),
             failure: OnceLock::new(),
         };
         Ok(Self { route: Arc::new(route), session, committing })
@@ -199,7 +211,7 @@ impl SerialUnit {
         if let Some(cause) = route.failure.get() {
             return Ending { requests, ..Ending::failed(cause.clone()) };
         }
-        let written = route.write_consistency.get().copied();
+        let written = lock(&route.write_consistency).map(|(_, strictest)| strictest);
         let (Response { result, receipt }, proof) =
             steps.control(UnitAction::Commit, written.unwrap_or(steps.options.consistency)).await;
         let mutation = written.is_some();

@@ -21,6 +21,7 @@ use crate::api::resp::session::{Client, Server, Session};
 use crate::api::resp::task::Task;
 use crate::data::id::Namespace;
 use crate::data::op::Key;
+use crate::host::member::Member;
 use crate::ring::record::RECORD_VERSION;
 
 /// The work of one command.
@@ -136,6 +137,7 @@ impl Step {
         let watches = connection.watches();
         if self.keys.iter().any(|key| watches.contains(key)) {
             self.guarantees.max_age_ms = self.guarantees.max_age_ms.and(Some(0));
+            self.guarantees = std::mem::take(&mut self.guarantees).without_policy_age();
         }
         let mut watched = self.keys.iter().filter(|key| watches.is_serial(key)).peekable();
         if watched.peek().is_some() {
@@ -148,6 +150,13 @@ impl Step {
     pub fn decide_order<B: Backend>(&mut self, backend: &B) -> Result<(), ErrorReply> {
         self.order = order::decide(&self.keys, |key| has_policy(backend, key), &self.guarantees, self.leeway)?;
         self.unless_serial.take().filter(|_| self.order != Order::Serial).map_or(Ok(()), |text| Err(text.into()))
+    }
+
+    /// Returns true if the command's requests on `key` run at the level in its `terms`, and at no other.
+    pub fn keeps_level<B: Backend>(&self, backend: &B, key: &Key) -> bool {
+        let (asked, own) = (self.terms.consistency, self.guarantees.own);
+        let is_open = |node: &&dyn Member| node.has_policies() || node.fallback().or(own.fallback.value()).is_some();
+        backend.member().filter(is_open).is_none_or(|node| node.levels_of(key, asked, own) == (asked, None))
     }
 
     /// Returns the isolation that the command needs, unless a transaction provides one.
@@ -168,6 +177,10 @@ pub(in crate::api::resp) fn guarantees_of(
     mut inherited: Guarantees,
     client: &Client,
 ) -> Result<Guarantees, Refusal> {
+    inherited.own = resolved.own.or(inherited.own);
+    if resolved.command.has(WRITE) && !resolved.is_read() {
+        inherited = inherited.without_policy_age();
+    }
     if !resolved.is_read() {
         inherited.serial = inherited.serial.filter(|is_serial| *is_serial);
         inherited.max_age_ms = inherited.max_age_ms.filter(|_| !resolved.command.has(WRITE));
@@ -178,20 +191,23 @@ pub(in crate::api::resp) fn guarantees_of(
 /// Returns true if a command may have guarantees, and so must run as a step. This check runs for every command.
 #[inline]
 pub(super) fn may_have_guarantees<B: Backend>(resolved: &Resolved, client: &Client, backend: &B) -> bool {
-    if resolved.overrides.is_some() || client.state.guarantees.is_used() {
+    if resolved.has_terms() || client.state.guarantees.is_used() {
         return resolved.uses_keys() || resolved.lists_keys();
     }
-    backend.member().is_some_and(|node| node.has_policies()) && may_have_policy(resolved, client, backend)
+    backend.member().is_some_and(|node| {
+        node.fallback().is_some() && resolved.uses_keys()
+            || node.has_policies() && may_have_policy(resolved, client, node)
+    })
 }
 
 #[inline(never)]
-fn may_have_policy<B: Backend>(resolved: &Resolved, client: &Client, backend: &B) -> bool {
+fn may_have_policy(resolved: &Resolved, client: &Client, node: &dyn Member) -> bool {
     let (command, namespace) = (resolved.command, client.namespace());
     let mut keys = resolved.arguments().iter().enumerate().filter(|(at, _)| command.is_key(*at));
     // Only the plan shows movable keys, and the database that `COPY` writes to.
     let is_unknown = command.has(MOVABLE) || command.name == "copy";
     resolved.uses_keys()
-        && (is_unknown || keys.any(|(_, bytes)| has_policy(backend, &Key { namespace, bytes: bytes.clone() })))
+        && (is_unknown || keys.any(|(_, bytes)| node.policy_of(&Key { namespace, bytes: bytes.clone() }).is_some()))
 }
 
 /// Returns true if the command sets or reports a TTL, and not an absolute expiry.

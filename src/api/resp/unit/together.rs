@@ -18,6 +18,7 @@ use crate::api::resp::outcome::{Answer, cluster_failure};
 use crate::api::resp::plan::Plan;
 use crate::api::resp::pop::Source;
 use crate::api::resp::{execute, paged_read, paged_removal};
+use crate::data::choices::Choices;
 use crate::data::consistency::Level;
 use crate::data::op::{Key, Op, Outcome, Request, RequestError, Response};
 use crate::host::clock::mono_us;
@@ -147,6 +148,7 @@ impl<B: Backend> Runner<B> {
         for (_, step) in together.steps.iter_mut().take(GROUP_MAX) {
             let Some((key, op)) = self.refresh(&mut step.work).ok().and_then(|()| step.request()) else { break };
             let may_run = !has_policy(&self.backend, key)
+                && step.keeps_level(&self.backend, key)
                 && execute::refusal(key, op, &step.terms, &self.command_budget()).is_none();
             let fits = |hold: &Hold| {
                 group.last().is_none_or(|Member { request: last, hold: its, .. }| {
@@ -191,7 +193,8 @@ impl<B: Backend> Runner<B> {
             }
             let (key, is_write, mut is_redone) = (&member.request.key, !member.request.op.is_read(), false);
             if failed.is_none() && response.result.is_err() && lease.is_dispensable(key) {
-                let routed = self.routed(Guarantees::default());
+                let own = Choices::exactly(member.request.consistency);
+                let routed = self.routed(Guarantees { own, ..Guarantees::default() });
                 response = routed.repeat(&lease, member.request.clone(), response, sent_us, &Arc::default()).await;
                 (together.is_disturbed, is_redone) = (true, response.result.is_ok() && !response.receipt.duplicate);
                 if member.needs_pages(&response) && !group.iter().any(|(later, its)| later.may_have_written(its)) {

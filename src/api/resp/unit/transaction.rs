@@ -14,6 +14,8 @@ use crate::api::resp::outcome::{Code, ErrorReply};
 use crate::api::resp::plan::Plan;
 use crate::api::resp::session::{Server, Session};
 use crate::api::resp::watches::Watched;
+use crate::data::choices::{Choice, Choices};
+use crate::data::consistency::Level;
 
 const EARLIER_ERRORS: &str = "EXECABORT Transaction discarded because of previous errors.";
 const EXPIRED: &str = "EXECABORT Transaction discarded: it stayed open too long while other clients needed its memory";
@@ -40,6 +42,7 @@ pub(in crate::api::resp) struct Transaction {
     abort_error: Option<&'static str>,
     /// The options that were given with `MULTI`.
     overrides: Option<Box<Overrides>>,
+    fallback: Choice<Level>,
 }
 
 impl Transaction {
@@ -86,7 +89,7 @@ impl Transaction {
         match resolved.command.name {
             "multi" => {
                 dispatch::task(&resolved, session, server, backend)?;
-                self.overrides = resolved.overrides;
+                (self.overrides, self.fallback) = (resolved.overrides, resolved.own.fallback);
                 Ok(Dispatched::Reply(Frame::OK))
             }
             "exec" => {
@@ -151,6 +154,7 @@ impl Transaction {
         let connection = &session.client.state.guarantees;
         let mut guarantees = connection.chosen();
         guarantees.serial = guarantees.serial.filter(|is_serial| *is_serial);
+        guarantees.own = exec.own.or(Choices { fallback: self.fallback, ..Choices::default() }).or(guarantees.own);
         let options = [self.overrides.as_deref(), exec.overrides.as_deref()];
         let guarantees = options.into_iter().try_fold(guarantees, |before, given| before.with(given, connection));
         let guarantees = guarantees.map_err(discarded)?;

@@ -16,7 +16,8 @@ use crate::api::resp::guarantees::Guarantees;
 use crate::api::resp::outcome::Answer;
 use crate::api::resp::plan::{RequestOptions, unexpected};
 use crate::api::resp::watches::PlainWatch;
-use crate::data::consistency::Level;
+use crate::data::choices::Choices;
+use crate::data::consistency::{Consistency, Level};
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Op, Reply, RequestError, Response};
 use crate::data::terms::{TermsError, Watch};
@@ -31,17 +32,24 @@ const STRAGGLER_WAIT: Duration = Duration::from_millis(250);
 
 impl<B: Backend> Runner<B> {
     /// Records for each key whether it exists, and its serial position or else its baseline.
-    pub(super) async fn watch(&mut self, keys: Vec<Key>, is_serial: bool, terms: RequestOptions) -> Answer {
+    pub(super) async fn watch(
+        &mut self,
+        keys: Vec<Key>,
+        is_serial: bool,
+        terms: RequestOptions,
+        own: Choices,
+    ) -> Answer {
         if !is_serial {
             self.book(&keys, terms).await;
         }
-        let routed = &self.routed(Guarantees { serial: is_serial.then_some(true), ..Guarantees::default() });
+        let guarantees = Guarantees { serial: is_serial.then_some(true), own, ..Guarantees::default() };
+        let routed = &self.routed(guarantees.without_policy_age());
         let hung_up = &self.budget.hung_up.clone();
         let reads = stream::iter(keys).map(|key| async move {
             let mut since = None;
             if !is_serial {
                 let backend = &routed.sender.backend;
-                let copies = copies_to_meet(backend, terms.consistency.read);
+                let copies = copies_to_meet(backend, weakest(backend, &key, terms, own).read);
                 let contexts =
                     ask_owners(backend, &key, |node| Action::Context { node }, (copies, None), terms).await?;
                 since = Some(baseline(&contexts, copies));
@@ -87,8 +95,9 @@ impl<B: Backend> Runner<B> {
         &mut self,
         watches: Vec<PlainWatch>,
         terms: RequestOptions,
+        own: Choices,
     ) -> Result<bool, RequestError> {
-        let routed = &self.routed(Guarantees::default());
+        let routed = &self.routed(Guarantees { own, ..Guarantees::default() }.without_policy_age());
         let lease = &self.lease.as_ref().map(|lease| lease.route.clone());
         let checks = stream::iter(watches).map(|PlainWatch { key, since, existed }| async move {
             // An expiry has no dot.
@@ -96,7 +105,8 @@ impl<B: Backend> Runner<B> {
             if existed && routed.submit(request, &Arc::default()).await.result? != Reply::Bool(true) {
                 return Ok(true);
             }
-            let copies = copies_to_meet(&routed.sender.backend, terms.consistency.write);
+            let copies =
+                copies_to_meet(&routed.sender.backend, weakest(&routed.sender.backend, &key, terms, own).write);
             let ask = |node| Action::Changed { node, since: since.clone() };
             let grantor = lease.as_ref().and_then(|lease| lease.hold(&key)).map(|hold| hold.node);
             let replies = ask_owners(&routed.sender.backend, &key, ask, (copies, grantor), terms).await?;
@@ -110,6 +120,13 @@ impl<B: Backend> Runner<B> {
         }
         Ok(false)
     }
+}
+
+/// Returns the lowest consistency at which the connection's requests on `key` may run.
+fn weakest<B: Backend>(backend: &B, key: &Key, terms: RequestOptions, own: Choices) -> Consistency {
+    let Some(node) = backend.member() else { return terms.consistency };
+    let (consistency, fallback) = node.levels_of(key, terms.consistency, own);
+    fallback.map_or(consistency, |level| consistency.lowered(level, node.view().layout.replicas))
 }
 
 /// Returns a number of owners that intersects every majority, and every set of owners that satisfies `level`.

@@ -64,7 +64,7 @@ fn session() -> Option<SessionToken> {
 }
 
 fn proof() -> Box<Proof> {
-    Box::new(Proof { position: Some(37), age_ms: Some(38), session: session(), time_ms: Some(39), error: None })
+    Box::new(Proof { position: Some(37), age_ms: Some(38), session: session(), time_ms: Some(39), ..Proof::default() })
 }
 
 fn proposal() -> Proposal {
@@ -119,7 +119,14 @@ fn scripts() -> Vec<ProxyMessage> {
 
 fn proxied() -> Vec<ProxyMessage> {
     let step = Some(UnitStep { unit: 3, action: UnitAction::Run });
-    let terms = Terms { serial: Some(true), max_age_ms: Some(2), session: session(), if_equal: Some("v".into()), step };
+    let terms = Terms {
+        serial: Some(true),
+        max_age_ms: Some(2),
+        session: session(),
+        if_equal: Some("v".into()),
+        step,
+        ..Terms::default()
+    };
     let scan = ScanRequest { partition: Partition(2), after: Some(3), limit: 4, timeout_us: 5, majority: true };
     vec![
         ProxyMessage::Request { request: request(), deadline_ms: 7 },

@@ -21,7 +21,7 @@ use crate::host::locks::lock;
 use crate::host::reply::{Answered, Requester};
 use crate::net::link::{Link, SendError};
 use crate::ring::departures::Departures;
-use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::ring::record::{OUTCOMES_VERSION, SNAPSHOTS_VERSION};
 use crate::ring::view::View;
 use crate::wire::frame::{Class, FrameError};
 use crate::wire::peer_frame::PeerFrame;
@@ -146,7 +146,10 @@ impl Handle {
         let lost = self.refused(RequestError::Disconnected { node: link.peer().name().into(), mutation });
         let (link, ticket) = (link.clone(), clock::random_u64());
         let message = match requester.terms.clone() {
-            Some(terms) => ProxyMessage::RequestWithTerms { request, deadline_ms, terms },
+            Some(terms) => match terms.fallback.filter(|_| link.protocol().version() >= OUTCOMES_VERSION) {
+                Some(fallback) => ProxyMessage::RequestWithFallback { request, deadline_ms, terms, fallback },
+                None => ProxyMessage::RequestWithTerms { request, deadline_ms, terms },
+            },
             None => ProxyMessage::Request { request, deadline_ms },
         };
         let mut answer = match self.ask_member(&link, ticket, message, timeout_us) {
@@ -213,6 +216,14 @@ impl Handle {
             (ProxyMessage::RequestWithTerms { request, deadline_ms, terms }, Some(link)) => {
                 self.run_proxied((from, link, ticket), request, *terms, deadline_ms);
             }
+            (ProxyMessage::RequestWithFallback { request, deadline_ms, terms, fallback }, Some(link)) => {
+                self.run_proxied(
+                    (from, link, ticket),
+                    request,
+                    Terms { fallback: Some(fallback), ..*terms },
+                    deadline_ms,
+                );
+            }
             (ProxyMessage::Scan(scan), Some(link)) => {
                 let (handle, refusal) = (self.clone(), self.proxy_refusal(from, &link));
                 self.inner.proxy.runtime.spawn(async move {
@@ -220,7 +231,13 @@ impl Handle {
                     send(&link, ticket, ProxyMessage::Page(page))
                 });
             }
-            (ProxyMessage::Request { .. } | ProxyMessage::RequestWithTerms { .. } | ProxyMessage::Scan(_), None) => {}
+            (
+                ProxyMessage::Request { .. }
+                | ProxyMessage::RequestWithTerms { .. }
+                | ProxyMessage::RequestWithFallback { .. }
+                | ProxyMessage::Scan(_),
+                None,
+            ) => {}
             (ProxyMessage::Script(message), link) => self.receive_script_message(from, link, ticket, message),
             (ProxyMessage::Cancel, _) => {
                 lock(&self.inner.proxy.wanted).remove(&ticket);

@@ -1,0 +1,196 @@
+//! Lets a request settle for its fallback level if too few nodes can be reached.
+//!
+//! Only the node that has received the request from its client decides this. A request that has written nothing starts again
+//! at the lower level. A write that is being replicated keeps its delta and its acknowledgements, and only needs fewer of them.
+
+use super::fallback::fallbacks_for_down_owners;
+use super::forward::UNRESPONSIVE_US;
+use super::node_set::{NodeMap, NodeSet};
+use super::peer_latency::SILENT_US;
+use super::quorum::Quorum;
+use super::request::{InFlightRequest, Replicating, Stage};
+use super::restart::Restart;
+use super::{Coordinator, RequestContext, ack, owners, write_quorum};
+use crate::data::choices::check_fallback;
+use crate::data::consistency::{Ack, Consistency, Level, Receipt};
+use crate::data::op::{Reply, RequestError};
+use crate::node::injected_bugs::InjectedBug;
+use crate::storage::StoreError;
+use crate::wire::message::Ticket;
+
+/// The state of a request's fallback level.
+#[derive(Clone, Copy, Default)]
+pub(super) enum LowerLevel {
+    #[default]
+    None,
+    Offered {
+        lowered: Consistency,
+        patience: Patience,
+    },
+    /// The request has settled. Its own level had `needed` this many answers.
+    Taken {
+        needed: u8,
+    },
+}
+
+/// How long a request waits for unresponsive nodes before it settles.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Patience {
+    /// No fallback node can replace them, so the request settles as soon as they are known to be unresponsive.
+    UntilSilent,
+    /// The request uses half of its remaining time, in which it also tries fallback nodes.
+    Half,
+    /// An injected bug.
+    Endless,
+}
+
+impl InFlightRequest {
+    #[inline]
+    pub(super) fn may_fall_back(&self) -> bool {
+        matches!(self.lower_level, LowerLevel::Offered { .. })
+    }
+
+    /// Makes the request succeed or fail at its own level, unless it has settled already.
+    pub(super) fn forgo_lower_level(&mut self) {
+        if self.may_fall_back() {
+            self.lower_level = LowerLevel::None;
+        }
+    }
+
+    /// Returns true if the request should start again at its fallback level, instead of ending with `result`.
+    #[inline]
+    pub(super) fn falls_back_on(&self, result: &Result<Reply, RequestError>) -> bool {
+        // No level can make up for the writes of a session.
+        self.may_fall_back() && matches!(result, Err(RequestError::Unavailable { .. })) && !self.is_refused_by_bounds()
+    }
+
+    /// Switches to the fallback level, which also replaces a maximum age.
+    fn take_lower_level(&mut self, cx: &RequestContext) {
+        let LowerLevel::Offered { lowered, .. } = self.lower_level else { return };
+        let Consistency { read, write, .. } = std::mem::replace(&mut self.request.consistency, lowered);
+        let asked = if self.needs.is_read() { read } else { write };
+        self.lower_level = LowerLevel::Taken { needed: asked.needed(cx.view.layout.replicas) };
+        self.bounded.iter_mut().for_each(|bounded| bounded.drop_max_age());
+    }
+}
+
+impl LowerLevel {
+    /// Marks the receipt of a successful request as degraded if the request has settled for less than it asked for.
+    #[inline]
+    pub(super) fn mark(self, cx: &mut RequestContext, receipt: &mut Receipt) {
+        if let Self::Taken { needed } = self
+            && cx.options.planted != InjectedBug::FallbacksUnmarked
+        {
+            // A level that asks for zones or fsyncs can fail although enough owners have answered.
+            receipt.needed = needed.max(receipt.owners() as u8 + 1);
+            cx.stats.add("level_fallbacks_total", 1);
+        }
+    }
+}
+
+impl Coordinator {
+    /// Gives a new request its fallback level, and takes that at once if the nodes that are up cannot meet its own.
+    pub(super) fn offer_lower_level(
+        &self,
+        cx: &RequestContext,
+        running: &mut InFlightRequest,
+        level: Level,
+    ) -> Result<(), RequestError> {
+        let (asked, replicas) = (running.request.consistency, cx.view.layout.replicas);
+        check_fallback(level, replicas).map_err(RequestError::BadConsistency)?;
+        let lowered = asked.lowered(level, replicas);
+        // The lower level may not find the earlier attempt of a retry.
+        let is_retry = !running.request.fresh && !running.request.alike;
+        if lowered == asked && !running.has_max_age() || is_retry && !running.needs.may_run_twice() {
+            return Ok(());
+        }
+        let has_stand_ins = !asked.owners_only && cx.view.stand_ins(running.partition).any(|node| cx.view.is_up(node));
+        let patience = match has_stand_ins {
+            _ if cx.options.planted == InjectedBug::FallbacksTooLate => Patience::Endless,
+            true => Patience::Half,
+            false => Patience::UntilSilent,
+        };
+        running.lower_level = LowerLevel::Offered { lowered, patience };
+        let reads = running.needs.is_read() || running.needs.has_pre_read();
+        if reads && !may_read(cx, running) || !running.needs.is_read() && self.check_reachable(cx, running).is_err() {
+            running.take_lower_level(cx);
+        }
+        Ok(())
+    }
+
+    /// Returns the time at which a request that waits for other nodes settles for its fallback level, if it ever does.
+    #[inline]
+    pub(super) fn lower_level_due_us(&self, running: &InFlightRequest) -> Option<u64> {
+        let LowerLevel::Offered { patience, .. } = running.lower_level else { return None };
+        let has_asked_all = match &running.stage {
+            Stage::Reading(reads)
+                if !reads.best_effort && !reads.is_met() && !reads.is_behind() && !reads.reread.is_waiting() =>
+            {
+                reads.hedged
+            }
+            Stage::Replicating(writes) if writes.lost_to.is_empty() && !writes.quorum.met(&writes.acks) => true,
+            _ => return None,
+        };
+        let half_us = running.deadline_us.saturating_sub(running.asked_us) / 2;
+        let is_silent = |node| self.peers.is_silent_for(node, self.batch_us, UNRESPONSIVE_US);
+        let wait_us = match patience {
+            Patience::Endless => return None,
+            Patience::UntilSilent if has_asked_all && running.stage.awaited().into_iter().all(is_silent) => SILENT_US,
+            Patience::UntilSilent | Patience::Half => half_us,
+        };
+        Some(running.asked_us + wait_us.min(half_us))
+    }
+
+    /// Starts a request that has written nothing again at its fallback level.
+    pub(super) fn restart_at_lower_level(
+        &mut self,
+        cx: &mut RequestContext,
+        mut running: Box<InFlightRequest>,
+    ) -> Result<(), StoreError> {
+        running.take_lower_level(cx);
+        running.stage = Stage::Starting;
+        // An owner that has refused the higher level can serve the lower one. A silent owner would only take more time.
+        let is_routed = running.hold().is_some()
+            || running.unanswered_forward.is_none() && !cx.view.is_owner(running.partition, cx.options.me);
+        if is_routed && let Some(to) = self.route(cx, &running, &NodeSet::default())? {
+            self.release_key(cx, &mut running)?;
+            return self.forward(cx, running, to, NodeSet::default());
+        }
+        self.restart(cx, running, Restart::LowerLevel)
+    }
+
+    /// Counts the acknowledgements of a write against its fallback level from now on.
+    pub(super) fn replicate_at_lower_level(
+        &mut self,
+        cx: &mut RequestContext,
+        ticket: Ticket,
+        mut running: Box<InFlightRequest>,
+        mut replicating: Box<Replicating>,
+    ) -> Result<(), StoreError> {
+        running.take_lower_level(cx);
+        if cx.options.planted == InjectedBug::FallbacksWriteAgain {
+            running.request.op_id.iter_mut().for_each(|op_id| op_id.0[15] ^= 0x80);
+            return self.restart(cx, running, Restart::LowerLevel);
+        }
+        replicating.quorum = write_quorum(cx, &running);
+        if !replicating.quorum.met(&replicating.acks) && !replicating.pending.is_empty() {
+            return self.replace_slow_nodes(cx, ticket, running, replicating);
+        }
+        self.count_acks(cx, ticket, running, replicating)
+    }
+}
+
+/// Returns false if the nodes that are up certainly cannot meet the read level.
+fn may_read(cx: &RequestContext, running: &InFlightRequest) -> bool {
+    let consistency = &running.request.consistency;
+    // One owner can answer these alone, perhaps in another zone.
+    if running.has_max_age() || consistency.read == Level::LocalQuorum {
+        return true;
+    }
+    let quorum = Quorum::read(consistency, owners(cx.view, running.partition), running.zone(cx));
+    let up = cx.view.owners(running.partition).filter(|owner| *owner == cx.options.me || cx.view.is_up(*owner));
+    let mut acks: NodeMap<Ack> = up.map(|owner| (owner, ack(cx, owner, None, false))).collect();
+    let stand_ins = fallbacks_for_down_owners(cx, running.partition, &quorum);
+    acks.extend(stand_ins.into_iter().map(|(owner, node)| (node, ack(cx, node, Some(owner), false))));
+    quorum.met(&acks)
+}
