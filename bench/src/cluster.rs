@@ -3,9 +3,8 @@
 use std::error::Error;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
@@ -16,6 +15,9 @@ use tidewater::devcluster::{ClusterSpec, LocalCluster, LocalNode, Resizer};
 use tidewater::wire::status::ScrubStatus;
 use tidewater::{Client, ClientOptions};
 use tokio::time::{sleep, timeout};
+
+use crate::network::{HOSTS, Namespace, Network, address};
+use crate::process::{Process, prepare};
 
 pub type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
@@ -30,12 +32,18 @@ pub struct ClusterOptions {
     pub replicas: u8,
     /// The first of three ports per node.
     pub first_port: u16,
-    /// Run each node in its own network namespace.
+    /// Run each of three nodes in its own network namespace. This needs root and iproute2.
     pub apart: bool,
     /// Start the nodes with `allow_faults`, so that they accept fault injection commands.
     pub allow_faults: bool,
     /// Number of zones over which the nodes are spread.
     pub zones: u16,
+}
+
+impl ClusterOptions {
+    pub(crate) fn three_nodes(first_port: u16) -> Self {
+        Self { nodes: NODES, replicas: 3, first_port, apart: false, allow_faults: false, zones: 1 }
+    }
 }
 
 /// A node's process and files. Dropping it kills the process, even if the cluster failed to start.
@@ -46,9 +54,8 @@ pub struct Node {
     config: PathBuf,
     pub store: PathBuf,
     log: PathBuf,
-    /// Name of the node's network namespace, if it has one.
-    namespace: Option<String>,
-    child: Option<Child>,
+    namespace: Option<Namespace>,
+    child: Option<Process>,
 }
 
 /// Running node processes and a client connected to them. Dropping it kills the nodes and deletes their data.
@@ -59,22 +66,14 @@ pub struct Cluster {
     program: PathBuf,
     /// The values of `--set` for every node.
     settings: Vec<String>,
-    _namespaces: Option<Namespaces>,
+    network: Option<Network>,
     folder: TempDir,
 }
 
 impl Cluster {
     /// Starts three nodes, each in its own network namespace if `apart` is set.
     pub async fn start(apart: bool) -> Outcome<Self> {
-        Self::start_as(ClusterOptions {
-            nodes: NODES,
-            replicas: 3,
-            first_port: 17_000,
-            apart,
-            allow_faults: false,
-            zones: 1,
-        })
-        .await
+        Self::start_as(ClusterOptions { apart, ..ClusterOptions::three_nodes(17_000) }).await
     }
 
     pub async fn start_as(wanted: ClusterOptions) -> Outcome<Self> {
@@ -103,21 +102,18 @@ impl Cluster {
         local.check_overrides(&settings)?;
         let mut seeds = local.addresses();
         let identity = connect::identity(&local.tls_dir())?;
-        let namespaces = if apart { Some(Namespaces::make()?) } else { None };
+        let network = apart.then(Network::new).transpose()?;
+        if let Some(network) = &network {
+            network.connect_machine()?;
+            seeds = (0..HOSTS.len()).map(|host| format!("{}:{}", address(host), first + host as u16)).collect();
+            move_nodes(&local, &seeds)?;
+        }
         let mut nodes = Vec::new();
         for (at, node) in local.nodes().iter().enumerate() {
-            if apart {
-                let moved = Namespaces::move_addresses(&fs::read_to_string(&node.config)?, first);
-                // The namespaces' network is private, so RESP needs no password.
-                let moved = moved.replace("[resp]\n", "[resp]\nopen = true\n");
-                fs::write(&node.config, moved)?;
-                seeds[at] = Namespaces::move_addresses(&seeds[at], first);
-            }
             if wanted.allow_faults {
                 allow_faults(node)?;
             }
-            let namespace = apart.then(|| Namespaces::name(at));
-            nodes.push(Node::new(node, namespace));
+            nodes.push(Node::new(node, network.as_ref().and_then(|network| network.hosts.get(at).cloned())));
         }
         // Dropping is harmless: `LocalCluster` stops only the nodes it started itself.
         drop(local);
@@ -135,7 +131,7 @@ impl Cluster {
                 Err(_) => sleep(Duration::from_millis(100)).await,
             }
         };
-        let cluster = Self { nodes, client, options, program, settings, _namespaces: namespaces, folder };
+        let cluster = Self { nodes, client, options, program, settings, network, folder };
         cluster.until_level().await?;
         // The resizer knows only the loopback addresses.
         if !apart {
@@ -182,7 +178,8 @@ impl Cluster {
     }
 
     pub fn kill(&mut self, at: usize) -> Outcome<()> {
-        self.nodes[at].kill()
+        self.nodes[at].child = None;
+        Ok(())
     }
 
     /// Sends SIGTERM to a node and waits for it to exit. Returns false if the node had to be killed after 30 seconds.
@@ -190,7 +187,7 @@ impl Cluster {
         self.signal(at, libc::SIGTERM)?;
         let began = Instant::now();
         while let Some(child) = &mut self.nodes[at].child
-            && child.try_wait()?.is_none()
+            && child.0.try_wait()?.is_none()
         {
             if began.elapsed() > Duration::from_secs(30) {
                 return self.kill(at).map(|()| false);
@@ -203,20 +200,16 @@ impl Cluster {
 
     /// Process IDs of the running nodes.
     pub fn pids(&self) -> Vec<u32> {
-        self.nodes.iter().filter_map(|node| node.child.as_ref().map(Child::id)).collect()
+        self.nodes.iter().filter_map(|node| node.child.as_ref().map(Process::id)).collect()
     }
 
     pub fn signal(&self, at: usize, signal: libc::c_int) -> Outcome<()> {
-        let child = self.nodes[at].child.as_ref().ok_or("the node is not running")?;
-        // SAFETY: `kill` takes no pointers. The child has not been reaped, so its ID is still ours.
-        match unsafe { libc::kill(child.id() as libc::pid_t, signal) } {
-            0 => Ok(()),
-            _ => Err(io::Error::last_os_error().into()),
-        }
+        self.nodes[at].child.as_ref().ok_or("the node is not running")?.signal(signal)
     }
 
     pub fn set_link(&self, at: usize, state: &str) -> Outcome<()> {
-        ip(&format!("link set {} {state}", Namespaces::link(at)))
+        let network = self.network.as_ref().ok_or("the nodes have no links of their own")?;
+        network.router.ip(&format!("link set dev {} {state}", HOSTS[at]))
     }
 
     pub async fn until_open(&self, at: usize) -> Outcome<()> {
@@ -291,12 +284,24 @@ impl Cluster {
     }
 }
 
+/// Gives each node its address in a private network, where RESP needs no password. QUIC uses the same port over UDP.
+pub(crate) fn move_nodes(local: &LocalCluster, addresses: &[String]) -> io::Result<()> {
+    for node in local.nodes() {
+        let mut text = fs::read_to_string(&node.config)?.replace("[resp]\n", "[resp]\nopen = true\n");
+        for (member, address) in local.nodes().iter().zip(addresses) {
+            text = text.replace(&member.resp, address).replace(&member.quic, address);
+        }
+        fs::write(&node.config, text)?;
+    }
+    Ok(())
+}
+
 fn allow_faults(node: &LocalNode) -> io::Result<()> {
     fs::write(&node.config, format!("allow_faults = true\n{}", fs::read_to_string(&node.config)?))
 }
 
 impl Node {
-    fn new(node: &LocalNode, namespace: Option<String>) -> Self {
+    fn new(node: &LocalNode, namespace: Option<Namespace>) -> Self {
         let (config, store, log) = (node.config.clone(), node.store.clone(), node.log.clone());
         Self { name: node.name.clone(), resp: node.resp.clone(), config, store, log, namespace, child: None }
     }
@@ -304,34 +309,18 @@ impl Node {
     /// Starts the process, unless it is already running.
     fn spawn(&mut self, program: &Path, settings: &[String]) -> Outcome<()> {
         if let Some(child) = &mut self.child
-            && child.try_wait()?.is_none()
+            && child.0.try_wait()?.is_none()
         {
             return Ok(());
         }
-        let mut command = match &self.namespace {
-            None => Command::new(program),
-            Some(namespace) => {
-                // `ip netns exec` execs the program, so the child's ID is the node's.
-                let mut command = Command::new("ip");
-                command.args(["netns", "exec", namespace]).arg(program);
-                command
-            }
-        };
+        let mut command = Command::new(program);
+        if let Some(namespace) = &self.namespace {
+            namespace.contain(&mut command);
+        }
         let log = File::options().create(true).append(true).open(&self.log)?;
         command.arg("node").arg("--config").arg(&self.config);
         command.args(settings.iter().map(|setting| format!("--set={setting}")));
-        // A separate process group shields the node from Ctrl-C, so the final check can still read from it.
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0);
-        kill_on_parent_exit(&mut command);
-        self.child = Some(command.spawn()?);
-        Ok(())
-    }
-
-    fn kill(&mut self) -> Outcome<()> {
-        if let Some(mut child) = self.child.take() {
-            child.kill()?;
-            child.wait()?;
-        }
+        self.child = Some(Process::spawn(prepare(&mut command, log)?)?);
         Ok(())
     }
 
@@ -342,131 +331,6 @@ impl Node {
     }
 }
 
-impl Drop for Node {
-    fn drop(&mut self) {
-        let _ = self.kill();
-    }
-}
-
-/// Makes the kernel kill the child when the spawning thread exits, even if this process gets SIGKILL.
-pub(crate) fn kill_on_parent_exit(command: &mut Command) {
-    let us = std::process::id();
-    let die = move || {
-        // SAFETY: both calls take and return only integers.
-        let (set, parent) =
-            unsafe { (libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as libc::c_ulong), libc::getppid()) };
-        match set {
-            0 if parent as u32 == us => Ok(()),
-            0 => Err(io::ErrorKind::BrokenPipe.into()),
-            _ => Err(io::Error::last_os_error()),
-        }
-    };
-    // SAFETY: between fork and exec, the closure only makes system calls and does not allocate.
-    unsafe { command.pre_exec(die) };
-}
-
-/// One network namespace per node, joined by a bridge and removed on drop. Needs root and iproute2.
-struct Namespaces;
-
-impl Namespaces {
-    const BRIDGE: &'static str = "twoutage";
-    const NET: &'static str = "10.213.77";
-
-    fn name(at: usize) -> String {
-        format!("tidewater-outage-{}", at + 1)
-    }
-
-    /// Name of the bridge-side end of a node's veth pair.
-    fn link(at: usize) -> String {
-        format!("twoutage{}", at + 1)
-    }
-
-    /// Replaces each loopback address in `text` with the namespace address of the node that owns the port.
-    fn move_addresses(text: &str, first: u16) -> String {
-        let mut text = text.to_owned();
-        for at in 0..NODES {
-            for port in [first + at, first + NODES + at] {
-                text = text.replace(&format!("127.0.0.1:{port}"), &format!("{}.{}:{port}", Self::NET, at + 1));
-            }
-        }
-        text
-    }
-
-    fn make() -> Outcome<Self> {
-        // Remove the leftovers of an earlier run that was killed.
-        Self::remove();
-        let made = Self;
-        let (bridge, net) = (Self::BRIDGE, Self::NET);
-        ip(&format!("link add {bridge} type bridge"))?;
-        ip(&format!("addr add {net}.254/24 dev {bridge}"))?;
-        ip(&format!("link set {bridge} up"))?;
-        for at in 0..usize::from(NODES) {
-            let (name, link, number) = (Self::name(at), Self::link(at), at + 1);
-            ip(&format!("netns add {name}"))?;
-            ip(&format!("link add {link} type veth peer name eth0 netns {name}"))?;
-            ip(&format!("link set {link} master {bridge} up"))?;
-            ip(&format!("-n {name} addr add {net}.{number}/24 dev eth0"))?;
-            ip(&format!("-n {name} link set eth0 up"))?;
-            ip(&format!("-n {name} link set lo up"))?;
-        }
-        Ok(made)
-    }
-
-    fn remove() {
-        for at in 0..usize::from(NODES) {
-            let _ = ip(&format!("netns del {}", Self::name(at)));
-            let _ = ip(&format!("link del {}", Self::link(at)));
-        }
-        let _ = ip(&format!("link del {}", Self::BRIDGE));
-    }
-}
-
-impl Drop for Namespaces {
-    fn drop(&mut self) {
-        Self::remove();
-    }
-}
-
-fn ip(words: &str) -> Outcome<()> {
-    let done = Command::new("ip").args(words.split(' ')).output()?;
-    if done.status.success() {
-        return Ok(());
-    }
-    Err(format!("ip {words}: {}", String::from_utf8_lossy(&done.stderr).trim()).into())
-}
-
 // Former name, kept for compatibility.
 #[doc(hidden)]
 pub use self::ClusterOptions as Wanted;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn child_dies_with_the_spawning_thread() {
-        let starter = std::thread::spawn(|| {
-            let mut command = Command::new("sleep");
-            kill_on_parent_exit(command.arg("60"));
-            command.spawn().expect("a process")
-        });
-        let mut child = starter.join().expect("a thread");
-        let began = Instant::now();
-        while child.try_wait().expect("a child of ours").is_none() {
-            assert!(began.elapsed() < Duration::from_secs(20), "the child outlived its parent thread");
-            std::thread::sleep(Duration::from_millis(5));
-        }
-    }
-
-    #[test]
-    fn a_node_that_is_dropped_leaves_no_process() {
-        let child = Command::new("sleep").arg("60").spawn().expect("a process");
-        let process = PathBuf::from(format!("/proc/{}", child.id()));
-        let (name, resp) = (String::new(), String::new());
-        let (config, store, log) = (PathBuf::new(), PathBuf::new(), PathBuf::new());
-        let node = Node { name, resp, config, store, log, namespace: None, child: Some(child) };
-        assert!(process.exists());
-        drop(node);
-        assert!(!process.exists());
-    }
-}

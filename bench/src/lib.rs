@@ -20,6 +20,7 @@ use std::hint::black_box;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use clap::{Command, arg, value_parser};
 use serde::Serialize;
 
 use crate::cluster::Outcome;
@@ -31,7 +32,9 @@ pub mod each;
 pub mod faults;
 pub mod load;
 pub mod machine;
+pub(crate) mod network;
 pub mod options;
+pub(crate) mod process;
 pub mod report;
 pub mod results;
 pub mod run;
@@ -59,33 +62,14 @@ impl Arguments {
 
     /// Like [`Self::read`], but parses `words`, whose first element is the program's name.
     pub fn parse(words: &[String], what: &str, rounds: usize) -> Self {
-        let mut read = Self { json: false, rounds, only: None };
-        let mut words = words.iter().skip(1).cloned();
-        while let Some(word) = words.next() {
-            let understood = match word.as_str() {
-                "--json" => {
-                    read.json = true;
-                    true
-                }
-                "--rounds" => match words.next().and_then(|number| number.parse().ok()) {
-                    Some(number) if (1..=10_000).contains(&number) => {
-                        read.rounds = number;
-                        true
-                    }
-                    _ => false,
-                },
-                "--only" => {
-                    read.only = words.next();
-                    read.only.is_some()
-                }
-                _ => false,
-            };
-            if !understood {
-                eprintln!("{what}\n\nusage: [--json] [--rounds 1..10000 (default {rounds})] [--only TEXT]");
-                std::process::exit(if matches!(word.as_str(), "--help" | "-h") { 0 } else { 2 });
-            }
-        }
-        read
+        let command = Command::new("tidewater-bench").about(what.to_owned()).args_override_self(true).args([
+            arg!(--json "Print one JSON document instead of a table"),
+            arg!(--rounds <N>).help(format!("[default: {rounds}]")).value_parser(value_parser!(u16).range(1..=10_000)),
+            arg!(--only <TEXT> "Measure only the figures whose name contains this text").allow_hyphen_values(true),
+        ]);
+        let matches = command.get_matches_from(words);
+        let rounds = matches.get_one("rounds").map_or(rounds, |rounds: &u16| usize::from(*rounds));
+        Self { json: matches.get_flag("json"), rounds, only: matches.get_one("only").cloned() }
     }
 
     /// Returns true if `--only` selects the figure with this name.

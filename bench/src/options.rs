@@ -63,6 +63,9 @@ pub(crate) struct MoreArgs {
     /// Read with this bound on staleness
     #[arg(long, value_name = "TIME", value_parser = time, conflicts_with = "read_level", help_heading = "Consistency")]
     pub max_age: Option<Duration>,
+    /// Settle for this level if too few nodes can be reached
+    #[arg(long, value_name = "LEVEL", conflicts_with_all = ["serial", "max_age"], help_heading = "Consistency")]
+    pub fallback: Option<Level>,
 }
 
 impl From<RunArgs> for Options {
@@ -98,7 +101,8 @@ impl Options {
     }
 
     pub(crate) fn guarantees(&self) -> Guarantees {
-        Guarantees { serial: self.more.serial, session: self.more.session, max_age: self.more.max_age }
+        let MoreArgs { serial, session, max_age, fallback, .. } = self.more;
+        Guarantees { serial, session, max_age, fallback }
     }
 
     pub(crate) fn link(&self) -> Option<Link> {
@@ -150,7 +154,7 @@ impl Options {
             ),
             (
                 workload.scans() && self.guarantees() != Guarantees::default(),
-                "scans cannot have --serial, --session or --max-age",
+                "scans cannot have --serial, --session, --max-age or --fallback",
             ),
         ];
         conflicts.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, message)| Err(message.into()))

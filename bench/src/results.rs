@@ -60,6 +60,8 @@ pub struct Details {
     /// The faults as scenario lines, including the random ones.
     pub schedule: Vec<String>,
     pub sides: Vec<SideFigures>,
+    /// The figures of `sides` during the faults, split by the faults that were active.
+    pub sides_by_fault: Vec<SideFigures>,
     pub anomalies: Vec<Anomaly>,
     pub limits: Limits,
 }
@@ -72,6 +74,9 @@ pub struct SideFigures {
     /// The zones or nodes of the side, such as "z2,z3". `None` for all clients together.
     pub side: Option<String>,
     pub health: Health,
+    /// The faults that were active. Only [`Details::sides_by_fault`] names them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault: Option<String>,
     pub reads: Requests,
     pub writes: Requests,
     pub stale: StaleReads,
@@ -203,6 +208,7 @@ pub struct Setting {
 pub struct Slice {
     pub at_s: f64,
     pub done: u64,
+    /// The failed requests that were due in this second, however late their errors came.
     pub errors: u64,
     /// Reads that missed an acknowledged write, out of the `judged` reads that the checker could decide.
     pub stale: u64,
@@ -211,8 +217,8 @@ pub struct Slice {
     pub p99_us: u64,
     pub p999_us: u64,
     pub max_us: u64,
-    /// Replication backlog: mutations and hints that some owner still lacks. `None` unless all nodes replied. Rarely
-    /// zero under load.
+    /// Replication backlog: mutations and hints that some owner still lacks, as far as the nodes that replied know.
+    /// Rarely zero under load.
     pub behind: Option<u64>,
 }
 

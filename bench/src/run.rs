@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, OnceLock};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, watch};
@@ -23,7 +23,6 @@ use crate::faults::schedule::{Fault, Schedule};
 use crate::faults::{random, schedule};
 use crate::load::clients::{Clients, IN_FLIGHT_DEFAULT};
 use crate::load::contended::Contended;
-use crate::load::history::History;
 use crate::load::keys::Distribution;
 use crate::load::pace::Rate;
 use crate::load::pool::{Pool, Stage};
@@ -295,7 +294,7 @@ impl Ready {
             made: self.made.clone(),
             setting: setting(&self.plan, &self.subject, &measured, self.world.lasted_s(self.plan.args.warm_up)),
             cut_short,
-            slices: measured.slices,
+            slices: sum.errors_by_due_time(measured.slices),
             operations: sum.operations(level),
             by_health: sum.by_health(),
             faults: self.player.played.spans.clone(),
@@ -308,7 +307,8 @@ impl Ready {
         };
         let details = Details {
             schedule: self.plan.schedule.faults.iter().map(Fault::line).collect(),
-            sides: sum.sides.figures(&self.clients),
+            sides: sum.sides.figures(&self.clients, |_| Some(None)),
+            sides_by_fault: sum.sides.figures(&self.clients, |fault| fault.map(Some)),
             anomalies: self.clients.contended.as_ref().map(Contended::anomalies).unwrap_or_default(),
             limits: Limits { machine_cpu_share: measured.machine_cpu_share, ..sum.limits },
         };
@@ -428,7 +428,7 @@ async fn measure(
             meter.look(&pids.lock().unwrap_or_else(std::sync::PoisonError::into_inner));
             let look: Option<StatusSample> = *looks.borrow_and_update();
             let recent = look.filter(|look| world.now_us() < look.at_us + 2_000_000);
-            let slice = pool.second().slice((at - 1) as f64, recent.and_then(|look| look.behind));
+            let slice = pool.second().slice((at - 1) as f64, recent.and(world.health.backlog()));
             slices.push(slice.clone());
             let faults = world.faults_text.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
             let measured_s = plan.duration.as_secs_f64();
@@ -546,14 +546,11 @@ fn world(plan: &Plan, subject: &SystemUnderTest, promises: &Promises) -> World {
     // The run ID hashes the time in nanoseconds, so two runs are very unlikely to share one.
     let run = (run.as_nanos() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
     World {
-        began: Instant::now(),
         ledger: Ledger::new(run as u32, plan.workload.model, args.keys),
         distribution: args.distribution.unwrap_or(plan.workload.distribution),
-        workload: plan.workload.clone(),
         sizes: args.value_bytes,
         pipeline: args.pipeline as usize,
         rate: args.rate,
-        pace: OnceLock::new(),
         workers: args.connections as usize,
         members: subject.nodes.clone(),
         resizes: plan.schedule.resizes(),
@@ -561,10 +558,7 @@ fn world(plan: &Plan, subject: &SystemUnderTest, promises: &Promises) -> World {
         majority_while: promises.majority_while,
         measured_from_us: AtomicU64::new(u64::MAX),
         until_us: AtomicU64::new(0),
-        health: History::default(),
-        faults_text: Mutex::new(String::new()),
-        looked_at: AtomicU64::new(0),
-        stopped: AtomicBool::new(false),
+        ..World::sample(plan.workload.clone(), 1)
     }
 }
 

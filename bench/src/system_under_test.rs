@@ -124,7 +124,8 @@ pub(crate) async fn open(all: &Options) -> Outcome<SystemUnderTest> {
         let fsynced = consistency.durable.map(|level| format!(", {level} fsynced")).unwrap_or_default();
         let kept = if consistency.owners_only { "owners" } else { "owners or fallback nodes" };
         let durability = format!("{needed} of {replicas} {kept} have it in the operating system's cache{fsynced}");
-        let session = if guarantees.session { "+session" } else { "" };
+        let fallback = guarantees.fallback.map(|level| format!(" or {level}")).unwrap_or_default();
+        let session = fallback + if guarantees.session { "+session" } else { "" };
         let read =
             guarantees.max_age.map_or(consistency.read.to_string(), |age| format!("max-age:{}ms", age.as_millis()));
         match guarantees.serial {

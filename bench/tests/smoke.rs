@@ -231,6 +231,9 @@ fn native_clients_are_cut_off_with_their_side_and_waiting_writes_starve_no_read(
     assert!(minority.writes.answered < minority.writes.sent && majority.writes.answered > 0, "{:?}", run.details);
     assert!(minority.reads.answered > 0 && minority.stale.count > 0, "{minority:?}");
     assert_eq!(run.details.limits.in_flight, Default::default());
+    assert!(run.results.slices[0].errors > 0, "a timeout counts when its request was due: {:?}", run.results.slices);
+    let rows = &run.details.sides_by_fault;
+    assert!(rows.len() == 3 && rows.iter().all(|row| row.fault.as_deref() == Some("partition n1 | n2,n3")), "{rows:?}");
 }
 
 #[test]
@@ -260,13 +263,14 @@ fn link_bandwidth_slows_a_large_write() {
 #[test]
 fn levels_share_one_page_and_one_picture() {
     let folder = tempfile::tempdir().expect("a folder");
-    let options = "levels --port 22940 --levels one,session,max-age --keys 100 --rate 90 --warm-up 0s --duration 1s \
+    let options = "levels --port 22940 --levels one,fallback,sloppy,session,max-age --keys 100 --rate 90 --warm-up 0s --duration 1s \
         --timeout 10s --peak-clients 3 --peak-duration 1s --healthy --title <b> --out";
     let ended = Command::new(PROGRAM).args(words(options)).arg(folder.path()).output().expect("it was built");
     assert!(ended.status.success(), "{ended:?}");
     let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).expect(name);
     let [page, picture, tables] = ["report.html", "levels.svg", "levels.md"].map(read);
     assert!(page.contains(&picture) && picture.contains(">max-age<") && !page.contains("NaN") && !page.contains("<b>"));
+    assert!(picture.contains("asks for that strict quorum") && picture.contains("5 nodes"), "{picture}");
     for ratio in ["session against one", "max-age against one", "serial against durable"] {
         assert!(tables.contains(ratio), "{tables}");
     }

@@ -78,7 +78,10 @@ fn clients_are_cut_off_with_their_host() {
     let writes = &minority["writes"]["in_fault"];
     assert!(number(&writes["answered"]) < number(&writes["sent"]), "{}", run.output);
     assert!(number(&majority["writes"]["in_fault"]["answered"]) > 0.0, "{}", run.output);
-    assert!(store["check"]["keys_read_at_end"] == 210 && store["check"]["lost"] == 0, "{store}");
+    assert!(
+        number(&store["check"]["keys"]) > 100.0 && store["check"]["unread"] == 0 && store["check"]["lost"] == 0,
+        "{store}"
+    );
     for text in [&run.output, &run.file("report.md"), &run.file("report.html")] {
         assert!(text.contains(&format!("0 of {}", majority["acknowledged_writes"])), "{text}");
     }
@@ -89,11 +92,14 @@ fn clients_are_cut_off_with_their_host() {
 fn the_default_partition_shows_the_writes_that_redis_loses() {
     let run = Run::of(&mut bench("stores --rate 60"));
     let results = run.passed();
-    for (at, name) in ["tidewater", "tidewater-serial", "redis", "redis-wait", "etcd"].into_iter().enumerate() {
+    let available = ["tidewater-fallback", "tidewater-sloppy"];
+    let names = [&["tidewater"], &available[..], &["tidewater-serial", "redis", "redis-wait", "etcd"]].concat();
+    for (at, name) in names.into_iter().enumerate() {
         let store = &results["stores"][at];
         let [minority, majority] = [0, 1].map(|side| &store["sides"][side]);
         let answered = |side: &Value| number(&side["writes"]["seconds"][16]["answered"]);
-        assert!(store["store"] == name && answered(minority) == 0.0 && answered(majority) > 0.0, "{}", run.output);
+        assert!(store["store"] == name && answered(majority) > 0.0, "{}", run.output);
+        assert_eq!(answered(minority) > 0.0, available.contains(&name), "{}", run.output);
         assert_eq!(minority["lost_writes"] != 0, name == "redis", "{}", run.output);
     }
 }

@@ -3,6 +3,8 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
+use tidewater::data::consistency::Level;
+
 use super::register::Before;
 
 /// A client that has used more registers than this forgets them all, so that its memory is bounded.
@@ -14,6 +16,8 @@ pub(crate) struct Guarantees {
     pub serial: bool,
     pub session: bool,
     pub max_age: Option<Duration>,
+    /// The level for which a request settles, which voids what its replica counts promise.
+    pub fallback: Option<Level>,
 }
 
 impl Guarantees {
@@ -23,6 +27,7 @@ impl Guarantees {
             self.serial.then(|| ["SERIAL".into(), "yes".into()]),
             self.session.then(|| ["SESSION".into(), "yes".into()]),
             self.max_age.map(|age| ["MAXAGE".into(), age.as_millis().to_string()]),
+            self.fallback.map(|level| ["FALLBACK".into(), level.to_string()]),
         ];
         options.into_iter().flatten().flatten().collect()
     }

@@ -28,6 +28,9 @@ impl Promises {
                 contended: Promise::Serial,
             };
         }
+        if guarantees.fallback.is_some() {
+            return Self { fresh_reads: Some(false), majority_while: None, contended: Promise::Weak };
+        }
         let (consistency, replicas) = (options.args.consistency(), subject.replicas);
         let (nodes, zones) = (subject.nodes.len(), subject.zones);
         let fresh_reads = match guarantees.max_age {

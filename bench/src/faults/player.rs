@@ -54,7 +54,10 @@ impl StatusSample {
 pub async fn look(client: Client, world: Arc<World>, publish: watch::Sender<Option<StatusSample>>) {
     while !publish.is_closed() {
         let census = ClusterStatus::take(&client, POLL_TIMEOUT).await;
-        let hints = census.nodes.iter().filter_map(|(_, status)| status.as_ref().ok()).map(|status| status.hints).sum();
+        let statuses = || census.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
+        let hints = statuses().map(|status| status.hints).sum();
+        let backlogs = statuses().map(|status| status.hints + status.behind + status.peer_lag.values().sum::<u64>());
+        world.health.note_backlog(backlogs.reduce(u64::saturating_add));
         let look = StatusSample { at_us: world.now_us(), level: census.is_in_sync(), behind: census.behind(), hints };
         publish.send_replace(Some(look));
         sleep(POLL_INTERVAL).await;
@@ -224,6 +227,7 @@ impl<S: Injector> Player<S> {
     /// to converge.
     fn publish(&self) {
         let texts: Vec<&str> = self.active.iter().map(|(at, _)| self.schedule.faults[*at].text.as_str()).collect();
+        self.world.health.note_faults(self.world.now_us(), &texts.join("; "));
         *self.world.faults_text.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = texts.join("; ");
         let health = if self.active.is_empty() { Health::Healing } else { Health::Hurt };
         self.world.health.note(self.world.now_us(), health);
@@ -279,7 +283,7 @@ impl<S: Injector> Player<S> {
         match self.played.healings.last_mut() {
             None if at_s >= 0.0 => self.baseline = self.baseline.max(look.behind.unwrap_or(0)),
             Some(healing) if healing.level_after_s.is_none() => {
-                if let Some(behind) = look.behind
+                if let Some(behind) = look.behind.or(self.world.health.backlog())
                     && healing.behind.len() < SAMPLES_MAX
                 {
                     healing.behind.push((at_s - healing.healed_at_s, behind));

@@ -1,9 +1,13 @@
 //! The cluster's health over time. A request is attributed to the state at its due time, however late the reply comes.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::{PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 
 use crate::results::Health;
+
+/// The most combinations of active faults that get figures of their own.
+const FAULT_NAMES_MAX: usize = 12;
 
 /// A timeline of health states, written by the fault player and read by all workers.
 #[derive(Debug)]
@@ -12,11 +16,16 @@ pub struct History {
     states: RwLock<Vec<(u64, Health)>>,
     /// The time span of each layout change. A running change ends at `u64::MAX`.
     changes: RwLock<Vec<Range<u64>>>,
+    /// Each combination of active faults with its start time. The text is empty while no fault is active.
+    faults: RwLock<Vec<(u64, Arc<str>)>>,
+    /// The replication backlog at the latest poll, as far as the nodes that replied knew.
+    backlog: RwLock<Option<u64>>,
 }
 
 impl Default for History {
     fn default() -> Self {
-        Self { states: RwLock::new(vec![(0, Health::Calm)]), changes: RwLock::default() }
+        let (changes, faults, backlog) = Default::default();
+        Self { states: RwLock::new(vec![(0, Health::Calm)]), changes, faults, backlog }
     }
 }
 
@@ -27,6 +36,28 @@ impl History {
         if states.last().is_none_or(|(_, last)| *last != health) {
             states.push((now_us, health));
         }
+    }
+
+    pub(crate) fn note_faults(&self, now_us: u64, text: &str) {
+        let mut faults = self.faults.write().unwrap_or_else(PoisonError::into_inner);
+        let names: BTreeSet<&str> = faults.iter().map(|(_, name)| &**name).collect();
+        let has_room = text.is_empty() || names.contains(text) || names.len() <= FAULT_NAMES_MAX;
+        faults.push((now_us, if has_room { text } else { "other faults" }.into()));
+    }
+
+    /// Returns the first faults that were active at `at_us` or later.
+    pub(crate) fn faults_since(&self, at_us: u64) -> Option<Arc<str>> {
+        let faults = self.faults.read().unwrap_or_else(PoisonError::into_inner);
+        let first = faults.partition_point(|(from_us, _)| *from_us <= at_us).saturating_sub(1);
+        faults[first..].iter().find(|(_, name)| !name.is_empty()).map(|(_, name)| name.clone())
+    }
+
+    pub(crate) fn note_backlog(&self, backlog: Option<u64>) {
+        *self.backlog.write().unwrap_or_else(PoisonError::into_inner) = backlog;
+    }
+
+    pub(crate) fn backlog(&self) -> Option<u64> {
+        *self.backlog.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn begin_change(&self, now_us: u64) {
@@ -100,6 +131,9 @@ mod tests {
         assert_eq!(history.within(12..25), [(Hurt, 12..20), (Healing, 20..25)]);
         assert_eq!(history.within(40..50), [(Calm, 40..50)]);
         assert_eq!(history.within(50..50), []);
+        [(10, "cut"), (15, "kill"), (20, "")].into_iter().for_each(|(at_us, text)| history.note_faults(at_us, text));
+        let faults = [9, 14, 15, 20].map(|at_us| history.faults_since(at_us));
+        assert_eq!(faults, [Some("cut".into()), Some("cut".into()), Some("kill".into()), None]);
     }
 
     #[test]

@@ -18,7 +18,7 @@ pub(crate) mod clients;
 pub mod contended;
 pub mod history;
 pub mod keys;
-mod open_loop;
+pub(crate) mod open_loop;
 pub mod pace;
 pub mod pool;
 pub mod recorder;

@@ -32,7 +32,7 @@ const OVERDUE_US: u64 = 2_000_000;
 const SLEEP_MAX_US: u64 = 200_000;
 
 /// One thread's view of the schedule.
-pub(super) struct Slots<'a> {
+pub(crate) struct Slots<'a> {
     world: &'a World,
     pace: &'a Pace,
     recorder: &'a Mutex<Recorder>,

@@ -1,5 +1,7 @@
 //! Per-thread statistics. The current second is drained once a second; the totals are kept until the end of the run.
 
+use std::collections::BTreeMap;
+
 use hdrhistogram::Histogram;
 
 use super::side_counts::SideCounts;
@@ -119,6 +121,8 @@ pub struct Recorder {
     pub tally: Tally,
     pub(crate) sides: SideCounts,
     pub(crate) limits: Limits,
+    /// The failed requests by the second of the measured period in which they were due.
+    pub(super) errors_by_second: BTreeMap<u64, u64>,
     /// In the order of the report.
     kinds: Vec<PerKind>,
     by_health: [Outcomes; Health::ALL.len()],
@@ -187,6 +191,7 @@ impl Recorder {
             mine.add(other);
         }
         self.sides.add(&other.sides);
+        other.errors_by_second.iter().for_each(|(at, errors)| *self.errors_by_second.entry(*at).or_default() += errors);
         let Limits { in_flight, schedule, no_free_key, .. } = &mut self.limits;
         *no_free_key += other.limits.no_free_key;
         for (mine, other) in [(in_flight, other.limits.in_flight), (schedule, other.limits.schedule)] {
@@ -206,6 +211,12 @@ impl Recorder {
                 *mine += other;
             }
         }
+    }
+
+    /// Moves each error to the second in which its request was due. A timeout would otherwise hide a fault's start.
+    pub(crate) fn errors_by_due_time(&self, slices: Vec<Slice>) -> Vec<Slice> {
+        let errors = |slice: &Slice| self.errors_by_second.get(&(slice.at_s as u64)).copied().unwrap_or(0);
+        slices.into_iter().map(|slice| Slice { errors: errors(&slice), ..slice }).collect()
     }
 
     pub fn operations(&self, level: impl Fn(Kind) -> String) -> Vec<Operation> {

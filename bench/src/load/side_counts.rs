@@ -1,13 +1,18 @@
-//! Counts availability, latency and staleness for each side and cluster state.
+//! Counts availability, latency and staleness for each side, cluster state and fault.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::clients::Clients;
+use super::history::History;
 use super::recorder::Outcomes;
 use crate::results::{Health, Requests, SideFigures, StaleReads};
 
+/// The faults that were active, if any.
+type Faults = Option<Arc<str>>;
+
 #[derive(Default)]
-pub(crate) struct SideCounts(BTreeMap<(Health, usize), Counts>);
+pub(crate) struct SideCounts(BTreeMap<(Health, Faults, usize), Counts>);
 
 #[derive(Default)]
 pub(super) struct Counts {
@@ -31,36 +36,40 @@ impl Counts {
         self.add_stale(other.stale);
     }
 
-    fn figures(&self, health: Health, side: Option<String>) -> SideFigures {
+    fn figures(&self, health: Health, faults: Faults, side: Option<String>) -> SideFigures {
         let [reads, writes] = [&self.reads, &self.writes].map(|Outcomes { histogram, errors }| {
             let answered = histogram.len();
             let [p50_us, p99_us] = [0.5, 0.99].map(|at| (answered > 0).then(|| histogram.value_at_quantile(at)));
             Requests { sent: answered + errors, answered, p50_us, p99_us }
         });
-        SideFigures { side, health, reads, writes, stale: self.stale }
+        SideFigures { side, health, fault: faults.as_deref().map(String::from), reads, writes, stale: self.stale }
     }
 }
 
 impl SideCounts {
-    pub(super) fn of(&mut self, health: Health, side: usize) -> &mut Counts {
-        self.0.entry((health, side)).or_default()
+    /// Returns the counts for a request that began at `since_us` and has just ended.
+    pub(super) fn of(&mut self, history: &History, since_us: u64, side: usize) -> &mut Counts {
+        self.0.entry((history.worst_since(since_us), history.faults_since(since_us), side)).or_default()
     }
 
     pub(super) fn add(&mut self, other: &Self) {
-        for (&(health, side), counts) in &other.0 {
-            self.of(health, side).add(counts);
-        }
+        other.0.iter().for_each(|(key, counts)| self.0.entry(key.clone()).or_default().add(counts));
     }
 
     /// Returns the figures of all clients together in each state, followed by those of each side if there are several.
-    pub fn figures(&self, clients: &Clients) -> Vec<SideFigures> {
-        let mut totals: BTreeMap<Health, Counts> = BTreeMap::new();
-        for ((health, _), counts) in &self.0 {
-            totals.entry(*health).or_default().add(counts);
-        }
+    /// `row` names the row in which the requests under some faults count, or leaves them out.
+    pub fn figures(&self, clients: &Clients, row: fn(Faults) -> Option<Faults>) -> Vec<SideFigures> {
         let has_sides = clients.homes.iter().any(|home| home.side > 0);
-        let sides = self.0.iter().filter(|_| has_sides);
-        let sides = sides.map(|(&(health, side), counts)| counts.figures(health, Some(clients.side_name(side))));
-        totals.iter().map(|(health, counts)| counts.figures(*health, None)).chain(sides).collect()
+        let mut rows: BTreeMap<_, Counts> = BTreeMap::new();
+        for ((health, faults, side), counts) in &self.0 {
+            let Some(faults) = row(faults.clone()) else { continue };
+            for side in [None].into_iter().chain(has_sides.then_some(Some(*side))) {
+                rows.entry((side.is_some(), *health, faults.clone(), side)).or_default().add(counts);
+            }
+        }
+        let figures = |((_, health, faults, side), counts): ((_, _, _, Option<usize>), Counts)| {
+            counts.figures(health, faults, side.map(|side| clients.side_name(side)))
+        };
+        rows.into_iter().map(figures).collect()
     }
 }

@@ -165,11 +165,14 @@ impl<T: Target> Worker<T> {
         }
         let kind: Label = kind.into();
         if is_due {
-            let side = recorder.sides.of(self.world.health.worst_since(intended_us), self.clients.side_of(self.number));
+            let side = recorder.sides.of(&self.world.health, intended_us, self.clients.side_of(self.number));
             let outcomes = if kind.is_read { &mut side.reads } else { &mut side.writes };
             match told {
                 Ok(()) => outcomes.histogram.saturating_record(took_us.max(1)),
                 Err(_) => outcomes.errors += 1,
+            }
+            if told.is_err() {
+                *recorder.errors_by_second.entry((intended_us - measured_from) / 1_000_000).or_default() += 1;
             }
         }
         let health = self.world.health.at(intended_us);
@@ -463,13 +466,15 @@ impl<T: Target> Worker<T> {
         let circumstances = Circumstances { intersecting, stand_ins, health, measured };
         let mut recorder = self.recorder();
         if measured && verdict != Verdict::Open {
-            recorder.sides.of(health, self.clients.side_of(self.number)).add_stale(StaleReads {
-                checked: 1,
-                count: miss.is_some().into(),
-                age_max_us: miss.map_or(0, |miss| miss.age_us),
-                backwards: miss.is_some_and(|miss| miss.was_known).into(),
-                violations: (miss.is_some() && circumstances.forbid_missing(before)).into(),
-            });
+            recorder.sides.of(&world.health, pending.began_us, self.clients.side_of(self.number)).add_stale(
+                StaleReads {
+                    checked: 1,
+                    count: miss.is_some().into(),
+                    age_max_us: miss.map_or(0, |miss| miss.age_us),
+                    backwards: miss.is_some_and(|miss| miss.was_known).into(),
+                    violations: (miss.is_some() && circumstances.forbid_missing(before)).into(),
+                },
+            );
         }
         // Per-second statistics go by reply time.
         if now_us >= measured_from {
@@ -591,7 +596,7 @@ mod tests {
         worker.prepare(Kind::Read);
         worker.pending[3].began_us = read_ms * 1_000;
         worker.process_reply(3, Answer::plain(Ok(Response::Value(Seen::Sequence(1)))), read_ms * 1_000).unwrap();
-        let stale = worker.recorder().sides.figures(&worker.clients)[0].stale;
+        let stale = worker.recorder().sides.figures(&worker.clients, Some)[0].stale;
         assert_eq!(stale.violations, worker.recorder().tally.check.stale_against_promise);
         (stale.violations, stale.age_max_us / 1_000)
     }

@@ -45,6 +45,7 @@ impl Native {
         if let Some(age) = guarantees.max_age {
             target.client = target.client.max_age(age);
         }
+        target.client = target.client.fallback(guarantees.fallback);
         target
     }
 

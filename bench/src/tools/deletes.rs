@@ -5,9 +5,11 @@
 //! It also reports disk use when full, after garbage collection and after compaction.
 
 use std::fs;
+use std::num::NonZeroUsize;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use clap::Parser;
 use tidewater::admin::ClusterStatus;
 use tidewater::data::consistency::{Consistency, Level};
 use tokio::task::yield_now;
@@ -24,24 +26,21 @@ const ENGINE: &str = "store";
 /// Time allowed for garbage-collecting all tombstones.
 const GONE_WITHIN: Duration = Duration::from_secs(300);
 
+/// Measure mass deletes while an owner is down
+#[derive(Parser)]
+#[command(args_override_self = true)]
+struct Options {
+    /// Number of keys
+    #[arg(long, default_value = "100000")]
+    keys: NonZeroUsize,
+    /// Size of each value
+    #[arg(long, default_value = "1000")]
+    value_bytes: NonZeroUsize,
+}
+
 pub(super) fn main(words: &[String]) -> Outcome<()> {
-    let (mut keys, mut value_bytes) = (100_000, 1_000);
-    let mut words = words.iter().skip(1).cloned();
-    while let Some(word) = words.next() {
-        let number = words.next().and_then(|word| word.parse::<usize>().ok()).filter(|number| *number > 0);
-        match (word.as_str(), number) {
-            ("--keys", Some(number)) => keys = number,
-            ("--value-bytes", Some(number)) => value_bytes = number,
-            (word, _) => {
-                eprintln!(
-                    "Measures mass deletes while an owner is down.\n\nusage: [--keys N (default 100000)] [--value-bytes N (default \
-                     1000)]"
-                );
-                std::process::exit(if matches!(word, "--help" | "-h") { 0 } else { 2 });
-            }
-        }
-    }
-    tokio::runtime::Runtime::new()?.block_on(unless(stop_signal(), run(keys, value_bytes)))
+    let Options { keys, value_bytes } = Options::parse_from(words);
+    tokio::runtime::Runtime::new()?.block_on(unless(stop_signal(), run(keys.get(), value_bytes.get())))
 }
 
 async fn run(keys: usize, value_bytes: usize) -> Outcome<()> {
@@ -58,15 +57,8 @@ async fn run(keys: usize, value_bytes: usize) -> Outcome<()> {
 
     cluster.kill(VICTIM)?;
     let began = Instant::now();
-    each.call(async |client, key| client.delete(key).await.map(|answer| u64::from(answer.value))).await.map(
-        |deleted| {
-            println!(
-                "  deleted         {deleted} keys in {:.1} s, node {} down",
-                began.elapsed().as_secs_f64(),
-                VICTIM + 1
-            );
-        },
-    )?;
+    let deleted = each.call(async |client, key| client.delete(key).await.map(|answer| u64::from(answer.value))).await?;
+    println!("  deleted         {deleted} keys in {:.1} s, node {} down", began.elapsed().as_secs_f64(), VICTIM + 1);
 
     let began = Instant::now();
     cluster.spawn(VICTIM)?;
@@ -82,9 +74,8 @@ async fn run(keys: usize, value_bytes: usize) -> Outcome<()> {
     println!("  tombstones      {} over all nodes", tombstones(&cluster).await?);
     let all = Consistency { read: Level::All, ..Consistency::default() };
     let read_all = Each { keys, client: cluster.client.with(all) };
-    let back = read_all
-        .call(async |client, key| client.get(key).await.map(|answer| u64::from(answer.value.is_some())))
-        .await?;
+    let count_values = || read_all.call(async |client, key| Ok(client.get(key).await?.value.is_some().into()));
+    let back = count_values().await?;
     println!("  resurrected     {back} of {keys}, read from all owners");
     let mut returned = back;
     while tombstones(&cluster).await? > 0 {
@@ -94,9 +85,7 @@ async fn run(keys: usize, value_bytes: usize) -> Outcome<()> {
         sleep(Duration::from_millis(200)).await;
     }
     println!("  none left after {:.1} s", began.elapsed().as_secs_f64());
-    let back = read_all
-        .call(async |client, key| client.get(key).await.map(|answer| u64::from(answer.value.is_some())))
-        .await?;
+    let back = count_values().await?;
     println!("  resurrected     {back} of {keys}, read from all owners again");
     returned += back;
     println!("  disk            {}", sizes(&cluster)?);

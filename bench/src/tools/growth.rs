@@ -68,15 +68,7 @@ pub(super) fn main(words: &[String]) -> Outcome<()> {
 }
 
 async fn start(first_port: u16) -> Outcome<Cluster> {
-    Cluster::start_as(ClusterOptions {
-        nodes: NODES,
-        replicas: 3,
-        first_port,
-        apart: false,
-        allow_faults: false,
-        zones: 1,
-    })
-    .await
+    Cluster::start_as(ClusterOptions::three_nodes(first_port)).await
 }
 
 async fn members(options: &Options) -> Outcome<()> {

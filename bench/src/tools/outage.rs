@@ -9,6 +9,7 @@ use std::fs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use clap::{Parser, ValueEnum, value_parser};
 use tidewater::ClientOptions;
 use tokio::time::sleep;
 
@@ -29,84 +30,45 @@ const WARM_UP: Duration = Duration::from_secs(5);
 /// Length of the closed-loop load after the recovery.
 const FULL_LOAD: Duration = Duration::from_secs(20);
 
+/// Measure the cost of a node outage
+#[derive(Parser)]
+#[command(args_override_self = true)]
 struct Options {
-    away: Duration,
+    /// Length of the outage, in seconds
+    #[arg(long, default_value_t = 60, value_parser = value_parser!(u64).range(1..))]
+    away: u64,
+    /// Requests per second
+    #[arg(long, default_value_t = 2_000, value_parser = value_parser!(u64).range(1..))]
     rate: u64,
+    /// Number of keys
+    #[arg(long, default_value_t = 20_000, value_parser = value_parser!(u32).range(1..=i64::from(KEYS_MAX)))]
     keys: u32,
-    only: Option<String>,
+    /// Run only this kind of outage
+    #[arg(long)]
+    only: Option<OutageKind>,
+    /// A killed node loses its disk
+    #[arg(long)]
     wipe: bool,
 }
 
-impl Options {
-    fn parse(words: &[String]) -> Self {
-        let mut read = Self { away: Duration::from_secs(60), rate: 2_000, keys: 20_000, only: None, wipe: false };
-        let mut words = words.iter().skip(1).cloned();
-        while let Some(word) = words.next() {
-            let mut number = || words.next().and_then(|word| word.parse::<u64>().ok()).filter(|number| *number > 0);
-            let understood = match word.as_str() {
-                "--away" => number().map(|seconds| read.away = Duration::from_secs(seconds)),
-                "--rate" => number().map(|rate| read.rate = rate),
-                "--keys" => number().filter(|keys| *keys <= KEYS_MAX.into()).map(|keys| read.keys = keys as u32),
-                "--wipe" => {
-                    read.wipe = true;
-                    Some(())
-                }
-                "--only" => {
-                    read.only = words.next();
-                    read.only
-                        .as_deref()
-                        .filter(|only| OutageKind::ALL.iter().any(|kind| kind.name() == *only))
-                        .map(|_| ())
-                }
-                _ => None,
-            };
-            if understood.is_none() {
-                eprintln!(
-                    "Measures the cost of a node outage.\n\nusage: [--away SECONDS (default 60)] [--rate PER_SECOND (default 2000)] [--keys N \
-                     (default 20000)] [--only kill|pause|cut] [--wipe: a killed node loses its disk]"
-                );
-                std::process::exit(if matches!(word.as_str(), "--help" | "-h") { 0 } else { 2 });
-            }
-        }
-        read
-    }
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum OutageKind {
     Kill,
     Pause,
     Cut,
 }
 
-impl OutageKind {
-    const ALL: [OutageKind; 3] = [OutageKind::Kill, OutageKind::Pause, OutageKind::Cut];
-
-    fn name(self) -> &'static str {
-        match self {
-            OutageKind::Kill => "kill",
-            OutageKind::Pause => "pause",
-            OutageKind::Cut => "cut",
-        }
-    }
-}
-
 pub(super) fn main(words: &[String]) -> Outcome<()> {
-    let options = Options::parse(words);
+    let options = Options::parse_from(words);
     tokio::runtime::Runtime::new()?.block_on(unless(stop_signal(), run(&options)))
 }
 
 async fn run(options: &Options) -> Outcome<()> {
     println!(
         "{NODES} nodes, all owners; {} requests/s, half SET, half GET, at quorum, {VALUE_BYTES}-byte values, {} keys; one node down for {} s",
-        options.rate,
-        options.keys,
-        options.away.as_secs()
+        options.rate, options.keys, options.away
     );
-    for kind in OutageKind::ALL {
-        if options.only.as_deref().is_some_and(|only| only != kind.name()) {
-            continue;
-        }
+    for &kind in options.only.as_ref().map_or(OutageKind::value_variants(), std::slice::from_ref) {
         // SAFETY: `geteuid` takes no arguments and cannot fail.
         if kind == OutageKind::Cut && unsafe { libc::geteuid() } != 0 {
             println!("\ncut: skipped, it needs root to create network namespaces");
@@ -134,7 +96,7 @@ async fn outage(kind: OutageKind, options: &Options) -> Outcome<()> {
     if kind == OutageKind::Kill && options.wipe {
         fs::remove_dir_all(&cluster.nodes[VICTIM].store)?;
     }
-    sleep(options.away).await;
+    sleep(Duration::from_secs(options.away)).await;
     let counts = pool.second();
     world.end_now();
     pool.end().await?;
@@ -158,7 +120,8 @@ async fn outage(kind: OutageKind, options: &Options) -> Outcome<()> {
     let exchanged: u64 =
         now.iter().zip(&sent).map(|(now, before)| if now < before { *now } else { now - before }).sum();
 
-    println!("\n{}{}", kind.name(), if options.wipe && kind == OutageKind::Kill { ", disk lost" } else { "" });
+    let name = format!("{kind:?}").to_lowercase();
+    println!("\n{name}{}", if options.wipe && kind == OutageKind::Kill { ", disk lost" } else { "" });
     println!("  during outage   {} acknowledged, {} failed", counts.done, counts.errors);
     println!("  changed         {objects} objects, {bytes} bytes");
     println!("  answers after   {:.1} s", open.as_secs_f64());

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::net::SocketAddr;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::Outcome;
+use crate::process::{Process, prepare};
 use crate::target::wire::Wire;
 
 pub(super) const PRIMARIES: usize = 3;
@@ -24,7 +25,7 @@ const WITHIN: Duration = Duration::from_secs(60);
 
 /// A local Redis Cluster, killed on drop.
 pub(super) struct Redis {
-    servers: Vec<Child>,
+    servers: Vec<Process>,
     _folder: TempDir,
 }
 
@@ -35,18 +36,11 @@ impl Redis {
         for port in ports() {
             let home = redis._folder.path().join(port.to_string());
             fs::create_dir_all(&home)?;
-            let log = File::create(home.join("log"))?;
-            let server = Command::new("redis-server")
-                .args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", ""])
-                .args(SETTINGS.split(' '))
-                .arg("--dir")
-                .arg(&home)
-                .stdin(Stdio::null())
-                .stdout(log.try_clone()?)
-                .stderr(log)
-                .spawn()
-                .map_err(|error| format!("redis-server: {error}; it is in the package redis-server"))?;
-            redis.servers.push(server);
+            let mut server = Command::new("redis-server");
+            server.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", ""]);
+            server.args(SETTINGS.split(' ')).arg("--dir").arg(&home);
+            let server = Process::spawn(prepare(&mut server, File::create(home.join("log"))?)?);
+            redis.servers.push(server.map_err(|error| format!("{error}; it is in the package redis-server"))?);
         }
         form(&ports().map(|port| SocketAddr::from(([127, 0, 0, 1], port))).collect::<Vec<_>>()).await?;
         Ok(redis)
@@ -62,16 +56,7 @@ impl Redis {
     }
 
     pub(super) fn pids(&self) -> Vec<u32> {
-        self.servers.iter().map(Child::id).collect()
-    }
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        for server in &mut self.servers {
-            let _ = server.kill();
-            let _ = server.wait();
-        }
+        self.servers.iter().map(Process::id).collect()
     }
 }
 

@@ -3,11 +3,12 @@
 use std::fs::{self, File};
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use tempfile::TempDir;
 
 use crate::cluster::Outcome;
+use crate::process::{Process, prepare};
 use crate::tools::redis_cluster::{ask, until, until_replicated};
 
 /// The primary's port comes first.
@@ -15,7 +16,7 @@ const PORTS: [u16; 3] = [21_100, 21_101, 21_102];
 
 /// The servers, which are killed on drop.
 pub(super) struct Kvrocks {
-    servers: Vec<Child>,
+    servers: Vec<Process>,
     folder: TempDir,
 }
 
@@ -34,7 +35,7 @@ impl Kvrocks {
             if !is_primary {
                 command.args(["--slaveof", &format!("127.0.0.1 {}", PORTS[0])]);
             }
-            kvrocks.servers.push(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?);
+            kvrocks.servers.push(Process::spawn(prepare(&mut command, log)?)?);
             let ready = if is_primary { "role:master" } else { "master_link_status:up" };
             let what = format!("the Kvrocks server on port {port} is ready");
             until(&what, || Ok(ask(port, &["info", "replication"])?.contains(ready)))
@@ -50,19 +51,10 @@ impl Kvrocks {
     }
 
     pub(super) fn pids(&self) -> Vec<u32> {
-        self.servers.iter().map(Child::id).collect()
+        self.servers.iter().map(Process::id).collect()
     }
 
     pub(super) async fn until_replicated(&self) -> Outcome<()> {
         until_replicated(PORTS.into_iter().skip(1)).await
-    }
-}
-
-impl Drop for Kvrocks {
-    fn drop(&mut self) {
-        for server in &mut self.servers {
-            let _ = server.kill();
-            let _ = server.wait();
-        }
     }
 }

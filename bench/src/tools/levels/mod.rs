@@ -18,8 +18,18 @@ use crate::report::{self, State, Verdict};
 
 const DEFAULT_SCENARIO: &str = "regions";
 /// The options of `run` that each level chooses for itself.
-const LEVEL_OPTIONS: [&str; 9] =
-    ["read_level", "write_level", "durable", "zones", "owners_only", "wait", "serial", "session", "max_age"];
+const LEVEL_OPTIONS: [&str; 10] = [
+    "read_level",
+    "write_level",
+    "durable",
+    "zones",
+    "owners_only",
+    "wait",
+    "serial",
+    "session",
+    "max_age",
+    "fallback",
+];
 const MAX_AGE: Duration = Duration::from_millis(500);
 /// With this many keys for each writer, a writer soon finds a key that no other is writing.
 const PEAK_KEYS_PER_CLIENT: u32 = 8;
@@ -29,6 +39,8 @@ enum Level {
     One,
     LocalQuorum,
     Quorum,
+    Fallback,
+    Sloppy,
     All,
     Session,
     MaxAge,
@@ -48,11 +60,14 @@ impl Level {
             Self::LocalQuorum => (Replicas::LocalQuorum, Replicas::LocalQuorum),
             Self::All => (Replicas::All, Replicas::All),
             Self::Session => (Replicas::Count(1), Replicas::Quorum),
-            Self::Quorum | Self::MaxAge | Self::Serial | Self::Durable => (Replicas::Quorum, Replicas::Quorum),
+            _ => (Replicas::Quorum, Replicas::Quorum),
         };
         (args.read_level, args.write_level, args.title) = (Some(read), Some(write), Some(self.name()));
         // A fallback node in a quorum would void the guarantees that are checked.
-        args.owners_only = !matches!(self, Self::One | Self::Serial);
+        args.owners_only = !matches!(self, Self::One | Self::Serial | Self::Sloppy);
+        // Two of five nodes are a minority that can reach a sloppy quorum.
+        args.nodes = args.nodes.max(if self == Self::Sloppy { 5 } else { 0 });
+        more.fallback = (self == Self::Fallback).then_some(Replicas::Count(1));
         args.durable = (self == Self::Durable).then_some(Replicas::Quorum);
         (more.serial, more.session) = (self == Self::Serial, self == Self::Session);
         more.max_age = (self == Self::MaxAge).then_some(MAX_AGE);
@@ -67,7 +82,7 @@ struct LevelArgs {
         long,
         value_name = "LEVEL,...",
         value_delimiter = ',',
-        default_value = "one,quorum,all,session,max-age,serial"
+        default_value = "one,quorum,fallback,sloppy,all,session,max-age,serial"
     )]
     levels: Vec<Level>,
     /// Leave out the scenario's faults

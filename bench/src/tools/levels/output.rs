@@ -127,7 +127,9 @@ impl Comparison {
         let share = |part: u64, whole: u64| (whole > 0).then(|| part as f64 / whole as f64);
         // The few requests that succeed at the edges of a fault have no meaningful median.
         let median = |of: &Requests| of.p50_us.filter(|_| of.answered * 50 >= of.sent).map(|us| us as f64);
-        let row = |SideFigures { side, health, reads, writes, stale }: &SideFigures| {
+        let has_several_faults = self.levels[0].run.details.schedule.len() > 1;
+        let row = |SideFigures { side, health, fault, reads, writes, stale }: &SideFigures| {
+            let fault = fault.as_ref().filter(|_| has_several_faults).and_then(|fault| fault.split(' ').next());
             let name = match (health, side) {
                 (Health::Calm, _) => "healthy".to_owned(),
                 (_, Some(side)) => format!("side {side}"),
@@ -142,7 +144,7 @@ impl Comparison {
                 (stale.count > 0).then_some(stale.age_max_us as f64),
                 (stale.checked > 0).then_some(stale.violations as f64),
             ];
-            (name, values)
+            (fault.map(|fault| format!("{fault}, ")).unwrap_or_default() + &name, values)
         };
         let group = |trial: &Trial| Group {
             name: trial.level.clone(),
@@ -162,6 +164,15 @@ impl Comparison {
             Column { name: "Forbidden\nreads", scale: Scale::Log { from: 0.5, to: 1e4 }, say: format::rough, color: 1 },
         ];
         let mut notes = self.setup();
+        notes.extend(self.levels.iter().filter_map(|trial| match trial.level.as_str() {
+            "quorum" => Some("quorum is strict: only a key's owners count.".into()),
+            "fallback" => Some("fallback asks for that strict quorum, and settles for one node.".into()),
+            "sloppy" => Some(format!(
+                "sloppy is the default quorum, in which any node counts; its cluster: {}.",
+                trial.run.results.setting.target
+            )),
+            _ => None,
+        }));
         notes.push("A stale read missed an acknowledged write; a forbidden one broke its level's guarantee. Bars of times are logarithmic.".into());
         let verdicts = self.levels.iter().map(|trial| (&trial.level, Verdict::of_run(&trial.run).headline));
         let remarks: Vec<_> = verdicts

@@ -134,7 +134,7 @@ pub(super) fn main(words: &[String]) -> Outcome<()> {
 /// Adds each sample to `results` at once, so that a run that ends early keeps its measurements.
 async fn run(options: &Options, results: &mut Results) -> Outcome<()> {
     let first_port = options.port;
-    let layout = ClusterOptions { nodes: NODES, replicas: 3, first_port, apart: false, allow_faults: false, zones: 1 };
+    let layout = ClusterOptions::three_nodes(first_port);
     let cluster = Cluster::start_as(layout).await?;
     let addresses: Vec<_> = cluster.nodes.iter().map(|node| node.resp.clone()).collect();
     let load = Load::start(&addresses, &options.patterns(), options.rate.into()).await?;

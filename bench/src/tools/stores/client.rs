@@ -8,9 +8,9 @@ use tokio::time::{sleep, timeout};
 
 use super::deployment::resp_address;
 use super::etcd::Etcd;
-use super::network::HOSTS;
 use super::store::{Product, Store};
 use crate::cluster::Outcome;
+use crate::network::HOSTS;
 use crate::target::resp::{Resp, RespOptions};
 use crate::target::slots::Shared;
 use crate::target::{Call, Refusal, Response, Target};
@@ -31,7 +31,7 @@ impl Client {
         let seeds: Vec<_> =
             (0..HOSTS.len()).map(|step| resp_address((host + step) % HOSTS.len()).to_string()).collect();
         let (route, wait, greeting) = match store.product() {
-            Product::Tidewater { options } => {
+            Product::Tidewater { options, .. } => {
                 let greeting = format!("TW.CONSISTENCY {options}").split(' ').map(String::from).collect();
                 (Shared::pinned(&seeds[0]), 0, Some(greeting))
             }

@@ -1,4 +1,4 @@
-//! Starts a store with one copy of the data on each host, and finds out when it is healthy.
+//! Starts a store with three copies of the data on the three hosts, and finds out when it is healthy.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -10,16 +10,16 @@ use tidewater::devcluster::{ClusterSpec, LocalCluster};
 use tidewater::{Client, ClientOptions};
 
 use super::etcd;
-use super::network::{HOSTS, address};
 use super::programs::{REDIS, TIDEWATER};
 use super::store::{Product, Store};
 use super::testbed::Testbed;
-use crate::cluster::Outcome;
+use crate::cluster::{Outcome, move_nodes};
+use crate::network::{HOSTS, address};
 use crate::tools::redis_cluster::{self, COPIES, PRIMARIES, command, retry};
 
-/// The address of a host's Tidewater node, or of its first Redis server.
-pub(super) fn resp_address(host: usize) -> SocketAddr {
-    (address(host), 7_000).into()
+/// The address of the Tidewater node with this number. The first three are also those of each host's first Redis server.
+pub(super) fn resp_address(number: usize) -> SocketAddr {
+    (address(number % HOSTS.len()), 7_000 + (number / HOSTS.len()) as u16).into()
 }
 
 /// Returns each Redis server with its host. A host has one primary, and a replica of each other primary.
@@ -27,14 +27,14 @@ fn redis_servers() -> impl Iterator<Item = (usize, SocketAddr)> {
     (0..PRIMARIES * COPIES).map(|at| {
         let copy = at / PRIMARIES;
         let host = (at + copy) % HOSTS.len();
-        (host, (address(host), resp_address(host).port() + copy as u16).into())
+        (host, resp_address(copy * HOSTS.len() + host))
     })
 }
 
 /// Describes the settings of the servers and clients for the report.
 pub(super) fn settings(store: Store, redis_flags: &[String]) -> String {
     match store.product() {
-        Product::Tidewater { options } => format!("as in tidewater dev; TW.CONSISTENCY {options}"),
+        Product::Tidewater { options, .. } => format!("as in tidewater dev; TW.CONSISTENCY {options}"),
         Product::Redis { .. } => format!("{} {}", redis_cluster::SETTINGS, redis_flags.join(" ")).trim_end().to_owned(),
         Product::Etcd => format!("{}; {} leads at the start", etcd::SETTINGS, HOSTS[0]),
     }
@@ -50,31 +50,25 @@ impl Deployment {
     /// The calling thread must be in the router's namespace.
     pub(super) async fn start(store: Store, redis_flags: &[String], testbed: &mut Testbed) -> Outcome<Self> {
         match store.product() {
-            Product::Tidewater { .. } => Self::tidewater(testbed).await,
+            Product::Tidewater { nodes, .. } => Self::tidewater(testbed, nodes).await,
             Product::Redis { .. } => Self::redis(testbed, redis_flags).await,
             Product::Etcd => etcd::start(testbed).map(|()| Self::Etcd),
         }
     }
 
-    async fn tidewater(testbed: &mut Testbed) -> Outcome<Self> {
-        let spec = ClusterSpec { nodes: Some(HOSTS.len() as u16), ..ClusterSpec::default() };
+    async fn tidewater(testbed: &mut Testbed, nodes: usize) -> Outcome<Self> {
+        let spec = ClusterSpec { nodes: Some(nodes as u16), ..ClusterSpec::default() };
         let local = LocalCluster::open(&testbed.data.path().join("data"), &spec, TIDEWATER.find()?)?;
-        let seeds: Vec<_> = (0..HOSTS.len()).map(|host| resp_address(host).to_string()).collect();
-        let options = ClientOptions::new(seeds.clone(), identity(&local.tls_dir())?);
-        let mut commands = Vec::new();
-        for node in local.nodes() {
-            // The network is private, so RESP needs no password. QUIC uses the same port number over UDP.
-            let mut text = fs::read_to_string(&node.config)?.replace("[resp]\n", "[resp]\nopen = true\n");
-            for (member, seed) in local.nodes().iter().zip(&seeds) {
-                text = text.replace(&member.resp, seed).replace(&member.quic, seed);
-            }
-            fs::write(&node.config, text)?;
-            let mut command = TIDEWATER.command()?;
-            command.args(["node", "--config"]).arg(&node.config);
-            commands.push(command);
-        }
+        let seeds: Vec<_> = (0..nodes).map(|number| resp_address(number).to_string()).collect();
+        move_nodes(&local, &seeds)?;
+        let options = ClientOptions::new(seeds, identity(&local.tls_dir())?);
+        let configs: Vec<_> = local.nodes().iter().map(|node| node.config.clone()).collect();
         drop(local);
-        commands.into_iter().enumerate().try_for_each(|(host, command)| testbed.start(host, command))?;
+        for (number, config) in configs.into_iter().enumerate() {
+            let mut command = TIDEWATER.command()?;
+            command.args(["node", "--config"]).arg(config);
+            testbed.start(number % HOSTS.len(), command)?;
+        }
         let connect = retry("Tidewater did not start", async || Ok(Client::connect(options.clone()).await?));
         Ok(Self::Tidewater(Box::new(testbed.supervise(connect).await?)))
     }

@@ -5,11 +5,11 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use super::client::{CLIENT_TIMEOUT, NO_ANSWER};
-use super::network::{HOSTS, address};
 use super::programs::ETCD;
 use super::testbed::Testbed;
 use crate::cluster::Outcome;
 use crate::load::values::{self, Seen};
+use crate::network::{HOSTS, address};
 use crate::target::{Call, Refusal, Response};
 
 /// Without a pre-vote, a member that returns from a partition forces an election on the others.

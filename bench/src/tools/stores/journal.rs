@@ -10,13 +10,13 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 
-use super::network::HOSTS;
 use super::store::Store;
 use crate::check::register::{Before, End, Verdict, Wrong};
 use crate::check::tally::{Circumstances, Tally};
 use crate::load::values::{Name, Seen, Value};
 use crate::load::worker::sequence;
 use crate::load::world::World;
+use crate::network::HOSTS;
 use crate::target::{Answer, Call, Refusal, Response, Verb};
 
 const VALUE_BYTES: u32 = 100;

@@ -5,7 +5,6 @@ mod client;
 mod deployment;
 mod etcd;
 mod journal;
-mod network;
 mod output;
 mod programs;
 mod results;
@@ -22,7 +21,6 @@ use std::time::Duration;
 use clap::{Parser, value_parser};
 
 use self::client::CLIENT_TIMEOUT;
-use self::network::{HOSTS, Namespace};
 use self::results::Results;
 use self::store::{Product, Store};
 use self::trial::Plan;
@@ -30,6 +28,7 @@ use crate::cluster::Outcome;
 use crate::faults::random::{self, Kind};
 use crate::faults::{scenarios, schedule};
 use crate::machine::made;
+use crate::network::{HOSTS, Namespace};
 use crate::report::State;
 use crate::run::default_folder;
 use crate::{stop_signal, unless};
@@ -46,7 +45,7 @@ struct Options {
         long,
         value_name = "STORE,...",
         value_delimiter = ',',
-        default_value = "tidewater,tidewater-serial,redis,redis-wait,etcd"
+        default_value = "tidewater,tidewater-fallback,tidewater-sloppy,tidewater-serial,redis,redis-wait,etcd"
     )]
     stores: Vec<Store>,
     /// A partition, cut, pause or kill of the hosts n1, n2 and n3; may be repeated [default: n1 is cut off for half of the duration]

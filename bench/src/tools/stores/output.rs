@@ -50,7 +50,7 @@ fn figures(results: &Results) -> Table {
 
 fn scenario(results: &Results) -> String {
     format!(
-        "Three hosts each had one copy of the data and their own clients, which together sent {} requests a second for {}.",
+        "Three hosts held three copies of the data. Each had its own clients, and together they sent {} requests a second for {}.",
         count(results.rate.into()),
         format::seconds(results.duration_s),
     )

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use serde::{Serialize, Serializer};
 
 use super::journal::Entry;
-use super::network::HOSTS;
 use super::store::Store;
 use super::trial::LATE_S;
 use crate::median;
+use crate::network::HOSTS;
 use crate::report::format::{count, plural, time};
 use crate::report::{State, Verdict};
 use crate::results::{Check, FaultSpan, Made};

@@ -9,6 +9,8 @@ pub(super) enum Store {
     Tidewater,
     TidewaterSerial,
     TidewaterOne,
+    TidewaterFallback,
+    TidewaterSloppy,
     Redis,
     RedisWait,
     Etcd,
@@ -18,6 +20,7 @@ pub(super) enum Product {
     /// `options` are the arguments of `TW.CONSISTENCY`.
     Tidewater {
         options: &'static str,
+        nodes: usize,
     },
     /// Each write waits for `wait` replicas.
     Redis {
@@ -37,6 +40,8 @@ impl Store {
             Self::Tidewater => "Tidewater, default",
             Self::TidewaterSerial => "Tidewater, serial",
             Self::TidewaterOne => "Tidewater, one",
+            Self::TidewaterFallback => "Tidewater, fallback",
+            Self::TidewaterSloppy => "Tidewater, 5 nodes",
             Self::Redis => "Redis Cluster",
             Self::RedisWait => "Redis Cluster, WAIT 1",
             Self::Etcd => "etcd",
@@ -45,9 +50,11 @@ impl Store {
 
     pub(super) fn product(self) -> Product {
         match self {
-            Self::Tidewater => Product::Tidewater { options: "READ quorum WRITE quorum" },
-            Self::TidewaterSerial => Product::Tidewater { options: "SERIAL yes" },
-            Self::TidewaterOne => Product::Tidewater { options: "READ one WRITE one" },
+            Self::Tidewater => Product::Tidewater { options: "READ quorum WRITE quorum", nodes: 3 },
+            Self::TidewaterSerial => Product::Tidewater { options: "SERIAL yes", nodes: 3 },
+            Self::TidewaterOne => Product::Tidewater { options: "READ one WRITE one", nodes: 3 },
+            Self::TidewaterFallback => Product::Tidewater { options: "FALLBACK one", nodes: 3 },
+            Self::TidewaterSloppy => Product::Tidewater { options: "READ quorum WRITE quorum", nodes: 5 },
             Self::Redis => Product::Redis { wait: 0 },
             Self::RedisWait => Product::Redis { wait: 1 },
             Self::Etcd => Product::Etcd,
@@ -65,14 +72,21 @@ impl Store {
     pub(super) fn promise(self) -> &'static str {
         match self {
             Self::Tidewater => {
-                "Two of the three nodes have an acknowledged write, without an fsync, and later reads see it. Of two \
-                 concurrent writes to a string, one survives."
+                "The quorum is strict, because all three nodes are owners. Two have an acknowledged write, without an \
+                 fsync, and later reads see it. Of two concurrent writes to a string, one survives."
             }
             Self::TidewaterSerial => {
                 "Each key is linearizable. Two of the three nodes have fsynced an acknowledged write."
             }
             Self::TidewaterOne => {
                 "One node has an acknowledged write, without an fsync, and replicates it when it can. Reads may be stale."
+            }
+            Self::TidewaterFallback => {
+                "A request has a quorum if it can, and otherwise one node. Reads may then be stale."
+            }
+            Self::TidewaterSloppy => {
+                "The quorum is sloppy: any two nodes have an acknowledged write, without an fsync. The hosts n1 and n2 have \
+                 two nodes each. Reads may be stale."
             }
             Self::Redis => "The primary has an acknowledged write, without an fsync. A failover may lose it.",
             Self::RedisWait => {
@@ -90,6 +104,6 @@ impl Store {
     }
 
     pub(super) fn may_read_stale(self) -> bool {
-        self.may_lose_writes() || self == Self::TidewaterOne
+        self.may_lose_writes() || matches!(self, Self::TidewaterOne | Self::TidewaterFallback | Self::TidewaterSloppy)
     }
 }

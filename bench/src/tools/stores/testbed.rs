@@ -1,53 +1,33 @@
 //! The server processes on the private network, and the faults that every store gets alike.
 
 use std::fs::{self, File};
-use std::io;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tempfile::TempDir;
 
-use super::network::{HOSTS, Network};
-use crate::cluster::{Outcome, kill_on_parent_exit};
+use crate::cluster::Outcome;
 use crate::faults::injector::Injector;
 use crate::faults::schedule::{Action, Effect, Fault};
+use crate::network::{HOSTS, Network, address};
+use crate::process::{Process, prepare};
 
 struct Server {
     host: usize,
     command: Command,
     log: PathBuf,
-    child: Option<Child>,
-}
-
-impl Server {
-    fn kill(&mut self) -> io::Result<()> {
-        self.child.take().map_or(Ok(()), |mut child| child.kill().and_then(|()| child.wait()).map(drop))
-    }
-
-    fn signal(&self, signal: libc::c_int) -> Outcome<()> {
-        let child = self.child.as_ref().ok_or("the server is not running")?;
-        // SAFETY: `kill` takes no pointers. The child has not been reaped, so its ID is still ours.
-        match unsafe { libc::kill(child.id() as libc::pid_t, signal) } {
-            0 => Ok(()),
-            _ => Err(io::Error::last_os_error().into()),
-        }
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.kill();
-    }
+    child: Option<Process>,
 }
 
 /// Dropping the testbed kills its servers and then deletes their data.
 pub(super) struct Testbed {
     servers: Vec<Server>,
     pub(super) network: Network,
+    /// The number of active faults that cut each direction, by sender and receiver.
+    cuts: [[u32; HOSTS.len()]; HOSTS.len()],
     /// True for each host that is paused or killed, which includes its clients.
     pub(super) down: Arc<[AtomicBool; HOSTS.len()]>,
     pub(super) data: TempDir,
@@ -58,17 +38,22 @@ impl Testbed {
     pub(super) fn new(logs: &Path) -> Outcome<Self> {
         fs::create_dir_all(logs)?;
         let (network, data) = (Network::new()?, tempfile::tempdir()?);
-        Ok(Self { servers: Vec::new(), network, down: Arc::default(), data, logs: logs.to_owned() })
+        Ok(Self {
+            servers: Vec::new(),
+            network,
+            cuts: Default::default(),
+            down: Arc::default(),
+            data,
+            logs: logs.to_owned(),
+        })
     }
 
     pub(super) fn start(&mut self, host: usize, mut command: Command) -> Outcome<()> {
         let number = self.servers.iter().filter(|server| server.host == host).count() + 1;
         let log = self.logs.join(format!("{}-{number}.log", HOSTS[host]));
-        let file = File::create(&log)?;
-        command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).process_group(0);
         self.network.hosts[host].contain(&mut command);
-        kill_on_parent_exit(&mut command);
-        self.servers.push(Server { host, child: Some(command.spawn()?), command, log });
+        let child = Some(Process::spawn(prepare(&mut command, File::create(&log)?)?)?);
+        self.servers.push(Server { host, child, command, log });
         Ok(())
     }
 
@@ -77,7 +62,7 @@ impl Testbed {
         let mut work = std::pin::pin!(work);
         loop {
             for server in &mut self.servers {
-                if let Some(status) = server.child.as_mut().map(Child::try_wait).transpose()?.flatten() {
+                if let Some(status) = server.child.as_mut().map(|child| child.0.try_wait()).transpose()?.flatten() {
                     server.child = None;
                     let log = fs::read_to_string(&server.log).unwrap_or_default();
                     let last = log.lines().last().unwrap_or_default();
@@ -90,24 +75,35 @@ impl Testbed {
         }
     }
 
+    /// Begins or ends one cut. The router drops the packets silently, so a sender notices only by a timeout.
+    fn cut(&mut self, from: usize, to: usize, begins: bool) -> Outcome<()> {
+        let before = self.cuts[from][to];
+        self.cuts[from][to] = if begins { before + 1 } else { before.saturating_sub(1) };
+        let verb = match (before, begins) {
+            (0, true) => "add",
+            (1, false) => "delete",
+            _ => return Ok(()),
+        };
+        self.network.router.ip(&format!("rule {verb} priority 100 from {} to {} blackhole", address(from), address(to)))
+    }
+
     fn apply(&mut self, fault: &Fault, begins: bool) -> Outcome<()> {
         let groups = groups(fault)?;
         for (host, group) in groups.into_iter().enumerate().filter(|(_, group)| group.is_some()) {
             if fault.action.silences() {
                 self.down[host].store(begins, Ordering::Relaxed);
                 for server in self.servers.iter_mut().filter(|server| server.host == host) {
-                    match (&fault.action, begins) {
-                        (Action::Pause { .. }, true) => server.signal(libc::SIGSTOP)?,
-                        (Action::Pause { .. }, false) => server.signal(libc::SIGCONT)?,
-                        (_, true) => server.kill()?,
-                        (_, false) => server.child = Some(server.command.spawn()?),
+                    let signal = if begins { libc::SIGSTOP } else { libc::SIGCONT };
+                    match (&fault.action, &server.child) {
+                        (Action::Pause { .. }, child) => child.as_ref().ok_or("the server is down")?.signal(signal)?,
+                        _ => server.child = (!begins).then(|| Process::spawn(&mut server.command)).transpose()?,
                     }
                 }
             }
             for other in (0..HOSTS.len()).filter(|other| groups[*other] > group) {
-                self.network.cut(host, other, begins)?;
+                self.cut(host, other, begins)?;
                 if matches!(fault.action, Action::Network { .. }) {
-                    self.network.cut(other, host, begins)?;
+                    self.cut(other, host, begins)?;
                 }
             }
         }

@@ -6,22 +6,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{TryStreamExt, stream};
 use tokio::sync::{oneshot, watch};
 
 use super::client::Client;
 use super::deployment::{self, Deployment};
 use super::journal::Journal;
-use super::network::{HOSTS, Namespace};
 use super::results::{Side, Trial};
 use super::store::Store;
 use super::testbed::Testbed;
 use crate::cluster::Outcome;
 use crate::faults::player::Player;
 use crate::faults::schedule::Schedule;
-use crate::load::pace::{Alarm, Pace};
+use crate::load::open_loop::Slots;
+use crate::load::pace::Pace;
+use crate::load::recorder::Recorder;
 use crate::load::workload::Workload;
 use crate::load::world::World;
+use crate::network::{HOSTS, Namespace};
 use crate::target::{Refusal, Response, Verb};
 use crate::tools::redis_cluster::retry;
 
@@ -45,7 +47,9 @@ pub(super) struct Plan {
 struct Load {
     store: Store,
     world: Arc<World>,
-    pace: Pace,
+    rate: f64,
+    /// Counts the requests that were too late to be sent.
+    recorder: Mutex<Recorder>,
     down: Arc<[AtomicBool; HOSTS.len()]>,
     journal: Mutex<Journal>,
 }
@@ -63,8 +67,9 @@ impl Plan {
         let world = Arc::new(World::sample(Workload::named("mix", None, 0.0)?, self.rate * total.as_secs() as u32));
         world.measured_from_us.store(self.warm_up.as_micros() as u64, Ordering::Relaxed);
         world.until_us.store(total.as_micros() as u64, Ordering::Relaxed);
-        let (pace, journal) = (Pace::new(0, self.rate.into()), Mutex::new(Journal::new(world.clone(), store)));
-        let load = Arc::new(Load { store, world: world.clone(), pace, down: testbed.down.clone(), journal });
+        let (journal, down) = (Mutex::new(Journal::new(world.clone(), store)), testbed.down.clone());
+        let (rate, recorder) = (self.rate.into(), Mutex::default());
+        let load = Arc::new(Load { store, world: world.clone(), rate, recorder, down, journal });
         let hosts = testbed.network.hosts.clone().into_iter().enumerate();
         let clients = try_join_all(hosts.map(|(host, namespace)| load.clone().run_in(host, namespace)));
         let mut player = Player::new(testbed, self.schedule.clone(), world.clone(), watch::channel(None).1);
@@ -87,7 +92,8 @@ impl Plan {
             settings: deployment::settings(store, &self.redis_flags),
             sides: self.sides.iter().map(|hosts| Side::of(hosts, entries, &player.played.spans, duration_s)).collect(),
             faults: player.played.spans.clone(),
-            late_requests: late.count() as u64,
+            late_requests: late.count() as u64
+                + load.recorder.lock().map_or(0, |recorder| recorder.limits.schedule.unsent),
             check,
             cut_short: cut_short.unwrap_or_default(),
         })
@@ -112,15 +118,12 @@ impl Load {
 
     /// No request waits for another. The rate and the timeout bound the number in flight.
     async fn open_loop(&self, host: usize) -> Outcome<()> {
-        let (client, alarm) = (&Client::new(self.store, host).await?, &Alarm::new()?);
-        let times = (host as u64..).step_by(HOSTS.len()).map(|slot| self.pace.due_us(slot));
-        let times = times.take_while(|due_us| *due_us < self.world.until_us.load(Ordering::Relaxed));
-        let due = stream::iter(times.enumerate()).then(|(number, due_us)| async move {
-            alarm.sleep(Duration::from_micros(due_us.saturating_sub(self.world.now_us()))).await?;
-            Outcome::Ok((number, due_us))
-        });
-        let requests = due.try_for_each_concurrent(None, |(number, due_us)| async move {
-            let request = self.journal().begin(host, number, due_us);
+        let client = &Client::new(self.store, host).await?;
+        let pace = &Pace::new((host as f64 * 1e6 / self.rate) as u64, self.rate / HOSTS.len() as f64);
+        let slots = &Slots::new(&self.world, pace, &self.recorder)?;
+        let due = stream::try_unfold((), |()| async { Outcome::Ok(slots.next().await?.map(|number| (number, ()))) });
+        let requests = due.try_for_each_concurrent(None, |number| async move {
+            let request = self.journal().begin(host, number as usize, pace.due_us(number));
             let is_down = self.down[host].load(Ordering::Relaxed);
             let reply = if is_down { Err(HOST_DOWN) } else { client.send(&request.call).await };
             self.journal().end(request, reply);
