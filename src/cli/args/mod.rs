@@ -9,6 +9,7 @@ pub mod keys;
 pub(super) mod layout;
 pub(super) mod lists;
 pub(super) mod man_pages;
+mod overview;
 pub(super) mod policy;
 pub mod sim;
 pub(super) mod sorted_sets;
@@ -90,7 +91,7 @@ pub enum Verb {
     Status(StatusArgs),
     /// Compare all rows between their replicas now and report differences
     Scrub(ScrubArgs),
-    /// Inject and heal faults in a running cluster: partitions, delays, pauses, crashes, disk loss
+    /// Inject and heal partitions, delays, pauses, crashes and disk loss in a running cluster
     Faults(faults::FaultsArgs),
     #[command(flatten)]
     Keys(keys::KeysVerb),
@@ -375,7 +376,7 @@ pub(super) fn command() -> Command {
         .long_about(None);
     let command = terms::add_flags(database::add_flags(command)).subcommand(policy::command());
     let command = command.subcommand(users::command()).subcommand(doctor::command()).subcommand(man_pages::command());
-    command
+    overview::with_groups(command)
         .mut_subcommand("import", |import| super::import_redis::add_flag(import.arg(format)))
         .mut_subcommand("sim", |command| command.args([sim::swarm_flag(), sim::redis_flag(), sim::nodes_option()]))
         .mut_subcommand("dev", |dev| {
