@@ -148,7 +148,7 @@ const DETECTED_BY: &[(InjectedBug, Aim, u64)] = &[
     (InjectedBug::ShortestPrefixWins, Aim::Fallbacks, 0),
     (InjectedBug::PoliciesOverrideRequests, Aim::Fallbacks, 0),
     (InjectedBug::FallbacksUnmarked, Aim::Fallbacks, 0),
-    (InjectedBug::FallbacksTooLate, Aim::Fallbacks, 0),
+    (InjectedBug::FallbacksTooLate, Aim::Fallbacks, 3),
     (InjectedBug::FallbacksWriteAgain, Aim::Fallbacks, 0),
     (InjectedBug::AgeFromReply, Aim::Staleness, 5),
     (InjectedBug::FreshBeforeApplied, Aim::Staleness, 0),

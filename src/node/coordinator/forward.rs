@@ -221,8 +221,12 @@ impl Coordinator {
             || matches!(response.result, Err(RequestError::OpIdExpired { .. }))
                 && check_op_id(cx.options, &running.request, cx.now.wall_ms).is_ok();
         // An owner that gives up early has reached too few nodes. Another node may reach more, as if that owner were silent.
+        // A fallback level can also make up for too few owners or zones among enough answers.
+        let may_do_better = |error: &RequestError| {
+            is_for_lack_of_nodes(error) || running.may_fall_back() && matches!(error, RequestError::Timeout { .. })
+        };
         let again = again
-            || response.result.as_ref().is_err_and(is_for_lack_of_nodes)
+            || response.result.as_ref().is_err_and(may_do_better)
                 && running.request.op_id.is_some()
                 && running.remaining_us(cx) >= 2 * RETRY_US;
         // The last node of the circle gives a better reason than this node could.

@@ -4,7 +4,7 @@
 //! at the lower level. A write that is being replicated keeps its delta and its acknowledgements, and only needs fewer of them.
 
 use super::fallback::fallbacks_for_down_owners;
-use super::forward::UNRESPONSIVE_US;
+use super::forward::{UNRESPONSIVE_US, is_outsider};
 use super::node_set::{NodeMap, NodeSet};
 use super::peer_latency::SILENT_US;
 use super::quorum::Quorum;
@@ -151,6 +151,7 @@ impl Coordinator {
         running.stage = Stage::Starting;
         // An owner that has refused the higher level can serve the lower one. A silent owner would only take more time.
         let is_routed = running.hold().is_some()
+            || is_outsider(cx, running.partition)
             || running.unanswered_forward.is_none() && !cx.view.is_owner(running.partition, cx.options.me);
         if is_routed && let Some(to) = self.route(cx, &running, &NodeSet::default())? {
             self.release_key(cx, &mut running)?;

@@ -62,7 +62,7 @@ impl Coordinator {
         (deferred.started, deferred.open, deferred.active_us) = (deferred.started + 1, deferred.open + 1, now_us);
         running.unit.deferral = Deferral::Answered;
         cx.stats.add("deferred_writes_total", 1);
-        let receipt = Receipt { acks: Vec::new(), ..running.receipt.clone() };
+        let receipt = Receipt { acks: Vec::new(), needed: 0, ..running.receipt.clone() };
         push_answer(cx.out, running.origin, running.partition, Response { result: Ok(reply.clone()), receipt });
     }
 

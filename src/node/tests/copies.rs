@@ -1,4 +1,4 @@
-//! Snapshots and full syncs cost what the receiver lacks, whatever it holds or accepts meanwhile.
+//! Snapshots and full syncs send only the rows that the receiver lacks, even while it accepts writes.
 
 use super::*;
 use crate::data::consistency::Level;

@@ -10,6 +10,8 @@
 //! Only the nodes of the key's circle count. A node outside it must succeed only if it has noticed which of them it can
 //! reach, and if those reach each other, because it tries them one at a time.
 //!
+//! Without fallback nodes, a write may fail while an owner receives a full sync.
+//!
 //! A retry may report that it cannot find the first attempt's reply, but only while an owner, or the fallback node that
 //! coordinated that attempt, is unreachable. For example, the count of a `SADD` may be stored only on the other side of the partition, and a guess could be false. If the log has a
 //! size limit, the same holds for the list of the entries that the first attempt removed.
@@ -71,6 +73,12 @@ pub(crate) fn check(
     }
     let may_lack_log = run.log_entries_max != u64::MAX;
     if misses_owner && (*error == reply_lost() || *error == removals_lost() && may_lack_log) {
+        return Ok(());
+    }
+    // An owner cannot store what its full sync will deliver, and only a fallback node could replace it.
+    let is_syncing = |node: usize| world.nodes[node].shard(partition).is_some_and(|shard| shard.is_syncing(partition));
+    let meets_sync = circle.iter().any(|node| is_syncing(*node)) || error.to_string().contains("full sync");
+    if meets_sync && !call.op().is_read() && circle.iter().all(|node| is_owner(*node)) {
         return Ok(());
     }
     let has_enough = |level: Level| reachable.len() >= usize::from(level.needed(run.replicas));
