@@ -285,6 +285,8 @@ impl Handoff {
             if offload.waiting.is_empty() {
                 cx.hints.drop_one(cx.overlay, &at)?;
                 cx.stats.add("hints_collapsed_total", 1);
+                // No acknowledgement will come that asks for the next page.
+                self.deliveries.schedule(cx.now);
             } else {
                 self.offloads.insert(at, offload);
             }

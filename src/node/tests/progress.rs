@@ -83,6 +83,23 @@ fn a_departing_member_waits_with_its_hints_only_for_owners_that_are_not_evicted(
 }
 
 #[test]
+fn a_sole_survivor_applies_its_hints_without_a_pause_after_each_page() {
+    let mut cluster = Cluster::of(&["z"; 4], 1);
+    cluster.isolate(Some(3));
+    for number in 0..60 {
+        let any = Consistency { write: Level::Any, ..Consistency::ONE };
+        let write = cluster.request(&format!("k{number}"), put(&"v".repeat(100_000)), any);
+        cluster.call(3, write, Terms::default()).0.result.unwrap();
+    }
+    let (survivor, mut layout) = (cluster.nodes[3].0, (*cluster.view.layout).clone());
+    layout.members.retain(|member| member.id == survivor);
+    let record = Record { version: LATEST_VERSION, epoch: 2, ..Record::first(layout) };
+    cluster.deliver(3, Event::News(News::View(Arc::new(View::of_record(&record).with_up(survivor, true)))));
+    cluster.wait(12);
+    assert_eq!((cluster.nodes[3].1.status().hints, cluster.rows(3)), (0, 60));
+}
+
+#[test]
 fn a_wiped_owner_catches_up_although_each_round_finds_a_new_gap_in_its_operation_ids() {
     for phase in 0..5 {
         let mut cluster = Cluster { compares_ids: true, ..Cluster::new() };
