@@ -100,7 +100,7 @@ pub fn swim(input: &[u8]) {
 /// Decodes the keys and values of a store.
 pub fn rows(input: &[u8]) {
     if let Some((.., path)) = parse_row_key(input) {
-        let _ = (path.op_id(), path.life(), path.field(), path.place());
+        let _ = (path.op_id(), path.generation(), path.field(), path.place());
     }
     if let Some(row) = decode_stably::<Row>(input) {
         let _ = (row.dots(), row.removable(), row.stamp());

@@ -161,7 +161,7 @@ fn entries(path: &Path, row: &Row, wall_ms: u64) -> Vec<String> {
             .iter()
             .map(|entry| {
                 let content = field_content(&path.member, entry.payload.as_deref().unwrap_or_default());
-                let of = (generation(entry.life), by(entry.dot), when(entry.stamp, wall_ms));
+                let of = (in_generation(entry.life), by(entry.dot), when(entry.stamp, wall_ms));
                 format!("{content}{}{}{}", of.0, of.1, of.2)
             })
             .collect(),
@@ -172,18 +172,18 @@ fn entries(path: &Path, row: &Row, wall_ms: u64) -> Vec<String> {
                     Component::Flag => "flag on".to_owned(),
                     _ => format!("member {}", text(&path.member)),
                 };
-                format!("{what}{}{}", generation(birth.life), by(birth.dot))
+                format!("{what}{}{}", in_generation(birth.life), by(birth.dot))
             })
             .collect(),
         Row::Sibling(sibling) => {
-            vec![format!("sibling {}{}{}", shortened(&sibling.payload), generation(sibling.life), by(sibling.dot))]
+            vec![format!("sibling {}{}{}", shortened(&sibling.payload), in_generation(sibling.life), by(sibling.dot))]
         }
         Row::Counter { tally, floor } => {
             let worth = tally_value(tally, floor);
-            let life = path.life().map(generation).unwrap_or_default();
+            let generation = path.generation().map(in_generation).unwrap_or_default();
             let tally = tally.map(|tally| by(tally.dot)).unwrap_or_default();
             let floor = floor.map(|floor| format!(", {} removed{}", floor.total, by(floor.dot))).unwrap_or_default();
-            vec![format!("count of {worth}{}{life}{tally}{floor}", field(path))]
+            vec![format!("count of {worth}{}{generation}{tally}{floor}", field(path))]
         }
         Row::Retried(retried) => {
             let dots: Vec<String> = retried.dots.iter().map(Dot::to_string).collect();
@@ -198,12 +198,12 @@ fn entries(path: &Path, row: &Row, wall_ms: u64) -> Vec<String> {
             )]
         }
         Row::Deadline(deadline) => {
-            let life = path.life().map(generation).unwrap_or_default();
+            let generation = path.generation().map(in_generation).unwrap_or_default();
             let at = match deadline.at_ms {
                 Some(_) => expiry(deadline.at_ms, wall_ms),
                 None => ", none".to_owned(),
             };
-            vec![format!("expiry{life}{at}{}{}", by(deadline.dot), when(deadline.stamp, wall_ms))]
+            vec![format!("expiry{generation}{at}{}{}", by(deadline.dot), when(deadline.stamp, wall_ms))]
         }
     }
 }
@@ -242,8 +242,8 @@ fn expiry(at_ms: Option<u64>, wall_ms: u64) -> String {
 }
 
 /// Formats a TTL generation. Generation 0 is the default and is omitted.
-fn generation(life: Generation) -> String {
-    if life == Generation(0) { String::new() } else { format!(" in TTL generation {:x}", life.0) }
+fn in_generation(generation: Generation) -> String {
+    if generation == Generation(0) { String::new() } else { format!(" in TTL generation {:x}", generation.0) }
 }
 
 fn shortened(payload: &[u8]) -> String {

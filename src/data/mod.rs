@@ -19,6 +19,7 @@
 #![warn(missing_docs)]
 
 pub(crate) mod acl;
+mod aliases;
 pub(crate) mod choices;
 pub mod clock;
 pub mod consistency;

@@ -141,10 +141,11 @@ impl Delta {
 
     /// Returns true if a concurrent write may have set the expiry of the TTL generation that the delta's entries join.
     /// This is so for generation 0, in which keys start, and for a generation whose expiry row this delta also writes.
-    pub fn shares_life(&self) -> bool {
+    pub fn shares_generation(&self) -> bool {
         let mut effects = self.mutations.iter().flat_map(|one| &one.effects);
-        self.life()
-            .is_some_and(|life| life == Generation(0) || effects.any(|effect| effect.path == Path::deadline(life)))
+        self.generation().is_some_and(|generation| {
+            generation == Generation(0) || effects.any(|effect| effect.path == Path::deadline(generation))
+        })
     }
 
     /// Returns true if the delta increments a string or a hash field.
@@ -168,7 +169,7 @@ impl Delta {
     /// Returns the TTL generation (the part of the key's history that shares one expiry) of the delta's entries. If the
     /// delta moves them to another generation, this is the final one. Returns `None` if the delta holds only removals,
     /// expiry changes and values that bring their own expiry.
-    pub fn life(&self) -> Option<Generation> {
+    pub fn generation(&self) -> Option<Generation> {
         let effects = self.mutations.iter().rev().flat_map(|one| one.effects.iter().rev());
         effects.into_iter().find_map(|effect| effect.put.as_ref()?.joined(&effect.path))
     }

@@ -72,7 +72,7 @@ impl Object {
     /// with that expiry in Unix milliseconds. `None` means that the expiry was cleared.
     pub fn deadlines(&self) -> impl Iterator<Item = (Generation, Option<u64>)> + '_ {
         self.of(Component::Deadline).filter_map(|(path, row)| match row {
-            Row::Deadline(deadline) => Some((path.life()?, deadline.at_ms)),
+            Row::Deadline(deadline) => Some((path.generation()?, deadline.at_ms)),
             _ => None,
         })
     }
@@ -84,31 +84,31 @@ impl Object {
 
     /// Returns the latest TTL generation (a part of the key's history that shares one expiry) that never expires, if
     /// there is one.
-    pub fn endless_life(&self) -> Option<Generation> {
-        let persisted = self.deadlines().filter(|(_, at_ms)| at_ms.is_none()).map(|(life, _)| life).max();
+    pub fn endless_generation(&self) -> Option<Generation> {
+        let persisted = self.deadlines().filter(|(_, at_ms)| at_ms.is_none()).map(|(generation, _)| generation).max();
         persisted.or_else(|| (!self.rows.contains_key(&Path::deadline(Generation(0)))).then_some(Generation(0)))
     }
 
-    /// Returns the Unix millisecond at which the entries of TTL generation `life` (a part of the key's history) expire,
+    /// Returns the Unix millisecond at which the entries of a TTL generation (a part of the key's history) expire,
     /// or `None` if they never do. `born_with` is the expiry that the generation started with, if known; a later change
     /// of the expiry overrides it.
-    pub fn deadline_of(&self, life: Generation, born_with: Option<u64>) -> Option<u64> {
-        match self.rows.get(&Path::deadline(life)) {
+    pub fn deadline_of(&self, generation: Generation, born_with: Option<u64>) -> Option<u64> {
+        match self.rows.get(&Path::deadline(generation)) {
             Some(Row::Deadline(deadline)) => deadline.at_ms,
             // Generation 0 expires only through an expiry row, so a cleared expiry can be garbage-collected.
-            _ if life == Generation(0) => None,
+            _ if generation == Generation(0) => None,
             // A string's increments expire with its register.
             _ => born_with.or_else(|| match self.rows.get(&Path::new(Component::Register, Bytes::new())) {
-                Some(Row::Register(register)) if register.life == life => register.deadline_ms,
+                Some(Row::Register(register)) if register.life == generation => register.deadline_ms,
                 _ => None,
             }),
         }
     }
 
-    /// Returns true if TTL generation `life` (a part of the key's history that shares one expiry) has not expired at
+    /// Returns true if a TTL generation (a part of the key's history that shares one expiry) has not expired at
     /// `wall_ms`. `born_with` is the expiry that the generation started with, if known.
-    pub fn is_alive(&self, life: Generation, born_with: Option<u64>, wall_ms: u64) -> bool {
-        self.deadline_of(life, born_with).is_none_or(|at_ms| at_ms > wall_ms)
+    pub fn is_alive(&self, generation: Generation, born_with: Option<u64>, wall_ms: u64) -> bool {
+        self.deadline_of(generation, born_with).is_none_or(|at_ms| at_ms > wall_ms)
     }
 
     /// Returns the live last-writer-wins value of the hash field `field`, or of the key's string if `field` is `None`.
@@ -163,7 +163,7 @@ impl Object {
     ) -> impl Iterator<Item = (&Path, &Option<Tally>, &Option<ResetBaseline>)> {
         self.counters(field).filter_map(move |(path, row)| match row {
             Row::Counter { tally, floor }
-                if tally_is_live(tally, floor) && self.is_alive(path.life()?, None, wall_ms) =>
+                if tally_is_live(tally, floor) && self.is_alive(path.generation()?, None, wall_ms) =>
             {
                 Some((path, tally, floor))
             }
@@ -182,7 +182,7 @@ impl Object {
             .range(from..)
             .take_while(move |(path, _)| path.component == component && path.member.starts_with(&prefix))
             .filter_map(move |(path, row)| match row {
-                Row::Retried(retried) if self.is_alive(path.life()?, None, wall_ms) => Some((path, retried)),
+                Row::Retried(retried) if self.is_alive(path.generation()?, None, wall_ms) => Some((path, retried)),
                 _ => None,
             })
     }
@@ -197,9 +197,9 @@ impl Object {
     fn retry_state(&self, path: &Path, retried: &Retried) -> RetryState {
         let mut retry_state = RetryState { amount: retried.amount, is_live: !retried.removed, tallied: 0 };
         for tally in &retried.tallies {
-            let Some(life) = path.life() else { continue };
+            let Some(generation) = path.generation() else { continue };
             let field = path.field();
-            let row = self.rows.get(&Path::tally(field.as_deref(), life, tally.incarnation));
+            let row = self.rows.get(&Path::tally(field.as_deref(), generation, tally.incarnation));
             let Some(Row::Counter { tally: held, floor }) = row else { continue };
             match tally_holds(held, floor, tally.counter) {
                 Holds::Live => retry_state.tallied += 1,
@@ -236,13 +236,14 @@ impl Object {
         for field in fields {
             let field = field.as_deref();
             let repeated = self.repeated(field, 0);
-            let live: Vec<Option<Generation>> = self.tallies(field, 0).map(|(path, ..)| path.life()).collect();
+            let live: Vec<Option<Generation>> = self.tallies(field, 0).map(|(path, ..)| path.generation()).collect();
             // A total that was reset may have included the increment too, which would remove it from that generation.
-            let are_tallied = |life| !live.is_empty() || self.counters(field).any(|(path, _)| path.life() == life);
+            let are_tallied =
+                |generation| !live.is_empty() || self.counters(field).any(|(path, _)| path.generation() == generation);
             for (path, retried) in self.retries(field, 0) {
                 let Some(op_id) = path.op_id() else { continue };
                 let is_added = repeated.get(&op_id).is_some_and(|repeated| repeated.times() > 0);
-                if is_added && self.times(path, retried) > 0 && are_tallied(path.life()) {
+                if is_added && self.times(path, retried) > 0 && are_tallied(path.generation()) {
                     beside.push((op_id, path.clone()));
                 }
             }
@@ -253,13 +254,13 @@ impl Object {
     /// Returns the TTL generation (expiry period of the key) in which a node's sum of its own increments includes the
     /// increment with dot `tally`. Returns `None` if no sum does, or if several could. `field` selects a hash field, or
     /// the key's string if it is `None`.
-    pub fn life_of(&self, field: Option<&[u8]>, tally: Dot) -> Option<Generation> {
+    pub fn generation_of(&self, field: Option<&[u8]>, tally: Dot) -> Option<Generation> {
         let mut holding = self.tallies(field, 0).filter(|(_, held, floor)| {
             held.is_some_and(|held| held.dot.incarnation == tally.incarnation)
                 && tally_holds(held, floor, tally.counter) == Holds::Live
         });
-        let life = holding.next()?.0.life();
-        life.filter(|_| holding.next().is_none())
+        let generation = holding.next()?.0.generation();
+        generation.filter(|_| holding.next().is_none())
     }
 
     /// Records that the retried increment at `path` was also added to a node's sum of its own increments, by the
@@ -267,8 +268,8 @@ impl Object {
     pub fn tallied(&mut self, path: &Path, tally: Dot) {
         let Some(Row::Retried(Retried { amount, .. })) = self.rows.get(path) else { return };
         let (field, amount) = (path.field(), *amount);
-        let at = match (self.life_of(field.as_deref(), tally), path.op_id()) {
-            (Some(life), Some(op_id)) => Path::retry(field.as_deref(), life, op_id),
+        let at = match (self.generation_of(field.as_deref(), tally), path.op_id()) {
+            (Some(generation), Some(op_id)) => Path::retry(field.as_deref(), generation, op_id),
             _ => path.clone(),
         };
         let claim = || Row::Retried(Retried { dots: Vec::new(), amount, tallies: Vec::new(), removed: false });
@@ -387,10 +388,12 @@ impl Object {
     pub fn path_is_visible(&self, path: &Path, row: &Row, wall_ms: u64) -> bool {
         match row {
             Row::Counter { tally, floor } => {
-                tally_is_live(tally, floor) && path.life().is_some_and(|life| self.is_alive(life, None, wall_ms))
+                tally_is_live(tally, floor)
+                    && path.generation().is_some_and(|generation| self.is_alive(generation, None, wall_ms))
             }
             Row::Retried(retried) => {
-                self.times(path, retried) > 0 && path.life().is_some_and(|life| self.is_alive(life, None, wall_ms))
+                self.times(path, retried) > 0
+                    && path.generation().is_some_and(|generation| self.is_alive(generation, None, wall_ms))
             }
             Row::Deadline(_) => false,
             other => self.row_is_visible(other, wall_ms),
@@ -401,25 +404,25 @@ impl Object {
     /// same result, however much each has garbage-collected. `self` must contain the key's string register, expiry rows
     /// and counter rows.
     pub fn essential(&self, path: &Path, row: &Row, wall_ms: u64) -> Option<Row> {
-        let lives = |life, born_with| self.is_alive(life, born_with, wall_ms);
-        if path.life().is_some_and(|life| !lives(life, None)) {
+        let is_alive = |generation, born_with| self.is_alive(generation, born_with, wall_ms);
+        if path.generation().is_some_and(|generation| !is_alive(generation, None)) {
             return None;
         }
         match row {
             Row::Register(register) => {
-                (register.payload.is_some() && lives(register.life, register.deadline_ms)).then(|| row.clone())
+                (register.payload.is_some() && is_alive(register.life, register.deadline_ms)).then(|| row.clone())
             }
             Row::Deadline(deadline) => deadline.at_ms.is_some().then(|| row.clone()),
             Row::Field(entries) => {
                 let kept: Vec<_> =
-                    entries.iter().filter(|entry| lives(entry.life, entry.deadline_ms)).cloned().collect();
+                    entries.iter().filter(|entry| is_alive(entry.life, entry.deadline_ms)).cloned().collect();
                 (!kept.is_empty()).then_some(Row::Field(kept))
             }
             Row::Births(births) => {
-                let kept: Vec<_> = births.iter().filter(|birth| lives(birth.life, None)).cloned().collect();
+                let kept: Vec<_> = births.iter().filter(|birth| is_alive(birth.life, None)).cloned().collect();
                 (!kept.is_empty()).then_some(Row::Births(kept))
             }
-            Row::Sibling(sibling) => lives(sibling.life, None).then(|| row.clone()),
+            Row::Sibling(sibling) => is_alive(sibling.life, None).then(|| row.clone()),
             Row::Counter { tally, floor } => tally_is_live(tally, floor).then(|| Row::Counter {
                 tally: *tally,
                 floor: floor.filter(|floor| tally.is_some_and(|tally| floor.upto > tally.run)),
@@ -437,7 +440,7 @@ impl Object {
     pub fn visible_entries(&self, wall_ms: u64) -> impl Iterator<Item = Entry> + '_ {
         let visible = self.rows.iter().filter(move |(path, row)| self.path_is_visible(path, row, wall_ms));
         visible.flat_map(move |(path, row)| {
-            let counted = |dot: Dot| path.life().map(|life| (life, dot)).into_iter().collect();
+            let counted = |dot: Dot| path.generation().map(|generation| (generation, dot)).into_iter().collect();
             let entries: Vec<(Generation, Dot)> = match row {
                 Row::Register(register) => vec![(register.life, register.dot)],
                 Row::Counter { tally, .. } => tally.map(|tally| tally.dot).map(counted).unwrap_or_default(),
@@ -448,8 +451,8 @@ impl Object {
                 Row::Deadline(_) => Vec::new(),
             };
             // One row can hold entries of several TTL generations.
-            let alive = entries.into_iter().filter(move |(life, _)| self.is_alive(*life, None, wall_ms));
-            alive.map(|(life, dot)| Entry { path: path.clone(), life, dot })
+            let alive = entries.into_iter().filter(move |(generation, _)| self.is_alive(*generation, None, wall_ms));
+            alive.map(|(generation, dot)| Entry { path: path.clone(), life: generation, dot })
         })
     }
 

@@ -93,22 +93,22 @@ impl Path {
         Self { component, member: member.into() }
     }
 
-    /// Returns the path of the row that holds the expiry of TTL generation `life`: a part of the key's history whose
+    /// Returns the path of the row that holds the expiry of a TTL generation: a part of the key's history whose
     /// entries expire together.
-    pub fn deadline(life: Generation) -> Self {
-        Self::new(Component::Deadline, life.0.to_be_bytes().to_vec())
+    pub fn deadline(generation: Generation) -> Self {
+        Self::new(Component::Deadline, generation.0.to_be_bytes().to_vec())
     }
 
-    /// Returns the path of the sum of the increments that the writer `incarnation` made in TTL generation `life` (an
+    /// Returns the path of the sum of the increments that the writer `incarnation` made in a TTL generation (an
     /// expiry period of the key). `field` selects a hash field, or the key's string if it is `None`.
-    pub fn tally(field: Option<&[u8]>, life: Generation, incarnation: Incarnation) -> Self {
-        Self::counted(field, life, &incarnation.0.to_be_bytes(), Component::Counter, Component::FieldCounter)
+    pub fn tally(field: Option<&[u8]>, generation: Generation, incarnation: Incarnation) -> Self {
+        Self::counted(field, generation, &incarnation.0.to_be_bytes(), Component::Counter, Component::FieldCounter)
     }
 
-    /// Returns the path of a retried increment in TTL generation `life` (an expiry period of the key). `field` selects
+    /// Returns the path of a retried increment in a TTL generation (an expiry period of the key). `field` selects
     /// a hash field, or the key's string if it is `None`.
-    pub fn retry(field: Option<&[u8]>, life: Generation, op_id: OpId) -> Self {
-        Self::counted(field, life, &op_id.0, Component::Retry, Component::FieldRetry)
+    pub fn retry(field: Option<&[u8]>, generation: Generation, op_id: OpId) -> Self {
+        Self::counted(field, generation, &op_id.0, Component::Retry, Component::FieldRetry)
     }
 
     /// Returns the operation ID if this is the path of a retried increment.
@@ -120,19 +120,25 @@ impl Path {
         Some(OpId(tail.try_into().ok()?))
     }
 
-    fn counted(field: Option<&[u8]>, life: Generation, tail: &[u8], plain: Component, in_field: Component) -> Self {
+    fn counted(
+        field: Option<&[u8]>,
+        generation: Generation,
+        tail: &[u8],
+        plain: Component,
+        in_field: Component,
+    ) -> Self {
         let mut member = Vec::with_capacity(32 + field.map_or(0, <[u8]>::len));
         if let Some(field) = field {
             member.extend_from_slice(&field_prefix(field));
         }
-        member.extend_from_slice(&life.0.to_be_bytes());
+        member.extend_from_slice(&generation.0.to_be_bytes());
         member.extend_from_slice(tail);
         Self::new(if field.is_some() { in_field } else { plain }, member)
     }
 
     /// Returns the TTL generation (the part of the key's history that shares one expiry) that the path names. Only the
     /// paths of expiry rows and of rows with increments name one.
-    pub fn life(&self) -> Option<Generation> {
+    pub fn generation(&self) -> Option<Generation> {
         let rest = match self.component {
             Component::Deadline | Component::Counter | Component::Retry => &self.member[..],
             Component::FieldCounter | Component::FieldRetry => {
@@ -294,7 +300,7 @@ mod tests {
             assert_eq!(row_prefix(&row_key(&prefix, &path)), Some(&prefix[..]));
         }
         let tally = Path::tally(Some(b"field"), Generation(3), Incarnation(9));
-        assert_eq!(tally.life(), Some(Generation(3)));
+        assert_eq!(tally.generation(), Some(Generation(3)));
         assert_eq!(tally.field().as_deref(), Some(&b"field"[..]));
         let beside = Path::new(Component::Member, "a member");
         let mut displaced = row_key(&prefix, &beside);

@@ -270,9 +270,11 @@ impl Put {
     /// `None` for a value that brings its own expiry, and for removals and expiry rows.
     pub fn joined(&self, path: &Path) -> Option<Generation> {
         match self {
-            Put::Register { life, deadline_ms: None, payload: Some(_), .. } => Some(*life),
-            Put::Field { life, .. } | Put::Birth { life } | Put::Sibling { life, .. } => Some(*life),
-            Put::Tally { .. } | Put::Retried { .. } => path.life(),
+            Put::Register { life: generation, deadline_ms: None, payload: Some(_), .. } => Some(*generation),
+            Put::Field { life: generation, .. }
+            | Put::Birth { life: generation }
+            | Put::Sibling { life: generation, .. } => Some(*generation),
+            Put::Tally { .. } | Put::Retried { .. } => path.generation(),
             _ => None,
         }
     }
@@ -317,14 +319,19 @@ impl Row {
     pub fn born(put: Put, dot: Dot, removes: &[Dot]) -> Row {
         let removes = removes.to_vec();
         match put {
-            Put::Register { stamp, life, deadline_ms, payload } => {
-                Row::Register(Register { dot, stamp, life, deadline_ms, payload, removes })
+            Put::Register { stamp, life: generation, deadline_ms, payload } => {
+                Row::Register(Register { dot, stamp, life: generation, deadline_ms, payload, removes })
             }
-            Put::Field { stamp, life, payload } => {
-                Row::Field(vec![Register { dot, stamp, life, deadline_ms: None, payload: Some(payload), removes }])
-            }
-            Put::Birth { life } => Row::Births(vec![AddTag { dot, life, removes }]),
-            Put::Sibling { life, payload } => Row::Sibling(Sibling { dot, life, payload }),
+            Put::Field { stamp, life: generation, payload } => Row::Field(vec![Register {
+                dot,
+                stamp,
+                life: generation,
+                deadline_ms: None,
+                payload: Some(payload),
+                removes,
+            }]),
+            Put::Birth { life: generation } => Row::Births(vec![AddTag { dot, life: generation, removes }]),
+            Put::Sibling { life: generation, payload } => Row::Sibling(Sibling { dot, life: generation, payload }),
             Put::Tally { run, total, added } => {
                 let tally = Tally { dot, run, total, added: added.unwrap_or(dot.counter) };
                 Row::Counter { tally: Some(tally), floor: None }

@@ -137,9 +137,9 @@ impl ReplyRow {
         wall_ms: u64,
     ) -> Vec<Mutation> {
         let mut out = Mutations::new(dots);
-        let (stamp, life) = (out.mint.stamp, out.new_life());
+        let (stamp, generation) = (out.mint.stamp, out.new_generation());
         let (deadline_ms, value) = (Some(until_ms(request, options, wall_ms)), reply.encode(self.fingerprint, options));
-        let put = Put::Register { stamp, life, deadline_ms, payload: Some(value) };
+        let put = Put::Register { stamp, life: generation, deadline_ms, payload: Some(value) };
         out.put(Path::new(Component::Register, Bytes::new()), &Object::default(), put);
         out.list
     }

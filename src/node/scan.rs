@@ -193,7 +193,9 @@ mod tests {
     #[test]
     fn a_slow_or_bootstrapping_owner_is_replaced_by_another() {
         let nodes = [NodeId(1), NodeId(2), NodeId(3)];
-        let reply = |novice| Ok(ToldPage { page: ScanPage { keys: Vec::new(), next: None }, novice });
+        let reply = |is_bootstrapping| {
+            Ok(ToldPage { page: ScanPage { keys: Vec::new(), next: None }, novice: is_bootstrapping })
+        };
         let page = || reply(false);
         let mut collector = PageCollector::new(3, nodes.to_vec());
         assert_eq!(collector.ask_next(), Some(nodes[0]));

@@ -253,9 +253,10 @@ mod tests {
 
     #[test]
     fn the_value_of_a_write_is_a_slice_of_its_frame() {
-        let (stamp, life) = (STAMP, Generation(0));
-        let register = |payload| Put::Register { stamp, life, deadline_ms: None, payload };
-        let puts = [Put::Field { stamp, life, payload: "v".into() }, register(Some("".into())), register(None)];
+        let (stamp, generation) = (STAMP, Generation(0));
+        let register = |payload| Put::Register { stamp, life: generation, deadline_ms: None, payload };
+        let puts =
+            [Put::Field { stamp, life: generation, payload: "v".into() }, register(Some("".into())), register(None)];
         let effects =
             puts.map(|put| Effect { path: Path::new(Component::Field, "f"), removes: Vec::new(), put: Some(put) });
         let mutations =

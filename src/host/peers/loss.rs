@@ -1,4 +1,4 @@
-//! Measures the recent packet loss to one member. QUIC's own counters cover a link's whole life, in which a fault that
+//! Measures the recent packet loss to one member. QUIC's own counters cover a link's whole lifetime, in which a fault that
 //! began a minute ago would not show.
 
 /// A period ends once it has lasted this long and has at least [`PERIOD_PACKETS_MIN`] packets.

@@ -113,9 +113,9 @@ impl Coordinator {
         if let Some(confirmed) = &running.confirmed {
             acks = confirmed.acks.clone();
         } else if owner {
-            let novice =
+            let is_bootstrapping =
                 is_lagging || running.undecided.is_some() || cx.replica.is_bootstrapping(cx.overlay, partition)?;
-            let own = if novice { &mut bootstrapping } else { &mut acks };
+            let own = if is_bootstrapping { &mut bootstrapping } else { &mut acks };
             own.insert(me, ack(cx, me, None, false));
         }
         let alone = !asks_others || (owner && quorum.met(&acks) && !finds_prior_attempt && demand.is_none());
@@ -298,8 +298,8 @@ impl Coordinator {
                 if reads.write_quorum.is_none() && missing.len() == cx.view.owner_count() {
                     *reachable = 0;
                 }
-                let is_novice = |name: &str| reads.bootstrapping.nodes().any(|node| cx.view.name_of(node) == name);
-                missing.iter_mut().filter(|name| is_novice(name)).for_each(|name| *name += " (still catching up)");
+                let is_catching_up = |name: &str| reads.bootstrapping.nodes().any(|node| cx.view.name_of(node) == name);
+                missing.iter_mut().filter(|name| is_catching_up(name)).for_each(|name| *name += " (still catching up)");
             }
             running.receipt.acks = reads.acks.values().cloned().collect();
             return self.finish(cx, running, Err(error));

@@ -74,7 +74,7 @@ impl ProvisionalWrites {
     /// adopted the wrong expiry of its key.
     pub fn tell(&mut self, partition: Partition, delta: &Delta, strays: &PlacementReport) {
         let is_told = |entry: &Entry| self.told.known.get(&(partition, entry.dot)) == Some(&true);
-        let stands = |entry: &Entry| Some(entry.life) == delta.life() && !is_told(entry);
+        let stands = |entry: &Entry| Some(entry.life) == delta.generation() && !is_told(entry);
         let is_alone = strays.gone && !strays.beside.iter().any(stands);
         delta.mutations.iter().for_each(|mutation| self.told.insert((partition, mutation.dot), is_alone));
     }

@@ -132,9 +132,9 @@ pub struct OverdueTimes {
 }
 
 impl ReadPhase {
-    /// Records an owner's reply to the read. `novice` is true if that owner has not caught up after losing data.
-    pub(super) fn hear(&mut self, from: NodeId, ack: Ack, novice: bool) {
-        let heard = if novice { &mut self.bootstrapping } else { &mut self.acks };
+    /// Records an owner's reply to the read. `is_bootstrapping` is true if that owner has not caught up after losing data.
+    pub(super) fn hear(&mut self, from: NodeId, ack: Ack, is_bootstrapping: bool) {
+        let heard = if is_bootstrapping { &mut self.bootstrapping } else { &mut self.acks };
         heard.insert(from, ack);
         self.trust_complete_replies();
     }

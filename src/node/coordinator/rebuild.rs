@@ -70,9 +70,9 @@ fn removal(entry: &LogRow) -> Option<Vec<Effect>> {
 
 /// Returns the write behind each dot of a row, or `None` if the row does not show which dot wrote which part.
 fn puts(path: &Path, row: &Row) -> Option<Vec<(Dot, Put)>> {
-    let value = |Register { dot, stamp, life, deadline_ms, payload, .. }: Register| match path.component {
-        Component::Field => Some((dot, Put::Field { stamp, life, payload: payload? })),
-        _ => Some((dot, Put::Register { stamp, life, deadline_ms, payload })),
+    let value = |Register { dot, stamp, life: generation, deadline_ms, payload, .. }: Register| match path.component {
+        Component::Field => Some((dot, Put::Field { stamp, life: generation, payload: payload? })),
+        _ => Some((dot, Put::Register { stamp, life: generation, deadline_ms, payload })),
     };
     Some(match row.clone() {
         Row::Register(register) => vec![value(register)?],

@@ -32,19 +32,19 @@ pub struct Move {
 /// in the right generation, or if the owner knows less than the coordinator.
 ///
 /// `here` holds the coordinator's first rows of the key. `knows` tests whether the coordinator has applied a dot or its
-/// removal. `leans` tests whether a dot belongs to a write whose own generation is unconfirmed or was corrected.
+/// removal. `is_provisional` tests whether a dot belongs to a write whose own generation is unconfirmed or was corrected.
 pub fn decide(
     strays: &PlacementReport,
     delta: &Delta,
     here: &Object,
     knows: impl Fn(Dot) -> bool,
-    leans: impl Fn(Dot) -> bool,
+    is_provisional: impl Fn(Dot) -> bool,
     wall_ms: u64,
 ) -> Option<Move> {
-    let life = delta.life()?;
+    let generation = delta.generation()?;
     let unknown = strays.news.is_some();
     // The coordinator may have received the reported TTL, or a newer one, in the meantime.
-    let ended = match here.rows.get(&Path::deadline(life)) {
+    let ended = match here.rows.get(&Path::deadline(generation)) {
         Some(Row::Deadline(held)) if strays.news.is_some_and(|stamp| stamp <= held.stamp) => {
             held.at_ms.is_some_and(|at_ms| at_ms <= wall_ms)
         }
@@ -65,15 +65,15 @@ pub fn decide(
     };
     // If the coordinator missed a deletion, its provisional writes are no evidence that the generation is live.
     let beside = delta.basis.as_ref().and_then(|basis| basis.beside.as_ref());
-    let leans = |dot: Dot| (strays.gone || unknown && beside.is_none()) && leans(dot);
-    let ends = ended || unknown || here.deadline_of(life, None).is_some();
-    if let Some(entry) = strays.beside.iter().find(|entry| !is_gone(entry) && !leans(entry.dot)) {
+    let is_provisional = |dot: Dot| (strays.gone || unknown && beside.is_none()) && is_provisional(dot);
+    let ends = ended || unknown || here.deadline_of(generation, None).is_some();
+    if let Some(entry) = strays.beside.iter().find(|entry| !is_gone(entry) && !is_provisional(entry.dot)) {
         // An increment always expires with the string value that it adds to.
         let valued = delta.counts_a_string() && entry.path.component == Component::Register;
         let missed = ended || unknown || strays.gone || valued || !knows(entry.dot);
-        let ends_ms = |life| here.deadline_of(life, None);
-        let apart = strays.apart || ends_ms(life) != ends_ms(entry.life);
-        return (missed && apart && life != entry.life).then_some(Move {
+        let ends_ms = |generation| here.deadline_of(generation, None);
+        let apart = strays.apart || ends_ms(generation) != ends_ms(entry.life);
+        return (missed && apart && generation != entry.life).then_some(Move {
             joins: TargetGeneration::Life(entry.life),
             ended,
             ends,
@@ -85,15 +85,15 @@ pub fn decide(
     // A recent relocation may have started a generation that the owner has not seen yet.
     let joins = || {
         let news = stands_beside.visible_entries(wall_ms).filter(|entry| !strays.seen.contains(entry.dot));
-        let lives = news.map(|entry| entry.life).filter(|other| *other != life);
-        lives.max().map_or(TargetGeneration::New, TargetGeneration::Life)
+        let generations = news.map(|entry| entry.life).filter(|other| *other != generation);
+        generations.max().map_or(TargetGeneration::New, TargetGeneration::Life)
     };
     if ended {
         return Some(Move { joins: joins(), ended, ends });
     }
     // The witnesses are the entries that showed the generation to be live, and those that the delta replaced.
     let own = |dot: Dot| delta.mutations.iter().any(|mutation| mutation.dot == dot);
-    let known = stands_beside.visible_entries(wall_ms).filter(|entry| entry.life == life).map(|entry| entry.dot);
+    let known = stands_beside.visible_entries(wall_ms).filter(|entry| entry.life == generation).map(|entry| entry.dot);
     let known = known.filter(|dot| !own(*dot) && !since(*dot));
     let counted = effects().filter_map(|(dot, effect)| match effect.put {
         Some(Put::Tally { run, .. }) => Some(Dot { counter: run + 1, ..dot }).filter(|first| *first != dot),
@@ -102,12 +102,19 @@ pub fn decide(
     // A string value needs no witness.
     let alone = effects().any(|(_, effect)| matches!(effect.put, Some(Put::Register { .. })));
     let gone = beside.map(|entry| entry.dot).filter(|_| strays.gone);
-    let mut witnesses =
-        known.chain(replaced()).chain(counted).filter(|dot| !alone && Some(*dot) != gone && !leans(*dot)).peekable();
+    let mut witnesses = known
+        .chain(replaced())
+        .chain(counted)
+        .filter(|dot| !alone && Some(*dot) != gone && !is_provisional(*dot))
+        .peekable();
     let missed = match witnesses.peek() {
         None => unknown || strays.gone,
         // The owner's report is truncated, so a witness may be live there without being listed.
-        Some(_) if strays.beside.len() >= BESIDE_MAX && !strays.beside.iter().any(|entry| leans(entry.dot)) => false,
+        Some(_)
+            if strays.beside.len() >= BESIDE_MAX && !strays.beside.iter().any(|entry| is_provisional(entry.dot)) =>
+        {
+            false
+        }
         Some(_) => witnesses.all(|dot| strays.seen.contains(dot)),
     };
     missed.then(|| Move { joins: if alone { TargetGeneration::New } else { joins() }, ended, ends })
@@ -152,12 +159,12 @@ pub fn rewrite(
     ended: bool,
     mint: &mut DotAllocator,
 ) -> Option<(Vec<Mutation>, Reply)> {
-    let life = delta.life()?;
+    let generation = delta.generation()?;
     let rows = &facts.object.rows;
     let mut existing: Vec<(Dot, Effect)> = Vec::new();
     for mutation in &mut delta.mutations {
         for effect in &mut mutation.effects {
-            let Some(put) = effect.put.take_if(|put| put.joined(&effect.path) == Some(life)) else { continue };
+            let Some(put) = effect.put.take_if(|put| put.joined(&effect.path) == Some(generation)) else { continue };
             if rows.get(&effect.path).is_some_and(|row| row.holds(mutation.dot)) {
                 let path = effect.path.clone();
                 existing.push((mutation.dot, Effect { path, removes: Vec::new(), put: Some(put) }));
@@ -214,7 +221,7 @@ pub fn rewrite(
     }
     if let Some(dot) = delta.mutations.first().map(|one| one.dot).filter(|_| ended) {
         let deadline = Deadline { dot, stamp: mint.stamp, at_ms: Some(0) };
-        others.push((Path::deadline(life), Row::Deadline(deadline)));
+        others.push((Path::deadline(generation), Row::Deadline(deadline)));
     }
     let mut puts = Mutations::new(mint);
     let reply = operation.plan_again(&mut puts, &Facts { object: &Object::new(others), ..*facts }, &live).ok()?;

@@ -343,7 +343,7 @@ impl Coordinator {
         // An owner that has not replied may know of a TTL on the shared generation, so the value gets its own
         // generation.
         if replaced
-            && matches!(&replicating.payload, Payload::Delta(delta) if delta.basis.is_some() && delta.shares_life())
+            && matches!(&replicating.payload, Payload::Delta(delta) if delta.basis.is_some() && delta.shares_generation())
             && running.needs.replaces()
             && cx.replica.state(cx.overlay, running.partition)?.ends
             && !running.client_may_have_moved_on(cx)
@@ -417,17 +417,19 @@ impl Coordinator {
         let wall_ms = cx.now.wall_ms;
         let state = cx.replica.state(cx.overlay, running.partition)?;
         let knows = |dot| state.seen.contains(dot) || state.dead.contains(&dot);
-        let leans = |dot| self.leaning.holds(running.partition, dot);
-        let Some(mut there) = relocate::decide(strays, delta, &here, knows, leans, wall_ms) else { return Ok(None) };
-        let TargetGeneration::Life(life) = there.joins else { return Ok(Some((there, None))) };
+        let is_provisional = |dot| self.leaning.holds(running.partition, dot);
+        let Some(mut there) = relocate::decide(strays, delta, &here, knows, is_provisional, wall_ms) else {
+            return Ok(None);
+        };
+        let TargetGeneration::Life(generation) = there.joins else { return Ok(Some((there, None))) };
         // The reporting owner may have missed the target's expiry.
-        if !here.is_alive(life, None, wall_ms) {
+        if !here.is_alive(generation, None, wall_ms) {
             there.joins = TargetGeneration::New;
             return Ok(Some((there, None)));
         }
         let reported = strays.beside.iter().filter(|entry| !knows(entry.dot)).cloned();
-        let anchor = reported.chain(here.visible_entries(wall_ms)).find(|entry| entry.life == life);
-        Ok(Some((there, anchor.filter(|_| here.deadline_of(life, None).is_some()))))
+        let anchor = reported.chain(here.visible_entries(wall_ms)).find(|entry| entry.life == generation);
+        Ok(Some((there, anchor.filter(|_| here.deadline_of(generation, None).is_some()))))
     }
 
     /// Moves the live part of a write to the right TTL generation (the part of a key's history that shares one expiry),
@@ -494,7 +496,7 @@ impl Coordinator {
         cx.replica.apply_delta(cx.overlay, cx.now, &again, true)?;
         // An owner reports the target's expiry row unless the write states it. If that owner has missed a deletion, its
         // report would send the write back to the deleted generation.
-        let deadline = again.life().and_then(|life| object.rows.get(&Path::deadline(life))?.stamp());
+        let deadline = again.generation().and_then(|generation| object.rows.get(&Path::deadline(generation))?.stamp());
         let added = relocate::previous_increment(&again, &object);
         whole.basis = Some(Basis { deadline, beside: anchor.map(Box::new), added });
         whole.mutations.extend(again.mutations);

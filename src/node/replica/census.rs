@@ -66,20 +66,23 @@ fn name_of(path: &Path) -> Bytes {
 impl Census {
     /// Adds `change` entries like `name`, whose rows are `rows`. Returns false if a census cannot describe the entry.
     fn add(&mut self, of: Collection, name: &[u8], rows: &Object, change: i64) -> bool {
-        let mut lives = BTreeSet::new();
+        let mut generations = BTreeSet::new();
         for (path, row) in &rows.rows {
             self.has_counters |= path.component.counts();
             match row {
-                Row::Births(births) => lives.extend(births.iter().map(|birth| birth.life)),
+                Row::Births(births) => generations.extend(births.iter().map(|birth| birth.life)),
                 Row::Field(entries) if entries.iter().all(|entry| entry.deadline_ms.is_none()) => {
-                    lives.extend(entries.iter().map(|entry| entry.life));
+                    generations.extend(entries.iter().map(|entry| entry.life));
                 }
-                Row::Counter { tally, floor } => lives.extend(path.life().filter(|_| tally_is_live(tally, floor))),
+                Row::Counter { tally, floor } => {
+                    generations.extend(path.generation().filter(|_| tally_is_live(tally, floor)))
+                }
                 // A retried increment counts or not depending on what other owners know.
                 _ => return false,
             }
         }
-        let group = (if of == Collection::Members { Type::Set } else { Type::of_field(name) }, Vec::from_iter(lives));
+        let group =
+            (if of == Collection::Members { Type::Set } else { Type::of_field(name) }, Vec::from_iter(generations));
         let count = self.groups.remove(&group).unwrap_or(0).saturating_add_signed(change);
         self.groups.extend((count > 0 && !group.1.is_empty()).then_some((group, count)));
         self.groups.len() <= GROUPS_MAX
@@ -204,8 +207,10 @@ impl Replica {
         }
         let mut expiries = Object::new(self.read(overlay, key, &Scope::Members(Vec::new()))?);
         expiries.end_by(as_of);
-        let is_live = |lives: &[Generation]| lives.iter().any(|life| expiries.is_alive(*life, None, as_of.wall_ms));
-        let live = census.groups.iter().filter(|((kind, lives), _)| *kind == own && is_live(lives));
+        let is_live = |generations: &[Generation]| {
+            generations.iter().any(|generation| expiries.is_alive(*generation, None, as_of.wall_ms))
+        };
+        let live = census.groups.iter().filter(|((kind, generations), _)| *kind == own && is_live(generations));
         Ok(Counted::Entries(live.map(|(_, count)| count).sum()))
     }
 

@@ -63,16 +63,16 @@ impl Replica {
         }
         let retries = self.partitions[partition.0 as usize].as_ref().is_some_and(|state| state.retries);
         let counts = entry.tally && matches!(path.component, Component::Counter | Component::FieldCounter);
-        let (Some(op_id), Some(life)) = (entry.op_id.filter(|_| counts && retries), path.life()) else {
+        let (Some(op_id), Some(generation)) = (entry.op_id.filter(|_| counts && retries), path.generation()) else {
             return Ok(Vec::new());
         };
         let field = path.field();
-        let lives = match again {
+        let generations = match again {
             true => retry_generations(overlay, &key_prefix(partition, &entry.key), field.as_deref())?,
-            false => vec![life],
+            false => vec![generation],
         };
         let at = |other| Path::retry(field.as_deref(), other, op_id);
-        Ok(lives.into_iter().map(|other| Duplicate { path: at(other), tally: dot, life }).collect())
+        Ok(generations.into_iter().map(|other| Duplicate { path: at(other), tally: dot, life: generation }).collect())
     }
 
     /// If the row at `path` stores a retried increment that is known to be in a tally (one node's sum of its own
@@ -84,23 +84,23 @@ impl Replica {
         key: &Key,
         path: &Path,
     ) -> Result<Option<Duplicate>, StoreError> {
-        let (Some(op_id), Some(own)) = (path.op_id(), path.life()) else { return Ok(None) };
+        let (Some(op_id), Some(own)) = (path.op_id(), path.generation()) else { return Ok(None) };
         let Some(known) = self.known_op(overlay, partition, op_id)?.filter(|known| known.tally) else {
             return Ok(None);
         };
         let tally = known.dot;
         let paths = log_entry(overlay, partition, tally)?.into_iter().flat_map(|entry| entry.paths);
         let mut counted = paths.filter(|path| matches!(path.component, Component::Counter | Component::FieldCounter));
-        let life = match counted.next().and_then(|path| path.life()) {
-            Some(life) => life,
+        let generation = match counted.next().and_then(|path| path.generation()) {
+            Some(generation) => generation,
             // The entry was trimmed from the log, so find the generation from the tally rows.
             None => {
                 let field = path.field();
                 let known = tallies(overlay, &key_prefix(partition, key), field.as_deref())?;
-                known.life_of(field.as_deref(), tally).unwrap_or(own)
+                known.generation_of(field.as_deref(), tally).unwrap_or(own)
             }
         };
-        Ok(Some(Duplicate { path: path.clone(), tally, life }))
+        Ok(Some(Duplicate { path: path.clone(), tally, life: generation }))
     }
 
     /// Links the row of each retried increment to the tally (one node's sum of its own increments) that also contains
@@ -116,19 +116,19 @@ impl Replica {
         key: &Key,
         duplicates: Vec<Duplicate>,
     ) -> Result<(), StoreError> {
-        for Duplicate { path, tally, life } in duplicates {
+        for Duplicate { path, tally, life: generation } in duplicates {
             let prefix = key_prefix(self.partition_of(key), key);
             let Some(Row::Retried(retried)) = get_row(overlay, &row_key(&prefix, &path))? else { continue };
             let Some(op_id) = path.op_id() else { continue };
             let field = path.field();
-            let counted = Path::tally(field.as_deref(), life, tally.incarnation);
+            let counted = Path::tally(field.as_deref(), generation, tally.incarnation);
             let held = match get_row(overlay, &row_key(&prefix, &counted))? {
                 Some(Row::Counter { tally: held, floor }) => {
                     held.filter(|_| tally_holds(&held, &floor, tally.counter) == Holds::Live)
                 }
                 _ => None,
             };
-            let at = Path::retry(field.as_deref(), life, op_id);
+            let at = Path::retry(field.as_deref(), generation, op_id);
             let (mut is_linked, mut is_removed) = (retried.tallies.contains(&tally), retried.removed);
             if at != path {
                 // The tally is in another generation, where a link is needed only while the increment is live in it.
@@ -206,23 +206,23 @@ impl Replica {
 /// retried increments. `field` is the counter's hash field, or `None` for a string. Costs one seek per generation,
 /// however many rows each has.
 fn retry_generations(overlay: &Overlay, prefix: &[u8], field: Option<&[u8]>) -> Result<Vec<Generation>, StoreError> {
-    let (mut lives, mut next) = (Vec::new(), Some(Generation(0)));
+    let (mut generations, mut next) = (Vec::new(), Some(Generation(0)));
     while let Some(from) = next {
         let from = row_key(prefix, &Path::retry(field, from, OpId([0; 16])));
-        let mut life = None;
+        let mut generation = None;
         overlay.scan(
             Space::Rows,
             &from,
             &end_of(prefix, [Component::Retry, Component::FieldRetry], field),
             &mut |at, _| {
-                life = parse_row_key(at).and_then(|(.., path)| path.life());
+                generation = parse_row_key(at).and_then(|(.., path)| path.generation());
                 false
             },
         )?;
-        lives.extend(life);
-        next = life.and_then(|life| life.0.checked_add(1)).map(Generation);
+        generations.extend(generation);
+        next = generation.and_then(|generation| generation.0.checked_add(1)).map(Generation);
     }
-    Ok(lives)
+    Ok(generations)
 }
 
 /// Returns all of a counter's tally rows (each is one node's sum of its own increments), expired or not. `field` is the

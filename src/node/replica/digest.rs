@@ -159,16 +159,16 @@ impl StoredRow {
             Row::Field(entries) => entries.iter().map(|entry| entry.life).collect(),
             Row::Births(births) => births.iter().map(|birth| birth.life).collect(),
             Row::Sibling(sibling) => vec![sibling.life],
-            Row::Counter { .. } | Row::Retried(_) | Row::Deadline(_) => self.path.life().into_iter().collect(),
+            Row::Counter { .. } | Row::Retried(_) | Row::Deadline(_) => self.path.generation().into_iter().collect(),
         }
     }
 
     /// If this row is a retried increment, returns the paths of the per-node counter totals that also contain the
     /// increment.
     fn tallies(&self) -> Vec<Path> {
-        let (Row::Retried(retried), Some(life)) = (&self.row, self.path.life()) else { return Vec::new() };
+        let (Row::Retried(retried), Some(generation)) = (&self.row, self.path.generation()) else { return Vec::new() };
         let field = self.path.field();
-        retried.tallies.iter().map(|tally| Path::tally(field.as_deref(), life, tally.incarnation)).collect()
+        retried.tallies.iter().map(|tally| Path::tally(field.as_deref(), generation, tally.incarnation)).collect()
     }
 }
 
@@ -227,10 +227,10 @@ fn load_liveness_rows(
     rows: &[StoredRow],
     object: &mut Object,
 ) -> Result<(), StoreError> {
-    let lives: BTreeSet<Generation> = rows.iter().flat_map(StoredRow::generations).collect();
+    let generations: BTreeSet<Generation> = rows.iter().flat_map(StoredRow::generations).collect();
     let register = Path::new(Component::Register, Bytes::new());
     let liveness_rows =
-        lives.into_iter().map(Path::deadline).chain([register]).chain(rows.iter().flat_map(StoredRow::tallies));
+        generations.into_iter().map(Path::deadline).chain([register]).chain(rows.iter().flat_map(StoredRow::tallies));
     for path in liveness_rows {
         if !object.rows.contains_key(&path)
             && let Some(row) = get_row(overlay, &row_key(prefix, &path))?
@@ -264,14 +264,14 @@ mod tests {
         let prefix = key_prefix(P, &Key::new("set"));
         let incarnation = Incarnation(1);
         let dot = |counter| Dot { incarnation, counter };
-        for (life, at_ms) in [(1, NOW_MS + 1), (2, NOW_MS - 1)] {
-            let stamp = Stamp { hlc: Hlc(life), incarnation };
-            let row = Row::Deadline(Deadline { dot: dot(life), stamp, at_ms: Some(at_ms) });
-            overlay.put(Space::Rows, row_key(&prefix, &Path::deadline(Generation(life))), codec::encode(&row));
+        for (generation, at_ms) in [(1, NOW_MS + 1), (2, NOW_MS - 1)] {
+            let stamp = Stamp { hlc: Hlc(generation), incarnation };
+            let row = Row::Deadline(Deadline { dot: dot(generation), stamp, at_ms: Some(at_ms) });
+            overlay.put(Space::Rows, row_key(&prefix, &Path::deadline(Generation(generation))), codec::encode(&row));
         }
         for number in (0..MEMBERS).filter(|number| number % 2 != 1 || !is_dropped(*number)) {
-            let life = Generation(1 + number % 2);
-            let row = Row::Births(vec![AddTag { dot: dot(10 + number), life, removes: Vec::new() }]);
+            let generation = Generation(1 + number % 2);
+            let row = Row::Births(vec![AddTag { dot: dot(10 + number), life: generation, removes: Vec::new() }]);
             let path = Path::new(Component::Member, format!("m{number}"));
             overlay.put(Space::Rows, row_key(&prefix, &path), codec::encode(&row));
         }

@@ -85,8 +85,8 @@ impl Sweep {
 
     /// Returns the generation whose expiry `row` holds, if that expiry is below the watermark.
     fn expired(&self, overlay: &Overlay, key: &Key, path: &Path, row: &Row) -> Result<Option<Generation>, StoreError> {
-        let (life, at_ms, stamp) = match (row, path.life()) {
-            (Row::Deadline(deadline), Some(life)) => (life, deadline.at_ms, deadline.stamp),
+        let (generation, at_ms, stamp) = match (row, path.generation()) {
+            (Row::Deadline(deadline), Some(generation)) => (generation, deadline.at_ms, deadline.stamp),
             (Row::Register(register), _) if register.life != Generation(0) => {
                 // An expiry row overrides the register's expiry, and has its own note.
                 let at = row_key(&key_prefix(self.partition, key), &Path::deadline(register.life));
@@ -96,7 +96,7 @@ impl Sweep {
             _ => return Ok(None),
         };
         let floor = self.bounds.floor;
-        Ok(at_ms.filter(|at_ms| *at_ms < floor.wall_ms() && stamp.hlc < floor).map(|_| life))
+        Ok(at_ms.filter(|at_ms| *at_ms < floor.wall_ms() && stamp.hlc < floor).map(|_| generation))
     }
 }
 
@@ -118,12 +118,12 @@ impl Replica {
             let at = note_parts(&note).map_or(&[][..], |(_, at)| at);
             if let (Some((.., key, path)), Some(row)) = (parse_row_key(at), get_row(overlay, at)?) {
                 if row.dots().into_iter().all(|dot| sweep.may_remove(dot))
-                    && let Some(life) = sweep.expired(overlay, &key, &path, &row)?
+                    && let Some(generation) = sweep.expired(overlay, &key, &path, &row)?
                 {
-                    self.remove_string(overlay, now, &key, life, sweep)?;
-                    let mut pass = self.scan_entries(overlay, now, &key, life, resumed, sweep)?;
+                    self.remove_string(overlay, now, &key, generation, sweep)?;
+                    let mut pass = self.scan_entries(overlay, now, &key, generation, resumed, sweep)?;
                     if pass.is_some() {
-                        pass = self.scan_entries(overlay, now, &key, life, pass, sweep)?;
+                        pass = self.scan_entries(overlay, now, &key, generation, pass, sweep)?;
                     }
                     if pass.is_some() {
                         sweep.pass = pass;
@@ -143,14 +143,14 @@ impl Replica {
         Ok(is_last)
     }
 
-    /// Replaces a string of the expired generation `life` by a tombstone. The tombstone's timestamp directly follows
+    /// Replaces a string of an expired generation by a tombstone. The tombstone's timestamp directly follows
     /// the value's, so that a later write on the absent member still wins.
     fn remove_string(
         &mut self,
         overlay: &mut Overlay,
         now: Now,
         key: &Key,
-        life: Generation,
+        generation: Generation,
         sweep: &mut Sweep,
     ) -> Result<(), StoreError> {
         let path = Path::new(Component::Register, "");
@@ -159,11 +159,11 @@ impl Replica {
         };
         // `APPEND` and `SET KEEPTTL` continue a generation that the absent member may know.
         // A register may also hold the only record of its increments' expiry.
-        if value.life != life
+        if value.life != generation
             || value.payload.is_none()
             || !started_generation(&value)
             || !sweep.may_remove(value.dot)
-            || self.has_live_counter(overlay, key, life)?
+            || self.has_live_counter(overlay, key, generation)?
         {
             return Ok(());
         }
@@ -177,14 +177,14 @@ impl Replica {
         Ok(())
     }
 
-    /// Advances `pass`, or starts the first one, over the flags, siblings, fields and members of the expired generation
-    /// `life`. Returns the pass to continue, or `None` if the sweep is done with the key.
+    /// Advances `pass`, or starts the first one, over the flags, siblings, fields and members of an expired
+    /// generation. Returns the pass to continue, or `None` if the sweep is done with the key.
     fn scan_entries(
         &mut self,
         overlay: &mut Overlay,
         now: Now,
         key: &Key,
-        life: Generation,
+        generation: Generation,
         pass: Option<Pass>,
         sweep: &mut Sweep,
     ) -> Result<Option<Pass>, StoreError> {
@@ -213,7 +213,7 @@ impl Replica {
                 next = Some(row_key(&prefix, &path));
                 break;
             }
-            let mut dots = content_of(&path, &row, life);
+            let mut dots = content_of(&path, &row, generation);
             if removes {
                 dots.retain(|dot| sweep.may_remove(*dot));
                 effects.extend((!dots.is_empty()).then_some(Effect { path, removes: dots, put: None }));

@@ -166,7 +166,7 @@ impl Replica {
             Row::Register(register) if register.payload.is_none() => Some(0),
             Row::Register(register) => register.deadline_ms.filter(|_| register.life != Generation(0)),
             Row::Deadline(deadline) => {
-                let lasting = if path.life() == Some(Generation(0)) { 0 } else { clock_ms + RETRY_AFTER_MS };
+                let lasting = if path.generation() == Some(Generation(0)) { 0 } else { clock_ms + RETRY_AFTER_MS };
                 Some(deadline.at_ms.unwrap_or(lasting))
             }
             Row::Counter { tally, floor: Some(floor) } => {
@@ -300,13 +300,13 @@ impl Replica {
                 NoteAction::Keep => {}
                 NoteAction::Delete => self.delete_note(overlay, partition, note)?,
                 NoteAction::Later(due_ms) => self.reschedule_note(overlay, partition, note, due_ms)?,
-                NoteAction::Close(key, life, mode) => {
+                NoteAction::Close(key, generation, mode) => {
                     let mark = mark.map(Hlc);
                     let closing = Closing {
                         note,
                         mark,
                         key,
-                        life,
+                        life: generation,
                         mode,
                         after: None,
                         has_unstable_rows: false,
@@ -390,7 +390,7 @@ impl Replica {
         }
         let floor_ms = cut.floor.wall_ms();
         let prefix = key_prefix(partition, &key);
-        let deadline_of = |life: Generation| get_row(overlay, &row_key(&prefix, &Path::deadline(life)));
+        let deadline_of = |generation: Generation| get_row(overlay, &row_key(&prefix, &Path::deadline(generation)));
         Ok(match &row {
             Row::Register(register) if register.payload.is_none() => {
                 let state = self.state(overlay, partition)?;
@@ -421,26 +421,26 @@ impl Replica {
                 }
             }
             Row::Deadline(deadline) => {
-                let Some(life) = path.life() else { return Ok(NoteAction::Delete) };
+                let Some(generation) = path.generation() else { return Ok(NoteAction::Delete) };
                 match deadline.at_ms {
                     Some(at_ms)
-                        if at_ms >= floor_ms && names && stranded::may_be(overlay, &prefix, life, floor_ms)? =>
+                        if at_ms >= floor_ms && names && stranded::may_be(overlay, &prefix, generation, floor_ms)? =>
                     {
-                        NoteAction::Close(key, life, CloseMode::Retire)
+                        NoteAction::Close(key, generation, CloseMode::Retire)
                     }
                     // The watermark may have been promised while all clocks were ahead.
                     Some(at_ms) if at_ms >= floor_ms || deadline.stamp.hlc >= cut.floor => NoteAction::Later(at_ms),
                     // A serial command has replaced the time of the expiry, so the watermark must first pass the present.
                     Some(0) if due_ms == 0 && mark.is_none() => NoteAction::Later(now.wall_ms),
-                    Some(_) if life != Generation(0) => NoteAction::Close(key, life, CloseMode::Drop),
+                    Some(_) if generation != Generation(0) => NoteAction::Close(key, generation, CloseMode::Drop),
                     // For generation 0, "never expires" is the same as having no expiry row.
-                    None if life == Generation(0) => {
+                    None if generation == Generation(0) => {
                         overlay.delete(Space::Rows, at.to_vec());
                         collected.deadlines += 1;
                         NoteAction::Delete
                     }
-                    None => NoteAction::Close(key, life, CloseMode::Inspect),
-                    Some(_) if names => NoteAction::Close(key, life, CloseMode::RemoveByDot),
+                    None => NoteAction::Close(key, generation, CloseMode::Inspect),
+                    Some(_) if names => NoteAction::Close(key, generation, CloseMode::RemoveByDot),
                     Some(_) => NoteAction::Later(now.wall_ms.max(floor_ms) + RETRY_AFTER_MS),
                 }
             }
@@ -471,13 +471,15 @@ impl Replica {
                 NoteAction::Delete
             }
             Row::Retried(retried) if retried.removed => {
-                let (Some(life), Some(op_id)) = (path.life(), path.op_id()) else { return Ok(NoteAction::Delete) };
+                let (Some(generation), Some(op_id)) = (path.generation(), path.op_id()) else {
+                    return Ok(NoteAction::Delete);
+                };
                 let retry_ms = op_id.wall_ms().saturating_add(self.op_id_window_ms);
                 if retry_ms >= floor_ms {
                     return Ok(NoteAction::Later(retry_ms));
                 }
                 for dot in &retried.tallies {
-                    let at = row_key(&prefix, &Path::tally(path.field().as_deref(), life, dot.incarnation));
+                    let at = row_key(&prefix, &Path::tally(path.field().as_deref(), generation, dot.incarnation));
                     if let Some(Row::Counter { tally, floor }) = get_row(overlay, &at)?
                         && tally_holds(&tally, &floor, dot.counter) == crate::data::row::Holds::Live
                     {
@@ -492,7 +494,7 @@ impl Replica {
         })
     }
 
-    /// Returns true if a string has live increments in the TTL generation `life` (the part of the key's history that
+    /// Returns true if a string has live increments in a TTL generation (the part of the key's history that
     /// shares one expiry).
     ///
     /// Only the string's register row stores their expiry. A node that has already collected the register can overwrite
@@ -502,10 +504,10 @@ impl Replica {
         &mut self,
         overlay: &Overlay,
         key: &Key,
-        life: Generation,
+        generation: Generation,
     ) -> Result<bool, StoreError> {
         let rows = self.read(overlay, key, &Scope::Text)?;
-        let mut parts = rows.iter().filter_map(|(path, row)| generation_part(path, row, life));
+        let mut parts = rows.iter().filter_map(|(path, row)| generation_part(path, row, generation));
         Ok(self.planted != InjectedBug::ExpiredIncrementsKept && parts.any(|part| part.counts && part.has_entries))
     }
 
@@ -617,16 +619,16 @@ impl Replica {
         closing: Closing,
         collected: &mut Collected,
     ) -> Result<(), StoreError> {
-        let Closing { note, mark, key, life, mode, has_unstable_rows, has_entries, .. } = closing;
+        let Closing { note, mark, key, life: generation, mode, has_unstable_rows, has_entries, .. } = closing;
         let prefix = key_prefix(partition, &key);
-        let deadline_at = row_key(&prefix, &Path::deadline(life));
+        let deadline_at = row_key(&prefix, &Path::deadline(generation));
         let clock_ms = self.clock.last().wall_ms().max(now.wall_ms);
         match mode {
             CloseMode::Drop if has_unstable_rows => Ok(()),
             CloseMode::Drop => {
                 let register_at = row_key(&prefix, &Path::new(Component::Register, Bytes::new()));
                 if let Some(Row::Register(register)) = get_row(overlay, &register_at)?
-                    && register.life == life
+                    && register.life == generation
                     && register.payload.is_some()
                 {
                     if !cut.target.contains(register.dot) || register.stamp.hlc >= cut.floor {
@@ -647,7 +649,7 @@ impl Replica {
             CloseMode::Inspect | CloseMode::Retire if has_entries => {
                 self.reschedule_note(overlay, partition, note, clock_ms + RETRY_AFTER_MS)
             }
-            CloseMode::Retire => self.retire(overlay, now, cut, (note, mark), &key, life),
+            CloseMode::Retire => self.retire(overlay, now, cut, (note, mark), &key, generation),
             // The generation is empty, so its "never expires" row can go, unless an expiry was set during the scan.
             CloseMode::Inspect => match get_row(overlay, &deadline_at)? {
                 Some(Row::Deadline(Deadline { dot, stamp, at_ms: None }))
@@ -675,7 +677,7 @@ impl Replica {
                     self.delete_note(overlay, partition, note)?;
                     self.build_and_apply(overlay, now, &key, None, false, Hlc(0), |mint| {
                         let put = Some(Put::Deadline { stamp: mint.stamp, at_ms: None });
-                        let effect = Effect { path: Path::deadline(life), removes: Vec::new(), put };
+                        let effect = Effect { path: Path::deadline(generation), removes: Vec::new(), put };
                         vec![Mutation { dot: mint.dot(), effects: vec![effect] }]
                     })?;
                     collected.reopened += 1;
@@ -739,10 +741,10 @@ fn reset_mark(row: &Row) -> Option<u64> {
     }
 }
 
-/// Returns the dots of a row's entries that belong to the TTL generation `life` (the part of the key's history that
+/// Returns the dots of a row's entries that belong to a TTL generation (the part of the key's history that
 /// shares one expiry) and would be live if it had not expired.
-pub fn content_of(path: &Path, row: &Row, life: Generation) -> Vec<crate::data::id::Dot> {
-    generation_part(path, row, life).filter(|part| part.has_entries).map(|part| part.dots).unwrap_or_default()
+pub fn content_of(path: &Path, row: &Row, generation: Generation) -> Vec<crate::data::id::Dot> {
+    generation_part(path, row, generation).filter(|part| part.has_entries).map(|part| part.dots).unwrap_or_default()
 }
 
 /// The part of a row that belongs to one TTL generation (the part of a key's history that shares one expiry).
@@ -756,33 +758,39 @@ struct GenerationPart {
     has_entries: bool,
 }
 
-fn generation_part(path: &Path, row: &Row, life: Generation) -> Option<GenerationPart> {
+fn generation_part(path: &Path, row: &Row, generation: Generation) -> Option<GenerationPart> {
     let (dots, stores_expiry, counts, has_entries) = match row {
         Row::Register(register) => {
-            let mine = register.life == life && register.payload.is_some();
+            let mine = register.life == generation && register.payload.is_some();
             // Generation 0 never stores its expiry in the register.
-            (mine.then_some(register.dot).into_iter().collect(), life != Generation(0), false, true)
+            (mine.then_some(register.dot).into_iter().collect(), generation != Generation(0), false, true)
         }
         Row::Deadline(deadline) => {
-            let mine = path.life() == Some(life);
+            let mine = path.generation() == Some(generation);
             (mine.then_some(deadline.dot).into_iter().collect(), true, false, false)
         }
         Row::Counter { tally, floor } => {
-            let dots = if path.life() == Some(life) { row.dots() } else { Vec::new() };
+            let dots = if path.generation() == Some(generation) { row.dots() } else { Vec::new() };
             (dots, false, true, tally_is_live(tally, floor))
         }
         Row::Retried(retried) => {
-            let dots = if path.life() == Some(life) { row.dots() } else { Vec::new() };
+            let dots = if path.generation() == Some(generation) { row.dots() } else { Vec::new() };
             (dots, false, true, !retried.removed)
         }
-        Row::Births(births) => {
-            (births.iter().filter(|birth| birth.life == life).map(|birth| birth.dot).collect(), false, false, true)
-        }
-        Row::Field(entries) => {
-            (entries.iter().filter(|entry| entry.life == life).map(|entry| entry.dot).collect(), false, false, true)
-        }
+        Row::Births(births) => (
+            births.iter().filter(|birth| birth.life == generation).map(|birth| birth.dot).collect(),
+            false,
+            false,
+            true,
+        ),
+        Row::Field(entries) => (
+            entries.iter().filter(|entry| entry.life == generation).map(|entry| entry.dot).collect(),
+            false,
+            false,
+            true,
+        ),
         Row::Sibling(sibling) => {
-            ((sibling.life == life).then_some(sibling.dot).into_iter().collect::<Vec<_>>(), false, false, true)
+            ((sibling.life == generation).then_some(sibling.dot).into_iter().collect::<Vec<_>>(), false, false, true)
         }
     };
     (!dots.is_empty()).then_some(GenerationPart { dots, stores_expiry, counts, has_entries })

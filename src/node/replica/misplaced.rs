@@ -48,7 +48,7 @@ impl Replica {
         now: Now,
         delta: &Delta,
     ) -> Result<Option<Box<PlacementReport>>, StoreError> {
-        let (Some(basis), Some(life)) = (&delta.basis, delta.life()) else { return Ok(None) };
+        let (Some(basis), Some(generation)) = (&delta.basis, delta.generation()) else { return Ok(None) };
         if self.planted == InjectedBug::StraysNotTold {
             return Ok(None);
         }
@@ -68,7 +68,7 @@ impl Replica {
             return Ok(None);
         }
         let (mut news, mut ends_ms, mut has_ended) = (None, None, false);
-        let deadline = Path::deadline(life);
+        let deadline = Path::deadline(generation);
         let mut effects = delta.mutations.iter().flat_map(|mutation| &mutation.effects);
         let own = effects.find(|effect| effect.path == deadline).and_then(|effect| effect.put.as_ref()?.stamp());
         // A delta that both starts a generation and sets its expiry cannot have missed an earlier expiry.
@@ -99,7 +99,7 @@ impl Replica {
         let valued = counts && {
             let path = Path::new(Component::Register, Bytes::new());
             match self.fetch_row(overlay, &row_key(&prefix, &path))? {
-                Some(Row::Register(register)) if register.payload.is_some() && register.life != life => {
+                Some(Row::Register(register)) if register.payload.is_some() && register.life != generation => {
                     let expiry = self.row(overlay, &row_key(&prefix, &Path::deadline(register.life)))?;
                     register.deadline_ms.is_some()
                         || matches!(expiry, Some(Row::Deadline(Deadline { at_ms: Some(_), .. })))

@@ -150,6 +150,8 @@ fn is_removed(path: &Path, row: &Row, seen: &Context) -> bool {
 
 /// For the row of a retried increment of a field, returns the counter rows that decide whether the increment counts.
 pub(crate) fn linked_counters(path: &Path, row: &Row) -> Vec<Path> {
-    let (Row::Retried(retried), Some(field), Some(life)) = (row, path.field(), path.life()) else { return Vec::new() };
-    retried.tallies.iter().map(|dot| Path::tally(Some(&field), life, dot.incarnation)).collect()
+    let (Row::Retried(retried), Some(field), Some(generation)) = (row, path.field(), path.generation()) else {
+        return Vec::new();
+    };
+    retried.tallies.iter().map(|dot| Path::tally(Some(&field), generation, dot.incarnation)).collect()
 }

@@ -406,14 +406,14 @@ mod tests {
     fn path() -> impl Strategy<Value = Path> {
         let name = || proptest::sample::select(vec!["a", "b", "bb", "c"]);
         let field = || proptest::option::of(name());
-        let life = || (0..2_u64).prop_map(Generation);
+        let generation = || (0..2_u64).prop_map(Generation);
         prop_oneof![
             3 => Just(Path::new(Component::Register, "")),
-            1 => life().prop_map(Path::deadline),
-            1 => (field(), life(), 0..2_u64)
-                .prop_map(|(field, life, by)| Path::tally(field.map(str::as_bytes), life, Incarnation(by))),
-            1 => (field(), life(), 0..2_u64)
-                .prop_map(|(field, life, at)| Path::retry(field.map(str::as_bytes), life, OpId::new(at, [0; 10]))),
+            1 => generation().prop_map(Path::deadline),
+            1 => (field(), generation(), 0..2_u64)
+                .prop_map(|(field, generation, by)| Path::tally(field.map(str::as_bytes), generation, Incarnation(by))),
+            1 => (field(), generation(), 0..2_u64)
+                .prop_map(|(field, generation, at)| Path::retry(field.map(str::as_bytes), generation, OpId::new(at, [0; 10]))),
             1 => Just(Path::new(Component::Flag, "")),
             1 => "[ab]".prop_map(|member| Path::new(Component::Sibling, member)),
             1 => name().prop_map(|name| Path::new(Component::Field, name)),

@@ -258,40 +258,40 @@ pub(super) fn position_without(rows: &Object, field: &Bytes, expired: &[Generati
     let (dot, stamp) = (Dot { incarnation, counter: 0 }, Stamp { hlc: Hlc(0), incarnation });
     let ended = Row::Deadline(Deadline { dot, stamp, at_ms: Some(0) });
     let mut object = rows.clone();
-    object.rows.extend(expired.iter().map(|life| (Path::deadline(*life), ended.clone())));
+    object.rows.extend(expired.iter().map(|generation| (Path::deadline(*generation), ended.clone())));
     sorted::position(&object, field, 0)
 }
 
 /// Returns the index entries for one sorted-set member or HyperLogLog block, which is stored as the hash field `field`.
 fn entries(prefix: &[u8], field: &Bytes, rows: &Object) -> BTreeMap<Vec<u8>, &'static [u8]> {
-    let mut lives = BTreeSet::new();
+    let mut generations = BTreeSet::new();
     for (path, row) in &rows.rows {
         match row {
-            Row::Field(written) => lives.extend(written.iter().map(|entry| entry.life)),
+            Row::Field(written) => generations.extend(written.iter().map(|entry| entry.life)),
             Row::Counter { tally, floor } if !tally_is_live(tally, floor) => {}
-            _ => lives.extend(path.life()),
+            _ => generations.extend(path.generation()),
         }
     }
     let listed = |section: u8, name: &[u8]| {
         BTreeMap::from([([&section_start(prefix, section)[..], name].concat(), &[] as &[u8])])
     };
     match (Type::HyperLogLog.entry(field), Type::SortedSet.entry(field)) {
-        (Some(block), _) if !lives.is_empty() => return listed(SKETCH, &block),
-        (_, Some(member)) if lives.len() > GENERATIONS_MAX => return listed(UNSORTED, &member),
+        (Some(block), _) if !generations.is_empty() => return listed(SKETCH, &block),
+        (_, Some(member)) if generations.len() > GENERATIONS_MAX => return listed(UNSORTED, &member),
         (_, Some(_)) => {}
         _ => return BTreeMap::new(),
     }
-    let value: &'static [u8] = if lives.len() > 1 { TENTATIVE } else { &[] };
+    let value: &'static [u8] = if generations.len() > 1 { TENTATIVE } else { &[] };
     let mut entries = BTreeMap::new();
     // Each bit of `alive` stands for one generation that has not expired.
-    for alive in 1..1_u32 << lives.len() {
-        let those = |bit: u32| lives.iter().zip(0..).filter(move |(_, at)| alive >> at & 1 == bit);
-        let expired: Vec<Generation> = those(0).map(|(life, _)| *life).collect();
-        let (Some((life, _)), Some(position)) = (those(1).next(), position_without(rows, field, &expired)) else {
+    for alive in 1..1_u32 << generations.len() {
+        let those = |bit: u32| generations.iter().zip(0..).filter(move |(_, at)| alive >> at & 1 == bit);
+        let expired: Vec<Generation> = those(0).map(|(generation, _)| *generation).collect();
+        let (Some((generation, _)), Some(position)) = (those(1).next(), position_without(rows, field, &expired)) else {
             continue;
         };
         for reverse in [false, true] {
-            let start = [&sorted_section(prefix, reverse)[..], &life.0.to_be_bytes()[..]].concat();
+            let start = [&sorted_section(prefix, reverse)[..], &generation.0.to_be_bytes()[..]].concat();
             entries.insert([start, encode_position(&position, reverse)].concat(), value);
         }
     }

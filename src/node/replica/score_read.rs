@@ -57,12 +57,12 @@ impl Replica {
         let section = sorted_section(&prefix, window.reverse);
         let (mut from, to) = (section.clone(), upper_bound(&section));
         while let Some(first) = self.scores.first_entry(overlay, &from, &to)? {
-            let life = first[section.len()..].first_chunk::<8>().ok_or_else(|| corrupt("a score index key"))?;
-            let generation = [&section[..], &life[..]].concat();
-            if !window.expired.contains(&Generation(u64::from_be_bytes(*life))) {
-                found.scan(overlay, &generation, first, &wider)?;
+            let generation = first[section.len()..].first_chunk::<8>().ok_or_else(|| corrupt("a score index key"))?;
+            let subsection = [&section[..], &generation[..]].concat();
+            if !window.expired.contains(&Generation(u64::from_be_bytes(*generation))) {
+                found.scan(overlay, &subsection, first, &wider)?;
             }
-            from = upper_bound(&generation);
+            from = upper_bound(&subsection);
         }
         let unsorted = unsorted_section(&prefix);
         overlay.scan(Space::Meta, &unsorted, &upper_bound(&unsorted), &mut |at, _| {
@@ -193,12 +193,12 @@ mod tests {
     use crate::storage::Storage;
     use crate::wire::codec;
 
-    fn write(replica: &mut Replica, overlay: &mut Overlay, key: &Key, number: u32, score: f64, life: u64) {
+    fn write(replica: &mut Replica, overlay: &mut Overlay, key: &Key, number: u32, score: f64, generation: u64) {
         let partition = replica.partition_of(key);
         let prefix = key_prefix(partition, key);
         let (incarnation, counter) = (Incarnation(1), u64::from(number) + 1);
         let stamp = Stamp { hlc: Hlc(counter), incarnation };
-        let put = Put::Field { stamp, life: Generation(life), payload: sorted::encode_score(score) };
+        let put = Put::Field { stamp, life: Generation(generation), payload: sorted::encode_score(score) };
         let path = Path::new(Component::Field, sorted::field(format!("m{number:05}").as_bytes()));
         replica.state(overlay, partition).unwrap();
         replica.record_component(partition, &prefix, Component::Field);

@@ -21,9 +21,14 @@ use crate::storage::{Space, StoreError};
 /// A key may keep this many unexpired expiry rows: that of generation 0, and the two between which a coordinator alternates.
 const KEPT_MAX: usize = 3;
 
-/// Returns true if the key with this row-key prefix has more expiry rows than it needs, so that `life` is worth a scan.
-pub(super) fn may_be(overlay: &Overlay, prefix: &[u8], life: Generation, floor_ms: u64) -> Result<bool, StoreError> {
-    if life == Generation(0) {
+/// Returns true if the key with this row-key prefix has more expiry rows than it needs, so that `generation` is worth a scan.
+pub(super) fn may_be(
+    overlay: &Overlay,
+    prefix: &[u8],
+    generation: Generation,
+    floor_ms: u64,
+) -> Result<bool, StoreError> {
+    if generation == Generation(0) {
         return Ok(false);
     }
     let ([from, to], mut count) = ([0, 1].map(|next| component_start(prefix, Component::Deadline as u8 + next)), 0);
@@ -45,9 +50,9 @@ impl Replica {
         cut: &GcBounds,
         (note, mark): (Vec<u8>, Option<Hlc>),
         key: &Key,
-        life: Generation,
+        generation: Generation,
     ) -> Result<(), StoreError> {
-        let (partition, path) = (self.partition_of(key), Path::deadline(life));
+        let (partition, path) = (self.partition_of(key), Path::deadline(generation));
         let Some(Row::Deadline(held)) = get_row(overlay, &row_key(&key_prefix(partition, key), &path))? else {
             return Ok(());
         };

@@ -443,7 +443,7 @@ impl Replica {
         at: &[u8],
         path: &Path,
     ) -> Result<bool, StoreError> {
-        if path.component != Component::Deadline || path.life() == Some(Generation(0)) {
+        if path.component != Component::Deadline || path.generation() == Some(Generation(0)) {
             return Ok(false);
         }
         let as_of = self.as_of(overlay, now, partition)?;
@@ -575,9 +575,9 @@ mod tests {
         let store = MemoryStore::default();
         let mut overlay = Overlay::new(&store as &dyn Storage);
         let mut replica = Replica::new(Incarnation(1), 1, Objects::new(0, 0));
-        let (key, life) = (Key::new("set"), Generation(5));
-        let ends = |stamp: Stamp| (Path::deadline(life), Put::Deadline { stamp, at_ms: Some(NOW.wall_ms - 1) });
-        let add = |number: usize| (Path::new(Component::Member, number.to_string()), Put::Birth { life });
+        let (key, generation) = (Key::new("set"), Generation(5));
+        let ends = |stamp: Stamp| (Path::deadline(generation), Put::Deadline { stamp, at_ms: Some(NOW.wall_ms - 1) });
+        let add = |number: usize| (Path::new(Component::Member, number.to_string()), Put::Birth { life: generation });
         let minted = replica.build_and_apply(&mut overlay, NOW, &key, None, false, Hlc(0), |mint| {
             let puts = std::iter::once(ends(mint.stamp)).chain((0..MEMBERS).map(add));
             let effects = puts.map(|(path, put)| Effect { path, removes: Vec::new(), put: Some(put) });

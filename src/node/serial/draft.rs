@@ -233,12 +233,12 @@ impl Draft {
         }
         self.with_fork(cx, |draft, overlay, now| {
             let object = Object::new(draft.fork.read(overlay, key, &Scope::Text)?);
-            for (life, stamp, at_ms) in expiries(&object) {
+            for (generation, stamp, at_ms) in expiries(&object) {
                 let (at_ms, keeps_place) = match at_ms {
                     // A slower clock would revive the generation.
                     Some(at_ms) if ENDED_MS < at_ms && at_ms <= now.wall_ms => {
                         // The GC watermark keeps it expired too, and garbage collection may be reopening it.
-                        let is_closing = life == Generation(0) && {
+                        let is_closing = generation == Generation(0) && {
                             let floor = agreed(overlay, draft.partition)?;
                             stamp.hlc < floor && at_ms < floor.wall_ms()
                         };
@@ -249,7 +249,7 @@ impl Draft {
                     }
                     // Garbage collection has reopened generation 0 by a plain write. A leader that lacked that write
                     // would take the new entries for expired, so the draft repeats it.
-                    None if has_written && life == Generation(0) && stamp.incarnation != Incarnation::SERIAL => {
+                    None if has_written && generation == Generation(0) && stamp.incarnation != Incarnation::SERIAL => {
                         (None, false)
                     }
                     _ => continue,
@@ -258,7 +258,7 @@ impl Draft {
                     // The end replaces only the expiry that has passed, and not a later one that a plain write has set.
                     let stamp =
                         if keeps_place { Stamp { hlc: Hlc(stamp.hlc.0 + 1), ..mint.stamp } } else { mint.stamp };
-                    let (path, put) = (Path::deadline(life), Some(Put::Deadline { stamp, at_ms }));
+                    let (path, put) = (Path::deadline(generation), Some(Put::Deadline { stamp, at_ms }));
                     vec![Mutation { dot: mint.dot(), effects: vec![Effect { path, removes: Vec::new(), put }] }]
                 })?;
             }
@@ -291,7 +291,7 @@ impl Draft {
 /// Returns each TTL generation whose expiry `object` stores, with the timestamp and the value of that expiry.
 fn expiries(object: &Object) -> impl Iterator<Item = (Generation, Stamp, Option<u64>)> {
     object.rows.iter().filter_map(|(path, row)| match row {
-        Row::Deadline(Deadline { stamp, at_ms, .. }) => Some((path.life()?, *stamp, *at_ms)),
+        Row::Deadline(Deadline { stamp, at_ms, .. }) => Some((path.generation()?, *stamp, *at_ms)),
         Row::Register(register) if !object.rows.contains_key(&Path::deadline(register.life)) => {
             let at_ms = object.deadline_of(register.life, register.deadline_ms)?;
             Some((register.life, register.stamp, Some(at_ms)))

@@ -72,8 +72,8 @@ impl Shard {
             && self.can_confirm(partition, context)
         {
             self.stats.add("reads_confirmed_by_context_total", 1);
-            let novice = self.replica.loaded(partition).is_none_or(|state| state.novice || state.tail_lost);
-            let result = Ok(Reading { rows: Rows::Same, op_known: None, novice, mixed: false });
+            let is_bootstrapping = self.replica.loaded(partition).is_none_or(|state| state.novice || state.tail_lost);
+            let result = Ok(Reading { rows: Rows::Same, op_known: None, novice: is_bootstrapping, mixed: false });
             reply(out, from, partition, Body::ReadReply { ticket, result });
             return Ok(());
         }
@@ -335,9 +335,9 @@ impl Shard {
         } else {
             Rows::Hinted { deltas: self.hints.of_key(overlay, partition, &key)? }
         };
-        let novice = owner && self.replica.is_bootstrapping(overlay, partition)?;
+        let is_bootstrapping = owner && self.replica.is_bootstrapping(overlay, partition)?;
         let mixed = owner && op_id.is_some() && scope == Scope::Text && self.replica.mask(overlay, &key)?.is_mixed();
-        Ok(Reading { rows, op_known, novice, mixed })
+        Ok(Reading { rows, op_known, novice: is_bootstrapping, mixed })
     }
 
     /// Applies the rows of a read repair, or the log entries of a retried write that has not reached this owner yet.

@@ -250,7 +250,7 @@ impl ScannedKey {
         }
         if self.looked > SCAN_ROWS_MAX {
             let may_be_live =
-                component <= Component::Deadline || object.will_end(wall_ms) || object.endless_life().is_some();
+                component <= Component::Deadline || object.will_end(wall_ms) || object.endless_generation().is_some();
             // At the row limit, assume that the key is live. Listing an expired key is better than omitting a live one
             // or blocking the shard.
             self.listed.kind = kind.or_else(|| may_be_live.then(|| kind_of(component)));

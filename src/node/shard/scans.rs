@@ -75,8 +75,8 @@ impl Shard {
         }
         // Ask responsive owners first. Among them prefer the local replica, unless it is still bootstrapping.
         let me = self.options.me;
-        let novice = up.contains(&me) && self.replica.is_bootstrapping(overlay, partition)?;
-        up.sort_by_key(|node| (self.coordinator.is_silent(*node, now.mono_us), (*node != me) != novice));
+        let is_bootstrapping = up.contains(&me) && self.replica.is_bootstrapping(overlay, partition)?;
+        up.sort_by_key(|node| (self.coordinator.is_silent(*node, now.mono_us), (*node != me) != is_bootstrapping));
         let owners = match self.options.planted {
             InjectedBug::PagesOfOne => 1,
             _ => self.view.owners(partition).count(),
@@ -286,9 +286,9 @@ impl Shard {
             || self.replica.is_replaying(scan.partition)
             || is_empty && self.background.repair.anti_entropy.is_pulling(scan.partition);
         if !is_filling && self.view.is_holder(scan.partition, self.options.me) {
-            let novice = self.replica.is_bootstrapping(overlay, scan.partition)?;
+            let is_bootstrapping = self.replica.is_bootstrapping(overlay, scan.partition)?;
             let as_of = self.replica.as_of(overlay, now, scan.partition)?;
-            return Ok(Ok(ToldPage { page: self.key_lister.page(overlay, scan, as_of)?, novice }));
+            return Ok(Ok(ToldPage { page: self.key_lister.page(overlay, scan, as_of)?, novice: is_bootstrapping }));
         }
         let missing = vec![self.view.name_of(self.options.me).to_string()];
         Ok(Err(RequestError::Unavailable { needed: 1, reachable: 0, missing }))

@@ -76,9 +76,9 @@ impl Shard {
         let waits = self.fences.waits();
         let caught_up: Vec<NodeId> =
             view.peers_of(me).map(|peer| peer.id).filter(|peer| waits && view.is_up(*peer) && knows(*peer)).collect();
-        let novice = replica.partitions_loaded().filter(|(at, state)| state.novice && view.is_holder(*at, me));
+        let bootstrapping = replica.partitions_loaded().filter(|(at, state)| state.novice && view.is_holder(*at, me));
         let owners: BTreeSet<NodeId> =
-            novice.flat_map(|(at, _)| view.holders(at)).filter(|owner| *owner != me).collect();
+            bootstrapping.flat_map(|(at, _)| view.holders(at)).filter(|owner| *owner != me).collect();
         let unknown: Vec<NodeId> = owners.into_iter().filter(|owner| !knows(*owner)).collect();
         self.fences.gone_since(overlay, unknown.into_iter(), me);
         if self.fences.learn(overlay, &view, me, |peer| caught_up.contains(&peer)) {

@@ -72,11 +72,13 @@ fn reply(sum: Decimal, integer: bool) -> Option<Reply> {
 pub(super) fn add_increment(out: &mut Mutations, facts: &Facts, field: Option<&[u8]>, by: Decimal) {
     let Facts { object, wall_ms, .. } = *facts;
     // Choose the generation that expires last; the others may belong to a deleted value.
-    let lives = || object.tallies(field, wall_ms).filter_map(|(path, ..)| path.life());
-    let counted = || lives().max_by_key(|life| (object.deadline_of(*life, None).unwrap_or(u64::MAX), *life));
+    let generations = || object.tallies(field, wall_ms).filter_map(|(path, ..)| path.generation());
+    let counted = || {
+        generations().max_by_key(|generation| (object.deadline_of(*generation, None).unwrap_or(u64::MAX), *generation))
+    };
     let stands = object.register(field, wall_ms).map(|register| register.life).or_else(counted);
-    let life = match stands.filter(|_| facts.joins.is_none()) {
-        Some(life) => life,
+    let generation = match stands.filter(|_| facts.joins.is_none()) {
+        Some(generation) => generation,
         // Two attempts of one increment can be deduplicated only within one generation.
         None => generation_for_addition(out, facts, facts.op_id),
     };
@@ -84,11 +86,11 @@ pub(super) fn add_increment(out: &mut Mutations, facts: &Facts, field: Option<&[
     let apart = (!facts.counts_on && facts.planted != InjectedBug::StandInsCountAnew).then(|| out.mint.op_id(wall_ms));
     match facts.op_id.filter(|_| !(facts.fresh || facts.counts_alone) || apart.is_some()).or(apart) {
         Some(op_id) => {
-            let path = Path::retry(field, life, op_id);
+            let path = Path::retry(field, generation, op_id);
             out.push(vec![Effect { path, removes: Vec::new(), put: Some(Put::Retried { amount: by }) }]);
         }
         None => {
-            let path = Path::tally(field, life, out.mint.incarnation);
+            let path = Path::tally(field, generation, out.mint.incarnation);
             // Do not extend a total that was reset completely: a replica may have garbage-collected it.
             let held = match object.rows.get(&path) {
                 Some(Row::Counter { tally, floor }) => {

@@ -35,8 +35,8 @@ impl DataType for FlagOp {
         match self {
             Self::Get => {}
             Self::Set(true) => {
-                let life = generation_for_addition(out, facts, None);
-                out.put(path, facts.object, Put::Birth { life });
+                let generation = generation_for_addition(out, facts, None);
+                out.put(path, facts.object, Put::Birth { life: generation });
             }
             Self::Set(false) => out.remove(vec![path], facts.object),
         }

@@ -52,8 +52,8 @@ pub(super) fn generation_for_value(
     let reuse = || if may_share { reuse_shared_generation(out, facts) } else { reuse_generation(out, facts, at_ms) };
     // A collection may have entries that this node does not know.
     match others.rows.is_empty().then(reuse).flatten() {
-        Some(life) => (life, None),
-        None => (out.new_life(), at_ms),
+        Some(generation) => (generation, None),
+        None => (out.new_generation(), at_ms),
     }
 }
 
@@ -62,25 +62,26 @@ pub(super) fn generation_for_value(
 fn reuse_shared_generation(out: &mut Mutations, facts: &Facts) -> Option<Generation> {
     let Facts { object, wall_ms, .. } = *facts;
     // An expired generation must not restart before it is garbage-collected. One without a TTL is collected soon anyway.
-    let is_free = |(life, at_ms): &(Generation, Option<u64>)| {
-        at_ms.is_some_and(|at_ms| at_ms > wall_ms) && object.visible_entries(wall_ms).all(|entry| entry.life != *life)
+    let is_free = |(generation, at_ms): &(Generation, Option<u64>)| {
+        at_ms.is_some_and(|at_ms| at_ms > wall_ms)
+            && object.visible_entries(wall_ms).all(|entry| entry.life != *generation)
     };
-    let (life, _) = object.deadlines().filter(is_free).nth(EMPTY_GENERATIONS_MAX)?;
-    let path = Path::deadline(life);
+    let (generation, _) = object.deadlines().filter(is_free).nth(EMPTY_GENERATIONS_MAX)?;
+    let path = Path::deadline(generation);
     let stamp = Stamp { hlc: Hlc(object.rows.get(&path)?.stamp()?.hlc.0 + 1), ..out.mint.stamp };
     out.put(path, object, Put::Deadline { stamp, at_ms: None });
-    Some(life)
+    Some(generation)
 }
 
 /// Gives one of the key's empty generations the expiry `at_ms` and returns it, if the write may reuse one.
 fn reuse_generation(out: &mut Mutations, facts: &Facts, at_ms: Option<u64>) -> Option<Generation> {
-    let life =
+    let generation =
         out.pool.filter(|pool| at_ms.is_none() || pool.takes_expiring_values)?.spare(facts.object, facts.wall_ms)?;
     if facts.planted != InjectedBug::ReusedExpiryKept {
         let stamp = out.mint.stamp;
-        out.put(Path::deadline(life), facts.object, Put::Deadline { stamp, at_ms });
+        out.put(Path::deadline(generation), facts.object, Put::Deadline { stamp, at_ms });
     }
-    Some(life)
+    Some(generation)
 }
 
 fn unexpired(object: &Object, wall_ms: u64) -> usize {
@@ -104,30 +105,30 @@ pub(crate) fn rows_worth_reading(object: &Object, wall_ms: u64) -> Option<usize>
 pub(super) fn generation_for_addition(out: &mut Mutations, facts: &Facts, named: Option<OpId>) -> Generation {
     let Facts { object, joins, .. } = *facts;
     match joins {
-        Some(TargetGeneration::Life(life)) => return life,
-        Some(TargetGeneration::New) => return start_generation(out, object, out.new_life()),
+        Some(TargetGeneration::Life(generation)) => return generation,
+        Some(TargetGeneration::New) => return start_generation(out, object, out.new_generation()),
         // The owners may know that generation 0 has expired, so a fallback coordinator starts a new one. An increment
         // stays in generation 0: another attempt may be there, and a deletion removes both only if they share a row.
         None if object.deadlines().next().is_none() && !facts.owner && named.is_none() => {
-            return start_generation(out, object, out.new_life());
+            return start_generation(out, object, out.new_generation());
         }
         None if object.deadlines().next().is_none() => return Generation(0),
         None => {}
     }
-    let endless = || object.endless_life().filter(|_| !object.will_end(facts.wall_ms));
+    let endless = || object.endless_generation().filter(|_| !object.will_end(facts.wall_ms));
     // A deletion removes two retries of an increment only if they share a row, and so a generation.
     let is_retry_row = named.is_some() && !(facts.counts_on && (facts.fresh || facts.counts_alone));
     let reused = || if is_retry_row { None } else { reuse_generation(out, facts, None) };
-    if let Some(life) = beside(facts).map(|entry| entry.life).or_else(endless).or_else(reused) {
-        return life;
+    if let Some(generation) = beside(facts).map(|entry| entry.life).or_else(endless).or_else(reused) {
+        return generation;
     }
     let named = named.filter(|_| is_retry_row || unexpired(object, facts.wall_ms) < NAMED_GENERATIONS_MAX);
     // A generation that has expired since the first attempt must not restart.
     let named = named.map(|op_id| Generation(hash64(&op_id.0) | 1));
-    match named.filter(|life| !object.rows.contains_key(&Path::deadline(*life))) {
-        Some(life) if !facts.fresh => rejoin_generation(out, facts, life),
-        Some(life) => start_generation(out, object, life),
-        None => start_generation(out, object, out.new_life()),
+    match named.filter(|generation| !object.rows.contains_key(&Path::deadline(*generation))) {
+        Some(generation) if !facts.fresh => rejoin_generation(out, facts, generation),
+        Some(generation) => start_generation(out, object, generation),
+        None => start_generation(out, object, out.new_generation()),
     }
 }
 
@@ -143,7 +144,7 @@ pub fn beside(facts: &Facts) -> Option<Entry> {
 /// entry whose expiry the write adopts.
 pub fn basis(facts: &Facts, delta: &Delta) -> Basis {
     let object = facts.object;
-    let stamp_of = |life| match object.rows.get(&Path::deadline(life)) {
+    let stamp_of = |generation| match object.rows.get(&Path::deadline(generation)) {
         Some(Row::Deadline(deadline)) => Some(deadline.stamp),
         _ => None,
     };
@@ -153,34 +154,38 @@ pub fn basis(facts: &Facts, delta: &Delta) -> Basis {
         Some(Row::Counter { tally, .. }) if delta.counts() => tally.map(|tally| tally.added),
         _ => None,
     };
-    let Some(life) = delta.life().filter(|_| object.deadlines().next().is_some()) else {
+    let Some(generation) = delta.generation().filter(|_| object.deadlines().next().is_some()) else {
         return Basis { added, ..Basis::default() };
     };
-    Basis { deadline: stamp_of(life), beside: beside().filter(|entry| entry.life == life).map(Box::new), added }
+    Basis {
+        deadline: stamp_of(generation),
+        beside: beside().filter(|entry| entry.life == generation).map(Box::new),
+        added,
+    }
 }
 
-fn start_generation(out: &mut Mutations, object: &Object, life: Generation) -> Generation {
+fn start_generation(out: &mut Mutations, object: &Object, generation: Generation) -> Generation {
     let stamp = out.mint.stamp;
-    out.put(Path::deadline(life), object, Put::Deadline { stamp, at_ms: None });
-    life
+    out.put(Path::deadline(generation), object, Put::Deadline { stamp, at_ms: None });
+    generation
 }
 
-/// Starts the TTL generation `life` (a group of entries that expire together) for a possible retry. An earlier attempt
-/// may have started `life` already, and a TTL may have been set on it since; that TTL must not be overwritten.
+/// Starts a TTL generation (a group of entries that expire together) for a possible retry. An earlier attempt
+/// may have started the generation already, and a TTL may have been set on it since; that TTL must not be overwritten.
 ///
 /// The generation needs an expiry row, because a read of only the key's first rows finds the generation by that row.
-/// The row's timestamp is just before the previous generation's expiry, so any TTL set on `life` overrides it.
-fn rejoin_generation(out: &mut Mutations, facts: &Facts, life: Generation) -> Generation {
+/// The row's timestamp is just before the previous generation's expiry, so any TTL set on `generation` overrides it.
+fn rejoin_generation(out: &mut Mutations, facts: &Facts, generation: Generation) -> Generation {
     let Facts { object, wall_ms, .. } = *facts;
     // While another generation has yet to expire, reads look past the first rows anyway. The row would then only make the
     // owners report a misplaced write, and send this generation's entries back to the one that expires.
     if object.will_end(wall_ms) {
-        return life;
+        return generation;
     }
     let ended_ms = object.deadlines().filter_map(|(_, at_ms)| at_ms).max();
     let hlc = Hlc::from_wall_ms(ended_ms.unwrap_or(0).saturating_sub(1));
-    out.put(Path::deadline(life), object, Put::Deadline { stamp: Stamp { hlc, ..out.mint.stamp }, at_ms: None });
-    life
+    out.put(Path::deadline(generation), object, Put::Deadline { stamp: Stamp { hlc, ..out.mint.stamp }, at_ms: None });
+    generation
 }
 
 pub(super) fn set_deadline(
@@ -201,21 +206,24 @@ pub(super) fn set_deadline(
     };
     if holds {
         let stamp = out.mint.stamp;
-        let mut lives = lives(object, wall_ms);
+        let mut generations = generations(object, wall_ms);
         // A bounded probe may have been filled by expired rows, and so may have missed the rows of a live generation.
         if facts.is_short && facts.planted != InjectedBug::GenerationsUnordered {
-            let unseen = object.deadlines().filter(|(life, at_ms)| at_ms.is_none() && !lives.contains(life));
-            let unseen: Vec<Generation> = unseen.map(|(life, _)| life).collect();
-            lives.extend(unseen);
+            let unseen =
+                object.deadlines().filter(|(generation, at_ms)| at_ms.is_none() && !generations.contains(generation));
+            let unseen: Vec<Generation> = unseen.map(|(generation, _)| generation).collect();
+            generations.extend(unseen);
         }
         // An empty generation keeps its earlier expiry. If every new TTL extended it, its row would never be collected.
         if !facts.is_short {
-            let stands = |life| object.visible_entries(wall_ms).any(|entry| entry.life == life);
+            let stands = |generation| object.visible_entries(wall_ms).any(|entry| entry.life == generation);
             let is_sooner = |ends_ms| at_ms.is_some_and(|at_ms| at_ms < ends_ms);
-            lives.retain(|life| stands(*life) || object.deadline_of(*life, None).is_none_or(is_sooner));
+            generations.retain(|generation| {
+                stands(*generation) || object.deadline_of(*generation, None).is_none_or(is_sooner)
+            });
         }
-        for life in lives {
-            out.put(Path::deadline(life), object, Put::Deadline { stamp, at_ms });
+        for generation in generations {
+            out.put(Path::deadline(generation), object, Put::Deadline { stamp, at_ms });
         }
     }
     holds
@@ -223,28 +231,28 @@ pub(super) fn set_deadline(
 
 /// Returns the key's unexpired TTL generations (groups of entries that expire together) that may have live entries. For
 /// a collection that is all of them, because `object` may hold only the first entries.
-fn lives(object: &Object, wall_ms: u64) -> Vec<Generation> {
-    let mut lives: Vec<Generation> = object.visible_entries(wall_ms).map(|entry| entry.life).collect();
+fn generations(object: &Object, wall_ms: u64) -> Vec<Generation> {
+    let mut generations: Vec<Generation> = object.visible_entries(wall_ms).map(|entry| entry.life).collect();
     let alone = [Component::Register, Component::Counter, Component::Retry];
     let collection = object.visible_entries(wall_ms).any(|entry| !alone.contains(&entry.path.component));
     if collection {
-        lives.push(Generation(0));
-        lives.extend(object.deadlines().map(|(life, _)| life));
+        generations.push(Generation(0));
+        generations.extend(object.deadlines().map(|(generation, _)| generation));
     }
-    lives.sort_unstable();
-    lives.dedup();
-    lives.retain(|life| object.is_alive(*life, None, wall_ms));
-    lives
+    generations.sort_unstable();
+    generations.dedup();
+    generations.retain(|generation| object.is_alive(*generation, None, wall_ms));
+    generations
 }
 
 /// Returns the key's expiry time: the latest among its live entries, or `None` if one of them has no TTL.
 pub(super) fn deadline(object: &Object, wall_ms: u64) -> Option<u64> {
     let mut latest = None;
-    let is_visible = |life| object.visible_entries(wall_ms).any(|entry| entry.life == life);
-    for life in lives(object, wall_ms) {
-        match object.deadline_of(life, None) {
+    let is_visible = |generation| object.visible_entries(wall_ms).any(|entry| entry.life == generation);
+    for generation in generations(object, wall_ms) {
+        match object.deadline_of(generation, None) {
             // Ignore an empty generation without a TTL. Generation 0 of a collection often is one.
-            None if object.deadlines().next().is_some() && !is_visible(life) => {}
+            None if object.deadlines().next().is_some() && !is_visible(generation) => {}
             None => return None,
             Some(at_ms) => latest = latest.max(Some(at_ms)),
         }

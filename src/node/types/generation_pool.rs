@@ -49,8 +49,8 @@ impl<'a> GenerationPool<'a> {
     }
 
     /// Turns the number of a new generation into one that belongs to this pool.
-    pub fn adopt(&self, life: Generation) -> Generation {
-        Generation(life.0 & !TAG_BITS | self.tag)
+    pub fn adopt(&self, generation: Generation) -> Generation {
+        Generation(generation.0 & !TAG_BITS | self.tag)
     }
 
     /// Returns a generation to reuse for a key that has no live entries, or whose entries the write replaces.
@@ -61,11 +61,13 @@ impl<'a> GenerationPool<'a> {
         let rows = object.of(Component::Deadline);
         let agreed = rows.filter(|(path, row)| self.probed.is_none_or(|probed| probed.rows.get(path) == Some(row)));
         let mut own: Vec<_> = agreed
-            .filter_map(|(path, row)| Some((Reverse(row.stamp()), path.life()?)))
-            .filter(|(_, life)| life.0 & TAG_BITS == self.tag && object.is_alive(*life, None, wall_ms))
+            .filter_map(|(path, row)| Some((Reverse(row.stamp()), path.generation()?)))
+            .filter(|(_, generation)| {
+                generation.0 & TAG_BITS == self.tag && object.is_alive(*generation, None, wall_ms)
+            })
             .collect();
         own.sort_unstable();
-        let is_empty = |life: &Generation| object.visible_entries(wall_ms).all(|entry| entry.life != *life);
-        own.into_iter().map(|(_, life)| life).skip(1).find(is_empty)
+        let is_empty = |generation: &Generation| object.visible_entries(wall_ms).all(|entry| entry.life != *generation);
+        own.into_iter().map(|(_, generation)| generation).skip(1).find(is_empty)
     }
 }

@@ -90,14 +90,14 @@ impl DataType for HashOp<'_> {
         let has = |field: &Bytes| facts.object.text(Some(field), facts.wall_ms).is_some();
         match *self {
             Self::Set { fields, absent_only } => {
-                let life = generation_for_addition(out, facts, None);
+                let generation = generation_for_addition(out, facts, None);
                 let mut added = 0;
                 // If a field is listed several times, its last value wins.
                 for (field, value) in fields.iter().map(|(field, value)| (field, value)).collect::<BTreeMap<_, _>>() {
                     let is_new = !has(field);
                     added += i64::from(is_new);
                     if is_new || !absent_only {
-                        out.put_field(facts.object, field, life, value.clone());
+                        out.put_field(facts.object, field, generation, value.clone());
                     }
                 }
                 return Ok(Reply::Integer(added));
@@ -149,7 +149,7 @@ pub(super) fn check_names<'a>(fields: impl IntoIterator<Item = &'a Bytes>) -> Re
 /// Writes fields of a sorted set or HyperLogLog. Unlike `HSET`, it creates no expiry row if `values` is empty.
 pub(super) fn write_fields(out: &mut Mutations, facts: &Facts, values: BTreeMap<Bytes, Bytes>) {
     if !values.is_empty() {
-        let life = generation_for_addition(out, facts, None);
-        values.into_iter().for_each(|(field, payload)| out.put_field(facts.object, &field, life, payload));
+        let generation = generation_for_addition(out, facts, None);
+        values.into_iter().for_each(|(field, payload)| out.put_field(facts.object, &field, generation, payload));
     }
 }

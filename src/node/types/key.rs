@@ -38,7 +38,7 @@ impl DataType for KeyOp {
         // A live row of one data type reveals nothing about the other types.
         let sees_nothing = || !object.is_visible(wall_ms) || *self == Self::Types && hides_some(object, wall_ms);
         // The probed rows may all have expired while later rows are live, provided that any generation is live.
-        let goes_on = || object.will_end(wall_ms) || object.endless_life().is_some();
+        let goes_on = || object.will_end(wall_ms) || object.endless_generation().is_some();
         let is_inconclusive = || more && sees_nothing() && goes_on() || may_be_reset(object, wall_ms);
         (self.scope(reach) == Scope::Glance && is_inconclusive()).then_some(Reach::Whole)
     }

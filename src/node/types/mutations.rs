@@ -41,9 +41,9 @@ impl<'a> Mutations<'a> {
         self.push(vec![Effect { path, removes, put: Some(put) }]);
     }
 
-    /// Writes the value of a field in the TTL generation `life`, and resets the increments that the value replaces.
-    pub fn put_field(&mut self, object: &Object, field: &Bytes, life: Generation, payload: Bytes) {
-        let put = Put::Field { stamp: self.mint.stamp, life, payload };
+    /// Writes the value of a field in a TTL generation, and resets the increments that the value replaces.
+    pub fn put_field(&mut self, object: &Object, field: &Bytes, generation: Generation, payload: Bytes) {
+        let put = Put::Field { stamp: self.mint.stamp, life: generation, payload };
         self.put(Path::new(Component::Field, field.clone()), object, put);
         self.floors(object.counts_of(field).filter_map(|(path, row)| Effect::reset(path, row)).collect());
     }
@@ -114,8 +114,8 @@ impl<'a> Mutations<'a> {
 
     /// Returns a number, unique to this write, for a new TTL generation (the part of a key's history that shares one
     /// expiry).
-    pub fn new_life(&self) -> Generation {
-        let life = started_at(self.mint.stamp);
-        self.pool.map_or(life, |pool| pool.adopt(life))
+    pub fn new_generation(&self) -> Generation {
+        let generation = started_at(self.mint.stamp);
+        self.pool.map_or(generation, |pool| pool.adopt(generation))
     }
 }

@@ -121,8 +121,9 @@ impl DataType for SetOp<'_> {
         let reply = self.answer(&facts.found());
         match (*self, &reply) {
             (Self::Add(members), _) => {
-                let life = generation_for_addition(out, facts, None);
-                distinct(members).for_each(|member| out.put(path(member), facts.object, Put::Birth { life }));
+                let generation = generation_for_addition(out, facts, None);
+                distinct(members)
+                    .for_each(|member| out.put(path(member), facts.object, Put::Birth { life: generation }));
             }
             (Self::Remove(members), _) => out.remove(distinct(members).map(path).collect(), facts.object),
             (Self::Pick { .. }, Reply::Members(picked)) => out.remove(picked.iter().map(path).collect(), facts.object),

@@ -47,9 +47,9 @@ impl DataType for SiblingsOp<'_> {
         if count > siblings_max {
             return Err(RequestError::TooManySiblings { count, limit: siblings_max });
         }
-        let life = generation_for_addition(out, facts, None);
+        let generation = generation_for_addition(out, facts, None);
         let dot = out.mint.dot();
-        let put = Some(Put::Sibling { life, payload: value.clone() });
+        let put = Some(Put::Sibling { life: generation, payload: value.clone() });
         // Add the new sibling first: a replica with only this mutation shows an extra sibling, never a missing one.
         out.list.push(Mutation { dot, effects: vec![Effect { path: path(dot), removes: Vec::new(), put }] });
         let effects =

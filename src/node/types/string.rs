@@ -109,12 +109,14 @@ impl DataType for StringOp<'_> {
 fn set(out: &mut Mutations, facts: &Facts, value: Bytes, expiry: SetExpiry) {
     let Facts { object, wall_ms, .. } = *facts;
     let register = object.register(None, wall_ms);
-    let counted = object.tallies(None, wall_ms).next().and_then(|(path, ..)| path.life());
+    let counted = object.tallies(None, wall_ms).next().and_then(|(path, ..)| path.generation());
     let kept = match register {
         Some(register) => Some((register.life, object.deadline_of(register.life, register.deadline_ms))),
-        None => counted.map(|life| (life, object.deadline_of(life, None).filter(|_| life != Generation(0)))),
+        None => counted.map(|generation| {
+            (generation, object.deadline_of(generation, None).filter(|_| generation != Generation(0)))
+        }),
     };
-    let (life, deadline_ms) = match (expiry, kept) {
+    let (generation, deadline_ms) = match (expiry, kept) {
         (SetExpiry::Keep, Some(kept)) => kept,
         (SetExpiry::At(at_ms), _) => generation_for_value(out, facts, Some(at_ms)),
         // The replaced value may have been of another type.
@@ -122,7 +124,7 @@ fn set(out: &mut Mutations, facts: &Facts, value: Bytes, expiry: SetExpiry) {
         (SetExpiry::Never, _) => generation_for_value(out, facts, None),
     };
     let stamp = out.mint.stamp;
-    let put = Put::Register { stamp, life, deadline_ms, payload: Some(value) };
+    let put = Put::Register { stamp, life: generation, deadline_ms, payload: Some(value) };
     out.put(Path::new(Component::Register, Bytes::new()), object, put);
     let floors = [Component::Counter, Component::Retry]
         .into_iter()

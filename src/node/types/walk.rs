@@ -142,5 +142,9 @@ impl Walk {
 
 /// Returns the TTL generations that have expired according to the expiry rows of `object`.
 pub(super) fn expired_generations(object: &Object, wall_ms: u64) -> Vec<Generation> {
-    object.deadlines().map(|(life, _)| life).filter(|life| !object.is_alive(*life, None, wall_ms)).collect()
+    object
+        .deadlines()
+        .map(|(generation, _)| generation)
+        .filter(|generation| !object.is_alive(*generation, None, wall_ms))
+        .collect()
 }

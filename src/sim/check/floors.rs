@@ -37,8 +37,8 @@ use crate::wire::codec;
 /// module): no older write can still appear, and every owner has applied the existing ones. `since_us` is when its GC
 /// round started.
 pub fn cut(world: &World, at: usize, partition: Partition, cut: &GcBounds, since_us: u64) -> Result<(), String> {
-    let ghost = &world.ghost;
-    let forgot = |node: usize| ghost.forgot_since(node, since_us);
+    let oracle = &world.ghost;
+    let forgot = |node: usize| oracle.forgot_since(node, since_us);
     let view = world.view_of_shard(at, partition);
     // A node that lost its record collects by a layout that the others have left.
     if view.epoch() < world.placement().settled() {
@@ -51,19 +51,19 @@ pub fn cut(world: &World, at: usize, partition: Partition, cut: &GcBounds, since
     };
     let fenced = fences_of(at);
     let circle = all.clone().filter(|member| !view.is_outside_circle(partition, world.nodes[*member].id));
-    for member in circle.filter(|member| ghost.promised(*member, partition) < cut.floor && !forgot(*member)) {
+    for member in circle.filter(|member| oracle.promised(*member, partition) < cut.floor && !forgot(*member)) {
         let id = world.nodes[member].id;
         let mut others = all.clone().filter(|other| !fenced.contains(&world.nodes[*other].id) && !forgot(*other));
         if let Some(other) = others.find(|other| *other != member && !fences_of(*other).contains(&id)) {
             return Err(format!(
                 "node {at} collects below {:?} of {partition:?}; node {member} has promised {:?} and is not fenced by node {other}",
                 cut.floor,
-                ghost.promised(member, partition)
+                oracle.promised(member, partition)
             ));
         }
     }
     let asked: Vec<usize> = all.filter(|member| !fenced.contains(&world.nodes[*member].id)).collect();
-    let missing: Vec<_> = ghost
+    let missing: Vec<_> = oracle
         .made_below(partition, cut.floor)
         .filter(|_| !asked.iter().any(|member| forgot(*member)))
         .filter(|(dot, minter)| !cut.target.contains(*dot) && asked.contains(minter))

@@ -134,6 +134,7 @@ pub struct World {
     pub(crate) moves: Option<Moves>,
     pub history: History,
     pub(crate) levels: Levels,
+    /// The oracle: a record of what each node has applied, synced and lost, which only the checkers read.
     pub ghost: Oracle,
     pub coverage: BTreeMap<String, u64>,
     pub trace: Trace,

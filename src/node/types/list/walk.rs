@@ -118,7 +118,8 @@ impl ListWalk {
         };
         // The merge drops a generation that one owner has garbage-collected, but another owner may still count it.
         let mut expired = expired_generations(&std::mem::take(&mut self.reported), wall_ms);
-        expired.retain(|life| *life != Generation(0) && !rows.rows.contains_key(&Path::deadline(*life)));
+        expired
+            .retain(|generation| *generation != Generation(0) && !rows.rows.contains_key(&Path::deadline(*generation)));
         expired.extend(expired_generations(evaluated, wall_ms));
         expired.sort_unstable();
         if expired != self.stretch.expired {
