@@ -61,8 +61,8 @@ impl Choices {
         }
     }
 
-    /// Returns the choices of a request whose sender does not say which options it has named: those that differ from the default.
-    /// A strict quorum promises something only together with its levels, so it names them too.
+    /// Infers which options a request has set, if its sender does not list them: those that differ from the default. A request for
+    /// a strict quorum also counts as setting both levels, because its guarantee depends on them.
     pub fn implied(asked: Consistency) -> Self {
         let usual = Consistency::default();
         Self {

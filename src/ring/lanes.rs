@@ -107,7 +107,7 @@ impl LaneShare {
         self.map.dealt.as_ref().map_or(self.map.count, |dealt| dealt.len() as u16)
     }
 
-    /// Returns a number that tells the division apart from others. Without dealing, it is the number of lanes.
+    /// Returns a hash of the assignment of partitions to lanes, or the number of lanes if there is no explicit assignment.
     pub(crate) fn fingerprint(&self) -> u16 {
         let hash = |dealt: &[u16]| hash64(&dealt.iter().flat_map(|lane| lane.to_be_bytes()).collect::<Vec<u8>>());
         self.map.dealt.as_deref().map_or(self.map.count, |dealt| hash(dealt) as u16 | 0x8000)

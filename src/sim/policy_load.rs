@@ -43,7 +43,7 @@ pub(crate) fn policies(plan: &Plan) -> BTreeMap<Policy, Choices> {
     all.map(|(prefix, choices)| (Policy::new(Namespace::default(), prefix), choices)).collect()
 }
 
-/// What a client sends with a request, and what it expects the request to get.
+/// The options that a simulated client sends with a request, and those that must apply after the key's policy is added.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Wish {
     pub own: Choices,

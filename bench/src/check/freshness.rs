@@ -16,7 +16,7 @@ pub(crate) struct Guarantees {
     pub serial: bool,
     pub session: bool,
     pub max_age: Option<Duration>,
-    /// The level for which a request settles, which voids what its replica counts promise.
+    /// The fallback level. With one, a read and a write may miss each other even if their levels add up to more than N.
     pub fallback: Option<Level>,
 }
 

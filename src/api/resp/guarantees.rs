@@ -110,7 +110,7 @@ impl Guarantees {
         self.session.is_some() || self.max_age_ms.is_some()
     }
 
-    /// Keeps a key's policy from giving reads a maximum age, because something depends on what they return.
+    /// Ignores the maximum age of a key's policy. A read whose result decides a write must not be stale.
     pub fn without_policy_age(self) -> Self {
         Self { own: Choices { max_age_ms: Choice::Off, ..self.own }, ..self }
     }

@@ -17,8 +17,8 @@ impl Shard {
         self.background.repair.snapshots.replay_pace = pace;
     }
 
-    /// Returns true if a replay keeps the shard from handling a peer's message, because the message asks what the replica
-    /// holds, repairs it, or advances a GC round or a vote.
+    /// Returns true if the shard must not handle a peer's message during a replay. Such a message reads or repairs the
+    /// replica, or advances a GC round or a vote.
     #[inline]
     pub(super) fn is_barred_by_replay(&self, message: &Message) -> bool {
         self.replica.is_replaying(message.partition())

@@ -81,7 +81,7 @@ pub fn cut(world: &World, at: usize, partition: Partition, cut: &GcBounds, since
     }
     for owner in view.owners(partition).filter_map(|owner| world.number_of(owner)) {
         let mut seen = read(world, owner, |disk| inspect(disk, partition)).seen;
-        // The owner applies these again before it answers anybody.
+        // The owner replays the writes of these dots before it answers any request, so they count as applied.
         for dot in read(world, owner, |disk| dots_in_marker(disk, partition)) {
             seen.insert(dot);
         }
