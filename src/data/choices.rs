@@ -1,4 +1,4 @@
-//! Consistency options of which any may be left open, and the policies that consist of them.
+//! Consistency options that may each be left unset (*open*), and the key policies that are built from them.
 
 use std::fmt;
 
@@ -88,7 +88,7 @@ impl Choices {
         }
     }
 
-    /// Returns the chosen replica counts, with the open ones taken from `default`.
+    /// Returns the chosen consistency, with the open options taken from `default`.
     pub fn consistency(self, default: Consistency) -> Consistency {
         Consistency {
             read: self.read.unwrap_or(default.read),

@@ -59,7 +59,8 @@ impl dyn Member + '_ {
         self.has_policies() && self.view().policies().iter().any(|policy| policy.rule != Rule::Serial)
     }
 
-    /// Completes a Redis or HTTP client's request, which has named its `own` options, from its key's policy and this node.
+    /// Fills in the options that a Redis or HTTP client has left open, from the key's policy and this node's settings.
+    /// `own` holds the options that the client has set.
     pub(crate) fn complete(&self, request: &mut Request, terms: &mut Terms, own: Choices) {
         let sources = Sources { own, fallback: self.fallback(), planted: self.injected_bug() };
         if self.has_policies() || sources.fallback.or(own.fallback.value()).is_some() {
@@ -77,7 +78,8 @@ impl dyn Member + '_ {
         (request.consistency, terms.fallback)
     }
 
-    /// Runs the request of a client that waits for its response. It has a proof if it has terms, or its key has a policy.
+    /// Runs the request of a client that waits for its response. The response has a proof if the request has terms, or
+    /// if its key has a policy.
     pub(crate) async fn submit_terms(
         &self,
         request: Request,

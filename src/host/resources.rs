@@ -66,7 +66,8 @@ impl Kernel<'_> {
     }
 }
 
-/// Returns a number of a group's file, or `None` if the file is missing or says that there is no limit (`max` or `-1`).
+/// Returns the number in field `at` of a control group's file, or `None` if the file is missing or says that there is
+/// no limit (`max` or `-1`).
 fn read(group: &Path, file: &str, at: usize) -> Option<u64> {
     number_at(&fs::read_to_string(group.join(file)).ok()?, at)
 }

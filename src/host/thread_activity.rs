@@ -1,4 +1,4 @@
-//! Asks the kernel whether a thread of this process computes, or waits for something other than a CPU.
+//! Asks the kernel whether a thread of this process is runnable, or is blocked on something other than a CPU.
 
 /// The kernel's ID of a thread. 0 stands for no thread.
 pub(super) type ThreadId = i32;

@@ -41,7 +41,7 @@ pub(crate) fn apply(view: &View, request: &mut Request, terms: &mut Terms, sourc
         }
         return;
     }
-    // A request that says how consistent it must be settles for less only if it says that too.
+    // A request that sets its own consistency options inherits no fallback level. It must set that level itself.
     let inherited = match own.names_replicas() || terms.max_age_ms.is_some() {
         true => Choice::Off,
         false => chosen.fallback.or(sources.fallback.into()),
@@ -62,10 +62,12 @@ pub(crate) fn apply(view: &View, request: &mut Request, terms: &mut Terms, sourc
     }
 }
 
-/// Returns the request's `own` options over those of its `policy`, over the defaults that it has.
+/// Merges three sources of options, in order of precedence: the request's `own` options, those of its `policy`, and the
+/// defaults in `request.consistency`.
 ///
-/// An option can contradict the write level of another source, such as a node's `DURABLE quorum` and a policy's `WRITE one`. The
-/// option of the later source then gives way as far as it must, and nothing else changes.
+/// An option can contradict the write level of another source, such as a node's `DURABLE quorum` and a policy's
+/// `WRITE one`. The option of the source with lower precedence is then adjusted just enough to resolve the conflict,
+/// and nothing else changes.
 fn combine(own: Choices, policy: Choices, request: &Request, replicas: u8) -> Consistency {
     let mut all = own.or(policy).consistency(request.consistency);
     let source = |names: fn(&Choices) -> bool| [own, policy].iter().position(names).unwrap_or(2);

@@ -1,4 +1,4 @@
-//! Decides when a node that has started lets a rollout go on to the next node.
+//! Decides when a restarted node has caught up, so that a rolling restart may continue with the next node.
 //!
 //! The next step of a rollout may destroy another node's disk. The started node must therefore hold everything that
 //! the other owners can give it: rows, operation IDs, serial votes, users and its vote on the cluster record.

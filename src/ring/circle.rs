@@ -1,7 +1,8 @@
 //! Limits the nodes that may hold a partition's undelivered writes, so that garbage collection need not ask every member.
 //!
 //! A partition's *circle* is its owners and its fallback nodes. By default every other member is a fallback node. With
-//! [`Fallbacks::Circle`], only the first N in the preference list are, for N replicas, and the rest only forward requests.
+//! [`Fallbacks::Circle`], only the N members that follow the owners in the preference list are, for N replicas, and the
+//! rest only forward requests.
 //!
 //! A change of the setting runs through the last two phases of a layout change, during which no garbage is collected:
 //!

@@ -2,7 +2,8 @@
 //!
 //! A partition's lane is normally its number modulo the number of lanes. Two nodes then batch the same partitions, so a
 //! frame rarely splits. In a large cluster, a node owns so few partitions that this leaves some lanes empty and gives
-//! others several times their share. Such a node deals the partitions to its lanes instead, its own ones first.
+//! others several times their share. Such a node instead assigns (*deals*) the partitions to its lanes round-robin,
+//! starting with those that it owns.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -102,7 +103,8 @@ impl LaneShare {
         (0..partitions).map(Partition).filter(move |partition| share.contains(*partition))
     }
 
-    /// Returns a number modulo which equal partitions certainly share a lane, for peers that group their questions.
+    /// Returns a modulus such that partitions with the same remainder always share a lane. Peers use it to group their
+    /// freshness probes.
     pub(crate) fn modulus(&self) -> u16 {
         self.map.dealt.as_ref().map_or(self.map.count, |dealt| dealt.len() as u16)
     }

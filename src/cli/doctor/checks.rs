@@ -26,7 +26,7 @@ const DISK_WARNING_FACTOR: u64 = 4;
 const GC_WARNING_MS: u64 = 600_000;
 /// A node gets a warning when it lacks more writes than this. Under load every node lacks the latest few.
 const BEHIND_WARNING: u64 = 10_000;
-/// A link gets a warning when it has lately lost at least this share of its packets, in thousandths.
+/// A link gets a warning when it has recently lost at least this share of its packets, in thousandths.
 const LOSS_WARNING_PERMILLE: u64 = 50;
 /// A cluster with this many members gets a warning if it has no circles.
 const MEMBERS_WITHOUT_CIRCLES: usize = 16;

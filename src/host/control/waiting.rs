@@ -18,7 +18,7 @@ use crate::net::tls::Identity;
 const WAITING: &str = "it is empty, and waits for the other members before it founds or joins a cluster";
 /// The time that the last refusals get to reach their callers.
 const CLOSE_WAIT_MS: u64 = 200;
-/// The interval and the number of the checks whether the QUIC port is free again.
+/// The pause between two checks that the QUIC port is free again, and the maximum number of checks.
 const RELEASE_PAUSE: Duration = Duration::from_millis(20);
 const RELEASE_CHECKS: u32 = 500;
 

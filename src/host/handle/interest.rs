@@ -1,8 +1,9 @@
 //! Tells the other members which channels have subscribers here, so that a message goes only to the nodes that may want it.
 //!
-//! A node announces its [`Interest`] on each new link and after each change. A publisher skips a peer only if that peer's
-//! latest announcement since their link came up excludes the channel, so a missing announcement costs messages and loses none. `SUBSCRIBE` replies
-//! once the members have acknowledged an announcement that includes its channels.
+//! A node announces its [`Interest`] on each new link and after each change. A publisher skips a peer only if that
+//! peer's latest announcement since their link came up excludes the channel, so a missing announcement causes unneeded
+//! messages but loses none. `SUBSCRIBE` replies once the members have acknowledged an announcement that includes its
+//! channels.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -105,7 +106,8 @@ impl Handle {
         }
     }
 
-    /// Returns the responsive members that may skip this node on the word of an announcement before `number`.
+    /// Returns the responsive members that have not acknowledged announcement `number`, and so may still skip this node
+    /// because of an older one.
     fn unaware_of(&self, own: &Own, number: u64) -> Vec<NodeId> {
         let view = self.view();
         let is_awaited = |node: &NodeId| {
@@ -117,7 +119,8 @@ impl Handle {
         view.peers_of(self.me()).map(|member| member.id).filter(is_awaited).collect()
     }
 
-    /// Drops the channels that have had no subscriber for a while. Call this when a message has found none.
+    /// Drops the channels that have no subscriber now and have had no new subscription since the previous narrowing.
+    /// This runs at most once per [`LINGER_US`]. Call it when a message has found no subscriber.
     pub(super) fn narrow_interest(&self, current: impl FnOnce() -> Interest) {
         let (mut own, now_us) = (lock(&self.inner.interests.own), clock::mono_us());
         if own.narrowed_us + LINGER_US <= now_us {

@@ -278,7 +278,7 @@ impl Peers {
         peers.values().for_each(|peer| peer.sample_link(now_us));
     }
 
-    /// Returns the name of each member to which packets were lost lately, with the lost share in thousandths.
+    /// Returns the name of each member to which packets were recently lost, with the lost share in thousandths.
     pub(super) fn losses(&self) -> Vec<(String, u64)> {
         let peers = self.0.peers.read().expect("no code panics under the lock");
         let losses = peers.values().map(|peer| (peer.member.name.clone(), lock(&peer.loss).permille()));

@@ -111,7 +111,7 @@ pub(super) struct Links {
     pub accepted: Option<Link>,
     /// The number of links that closed while they were in use for sending.
     pub ended: u64,
-    /// Judges the link that is in use for sending.
+    /// Detects when the member stops answering on the link that is in use for sending.
     silence: Silence,
 }
 

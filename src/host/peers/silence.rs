@@ -1,8 +1,8 @@
 //! Detects a link on which the member no longer answers.
 //!
-//! QUIC's idle timeout does that only with frequent keep-alives, whose cost grows with the cluster. A link without traffic
-//! needs no verdict, so this module judges a link only while it carries packets. SWIM sends some to every member in turn,
-//! and every second to a member that is down.
+//! QUIC's idle timeout does that only with frequent keep-alives, whose cost grows with the cluster. A link without
+//! traffic needs no check, so this module monitors a link only while it carries packets. SWIM sends some to every
+//! member in turn, and every second to a member that is down.
 
 use crate::net::link::PathCounts;
 

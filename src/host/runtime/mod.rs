@@ -12,7 +12,7 @@ use simulated::Timer;
 
 pub(crate) type Sleep = Either<tokio::time::Sleep, Timer>;
 
-/// Starts a task that nobody waits for.
+/// Starts a detached task.
 pub(crate) fn spawn(future: impl Future<Output = ()> + Send + 'static) {
     match SimulatedProcess::current() {
         None => drop(crate::net::task::spawn(future)),
@@ -60,8 +60,8 @@ impl<T: Send + 'static> Thread<T> {
         Self { output, simulated: None }
     }
 
-    /// In a simulation, blocks until the thread has ended or `is_waiting` for its caller. The thread then takes no
-    /// simulated time, and a seed does not depend on its speed.
+    /// In a simulation, blocks until the thread has ended, or until `is_waiting` reports that the thread waits for its
+    /// caller. The thread then takes no simulated time, and the result of a seed does not depend on the thread's speed.
     pub fn keep_in_step(&self, is_waiting: impl Fn() -> bool) {
         while self.simulated.as_ref().is_some_and(|thread| !thread.is_finished()) && !is_waiting() {
             std::thread::yield_now();

@@ -13,7 +13,7 @@ use crate::data::clock::Now;
 use crate::host::clock;
 use crate::host::locks::lock_anyway as lock;
 
-/// Tasks that keep waking each other for this many polls never let time pass.
+/// The most polls in one run. Tasks that keep waking each other for longer are in a livelock, and the run panics.
 const POLLS_MAX: usize = 1_000_000;
 
 thread_local! {
@@ -28,7 +28,7 @@ pub(crate) struct SimulatedProcess(Arc<Mutex<State>>);
 struct State {
     tasks: BTreeMap<u64, BoxFuture<'static, ()>>,
     ready: BTreeSet<u64>,
-    /// By due time and number.
+    /// The wakers of the pending timers, by due time and timer number.
     timers: BTreeMap<(u64, u64), Waker>,
     next: u64,
 }
@@ -113,7 +113,7 @@ impl SimulatedProcess {
         lock(&self.0).tasks.is_empty()
     }
 
-    /// Drops all tasks, as a crash does. Those that their destructors start never run.
+    /// Drops all tasks, as a crash does. A task that one of their destructors spawns is dropped too, and never runs.
     pub fn kill(&self, now: Now) {
         let _entered = self.enter(now);
         while !self.is_finished() {

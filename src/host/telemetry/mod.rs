@@ -231,7 +231,7 @@ impl Telemetry {
         }
     }
 
-    /// Returns the keys that this node's clients have requested most often lately, hottest first.
+    /// Returns the keys that this node's clients have recently requested most often, hottest first.
     pub(crate) fn hot_keys(&self) -> Vec<HotKey> {
         lock(&self.hot_keys).hottest(clock::mono_us())
     }

@@ -1,8 +1,9 @@
 //! Wakes the clients that wait for an element of a list or sorted set.
 //!
-//! A node with a waiter announces the key's hash to all members. The node that answers a write to that key wakes one
-//! of the nodes that announced it, which wakes only its oldest waiter. The wake-up moves on to the next waiter, and then to
-//! the next node, until a waiter finds the key empty. A job thus costs the same, however many nodes wait.
+//! A node with a waiter announces the key's hash to all members. The node that answers a write to that key wakes one of
+//! the nodes that announced it, which wakes only its oldest waiter. The wake-up moves on to the next waiter, and then
+//! to the next node, until a waiter finds the key empty. This pass over the nodes is a *cycle*. A pushed element thus
+//! costs the same, however many nodes wait.
 //!
 //! A wake-up is only a hint: it may be lost or spurious, so the oldest waiter also polls, and no element depends on one.
 //!
@@ -92,7 +93,7 @@ impl Table {
         self.member.as_ref().is_none_or(|(_, view)| view.version() >= OUTCOMES_VERSION)
     }
 
-    /// Begins a cycle at one of the nodes that wait for a key, so that jobs spread over the nodes.
+    /// Begins a cycle at one of the nodes that wait for a key, so that the pushed elements are spread over the nodes.
     fn begin_cycle(&mut self, hash: u64) {
         self.quiet.remove(&hash);
         self.cycles += 1;
@@ -150,7 +151,7 @@ type Sender = Box<dyn Fn(NodeId, RelayMessage) + Send + Sync>;
 pub(crate) struct Wakeups {
     table: Mutex<Table>,
     sender: Option<Sender>,
-    /// False if no node waits for any key. Writes then take no lock.
+    /// False if no node waits for any key and this node remembers no empty key. Writes then take no lock.
     is_used: AtomicBool,
     pub polls: AtomicU64,
     pub restored: AtomicU64,
@@ -284,7 +285,8 @@ pub(super) fn send(peers: &Peers, to: NodeId, message: RelayMessage) {
     }
 }
 
-/// A waiter's place in the lines of its keys. Dropping it wakes the next waiter of each key that may have elements.
+/// A waiter's place in the wait queues of its keys. Dropping it wakes the next waiter of each key that may have
+/// elements.
 pub(crate) struct Place {
     wakeups: Arc<Wakeups>,
     arrival: u64,

@@ -81,7 +81,8 @@ pub(crate) struct Control {
     /// The highest round of any Paxos ballot that this node has seen in the vote on the next cluster record.
     highest_round: u64,
     command: Option<PendingCommand>,
-    /// While this node is a founder of a new cluster, the other founders that have lately reported that they can vote.
+    /// While this node is a founder of a new cluster, the other founders that have recently reported that they can
+    /// vote.
     founders: Option<BTreeSet<NodeId>>,
     /// The [`Record::salt`] that this node proposes for a new cluster.
     salt: u64,

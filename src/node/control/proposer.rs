@@ -115,7 +115,8 @@ impl Control {
             None => paxos::promise(&mut self.state.vote, ballot),
         }
         out.must_store = true;
-        // Leave the proposer time to finish. Survivors may repeat ordinary ballots in vain, which must not delay a recovery.
+        // Leave the proposer time to finish. Surviving members may keep repeating ordinary ballots that cannot reach a
+        // majority, and those ballots must not delay a recovery.
         if *quorum != Quorum::Majority || ballot.proposer == self.me || !self.wants_recovery() {
             self.propose_at_us = now_us + ballot_us(ballot) + self.draw() % ballot_us(ballot);
         }

@@ -1,4 +1,4 @@
-//! Keeps a node whose record lists no other member from taking itself for a cluster that has grown.
+//! Keeps a node whose record lists no other member from serving alone when its cluster has in fact grown.
 //!
 //! Such a node asks no peer, so it cannot tell a new cluster from the loss of its disk. Two rules cover the difference:
 //!

@@ -1,4 +1,5 @@
-//! Confirms an owner's copy of a key with one question, so that requests can run on it without a read phase of their own.
+//! Confirms in one round trip (a *question*) that an owner's copy of a key is up to date, so that requests can run on
+//! that copy without reading the other replicas.
 //!
 //! The owner asks the others for their causal contexts. If it has applied all dots of a quorum, then merging that quorum's
 //! rows would give its own. For example, n2 answers `A1..A7` and n1 has `A1..A9`, so n1 can count a set by itself.
@@ -25,7 +26,7 @@ use crate::storage::StoreError;
 use crate::wire::levels::LevelBody;
 use crate::wire::message::Ticket;
 
-/// A question takes at most one part in this many of its request's time.
+/// A question may last for its request's remaining time, divided by this number.
 const TIME_PARTS: u64 = 8;
 /// The commands of a transaction or script use a confirmation for this long. A slow script must notice other writes.
 const UNIT_US: u64 = 200_000;
@@ -67,7 +68,8 @@ enum Asker {
     Read,
     /// A first attempt. An owner that knows its operation ID gives no context.
     Write,
-    /// A possible retry, of whose earlier attempt any owner may know. It needs the context of every owner that it asks.
+    /// A possible retry. Any owner may know of an earlier attempt, so the retry needs the context of every owner that
+    /// it asks.
     Retry,
     /// The transaction or script with this ID.
     Unit(u64),
@@ -161,7 +163,8 @@ impl Confirmed {
 
     /// Returns true if the request's next read phase may use the local replica alone.
     ///
-    /// A write must have met every write that its acknowledgements could report, because it is not corrected afterwards.
+    /// A confirmed write is not corrected afterwards. The local replica must therefore already have every write that
+    /// the acknowledgements of its write quorum could report.
     fn serves(&self, cx: &mut RequestContext, running: &InFlightRequest) -> Result<bool, StoreError> {
         let [read, write] = quorums(cx, running);
         let state = cx.replica.state(cx.overlay, running.partition)?;
@@ -182,7 +185,7 @@ impl Question {
         if let Asker::Unit(id) = self.asked.by { Some(id) } else { None }
     }
 
-    /// Returns this owner, and those that have answered with dots that it has.
+    /// Returns acknowledgements for this owner, and for each owner whose reported context the local one covers.
     fn covered(&self, cx: &mut RequestContext) -> Result<NodeMap<Ack>, StoreError> {
         let is_trusting = cx.options.planted == InjectedBug::ContextsUncompared;
         let Some(seen) = cx.replica.complete_context(cx.overlay, self.partition)? else {

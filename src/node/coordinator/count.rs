@@ -12,8 +12,8 @@ use crate::storage::StoreError;
 const READ_ROWS_MAX: usize = 32;
 
 impl Coordinator {
-    /// Answers a count for which the local replica suffices. Returns the request if it must read the rows instead, which an
-    /// empty collection needs for the check of its type.
+    /// Answers a count for which the local replica suffices. Returns the request if it must read the rows instead. A
+    /// count of 0 needs that too, because the key may hold another data type.
     pub(super) fn count_locally(
         &mut self,
         cx: &mut RequestContext,

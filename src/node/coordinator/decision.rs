@@ -11,7 +11,7 @@ use crate::data::op::{Key, RequestError};
 use crate::node::injected_bugs::InjectedBug;
 use crate::storage::StoreError;
 
-/// A request waits for the decision during at most this many quarters of its time.
+/// A request waits for the decision for at most this many quarters of its timeout.
 const QUARTERS_MAX: u64 = 3;
 
 impl InFlightRequest {
@@ -61,7 +61,7 @@ impl Coordinator {
         Ok(Some(running))
     }
 
-    /// Makes the waiting requests due for whose partition, key and position `is_undecided` returns false.
+    /// Wakes each waiting request whose serial write is now decided, which `is_undecided` reports by returning false.
     pub(crate) fn resume_decided(&mut self, now_us: u64, is_undecided: impl Fn(Partition, &Key, u64) -> bool) {
         self.awaiting_decisions.retain(|ticket| {
             let Some(running) = self.running.get_mut(ticket) else { return false };

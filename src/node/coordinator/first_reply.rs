@@ -1,7 +1,7 @@
 //! Gives a retry the reply of the first attempt.
 //!
-//! The coordinator sends the reply (`node::replies`) beside the write, to the same nodes, and waits for no acknowledgement
-//! of it. A node that acknowledges the write therefore normally has the reply too.
+//! The coordinator sends the reply (`node::replies`) along with the write, to the same nodes, and waits for no
+//! acknowledgement of it. A node that acknowledges the write therefore normally has the reply too.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ pub(super) enum Keeping {
     Memory,
 }
 
-/// A request's part in keeping the first reply.
+/// A request's role for the first reply: it either stores that reply or looks it up.
 pub(super) enum FirstReply {
     /// The request is the first attempt that took effect, and this delta stores its reply.
     Stored(Arc<Delta>),
@@ -230,7 +230,8 @@ impl Coordinator {
             let others: Vec<NodeId> = self.other_members(cx, partition, &recall).collect();
             recall.awaited.extend(others);
         } else {
-            // The first attempt of a plain `SET` seldom stores a reply, and its retry must not wait for a silent owner.
+            // The first attempt of a plain `SET` seldom stores a reply, and its retry must not wait for an unresponsive
+            // owner.
             let owners = cx.view.owners(partition).filter(|_| !running.has_one_possible_reply());
             let nodes = owners.chain(recall.witnesses.iter());
             recall.awaited.extend(nodes.filter(|node| *node != me && cx.view.is_up(*node)));
@@ -355,7 +356,8 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Continues after a round whose answers are overdue. Only a silent owner ends the search.
+    /// Continues after a round whose answers are overdue. The search ends if the round asked the owners, and continues
+    /// if it asked the other members.
     pub(super) fn stop_awaiting_recall(
         &mut self,
         cx: &mut RequestContext,

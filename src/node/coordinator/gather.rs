@@ -75,8 +75,8 @@ impl Coordinator {
             && !running.has_max_age()
             && is_lagging(cx, partition)?;
         if is_lagging {
-            // The local rows are merged into the reply whoever else answers, and they alone satisfy the level. The read
-            // may therefore fall back to them even if it asks for owners only.
+            // The local rows are merged into the reply regardless of which other replicas answer, and they alone
+            // satisfy the level. The read may therefore fall back to them even if it asks for owners only.
             let sloppy = Consistency { owners_only: false, ..request.consistency };
             (quorum, strict) = (Quorum::read(&sloppy, owners(cx.view, partition), running.zone(cx)), false);
             cx.stats.add("lagging_reads_total", 1);

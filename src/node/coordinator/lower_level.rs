@@ -27,7 +27,8 @@ pub(super) enum LowerLevel {
         lowered: Consistency,
         patience: Patience,
     },
-    /// The request has settled. Its own level had `needed` this many answers.
+    /// The request has switched to its fallback level. `needed` is the number of answers that its original level
+    /// required.
     Taken {
         needed: u8,
     },
@@ -40,7 +41,7 @@ pub(super) enum Patience {
     UntilSilent,
     /// The request uses half of its remaining time, in which it also tries fallback nodes.
     Half,
-    /// An injected bug.
+    /// The request never settles while it waits. Only `InjectedBug::FallbacksTooLate` selects this.
     Endless,
 }
 
@@ -60,7 +61,7 @@ impl InFlightRequest {
     /// Returns true if the request should start again at its fallback level, instead of ending with `result`.
     #[inline]
     pub(super) fn falls_back_on(&self, result: &Result<Reply, RequestError>) -> bool {
-        // No level can make up for the writes of a session.
+        // A lower level does not help if the replicas lack writes that the request's session requires.
         self.may_fall_back() && matches!(result, Err(RequestError::Unavailable { .. })) && !self.is_refused_by_bounds()
     }
 
@@ -89,7 +90,8 @@ impl LowerLevel {
 }
 
 impl Coordinator {
-    /// Gives a new request its fallback level, and takes that at once if the nodes that are up cannot meet its own.
+    /// Gives a new request its fallback level, and switches to it at once if the nodes that are up cannot satisfy the
+    /// requested level.
     pub(super) fn offer_lower_level(
         &self,
         cx: &RequestContext,
@@ -149,7 +151,8 @@ impl Coordinator {
     ) -> Result<(), StoreError> {
         running.take_lower_level(cx);
         running.stage = Stage::Starting;
-        // An owner that has refused the higher level can serve the lower one. A silent owner would only take more time.
+        // An owner that has refused the higher level can serve the lower one. An unresponsive owner would only delay
+        // the request further.
         let is_routed = running.hold().is_some()
             || is_outsider(cx, running.partition)
             || running.unanswered_forward.is_none() && !cx.view.is_owner(running.partition, cx.options.me);

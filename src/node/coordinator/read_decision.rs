@@ -71,8 +71,8 @@ pub(super) fn merge_replies(
         ..
     } = reads;
     running.receipt.acks = acks.values().cloned().collect();
-    // A pre-read that fallback nodes made up may have missed an acknowledged write. A majority of the owners misses
-    // no write at `quorum` or `all`, even if the read level asked for more.
+    // A pre-read whose quorum needed fallback nodes may have missed an acknowledged write. A majority of the owners
+    // misses no write at `quorum` or `all`, even if the read level asked for more.
     let owners = acks.values().filter(|ack| ack.stand_in_for.is_none()).count();
     let intersects =
         matches!(running.request.consistency.write, Level::Quorum | Level::All) && owners > cx.view.owner_count() / 2;

@@ -7,7 +7,8 @@ pub(super) enum Purpose {
     Write,
     /// A write that must get a later timestamp than every write that a majority has acknowledged.
     Order,
-    /// A write that has met a doubtful local value, and checks it against the other replicas.
+    /// A write that has found an unsuitable local value, such as a string that is not a number, and checks it against
+    /// the other replicas.
     Recheck,
     /// A write that looks for a live entry whose expiry it can adopt.
     Anchor,
@@ -30,9 +31,10 @@ pub(super) struct ReadPlan {
     pub asks_others: bool,
     /// True if the request asks for an earlier attempt, of which any owner may know, whatever the consistency level.
     pub finds_prior_attempt: bool,
-    /// True if the request goes on even if too few replicas answer.
+    /// True if the request continues even if too few replicas answer.
     pub is_best_effort: bool,
-    /// True if the search for an earlier attempt meets every write at the request's level, and every majority write.
+    /// True if the search for an earlier attempt intersects every write quorum at the request's level, and every
+    /// majority.
     pub meets_all_writes: bool,
 }
 

@@ -1,8 +1,9 @@
-//! Lets a script go on while its writes replicate, so that all of them share one round trip.
+//! Lets a script continue while its writes replicate, so that all of them share one round trip.
 //!
-//! A write on a confirmed copy is final unless its expiry is in doubt, so its reply is known as soon as the owner has stored it. The
-//! owner sends that reply at once, and keeps the outcome of the replication. The script's driver collects the outcomes with `Settle` before it
-//! answers its client. The key's next unit need not wait for them.
+//! A write on a confirmed copy is final unless its expiry is in doubt, so its reply is known as soon as the owner has
+//! stored it. The owner sends that reply at once, and keeps the outcome of the replication. The node that runs the
+//! script (its *driver*) collects the outcomes with `Settle` before it answers its client. The key's next unit need not
+//! wait for them.
 
 use std::collections::BTreeMap;
 
@@ -14,13 +15,14 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
 
-/// A unit with this many writes in flight waits for its next one, so that a long script cannot outrun the replication.
+/// A unit with this many writes in flight waits for the replication of its next write, so that a long script cannot
+/// outrun the replication.
 const OPEN_MAX: u32 = 64;
 /// The most units whose outcomes one shard keeps. At that limit it drops those that no driver has collected within `KEPT_US`.
 const UNITS_MAX: usize = 4_096;
 const KEPT_US: u64 = 60_000_000;
 
-/// A request's part in the deferral.
+/// Whether a write may be answered before it is replicated, and whether it has been.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Deferral {
     #[default]

@@ -1,4 +1,4 @@
-//! Confirms a key for a transaction or script before the unit has the key's turn.
+//! Confirms a key (see `confirmation`) for a transaction or script (a *unit*) before the unit holds the key's lock.
 //!
 //! The units that wait for a busy key thus ask at the same time, and none holds the key for that round trip. A confirmation is
 //! valid for a unit if its question was sent after the unit had arrived at any node.

@@ -4,8 +4,8 @@
 //! the steps share one round trip. A transaction's first group begins with the steps that take its keys, and its last step
 //! releases them. A short transaction therefore holds no key while a message travels.
 //!
-//! The owner declines a step that arrives out of order or finds no confirmation. It also declines all steps after one that
-//! has failed. The driver sends those again.
+//! The owner declines a step that arrives out of order or finds no confirmation. It also declines all steps after one
+//! that has failed. The node that runs the transaction (its *driver*) sends those again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -20,13 +20,14 @@ use crate::wire::unit::{Action, Claim, Hold, Place};
 
 /// The error text of a step that has not run. Nodes match on it: never change it.
 const DECLINED: &str = "the command must wait for the one before it";
-/// A group waits for its keys during at most one part in this many of its time, so that its writes stay first attempts.
+/// A group waits for its keys for at most its timeout divided by this number, so that its writes still count as first
+/// attempts.
 const TIME_PARTS: u64 = 8;
 /// The most transactions whose groups one shard tracks. At that limit it forgets those that were idle for `KEPT_US`.
 const UNITS_MAX: usize = 16_384;
 const KEPT_US: u64 = 10_000_000;
 
-/// A request's part in its group.
+/// A request's position, task and progress within its group.
 #[derive(Clone, Copy)]
 pub(super) struct Step {
     hold: Hold,
@@ -64,7 +65,7 @@ impl Step {
 struct Group {
     /// The highest number of any step that has arrived.
     number: Option<u32>,
-    /// True while the group takes the step with the next number.
+    /// True while the group accepts the step with the next number.
     is_open: bool,
     /// True from the start of a step until no other waits.
     is_busy: bool,
@@ -116,7 +117,7 @@ impl Groups {
         }
     }
 
-    /// Returns the group of `unit`, unless the shard has no room for it.
+    /// Returns the group of `unit`, unless the group is new and the shard already tracks [`UNITS_MAX`] groups.
     fn of(&mut self, unit: u64, now_us: u64) -> Option<&mut Group> {
         if self.by_unit.len() >= UNITS_MAX {
             self.by_unit.retain(|_, group| group.is_busy || now_us < group.arrived_us + KEPT_US);
@@ -248,7 +249,8 @@ impl Coordinator {
         self.finish(cx, running, Err(RequestError::Overloaded(DECLINED.into())))
     }
 
-    /// Ends the step of a finished request. An expiry in `result` goes back to the time at which the driver sent the step.
+    /// Ends the step of a finished request. For a timed step, subtracts the group's delay from an expiry in `result`,
+    /// so that the expiry is relative to the time at which the driver sent the step.
     pub(super) fn finish_step(
         &mut self,
         running: &mut InFlightRequest,

@@ -1,8 +1,8 @@
 //! Finds the writes that a confirmed copy has and the confirming owners lack, where a new write depends on them.
 //!
-//! A read phase shows such a difference in its replies. A confirmation shows only the dots, so the log supplies the rest. For
-//! example, n1 has just removed `a`, and a second `LTRIM` finds nothing to remove. That `LTRIM` must not be acknowledged before
-//! a quorum has lost `a`, so it sends the removal again.
+//! A read phase shows such a difference in its replies. A confirmation shows only the dots, so the log supplies the
+//! rest. For example, n1 has just removed `a`, and a second `LTRIM` finds nothing to remove. That `LTRIM` must not be
+//! acknowledged before a quorum has removed `a`, so it sends the removal again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,7 +70,8 @@ fn entries(
     let dots: Vec<Interval> = dots.filter(|one| one.first <= one.last).collect();
     let mut entries: Vec<(Dot, LogEntry)> = Vec::new();
     let visit = |entry: LogEntry, dot: Dot| {
-        // An empty mutation marks the one before it as a repetition. Repeating those would never end on a busy key.
+        // An empty mutation marks the one before it as a repetition of earlier removals. This write skips such
+        // repetitions, because on a busy key each would otherwise cause another.
         let is_before = |(at, before): &mut (Dot, LogEntry)| {
             before.made == entry.made && Dot { counter: at.counter + 1, ..*at } == dot
         };

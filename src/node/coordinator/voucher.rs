@@ -4,8 +4,9 @@
 //! first owner sends its reply ahead of the write, and the forwarding owner passes that reply on once it has stored the write. For
 //! example, an `LPOP` that n2 forwards to n1 then takes one round trip, and not three.
 //!
-//! A voucher cannot show whether its sender has since retried the write elsewhere, so it counts only while it is certainly young.
-//! Clocks prove nothing here. A voucher that contains a dot which the first owner made 30 ms ago is at most 30 ms old.
+//! A voucher cannot show whether its sender has since retried the write elsewhere, so it is valid only while it is
+//! provably recent. The proof compares no clocks of different nodes. A voucher that contains a dot which the first
+//! owner made 30 ms ago is at most 30 ms old.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,7 +23,8 @@ use crate::storage::StoreError;
 use crate::wire::levels::{EarlyReply, LevelBody};
 use crate::wire::message::Ticket;
 
-/// A voucher counts for this long, or for a quarter of its request's timeout. No sender retries that soon.
+/// A voucher is valid for this long, or for a quarter of its request's timeout if that is less. No sender retries that
+/// soon.
 const YOUNG_US: u64 = 2 * AWAITED_US;
 /// The least time between two remembered dots of a partition.
 const SPACING_US: u64 = 5_000;
@@ -59,8 +61,9 @@ impl Vouchers {
 }
 
 impl InFlightRequest {
-    /// Returns true for a write with a pre-read, outside any transaction, script or session. A write such as `HSETNX` takes none,
-    /// because the other owners may have to correct the expiry that it adopts from another write in flight.
+    /// Returns true for a write with a pre-read, outside any transaction, script or session. A write such as `HSETNX`
+    /// takes no voucher, because the other owners may have to correct the expiry that it adopts from another write in
+    /// flight.
     fn takes_voucher(&self) -> bool {
         self.needs.has_pre_read()
             && !self.needs.is_relocatable()

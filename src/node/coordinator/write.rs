@@ -159,7 +159,8 @@ impl Coordinator {
         let lags = needs.replaces() && !(knows_all() && is_checked);
         let pool = (owner && with_expiry.will_end(wall_ms)).then(|| {
             let probed = if let ProbeState::Done(probed) = &running.probe.state { Some(probed) } else { None };
-            // An owner is often unreachable before the view shows it, and each such silence gets its own pool.
+            // An owner is often unreachable before the view shows it, and each such outage gets its own pool of TTL
+            // generations.
             let silence = if knows_all() { 0 } else { self.peers.silences_ended + 1 };
             GenerationPool::new([cx.replica.incarnation.0, self.view_number, silence], cx.view.version(), probed)
         });
@@ -285,7 +286,8 @@ impl Coordinator {
             }
         }
         self.release_key(cx, &mut running)?;
-        // Whatever the owners report about a confirmed write is concurrent with it, and later commands may build on it.
+        // A confirmed write gets no correction rounds. Any write that the owners report is concurrent with it, and
+        // later commands may already depend on it.
         let rounds = if running.confirmed.is_some() { ROUNDS_MAX } else { 0 };
         running.counter_reset.applied |= running.confirmed.is_some();
         self.answer_early(cx, &running, &delta, &reply);

@@ -47,7 +47,7 @@ impl Following {
             || *self.waits_until_us.entry(partition).or_insert(now_us + wait_us) <= now_us
     }
 
-    /// Ends the waits of the partitions for which `is_due` returns false and whose time has passed.
+    /// Forgets the waits of the partitions for which `is_due` returns false and whose time has passed.
     pub(super) fn forget_waits(&mut self, now_us: u64, is_due: impl Fn(Partition) -> bool) {
         self.waits_until_us.retain(|partition, until_us| *until_us > now_us || is_due(*partition));
     }
@@ -93,7 +93,8 @@ impl Gc {
         }
     }
 
-    /// Collects by the result of another owner's round, if this process has answered that round from its start.
+    /// Adopts the result of another owner's round and schedules the garbage collection, if this process has answered
+    /// that round from its start.
     pub fn handle_result(
         &mut self,
         cx: &mut ShardContext,

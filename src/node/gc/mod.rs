@@ -33,8 +33,9 @@ pub(super) struct Gc {
     pub collect_at_us: u64,
 }
 
-/// Returns the members of a partition's round, and those of `without` that it leaves out. A fence applies to the whole
-/// cluster, so a round that needs one asks every member.
+/// Returns the members of a partition's round, and the fences that the round needs: `without`, or none if all fenced
+/// nodes are outside the partition's circle. A fence applies to the whole cluster, so a round that needs one asks every
+/// member.
 fn participants<'a>(view: &View, partition: Partition, without: &'a [Fence]) -> (Vec<NodeId>, &'a [Fence]) {
     if without.iter().all(|fence| view.is_outside_circle(partition, fence.node)) {
         (view.circle(partition).collect(), &[])
@@ -56,7 +57,8 @@ impl Gc {
         }
     }
 
-    /// Discards the state of the current outage, which rests on the members that were down.
+    /// Discards the state of the current outage, because that state depends on which members were down in the previous
+    /// view.
     pub fn change_view(&mut self, options: &ShardOptions) {
         self.outage = Outage::new(options);
     }

@@ -43,7 +43,7 @@ pub(crate) struct Lane {
     failure: Option<String>,
 }
 
-/// The place of a message that has just arrived.
+/// The lane's decision about where a newly arrived message goes.
 pub(crate) enum Placed {
     /// The message belongs in the current batch.
     Foreground(Received),
@@ -55,7 +55,7 @@ pub(crate) enum Placed {
 /// The reason why an event does not reach the shard.
 pub(crate) enum Obstacle {
     Refused(Refusal),
-    /// The sender's cluster record is outdated, or one of the two nodes is no member.
+    /// The sender's cluster record is outdated, or one of the two nodes is not a member.
     Outdated,
 }
 
@@ -125,7 +125,7 @@ impl Lane {
         messages.try_for_each(|received| self.handle(now, Event::Peer(received), overlay, out))
     }
 
-    /// Returns what would keep an event from the shard in the current batch.
+    /// Returns the reason, if any, why an event must not reach the shard in the current batch.
     #[inline]
     pub fn obstacle(&self, event: &Event) -> Option<Obstacle> {
         if let Some(cause) = &self.failure {
@@ -176,8 +176,8 @@ impl Lane {
         (*timeout_us == 0).then(|| Obstacle::Refused(Refusal::Busy { cause: EXPIRED.into() }))
     }
 
-    /// Updates the backlog and the greetings for a new view or a peer's epoch. Returns false if the event must wait for the
-    /// next batch, which then holds it.
+    /// Updates the backlog for a new view, and requests a comparison of cluster records with a peer whose epoch
+    /// differs. Returns false if the event must wait for the next batch, which then holds it.
     #[inline]
     fn lets_in(&mut self, now: Now, event: &Event, out: &mut Effects) -> bool {
         match event {

@@ -1,8 +1,9 @@
 //! Holds back the output that relies on an fsync, so that a lane never waits for the disk.
 //!
-//! A message that claims durability must follow an fsync that began after its commit. So must any later one that may rely
-//! on the same write: a repeated vote, the reply to a durable write whose last acknowledgement arrives in a later batch, or
-//! the next question of a GC round. Only the traffic of plain requests is known to rely on none, and passes.
+//! A message that claims durability must follow an fsync that began after its commit. So must any later one that may
+//! rely on the same write: a repeated vote, the reply to a durable write whose last acknowledgement arrives in a later
+//! batch, or the next question of a GC round. Only the traffic of plain requests is known to rely on no fsync, so only
+//! that traffic is sent at once.
 
 use crate::data::op::Response;
 use crate::node::effects::{ClientReply, Effects, Fsync, Outgoing};
@@ -41,7 +42,7 @@ impl Parked {
         self.groups().map(|held| held.sends.len() + held.replies.len()).sum::<usize>() >= PARKED_MAX
     }
 
-    /// Takes from the output of a committed batch what must wait.
+    /// Moves the output that must wait for an fsync out of a committed batch's `out`.
     #[inline]
     pub fn hold(&mut self, out: &mut Effects) {
         if out.needs_sync() || !self.is_empty() {

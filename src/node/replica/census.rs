@@ -1,4 +1,4 @@
-//! Keeps the number of entries of the large sets, hashes and sorted sets that clients count.
+//! Caches the number of entries (a *census*) of each large set, hash and sorted set that clients count.
 //!
 //! The first count of a key scans its rows, a page at a time. From then on, the end of each batch adjusts the census by the
 //! entries that the batch has changed. It counts entries by their TTL generations, so an expiry needs no adjustment.
@@ -50,7 +50,7 @@ struct Census {
     last_use: u64,
 }
 
-/// The censuses of one shard's sets and of its fields, by row-key prefix.
+/// One shard's censuses by row-key prefix, with one map for sets and one for hashes and sorted sets.
 #[derive(Default)]
 pub(super) struct Censuses {
     by_prefix: [BTreeMap<Vec<u8>, Census>; 2],
@@ -64,7 +64,8 @@ fn name_of(path: &Path) -> Bytes {
 }
 
 impl Census {
-    /// Adds `change` entries like `name`, whose rows are `rows`. Returns false if a census cannot describe the entry.
+    /// Adds `change` to the count of the group to which the entry `name` belongs. `rows` holds that entry's rows.
+    /// Returns false if a census cannot describe the entry.
     fn add(&mut self, of: Collection, name: &[u8], rows: &Object, change: i64) -> bool {
         let mut generations = BTreeSet::new();
         for (path, row) in &rows.rows {
@@ -155,7 +156,7 @@ impl Censuses {
         self.by_prefix[of as usize].insert(prefix.to_vec(), census);
     }
 
-    /// Adjusts the censuses to the batch that is about to be committed. One that cannot follow is dropped.
+    /// Adjusts the censuses to the batch that is about to be committed. A census that cannot be adjusted is dropped.
     pub fn follow(&mut self, overlay: &Overlay) {
         if self.bytes == 0 {
             return;

@@ -125,7 +125,7 @@ impl KindIndex {
         }
     }
 
-    /// Records the deletion of a row, after which the index may list a bucket in vain.
+    /// Records the deletion of a row, after which the index may list a bucket that no longer has a matching row.
     pub fn note_deletion(&mut self, prefix: &[u8], component: Component) {
         if let Some(buckets) = self.partitions.get_mut(usize::from(locate(prefix).0.0)) {
             buckets.deleted += usize::from(component != Component::Register);

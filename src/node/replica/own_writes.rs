@@ -1,4 +1,5 @@
-//! Keeps the writes that a replica has accepted while it waited for a snapshot, if they exceed its marker.
+//! Keeps the writes that a replica has accepted while it waited for a snapshot, if they do not fit into the marker (the
+//! record that makes the snapshot's installation crash-safe).
 //!
 //! The snapshot replaces the rows, and the log holds no values. So the replica first pulls its own log, as a peer would,
 //! and stores the pages. Once the rest fits into one page, that page becomes the marker of the installation (see
@@ -37,7 +38,7 @@ const UNPAGED_ENTRIES_MAX: u64 = 8_192;
 pub(crate) const OWN_BYTES_MAX: usize = 16 << 20;
 /// The most pages that one step saves: about 30,000 writes.
 const SAVED_AT_ONCE: usize = 64;
-/// Reading a page whose writes the snapshot contains counts as this fraction of applying one.
+/// In a replay's budget, skipping this many pages whose writes the snapshot already has costs as much as applying one.
 const SKIPPED_PER_APPLIED: usize = 16;
 
 /// The local writes that a marker holds.
@@ -65,7 +66,7 @@ fn entry_bytes(entries: &[LogRow]) -> usize {
 
 /// The result of one step toward replacing a partition's copy.
 pub(crate) enum Saving {
-    /// The stored pages and these writes are all that the copy holds.
+    /// Saving is complete: the stored pages and these remaining writes together contain everything in the local copy.
     Done(OwnWrites),
     Continues,
     Impossible,
@@ -200,7 +201,7 @@ impl Replica {
         Ok(Saving::Continues)
     }
 
-    /// Stores the partition's operation IDs from `from` on, for which its marker has no room.
+    /// Stores as pages the operation IDs that do not fit into the partition's marker, starting at `from`.
     pub(super) fn save_operations(
         &mut self,
         overlay: &mut Overlay,

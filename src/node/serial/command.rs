@@ -42,7 +42,8 @@ pub(super) struct Command {
     pub deadline_us: u64,
     /// The nodes that have passed the command on, beginning with the one that received it from the client.
     pub path: Vec<NodeId>,
-    /// The nodes to which this node has sent the command in vain, and the latest of their errors.
+    /// The nodes that have refused the forwarded command or left it unanswered. `refusal` is the latest of their
+    /// errors.
     pub refusers: Vec<NodeId>,
     pub refusal: Option<RequestError>,
     /// True once the command may take effect even if this node gives up on it.

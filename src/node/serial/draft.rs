@@ -226,7 +226,7 @@ impl Draft {
         Ok(out.replies.pop().map_or_else(unfinished, |reply| reply.response.result))
     }
 
-    /// Makes sure that all later commands agree with the way in which a command has judged the expiry of `key`.
+    /// Makes sure that all later commands agree with the current command about whether `key` has expired.
     fn review_expiry(&mut self, cx: &SerialContext, key: &Key, has_written: bool) -> Result<(), StoreError> {
         if self.fork.loaded(self.partition).is_none_or(|state| !state.ends) {
             return Ok(());

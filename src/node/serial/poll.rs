@@ -106,7 +106,7 @@ impl Poll {
         owners.map(|node| Ack { fsynced: self.proposal().is_some(), ..ack(cx, node) }).collect()
     }
 
-    /// Returns the error for a command that has waited for this round in vain.
+    /// Returns the error for a command whose round has not reached a majority.
     pub fn failure(&self, cx: &SerialContext) -> RequestError {
         cx.no_majority(self.partition, |node| match self.consents.get(&node) {
             Some(consent) if consent.is_bootstrapping => Some("still catching up"),

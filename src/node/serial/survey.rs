@@ -1,11 +1,12 @@
 //! Answers serial reads at any owner in one round trip, without a leader.
 //!
-//! The owner asks the voters for the highest position that each has accepted. Every acknowledged write was accepted by a
-//! majority, so the reads may run once the replica has applied all positions that a majority reports. For example, n2 has
-//! applied 7, and n1 reports 8. n2 waits for the decision about 8, and then answers.
+//! In a *survey*, the owner asks the voters for the highest position that each has accepted. Every acknowledged write
+//! was accepted by a majority, so the reads may run once the replica has applied all positions that a majority reports.
+//! For example, n2 has applied 7, and n1 reports 8. n2 waits for the decision about 8, and then answers.
 //!
-//! The reads judge expiry by the clock of the latest leader, so that a lease ends at one time for all clients.
-//! A read goes to the leader if that wait is long, if the owner must catch up, or if it finds an expiry that must first be made final.
+//! The reads evaluate expiry by the clock of the latest leader, so that a lease ends at one time for all clients. A
+//! read goes to the leader if the decision takes too long, if the owner must catch up, or if the read finds an expiry
+//! that must first be made final.
 
 use super::SerialContext;
 use super::command::Command;
@@ -24,7 +25,7 @@ use crate::wire::serial::{Report, SerialBody, Task};
 
 /// The most reads that wait for the surveys of one partition. Further ones go to the leader.
 const READS_MAX: usize = 4_096;
-/// A survey takes at most one part in this many of the time of its reads.
+/// A survey may last for the shortest remaining time of its reads, divided by this number.
 const TIME_PARTS: u64 = 8;
 /// The interval at which a survey with a majority checks whether the missing writes have arrived.
 const CHECK_US: u64 = 2_000;
@@ -46,7 +47,7 @@ struct Survey {
     position: u64,
     /// The result of [`repaired_count`] when the survey began.
     repaired_count: u64,
-    /// The node by whose clock the reads judge expiry, and its serial time once it has reported.
+    /// The node by whose clock the reads evaluate expiry, and its serial time once it has reported.
     timekeeper: NodeId,
     time_ms: Option<u64>,
     /// The time at which a majority had reported.
@@ -204,7 +205,8 @@ impl Survey {
         Ok(if is_possible && now_us < self.until_us { Progress::Waiting } else { Progress::Failed })
     }
 
-    /// Runs the reads. Returns those from the first one on whose result only holds once a write has been chosen.
+    /// Runs the reads. If a read's result holds only once a write has been chosen, returns that read and all later ones
+    /// unanswered.
     fn answer(
         self,
         cx: &mut SerialContext,

@@ -8,8 +8,8 @@ use crate::data::op::{Op, Reply};
 use crate::node::injected_bugs::InjectedBug;
 use crate::wire::serial::Task;
 
-/// An expiry stays as it is if the two clocks differ by at most one part in this many of its TTL. Otherwise no absolute
-/// expiry would be read back exactly, because the difference includes the command's time in transit.
+/// An expiry stays as it is if the two clocks differ by at most its TTL divided by this number. Without this tolerance,
+/// no absolute expiry would be read back exactly, because the difference includes the command's time in transit.
 const TTL_PARTS: u64 = 100;
 
 /// Returns the time at which a new draft evaluates expiry. `chosen_ms` is the time of the last chosen proposal.

@@ -12,7 +12,7 @@ use crate::wire::message::Body;
 use crate::wire::shard_message::Message;
 
 impl Shard {
-    /// Changes the pace of replays, so that short tests meet one with requests and faults.
+    /// Changes the pace of replays, so that requests and faults overlap with a replay even in a short test.
     pub(crate) fn pace_replays(&mut self, pace: ReplayPace) {
         self.background.repair.snapshots.replay_pace = pace;
     }

@@ -102,8 +102,9 @@ impl Votes {
         self.replaced.retain(|(node, _), _| *node != at);
     }
 
-    /// Forgets the positions that node `at` has decided alone after its commit number `kept`, which a power cut has undone.
-    /// The node had not fsynced them, and so had told nobody. Returns the first such position of each partition.
+    /// Forgets the positions that node `at` has decided alone after its commit number `kept`, which a power cut has
+    /// undone. The node had not fsynced them, and so had not reported them. Returns the first such position of each
+    /// partition.
     pub fn lose_tail(&mut self, at: usize, kept: u64) -> BTreeMap<Partition, u64> {
         let is_lost = |decided: &Decided| decided.alone_in.is_some_and(|(node, commit)| node == at && commit > kept);
         let first =
@@ -225,7 +226,7 @@ impl Votes {
             replaced.drain(..replaced.iter().rposition(|vote| vote.commit <= durable).unwrap_or(0));
         }
         let Some(&round) = self.cast.get(&(at, partition)).filter(|_| is_trusted) else { return Ok(()) };
-        // The vote survives only at its leader, and binds nobody once that leader has forgotten it or has left.
+        // The vote survives only at its leader, and is no longer binding once that leader has forgotten it or has left.
         let poll = &self.polls[&(partition, round)];
         let is_binding = poll.epoch == world.placement().epoch()
             && poll.epoch == world.view_of_shard(at, partition).epoch()
