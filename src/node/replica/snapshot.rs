@@ -247,3 +247,14 @@ pub(crate) fn dots_in_marker(store: &dyn Storage, partition: Partition) -> Resul
     }
     Ok(dots)
 }
+
+/// Returns the causal context that a node has once it has started from `store` and ended its replays, for the simulator's
+/// checkers. During an installation, the stored context lacks the saved writes.
+pub(crate) fn context_after_start(store: &dyn Storage, partition: Partition) -> Result<Context, StoreError> {
+    let is_undone = store.get(Space::Meta, &tagged(MARKER, partition))?.is_some();
+    let mut seen = if is_undone { Context::default() } else { super::inspect(store, partition)?.seen };
+    for dot in dots_in_marker(store, partition)? {
+        seen.insert(dot);
+    }
+    Ok(seen)
+}

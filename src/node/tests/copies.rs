@@ -4,6 +4,8 @@ use super::*;
 use crate::data::consistency::Level;
 use crate::data::id::Partition;
 use crate::node::repair::ReplayPace;
+use crate::node::replica::inspect;
+use crate::node::replica::snapshot::context_after_start;
 
 const PARTITION: Partition = Partition(0);
 const RECEIVER: usize = 2;
@@ -16,6 +18,13 @@ impl Cluster {
             let request = self.request("k", Op::SetAdd { members }, consistency);
             self.call(0, request, Terms::default()).0.result.unwrap();
         }
+    }
+
+    fn restart_receiver(&mut self) {
+        let (id, shard, store) = &mut self.nodes[RECEIVER];
+        let (view, mut overlay) = (Arc::new(self.view.clone()), Overlay::new(store as &dyn Storage));
+        *shard = Shard::start(ShardOptions::new(*id), view, Incarnation(7), self.now, &mut overlay).unwrap();
+        store.commit(&overlay.into_batch(), false).unwrap();
     }
 
     fn is_replaying(&self) -> bool {
@@ -73,12 +82,23 @@ fn writes_during_a_copy_cancel_no_snapshot() {
 #[test]
 fn a_restart_continues_a_replay() {
     let mut cluster = Cluster::refill_under_writes(2_000, InjectedBug::None);
-    let (id, shard, store) = &mut cluster.nodes[RECEIVER];
-    let (view, mut overlay) = (Arc::new(cluster.view.clone()), Overlay::new(store as &dyn Storage));
-    *shard = Shard::start(ShardOptions::new(*id), view, Incarnation(7), cluster.now, &mut overlay).unwrap();
-    store.commit(&overlay.into_batch(), false).unwrap();
+    cluster.restart_receiver();
     assert!(cluster.is_replaying());
     cluster.assert_refilled(3_001);
+}
+
+/// A former owner deletes its copy once this replica has confirmed the writes, so they must survive without any peer.
+#[test]
+fn the_disk_alone_restores_the_writes_that_an_installed_snapshot_lacks() {
+    let mut cluster = Cluster::refill_under_writes(2_000, InjectedBug::None);
+    let (acknowledged, store) = (cluster.nodes[0].1.seen(PARTITION).unwrap().clone(), &cluster.nodes[RECEIVER].2);
+    assert!(!inspect(store, PARTITION).unwrap().seen.covers(&acknowledged));
+    let expected = context_after_start(store, PARTITION).unwrap();
+    assert!(expected.covers(&acknowledged));
+    cluster.isolated = Some(RECEIVER);
+    cluster.restart_receiver();
+    cluster.wait(8);
+    assert_eq!((cluster.rows(RECEIVER), cluster.nodes[RECEIVER].1.seen(PARTITION)), (3_001, Some(&expected)));
 }
 
 #[test]

@@ -23,7 +23,7 @@ use crate::data::row::{Generation, Row};
 use crate::node::fence;
 use crate::node::gc_watermark::GcBounds;
 use crate::node::replica::gc::content_of;
-use crate::node::replica::snapshot::dots_in_marker;
+use crate::node::replica::snapshot::context_after_start;
 use crate::node::replica::{inspect, inspect_log};
 use crate::node::replies::REPLIES;
 use crate::sim::disk::Broken;
@@ -80,11 +80,8 @@ pub fn cut(world: &World, at: usize, partition: Partition, cut: &GcBounds, since
         }
     }
     for owner in view.owners(partition).filter_map(|owner| world.number_of(owner)) {
-        let mut seen = read(world, owner, |disk| inspect(disk, partition)).seen;
-        // The owner replays the writes of these dots before it answers any request, so they count as applied.
-        for dot in read(world, owner, |disk| dots_in_marker(disk, partition)) {
-            seen.insert(dot);
-        }
+        // An owner replays its saved writes before it answers any request, so they count as applied.
+        let seen = read(world, owner, |disk| context_after_start(disk, partition));
         if asked.contains(&owner) && !forgot(owner) && !seen.covers(&cut.target) {
             return Err(format!(
                 "node {at} collects up to {:?} of {partition:?}, but node {owner} has applied only {seen:?}",

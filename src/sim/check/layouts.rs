@@ -25,7 +25,8 @@ use crate::data::context::Context;
 use crate::data::id::{Dot, Incarnation, NodeId, Partition};
 use crate::data::mutation::Mutation;
 use crate::node::control::ControlState;
-use crate::node::replica::{inspect, stores_operation};
+use crate::node::replica::snapshot::context_after_start;
+use crate::node::replica::stores_operation;
 use crate::ring::record::{FIRST_VERSION, Phase, Record};
 use crate::ring::view::View;
 use crate::sim::oracle::Knowledge;
@@ -246,12 +247,10 @@ pub(crate) fn released(
     // The holders of a later epoch may have taken over in turn.
     let is_holder = |node: &NodeId| decided.view.is_active(*node) && world.placement().is_holder(partition, *node);
     for holder in decided.view.holders(partition).filter(is_holder).filter_map(|node| world.number_of(node)) {
-        let durable = inspect(&world.nodes[holder].disk.durable_copy(), partition).expect("the copy has no faults");
-        if !durable.seen.covers(seen) && !world.ghost.forgot_since(holder, decided.at_us) {
-            return Err(format!(
-                "node {at} deletes {seen:?} of {partition:?}; node {holder} has synced {:?}",
-                durable.seen
-            ));
+        let durable =
+            context_after_start(&world.nodes[holder].disk.durable_copy(), partition).expect("the copy has no faults");
+        if !durable.covers(seen) && !world.ghost.forgot_since(holder, decided.at_us) {
+            return Err(format!("node {at} deletes {seen:?} of {partition:?}; node {holder} has synced {durable:?}"));
         }
     }
     Ok(())
