@@ -206,10 +206,12 @@ impl Replica {
         let at = row_key(prefix, &effect.path);
         let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded by the caller");
         // A register write later than every row in the partition cannot lose, so the old row is not read (invariant 3).
+        let written = effect.put.as_ref().and_then(Put::stamp).map_or(Hlc(0), |stamp| stamp.hlc);
         let blind = !dead
-            && (self.planted == InjectedBug::BlindBelowNewest
-                || effect.put.as_ref().and_then(Put::stamp).is_some_and(|stamp| stamp.hlc > state.newest))
+            && (self.planted == InjectedBug::BlindBelowNewest || written > state.newest)
             && matches!(effect.put, Some(Put::Register { .. } | Put::Deadline { .. }));
+        // The invariant must hold between the effects of one delta too: a rebuilt hint can put an older value after a newer one.
+        state.newest = state.newest.max(written);
         let before = if blind || stored.is_some() { stored } else { self.fetch_row(overlay, &at)? };
         if matches!(effect.put, Some(Put::Retried { .. })) {
             self.mark_retries(partition);
@@ -279,6 +281,41 @@ impl Replica {
             if state.mixed.add(prefix) | counts_first {
                 state.checkpoint_due = true;
                 self.due.insert(partition);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::op::Key;
+    use crate::data::path::Path;
+    use crate::data::row::Generation;
+    use crate::node::replica::object_cache::Objects;
+    use crate::storage::{MemoryStore, Storage};
+
+    #[test]
+    fn the_latest_put_of_a_delta_wins_in_either_order() {
+        let value: fn(Stamp) -> Put =
+            |stamp| Put::Register { stamp, life: Generation(0), deadline_ms: None, payload: Some("v".into()) };
+        let expiry: fn(Stamp) -> Put = |stamp| Put::Deadline { stamp, at_ms: None };
+        for (path, put) in [(Path::new(Component::Register, ""), value), (Path::deadline(Generation(0)), expiry)] {
+            for order in [[1, 2], [2, 1]] {
+                let mutation = |time| {
+                    let incarnation = Incarnation(time);
+                    let put = Some(put(Stamp { hlc: Hlc(time), incarnation }));
+                    let effects = vec![Effect { path: path.clone(), removes: Vec::new(), put }];
+                    Mutation { dot: Dot { incarnation, counter: 1 }, effects }
+                };
+                let (key, mutations) = (Key::new("k"), order.map(mutation).into());
+                let at = row_key(&key_prefix(Partition(0), &key), &path);
+                let delta = Delta { key, op_id: None, remember: false, made: Hlc(2), basis: None, mutations };
+                let (store, mut replica) = (MemoryStore::new(), Replica::new(Incarnation(9), 1, Objects::new(0, 0)));
+                let mut overlay = Overlay::new(&store as &dyn Storage);
+                replica.apply_delta(&mut overlay, Now { wall_ms: 1, mono_us: 0 }, &delta, false).unwrap();
+                let stamp = replica.row(&overlay, &at).unwrap().as_ref().and_then(Row::stamp);
+                assert_eq!(stamp.map(|stamp| stamp.hlc), Some(Hlc(2)), "{path:?}, {order:?}");
             }
         }
     }
