@@ -58,6 +58,10 @@ impl Node {
         self.lanes.iter().map(|lane| &lane.core.shard)
     }
 
+    pub(super) fn shards_mut(&mut self) -> impl Iterator<Item = &mut Shard> {
+        self.lanes.iter_mut().map(|lane| &mut lane.core.shard)
+    }
+
     /// Returns the shard that serves a partition, or `None` if the node is not running.
     pub fn shard(&self, partition: Partition) -> Option<&Shard> {
         self.lane_of(partition).map(|lane| &self.lanes[lane].core.shard)

@@ -323,6 +323,8 @@ impl World {
             self.nodes[node].slow_until = 0;
             self.nodes[node].low_until = 0;
             self.nodes[node].disk.set_broken(Broken::Nothing);
+            let pace = self.draw_replay_pace();
+            self.nodes[node].shards_mut().for_each(|shard| shard.pace_replays(pace));
             if self.nodes[node].failed {
                 self.stop(node);
             }

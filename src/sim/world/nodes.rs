@@ -27,6 +27,16 @@ use crate::storage::{Batch, Storage, StoreError};
 const OBJECTS_BYTES: u64 = 8 << 10;
 
 impl World {
+    /// Chooses how fast a node replays its own writes after a snapshot. A slow replay is a fault, which healing ends.
+    pub(super) fn draw_replay_pace(&mut self) -> ReplayPace {
+        // A replay takes an owner out of its quorums, which the availability checker does not expect of a mere partition.
+        if self.plan.faults.iter().all(|fault| matches!(fault.kind, Kind::Cut | Kind::Split)) {
+            return ReplayPace { first_pages: 8_192, pause_us: 0 };
+        }
+        let pause_us = if self.healed { 1_000 } else { *self.lanes.pick(&[1_000, 10_000, 30_000]) };
+        ReplayPace { first_pages: 0, pause_us }
+    }
+
     pub(super) fn start(&mut self, at: usize) {
         let reality: Vec<bool> = (0..self.nodes.len())
             .map(|of| of == at || self.now_us == 0 || self.is_reachable(at, of) || self.chaos.chance(100_000))
@@ -69,11 +79,7 @@ impl World {
         node.budget.planted = self.planted;
         // In the plans that limit the log's entries, its bytes sometimes reach their limit first.
         let log_bytes_max = self.plan.log_entries_max.saturating_mul(self.lanes.between(20, 200));
-        // A replay takes an owner out of its quorums, which the availability checker does not expect of a mere partition.
-        let pace = match self.plan.faults.iter().all(|fault| matches!(fault.kind, Kind::Cut | Kind::Split)) {
-            true => ReplayPace { first_pages: 8_192, pause_us: 0 },
-            false => ReplayPace { first_pages: 0, pause_us: *self.lanes.pick(&[1_000, 10_000, 30_000]) },
-        };
+        let pace = self.draw_replay_pace();
         for lane in 0..options.lanes {
             let node = &mut self.nodes[at];
             let mut overlay = Overlay::new(&node.disk as &dyn Storage);
