@@ -1,4 +1,4 @@
-//! Databases in the command line, the Rust client, export and import; and `WAIT` and flushes while nodes are down.
+//! Databases in the command line, the Rust client, export and import; and `WAIT`, scans and flushes while nodes are down.
 
 use std::time::Duration;
 
@@ -70,6 +70,32 @@ async fn wait_counts_an_owner_only_once_it_has_the_write() {
         let client = cluster.client().await;
         let status = client.explain(client.member("n3").expect("a member").id, "late").await.expect("n3 answers");
         assert!(!status.rows.is_empty());
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cut_off_node_lists_its_stale_keys_only_at_level_one() {
+    within(LONGEST, async {
+        let cluster = Cluster::start_with_faults(3).await;
+        cluster.until_all_see_each_other().await;
+        let (mut majority, mut cut_off) = (cluster.resp(1).await, cluster.resp(3).await);
+        assert_eq!(majority.line("TW.WITH WRITE all TIMEOUT 10000 -- SET deleted v").await, "+OK");
+        cluster.until_in_sync(&cluster.client().await).await;
+        cluster.operate("faults cut n3 n1,n2 --for 170s").await.expect(0);
+        cluster.until_seen_up(3, &[]).await;
+        cluster.until_seen_up(1, &["n2"]).await;
+        assert_eq!(majority.line("TW.CONSISTENCY TIMEOUT 10000").await, "+OK");
+        assert_eq!(majority.line("DEL deleted").await, ":1");
+        assert_eq!(majority.line("DBSIZE").await, ":0");
+
+        for scan in ["SCAN 0", "KEYS *", "DBSIZE", "RANDOMKEY", "EVAL return(redis.call('KEYS','*')) 0"] {
+            for level in ["quorum", "all"] {
+                told(&cut_off.line(&format!("TW.WITH READ {level} -- {scan}")).await, &["-NOREPLICAS"]);
+            }
+        }
+        told(&cut_off.line("DBSIZE").await, &["-NOREPLICAS", "level one would have worked"]);
+        assert_eq!(cut_off.line("TW.WITH READ one TIMEOUT 10000 -- DBSIZE").await, ":1");
     })
     .await;
 }

@@ -17,7 +17,6 @@ use crate::api::resp::key_scan::Scanner;
 use crate::api::resp::outcome::{Answer, ErrorReply};
 use crate::api::resp::paged_read;
 use crate::api::resp::plan::{RequestOptions, Scope};
-use crate::data::consistency::Level;
 use crate::data::failure::Failure;
 use crate::data::id::Namespace;
 use crate::data::op::{Key, Op, Outcome, RequestError};
@@ -48,9 +47,8 @@ pub(super) async fn run<B: Backend>(
     terms: RequestOptions,
     budget: &Budget,
 ) -> Answer {
-    // A minority of the owners may lack acknowledged keys, which would survive a flush that reports success.
-    let needs_majority = terms.consistency.read != Level::Count(1);
-    let scanner = Scanner::new(backend, Scope { namespace, has_own_slots_only: false, needs_majority }, &terms);
+    let scope = Scope { namespace, ..Scope::default() }.read_at(terms.consistency.read);
+    let scanner = Scanner::new(backend, scope, &terms);
     let partitions = scanner.partitions;
     let flush = &Flush { backend, scanner, terms, budget, deleted: AtomicU64::new(0) };
     let emptied = stream::iter(0..partitions).map(|partition| flush.empty(partition));

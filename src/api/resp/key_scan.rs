@@ -103,7 +103,8 @@ pub(super) async fn run<B: Backend>(
     terms: &RequestOptions,
     budget: &Budget,
 ) -> Answer {
-    let scanner = Scanner { caller: budget.caller(), ..Scanner::new(backend, budget.key_scope, terms) };
+    let scope = budget.key_scope.read_at(terms.consistency.read);
+    let scanner = Scanner { caller: budget.caller(), ..Scanner::new(backend, scope, terms) };
     match key_scan.goal {
         Goal::Page { cursor, count } => {
             let types = TypeFilter::new(backend, key_scan, terms, budget);

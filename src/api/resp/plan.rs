@@ -7,7 +7,7 @@ use crate::api::resp::error;
 use crate::api::resp::frame::Frame;
 use crate::api::resp::outcome::{self, Answer};
 use crate::api::resp::queue::Touched;
-use crate::data::consistency::Consistency;
+use crate::data::consistency::{Consistency, Level};
 use crate::data::id::{Namespace, OpId, hash64};
 use crate::data::op::{Key, Kind, Op, Reply, RequestError};
 use crate::wire::status::NodeStatus;
@@ -75,6 +75,14 @@ pub(super) struct Scope {
     pub has_own_slots_only: bool,
     /// True to cover every write that a majority has acknowledged, and to fail without a majority.
     pub needs_majority: bool,
+}
+
+impl Scope {
+    /// Applies a command's read level. Above `one`, a scan needs a majority of the owners, because a minority may lack
+    /// acknowledged keys and still hold deleted ones.
+    pub fn read_at(self, level: Level) -> Self {
+        Self { needs_majority: self.needs_majority || level != Level::Count(1), ..self }
+    }
 }
 
 impl Default for Scope {
