@@ -218,6 +218,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ),
     ("snapshots_failed_total", "snapshots that could not be installed, so that their rows were merged instead"),
     ("snapshots_installed_total", "partitions that were copied as a snapshot and ingested as tables"),
+    ("snapshots_started_total", "snapshots that this node asked for, including those whose sender then went down"),
     ("stamped_again_total", "writes re-timestamped to follow a newer write"),
     ("stand_in_coordinated_total", "writes coordinated by this node as a fallback node"),
     ("stand_ins_asked_total", "requests sent to fallback nodes to store a hint"),

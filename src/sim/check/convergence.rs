@@ -177,9 +177,9 @@ fn is_idle(world: &World, at: usize, shard: &Shard, may_lack: bool) -> Result<()
     let is_kept = world.plan.log_entries_max == u64::MAX;
     // A pull that was in flight for longer than the log is kept has the same effect.
     let late = u64::from(world.plan.log_keep_us < KEPT_LONG_US);
-    // An owner that was cut off before it first caught up prefers a snapshot to a long log. It drops the snapshot if hints
-    // have let it catch up meanwhile.
-    let by_choice = status.stats.get("snapshots_installed_total") + status.stats.get("snapshots_failed_total");
+    // An owner that was cut off before it first caught up prefers a snapshot to a long log. Each attempt counts as a full
+    // sync, however it ends: hints may let the owner catch up meanwhile, or the sender may go down.
+    let by_choice = status.stats.get("snapshots_started_total");
     if whole > doubled + late + by_choice && is_kept && !may_lack {
         return Err(format!("node {at} ran {whole} full syncs although no node lost data"));
     }

@@ -139,6 +139,7 @@ impl Repair {
                 .incoming
                 .insert(partition, Incoming { from, ticket, head: None, cursor: None, bytes: 0, stage });
             cx.stats.add("full_syncs_total", 1);
+            cx.stats.add("snapshots_started_total", 1);
             streams += 1;
         }
     }
