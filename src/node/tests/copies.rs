@@ -80,6 +80,24 @@ fn writes_during_a_copy_cancel_no_snapshot() {
 }
 
 #[test]
+fn a_snapshot_starts_again_after_its_sender_was_down() {
+    let mut cluster = Cluster { compares_ids: true, ..Cluster::new() };
+    cluster.add_members(0..1_000, Consistency::default());
+    cluster.wait(15);
+    cluster.worker = Some((MemoryStore::new().staging(), 500_000));
+    cluster.wipe(RECEIVER);
+    assert!((0..5_000).any(|_| {
+        cluster.tick(10);
+        cluster.count("snapshots_started_total") > 0
+    }));
+    cluster.isolate(Some(RECEIVER));
+    cluster.isolate(None);
+    cluster.wait(8);
+    let counters = ["snapshots_started_total", "snapshots_failed_total", "snapshots_installed_total"];
+    assert_eq!((counters.map(|name| cluster.count(name)), cluster.rows(RECEIVER)), ([2, 0, 1], 1_000));
+}
+
+#[test]
 fn a_restart_continues_a_replay() {
     let mut cluster = Cluster::refill_under_writes(2_000, InjectedBug::None);
     cluster.restart_receiver();
