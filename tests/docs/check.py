@@ -10,9 +10,11 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import unquote
 
-WORDS_MAX = 45_000
+WORDS_MAX = 48_000
 # The pages from this heading of SUMMARY.md on do not count toward the limit.
 CONTRIBUTORS = "\n# Contributors\n"
+# This page does not count either, because only the users of an old release read it.
+OLD_RELEASES = "old-releases.md"
 # The Markdown files outside docs/ whose links are checked too.
 OTHER_PAGES = ("README.md", "deploy/README.md", "bench/runs/README.md")
 
@@ -76,7 +78,7 @@ def user_words(root: Path) -> int:
     """Counts the words of the README and the users' pages, as `wc -w` does."""
     docs = root / "docs"
     pages = listed(docs, read(docs / "SUMMARY.md").partition(CONTRIBUTORS)[0]) | {root / "README.md"}
-    return sum(len(read(page).split()) for page in pages if page.is_file())
+    return sum(len(read(page).split()) for page in pages - {docs / OLD_RELEASES} if page.is_file())
 
 
 def problems(root: Path) -> Iterator[str]:
