@@ -10,16 +10,18 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 VENV := $(abspath $(TARGET_DIR))/redis-py
 export TIDEWATER_PYTHON := $(VENV)/bin/python
 
-BENCH := $(TARGET_DIR)/release/tidewater-bench
+# The build that the bench-* targets measure. Published figures use `release`; PROFILE=fast follows an edit sooner.
+PROFILE := release
+BENCH := $(TARGET_DIR)/$(PROFILE)/tidewater-bench
 
 # Benchmark results record the last commit that changed the programs' sources. It is empty outside a git checkout.
 SOURCES := Cargo.toml Cargo.lock build.rs src bench/src bench/scenarios
 COMMIT := $(shell git log -1 --abbrev=12 --format=%h -- $(SOURCES) 2>/dev/null)
 export BENCH_COMMIT := $(COMMIT)$(if $(and $(COMMIT),$(shell git --no-optional-locks status --porcelain -- $(SOURCES) 2>/dev/null)),-dirty)
 
-.PHONY: help setup setup-build setup-test setup-compilers build optimized install release demo lint clean
-.PHONY: test test-pure test-others test-install test-upgrade
-.PHONY: bench bench-compare bench-micro bench-floor bench-outage bench-deletes bench-growth bench-overload
+.PHONY: help setup setup-build setup-test setup-compilers build fast optimized install release demo lint clean
+.PHONY: check test test-engine test-unit test-full test-pure test-others test-install test-upgrade
+.PHONY: bench bench-build bench-compare bench-micro bench-floor bench-outage bench-deletes bench-growth bench-overload
 .PHONY: bench-commands bench-levels bench-scale bench-soak
 
 help: ## list the targets
@@ -62,6 +64,9 @@ endef
 build: setup-build ## build tidewater and tidewater-bench for development
 	cargo build --bins
 
+fast: setup-build ## build both programs optimized and incrementally, in target/fast
+	cargo build --profile fast --bins
+
 optimized: setup-build ## build both programs fully optimized, as benchmarks and installations use them
 	cargo build --release --bins
 
@@ -78,7 +83,7 @@ demo: setup-build ## load data into a three-node cluster, kill a node and watch 
 lint: setup-build ## check formatting and run clippy with warnings denied
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets -- -D warnings
-	cargo clippy --test upgrade -- -D warnings
+	cargo clippy --test upgrade --test sim_full -- -D warnings
 
 # The unit tests are a second compilation of the whole library. Optimizing it would take longer than it saves.
 UNIT_TESTS := cargo test --lib --config profile.dev.package.tidewater.opt-level=0
@@ -88,7 +93,20 @@ ALL_SUITES := bench_smoke $(basename $(notdir $(wildcard tests/*.rs))) $(patsubs
 OTHER_SUITES := $(filter-out upgrade $(PURE_SUITES),$(ALL_SUITES))
 WHEN_IDLE = $(if $(shell chrt --idle 0 true 2>/dev/null && echo yes),chrt --idle 0,nice -n 19)
 
-test: setup lint ## run lint and all tests
+test-engine: setup-build ## after an edit: the unit tests of data, ring, wire, storage and node (ARGS selects some)
+	$(UNIT_TESTS) --features engine-tests $(ARGS)
+
+test-unit: setup-build ## the unit tests of all layers (ARGS selects some)
+	$(UNIT_TESTS) $(ARGS)
+
+check: setup-build ## before a commit: rustfmt, clippy on the library, unit tests, the architecture's rules and 40 seeds
+	cargo fmt --all --check
+	cargo clippy --lib -- -D warnings
+	$(UNIT_TESTS) --quiet
+	cargo test --quiet --test architecture
+	cargo run --quiet -- sim --swarm --seeds $(call fresh_seeds,40)
+
+test: setup lint ## before landing, and in CI: all linters and the default suites
 	cargo test --no-run --bins $(addprefix --test ,$(PURE_SUITES) $(OTHER_SUITES))
 	$(UNIT_TESTS) --no-run
 	@$(MAKE) --no-print-directory --jobs 2 --output-sync test-pure test-others
@@ -101,6 +119,9 @@ test-others:
 	cargo test --no-fail-fast --bins $(addprefix --test ,$(OTHER_SUITES))
 	cargo test --doc
 
+test-full: ## once for each finished piece of work: test-sim, test-upgrade and test-install
+	@$(MAKE) --no-print-directory --jobs 1 test-sim test-upgrade test-install
+
 test-install: setup-build ## install from git and from a package archive, and run both installations
 	packaging/test-install.sh $(TARGET_DIR) $(ARGS)
 
@@ -108,43 +129,48 @@ test-upgrade: setup-build ## upgrade a loaded cluster from each release, which i
 	first=$$(tests/upgrade/build-release.sh $(TARGET_DIR) 20b9660) && \
 	second=$$(tests/upgrade/build-release.sh $(TARGET_DIR) 428aa42) && \
 	third=$$(tests/upgrade/build-release.sh $(TARGET_DIR) 6b03212) && \
-	TIDEWATER_20B9660=$$first TIDEWATER_428AA42=$$second TIDEWATER_6B03212=$$third \
+	fourth=$$(tests/upgrade/build-release.sh $(TARGET_DIR) 91e5e12c) && \
+	TIDEWATER_20B9660=$$first TIDEWATER_428AA42=$$second TIDEWATER_6B03212=$$third TIDEWATER_91E5E12C=$$fourth \
 	cargo test $(ARGS) --test upgrade -- --nocapture --test-threads=1
 
-bench: optimized ## three nodes under load with a partition and a kill, every reply checked (3 minutes)
+bench-build: setup-build
+	$(if $(filter release fast,$(PROFILE)),,$(error PROFILE must be release or fast, not '$(PROFILE)'))
+	cargo build --profile $(PROFILE) --bins
+
+bench: bench-build ## three nodes under load with a partition and a kill, every reply checked (3 minutes)
 	$(BENCH) $(ARGS)
 
-bench-levels: optimized ## availability, latency and staleness of each consistency level across three regions (5 minutes)
+bench-levels: bench-build ## availability, latency and staleness of each consistency level across three regions (5 minutes)
 	$(BENCH) levels $(ARGS)
 
-bench-commands: optimized ## CPU per command against Redis Cluster and Kvrocks (15 minutes; needs redis-server and kvrocks)
+bench-commands: bench-build ## CPU per command against Redis Cluster and Kvrocks (15 minutes; needs redis-server and kvrocks)
 	$(BENCH) compare-commands $(ARGS)
 
 bench-compare: bench-commands ## bench-commands, then throughput and latency against Redis Cluster
 	$(BENCH) compare-redis $(ARGS)
 
-bench-micro: optimized ## microbenchmarks of single calls
+bench-micro: bench-build ## microbenchmarks of single calls
 	$(BENCH) micro $(ARGS)
 
-bench-floor: optimized ## lower bound on the CPU cost of a request
+bench-floor: bench-build ## lower bound on the CPU cost of a request
 	$(BENCH) floor $(ARGS)
 
-bench-outage: optimized ## cost of a 60 s outage by kill -9, SIGSTOP and a link cut (about 6 minutes; the cut needs root)
+bench-outage: bench-build ## cost of a 60 s outage by kill -9, SIGSTOP and a link cut (about 6 minutes; the cut needs root)
 	$(BENCH) outage $(ARGS)
 
-bench-deletes: optimized ## 100,000 deletes while an owner is down (about 3 minutes)
+bench-deletes: bench-build ## 100,000 deletes while an owner is down (about 3 minutes)
 	$(BENCH) deletes $(ARGS)
 
-bench-growth: optimized ## CPU, memory and start-up time with ten million keys and a large set (about 10 minutes)
+bench-growth: bench-build ## CPU, memory and start-up time with ten million keys and a large set (about 10 minutes)
 	$(BENCH) growth $(ARGS)
 
-bench-overload: optimized ## goodput and recovery when clients offer more than the cluster's capacity
+bench-overload: bench-build ## goodput and recovery when clients offer more than the cluster's capacity
 	$(BENCH) overload $(ARGS)
 
-bench-scale: optimized ## idle cost, and CPU and packets per request, on 3 to 50 nodes (about 8 minutes)
+bench-scale: bench-build ## idle cost, and CPU and packets per request, on 3 to 50 nodes (about 8 minutes)
 	$(BENCH) scale $(ARGS)
 
-bench-soak: optimized ## CPU, memory and disk while keys are emptied and refilled and nodes restart (20 minutes)
+bench-soak: bench-build ## CPU, memory and disk while keys are emptied and refilled and nodes restart (20 minutes)
 	$(BENCH) soak $(ARGS)
 
 clean: ## remove build output

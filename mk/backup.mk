@@ -16,5 +16,5 @@ test-backup: setup-build ## back up and restore with a directory and with a real
 	cargo test $(ARGS) --test cluster --no-run
 	tests/backup/with-s3.sh $(WEED) cargo test $(ARGS) --test cluster backup:: -- --include-ignored
 
-bench-backup: optimized ## backup duration, recovery time and incremental size with a million keys (under 5 minutes)
-	tests/backup/measure.sh $(TARGET_DIR)/release/tidewater
+bench-backup: bench-build ## backup duration, recovery time and incremental size with a million keys (under 5 minutes)
+	tests/backup/measure.sh $(TARGET_DIR)/$(PROFILE)/tidewater

@@ -56,9 +56,9 @@ test-differential: $(CLIENTS_BUILD) ## send random commands to Tidewater and red
 	command -v python3 >/dev/null || missing="$$missing python3"; $(call install,$$missing)
 	python3 -B tests/clients/differential.py $(CLIENTS_TIDEWATER) $(ARGS)
 
-bench-busy-key: optimized ## rate of each kind of write by 100 clients to one key, with 30 ms round trips (2 minutes)
-	python3 -Bu tests/clients/busy_key.py $(TARGET_DIR)/release/tidewater $(ARGS)
+bench-busy-key: bench-build ## rate of each kind of write by 100 clients to one key, with 30 ms round trips (2 minutes)
+	python3 -Bu tests/clients/busy_key.py $(TARGET_DIR)/$(PROFILE)/tidewater $(ARGS)
 
-bench-jobs: optimized setup-apps ## jobs per second of the same Celery workers on Tidewater and on Redis (4 minutes)
+bench-jobs: bench-build setup-apps ## jobs per second of the same Celery workers on Tidewater and on Redis (4 minutes)
 	@missing=""; command -v redis-server >/dev/null || missing=" redis-server"; $(call install,$$missing)
-	$(CLIENTS_VENV)/bin/python -Bu tests/clients/job_rate.py $(TARGET_DIR)/release/tidewater $(ARGS)
+	$(CLIENTS_VENV)/bin/python -Bu tests/clients/job_rate.py $(TARGET_DIR)/$(PROFILE)/tidewater $(ARGS)

@@ -1,12 +1,18 @@
-# Long runs of the simulator.
+# Long runs of the simulator. They share one build: the `fast` profile with assertions.
 
+FAST_WITH_ASSERTIONS := --profile fast --config profile.fast.package.tidewater.debug-assertions=true
 SOAK_SEEDS := 10000
 # Each run takes seeds that no earlier run has had.
 SOAK_FIRST := $(shell date +%s)0000
-SOAK_PROFILE := debug=false package.tidewater.debug-assertions=true package.tidewater.codegen-units=16
+fresh_seeds = $(SOAK_FIRST)..$$(($(SOAK_FIRST) + $(1)))
 
-.PHONY: sim-soak
+.PHONY: sim sim-soak test-sim
+
+sim: setup-build ## run `tidewater sim ARGS`, optimized and with assertions
+	cargo run $(FAST_WITH_ASSERTIONS) -- sim $(ARGS)
 
 sim-soak: setup-build ## run 10,000 fresh swarm seeds of the simulator, optimized and with assertions (SOAK_SEEDS=N for fewer)
-	cargo run --release $(addprefix --config profile.release.,$(SOAK_PROFILE)) --bin tidewater -- \
-		sim --swarm --seeds $(SOAK_FIRST)..$$(($(SOAK_FIRST) + $(SOAK_SEEDS))) $(ARGS)
+	cargo run $(FAST_WITH_ASSERTIONS) -- sim --swarm --seeds $(call fresh_seeds,$(SOAK_SEEDS)) $(ARGS)
+
+test-sim: setup-build ## run 2,310 new seeds with their coverage assertions, and detect every injected bug
+	cargo test $(FAST_WITH_ASSERTIONS) --test sim_full $(ARGS)

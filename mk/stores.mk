@@ -24,7 +24,7 @@ setup-stores:
 		cd $(STORES_DIR) && $$sudo apt-get update -qq && apt-get download -qq etcd-server \
 			&& dpkg-deb -x etcd-server_*.deb . && rm etcd-server_*.deb; }
 
-bench-stores: optimized setup-stores ## lost writes and outages of Tidewater, Redis Cluster and etcd in one partition (5 minutes)
+bench-stores: bench-build setup-stores ## lost writes and outages of Tidewater, Redis Cluster and etcd in one partition (5 minutes)
 	$(STORES_ROOT) env PATH="$(STORES_PATH)" $(BENCH) stores $(ARGS)
 
 test-stores: setup-build setup-stores ## test the comparison with real Redis and etcd servers (5 minutes; needs root)

@@ -21,6 +21,10 @@ if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
 	export ROCKSDB_LIB_DIR=$library
 fi
 
+# Each installation compiles the library again. The test needs no speed, and an unoptimized build is several times shorter.
+unoptimized=(--config profile.dev.package.tidewater.opt-level=0 --config profile.dev.package.tidewater.debug=false)
+export CARGO_INCREMENTAL=0
+
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 cd "$work"
@@ -43,7 +47,7 @@ for source in "${sources[@]}"; do
 		;;
 	esac
 	echo "== installing from $source"
-	cargo install --locked --debug --root "$work/$source" "${from[@]}"
+	cargo install --locked --debug "${unoptimized[@]}" --root "$work/$source" "${from[@]}"
 	programs=$(cd "$source/bin" && echo *)
 	[ "$programs" = "tidewater tidewater-bench" ] || { echo "unexpected programs installed: $programs" >&2; exit 1; }
 	"$source/bin/tidewater" bench scenarios

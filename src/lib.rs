@@ -50,31 +50,48 @@
 //!
 //! `data`, `ring`, `wire`, `node` and `sim` are pure: they use no clock, socket, thread or file.
 
-#[doc(hidden)]
-pub mod admin;
-#[doc(hidden)]
-pub mod api;
-#[doc(hidden)]
-pub mod cli;
-pub mod client;
-mod config;
+// Without the higher layers, the items that only they use look unused.
+#![cfg_attr(all(test, feature = "engine-tests"), allow(dead_code, unused_imports))]
+
+// The engine. `make test-engine` compiles only these layers.
 pub mod data;
-#[doc(hidden)]
-pub mod devcluster;
-#[cfg(any(test, fuzzing))]
-#[doc(hidden)]
-pub mod fuzzing;
-#[doc(hidden)]
-pub mod host;
-pub mod net;
 #[doc(hidden)]
 pub mod node;
 pub mod ring;
 #[doc(hidden)]
-pub mod sim;
-#[doc(hidden)]
 pub mod storage;
-mod transfer;
 pub mod wire;
 
+#[cfg(not(all(test, feature = "engine-tests")))]
+#[doc(hidden)]
+pub mod admin;
+#[cfg(not(all(test, feature = "engine-tests")))]
+#[doc(hidden)]
+pub mod api;
+#[cfg(not(all(test, feature = "engine-tests")))]
+#[doc(hidden)]
+pub mod cli;
+#[cfg(not(all(test, feature = "engine-tests")))]
+pub mod client;
+#[cfg(not(all(test, feature = "engine-tests")))]
+mod config;
+#[cfg(not(all(test, feature = "engine-tests")))]
+#[doc(hidden)]
+pub mod devcluster;
+#[cfg(not(all(test, feature = "engine-tests")))]
+#[cfg(any(test, fuzzing))]
+#[doc(hidden)]
+pub mod fuzzing;
+#[cfg(not(all(test, feature = "engine-tests")))]
+#[doc(hidden)]
+pub mod host;
+#[cfg(not(all(test, feature = "engine-tests")))]
+pub mod net;
+#[cfg(not(all(test, feature = "engine-tests")))]
+#[doc(hidden)]
+pub mod sim;
+#[cfg(not(all(test, feature = "engine-tests")))]
+mod transfer;
+
+#[cfg(not(all(test, feature = "engine-tests")))]
 pub use client::{Client, ClientError, ClientOptions, ErrorKind};

@@ -37,8 +37,7 @@ jobs:
       fail-fast: false
       matrix:
         suite:
-          - test-upgrade
-          - test-install
+          - test-full
           - test-apps
           - test-differential
           - test-dashboard

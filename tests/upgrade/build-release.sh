@@ -21,7 +21,7 @@ mkdir -p "$target/$name"
 exec 9>"$target/$name/lock"
 flock 9
 if [ ! -x "$binary" ]; then
-	# Cargo identifies a package's artifacts by its name, its version and its path within the workspace. All releases
+	# Cargo identifies a package's artifacts by its name, its version and its path within the workspace. Some releases
 	# have the same name and version, so each one is built in a folder of its own within a new workspace.
 	workspace=$target/$name/workspace
 	source=$workspace/$name

@@ -1,6 +1,6 @@
 //! Generates the command tables of `docs/redis-commands.md`, and checks that the page is up to date.
 //!
-//! `TIDEWATER_WRITE_DOCS=1 cargo test --lib manual` rewrites the tables.
+//! `TIDEWATER_WRITE_DOCS=1 make test-unit ARGS=manual` rewrites the tables.
 
 use std::fmt::Write as _;
 
@@ -132,5 +132,5 @@ fn the_manual_lists_every_command() {
     if std::env::var_os("TIDEWATER_WRITE_DOCS").is_some_and(|value| value == "1") {
         return std::fs::write(PAGE, current).unwrap();
     }
-    assert!(page == current, "{PAGE} is out of date: run `TIDEWATER_WRITE_DOCS=1 cargo test --lib manual`");
+    assert!(page == current, "{PAGE} is out of date: run `TIDEWATER_WRITE_DOCS=1 make test-unit ARGS=manual`");
 }
