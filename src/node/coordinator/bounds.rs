@@ -3,7 +3,7 @@
 //! Each read phase first determines whether the local replica suffices. If it does not, a maximum age turns the phase
 //! into a strict quorum read, and a token adds a [`Demand`] to the phase's consistency level.
 
-use super::read_phase::ReadPhase;
+use super::read::phase::ReadPhase;
 use super::request::{InFlightRequest, Payload, Stage};
 use super::{Coordinator, Origin, RequestContext, push_answer};
 use crate::data::clock::Hlc;

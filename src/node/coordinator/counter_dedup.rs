@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::merge::ReplicaRows;
+use super::read::merge::ReplicaRows;
 use super::request::{InFlightRequest, Stage};
 use super::{Coordinator, RequestContext};
 use crate::data::id::{Dot, NodeId, OpId};

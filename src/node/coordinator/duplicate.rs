@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::errors::{hints_full, refused};
-use super::merge::{MissedRemovals, ReplicaRows};
 use super::node_set::{NodeMap, NodeSet};
-use super::read::with_expiry;
+use super::read::finish::with_expiry;
+use super::read::merge::{MissedRemovals, ReplicaRows};
 use super::request::{ExistingState, InFlightRequest, Payload};
 use super::write::is_syncing;
 use super::{Coordinator, ROUNDS_MAX, RequestContext, ack, write_quorum};

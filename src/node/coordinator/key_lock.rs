@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
 
-use super::read_phase::ReadPhase;
+use super::read::phase::ReadPhase;
 use super::request::{InFlightRequest, ProbeState, Stage};
 use super::restart::Restart;
 use super::unit_lock::{REPORT_AFTER_US, still_waiting};

@@ -23,7 +23,6 @@
 mod admit;
 mod bounds;
 mod confirmation;
-mod count;
 mod counter_dedup;
 mod counter_reset;
 mod decision;
@@ -33,22 +32,16 @@ mod expiry;
 mod fallback;
 mod first_reply;
 mod forward;
-mod gather;
 mod key_lock;
 mod later_timestamp;
 mod level_counts;
 mod lower_level;
-pub mod merge;
 mod node_set;
 mod peer_latency;
 pub mod plan;
 pub mod provisional;
 pub mod quorum;
-mod ranges;
-mod read;
-mod read_decision;
-mod read_phase;
-mod read_plan;
+pub(crate) mod read;
 mod rebuild;
 mod relocate;
 mod replicate;
@@ -103,6 +96,10 @@ pub(crate) use unit_steps::is_declined;
 pub use super::released::CoordinatorContext;
 #[doc(hidden)]
 pub use CoordinatorContext as Desk;
+
+// The released paths of modules in the subfolders.
+#[doc(hidden)]
+pub use read::merge;
 
 #[doc(hidden)]
 pub mod leaning {
@@ -190,7 +187,7 @@ pub struct Coordinator {
     next: Ticket,
     forwards: ForwardDedup,
     recent_replies: RecentReplies,
-    phase_loop: ranges::PhaseLoop,
+    phase_loop: read::ranges::PhaseLoop,
     /// Rises with every change of the cluster view, from a start that differs in each process.
     pub(super) view_number: u64,
     /// The additions in flight that adopted the expiry of an existing entry of their key. The other owners have not yet

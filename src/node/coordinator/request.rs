@@ -11,7 +11,7 @@ use super::lower_level::LowerLevel;
 use super::node_set::{NodeMap, NodeSet};
 use super::peer_latency::SILENT_US;
 use super::quorum::Quorum;
-use super::read_phase::ReadPhase;
+use super::read::phase::ReadPhase;
 use super::replicate::is_timestamped;
 use super::unit_lock::UnitRole;
 use super::{AWAITED_US, OP_ID_AHEAD_MS, Origin, RequestContext, owners};
@@ -117,7 +117,7 @@ pub struct Paging {
     pub narrowed: Option<Narrowed>,
     /// The number of read phases that walks have completed so far.
     pub phases: u32,
-    /// The number of the last [`PhaseLoop`](super::ranges::PhaseLoop) that ran this request.
+    /// The number of the last [`PhaseLoop`](super::read::ranges::PhaseLoop) that ran this request.
     pub phase_loop: Option<u64>,
     /// The replies of the most recent read phase that had a degraded quorum, when a walk takes several phases.
     /// The receipt shows these instead of the final phase's, so that the client learns of the degradation.

@@ -3,9 +3,10 @@
 use super::errors::timeout;
 use super::node_set::NodeMap;
 use super::peer_latency::SILENT_US;
+use super::read::gather;
 use super::request::{InFlightRequest, Stage};
 use super::restart::Restart;
-use super::{Coordinator, HEARS_US, RequestContext, gather};
+use super::{Coordinator, HEARS_US, RequestContext};
 use crate::data::id::NodeId;
 use crate::data::op::RequestError;
 use crate::node::injected_bugs::InjectedBug;

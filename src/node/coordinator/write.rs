@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use super::admit::check_op_id;
 use super::errors::{hints_full, too_many_entries};
-use super::merge::MissedRemovals;
-use super::read::with_expiry;
+use super::read::finish::with_expiry;
+use super::read::merge;
+use super::read::merge::MissedRemovals;
 use super::request::{ExistingState, InFlightRequest, Payload, ProbeState};
 use super::restart::Restart;
 use super::write_decision::{Situation, WriteDecision};
-use super::{Coordinator, ROUNDS_MAX, RequestContext, merge, unshared};
+use super::{Coordinator, ROUNDS_MAX, RequestContext, unshared};
 use crate::data::clock::Hlc;
 use crate::data::extended::Access;
 use crate::data::id::{Dot, Incarnation, Partition};

@@ -1,9 +1,9 @@
 //! Answers `SCARD`, `HLEN` and `ZCARD` from the count that the local replica keeps (`replica::census`).
 
-use super::request::InFlightRequest;
-use super::{Coordinator, RequestContext};
 use crate::data::id::Incarnation;
 use crate::data::op::Reply;
+use crate::node::coordinator::request::InFlightRequest;
+use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::replica::census::Counted;
 use crate::node::types::needs::OwnRows;
 use crate::storage::StoreError;

@@ -2,24 +2,24 @@
 
 use smallvec::SmallVec;
 
-use super::bounds::Coverage;
-use super::errors::too_many_entries;
-use super::forward::is_outsider;
 use super::merge::ReplicaRows;
-use super::node_set::{NodeMap, NodeSet};
-use super::peer_latency::SILENT_US;
-use super::quorum::Quorum;
+use super::phase::{LocalRead, OverdueTimes, ReadPhase, Reread, is_owner};
+use super::plan::{Counts, Purpose, ReadPlan};
 use super::ranges::Phases;
-use super::read_phase::{LocalRead, OverdueTimes, ReadPhase, Reread, is_owner};
-use super::read_plan::{Counts, Purpose, ReadPlan};
-use super::request::{InFlightRequest, ProbeState, Stage};
-use super::restart::Restart;
-use super::{Coordinator, ENTRIES_BYTES_MAX, RequestContext, ack, owners};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::id::{NodeId, Partition};
 use crate::data::object::Object;
 use crate::data::op::{Key, Reply, Request, RequestError};
 use crate::data::row::Row;
+use crate::node::coordinator::bounds::Coverage;
+use crate::node::coordinator::errors::too_many_entries;
+use crate::node::coordinator::forward::is_outsider;
+use crate::node::coordinator::node_set::{NodeMap, NodeSet};
+use crate::node::coordinator::peer_latency::SILENT_US;
+use crate::node::coordinator::quorum::Quorum;
+use crate::node::coordinator::request::{InFlightRequest, ProbeState, Stage};
+use crate::node::coordinator::restart::Restart;
+use crate::node::coordinator::{Coordinator, ENTRIES_BYTES_MAX, RequestContext, ack, owners};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Traffic;
 use crate::node::replica::read;
@@ -36,7 +36,11 @@ use crate::wire::shard_message::Message;
 const REPLAY_POLL_MS: u64 = 10;
 
 impl Coordinator {
-    pub(super) fn begin(&mut self, cx: &mut RequestContext, running: Box<InFlightRequest>) -> Result<(), StoreError> {
+    pub(in crate::node::coordinator) fn begin(
+        &mut self,
+        cx: &mut RequestContext,
+        running: Box<InFlightRequest>,
+    ) -> Result<(), StoreError> {
         if is_outsider(cx, running.partition) {
             let missing = cx.view.circle(running.partition).map(|node| cx.view.name_of(node).to_owned()).collect();
             return self.finish(cx, running, Err(RequestError::Unavailable { needed: 1, reachable: 0, missing }));
@@ -239,7 +243,12 @@ impl Coordinator {
 
     /// Recomputes the quorum of a `LocalQuorum` read that was forwarded from another zone: if that zone's owners have
     /// stopped responding, this node's zone is used instead. Returns `None` for other requests.
-    pub(super) fn nearer(&self, cx: &RequestContext, running: &InFlightRequest, failed: &NodeSet) -> Option<Quorum> {
+    pub(in crate::node::coordinator) fn nearer(
+        &self,
+        cx: &RequestContext,
+        running: &InFlightRequest,
+        failed: &NodeSet,
+    ) -> Option<Quorum> {
         let is_local = running.needs.is_read() && running.request.consistency.read == Level::LocalQuorum;
         let is_from_afar = || running.zone(cx) != cx.view.zone_of(cx.options.me);
         (is_local && is_from_afar()).then(|| self.quorum_read(cx, running, failed))
@@ -263,7 +272,7 @@ impl Coordinator {
 
     /// Sends reads to as many further nodes as the quorum needs, then waits for them, proceeds with the replies so far,
     /// or fails the request. Nodes that were asked earlier reply under the same `ticket`.
-    pub(super) fn ask(
+    pub(in crate::node::coordinator) fn ask(
         &mut self,
         cx: &mut RequestContext,
         ticket: Ticket,
@@ -332,7 +341,7 @@ impl Coordinator {
     }
 
     /// Asks `to` for the rows that the request reads, unless they match `digest`.
-    pub(super) fn send_read(
+    pub(in crate::node::coordinator) fn send_read(
         &mut self,
         cx: &mut RequestContext,
         to: NodeId,
@@ -432,7 +441,7 @@ impl Coordinator {
 
     /// Stops expecting read replies from nodes that are unresponsive or too slow. Returns true if there were any such
     /// nodes.
-    pub(super) fn mark_overdue(&self, cx: &RequestContext, reads: &mut ReadPhase) -> bool {
+    pub(in crate::node::coordinator) fn mark_overdue(&self, cx: &RequestContext, reads: &mut ReadPhase) -> bool {
         let (now_us, times) = (cx.now.mono_us, reads.overdue_at);
         let is_overdue =
             |node: &NodeId| now_us >= times.all_nodes_us || self.peers.is_silent_for(*node, now_us, times.silence_us);
@@ -570,7 +579,7 @@ impl Coordinator {
 
     /// Continues the read phase after a reply, a refusal or a broken link: proceeds with the replies so far, asks
     /// further nodes, or keeps waiting.
-    pub(super) fn ask_or_wait(
+    pub(in crate::node::coordinator) fn ask_or_wait(
         &mut self,
         cx: &mut RequestContext,
         ticket: Ticket,
@@ -595,7 +604,7 @@ impl Coordinator {
 
     /// Waits for more read replies. If some replies count only as a last resort (from owners that are catching up, or
     /// fallback nodes without hints), sets an early timer to check whether the missing nodes are still responsive.
-    pub(super) fn wait_on(
+    pub(in crate::node::coordinator) fn wait_on(
         &mut self,
         cx: &RequestContext,
         ticket: Ticket,
@@ -679,7 +688,11 @@ pub(super) fn has_too_many_entries(cx: &mut RequestContext, key: &Key) -> Result
 }
 
 /// Returns the other owners that are up and that the read phase has not asked yet.
-pub(super) fn unasked_owners(cx: &RequestContext, partition: Partition, reads: &ReadPhase) -> SmallVec<[NodeId; 8]> {
+pub(in crate::node::coordinator) fn unasked_owners(
+    cx: &RequestContext,
+    partition: Partition,
+    reads: &ReadPhase,
+) -> SmallVec<[NodeId; 8]> {
     let is_free = |node: &NodeId| *node != cx.options.me && cx.view.is_up(*node) && !reads.asked.contains(*node);
     cx.view.owners(partition).filter(is_free).collect()
 }

@@ -1,14 +1,14 @@
 //! Runs the successive read phases with which a `Walk` reads a part of an ordered collection.
 
-use super::read::with_expiry;
-use super::read_phase::ReadPhase;
-use super::request::{InFlightRequest, Paging, Stage};
-use super::restart::Restart;
-use super::{Coordinator, RequestContext};
+use super::finish::with_expiry;
+use super::phase::ReadPhase;
 use crate::data::id::Incarnation;
 use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::operation::Operation;
+use crate::node::coordinator::request::{InFlightRequest, Paging, Stage};
+use crate::node::coordinator::restart::Restart;
+use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::types::walk::{Progress, WalkLimits};
 use crate::storage::StoreError;
@@ -30,7 +30,7 @@ type Walked = (Box<InFlightRequest>, Object, u64);
 /// Runs the phases of a walk that need no other node in a loop. Each phase starts the next, so a long walk would
 /// otherwise overflow the stack.
 #[derive(Default)]
-pub(super) struct PhaseLoop {
+pub(in crate::node::coordinator) struct PhaseLoop {
     started: u64,
     /// The number of the innermost running loop.
     current: Option<u64>,
@@ -40,14 +40,14 @@ pub(super) struct PhaseLoop {
 
 /// The replicas that the read phases of an owner use.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Phases {
+pub(in crate::node::coordinator) enum Phases {
     Local,
     Remote,
 }
 
 /// Returns the rows that a request reads next. If the operation needs a walk, first starts it in `paging`. `owner` is `None`
 /// on a fallback node.
-pub(super) fn scope(
+pub(in crate::node::coordinator) fn scope(
     cx: &mut RequestContext,
     operation: Operation,
     key: &Key,
@@ -98,7 +98,7 @@ impl Coordinator {
 
     /// Passes the merged `rows` of a read phase to the request's walk, and returns the rows that the operation
     /// needs (`rows` itself if there is no walk). Returns `None` if the request has failed or needs another read phase.
-    pub(super) fn walk(
+    pub(in crate::node::coordinator) fn walk(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,

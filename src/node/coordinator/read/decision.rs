@@ -1,12 +1,8 @@
 //! Merges the replies of a read phase, and decides what the request does next. It sends nothing and writes nothing.
 
-use super::RequestContext;
-use super::duplicate::EarlierAttempt;
+use super::finish::with_expiry;
 use super::merge::{self, ReplicaRows};
-use super::read::with_expiry;
-use super::read_phase::{LocalRead, ReadPhase};
-use super::request::{InFlightRequest, ProbeState};
-use super::restart::Restart;
+use super::phase::{LocalRead, ReadPhase};
 use crate::data::clock::AsOf;
 use crate::data::consistency::Level;
 use crate::data::context::Context;
@@ -15,6 +11,10 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::Reply;
 use crate::data::path::Component;
+use crate::node::coordinator::RequestContext;
+use crate::node::coordinator::duplicate::EarlierAttempt;
+use crate::node::coordinator::request::{InFlightRequest, ProbeState};
+use crate::node::coordinator::restart::Restart;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::read;
 use crate::node::types::facts::Reach;
@@ -24,7 +24,7 @@ use crate::storage::StoreError;
 use crate::wire::message::{PAGE_BYTES, Scope};
 
 /// The next step of a request whose read phase has ended.
-pub(super) enum ReadDecision {
+pub(in crate::node::coordinator) enum ReadDecision {
     Restart(Restart),
     /// All owners hold the same string.
     Reply(Reply),
@@ -36,7 +36,7 @@ pub(super) enum ReadDecision {
 }
 
 /// The join of the replies, and the replies themselves.
-pub(super) struct Merged {
+pub(in crate::node::coordinator) struct Merged {
     pub object: Object,
     pub held: Vec<(NodeId, ReplicaRows)>,
     pub hinted: Vec<Delta>,

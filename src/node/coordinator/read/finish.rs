@@ -2,14 +2,11 @@
 
 use std::borrow::Cow;
 
-use super::errors::{removals_lost, too_many_entries};
+use super::decision::{Merged, ReadDecision, merge_replies};
 use super::gather::has_too_many_entries;
+use super::merge;
 use super::merge::{MissedRemovals, ReplicaRows};
-use super::read_decision::{Merged, ReadDecision, merge_replies};
-use super::read_phase::ReadPhase;
-use super::request::{InFlightRequest, ProbeState};
-use super::restart::Restart;
-use super::{Coordinator, RequestContext, merge};
+use super::phase::ReadPhase;
 use crate::data::clock::AsOf;
 use crate::data::id::NodeId;
 use crate::data::mutation::Delta;
@@ -17,6 +14,10 @@ use crate::data::object::Object;
 use crate::data::op::RequestError;
 use crate::data::path::Component;
 use crate::data::types::FIELD_COMPONENTS;
+use crate::node::coordinator::errors::{removals_lost, too_many_entries};
+use crate::node::coordinator::request::{InFlightRequest, ProbeState};
+use crate::node::coordinator::restart::Restart;
+use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::read_repair::MissingRows;
 use crate::node::replica::object_cache::Mask;
@@ -31,7 +32,7 @@ use crate::wire::message::{GLANCE, Scope};
 const TYPE_CHECK_ROWS_MAX: usize = 4_096;
 
 impl Coordinator {
-    pub(super) fn decide(
+    pub(in crate::node::coordinator) fn decide(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
@@ -153,7 +154,7 @@ impl Coordinator {
 
     /// Replies to a read from the merged rows (`object`), after checking the key's type. `owner` is true if this node
     /// owns the key.
-    pub(super) fn answer(
+    pub(in crate::node::coordinator) fn answer(
         &mut self,
         cx: &mut RequestContext,
         running: Box<InFlightRequest>,
@@ -215,7 +216,7 @@ impl Coordinator {
 
     /// Handles a wrong-type `error`. This node may have missed the key's deletion, so the request first restarts with a
     /// read of the other replicas. It fails with `error` only if that read has already been made.
-    pub(super) fn refuse_type(
+    pub(in crate::node::coordinator) fn refuse_type(
         &mut self,
         cx: &mut RequestContext,
         running: Box<InFlightRequest>,
@@ -255,7 +256,7 @@ impl Coordinator {
 
     /// Returns the key's rows of the data types that the operation does not work on, as far as the operation needs
     /// them.
-    pub(super) fn others(
+    pub(in crate::node::coordinator) fn others(
         &mut self,
         cx: &mut RequestContext,
         running: &InFlightRequest,
@@ -318,7 +319,7 @@ impl Coordinator {
 
 /// Returns `object` with its expiries adjusted to `as_of`, so that a value that garbage collection may have dropped
 /// stays expired even if the local clock is behind. The object is copied only if the clock is behind.
-pub(super) fn with_expiry(object: &Object, as_of: AsOf) -> Cow<'_, Object> {
+pub(in crate::node::coordinator) fn with_expiry(object: &Object, as_of: AsOf) -> Cow<'_, Object> {
     let mut with_expiry = Cow::Borrowed(object);
     if as_of.is_behind() {
         with_expiry.to_mut().end_by(as_of);

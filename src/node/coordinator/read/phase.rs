@@ -1,14 +1,14 @@
 //! The replies that a read phase has collected, and the rules for when they satisfy the consistency level.
 
-use super::duplicate::EarlierAttempt;
 use super::merge::ReplicaRows;
-use super::node_set::{NodeMap, NodeSet};
-use super::quorum::Quorum;
-use super::{RequestContext, ack};
 use crate::data::consistency::Ack;
 use crate::data::context::Context;
 use crate::data::id::NodeId;
 use crate::data::mutation::Delta;
+use crate::node::coordinator::duplicate::EarlierAttempt;
+use crate::node::coordinator::node_set::{NodeMap, NodeSet};
+use crate::node::coordinator::quorum::Quorum;
+use crate::node::coordinator::{RequestContext, ack};
 use crate::node::replica::packed::{Packed, digest};
 use crate::node::session::Demand;
 use crate::wire::message::Scope;
@@ -133,7 +133,7 @@ pub struct OverdueTimes {
 
 impl ReadPhase {
     /// Records an owner's reply to the read. `is_bootstrapping` is true if that owner has not caught up after losing data.
-    pub(super) fn hear(&mut self, from: NodeId, ack: Ack, is_bootstrapping: bool) {
+    pub(in crate::node::coordinator) fn hear(&mut self, from: NodeId, ack: Ack, is_bootstrapping: bool) {
         let heard = if is_bootstrapping { &mut self.bootstrapping } else { &mut self.acks };
         heard.insert(from, ack);
         self.trust_complete_replies();
@@ -160,7 +160,7 @@ impl ReadPhase {
     ///
     /// An owner that is catching up counts as its own fallback node, so the receipt shows a degraded quorum. A fallback
     /// node without hints counts if [`Self::accepts_empty`] allows it. A strict read counts neither.
-    pub(super) fn settle(&mut self) {
+    pub(in crate::node::coordinator) fn settle(&mut self) {
         if self.strict {
             return;
         }
@@ -205,7 +205,7 @@ impl ReadPhase {
 
     /// Returns true if the replies satisfy the consistency level. Replies from fallback nodes alone, or from only as
     /// many nodes as the write level needs, are sufficient only when no further reply is expected.
-    pub(super) fn is_met(&self) -> bool {
+    pub(in crate::node::coordinator) fn is_met(&self) -> bool {
         let has_quorum = self.quorum.met(&self.acks) && self.acks.values().any(is_owner)
             || self.expected().next().is_none() && self.could_be_met_by(&self.acks);
         has_quorum && !self.is_behind()
@@ -220,30 +220,30 @@ impl ReadPhase {
     }
 
     /// The nodes that were asked and have not replied, except those that the read has given up on as too slow.
-    pub(super) fn expected(&self) -> impl Iterator<Item = NodeId> {
+    pub(in crate::node::coordinator) fn expected(&self) -> impl Iterator<Item = NodeId> {
         self.awaited().filter(|node| !self.overdue.contains(*node))
     }
 
     /// The next time at which the read may give up on a slow node; `u64::MAX` if there is none.
-    pub(super) fn next_check_us(&self, now_us: u64) -> u64 {
+    pub(in crate::node::coordinator) fn next_check_us(&self, now_us: u64) -> u64 {
         let times = [self.overdue_at.silent_nodes_us, self.overdue_at.all_nodes_us];
         times.into_iter().filter(|at_us| *at_us > now_us && !self.strict).min().unwrap_or(u64::MAX)
     }
 
     /// Gives the asked nodes more time, because this node was stalled for `by_us`.
-    pub(super) fn postpone(&mut self, by_us: u64) {
+    pub(in crate::node::coordinator) fn postpone(&mut self, by_us: u64) {
         self.overdue_at.silent_nodes_us += by_us;
         self.overdue_at.all_nodes_us += by_us;
     }
 
     /// Returns the digest of the local rows to offer to other owners, or `None` if they must send their rows.
-    pub(super) fn local_digest(&self) -> Option<u128> {
+    pub(in crate::node::coordinator) fn local_digest(&self) -> Option<u128> {
         let local = self.local.as_ref().filter(|_| matches!(self.reread, Reread::NotSent))?;
         Some(local.digest.unwrap_or_else(|| digest(&local.held.rows)))
     }
 
     /// Returns the nodes that were asked and have neither replied nor failed.
-    pub(super) fn awaited(&self) -> impl Iterator<Item = NodeId> {
+    pub(in crate::node::coordinator) fn awaited(&self) -> impl Iterator<Item = NodeId> {
         let answered =
             |node: NodeId| self.acks.contains(node) || self.bootstrapping.contains(node) || self.empty.contains(node);
         self.asked.nodes().filter(move |node| !self.failed.contains(*node) && !answered(*node))
@@ -251,6 +251,6 @@ impl ReadPhase {
 }
 
 /// Returns true if an owner sent this reply, whether or not it has caught up.
-pub(super) fn is_owner(ack: &Ack) -> bool {
+pub(in crate::node::coordinator) fn is_owner(ack: &Ack) -> bool {
     ack.stand_in_for.is_none_or(|owner| owner == ack.node)
 }

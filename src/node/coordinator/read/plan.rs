@@ -2,7 +2,7 @@
 
 /// The reason for which a request reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Purpose {
+pub(in crate::node::coordinator) enum Purpose {
     /// A write that needs no stored value.
     Write,
     /// A write that must get a later timestamp than every write that a majority has acknowledged.
@@ -19,7 +19,7 @@ pub(super) enum Purpose {
 
 /// The numbers of owners in a partition, in a request's read quorum, and in its smallest write quorum.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Counts {
+pub(in crate::node::coordinator) struct Counts {
     pub owners: usize,
     pub read: usize,
     pub write: usize,
@@ -27,7 +27,7 @@ pub(super) struct Counts {
 
 /// How a request reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct ReadPlan {
+pub(in crate::node::coordinator) struct ReadPlan {
     pub asks_others: bool,
     /// True if the request asks for an earlier attempt, of which any owner may know, whatever the consistency level.
     pub finds_prior_attempt: bool,

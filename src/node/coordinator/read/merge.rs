@@ -111,7 +111,7 @@ pub fn surplus(held: &[(NodeId, ReplicaRows)], merged: &Object) -> Vec<Effect> {
 
 /// The removals that some owner has missed.
 #[derive(Default)]
-pub(super) struct MissedRemovals {
+pub(in crate::node::coordinator) struct MissedRemovals {
     /// The result of [`surplus`].
     pub effects: Vec<Effect>,
     /// The removed entries that the merged state of their own row hides.

@@ -1,0 +1,16 @@
+//! The read phase, which serves reads and the pre-reads of writes.
+//!
+//! `plan` decides whether a request reads other replicas. `gather` asks them, and collects their replies in a `phase`. Once
+//! the replies suffice, `decision` combines them with `merge` and chooses the next step, which `finish` takes: it answers
+//! the client, or hands the request to the write phase.
+//!
+//! `ranges` runs several read phases for a part of an ordered collection, and `count` answers from a cached count.
+
+mod count;
+mod decision;
+pub(super) mod finish;
+pub(super) mod gather;
+pub mod merge;
+pub(super) mod phase;
+mod plan;
+pub(super) mod ranges;
