@@ -170,7 +170,7 @@ pub enum Answer {
 pub struct Kept {
     pub fsynced: bool,
     /// The timestamp to beat, if the write lost to a later row or may have lost to a collected tombstone. The coordinator
-    /// then stamps the write again, apart from the exceptions in `coordinator::replicate`.
+    /// then stamps the write again, apart from the exceptions in `coordinator::write::replicate`.
     pub newer: Option<Stamp>,
     /// Set if the replica suspects that the write joined the wrong TTL generation, and so would get the wrong expiry.
     pub strays: Option<Box<PlacementReport>>,

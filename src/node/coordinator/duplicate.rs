@@ -7,7 +7,7 @@ use super::node_set::{NodeMap, NodeSet};
 use super::read::finish::with_expiry;
 use super::read::merge::{MissedRemovals, ReplicaRows};
 use super::request::{ExistingState, InFlightRequest, Payload};
-use super::write::is_syncing;
+use super::write::build::is_syncing;
 use super::{Coordinator, ROUNDS_MAX, RequestContext, ack, write_quorum};
 use crate::data::clock::Hlc;
 use crate::data::consistency::Ack;

@@ -3,13 +3,13 @@
 //! Only the node that has received the request from its client decides this. A request that has written nothing starts again
 //! at the lower level. A write that is being replicated keeps its delta and its acknowledgements, and only needs fewer of them.
 
-use super::fallback::fallbacks_for_down_owners;
 use super::forward::{UNRESPONSIVE_US, is_outsider};
 use super::node_set::{NodeMap, NodeSet};
 use super::peer_latency::SILENT_US;
 use super::quorum::Quorum;
 use super::request::{InFlightRequest, Replicating, Stage};
 use super::restart::Restart;
+use super::write::fallback::fallbacks_for_down_owners;
 use super::{Coordinator, RequestContext, ack, owners, write_quorum};
 use crate::data::choices::check_fallback;
 use crate::data::consistency::{Ack, Consistency, Level, Receipt};

@@ -24,27 +24,19 @@ mod admit;
 mod bounds;
 mod confirmation;
 mod counter_dedup;
-mod counter_reset;
 mod decision;
 mod duplicate;
 mod errors;
 mod expiry;
-mod fallback;
 mod first_reply;
 mod forward;
-mod key_lock;
-mod later_timestamp;
 mod level_counts;
 mod lower_level;
 mod node_set;
 mod peer_latency;
 pub mod plan;
-pub mod provisional;
 pub mod quorum;
 pub(crate) mod read;
-mod rebuild;
-mod relocate;
-mod replicate;
 mod request;
 mod restart;
 mod timers;
@@ -57,8 +49,7 @@ pub(crate) mod unit_turns;
 pub(crate) mod unit_watch;
 mod unshared;
 mod voucher;
-mod write;
-mod write_decision;
+pub(crate) mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -86,12 +77,12 @@ use errors::in_doubt;
 pub(crate) use errors::{not_in_layout, removals_lost};
 use level_counts::LevelCounts;
 use peer_latency::PeerLatency;
-use provisional::ProvisionalWrites;
 use request::{InFlightRequest, Stage};
 use unit_deferral::Deferral;
 pub(crate) use unit_lock::LEASE_US;
 use unit_lock::UnitLocks;
 pub(crate) use unit_steps::is_declined;
+use write::provisional::ProvisionalWrites;
 
 pub use super::released::CoordinatorContext;
 #[doc(hidden)]
@@ -100,10 +91,12 @@ pub use CoordinatorContext as Desk;
 // The released paths of modules in the subfolders.
 #[doc(hidden)]
 pub use read::merge;
+#[doc(hidden)]
+pub use write::provisional;
 
 #[doc(hidden)]
 pub mod leaning {
-    pub use super::provisional::ProvisionalWrites as Leaning;
+    pub use super::write::provisional::ProvisionalWrites as Leaning;
 }
 
 /// The maximum number of times that one write is replicated again, either with a later timestamp or to correct which

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::RequestContext;
 use super::request::InFlightRequest;
 use super::restart::Restart;
-use super::write_decision::WriteDecision;
+use super::write::decision::WriteDecision;
 use crate::data::context::{Context, Interval};
 use crate::data::id::Dot;
 use crate::data::mutation::Effect;

@@ -11,12 +11,12 @@
 use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
 
-use super::read::phase::ReadPhase;
-use super::request::{InFlightRequest, ProbeState, Stage};
-use super::restart::Restart;
-use super::unit_lock::{REPORT_AFTER_US, still_waiting};
-use super::{Coordinator, RequestContext};
 use crate::data::extended::Access;
+use crate::node::coordinator::read::phase::ReadPhase;
+use crate::node::coordinator::request::{InFlightRequest, ProbeState, Stage};
+use crate::node::coordinator::restart::Restart;
+use crate::node::coordinator::unit_lock::{REPORT_AFTER_US, still_waiting};
+use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::ring::record::RECORD_VERSION;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
@@ -33,7 +33,7 @@ impl InFlightRequest {
 
 impl Coordinator {
     /// Takes the lock of a write's key, unless the write has it or runs without it. Returns false if the write must wait.
-    pub(super) fn try_lock_key(&mut self, running: &mut InFlightRequest) -> bool {
+    pub(in crate::node::coordinator) fn try_lock_key(&mut self, running: &mut InFlightRequest) -> bool {
         if running.needs.is_read() || running.holds_key_lock || running.skips_key_lock {
             return true;
         }
@@ -47,14 +47,14 @@ impl Coordinator {
     /// Returns true if a write that asks no other replica needs the lock, because it could take an entry that the holder has
     /// selected.
     #[inline]
-    pub(super) fn must_follow_holder(&self, running: &InFlightRequest) -> bool {
+    pub(in crate::node::coordinator) fn must_follow_holder(&self, running: &InFlightRequest) -> bool {
         running.needs.is_conditional()
             && running.needs.access == Access::Remove
             && self.busy.contains_key(&running.request.key)
     }
 
     /// Queues a write for the lock of its key. `reads` holds the replies of a read phase that has ended.
-    pub(super) fn await_key(
+    pub(in crate::node::coordinator) fn await_key(
         &mut self,
         cx: &RequestContext,
         mut running: Box<InFlightRequest>,
@@ -81,14 +81,14 @@ impl Coordinator {
     }
 
     /// Removes a request from the queue for its key's lock. Returns false if it was not there.
-    pub(super) fn leave_key_queue(&mut self, ticket: Ticket, running: &InFlightRequest) -> bool {
+    pub(in crate::node::coordinator) fn leave_key_queue(&mut self, ticket: Ticket, running: &InFlightRequest) -> bool {
         let Some(queue) = self.busy.get_mut(&running.request.key) else { return false };
         let place = queue.iter().find(|(_, waiting)| *waiting == ticket).copied();
         place.is_some_and(|place| queue.remove(&place))
     }
 
     /// Continues a request that has waited long enough for the lock, or that has yielded to other work.
-    pub(super) fn stop_awaiting_key(
+    pub(in crate::node::coordinator) fn stop_awaiting_key(
         &mut self,
         cx: &mut RequestContext,
         ticket: Ticket,
@@ -106,7 +106,7 @@ impl Coordinator {
     }
 
     /// Releases the request's key lock and starts the requests that wait for the lock.
-    pub(super) fn release_key(
+    pub(in crate::node::coordinator) fn release_key(
         &mut self,
         cx: &mut RequestContext,
         running: &mut InFlightRequest,

@@ -1,11 +1,11 @@
 //! Decides what a coordinator does with a write that its data type has planned.
 
-use super::restart::Restart;
 use crate::data::mutation::Delta;
 use crate::data::op::{Reply, RequestError};
+use crate::node::coordinator::restart::Restart;
 
 /// The next step of a write.
-pub(super) enum WriteDecision {
+pub(in crate::node::coordinator) enum WriteDecision {
     Refuse(RequestError),
     /// The local rows have another type, which the other replicas may know to be deleted.
     WrongType(RequestError),
@@ -19,7 +19,7 @@ pub(super) enum WriteDecision {
 
 /// What the coordinator knows about the rows from which a write was planned.
 #[derive(Clone, Copy)]
-pub(super) struct Situation {
+pub(in crate::node::coordinator) struct Situation {
     pub is_first_attempt: bool,
     pub replicas_agree: bool,
     /// True if the write has read only the local rows so far.

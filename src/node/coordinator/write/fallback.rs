@@ -2,22 +2,27 @@
 
 use std::sync::Arc;
 
-use super::node_set::NodeMap;
-use super::quorum::{Quorum, StandIns};
-use super::request::{InFlightRequest, Payload, Replicating, Stage};
-use super::write::is_too_large;
-use super::{Coordinator, RequestContext, ack, rebuild, write_quorum};
+use super::build::is_too_large;
+use super::rebuild;
 use crate::data::clock::Hlc;
 use crate::data::consistency::{Ack, Level};
 use crate::data::id::{NodeId, Partition};
 use crate::data::mutation::{Delta, Mutation};
 use crate::data::op::RequestError;
+use crate::node::coordinator::node_set::NodeMap;
+use crate::node::coordinator::quorum::{Quorum, StandIns};
+use crate::node::coordinator::request::{InFlightRequest, Payload, Replicating, Stage};
+use crate::node::coordinator::{Coordinator, RequestContext, ack, write_quorum};
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Role, Ticket};
 
 /// Pairs each owner that is down with a fallback node. If the coordinator is not an owner, it is the first candidate,
 /// because it stores the write in any case.
-pub(super) fn fallbacks_for_down_owners(cx: &RequestContext, partition: Partition, quorum: &Quorum) -> StandIns {
+pub(in crate::node::coordinator) fn fallbacks_for_down_owners(
+    cx: &RequestContext,
+    partition: Partition,
+    quorum: &Quorum,
+) -> StandIns {
     let me = cx.options.me;
     let is_away = |node| node != me && !cx.view.is_up(node);
     let first = (!cx.view.write_owners(partition).any(|owner| owner == me)).then_some(me);
@@ -75,7 +80,11 @@ impl Coordinator {
     }
 
     /// Checks, before anything is written, that the nodes that are up can satisfy the write level.
-    pub(super) fn check_reachable(&self, cx: &RequestContext, running: &InFlightRequest) -> Result<(), RequestError> {
+    pub(in crate::node::coordinator) fn check_reachable(
+        &self,
+        cx: &RequestContext,
+        running: &InFlightRequest,
+    ) -> Result<(), RequestError> {
         let partition = running.partition;
         let me = cx.options.me;
         let consistency = &running.request.consistency;
@@ -103,7 +112,7 @@ impl Coordinator {
     /// Lists the nodes that may serve as fallback nodes and pass `is_free`, with their zones, in the order in which to
     /// try them: this node if it is not an owner, then the responsive nodes in preference order, then the unresponsive
     /// ones.
-    pub(super) fn fallback_candidates(
+    pub(in crate::node::coordinator) fn fallback_candidates(
         &self,
         cx: &RequestContext,
         partition: Partition,
@@ -117,7 +126,7 @@ impl Coordinator {
     }
 
     /// Asks a fallback node to keep the write for each of `owners` that has no fallback node yet.
-    pub(super) fn ask_fallbacks(
+    pub(in crate::node::coordinator) fn ask_fallbacks(
         &mut self,
         cx: &mut RequestContext,
         ticket: Ticket,
@@ -198,7 +207,7 @@ impl Coordinator {
 
     /// Asks fallback nodes in place of the owners that have not acknowledged in time, and in place of earlier fallback
     /// nodes that are unresponsive.
-    pub(super) fn replace_slow_nodes(
+    pub(in crate::node::coordinator) fn replace_slow_nodes(
         &mut self,
         cx: &mut RequestContext,
         ticket: Ticket,

@@ -4,14 +4,10 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use super::errors::{refused, refused_among, timeout};
+use super::build::is_syncing;
 use super::fallback::fallbacks_for_down_owners;
-use super::first_reply::FirstReply;
-use super::node_set::{NodeMap, NodeSet};
+use super::relocate;
 use super::relocate::Move;
-use super::request::{ExistingState, InFlightRequest, Payload, Replicating, Stage};
-use super::write::is_syncing;
-use super::{Coordinator, ROUNDS_MAX, RequestContext, ack, relocate, write_quorum};
 use crate::data::clock::Hlc;
 use crate::data::consistency::Level;
 use crate::data::id::{NodeId, Partition};
@@ -20,6 +16,11 @@ use crate::data::object::Object;
 use crate::data::op::{Key, Reply, Request, RequestError};
 use crate::data::path::{Component, Path};
 use crate::data::row::{Put, Row};
+use crate::node::coordinator::errors::{refused, refused_among, timeout};
+use crate::node::coordinator::first_reply::FirstReply;
+use crate::node::coordinator::node_set::{NodeMap, NodeSet};
+use crate::node::coordinator::request::{ExistingState, InFlightRequest, Payload, Replicating, Stage};
+use crate::node::coordinator::{Coordinator, ROUNDS_MAX, RequestContext, ack, write_quorum};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
 use crate::node::types::facts::{Facts, Reach};
@@ -30,12 +31,12 @@ use crate::storage::StoreError;
 use crate::wire::message::{BESIDE_MAX, Body, Counted, Kept, LogRow, PlacementReport, Refusal, Role, Scope, Ticket};
 
 /// How long the coordinator waits, after the quorum is met, for an owner whose acknowledgement could force a correction
-/// of the write. This is less than [`AWAITED_US`](super::AWAITED_US), the time for which the client certainly still
+/// of the write. This is less than [`AWAITED_US`](crate::node::coordinator::AWAITED_US), the time for which the client certainly still
 /// waits, so a corrected write may still be sent afterwards.
 pub(super) const EXTRA_WAIT_US: u64 = 25_000;
 
 impl Coordinator {
-    pub(super) fn replicate(
+    pub(in crate::node::coordinator) fn replicate(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
@@ -249,7 +250,7 @@ impl Coordinator {
     }
 
     /// Continues a write after an acknowledgement, a refusal or a broken link: completes it, fails it or keeps waiting.
-    pub(super) fn count_acks(
+    pub(in crate::node::coordinator) fn count_acks(
         &mut self,
         cx: &mut RequestContext,
         ticket: Ticket,
@@ -302,7 +303,7 @@ impl Coordinator {
 
     /// Continues a write whose quorum is met. Before the reply, a further round of replication removes any increments
     /// that the owners held when the new value arrived, so that the client reads exactly the value that it set.
-    pub(super) fn acknowledged(
+    pub(in crate::node::coordinator) fn acknowledged(
         &mut self,
         cx: &mut RequestContext,
         ticket: Ticket,
@@ -512,7 +513,7 @@ impl Coordinator {
         Ok(Relocation::Done)
     }
 
-    pub(super) fn written(
+    pub(in crate::node::coordinator) fn written(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
@@ -593,7 +594,7 @@ enum Relocation {
 /// Returns true if the mutation is last-writer-wins, so its timestamp must be later than the stored row's. One row is
 /// exempt: the "no TTL yet" expiry row that an addition writes when it creates or re-creates a key. A later TTL in that
 /// row was set by a request that saw the addition, and must stay.
-pub(super) fn is_timestamped(needs: Needs, mutation: &Mutation) -> bool {
+pub(in crate::node::coordinator) fn is_timestamped(needs: Needs, mutation: &Mutation) -> bool {
     let sets_deadline = matches!(needs.handling, Handling::SetsExpiry { .. });
     mutation.effects.iter().filter_map(|effect| effect.put.as_ref()).any(|put| match put {
         Put::Deadline { .. } => sets_deadline,

@@ -4,11 +4,11 @@
 //! has timestamp 9, so n1 repeats its write with timestamp 10. If n2 then reports 11, that write has arrived during the request.
 //! It is concurrent and may win, so n1 does not repeat its own again. A `SET` of a busy key therefore takes two rounds.
 
-use super::errors::timeout;
 use super::replicate::EXTRA_WAIT_US;
-use super::request::{InFlightRequest, Replicating, Stage};
-use super::{Coordinator, RequestContext};
 use crate::data::id::NodeId;
+use crate::node::coordinator::errors::timeout;
+use crate::node::coordinator::request::{InFlightRequest, Replicating, Stage};
+use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
@@ -50,7 +50,7 @@ impl Coordinator {
     }
 
     /// Repeats a write with a timestamp later than all that it has lost to, or fails it if its client may have moved on.
-    pub(super) fn exceed_reports(
+    pub(in crate::node::coordinator) fn exceed_reports(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,

@@ -2,15 +2,7 @@
 
 use std::sync::Arc;
 
-use super::admit::check_op_id;
-use super::errors::{hints_full, too_many_entries};
-use super::read::finish::with_expiry;
-use super::read::merge;
-use super::read::merge::MissedRemovals;
-use super::request::{ExistingState, InFlightRequest, Payload, ProbeState};
-use super::restart::Restart;
-use super::write_decision::{Situation, WriteDecision};
-use super::{Coordinator, ROUNDS_MAX, RequestContext, unshared};
+use super::decision::{Situation, WriteDecision};
 use crate::data::clock::Hlc;
 use crate::data::extended::Access;
 use crate::data::id::{Dot, Incarnation, Partition};
@@ -19,6 +11,14 @@ use crate::data::object::Object;
 use crate::data::op::{Reply, Request, RequestError};
 use crate::data::path::Component;
 use crate::data::row::{Put, Row};
+use crate::node::coordinator::admit::check_op_id;
+use crate::node::coordinator::errors::{hints_full, too_many_entries};
+use crate::node::coordinator::read::finish::with_expiry;
+use crate::node::coordinator::read::merge;
+use crate::node::coordinator::read::merge::MissedRemovals;
+use crate::node::coordinator::request::{ExistingState, InFlightRequest, Payload, ProbeState};
+use crate::node::coordinator::restart::Restart;
+use crate::node::coordinator::{Coordinator, ROUNDS_MAX, RequestContext, unshared};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
 use crate::node::replica::misplaced::EntryHeld;
@@ -39,7 +39,7 @@ impl Coordinator {
     /// Builds the delta of a write, stores it locally and starts replication. `object` holds the rows that were read,
     /// `others` the key's rows of other types, and `surplus` the removals that some owner has missed. `owner` is true
     /// if this node owns the key.
-    pub(super) fn mutate(
+    pub(in crate::node::coordinator) fn mutate(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
@@ -338,7 +338,7 @@ impl Coordinator {
 
     /// Stores a new delta locally: in the rows if this node owns the key (`owner`), otherwise as a hint for every
     /// owner. Returns false if the hint store is full.
-    pub(super) fn store_locally(
+    pub(in crate::node::coordinator) fn store_locally(
         &mut self,
         cx: &mut RequestContext,
         running: &InFlightRequest,
@@ -372,7 +372,7 @@ impl Coordinator {
     /// Builds the payload that replicates the merged rows (`object`), and stores those rows locally if this node owns
     /// the key (`owner`). `note` is a delta that travels with the rows. Returns `None` if the hint store has no
     /// capacity for `note`.
-    pub(super) fn existing(
+    pub(in crate::node::coordinator) fn existing(
         &mut self,
         cx: &mut RequestContext,
         running: &InFlightRequest,
@@ -400,7 +400,7 @@ impl Coordinator {
 impl InFlightRequest {
     /// Returns the removals that accompany the merged rows of a write without effect. The coordinator stores them in any case,
     /// but it stores the rows only if it owns the key (`owner`) and no full sync is about to deliver them.
-    pub(super) fn removals_to_note(&self, missed: MissedRemovals, owner: bool) -> Vec<Effect> {
+    pub(in crate::node::coordinator) fn removals_to_note(&self, missed: MissedRemovals, owner: bool) -> Vec<Effect> {
         if owner && !self.skip_local_apply { missed.effects } else { missed.without_overwritten() }
     }
 }
@@ -417,7 +417,7 @@ fn repeat_missed_removals(delta: &mut Delta, surplus: Vec<Effect>) {
 }
 
 /// Returns true if a full sync in progress will deliver one of `dots`, so this owner must not apply them now.
-pub(super) fn is_syncing(
+pub(in crate::node::coordinator) fn is_syncing(
     cx: &mut RequestContext,
     partition: Partition,
     dots: impl Iterator<Item = Dot>,

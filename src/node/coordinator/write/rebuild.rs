@@ -8,13 +8,13 @@
 
 use std::collections::BTreeMap;
 
-use super::request::ExistingState;
 use crate::data::clock::Hlc;
 use crate::data::id::{Dot, OpId};
 use crate::data::mutation::{Delta, Effect, Mutation};
 use crate::data::op::Key;
 use crate::data::path::{Component, Path};
 use crate::data::row::{Put, Register, Row};
+use crate::node::coordinator::request::ExistingState;
 use crate::wire::message::LogRow;
 
 /// The maximum size (rows multiplied by removed dots) of a removal that is rebuilt from a log entry. The log does not
