@@ -1,6 +1,6 @@
 //! The rules of sessions: what a token demands of a request, and what the reply adds to the token.
 //!
-//! `coordinator::bounds` applies these rules, and `docs/design/sessions.md` explains them.
+//! `coordinator::confirm::bounds` applies these rules, and `docs/design/sessions.md` explains them.
 
 use super::anti_entropy::AntiEntropy;
 use super::replica::{Overlay, Replica};

@@ -3,8 +3,8 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use super::bounds::Bounded;
-use super::confirmation::Confirmation;
+use super::confirm::bounds::Bounded;
+use super::confirm::confirmation::Confirmation;
 use super::lower_level::LowerLevel;
 use super::node_set::NodeSet;
 use super::request::{CounterReset, InFlightRequest, Paging, Probe, Provisional, Stage, Timestamping};

@@ -1,7 +1,7 @@
 //! Forwards a request to an owner of its key, and to the next owner if that one does not reply.
 
 use super::admit::check_op_id;
-use super::bounds::holders;
+use super::confirm::bounds::holders;
 use super::errors::{in_doubt, removals_lost};
 use super::node_set::NodeSet;
 use super::request::{InFlightRequest, Stage};

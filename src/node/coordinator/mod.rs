@@ -21,8 +21,7 @@
 //! unreachable, so an owner that is down or slow gets a fallback node.
 
 mod admit;
-mod bounds;
-mod confirmation;
+mod confirm;
 mod counter_dedup;
 mod decision;
 mod duplicate;
@@ -47,8 +46,6 @@ mod unit_routing;
 mod unit_steps;
 pub(crate) mod unit_turns;
 pub(crate) mod unit_watch;
-mod unshared;
-mod voucher;
 pub(crate) mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -172,8 +169,8 @@ pub struct Coordinator {
     groups: unit_steps::Groups,
     deferred: unit_deferral::DeferredWrites,
     prepared: unit_preparation::Prepared,
-    questions: confirmation::Questions,
-    vouchers: voucher::Vouchers,
+    questions: confirm::confirmation::Questions,
+    vouchers: confirm::voucher::Vouchers,
     /// The requests that wait for the decision about a serial write to their key.
     awaiting_decisions: Vec<Ticket>,
     peers: PeerLatency,

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::bounds::Bounded;
-use super::confirmation::{Confirmation, Confirmed};
+use super::confirm::bounds::Bounded;
+use super::confirm::confirmation::{Confirmation, Confirmed};
 use super::counter_dedup::CounterDedup;
 use super::first_reply::{FirstReply, Recall};
 use super::lower_level::LowerLevel;

@@ -1,6 +1,6 @@
 //! Every reason for which a request repeats its read phase, and the state that each reason changes.
 
-use super::confirmation::Confirmation;
+use super::confirm::confirmation::Confirmation;
 use super::request::{InFlightRequest, ProbeState, Stage};
 use super::{Coordinator, RequestContext};
 use crate::data::clock::Hlc;

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::confirmation::Confirmation;
+use super::confirm::confirmation::Confirmation;
 use super::request::{InFlightRequest, Stage};
 use super::unit_deferral::Deferral;
 use super::unit_steps::{Job, Step};

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::confirmation::Confirmation;
+use super::confirm::confirmation::Confirmation;
 use super::request::InFlightRequest;
 use super::{Coordinator, RequestContext};
 use crate::data::op::Key;

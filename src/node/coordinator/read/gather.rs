@@ -11,7 +11,7 @@ use crate::data::id::{NodeId, Partition};
 use crate::data::object::Object;
 use crate::data::op::{Key, Reply, Request, RequestError};
 use crate::data::row::Row;
-use crate::node::coordinator::bounds::Coverage;
+use crate::node::coordinator::confirm::bounds::Coverage;
 use crate::node::coordinator::errors::too_many_entries;
 use crate::node::coordinator::forward::is_outsider;
 use crate::node::coordinator::node_set::{NodeMap, NodeSet};

@@ -6,15 +6,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::RequestContext;
-use super::request::InFlightRequest;
-use super::restart::Restart;
-use super::write::decision::WriteDecision;
 use crate::data::context::{Context, Interval};
 use crate::data::id::Dot;
 use crate::data::mutation::Effect;
 use crate::data::object::Object;
 use crate::data::path::{Component, Path, key_prefix, row_key};
+use crate::node::coordinator::RequestContext;
+use crate::node::coordinator::request::InFlightRequest;
+use crate::node::coordinator::restart::Restart;
+use crate::node::coordinator::write::decision::WriteDecision;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::{LogEntry, Replica};
 use crate::node::types::facts::Reach;
@@ -89,7 +89,7 @@ fn entries(
 
 /// Revises the `decision` of a write that has run on a confirmed copy. Extends `object` and `surplus`, the rows that it has
 /// read and the removals that some owner has missed.
-pub(super) fn revise(
+pub(in crate::node::coordinator) fn revise(
     cx: &mut RequestContext,
     running: &InFlightRequest,
     decision: WriteDecision,

@@ -3,9 +3,6 @@
 //! Each read phase first determines whether the local replica suffices. If it does not, a maximum age turns the phase
 //! into a strict quorum read, and a token adds a [`Demand`] to the phase's consistency level.
 
-use super::read::phase::ReadPhase;
-use super::request::{InFlightRequest, Payload, Stage};
-use super::{Coordinator, Origin, RequestContext, push_answer};
 use crate::data::clock::Hlc;
 use crate::data::consistency::Level;
 use crate::data::id::{Dot, Incarnation, NodeId, Partition};
@@ -14,6 +11,9 @@ use crate::data::op::{RequestError, Response};
 use crate::data::row::Row;
 use crate::data::terms::{Proof, TermsError};
 use crate::data::token::{Dots, KeyGroup};
+use crate::node::coordinator::read::phase::ReadPhase;
+use crate::node::coordinator::request::{InFlightRequest, Payload, Stage};
+use crate::node::coordinator::{Coordinator, Origin, RequestContext, push_answer};
 use crate::node::freshness::WATCH_US;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::session::{self, Demand, Holders};
@@ -27,7 +27,7 @@ const FLOOR_AGE_MS: u64 = 400;
 const DECISION_POLL_MS: u64 = 5;
 
 /// The state of a request that has a session token or a maximum age.
-pub(super) struct Bounded {
+pub(in crate::node::coordinator) struct Bounded {
     pub bounds: Bounds,
     /// The greatest age of the read phases so far.
     age_ms: Option<u64>,
@@ -39,7 +39,7 @@ pub(super) struct Bounded {
 }
 
 /// The way in which a read phase satisfies a session token.
-pub(super) enum Coverage {
+pub(in crate::node::coordinator) enum Coverage {
     Local,
     Remote(Box<Demand>),
     /// The request waits this many milliseconds: for the decision of a serial write, or because the session may have
@@ -59,25 +59,25 @@ impl Bounded {
 }
 
 impl InFlightRequest {
-    pub(super) fn has_max_age(&self) -> bool {
+    pub(in crate::node::coordinator) fn has_max_age(&self) -> bool {
         self.bounded.as_ref().is_some_and(|bounded| bounded.bounds.max_age_ms.is_some())
     }
 
     /// Returns true if the request's error stands for one of its session.
-    pub(super) fn is_refused_by_bounds(&self) -> bool {
+    pub(in crate::node::coordinator) fn is_refused_by_bounds(&self) -> bool {
         self.bounded.as_ref().is_some_and(|bounded| bounded.error.is_some())
     }
 
     /// Returns true if the request may rely on a quorum read to find every write that a majority has acknowledged.
     #[inline]
-    pub(super) fn needs_majority_writes(&self) -> bool {
+    pub(in crate::node::coordinator) fn needs_majority_writes(&self) -> bool {
         self.bounded.as_ref().is_some_and(|bounded| {
             self.has_max_age() || bounded.bounds.session.as_ref().is_some_and(|token| token.floor_ms() > 0)
         })
     }
 
     /// Refuses a valid token that this node cannot serve, although another node may.
-    pub(super) fn check_bounds(&mut self, cx: &RequestContext) -> Result<(), RequestError> {
+    pub(in crate::node::coordinator) fn check_bounds(&mut self, cx: &RequestContext) -> Result<(), RequestError> {
         let Some(token) = self.bounded.as_ref().and_then(|bounded| bounded.bounds.session.as_ref()) else {
             return Ok(());
         };
@@ -102,7 +102,11 @@ impl InFlightRequest {
     }
 
     /// Records for the session what a read phase has seen. `reads` is `None` if it has read only a cached string.
-    pub(super) fn note_read(&mut self, cx: &mut RequestContext, reads: Option<&ReadPhase>) -> Result<(), StoreError> {
+    pub(in crate::node::coordinator) fn note_read(
+        &mut self,
+        cx: &mut RequestContext,
+        reads: Option<&ReadPhase>,
+    ) -> Result<(), StoreError> {
         let Some(Bounded { bounds: Bounds { session: Some(_), .. }, read, .. }) = self.bounded.as_deref_mut() else {
             return Ok(());
         };
@@ -129,7 +133,7 @@ impl InFlightRequest {
     }
 
     /// Records for the session what a round of replication sends. Each round contains all that is left of earlier ones.
-    pub(super) fn note_written(&mut self, cx: &RequestContext, payload: &Payload) {
+    pub(in crate::node::coordinator) fn note_written(&mut self, cx: &RequestContext, payload: &Payload) {
         let Some(bounded) = &mut self.bounded else { return };
         if cx.options.planted == InjectedBug::TokenOmitsLaterRounds && !bounded.written.is_empty() {
             return;
@@ -150,14 +154,14 @@ fn effective_dots(delta: &Delta) -> impl Iterator<Item = Dot> {
     delta.mutations.iter().filter(|mutation| !mutation.effects.is_empty()).map(|mutation| mutation.dot)
 }
 
-pub(super) fn holders<'a>(cx: &'a RequestContext) -> Holders<'a> {
+pub(in crate::node::coordinator) fn holders<'a>(cx: &'a RequestContext) -> Holders<'a> {
     Holders { me: cx.options.me, view: cx.view, replica: cx.replica, reports: cx.exchange }
 }
 
 impl ReadPhase {
     /// Returns true if the replies so far do not satisfy the session's token.
     #[inline]
-    pub(super) fn is_behind(&self) -> bool {
+    pub(in crate::node::coordinator) fn is_behind(&self) -> bool {
         self.demand.as_ref().is_some_and(|demand| self.lacks_owners(demand) || self.lacks_dots(demand))
     }
 
@@ -172,7 +176,11 @@ impl ReadPhase {
 
     /// Once no owner is expected to supply the session's dots, chooses all nodes that may hold them as hints, and
     /// records them as asked. Any node that is not an owner may have coordinated a write.
-    pub(super) fn choose_hint_holders(&mut self, cx: &RequestContext, partition: Partition) -> Vec<NodeId> {
+    pub(in crate::node::coordinator) fn choose_hint_holders(
+        &mut self,
+        cx: &RequestContext,
+        partition: Partition,
+    ) -> Vec<NodeId> {
         let lacks_dots = self.demand.as_ref().is_some_and(|demand| self.lacks_dots(demand));
         if !lacks_dots || self.expected().next().is_some() {
             return Vec::new();
@@ -187,7 +195,7 @@ impl ReadPhase {
 
 impl Coordinator {
     /// Prepares a read phase: chooses the read level for a maximum age, and compares the token with the local replica.
-    pub(super) fn apply_bounds(
+    pub(in crate::node::coordinator) fn apply_bounds(
         &mut self,
         cx: &mut RequestContext,
         running: &mut InFlightRequest,
@@ -247,7 +255,12 @@ impl Coordinator {
     }
 
     /// Starts the request's read phase after `wait_ms`.
-    pub(super) fn delay(&mut self, cx: &RequestContext, mut running: Box<InFlightRequest>, wait_ms: u64) {
+    pub(in crate::node::coordinator) fn delay(
+        &mut self,
+        cx: &RequestContext,
+        mut running: Box<InFlightRequest>,
+        wait_ms: u64,
+    ) {
         running.stage = Stage::AwaitingClock;
         running.wake_us = running.deadline_us.min(cx.now.mono_us + wait_ms * 1_000);
         let ticket = self.ticket();
@@ -255,7 +268,7 @@ impl Coordinator {
     }
 
     /// Fails a request whose token the replies do not satisfy.
-    pub(super) fn fail_behind(
+    pub(in crate::node::coordinator) fn fail_behind(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
@@ -280,7 +293,7 @@ impl Coordinator {
     }
 
     /// Returns the proof for a request that this node has coordinated.
-    pub(super) fn prove(
+    pub(in crate::node::coordinator) fn prove(
         &self,
         cx: &RequestContext,
         running: &InFlightRequest,
@@ -301,7 +314,7 @@ impl Coordinator {
     }
 
     /// Sends the response to a request with bounds, together with its proof.
-    pub(super) fn push_proven(
+    pub(in crate::node::coordinator) fn push_proven(
         &mut self,
         cx: &mut RequestContext,
         origin: Origin,

@@ -10,13 +10,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::request::{InFlightRequest, Stage};
-use super::{AWAITED_US, Coordinator, Origin, RequestContext, ack, missing, write_quorum};
 use crate::data::consistency::Receipt;
 use crate::data::context::{Context, Interval};
 use crate::data::id::{Dot, NodeId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::op::{Reply, Response};
+use crate::node::coordinator::request::{InFlightRequest, Stage};
+use crate::node::coordinator::{AWAITED_US, Coordinator, Origin, RequestContext, ack, missing, write_quorum};
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::record::OUTCOMES_VERSION;
 use crate::storage::StoreError;
@@ -33,7 +33,7 @@ const EARLY_BYTES_MAX: usize = 4 << 10;
 
 /// The state of one shard as the receiver and as the sender of vouchers.
 #[derive(Default)]
-pub(super) struct Vouchers {
+pub(in crate::node::coordinator) struct Vouchers {
     /// Some dots of this node's recent confirmed or forwarded writes, oldest first, each with the time at which it was made.
     recent: BTreeMap<Partition, VecDeque<(Dot, u64)>>,
     /// The early replies whose writes have not arrived, by the last dot of the write.
@@ -72,7 +72,7 @@ impl InFlightRequest {
     }
 
     /// Returns the context that goes along with this request, if this node could give it in answer to a question.
-    pub(super) fn voucher(&self, cx: &mut RequestContext) -> Result<Option<Context>, StoreError> {
+    pub(in crate::node::coordinator) fn voucher(&self, cx: &mut RequestContext) -> Result<Option<Context>, StoreError> {
         let may_vouch = self.takes_voucher()
             && self.request.fresh
             && self.undecided.is_none()
@@ -96,7 +96,7 @@ fn is_small(reply: &Reply) -> bool {
 
 impl Coordinator {
     /// Notes a write that is stored here. If it is confirmed, and its sender's copy will complete the quorum, sends its reply ahead.
-    pub(super) fn answer_early(
+    pub(in crate::node::coordinator) fn answer_early(
         &mut self,
         cx: &mut RequestContext,
         running: &InFlightRequest,

@@ -12,14 +12,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::node_set::{NodeMap, NodeSet};
-use super::quorum::Quorum;
-use super::request::{InFlightRequest, Stage};
-use super::{Coordinator, Origin, RequestContext, ack, owners};
 use crate::data::consistency::{Ack, Consistency};
 use crate::data::context::Context;
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::Key;
+use crate::node::coordinator::node_set::{NodeMap, NodeSet};
+use crate::node::coordinator::quorum::Quorum;
+use crate::node::coordinator::request::{InFlightRequest, Stage};
+use crate::node::coordinator::{Coordinator, Origin, RequestContext, ack, owners};
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::record::OUTCOMES_VERSION;
 use crate::storage::StoreError;
@@ -36,7 +36,7 @@ const WRITE_PHASES_MAX: u32 = 2;
 
 /// The state of the confirmation of a request, or of a transaction's or script's hold on a key.
 #[derive(Clone, Default)]
-pub(super) enum Confirmation {
+pub(in crate::node::coordinator) enum Confirmation {
     #[default]
     Unasked,
     /// The owner that has forwarded the request has sent this context with it.
@@ -47,7 +47,7 @@ pub(super) enum Confirmation {
 }
 
 /// The owners whose writes the local replica has, as of the time of a question.
-pub(super) struct Confirmed {
+pub(in crate::node::coordinator) struct Confirmed {
     pub acks: NodeMap<Ack>,
     /// The dots that all of these owners have. `None` if this node is the only one.
     pub shared: Option<Context>,
@@ -93,7 +93,7 @@ struct Question {
 
 /// The open questions. Each belongs to a request or a hold, and ends within a fraction of a request timeout.
 #[derive(Default)]
-pub(super) struct Questions(BTreeMap<Ticket, Question>);
+pub(in crate::node::coordinator) struct Questions(BTreeMap<Ticket, Question>);
 
 impl Questions {
     pub fn is_open(&self, question: Ticket) -> bool {
@@ -147,7 +147,7 @@ impl Confirmation {
 impl InFlightRequest {
     /// Returns true if the request may get a confirmation, or has used one that must be checked again.
     #[inline]
-    pub(super) fn may_be_confirmed(&self) -> bool {
+    pub(in crate::node::coordinator) fn may_be_confirmed(&self) -> bool {
         self.unit.action.is_some()
             || self.needs.seeks_confirmation()
             || self.confirmed.is_some()
@@ -209,7 +209,7 @@ impl Question {
 
 impl Coordinator {
     /// Asks the other owners for their contexts, for `running` itself or for the `unit` on whose behalf it runs.
-    pub(super) fn ask_contexts(
+    pub(in crate::node::coordinator) fn ask_contexts(
         &mut self,
         cx: &mut RequestContext,
         running: &InFlightRequest,
@@ -316,7 +316,11 @@ impl Coordinator {
     }
 
     /// Ends a question with the answers so far, and continues the requests that wait for it, in order of arrival.
-    pub(super) fn end_question(&mut self, cx: &mut RequestContext, ticket: Ticket) -> Result<(), StoreError> {
+    pub(in crate::node::coordinator) fn end_question(
+        &mut self,
+        cx: &mut RequestContext,
+        ticket: Ticket,
+    ) -> Result<(), StoreError> {
         let Some(question) = self.questions.0.remove(&ticket) else { return Ok(()) };
         if cx.now.mono_us >= question.until_us {
             question.awaited.iter().for_each(|node| self.peers.missed(node, question.asked_us, cx.now.mono_us));
@@ -342,7 +346,7 @@ impl Coordinator {
     }
 
     /// Makes a request begin again at the end of an open question.
-    pub(super) fn await_question(&mut self, mut running: Box<InFlightRequest>, asked: Ticket) {
+    pub(in crate::node::coordinator) fn await_question(&mut self, mut running: Box<InFlightRequest>, asked: Ticket) {
         let ticket = self.ticket();
         let question = self.questions.0.get_mut(&asked).expect("the question is open");
         question.waiting.push(ticket);
@@ -352,7 +356,7 @@ impl Coordinator {
 
     /// Returns the request if its read phase may begin, with `confirmed` set if that phase needs no other replica.
     /// `has_demand` is true if the request's session needs writes that the local replica may lack.
-    pub(super) fn pass_confirmation(
+    pub(in crate::node::coordinator) fn pass_confirmation(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,

@@ -1,0 +1,10 @@
+//! Establishes that this owner's copy of a key is recent enough for a request, without reading rows from other replicas.
+//!
+//! `confirmation` asks other owners for their causal contexts. A `voucher` saves that round trip, because the owner that
+//! forwards a write sends its context along. `unshared` covers the opposite direction: it finds the writes that only this
+//! copy has. `bounds` compares a copy with a client's session token or maximum age instead.
+
+pub(super) mod bounds;
+pub(super) mod confirmation;
+pub(super) mod unshared;
+pub(super) mod voucher;
