@@ -22,12 +22,9 @@
 
 mod admit;
 mod confirm;
-mod counter_dedup;
 mod decision;
-mod duplicate;
 mod errors;
 mod expiry;
-mod first_reply;
 mod forward;
 mod level_counts;
 mod lower_level;
@@ -38,6 +35,7 @@ pub mod quorum;
 pub(crate) mod read;
 mod request;
 mod restart;
+mod retry;
 mod timers;
 mod unit_deferral;
 mod unit_lock;

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use super::confirm::bounds::Bounded;
 use super::confirm::confirmation::{Confirmation, Confirmed};
-use super::counter_dedup::CounterDedup;
-use super::first_reply::{FirstReply, Recall};
 use super::lower_level::LowerLevel;
 use super::node_set::{NodeMap, NodeSet};
 use super::peer_latency::SILENT_US;
 use super::quorum::Quorum;
 use super::read::phase::ReadPhase;
+use super::retry::counter_dedup::CounterDedup;
+use super::retry::first_reply::{FirstReply, Recall};
 use super::unit_lock::UnitRole;
 use super::write::counter_reset::Counts;
 use super::write::replicate::is_timestamped;

@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::node_set::NodeSet;
-use super::request::{InFlightRequest, Stage};
-use super::{Coordinator, RequestContext};
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::op::Reply;
+use crate::node::coordinator::node_set::NodeSet;
+use crate::node::coordinator::request::{InFlightRequest, Stage};
+use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replies::{NewestReply, ReplyRow, StoredReply, id_reused, reply_lost};
 use crate::node::types::needs::Handling;
@@ -24,7 +24,7 @@ use crate::wire::message::{Body, Role, Rows, Scope, Ticket};
 
 /// The place in which the replicas keep the reply to a write.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Keeping {
+pub(in crate::node::coordinator) enum Keeping {
     Row,
     /// The row of a first attempt that preceded `upgrade finalize`. It is only read.
     RowOfVersion7,
@@ -32,7 +32,7 @@ pub(super) enum Keeping {
 }
 
 /// A request's role for the first reply: it either stores that reply or looks it up.
-pub(super) enum FirstReply {
+pub(in crate::node::coordinator) enum FirstReply {
     /// The request is the first attempt that took effect, and this delta stores its reply.
     Stored(Arc<Delta>),
     /// The request is the first attempt that took effect, and this message carries its reply.
@@ -52,7 +52,7 @@ enum Asked {
 }
 
 /// The search for the first reply.
-pub(super) struct Recall {
+pub(in crate::node::coordinator) struct Recall {
     keeping: Keeping,
     asked: Asked,
     /// The reply as far as the log and the current rows show it.
@@ -80,7 +80,7 @@ impl Recall {
 impl InFlightRequest {
     /// Returns where the reply to this write is kept, if it is. The leader of serial commands stores their replies itself.
     #[inline]
-    pub(super) fn reply_keeping(&self, cx: &RequestContext) -> Option<Keeping> {
+    pub(in crate::node::coordinator) fn reply_keeping(&self, cx: &RequestContext) -> Option<Keeping> {
         let (request, version) = (&self.request, cx.view.version());
         let is_only_attempt = self.is_sole() && request.fresh;
         let (keeping, since) = if self.has_one_possible_reply() {
@@ -127,7 +127,7 @@ impl InFlightRequest {
 impl Coordinator {
     /// Keeps the reply to a write that is about to be replicated, and sends it to the holders of the partition. `round`
     /// counts the earlier rounds of the write.
-    pub(super) fn keep_reply(
+    pub(in crate::node::coordinator) fn keep_reply(
         &mut self,
         cx: &mut RequestContext,
         running: &mut InFlightRequest,
@@ -160,7 +160,7 @@ impl Coordinator {
     }
 
     /// Sends the request's reply to a node that gets the write, if the reply is kept.
-    pub(super) fn send_first_reply(
+    pub(in crate::node::coordinator) fn send_first_reply(
         &mut self,
         cx: &mut RequestContext,
         running: &InFlightRequest,
@@ -218,7 +218,7 @@ impl Coordinator {
     }
 
     /// Starts a round of the search for the first reply. The fallback nodes of the pre-read are asked with the owners.
-    pub(super) fn recall_reply(
+    pub(in crate::node::coordinator) fn recall_reply(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
@@ -337,7 +337,7 @@ impl Coordinator {
     }
 
     /// Ends the search, unless a node whose answer matters has yet to give it.
-    pub(super) fn continue_recall(
+    pub(in crate::node::coordinator) fn continue_recall(
         &mut self,
         cx: &mut RequestContext,
         ticket: Ticket,
@@ -358,7 +358,7 @@ impl Coordinator {
 
     /// Continues after a round whose answers are overdue. The search ends if the round asked the owners, and continues
     /// if it asked the other members.
-    pub(super) fn stop_awaiting_recall(
+    pub(in crate::node::coordinator) fn stop_awaiting_recall(
         &mut self,
         cx: &mut RequestContext,
         ticket: Ticket,
@@ -373,7 +373,7 @@ impl Coordinator {
     }
 
     /// Answers a duplicate with the first attempt's reply, or reports that no reachable node has that reply.
-    pub(super) fn finish_recall(
+    pub(in crate::node::coordinator) fn finish_recall(
         &mut self,
         cx: &mut RequestContext,
         running: Box<InFlightRequest>,

@@ -10,14 +10,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::read::merge::ReplicaRows;
-use super::request::{InFlightRequest, Stage};
-use super::{Coordinator, RequestContext};
 use crate::data::id::{Dot, NodeId, OpId};
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::path::Path;
 use crate::data::row::Row;
+use crate::node::coordinator::read::merge::ReplicaRows;
+use crate::node::coordinator::request::{InFlightRequest, Stage};
+use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::RECENT_US;
 use crate::storage::StoreError;
@@ -27,7 +27,7 @@ use crate::wire::message::{Body, Ticket};
 const OPERATIONS_MAX: usize = 4_096;
 
 /// The state of a read that may count retried increments twice, while the owners are asked about them.
-pub(super) struct CounterDedup {
+pub(in crate::node::coordinator) struct CounterDedup {
     object: Object,
     owner: bool,
     doubts: BTreeMap<OpId, Path>,
@@ -41,7 +41,7 @@ impl Coordinator {
     /// Answers a read, after asking the owners about any retried increment that the merged rows (`object`) may count
     /// twice. `held` and `hinted` are the owners' replies and the hints that were merged. `owner` is true if this node
     /// owns the key.
-    pub(super) fn dedup_and_answer(
+    pub(in crate::node::coordinator) fn dedup_and_answer(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
@@ -148,7 +148,7 @@ impl Coordinator {
 
     /// Stops waiting for the owner `node` to report which retried increments it has already counted, because it refused
     /// the query or its link broke.
-    pub(super) fn skip_dedup_owner(
+    pub(in crate::node::coordinator) fn skip_dedup_owner(
         &mut self,
         cx: &mut RequestContext,
         ticket: Ticket,
@@ -177,7 +177,7 @@ impl Coordinator {
 
     /// Answers a read, counting once each retried increment that was found to be stored twice. The receipt reports how
     /// many increments could not be checked.
-    pub(super) fn finish_dedup(
+    pub(in crate::node::coordinator) fn finish_dedup(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
@@ -193,7 +193,7 @@ impl Coordinator {
 }
 
 impl CounterDedup {
-    pub(super) fn awaited(&self) -> impl Iterator<Item = NodeId> {
+    pub(in crate::node::coordinator) fn awaited(&self) -> impl Iterator<Item = NodeId> {
         self.awaited.keys().copied()
     }
 }

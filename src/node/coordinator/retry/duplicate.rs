@@ -2,13 +2,6 @@
 
 use std::sync::Arc;
 
-use super::errors::{hints_full, refused};
-use super::node_set::{NodeMap, NodeSet};
-use super::read::finish::with_expiry;
-use super::read::merge::{MissedRemovals, ReplicaRows};
-use super::request::{ExistingState, InFlightRequest, Payload};
-use super::write::build::is_syncing;
-use super::{Coordinator, ROUNDS_MAX, RequestContext, ack, write_quorum};
 use crate::data::clock::Hlc;
 use crate::data::consistency::Ack;
 use crate::data::id::NodeId;
@@ -16,6 +9,13 @@ use crate::data::mutation::{Delta, Mutation};
 use crate::data::object::Object;
 use crate::data::op::Reply;
 use crate::data::row::Row;
+use crate::node::coordinator::errors::{hints_full, refused};
+use crate::node::coordinator::node_set::{NodeMap, NodeSet};
+use crate::node::coordinator::read::finish::with_expiry;
+use crate::node::coordinator::read::merge::{MissedRemovals, ReplicaRows};
+use crate::node::coordinator::request::{ExistingState, InFlightRequest, Payload};
+use crate::node::coordinator::write::build::is_syncing;
+use crate::node::coordinator::{Coordinator, ROUNDS_MAX, RequestContext, ack, write_quorum};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replies::{id_reused, reply_lost};
 use crate::node::types::facts::Found;
@@ -25,7 +25,7 @@ use crate::wire::message::{LogRow, Refusal};
 
 /// The replicas' reports that they have applied the operation of a request.
 #[derive(Default)]
-pub(super) struct EarlierAttempt {
+pub(in crate::node::coordinator) struct EarlierAttempt {
     /// The operation's log entries, unless they have left the log of every reporter.
     pub entries: Vec<LogRow>,
     reporters: NodeSet,
@@ -68,7 +68,7 @@ impl Coordinator {
     /// the operation. If neither exists, the key's merged rows (`object`) are replicated, together with `surplus`:
     /// removals that some replicas have missed.
     #[allow(clippy::too_many_arguments)]
-    pub(super) fn answer_duplicate(
+    pub(in crate::node::coordinator) fn answer_duplicate(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,

@@ -1,0 +1,8 @@
+//! Gives a retried operation the effect and the reply of one attempt.
+//!
+//! `duplicate` handles a retry whose earlier attempt was found, and `first_reply` stores and fetches that attempt's reply.
+//! If two coordinators have both applied an increment, `counter_dedup` keeps later reads from counting it twice.
+
+pub(super) mod counter_dedup;
+pub(super) mod duplicate;
+pub(super) mod first_reply;
