@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use crate::data::op::Key;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime;
-use crate::node::coordinator::unit_turns::Turns;
+use crate::node::coordinator::unit::lock_set::Turns;
 
 /// The number of consecutive losses that earn a booking.
 const LOSSES: u32 = 2;

@@ -18,7 +18,7 @@ const REFUSED: &str = "EXECABORT Transaction discarded: a WATCH before it was re
 /// The state in which `WATCH` found a key that is not serial.
 pub(super) struct PlainWatch {
     pub key: Key,
-    /// The encoded dots that precede the `WATCH` (see `node::coordinator::unit_watch`).
+    /// The encoded dots that precede the `WATCH` (see `node::coordinator::unit::watch`).
     pub since: Bytes,
     pub existed: bool,
 }

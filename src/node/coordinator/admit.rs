@@ -8,7 +8,7 @@ use super::confirm::confirmation::Confirmation;
 use super::lower_level::LowerLevel;
 use super::node_set::NodeSet;
 use super::request::{CounterReset, InFlightRequest, Paging, Probe, Provisional, Stage, Timestamping};
-use super::unit_lock::UnitRole;
+use super::unit::lock::UnitRole;
 use super::{Coordinator, Origin, RequestContext, expiry, not_in_layout};
 use crate::data::consistency::{Level, Receipt};
 use crate::data::context::Context;

@@ -37,13 +37,7 @@ mod request;
 mod restart;
 mod retry;
 mod timers;
-mod unit_deferral;
-mod unit_lock;
-mod unit_preparation;
-mod unit_routing;
-mod unit_steps;
-pub(crate) mod unit_turns;
-pub(crate) mod unit_watch;
+pub(crate) mod unit;
 pub(crate) mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,10 +67,10 @@ pub(crate) use errors::{not_in_layout, removals_lost};
 use level_counts::LevelCounts;
 use peer_latency::PeerLatency;
 use request::{InFlightRequest, Stage};
-use unit_deferral::Deferral;
-pub(crate) use unit_lock::LEASE_US;
-use unit_lock::UnitLocks;
-pub(crate) use unit_steps::is_declined;
+use unit::deferral::Deferral;
+pub(crate) use unit::lock::LEASE_US;
+use unit::lock::UnitLocks;
+pub(crate) use unit::steps::is_declined;
 use write::provisional::ProvisionalWrites;
 
 pub use super::released::CoordinatorContext;
@@ -164,9 +158,9 @@ pub struct Coordinator {
     busy: BTreeMap<Key, BTreeSet<(u64, Ticket)>>,
     /// The keys that transactions and scripts hold or wait for.
     units: UnitLocks,
-    groups: unit_steps::Groups,
-    deferred: unit_deferral::DeferredWrites,
-    prepared: unit_preparation::Prepared,
+    groups: unit::steps::Groups,
+    deferred: unit::deferral::DeferredWrites,
+    prepared: unit::preparation::Prepared,
     questions: confirm::confirmation::Questions,
     vouchers: confirm::voucher::Vouchers,
     /// The requests that wait for the decision about a serial write to their key.

@@ -11,7 +11,7 @@ use super::quorum::Quorum;
 use super::read::phase::ReadPhase;
 use super::retry::counter_dedup::CounterDedup;
 use super::retry::first_reply::{FirstReply, Recall};
-use super::unit_lock::UnitRole;
+use super::unit::lock::UnitRole;
 use super::write::counter_reset::Counts;
 use super::write::replicate::is_timestamped;
 use super::{AWAITED_US, OP_ID_AHEAD_MS, Origin, RequestContext, owners};

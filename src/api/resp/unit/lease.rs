@@ -22,7 +22,7 @@ use crate::host::locks::lock_anyway as lock;
 use crate::host::reply::HungUp;
 use crate::host::runtime;
 use crate::node::coordinator::LEASE_US;
-use crate::node::coordinator::unit_turns::{TIMEOUTS_MAX, Turns};
+use crate::node::coordinator::unit::lock_set::{TIMEOUTS_MAX, Turns};
 use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
 use crate::ring::slot::slot;
 use crate::wire::unit::{Action, Hold, Place};

@@ -1,6 +1,6 @@
 //! Counts the writes of a script that their owner has answered before their replication, and collects their outcome.
 //!
-//! `node::coordinator::unit_deferral` is the owner's part. A script defers only writes of one slot at one owner. It settles them
+//! `node::coordinator::unit::deferral` is the owner's part. A script defers only writes of one slot at one owner. It settles them
 //! before a write elsewhere, before a message, and before its reply, so nothing outside that slot can rest on a write that fails.
 
 use std::sync::Mutex;

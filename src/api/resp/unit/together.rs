@@ -1,6 +1,6 @@
 //! Sends consecutive commands of a transaction in one slot together, so that they share their round trips.
 //!
-//! The slot's owner keeps their order or declines them (`node::coordinator::unit_steps`). A group has no write after a read,
+//! The slot's owner keeps their order or declines them (`node::coordinator::unit::steps`). A group has no write after a read,
 //! so a `DEL` never removes data whose earlier read has failed. The last group in a slot also releases the keys that it uses.
 
 use std::collections::VecDeque;

@@ -23,7 +23,7 @@ use crate::data::op::{Key, Op, Reply, RequestError, Response};
 use crate::data::terms::{TermsError, Watch};
 use crate::host::clock::mono_us;
 use crate::host::runtime;
-use crate::node::coordinator::unit_watch::baseline;
+use crate::node::coordinator::unit::watch::baseline;
 use crate::node::injected_bugs::InjectedBug;
 use crate::wire::unit::Action;
 

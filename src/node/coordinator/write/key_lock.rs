@@ -15,7 +15,7 @@ use crate::data::extended::Access;
 use crate::node::coordinator::read::phase::ReadPhase;
 use crate::node::coordinator::request::{InFlightRequest, ProbeState, Stage};
 use crate::node::coordinator::restart::Restart;
-use crate::node::coordinator::unit_lock::{REPORT_AFTER_US, still_waiting};
+use crate::node::coordinator::unit::lock::{REPORT_AFTER_US, still_waiting};
 use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::ring::record::RECORD_VERSION;
 use crate::storage::StoreError;

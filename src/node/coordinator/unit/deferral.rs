@@ -7,10 +7,10 @@
 
 use std::collections::BTreeMap;
 
-use super::request::{InFlightRequest, Stage};
-use super::{Coordinator, RequestContext, push_answer};
 use crate::data::consistency::Receipt;
 use crate::data::op::{Reply, RequestError, Response};
+use crate::node::coordinator::request::{InFlightRequest, Stage};
+use crate::node::coordinator::{Coordinator, RequestContext, push_answer};
 use crate::node::injected_bugs::InjectedBug;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
@@ -24,7 +24,7 @@ const KEPT_US: u64 = 60_000_000;
 
 /// Whether a write may be answered before it is replicated, and whether it has been.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
-pub(super) enum Deferral {
+pub(in crate::node::coordinator) enum Deferral {
     #[default]
     Forbidden,
     Allowed,
@@ -46,11 +46,16 @@ struct Deferred {
 
 /// The deferred writes of one shard, by unit.
 #[derive(Default)]
-pub(super) struct DeferredWrites(BTreeMap<u64, Deferred>);
+pub(in crate::node::coordinator) struct DeferredWrites(BTreeMap<u64, Deferred>);
 
 impl Coordinator {
     /// Sends the `reply` of a write that is stored and about to be replicated, if its driver allows that.
-    pub(super) fn defer(&mut self, cx: &mut RequestContext, running: &mut InFlightRequest, reply: &Reply) {
+    pub(in crate::node::coordinator) fn defer(
+        &mut self,
+        cx: &mut RequestContext,
+        running: &mut InFlightRequest,
+        reply: &Reply,
+    ) {
         let may_defer = running.unit.deferral == Deferral::Allowed && running.bounded.is_none();
         let Some(hold) = running.hold().filter(|_| may_defer) else { return };
         let (units, now_us) = (&mut self.deferred.0, cx.now.mono_us);
@@ -69,7 +74,7 @@ impl Coordinator {
     }
 
     /// Records the outcome of a deferred write.
-    pub(super) fn finish_deferred(
+    pub(in crate::node::coordinator) fn finish_deferred(
         &mut self,
         cx: &mut RequestContext,
         running: Box<InFlightRequest>,
@@ -85,7 +90,7 @@ impl Coordinator {
     }
 
     /// Answers a `Settle` request, once the unit has no open write.
-    pub(super) fn settle(
+    pub(in crate::node::coordinator) fn settle(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,

@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::confirm::confirmation::Confirmation;
-use super::request::InFlightRequest;
-use super::{Coordinator, RequestContext};
 use crate::data::op::Key;
+use crate::node::coordinator::confirm::confirmation::Confirmation;
+use crate::node::coordinator::request::InFlightRequest;
+use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::storage::StoreError;
 
 /// A confirmation that no unit has taken is dropped after this time, or once this many later ones were started.
@@ -17,7 +17,7 @@ const KEPT_MAX: usize = 16_384;
 
 /// The confirmations of the units that do not have their keys yet.
 #[derive(Default)]
-pub(super) struct Prepared {
+pub(in crate::node::coordinator) struct Prepared {
     by_unit: BTreeMap<(u64, Key), Confirmation>,
     by_age: VecDeque<(u64, (u64, Key))>,
 }

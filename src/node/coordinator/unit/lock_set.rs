@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::unit_lock::{REPORT_AFTER_US, waited_too_long};
+use super::lock::{REPORT_AFTER_US, waited_too_long};
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Reply, RequestError};
 use crate::node::injected_bugs::InjectedBug;

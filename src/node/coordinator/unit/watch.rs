@@ -5,10 +5,10 @@
 
 use bytes::Bytes;
 
-use super::RequestContext;
 use crate::data::context::Context;
 use crate::data::id::Partition;
 use crate::data::op::{Key, Reply};
+use crate::node::coordinator::RequestContext;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Replica;
 use crate::storage::StoreError;
@@ -40,7 +40,10 @@ fn decode(encoded: &[u8]) -> Context {
 }
 
 /// Answers `Action::Context`.
-pub(super) fn context(cx: &mut RequestContext, partition: Partition) -> Result<Reply, StoreError> {
+pub(in crate::node::coordinator) fn context(
+    cx: &mut RequestContext,
+    partition: Partition,
+) -> Result<Reply, StoreError> {
     Ok(Reply::Value(Some(codec::encode_v7(&cx.replica.state(cx.overlay, partition)?.seen))))
 }
 

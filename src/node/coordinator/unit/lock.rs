@@ -9,14 +9,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::confirm::confirmation::Confirmation;
-use super::request::{InFlightRequest, Stage};
-use super::unit_deferral::Deferral;
-use super::unit_steps::{Job, Step};
-use super::{Coordinator, Origin, RequestContext, unit_watch};
+use super::deferral::Deferral;
+use super::steps::{Job, Step};
+use super::watch;
 use crate::data::id::{Dot, Partition};
 use crate::data::object::Object;
 use crate::data::op::{Key, Reply, RequestError};
+use crate::node::coordinator::confirm::confirmation::Confirmation;
+use crate::node::coordinator::request::{InFlightRequest, Stage};
+use crate::node::coordinator::{Coordinator, Origin, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::RequestTicket;
 use crate::node::script_cache::{SCRIPT_BYTES_MAX, ScriptCache};
@@ -31,7 +32,7 @@ pub(crate) const LEASE_US: u64 = 1_000_000;
 const UNCONTESTED_LEASE_US: u64 = 10_000_000;
 /// A forwarded request waits at most this long for a locked key before this node replies that it is still waiting.
 /// Without that reply, the sender would take the silence for a failure and try the next owner.
-pub(super) const REPORT_AFTER_US: u64 = 150_000;
+pub(in crate::node::coordinator) const REPORT_AFTER_US: u64 = 150_000;
 /// A transaction or script does not begin shortly before its key expires. These bound that margin ([`expires_within`]).
 const EXPIRY_MARGIN_US_MIN: u64 = 20_000;
 const EXPIRY_MARGIN_US_MAX: u64 = 100_000;
@@ -45,21 +46,21 @@ const STILL_WAITING: &str = "a transaction or script holds the key";
 /// A request's state with respect to the per-key lock of transactions and scripts.
 pub struct UnitRole {
     /// The lock or script-cache action that came with the request; `None` for an ordinary request.
-    pub(super) action: Option<Box<Action>>,
+    pub(in crate::node::coordinator) action: Option<Box<Action>>,
     /// True once the request has passed the lock, and runs on this node.
     pub(super) has_started: bool,
     /// True if this `Lock` asks for a confirmation.
     confirms: bool,
     /// Set if the request was sent together with others, until it has taken effect.
-    pub(super) step: Option<Box<Step>>,
-    pub(super) deferral: Deferral,
+    pub(in crate::node::coordinator) step: Option<Box<Step>>,
+    pub(in crate::node::coordinator) deferral: Deferral,
     /// This node's last dot before it granted the hold under which this `Run` runs. Its later writes to the key are the unit's.
-    pub(super) before_hold: Option<Dot>,
+    pub(in crate::node::coordinator) before_hold: Option<Dot>,
 }
 
 impl UnitRole {
     /// Returns the role of a request, in which the variants of `Lock` and `Run` have their basic form.
-    pub(super) fn new(mut action: Option<Box<Action>>) -> Self {
+    pub(in crate::node::coordinator) fn new(mut action: Option<Box<Action>>) -> Self {
         let (mut confirms, mut step, mut deferral) = (false, None, Deferral::Forbidden);
         if let Some(action) = action.as_deref_mut() {
             match *action {
@@ -85,7 +86,7 @@ impl UnitRole {
 
 /// One shard's key locks for transactions and scripts, and the script cache that other nodes ask on a miss.
 #[derive(Default)]
-pub(super) struct UnitLocks {
+pub(in crate::node::coordinator) struct UnitLocks {
     /// The keys that a transaction or script has locked or waits for.
     keys: BTreeMap<Key, KeyLock>,
     /// The times at which locks must be examined again.
@@ -184,7 +185,7 @@ impl KeyLock {
 }
 
 impl UnitLocks {
-    pub(super) fn poll_timeout(&self) -> Option<u64> {
+    pub(in crate::node::coordinator) fn poll_timeout(&self) -> Option<u64> {
         self.due.first().map(|(at_us, _)| *at_us)
     }
 
@@ -195,7 +196,7 @@ impl UnitLocks {
     }
 
     /// Records that a request will not change its key again, so that a unit may begin.
-    pub(super) fn note_finished(&mut self, running: &mut InFlightRequest, now_us: u64) {
+    pub(in crate::node::coordinator) fn note_finished(&mut self, running: &mut InFlightRequest, now_us: u64) {
         let (key, has_started) = (&running.request.key, std::mem::take(&mut running.unit.has_started));
         if let Some(lock) = self.keys.get_mut(key).filter(|_| has_started) {
             lock.running = lock.running.saturating_sub(1);
@@ -231,7 +232,7 @@ impl UnitLocks {
     }
 
     /// Returns the confirmation of the hold that `unit` has on `key`.
-    pub(super) fn confirmation(&mut self, key: &Key, unit: u64) -> Option<&mut Confirmation> {
+    pub(in crate::node::coordinator) fn confirmation(&mut self, key: &Key, unit: u64) -> Option<&mut Confirmation> {
         Some(&mut self.holder(key, unit)?.confirmation)
     }
 
@@ -263,7 +264,7 @@ impl Coordinator {
 
     /// Returns the request if no transaction or script blocks it. Otherwise returns `None`: the request was queued for
     /// its key, refused because its lease is lost, or answered because it only concerns the lock or the script cache.
-    pub(super) fn pass_unit_lock(
+    pub(in crate::node::coordinator) fn pass_unit_lock(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
@@ -332,8 +333,8 @@ impl Coordinator {
             {
                 Err(RequestError::Overloaded(format!("{} does not own the watched key", cx.view.name_of(*node))))
             }
-            Some(Action::Context { .. }) => Ok(unit_watch::context(cx, running.partition)?),
-            Some(Action::Changed { since, .. }) => Ok(unit_watch::has_changed(cx, running.partition, key, since)?),
+            Some(Action::Context { .. }) => Ok(watch::context(cx, running.partition)?),
+            Some(Action::Changed { since, .. }) => Ok(watch::has_changed(cx, running.partition, key, since)?),
             Some(Action::End(hold)) => {
                 self.units.release(key, *hold, now_us);
                 self.groups.forget(hold.unit);
@@ -410,7 +411,7 @@ impl Coordinator {
 
     /// Ends the wait of a request for a locked key. `place` is its entry in the lock's queue. The sender
     /// of a forwarded request receives a "still waiting" error, and may send the request again.
-    pub(super) fn stop_waiting(
+    pub(in crate::node::coordinator) fn stop_waiting(
         &mut self,
         cx: &mut RequestContext,
         place: (u64, Ticket),
@@ -446,7 +447,10 @@ impl Coordinator {
     }
 
     /// Examines the locks that are due: ends expired leases, and starts the waiting requests that may now run.
-    pub(super) fn advance_unit_locks(&mut self, cx: &mut RequestContext) -> Result<(), StoreError> {
+    pub(in crate::node::coordinator) fn advance_unit_locks(
+        &mut self,
+        cx: &mut RequestContext,
+    ) -> Result<(), StoreError> {
         self.advance_groups(cx)?;
         while let Some((_, key)) = self.units.due.first().filter(|(at_us, _)| *at_us <= cx.now.mono_us).cloned() {
             self.units.schedule(&key, None);
@@ -570,7 +574,7 @@ pub(super) fn expires_within(
 }
 
 /// Returns the report that a forwarded request has not run, because it waits for its key.
-pub(super) fn still_waiting() -> RequestError {
+pub(in crate::node::coordinator) fn still_waiting() -> RequestError {
     RequestError::Overloaded(STILL_WAITING.into())
 }
 

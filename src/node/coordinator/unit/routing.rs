@@ -4,10 +4,10 @@
 //! later requests go to the node that granted the lock and to no other, and each is sent once. A command whose outcome
 //! is unknown is therefore never run again.
 
-use super::request::{InFlightRequest, Stage};
-use super::unit_lock::{is_still_waiting, waited_too_long};
-use super::{Coordinator, RequestContext};
+use super::lock::{is_still_waiting, waited_too_long};
 use crate::data::op::{RequestError, Response};
+use crate::node::coordinator::request::{InFlightRequest, Stage};
+use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::storage::StoreError;
 use crate::wire::unit::{Action, Hold};
 
@@ -16,12 +16,12 @@ const FORWARD_AGAIN_US_MIN: u64 = 10_000;
 
 impl InFlightRequest {
     /// Returns true if the request reads or writes data, and false if it only concerns a key lock or the script cache.
-    pub(super) fn is_command(&self) -> bool {
+    pub(in crate::node::coordinator) fn is_command(&self) -> bool {
         self.unit.action.as_deref().is_none_or(Action::is_command)
     }
 
     /// Returns the lock grant under which the request runs, if it belongs to a transaction or script that has begun.
-    pub(super) fn hold(&self) -> Option<Hold> {
+    pub(in crate::node::coordinator) fn hold(&self) -> Option<Hold> {
         self.unit.action.as_ref()?.hold()
     }
 }
@@ -30,7 +30,7 @@ impl Coordinator {
     /// If `response` reports that a forwarded request still waits for its key, sends the request to the same owner again,
     /// or fails it if it was cancelled or is out of time. Another owner would run it in the middle of the transaction, script
     /// or long write that has the key. For any other `response`, returns the request.
-    pub(super) fn keep_waiting(
+    pub(in crate::node::coordinator) fn keep_waiting(
         &mut self,
         cx: &mut RequestContext,
         running: Box<InFlightRequest>,

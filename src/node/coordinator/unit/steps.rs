@@ -9,10 +9,10 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::request::{InFlightRequest, Stage};
-use super::unit_lock::{REPORT_AFTER_US, expires_within};
-use super::{Coordinator, RequestContext};
+use super::lock::{REPORT_AFTER_US, expires_within};
 use crate::data::op::{Key, Reply, RequestError};
+use crate::node::coordinator::request::{InFlightRequest, Stage};
+use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
@@ -29,7 +29,7 @@ const KEPT_US: u64 = 10_000_000;
 
 /// A request's position, task and progress within its group.
 #[derive(Clone, Copy)]
-pub(super) struct Step {
+pub(in crate::node::coordinator) struct Step {
     hold: Hold,
     place: Place,
     job: Job,
@@ -37,7 +37,7 @@ pub(super) struct Step {
 }
 
 #[derive(Clone, Copy)]
-pub(super) enum Job {
+pub(in crate::node::coordinator) enum Job {
     Take { waited_us: u64 },
     Run { is_last: bool, is_timed: bool },
 }
@@ -99,7 +99,7 @@ impl Group {
 
 /// The groups of one shard.
 #[derive(Default)]
-pub(super) struct Groups {
+pub(in crate::node::coordinator) struct Groups {
     by_unit: BTreeMap<u64, Group>,
     /// The units whose next waiting step must be started or declined.
     due: VecDeque<u64>,
@@ -142,7 +142,7 @@ pub(crate) fn is_declined(error: &RequestError) -> bool {
 impl Coordinator {
     /// Returns the request, unless it is a step that must wait or is declined.
     #[inline]
-    pub(super) fn pass_group(
+    pub(in crate::node::coordinator) fn pass_group(
         &mut self,
         cx: &mut RequestContext,
         running: Box<InFlightRequest>,
@@ -230,7 +230,7 @@ impl Coordinator {
     }
 
     /// Returns the request, unless it is a step whose copy is not confirmed.
-    pub(super) fn pass_step(
+    pub(in crate::node::coordinator) fn pass_step(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
@@ -251,7 +251,7 @@ impl Coordinator {
 
     /// Ends the step of a finished request. For a timed step, subtracts the group's delay from an expiry in `result`,
     /// so that the expiry is relative to the time at which the driver sent the step.
-    pub(super) fn finish_step(
+    pub(in crate::node::coordinator) fn finish_step(
         &mut self,
         running: &mut InFlightRequest,
         result: &mut Result<Reply, RequestError>,
@@ -276,7 +276,7 @@ impl Coordinator {
 
     /// Lets the step after `running` begin, or releases the keys, if `running` is a step that has taken effect.
     #[inline]
-    pub(super) fn complete_step(&mut self, running: &mut InFlightRequest, now_us: u64) {
+    pub(in crate::node::coordinator) fn complete_step(&mut self, running: &mut InFlightRequest, now_us: u64) {
         let Some(Step { hold, job, .. }) = running.unit.step.take().map(|step| *step) else { return };
         let Some(group) = self.groups.by_unit.get_mut(&hold.unit) else { return };
         group.keys.insert(running.request.key.clone());
