@@ -22,12 +22,12 @@ pub mod collect {
 
 #[doc(hidden)]
 pub mod objects {
-    pub use crate::node::replica::object_cache::*;
+    pub use crate::node::replica::cache::object_cache::*;
 }
 
 #[doc(hidden)]
 pub mod recent {
-    pub use crate::node::replica::recent_ops::*;
+    pub use crate::node::replica::cache::recent_ops::*;
 }
 
 #[doc(hidden)]

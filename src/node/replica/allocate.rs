@@ -1,6 +1,6 @@
 //! Building deltas: allocating dots and timestamps for the writes that this node coordinates.
 
-use super::recent_ops::Known;
+use super::cache::recent_ops::Known;
 use super::{Overlay, Replica};
 use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::id::{Dot, Incarnation, OpId, Partition, mix64};

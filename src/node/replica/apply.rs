@@ -292,7 +292,7 @@ mod tests {
     use crate::data::op::Key;
     use crate::data::path::Path;
     use crate::data::row::Generation;
-    use crate::node::replica::object_cache::Objects;
+    use crate::node::replica::cache::object_cache::Objects;
     use crate::storage::{MemoryStore, Storage};
 
     #[test]

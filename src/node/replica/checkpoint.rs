@@ -2,9 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::cache::type_filter::TypeFilter;
 use super::keys::checkpoint_key;
 use super::resume::RUN_KEY;
-use super::type_filter::TypeFilter;
 use super::{Overlay, PartitionState, Replica, STORED_BYTES_MAX, undecodable};
 use crate::data::clock::Hlc;
 use crate::data::context::Context;

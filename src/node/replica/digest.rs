@@ -243,7 +243,7 @@ fn load_liveness_rows(
 
 #[cfg(test)]
 mod tests {
-    use super::super::object_cache::Objects;
+    use super::super::cache::object_cache::Objects;
     use super::*;
     use crate::data::clock::{Hlc, Stamp};
     use crate::data::id::{Dot, Incarnation};

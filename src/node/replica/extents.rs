@@ -3,8 +3,8 @@
 //! A prediction affects only speed: the input reads the store as usual, and waits for any part that was left out.
 
 use super::Replica;
+use super::cache::object_cache::{Held, Mask};
 use super::keys::{after_components, component_start, upper_bound};
-use super::object_cache::{Held, Mask};
 use super::score_index::sorted_section;
 use crate::data::op::{Key, Request};
 use crate::data::path::{Component, Path, field_prefix, key_prefix, place_start, row_key};

@@ -1,7 +1,7 @@
 //! Forks a partition, so that a serial leader can run commands without changing its replica.
 
+use super::cache::object_cache::Objects;
 use super::keys::{log_key, parse_log_key};
-use super::object_cache::Objects;
 use super::{LogEntry, Overlay, PartitionState, Replica, corrupt, decode, try_scan};
 use crate::data::context::Interval;
 use crate::data::id::{Dot, Incarnation, Partition};

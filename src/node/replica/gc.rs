@@ -860,7 +860,7 @@ mod tests {
     use crate::data::clock::Stamp;
     use crate::data::decimal::Decimal;
     use crate::data::id::{Dot, Incarnation};
-    use crate::node::replica::object_cache::Objects;
+    use crate::node::replica::cache::object_cache::Objects;
     use crate::storage::{MemoryStore, Storage};
 
     const P: Partition = Partition(0);

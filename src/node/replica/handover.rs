@@ -2,8 +2,8 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::cache::recent_ops::Known;
 use super::keys::{op_key, tagged, upper_bound};
-use super::recent_ops::Known;
 use super::{Overlay, Replica, corrupt, decode, gc, try_scan};
 use crate::data::id::{Dot, OpId, Partition};
 use crate::node::injected_bugs::InjectedBug;

@@ -494,7 +494,7 @@ mod tests {
     use crate::data::clock::Now;
     use crate::data::mutation::{Effect, Mutation};
     use crate::data::row::{Generation, Put};
-    use crate::node::replica::object_cache::Objects;
+    use crate::node::replica::cache::object_cache::Objects;
     use crate::storage::{MemoryStore, Storage};
 
     const NOW: Now = Now { wall_ms: 1_800_000_000_000, mono_us: 10_000_000 };

@@ -31,7 +31,7 @@ mod aliases;
 mod allocate;
 mod apply;
 mod bulk_removal;
-pub(crate) mod census;
+pub(crate) mod cache;
 mod checkpoint;
 mod context_digest;
 mod counter_dedup;
@@ -43,32 +43,25 @@ pub mod gc;
 mod handover;
 mod key_dots;
 mod keys;
-mod kind_index;
 mod list_index;
 mod list_read;
 mod log;
 mod log_replacements;
 mod log_size;
-mod lookup;
 pub mod misplaced;
-pub mod object_cache;
 mod operations;
 pub(crate) mod own_writes;
-pub mod packed;
 pub(crate) mod probe;
 pub mod read;
-pub mod recent_ops;
 mod replaced;
 pub(crate) mod resume;
 pub(crate) mod row_digests;
 pub(crate) mod score_index;
 mod score_read;
-mod small_object;
 pub(crate) mod snapshot;
 mod state;
 mod stranded;
 pub mod sync;
-mod type_filter;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -90,19 +83,23 @@ use crate::wire::message::Counted;
 pub use aliases::*;
 pub use allocate::DotAllocator;
 pub use apply::ApplyOutcome;
+use cache::kind_index::KindIndex;
+use cache::object_cache::Objects;
+use cache::recent_ops::RecentOps;
 pub use checkpoint::inspect_checkpoint;
 pub(crate) use handover::{OPERATION_BYTES, operation_digests};
 pub use keys::upper_bound;
-use kind_index::KindIndex;
 pub use log::{LogEntry, inspect_log};
 use log_size::LogSize;
-use object_cache::Objects;
 pub use operations::RECENT_US;
 pub(crate) use operations::{count_operations, stores_operation};
 use probe::Bookmarks;
-use recent_ops::RecentOps;
 use score_index::ScoreIndex;
 pub use state::{PartitionState, inspect};
+
+// The released paths of modules in the subfolders.
+#[doc(hidden)]
+pub use cache::{object_cache, packed, recent_ops};
 
 /// The store as the current batch sees it: committed data plus the batch's own uncommitted writes.
 pub type Overlay<'a> = crate::storage::Overlay<'a, dyn Storage + 'a>;
@@ -129,7 +126,7 @@ pub struct Replica {
     kinds: KindIndex,
     scores: ScoreIndex,
     bookmarks: Bookmarks,
-    censuses: census::Censuses,
+    censuses: cache::counts::Censuses,
     own_pages: own_writes::OwnPages,
     pub recent: RecentOps,
     /// Partitions whose checkpoint must be written in the current batch.

@@ -3,9 +3,9 @@
 //! Every ID goes into an in-memory cache (`recent_ops`). An ID whose request asked for it is also stored on disk, for
 //! the whole deduplication window.
 
+use super::cache::recent_ops::Known;
 use super::keys::{log_key, op_key};
 use super::log::log_entry;
-use super::recent_ops::Known;
 use super::{LogEntry, Overlay, Replica, decode};
 use crate::data::clock::Now;
 use crate::data::id::{Dot, OpId, Partition};

@@ -11,11 +11,11 @@
 
 use bytes::Bytes;
 
+use super::cache::lookup::with_changes;
+use super::cache::object_cache::{Held, Mask, SMALL_BYTES};
+use super::cache::packed::{Packed, Piece};
+use super::cache::small_object::{covers, unpack};
 use super::keys::{after_components, component_start, upper_bound};
-use super::lookup::with_changes;
-use super::object_cache::{Held, Mask, SMALL_BYTES};
-use super::packed::{Packed, Piece};
-use super::small_object::{covers, unpack};
 use super::{Overlay, Replica, corrupt, decode, decode_row, try_scan};
 use crate::data::clock::AsOf;
 use crate::data::object::Object;
@@ -393,8 +393,8 @@ mod tests {
 
     use proptest::prelude::*;
 
-    use super::super::object_cache::Objects;
-    use super::super::packed::digest;
+    use super::super::cache::object_cache::Objects;
+    use super::super::cache::packed::digest;
     use super::*;
     use crate::data::id::{Dot, Incarnation, OpId};
     use crate::data::path::PLACES;

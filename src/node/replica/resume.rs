@@ -163,7 +163,7 @@ mod tests {
     use crate::data::path::{Component, Path};
     use crate::node::hints::Hints;
     use crate::node::replica::Replica;
-    use crate::node::replica::object_cache::Objects;
+    use crate::node::replica::cache::object_cache::Objects;
     use crate::ring::layout::Layout;
     use crate::ring::record::Record;
     use crate::ring::record::tests::layout;

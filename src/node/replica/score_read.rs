@@ -182,7 +182,7 @@ fn first_name(window: &Window, position: &Position) -> Option<Position> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::object_cache::Objects;
+    use super::super::cache::object_cache::Objects;
     use super::*;
     use crate::data::clock::{Hlc, Stamp};
     use crate::data::id::{Dot, Incarnation};

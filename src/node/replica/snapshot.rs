@@ -15,9 +15,9 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::cache::type_filter::TypeFilter;
 use super::keys::{dead_key, tagged, upper_bound};
 use super::own_writes::{OwnWrites, awaits_replay, dots_in_pages};
-use super::type_filter::TypeFilter;
 use super::{Overlay, Replica, STORED_BYTES_MAX, corrupt, decode, gc, score_index, state};
 use crate::data::clock::{Hlc, Now};
 use crate::data::context::Context;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use super::cache::object_cache::Objects;
+use super::cache::recent_ops::Known;
+use super::cache::type_filter::TypeFilter;
 use super::keys::{dead_range, log_key, log_range, parse_dot, parse_log_key};
 use super::log::log_entry;
-use super::object_cache::Objects;
-use super::recent_ops::Known;
-use super::type_filter::TypeFilter;
 use super::{LogEntry, Overlay, RECENT_US, Replica, checkpoint, corrupt, decode, gc};
 use crate::data::clock::Hlc;
 use crate::data::context::{Context, Interval};

@@ -559,8 +559,8 @@ mod tests {
     use crate::data::id::Incarnation;
     use crate::data::row::Put;
     use crate::node::gc_watermark::Cut;
+    use crate::node::replica::cache::object_cache::Objects;
     use crate::node::replica::gc::Position;
-    use crate::node::replica::object_cache::Objects;
     use crate::storage::{MemoryStore, Storage};
 
     const P: Partition = Partition(0);

@@ -9,7 +9,7 @@ use crate::node::coordinator::{Enclosure, Origin};
 use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Traffic;
-use crate::node::replica::packed::digest;
+use crate::node::replica::cache::packed::digest;
 use crate::node::replica::{Overlay, Replica};
 use crate::node::scrub::scrubber::read_once;
 use crate::storage::StoreError;

@@ -50,7 +50,7 @@ use super::hints::handoff::Handoff;
 use super::injected_bugs::InjectedBug;
 pub use super::released::run_turn;
 use super::repair::{Job, Repair};
-use super::replica::object_cache::Objects;
+use super::replica::cache::object_cache::Objects;
 use super::replica::{Overlay, Replica};
 use super::scrub::scrubber::Scrubber;
 use super::serial::Serial;

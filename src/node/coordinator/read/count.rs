@@ -1,10 +1,10 @@
-//! Answers `SCARD`, `HLEN` and `ZCARD` from the count that the local replica keeps (`replica::census`).
+//! Answers `SCARD`, `HLEN` and `ZCARD` from the count that the local replica keeps (`replica::cache::counts`).
 
 use crate::data::id::Incarnation;
 use crate::data::op::Reply;
 use crate::node::coordinator::request::InFlightRequest;
 use crate::node::coordinator::{Coordinator, RequestContext};
-use crate::node::replica::census::Counted;
+use crate::node::replica::cache::counts::Counted;
 use crate::node::types::needs::OwnRows;
 use crate::storage::StoreError;
 

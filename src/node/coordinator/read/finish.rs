@@ -20,7 +20,7 @@ use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::read_repair::MissingRows;
-use crate::node::replica::object_cache::Mask;
+use crate::node::replica::cache::object_cache::Mask;
 use crate::node::types::facts::Found;
 use crate::node::types::key::{hides_some, may_be_reset};
 use crate::node::types::needs::Handling;

@@ -9,7 +9,7 @@ use crate::node::coordinator::node_set::{NodeMap, NodeSet};
 use crate::node::coordinator::quorum::Quorum;
 use crate::node::coordinator::retry::duplicate::EarlierAttempt;
 use crate::node::coordinator::{RequestContext, ack};
-use crate::node::replica::packed::{Packed, digest};
+use crate::node::replica::cache::packed::{Packed, digest};
 use crate::node::session::Demand;
 use crate::wire::message::Scope;
 

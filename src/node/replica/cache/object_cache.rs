@@ -110,7 +110,7 @@ pub struct Known {
     /// Single rows of a key that is not cached whole. An empty row stands for one that is known to be absent.
     single: Packed,
     /// A lower bound on the number of the key's committed field and member rows.
-    pub(super) entries_min: u32,
+    pub(in crate::node::replica) entries_min: u32,
     era: u32,
     bytes: usize,
 }
@@ -122,7 +122,7 @@ impl Known {
     }
 
     /// Returns the committed row at a path, or `Some(None)` if that row is absent. Returns `None` if it is not cached.
-    pub(super) fn row(&self, component: Component, member: &[u8]) -> Option<Option<&[u8]>> {
+    pub(in crate::node::replica) fn row(&self, component: Component, member: &[u8]) -> Option<Option<&[u8]>> {
         match &self.held {
             Held::All(rows) => Some(rows.get(component, member)),
             _ if !self.mask.has_any(&[component]) => Some(None),
@@ -180,12 +180,12 @@ impl Objects {
     }
 
     /// Returns true if the next cache miss should scan its key even if that key was too large to cache.
-    pub(super) fn is_rescan_due(&self) -> bool {
+    pub(in crate::node::replica) fn is_rescan_due(&self) -> bool {
         (self.misses + 1).is_multiple_of(RESCAN_MISSES)
     }
 
     /// Returns the size limit in bytes.
-    pub(super) fn capacity(&self) -> u64 {
+    pub(in crate::node::replica) fn capacity(&self) -> u64 {
         self.cache.capacity()
     }
 
@@ -219,7 +219,7 @@ impl Objects {
     }
 
     /// Records that a scan has found `count` committed field and member rows of a key, if the key is cached.
-    pub(super) fn remember_entries(&mut self, prefix: &[u8], count: usize) {
+    pub(in crate::node::replica) fn remember_entries(&mut self, prefix: &[u8], count: usize) {
         if let Some(mut known) = self.cache.peek_mut(prefix) {
             known.entries_min = known.entries_min.max(count.try_into().unwrap_or(u32::MAX));
         }
@@ -308,7 +308,7 @@ impl Objects {
     }
 
     /// Invalidates all cached keys of these partitions. The stale entries take space until evicted or replaced.
-    pub(super) fn forget(&mut self, partitions: &[Partition]) {
+    pub(in crate::node::replica) fn forget(&mut self, partitions: &[Partition]) {
         for at in partitions.iter().map(|partition| usize::from(partition.0)) {
             self.eras.resize(self.eras.len().max(at + 1), 0);
             self.eras[at] += 1;

@@ -9,9 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::read::page;
-use super::score_index::member_rows;
-use super::{Overlay, Replica, get_row};
 use crate::data::clock::AsOf;
 use crate::data::object::Object;
 use crate::data::op::Key;
@@ -19,6 +16,9 @@ use crate::data::path::{Component, Path, key_prefix, row_key, split_row_key};
 use crate::data::row::{Generation, Row, tally_is_live};
 use crate::data::types::Type;
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::read::page;
+use crate::node::replica::score_index::member_rows;
+use crate::node::replica::{Overlay, Replica, get_row};
 use crate::storage::{Space, StoreError};
 use crate::wire::message::{Collection, PAGE_BYTES, Scope};
 
@@ -52,7 +52,7 @@ struct Census {
 
 /// One shard's censuses by row-key prefix, with one map for sets and one for hashes and sorted sets.
 #[derive(Default)]
-pub(super) struct Censuses {
+pub(in crate::node::replica) struct Censuses {
     by_prefix: [BTreeMap<Vec<u8>, Census>; 2],
     bytes: usize,
     uses: u64,
@@ -216,7 +216,7 @@ impl Replica {
     }
 
     /// Keeps the censuses in step with the batch's rows. Call this once per batch, just before the commit.
-    pub(super) fn follow_censuses(&mut self, overlay: &Overlay) {
+    pub(in crate::node::replica) fn follow_censuses(&mut self, overlay: &Overlay) {
         if overlay.deleted_ranges(Space::Rows).next().is_some() {
             self.censuses = Censuses::default();
         } else if self.planted != InjectedBug::CountsUnchanged {

@@ -63,7 +63,7 @@ impl Packed {
     }
 
     /// Returns the row at this path.
-    pub(super) fn get(&self, component: Component, member: &[u8]) -> Option<&[u8]> {
+    pub(in crate::node::replica) fn get(&self, component: Component, member: &[u8]) -> Option<&[u8]> {
         self.pieces().find(|piece| piece.order() == (component, member)).map(|piece| piece.row)
     }
 
@@ -116,7 +116,7 @@ impl Packed {
 
 /// Collects rows in any order for a [`Packed`] buffer.
 #[derive(Default)]
-pub(super) struct Builder(Vec<u8>);
+pub(in crate::node::replica) struct Builder(Vec<u8>);
 
 impl Builder {
     pub fn push(&mut self, piece: Piece) {

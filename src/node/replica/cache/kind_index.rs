@@ -12,11 +12,11 @@
 //! the mask through [`KindIndex::note`]. Deletions do not, so a partition's index is rebuilt once it has doubled,
 //! unless too few rows were deleted for that to shrink it.
 
-use super::Overlay;
-use super::keys::upper_bound;
 use super::object_cache::Mask;
 use crate::data::id::Partition;
 use crate::data::path::{Component, split_row_key};
+use crate::node::replica::Overlay;
+use crate::node::replica::keys::upper_bound;
 use crate::storage::{Extent, Space, StoreError};
 
 /// The number of low bits of an index entry that flag row kinds, one bit per kind. The high bits are the bucket number.
@@ -34,7 +34,7 @@ const GROWTH_MIN: usize = 1_024;
 const STEP_BYTES: usize = 16 << 10;
 
 /// One shard's in-memory index of the row kinds (counter, set member and so on) that exist in each key-hash bucket.
-pub(super) struct KindIndex {
+pub(in crate::node::replica) struct KindIndex {
     /// The index of each partition, by partition number.
     partitions: Vec<Buckets>,
     entries: usize,

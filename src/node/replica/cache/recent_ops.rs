@@ -85,7 +85,7 @@ impl RecentOps {
     }
 
     /// Returns the record of an operation, and the partition in which it was applied.
-    pub(super) fn find(&self, op_id: OpId) -> Option<(Partition, Known)> {
+    pub(in crate::node::replica) fn find(&self, op_id: OpId) -> Option<(Partition, Known)> {
         let mut asked = self.generations.iter().take(self.reach(op_id)).filter(|generation| generation.may_have(op_id));
         let Entry { dot, tally, partition } = *asked.find_map(|generation| generation.known.get(&op_id))?;
         Some((partition, Known { dot, tally }))
@@ -96,7 +96,13 @@ impl RecentOps {
         self.record(op_id, Partition(0), known, at_us);
     }
 
-    pub(super) fn record(&mut self, op_id: OpId, partition: Partition, Known { dot, tally }: Known, at_us: u64) {
+    pub(in crate::node::replica) fn record(
+        &mut self,
+        op_id: OpId,
+        partition: Partition,
+        Known { dot, tally }: Known,
+        at_us: u64,
+    ) {
         let known = Entry { dot, tally, partition };
         let reach = self.reach(op_id);
         let mut asked = self.generations.iter_mut().take(reach).filter(|generation| generation.may_have(op_id));

@@ -5,14 +5,14 @@
 
 use bytes::Bytes;
 
-use super::keys::{after_components, component_start};
 use super::object_cache::{Held, Mask, SMALL_BYTES, SMALL_ROWS};
 use super::packed::Packed;
-use super::{Overlay, Replica, corrupt, decode, get_row};
 use crate::data::id::Partition;
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, key_prefix, row_key, split_row_key};
 use crate::data::row::Row;
+use crate::node::replica::keys::{after_components, component_start};
+use crate::node::replica::{Overlay, Replica, corrupt, decode, get_row};
 use crate::storage::{Space, StoreError};
 
 impl Replica {
@@ -36,7 +36,7 @@ impl Replica {
     }
 
     /// Like [`Replica::mask`], for a caller that has the key's row-key prefix.
-    pub(super) fn mask_at(
+    pub(in crate::node::replica) fn mask_at(
         &mut self,
         overlay: &Overlay,
         partition: Partition,
@@ -75,7 +75,7 @@ impl Replica {
 
     /// Returns the row kinds that the key may have, or `None` if a scan is needed. If the current batch has changed the
     /// key, `Register` is always included, because new string values are recorded only at the end of the batch.
-    pub(super) fn known_mask(&self, overlay: &Overlay, prefix: &[u8]) -> Option<Mask> {
+    pub(in crate::node::replica) fn known_mask(&self, overlay: &Overlay, prefix: &[u8]) -> Option<Mask> {
         let mut mask = self.remembered_mask(prefix)?;
         if !mask.has_any(&[Component::Register]) && overlay.touches(Space::Rows, prefix) {
             mask.add(Component::Register);
@@ -89,7 +89,12 @@ impl Replica {
     }
 
     /// Finds a key's row kinds in the store, and caches them with `held`.
-    pub(super) fn find_mask(&mut self, overlay: &Overlay, prefix: &[u8], held: Held) -> Result<Mask, StoreError> {
+    pub(in crate::node::replica) fn find_mask(
+        &mut self,
+        overlay: &Overlay,
+        prefix: &[u8],
+        held: Held,
+    ) -> Result<Mask, StoreError> {
         let mut mask = Mask::default();
         let mut next = Component::Register as u8;
         let end = after_components(prefix);
@@ -129,7 +134,11 @@ impl Replica {
 
     /// Like [`Replica::row`], but also caches a row that came from the store. An owner that serves no reads of a key
     /// thus looks its rows up once, and not for every write.
-    pub(super) fn fetch_row(&mut self, overlay: &Overlay, at: &[u8]) -> Result<Option<Row>, StoreError> {
+    pub(in crate::node::replica) fn fetch_row(
+        &mut self,
+        overlay: &Overlay,
+        at: &[u8],
+    ) -> Result<Option<Row>, StoreError> {
         let is_uncached_counter = |(prefix, kind, _)| kind == Component::Counter && self.objects.get(prefix).is_none();
         let row = match self.remembered_row(overlay, at) {
             // A new counter is usually incremented again, so its row gets a place in the cache.
@@ -176,7 +185,11 @@ fn decode_row(row: Option<&[u8]>) -> Result<Option<Row>, StoreError> {
 
 /// Applies the current batch's changes to a copy of `cached`, the rows of the key with this row-key prefix. Returns
 /// `None` if the changes are too many or too large, or if the batch has deleted a range of rows.
-pub(super) fn with_changes(cached: &Packed, overlay: &Overlay, prefix: &[u8]) -> Result<Option<Packed>, StoreError> {
+pub(in crate::node::replica) fn with_changes(
+    cached: &Packed,
+    overlay: &Overlay,
+    prefix: &[u8],
+) -> Result<Option<Packed>, StoreError> {
     if overlay.deleted_ranges(Space::Rows).next().is_some()
         || overlay.written_keys(Space::Rows, prefix).nth(SMALL_ROWS).is_some()
     {

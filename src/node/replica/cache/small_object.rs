@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 
-use super::keys::{after_components, component_start};
 use super::object_cache::{Held, Mask, SMALL_BYTES, SMALL_ROWS};
 use super::packed::{self, Packed, Piece};
-use super::{Overlay, Replica, corrupt, decode, try_scan};
 use crate::data::path::{Component, Path, split_row_key};
 use crate::data::row::Row;
+use crate::node::replica::keys::{after_components, component_start};
+use crate::node::replica::{Overlay, Replica, corrupt, decode, try_scan};
 use crate::storage::{Space, StoreError};
 use crate::wire::message::{GLANCE, Scope};
 
@@ -15,7 +15,7 @@ impl Replica {
     /// Reads an uncached key with a single scan and caches the result. Returns the rows in `scope`, or `None` if the
     /// key exceeds both [`SMALL_BYTES`] and [`SMALL_ROWS`]. `touched` is true if the current batch has uncommitted
     /// changes to the key; only its row kinds are then cached.
-    pub(super) fn read_small(
+    pub(in crate::node::replica) fn read_small(
         &mut self,
         overlay: &Overlay,
         prefix: &[u8],
@@ -55,7 +55,7 @@ impl Replica {
 }
 
 /// Like [`Scope::covers`], but does not copy the member of a row for the scopes of single-entry commands.
-pub(super) fn covers(scope: &Scope, piece: &Piece) -> bool {
+pub(in crate::node::replica) fn covers(scope: &Scope, piece: &Piece) -> bool {
     match (scope, piece.component) {
         (Scope::Members(names), Component::Member) | (Scope::Fields(names), Component::Field) => {
             names.iter().any(|name| name == piece.member)
@@ -70,7 +70,7 @@ fn path_of(piece: &Piece) -> Path {
 }
 
 /// Decodes the rows that `scope` covers, sorted by path.
-pub(super) fn unpack(packed: &Packed, scope: &Scope) -> Result<Vec<(Path, Row)>, StoreError> {
+pub(in crate::node::replica) fn unpack(packed: &Packed, scope: &Scope) -> Result<Vec<(Path, Row)>, StoreError> {
     let covered = packed.pieces().filter(|piece| covers(scope, piece));
     let rows = covered.map(|piece| Ok((path_of(&piece), decode(piece.row, "a row")?)));
     let mut rows: Vec<(Path, Row)> = rows.collect::<Result<_, StoreError>>()?;

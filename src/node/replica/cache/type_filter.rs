@@ -23,7 +23,7 @@ impl TypeFilter {
     }
 
     /// Returns true if every key of the partition is at most a plain string, which saves hashing a key.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::node::replica) fn is_empty(&self) -> bool {
         self.0 == [0; WORDS]
     }
 
