@@ -138,7 +138,7 @@ impl Replica {
         overlay.delete_range(Space::Rows, start.to_vec(), upper_bound(&start));
         let (from, to) = log_range(partition);
         overlay.delete_range(Space::Log, from, to);
-        for tag in [b'd', b'g', super::score_index::TAG] {
+        for tag in [b'd', b'g', super::ordered::score_index::TAG] {
             let from = tagged(tag, partition);
             let to = upper_bound(&from);
             overlay.delete_range(Space::Meta, from, to);

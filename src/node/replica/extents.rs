@@ -5,7 +5,7 @@
 use super::Replica;
 use super::cache::object_cache::{Held, Mask};
 use super::keys::{after_components, component_start, upper_bound};
-use super::score_index::sorted_section;
+use super::ordered::score_index::sorted_section;
 use crate::data::op::{Key, Request};
 use crate::data::path::{Component, Path, field_prefix, key_prefix, place_start, row_key};
 use crate::node::types::facts::Reach;

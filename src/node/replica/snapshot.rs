@@ -17,8 +17,9 @@ use serde::{Deserialize, Serialize};
 
 use super::cache::type_filter::TypeFilter;
 use super::keys::{dead_key, tagged, upper_bound};
+use super::ordered::score_index;
 use super::own_writes::{OwnWrites, awaits_replay, dots_in_pages};
-use super::{Overlay, Replica, STORED_BYTES_MAX, corrupt, decode, gc, score_index, state};
+use super::{Overlay, Replica, STORED_BYTES_MAX, corrupt, decode, gc, state};
 use crate::data::clock::{Hlc, Now};
 use crate::data::context::Context;
 use crate::data::id::{Dot, Partition};

@@ -29,7 +29,7 @@ use crate::data::row::Row;
 use crate::data::sorted::{self, Position, Range, Scored, Selection, SortedOp};
 use crate::data::types::Type;
 use crate::node::coordinator::plan;
-use crate::node::replica::score_index;
+use crate::node::replica::ordered::score_index;
 use crate::storage::{Space, Storage};
 use crate::wire::carriers::op::Decoded;
 use crate::wire::codec;

@@ -4,10 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::keys::component_start;
 use super::list_index::{Indexed, chains};
-use super::log::log_entry;
-use super::{Overlay, Replica};
 use crate::data::context::{Context, Interval};
 use crate::data::id::Dot;
 use crate::data::list::{self, End};
@@ -16,6 +13,9 @@ use crate::data::path::{Component, Path, key_prefix, row_key, split_row_key};
 use crate::data::row::{Generation, Row};
 use crate::data::types::Type;
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::keys::component_start;
+use crate::node::replica::log::log_entry;
+use crate::node::replica::{Overlay, Replica};
 use crate::storage::{Space, StoreError};
 use crate::wire::carriers::stretch::{Change, Outline, Stretch};
 use crate::wire::message::{PAGE_BYTES, row_bytes};
@@ -25,7 +25,7 @@ const CHANGES_MAX: usize = 1_024;
 
 impl Replica {
     /// Returns the key's expiry rows, the rows of the elements in `stretch`, and an [`Outline`] row, sorted by path.
-    pub(super) fn read_stretch(
+    pub(in crate::node::replica) fn read_stretch(
         &mut self,
         overlay: &Overlay,
         key: &Key,

@@ -22,8 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::keys::{tagged, upper_bound};
-use super::{Overlay, Replica, corrupt, decode, get_row, list_index};
+use super::list_index;
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{Dot, Incarnation, Partition};
 use crate::data::object::Object;
@@ -33,6 +32,8 @@ use crate::data::row::{Deadline, Generation, Row, tally_is_live};
 use crate::data::sorted::{self, Position};
 use crate::data::types::{FIELD_COMPONENTS, RESERVED, Type};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::keys::{tagged, upper_bound};
+use crate::node::replica::{Overlay, Replica, corrupt, decode, get_row};
 use crate::storage::{Space, StoreError};
 
 /// The first byte of the index's keys in the metadata space.
@@ -59,7 +60,7 @@ const GAP_END_BYTES: usize = 64;
 
 /// The in-memory state of the score index, the stored list of each sorted set's members in score order.
 #[derive(Default)]
-pub(super) struct ScoreIndex {
+pub(in crate::node::replica) struct ScoreIndex {
     /// For each partition that was examined: false if it certainly has no reserved field.
     in_use: BTreeMap<Partition, bool>,
     /// Index key ranges known to be empty, as start and end. A sorted set used as a queue keeps deleting its first
@@ -130,7 +131,7 @@ impl Replica {
     }
 
     /// Writes the index changes that follow from the batch's row changes.
-    pub(super) fn update_score_index(&mut self, overlay: &mut Overlay) {
+    pub(in crate::node::replica) fn update_score_index(&mut self, overlay: &mut Overlay) {
         let changed = pending(overlay, &[]);
         if changed.is_empty() {
             return;
@@ -225,7 +226,7 @@ pub(super) fn pending(overlay: &Overlay, within: &[u8]) -> BTreeMap<(Vec<u8>, By
 }
 
 /// Reads the rows of one field. `may_count` is false if the key certainly has no increments.
-pub(super) fn member_rows(
+pub(in crate::node::replica) fn member_rows(
     overlay: &Overlay,
     prefix: &[u8],
     field: &Bytes,
@@ -315,7 +316,7 @@ pub(super) fn section_start(prefix: &[u8], section: u8) -> Vec<u8> {
 }
 
 /// Returns the start of the keys that list a sorted set's members in ascending or descending order.
-pub(super) fn sorted_section(prefix: &[u8], reverse: bool) -> Vec<u8> {
+pub(in crate::node::replica) fn sorted_section(prefix: &[u8], reverse: bool) -> Vec<u8> {
     section_start(prefix, if reverse { DESCENDING } else { ASCENDING })
 }
 

@@ -19,13 +19,13 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::score_index::{LIST_HEADER, LIST_LINKS, section_start};
-use super::{Overlay, corrupt, decode, get_row};
 use crate::data::id::mix64;
 use crate::data::list::{self, End};
 use crate::data::object::Object;
 use crate::data::path::row_key;
 use crate::data::row::{Generation, Row};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::{Overlay, corrupt, decode, get_row};
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 
@@ -33,7 +33,7 @@ use crate::wire::codec;
 const FOLLOWED_MAX: usize = 64;
 
 /// The part of an element's row that the index records.
-pub(super) struct Indexed {
+pub(in crate::node::replica) struct Indexed {
     pub generations: Vec<Generation>,
     pub hash: u64,
 }
@@ -51,7 +51,7 @@ impl Indexed {
 
 /// The elements of a list that have the same TTL generations. This type and [`Link`] are part of the store format.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Chain {
+pub(in crate::node::replica) struct Chain {
     pub generations: Vec<Generation>,
     pub length: u64,
     /// The exclusive or of the elements' hashes.
@@ -61,7 +61,7 @@ pub(super) struct Chain {
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct Link {
+pub(in crate::node::replica) struct Link {
     /// The adjacent IDs, indexed by [`End`].
     neighbours: [Option<Bytes>; 2],
     pub hash: u64,

@@ -5,18 +5,18 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::keys::upper_bound;
 use super::score_index::{
     TENTATIVE, decode_position, encode_position, member_rows, pending, position_without, sorted_section,
     unsorted_section,
 };
-use super::{Overlay, Replica, corrupt};
 use crate::data::id::hash64;
 use crate::data::op::Key;
 use crate::data::path::{Path, key_prefix};
 use crate::data::row::{Generation, Row};
 use crate::data::sorted::{self, Position, Range};
 use crate::data::types::FIELD_COMPONENTS;
+use crate::node::replica::keys::upper_bound;
+use crate::node::replica::{Overlay, Replica, corrupt};
 use crate::storage::{Space, StoreError};
 use crate::wire::carriers::scope::{Summary, Window};
 use crate::wire::message::{PAGE_BYTES, Scope};
@@ -40,7 +40,7 @@ struct Found {
 
 impl Replica {
     /// Returns the key's expiry rows, the rows of the first members in `window`, and a [`Summary`] row, sorted by path.
-    pub(super) fn read_window(
+    pub(in crate::node::replica) fn read_window(
         &mut self,
         overlay: &Overlay,
         key: &Key,
@@ -182,13 +182,13 @@ fn first_name(window: &Window, position: &Position) -> Option<Position> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::cache::object_cache::Objects;
     use super::*;
     use crate::data::clock::{Hlc, Stamp};
     use crate::data::id::{Dot, Incarnation};
     use crate::data::object::Object;
     use crate::data::path::{Component, row_key};
     use crate::data::row::Put;
+    use crate::node::replica::cache::object_cache::Objects;
     use crate::node::tests::Counting;
     use crate::storage::Storage;
     use crate::wire::codec;

@@ -1,0 +1,9 @@
+//! The indexes of the ordered collections, whose rows are not stored in the order in which clients read them.
+//!
+//! Each replica derives its own indexes from its rows. `list_index` and `score_index` update them in the batch that changes
+//! a row, and `list_read` and `score_read` use them to find the rows of a range.
+
+mod list_index;
+mod list_read;
+pub(crate) mod score_index;
+mod score_read;
