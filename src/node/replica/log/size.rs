@@ -1,20 +1,20 @@
 //! Counts the entries and the approximate bytes of the replication log.
 
-use super::Replica;
 use crate::data::id::Partition;
+use crate::node::replica::Replica;
 
 /// The approximate bytes of each partition's log. Entries are deleted unread, so a deletion subtracts the average size.
-pub(super) struct LogSize {
+pub(in crate::node::replica) struct LogSize {
     partitions: Vec<u64>,
     total: u64,
 }
 
 impl LogSize {
-    pub(super) fn new(partitions: u16) -> Self {
+    pub(in crate::node::replica) fn new(partitions: u16) -> Self {
         Self { partitions: vec![0; partitions.into()], total: 0 }
     }
 
-    pub(super) fn add(&mut self, partition: Partition, bytes: u64) {
+    pub(in crate::node::replica) fn add(&mut self, partition: Partition, bytes: u64) {
         self.partitions[usize::from(partition.0)] += bytes;
         self.total += bytes;
     }
@@ -27,7 +27,7 @@ impl Replica {
     }
 
     /// Records that up to `count` entries were deleted from the log of a loaded partition.
-    pub(super) fn shorten_log(&mut self, partition: Partition, count: u64) {
+    pub(in crate::node::replica) fn shorten_log(&mut self, partition: Partition, count: u64) {
         let at = usize::from(partition.0);
         let state = self.partitions[at].as_deref_mut().expect("loaded by every caller");
         let (count, held) = (count.min(state.log_entries), &mut self.log_size.partitions[at]);

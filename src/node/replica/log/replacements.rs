@@ -4,10 +4,10 @@
 //! that it replaces, so its write adds and removes under separate dots. A replica that received only the removal would
 //! lose the key, although no client has deleted it. The log therefore sends such a removal with its replacement.
 
-use super::log::log_entry;
-use super::{LogEntry, Overlay};
+use super::log_entry;
 use crate::data::id::{Dot, Partition};
 use crate::data::path::Component;
+use crate::node::replica::{LogEntry, Overlay};
 use crate::storage::StoreError;
 use crate::wire::message::LogRow;
 

@@ -3,6 +3,12 @@
 //! The log stores no values, so entries are sent with their rows' current state. If an entry's write has since been
 //! removed, the mutation that removed it is sent too. A receiver that applied the dot without its remover would diverge
 //! permanently. A removal in turn is sent with the value that replaced the removed entries (`log_replacements`).
+//!
+//! This file reads the log. `replacements` finds the value that a logged write has put in the place of removed entries, and
+//! `size` counts the log's entries and bytes.
+
+mod replacements;
+pub(super) mod size;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +27,7 @@ use crate::storage::{Space, StoreError};
 use crate::wire::message::LogRow;
 
 use super::keys::{log_key, parse_log_key};
-use super::log_replacements::replacements;
+use super::log::replacements::replacements;
 use super::sync::size;
 use super::{Overlay, Replica, corrupt, decode, get_row, try_scan};
 
