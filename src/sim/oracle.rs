@@ -13,7 +13,7 @@ use crate::data::op::Key;
 use crate::data::path::{Component, Path, parse_row_key};
 use crate::data::row::{Put, Row, tally_is_live};
 use crate::node::hints::inspect_hint;
-use crate::node::replica::snapshot::dots_in_marker;
+use crate::node::replica::sync::snapshot::dots_in_marker;
 use crate::node::replica::{LogEntry, inspect, inspect_checkpoint, inspect_log};
 use crate::storage::{Batch, Op, Space, Storage, StoreError};
 use crate::wire::codec;

@@ -10,7 +10,7 @@ use crate::data::clock::Hlc;
 use crate::data::context::Context;
 use crate::data::id::{Dot, Incarnation, NodeId, OpId, Partition};
 use crate::node::control::ControlState;
-use crate::node::replica::snapshot::Head;
+use crate::node::replica::sync::snapshot::Head;
 use crate::node::users::UsersState;
 use crate::ring::record::tests::layout;
 use crate::ring::record::{Change, Command, CommandError, Phase, Record};

@@ -14,8 +14,8 @@ use crate::data::row::Row;
 use crate::node::coordinator::plan;
 use crate::node::fence;
 use crate::node::hints::inspect_hint;
-use crate::node::replica::own_writes::dots_in_pages;
-use crate::node::replica::snapshot::is_installing;
+use crate::node::replica::sync::own_writes::dots_in_pages;
+use crate::node::replica::sync::snapshot::is_installing;
 use crate::node::replica::{decode, inspect, upper_bound};
 use crate::storage::{Space, Storage, StoreError};
 

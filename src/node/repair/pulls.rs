@@ -9,7 +9,7 @@ use crate::node::anti_entropy::FullSync;
 use crate::node::context::ShardContext;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::PartitionState;
-use crate::node::replica::row_digests::{Buckets, describe_page};
+use crate::node::replica::sync::row_digests::{Buckets, describe_page};
 use crate::node::replica::sync::{RowPage, size as row_bytes};
 use crate::ring::record::OUTCOMES_VERSION;
 use crate::storage::StoreError;

@@ -35,25 +35,20 @@ pub(crate) mod cache;
 mod checkpoint;
 mod context_digest;
 mod counter_dedup;
-pub mod digest;
 pub(crate) mod expired;
 mod extents;
 mod fork;
 pub mod gc;
-mod handover;
 mod key_dots;
 mod keys;
 mod log;
 pub mod misplaced;
 mod operations;
 pub(crate) mod ordered;
-pub(crate) mod own_writes;
 pub(crate) mod probe;
 pub mod read;
 mod replaced;
 pub(crate) mod resume;
-pub(crate) mod row_digests;
-pub(crate) mod snapshot;
 mod state;
 mod stranded;
 pub mod sync;
@@ -82,7 +77,6 @@ use cache::kind_index::KindIndex;
 use cache::object_cache::Objects;
 use cache::recent_ops::RecentOps;
 pub use checkpoint::inspect_checkpoint;
-pub(crate) use handover::{OPERATION_BYTES, operation_digests};
 pub use keys::upper_bound;
 use log::size::LogSize;
 pub use log::{LogEntry, inspect_log};
@@ -91,10 +85,13 @@ pub(crate) use operations::{count_operations, stores_operation};
 use ordered::score_index::ScoreIndex;
 use probe::Bookmarks;
 pub use state::{PartitionState, inspect};
+pub(crate) use sync::handover::{OPERATION_BYTES, operation_digests};
 
 // The released paths of modules in the subfolders.
 #[doc(hidden)]
 pub use cache::{object_cache, packed, recent_ops};
+#[doc(hidden)]
+pub use sync::digest;
 
 /// The store as the current batch sees it: committed data plus the batch's own uncommitted writes.
 pub type Overlay<'a> = crate::storage::Overlay<'a, dyn Storage + 'a>;
@@ -122,7 +119,7 @@ pub struct Replica {
     scores: ScoreIndex,
     bookmarks: Bookmarks,
     censuses: cache::counts::Censuses,
-    own_pages: own_writes::OwnPages,
+    own_pages: sync::own_writes::OwnPages,
     pub recent: RecentOps,
     /// Partitions whose checkpoint must be written in the current batch.
     due: BTreeSet<Partition>,

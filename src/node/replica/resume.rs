@@ -10,7 +10,8 @@
 
 use super::keys::{dead_key, log_key, parse_dot};
 use super::log::log_entry;
-use super::{Overlay, PartitionState, STORED_BYTES_MAX, checkpoint, decode, gc, snapshot, state};
+use super::sync::snapshot;
+use super::{Overlay, PartitionState, STORED_BYTES_MAX, checkpoint, decode, gc, state};
 use crate::data::context::Context;
 use crate::data::id::{Dot, Incarnation, Partition};
 use crate::ring::record::SNAPSHOTS_VERSION;

@@ -1,4 +1,4 @@
-//! Keeps a partition out of quorums and repairs while it replays its own writes after a snapshot (`replica::own_writes`).
+//! Keeps a partition out of quorums and repairs while it replays its own writes after a snapshot (`replica::sync::own_writes`).
 
 use super::{Background, Shard};
 use crate::data::clock::Now;

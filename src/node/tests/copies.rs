@@ -5,7 +5,7 @@ use crate::data::consistency::Level;
 use crate::data::id::Partition;
 use crate::node::repair::ReplayPace;
 use crate::node::replica::inspect;
-use crate::node::replica::snapshot::context_after_start;
+use crate::node::replica::sync::snapshot::context_after_start;
 
 const PARTITION: Partition = Partition(0);
 const RECEIVER: usize = 2;

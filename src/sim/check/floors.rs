@@ -23,7 +23,7 @@ use crate::data::row::{Generation, Row};
 use crate::node::fence;
 use crate::node::gc_watermark::GcBounds;
 use crate::node::replica::gc::content_of;
-use crate::node::replica::snapshot::context_after_start;
+use crate::node::replica::sync::snapshot::context_after_start;
 use crate::node::replica::{inspect, inspect_log};
 use crate::node::replies::REPLIES;
 use crate::sim::disk::Broken;

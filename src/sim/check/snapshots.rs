@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::data::context::Context;
 use crate::data::row::Row;
-use crate::node::replica::snapshot::Head;
+use crate::node::replica::sync::snapshot::Head;
 use crate::storage::{Pairs, Space, StoreError};
 use crate::wire::codec;
 use crate::wire::message::Ticket;

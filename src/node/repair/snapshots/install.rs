@@ -6,8 +6,8 @@ use crate::data::id::Partition;
 use crate::node::context::ShardContext;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::repair::Repair;
-use crate::node::replica::own_writes::{OWN_BYTES_MAX, OwnWrites, Saving, SavingLimits};
-use crate::node::replica::snapshot::Head;
+use crate::node::replica::sync::own_writes::{OWN_BYTES_MAX, OwnWrites, Saving, SavingLimits};
+use crate::node::replica::sync::snapshot::Head;
 use crate::storage::{StoreError, Tables};
 use crate::wire::message::Ticket;
 

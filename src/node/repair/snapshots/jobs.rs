@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::data::id::{NodeId, Partition};
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::replica::snapshot::{Head, check_chunk, read_chunk};
+use crate::node::replica::sync::snapshot::{Head, check_chunk, read_chunk};
 use crate::storage::{SharedStorage, Staging, StoreError, Tables};
 use crate::wire::message::Ticket;
 use crate::wire::snapshot::{Chunk, Cursor, SnapshotBody};

@@ -6,7 +6,7 @@
 //!      | <-- Stage ----------- | <- Chunk ----------------- | <------------------------ |
 //!      |                       | -- Ask (next cursor) ----> |            until the last chunk
 //!      | <-- Build (a group) - |
-//!      | --------------------> | installs the group (`replica::snapshot`), then pulls the log
+//!      | --------------------> | installs the group (`replica::sync::snapshot`), then pulls the log
 //! ```
 //!
 //! The shard only decides. All reading and table building is done by [`Job`]s, which the host runs in order on a worker

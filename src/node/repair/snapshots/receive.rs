@@ -5,7 +5,7 @@ use super::jobs::Job;
 use crate::data::id::{NodeId, Partition};
 use crate::node::context::ShardContext;
 use crate::node::repair::Repair;
-use crate::node::replica::snapshot::Head;
+use crate::node::replica::sync::snapshot::Head;
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::storage::StoreError;
 use crate::wire::control::HandoverBody;

@@ -5,7 +5,7 @@ use crate::data::id::{NodeId, Partition};
 use crate::node::context::ShardContext;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::repair::Repair;
-use crate::node::replica::snapshot::Head;
+use crate::node::replica::sync::snapshot::Head;
 use crate::storage::{SharedStorage, StoreError};
 use crate::wire::control::HandoverBody;
 use crate::wire::message::Ticket;

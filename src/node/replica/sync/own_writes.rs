@@ -17,13 +17,13 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::keys::{tagged, upper_bound};
-use super::log::Removers;
-use super::{Overlay, Replica, corrupt, decode, try_scan};
 use crate::data::clock::Now;
 use crate::data::context::Context;
 use crate::data::id::{Dot, OpId, Partition};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::keys::{tagged, upper_bound};
+use crate::node::replica::log::Removers;
+use crate::node::replica::{Overlay, Replica, corrupt, decode, try_scan};
 use crate::ring::record::OUTCOMES_VERSION;
 use crate::storage::{Space, Storage, StoreError};
 use crate::wire::codec;
@@ -44,9 +44,9 @@ const SKIPPED_PER_APPLIED: usize = 16;
 /// The local writes that a marker holds.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct OwnWrites {
-    pub(super) entries: Vec<LogRow>,
+    pub(in crate::node::replica) entries: Vec<LogRow>,
     /// The stored operation IDs and the garbage-collection timestamps. The causal context in this value is left empty.
-    pub(super) state: HandoverState,
+    pub(in crate::node::replica) state: HandoverState,
 }
 
 impl OwnWrites {
@@ -58,7 +58,7 @@ impl OwnWrites {
 
 fn entry_bytes(entries: &[LogRow]) -> usize {
     let of_entry = |entry: &LogRow| {
-        let rows = entry.rows.iter().map(|(path, row)| path.member.len() + row.as_ref().map_or(0, super::sync::size));
+        let rows = entry.rows.iter().map(|(path, row)| path.member.len() + row.as_ref().map_or(0, super::size));
         entry.key.bytes.len() + rows.sum::<usize>()
     };
     entries.iter().map(of_entry).sum()
@@ -89,7 +89,7 @@ struct Page {
 
 /// The stored pages of one shard.
 #[derive(Default)]
-pub(super) struct OwnPages {
+pub(in crate::node::replica) struct OwnPages {
     saved: BTreeMap<Partition, Saved>,
     /// The number of the next page of each replay.
     replays: BTreeMap<Partition, u32>,

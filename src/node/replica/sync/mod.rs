@@ -7,6 +7,16 @@
 //! A replica may add a dot to its context only if it has applied the dot's effects or knows them to be superseded.
 //! Otherwise the merge rule would treat a write that it never received as deleted. So a peer's whole context is adopted
 //! only after the last page of a full sync, and it is the context that the peer had when the sync began.
+//!
+//! This file merges a peer's rows, and `row_digests` limits a full sync to the rows that differ. An empty owner installs a
+//! `snapshot` instead, and then replays its `own_writes`. `handover` transfers what a new owner needs besides rows, and
+//! `digest` lets the scrub compare the owners' copies.
+
+pub mod digest;
+pub(super) mod handover;
+pub(crate) mod own_writes;
+pub(crate) mod row_digests;
+pub(crate) mod snapshot;
 
 use std::collections::BTreeMap;
 

@@ -7,11 +7,11 @@
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::keys::upper_bound;
-use super::sync::RowPage;
-use super::{Overlay, Replica, decode};
+use super::RowPage;
 use crate::data::id::Partition;
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::keys::upper_bound;
+use crate::node::replica::{Overlay, Replica, decode};
 use crate::storage::{Space, StoreError};
 use crate::wire::row_digests::{RowDigests, SyncPage};
 

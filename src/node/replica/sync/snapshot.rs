@@ -15,15 +15,15 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::cache::type_filter::TypeFilter;
-use super::keys::{dead_key, tagged, upper_bound};
-use super::ordered::score_index;
 use super::own_writes::{OwnWrites, awaits_replay, dots_in_pages};
-use super::{Overlay, Replica, STORED_BYTES_MAX, corrupt, decode, gc, state};
 use crate::data::clock::{Hlc, Now};
 use crate::data::context::Context;
 use crate::data::id::{Dot, Partition};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::cache::type_filter::TypeFilter;
+use crate::node::replica::keys::{dead_key, tagged, upper_bound};
+use crate::node::replica::ordered::score_index;
+use crate::node::replica::{Overlay, Replica, STORED_BYTES_MAX, corrupt, decode, gc, state};
 use crate::storage::{Pairs, Space, Storage, StoreError};
 use crate::wire::codec;
 use crate::wire::snapshot::Cursor;
@@ -253,7 +253,7 @@ pub(crate) fn dots_in_marker(store: &dyn Storage, partition: Partition) -> Resul
 /// checkers. During an installation, the stored context lacks the saved writes.
 pub(crate) fn context_after_start(store: &dyn Storage, partition: Partition) -> Result<Context, StoreError> {
     let is_undone = store.get(Space::Meta, &tagged(MARKER, partition))?.is_some();
-    let mut seen = if is_undone { Context::default() } else { super::inspect(store, partition)?.seen };
+    let mut seen = if is_undone { Context::default() } else { crate::node::replica::inspect(store, partition)?.seen };
     for dot in dots_in_marker(store, partition)? {
         seen.insert(dot);
     }

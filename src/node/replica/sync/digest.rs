@@ -12,8 +12,8 @@ use crate::data::row::{Generation, Row};
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 
-use super::keys::{log_range, tagged, upper_bound};
-use super::{Overlay, PartitionState, Replica, decode_row, get_row, try_scan};
+use crate::node::replica::keys::{log_range, tagged, upper_bound};
+use crate::node::replica::{Overlay, PartitionState, Replica, decode_row, get_row, try_scan};
 
 /// The row limit of a piece: the key range of a partition that the scrub (the background comparison of the owners'
 /// data) hashes in one step.
@@ -138,7 +138,7 @@ impl Replica {
         overlay.delete_range(Space::Rows, start.to_vec(), upper_bound(&start));
         let (from, to) = log_range(partition);
         overlay.delete_range(Space::Log, from, to);
-        for tag in [b'd', b'g', super::ordered::score_index::TAG] {
+        for tag in [b'd', b'g', crate::node::replica::ordered::score_index::TAG] {
             let from = tagged(tag, partition);
             let to = upper_bound(&from);
             overlay.delete_range(Space::Meta, from, to);
@@ -243,13 +243,13 @@ fn load_liveness_rows(
 
 #[cfg(test)]
 mod tests {
-    use super::super::cache::object_cache::Objects;
     use super::*;
     use crate::data::clock::{Hlc, Stamp};
     use crate::data::id::{Dot, Incarnation};
     use crate::data::op::Key;
     use crate::data::path::key_prefix;
     use crate::data::row::{AddTag, Deadline};
+    use crate::node::replica::cache::object_cache::Objects;
     use crate::storage::{MemoryStore, Storage};
 
     const P: Partition = Partition(2);

@@ -2,11 +2,11 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::cache::recent_ops::Known;
-use super::keys::{op_key, tagged, upper_bound};
-use super::{Overlay, Replica, corrupt, decode, gc, try_scan};
 use crate::data::id::{Dot, OpId, Partition};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::cache::recent_ops::Known;
+use crate::node::replica::keys::{op_key, tagged, upper_bound};
+use crate::node::replica::{Overlay, Replica, corrupt, decode, gc, try_scan};
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 use crate::wire::control::{HandoverState, OperationDigests};
