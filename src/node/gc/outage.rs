@@ -1,4 +1,4 @@
-//! Decides when expired values may be removed although a member is down (`replica::expired` removes them).
+//! Decides when expired values may be removed although a member is down (`replica::gc::expired` removes them).
 //!
 //! The absent member may be serving clients on the other side of a partition, and may extend the TTL of any value that
 //! it holds. It cannot extend a value that it has never received. So when a member goes down, a partition's first
@@ -16,7 +16,7 @@ use crate::node::gc_watermark::GcRounds;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
 use crate::node::repair::Repair;
-use crate::node::replica::expired::Sweep;
+use crate::node::replica::gc::expired::Sweep;
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::message::{Answer, Body, Question, Ticket};

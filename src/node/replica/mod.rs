@@ -35,7 +35,6 @@ pub(crate) mod cache;
 mod checkpoint;
 mod context_digest;
 mod counter_dedup;
-pub(crate) mod expired;
 mod extents;
 mod fork;
 pub mod gc;
@@ -50,7 +49,6 @@ pub mod read;
 mod replaced;
 pub(crate) mod resume;
 mod state;
-mod stranded;
 pub mod sync;
 
 use std::collections::{BTreeMap, BTreeSet};

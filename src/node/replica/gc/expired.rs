@@ -4,10 +4,7 @@
 //! moves each to the notes that count as garbage. One owner also removes the expired entries with ordinary mutations,
 //! which reach the absent member when it returns. Tombstones, expiry rows and counter rows stay until then.
 
-use super::gc::{content_of, note_key, note_parts, parse_mark};
-use super::keys::{after_components, component_start};
-use super::log::log_entry;
-use super::{Overlay, Replica, decode_row, get_row, try_scan};
+use super::{content_of, note_key, note_parts, parse_mark};
 use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::context::Context;
 use crate::data::id::{Dot, Partition};
@@ -16,6 +13,9 @@ use crate::data::op::Key;
 use crate::data::path::{Component, Path, key_prefix, parse_row_key, row_key};
 use crate::data::row::{Generation, Put, Row};
 use crate::node::gc_watermark::GcBounds;
+use crate::node::replica::keys::{after_components, component_start};
+use crate::node::replica::log::log_entry;
+use crate::node::replica::{Overlay, Replica, decode_row, get_row, try_scan};
 use crate::node::types::generation_pool::started_generation;
 use crate::storage::{Space, StoreError};
 

@@ -7,8 +7,6 @@
 //!
 //! The check starts from the note that a refill leaves in the GC index when it starts or reuses a generation.
 
-use super::keys::component_start;
-use super::{Overlay, Replica, decode, get_row, try_scan};
 use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::id::Incarnation;
 use crate::data::mutation::{Effect, Mutation};
@@ -16,6 +14,8 @@ use crate::data::op::Key;
 use crate::data::path::{Component, Path, key_prefix, row_key};
 use crate::data::row::{Deadline, Generation, Put, Row};
 use crate::node::gc_watermark::GcBounds;
+use crate::node::replica::keys::component_start;
+use crate::node::replica::{Overlay, Replica, decode, get_row, try_scan};
 use crate::storage::{Space, StoreError};
 
 /// A key may keep this many unexpired expiry rows: that of generation 0, and the two between which a coordinator alternates.

@@ -24,7 +24,11 @@
 //!
 //! Without these steps, an owner that still had the old expiry would hide and then collect new writes to generation 0.
 //!
-//! `stranded` ends the empty generations that no coordinator reuses.
+//! This file processes the notes. `stranded` ends the empty generations that no coordinator reuses, and `expired` frees the
+//! space of expired values while a member that is down holds the watermark back.
+
+pub(crate) mod expired;
+mod stranded;
 
 use std::collections::BTreeSet;
 
@@ -43,8 +47,9 @@ use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 use crate::wire::message::Scope;
 
+use super::gc::stranded;
 use super::keys::{tagged, upper_bound};
-use super::{Overlay, PartitionState, Replica, decode, decode_row, get_row, stranded, try_scan};
+use super::{Overlay, PartitionState, Replica, decode, decode_row, get_row, try_scan};
 
 /// The maximum number of GC index notes (pointers to rows that may be collectable), or rows of one key, that one
 /// garbage-collection step examines.
