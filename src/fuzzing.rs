@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::api::resp::parser::{Command, Limits, Parser};
+use crate::api::resp::protocol::parser::{Command, Limits, Parser};
 use crate::data::acl::password::Salt;
 use crate::data::acl::rules::{self, Rule};
 use crate::data::acl::user::User;

@@ -313,7 +313,7 @@ fn the_coordinator_names_no_operation_or_data_type() {
 #[test]
 fn the_redis_frontend_decides_nothing_by_the_text_of_an_error() {
     // These files format an error, label it for metrics, or pass it between Lua and its caller.
-    let may_read = ["outcome.rs", "observer.rs", "lua/"];
+    let may_read = ["protocol/outcome.rs", "observer.rs", "lua/"];
     let inspections = ["starts_with", "ends_with", "contains", "strip_prefix", "strip_suffix", "split", "find"];
     let mut violations = Vec::new();
     for source in sources().iter().filter(|source| !source.is_test()) {

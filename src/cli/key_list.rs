@@ -11,7 +11,7 @@ use super::args::Output;
 use super::args::key_list::KeyListArgs;
 use super::render::{json_bytes, text};
 use super::{CliError, connect, print};
-use crate::api::resp::glob::Matcher;
+use crate::api::resp::protocol::glob::Matcher;
 use crate::client::Client;
 use crate::data::id::Namespace;
 use crate::data::op::Kind;

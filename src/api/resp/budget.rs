@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
-use crate::api::resp::frame::Frame;
 use crate::api::resp::memory::{self, Account, ClientMemory, Threshold};
 use crate::api::resp::plan::Scope;
+use crate::api::resp::protocol::frame::Frame;
 use crate::data::op::{Op, Reply, RequestError};
 use crate::data::types::Type;
 use crate::host::access::Caller;

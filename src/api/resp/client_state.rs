@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
 
-use super::frame::Version;
 use super::guarantees::ConnectionGuarantees;
 use super::options::RespOptions;
-use super::outcome::{Answer, ErrorReply};
 use super::plan::Scope;
+use super::protocol::frame::Version;
+use super::protocol::outcome::{Answer, ErrorReply};
 use crate::data::consistency::{Consistency, Receipt};
 use crate::data::id::Namespace;
 use crate::host::access::{Caller, Origin, Protocol};

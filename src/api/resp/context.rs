@@ -10,15 +10,15 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 
 use super::client_state::{Client, Session};
-use super::error::Refusal;
 use super::failover::CutOffCache;
 use super::flags::{ADMIN, BLOCKING, FAST, FLAG_NAMES, Flags, MOVABLE, READ, WRITE};
 use super::keyspace::KeyCounter;
 use super::memory::{self, ClientMemory};
 use super::node_info::NodeInfo;
 use super::options::{RespOptions, ServerSettings};
-use super::parser;
 use super::plan::{Plan, Scope};
+use super::protocol::error::Refusal;
+use super::protocol::parser;
 use super::pubsub::Broker;
 use super::recovery::POPS_MAX;
 use super::scripts::Scripts;

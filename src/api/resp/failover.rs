@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use crate::api::resp::client_state::Client;
 use crate::api::resp::node_info::NodeInfo;
 use crate::api::resp::options::ServerSettings;
-use crate::api::resp::outcome::{Code, ErrorReply};
+use crate::api::resp::protocol::outcome::{Code, ErrorReply};
 use crate::data::consistency::Consistency;
 use crate::host::locks::lock_anyway as lock;
 use crate::node::availability::{coverage, serves};

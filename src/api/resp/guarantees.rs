@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 
 use super::booking::Losses;
-use super::error::Refusal;
-use super::frame::Frame;
+use super::protocol::error::Refusal;
+use super::protocol::frame::Frame;
 use super::watches::Watches;
 use crate::data::choices::{Choice, Choices};
 use crate::data::terms::TermsError;

@@ -7,13 +7,13 @@ use futures_util::future::try_join_all;
 
 use crate::api::backend::Backend;
 use crate::api::resp::budget::{self, Budget};
-use crate::api::resp::error::Refusal;
 use crate::api::resp::failover;
-use crate::api::resp::frame::Frame;
-use crate::api::resp::glob::Matcher;
-use crate::api::resp::outcome::Answer;
 use crate::api::resp::placement::Placement;
 use crate::api::resp::plan::{Goal, KeyScan, RequestOptions, Scope};
+use crate::api::resp::protocol::error::Refusal;
+use crate::api::resp::protocol::frame::Frame;
+use crate::api::resp::protocol::glob::Matcher;
+use crate::api::resp::protocol::outcome::Answer;
 use crate::api::resp::scan_types::TypeFilter;
 use crate::data::id::{Namespace, Partition, mix64};
 use crate::data::op::{Key, Kind, RequestError, ScanPage, ScanRequest};

@@ -18,7 +18,6 @@
 //! path of the default commands does not carry them.
 
 mod access;
-mod arguments;
 mod backpressure;
 mod blocking;
 mod booking;
@@ -28,13 +27,10 @@ pub mod commands;
 pub mod connection;
 mod context;
 pub(crate) mod dispatch;
-pub mod error;
 pub mod execute;
 mod failover;
 mod flags;
 mod flush;
-pub mod frame;
-pub mod glob;
 mod guarantees;
 mod key_scan;
 mod keyspace;
@@ -46,13 +42,12 @@ mod namespace;
 mod node_info;
 mod observer;
 mod options;
-mod outcome;
 pub mod paged_read;
 mod paged_removal;
-pub mod parser;
 mod placement;
 pub mod plan;
 mod pop;
+pub(crate) mod protocol;
 mod pubsub;
 pub mod queue;
 pub mod read_ahead;
@@ -74,6 +69,10 @@ pub use listener::{Accept, Plain, serve};
 pub use options::RespOptions;
 pub(crate) use options::{ServerSettings, UnitSettings};
 
+// The released paths of modules in the subfolders.
+#[doc(hidden)]
+pub use protocol::{error, frame, glob, parser};
+
 // Module paths used by the first release.
 #[doc(hidden)]
 pub mod ahead {
@@ -85,7 +84,7 @@ pub mod letters {
 }
 #[doc(hidden)]
 pub mod refusal {
-    pub use super::error::*;
+    pub use super::protocol::error::*;
 }
 #[doc(hidden)]
 pub mod whole {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::commands::{self, Command, tidewater};
 use super::dispatch::Resolved;
 use super::mailbox::IDLE_CAPACITY;
-use super::outcome::{Answer, Outcome, error_word};
+use super::protocol::outcome::{Answer, Outcome, error_word};
 use super::session::Client;
 use crate::data::consistency::{Consistency, Receipt};
 use crate::host::clock;

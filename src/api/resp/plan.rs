@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 
-use crate::api::resp::error;
-use crate::api::resp::frame::Frame;
-use crate::api::resp::outcome::{self, Answer};
+use crate::api::resp::protocol::error;
+use crate::api::resp::protocol::frame::Frame;
+use crate::api::resp::protocol::outcome::{self, Answer};
 use crate::api::resp::queue::Touched;
 use crate::data::consistency::{Consistency, Level};
 use crate::data::id::{Namespace, OpId, hash64};

@@ -5,9 +5,9 @@
 
 use crate::api::backend::Backend;
 use crate::api::resp::failover::ClusterClient;
-use crate::api::resp::outcome::{Code, ErrorReply};
 use crate::api::resp::placement::{Placement, address};
 use crate::api::resp::plan::Plan;
+use crate::api::resp::protocol::outcome::{Code, ErrorReply};
 use crate::ring::slot;
 
 /// Returns the slot of the first key of a plan, if it has a key.

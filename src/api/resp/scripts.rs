@@ -12,12 +12,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::api::backend::Backend;
 use crate::api::resp::execute::send_action;
-use crate::api::resp::frame::Frame;
 use crate::api::resp::lua::{self, Failure, Meter, Pool, TimeSlices};
 use crate::api::resp::memory::{self, ClientMemory};
 use crate::api::resp::options::UnitSettings;
-use crate::api::resp::outcome::{Answer, ErrorReply};
 use crate::api::resp::plan::RequestOptions;
+use crate::api::resp::protocol::frame::Frame;
+use crate::api::resp::protocol::outcome::{Answer, ErrorReply};
 use crate::data::op::{Key, Reply};
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::api::backend::Backend;
 use crate::api::resp::guarantees::{Evidence, Guarantees};
-use crate::api::resp::outcome::ErrorReply;
+use crate::api::resp::protocol::outcome::ErrorReply;
 use crate::data::op::{Key, Request, RequestError, Response};
 use crate::data::terms::{Proof, Terms, TermsError};
 use crate::host::locks::lock_anyway as lock;

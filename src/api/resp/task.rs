@@ -9,9 +9,9 @@ use bytes::Bytes;
 
 use super::client_state::Deferred;
 use super::context::Call;
-use super::outcome::ErrorReply;
 use super::plan::Plan;
 use super::pop::Take;
+use super::protocol::outcome::ErrorReply;
 use super::pubsub::{self, Change};
 use super::scripts::CacheCommand;
 use crate::data::id::Namespace;

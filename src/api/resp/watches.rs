@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::booking::Booking;
-use super::error::Refusal;
+use super::protocol::error::Refusal;
 use crate::data::op::Key;
 use crate::data::terms::Watch;
 

@@ -15,7 +15,7 @@ use super::output::memory_bytes;
 use super::problem::Problem;
 use super::query::{self, CURSOR, LIMIT, MATCH, SCAN_READ, TYPE};
 use crate::api::resp::commands::keys::kind_name;
-use crate::api::resp::glob::Matcher;
+use crate::api::resp::protocol::glob::Matcher;
 use crate::data::failure::Failure;
 use crate::data::id::Partition;
 use crate::data::op::{Kind, Op, RequestError, ScanPage, ScanRequest};

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::api::resp::arguments::is;
 use crate::api::resp::context::{Command, Table};
 use crate::api::resp::flags::{ADMIN, MOVABLE, READ, WRITE};
+use crate::api::resp::protocol::arguments::is;
 use crate::data::acl::Category;
 
 /// The right that a command needs before its handler runs.

@@ -7,13 +7,13 @@ mod classify;
 
 use bytes::Bytes;
 
-use super::arguments::word;
 use super::client_state::{Client, Deferred, Finish, Session};
 use super::context::{Call, Command, Server};
-use super::error::{self, Refusal};
 use super::flags::{BLOCKING, NO_AUTH};
-use super::outcome::ErrorReply;
 use super::plan::Plan;
+use super::protocol::arguments::word;
+use super::protocol::error::{self, Refusal};
+use super::protocol::outcome::ErrorReply;
 use crate::data::acl::commands::Scope;
 use crate::data::acl::{Action, Category, Denial, catalog};
 use crate::host::access::{Access, Caller};

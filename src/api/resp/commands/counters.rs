@@ -1,7 +1,7 @@
 //! Counter commands. Concurrent increments add up exactly, and a counter reads as a string.
 
 use super::prelude::*;
-use crate::api::resp::error::INFINITE_SUM;
+use crate::api::resp::protocol::error::INFINITE_SUM;
 use crate::data::decimal::Decimal;
 use crate::data::op::Op;
 

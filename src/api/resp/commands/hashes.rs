@@ -7,8 +7,8 @@ use bytes::Bytes;
 use super::prelude::*;
 use super::scan::{ScanOptions, page};
 use crate::api::resp::budget;
-use crate::api::resp::error::INFINITE;
-use crate::api::resp::frame::Version;
+use crate::api::resp::protocol::error::INFINITE;
+use crate::api::resp::protocol::frame::Version;
 use crate::data::decimal::Decimal;
 use crate::data::op::{Op, Reply};
 

@@ -36,9 +36,11 @@ mod table;
 pub mod tidewater;
 pub mod transactions;
 
-pub use super::arguments::{decimal, distinct, integer, integer_or, is, subcommand_arity, unknown_subcommand, word};
 pub use super::context::{Command, Handler};
 pub use super::flags::*;
+pub use super::protocol::arguments::{
+    decimal, distinct, integer, integer_or, is, subcommand_arity, unknown_subcommand, word,
+};
 pub use prelude::pick;
 pub(super) use table::builder;
 pub use table::{all, find, unknown};

@@ -1,12 +1,12 @@
 //! The items that the command families share. Each family imports all of them.
 
-pub(super) use crate::api::resp::arguments::*;
 pub(super) use crate::api::resp::context::{Call, Command, Handler};
-pub(super) use crate::api::resp::error::{self, Refusal, SYNTAX};
 pub(super) use crate::api::resp::flags::*;
-pub(super) use crate::api::resp::frame::Frame;
-pub(super) use crate::api::resp::outcome::ErrorReply;
 pub(super) use crate::api::resp::plan::{Plan, shape, unexpected};
+pub(super) use crate::api::resp::protocol::arguments::*;
+pub(super) use crate::api::resp::protocol::error::{self, Refusal, SYNTAX};
+pub(super) use crate::api::resp::protocol::frame::Frame;
+pub(super) use crate::api::resp::protocol::outcome::ErrorReply;
 pub(super) use crate::api::resp::task::{self, Task};
 use crate::data::id::mix64;
 

@@ -2,7 +2,7 @@
 //! such command has several replies.
 
 use super::prelude::*;
-use crate::api::resp::outcome;
+use crate::api::resp::protocol::outcome;
 use crate::api::resp::pubsub::Change;
 use crate::api::resp::pubsub::request::Request;
 use crate::data::op::RequestError;

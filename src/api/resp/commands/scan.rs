@@ -8,8 +8,8 @@ use bytes::Bytes;
 
 use super::keys::kind_name;
 use super::prelude::*;
-use crate::api::resp::glob::Matcher;
 use crate::api::resp::plan::{Goal, KeyScan};
+use crate::api::resp::protocol::glob::Matcher;
 use crate::data::op::Kind;
 use crate::data::types::Type;
 use crate::wire::carriers::scan::pack_count;

@@ -11,8 +11,8 @@ use super::prelude::*;
 use crate::api::resp::access;
 use crate::api::resp::client_state::{Client, Session};
 use crate::api::resp::context::{Table, find_in};
-use crate::api::resp::frame::Version;
-use crate::api::resp::glob::Matcher;
+use crate::api::resp::protocol::frame::Version;
+use crate::api::resp::protocol::glob::Matcher;
 use crate::data::acl::DEFAULT_USER;
 
 /// The Redis version reported to clients, which use it to detect features.

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use super::prelude::*;
 use super::scan::{ScanOptions, page};
 use crate::api::resp::budget;
-use crate::api::resp::error::NOT_FLOAT;
-use crate::api::resp::frame::Version;
 use crate::api::resp::pop::sorted_pop;
+use crate::api::resp::protocol::error::NOT_FLOAT;
+use crate::api::resp::protocol::frame::Version;
 use crate::data::op::{Condition, Reply};
 use crate::data::sorted::{self, Range, ScoreChange, ScoreRule, Scored, Selection, SortedOp};
 

@@ -10,7 +10,7 @@ use super::{
     transactions,
 };
 use crate::api::resp::context::{Command, find_in};
-use crate::api::resp::error::Refusal;
+use crate::api::resp::protocol::error::Refusal;
 use crate::api::resp::task::Builder;
 
 /// All commands, sorted by name.

@@ -10,8 +10,8 @@ use super::pipeline::Role;
 use super::state::{Connection, READ_BYTES_MIN};
 use crate::api::resp::backpressure::{Awaiting, Tick};
 use crate::api::resp::memory::{self, Threshold};
-use crate::api::resp::outcome::{self, Answer, ErrorReply};
 use crate::api::resp::plan::Plan;
+use crate::api::resp::protocol::outcome::{self, Answer, ErrorReply};
 use crate::data::op::Op;
 
 /// Replies up to this size are kept even when buffer memory is exhausted; an error in their place would save little.

@@ -8,8 +8,8 @@
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::state::{Connection, Finished, Group, ReplyStyle, Run, Work};
-use crate::api::resp::outcome::Outcome;
 use crate::api::resp::plan::{Plan, Shape};
+use crate::api::resp::protocol::outcome::Outcome;
 use crate::data::op::{Condition, Key, Op, Reply, RequestError, Response, SetExpiry};
 use crate::host::telemetry::Phases;
 

@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::api::resp::arguments::is;
-use crate::api::resp::outcome::{Answer, Applied, Code, ErrorReply};
-use crate::api::resp::parser;
+use crate::api::resp::protocol::arguments::is;
+use crate::api::resp::protocol::outcome::{Answer, Applied, Code, ErrorReply};
+use crate::api::resp::protocol::parser;
 use crate::data::consistency::Consistency;
 
 /// A pipeline of at least this size may arrive in several packets, so it has not ended until the input pauses for `PAUSE`.
@@ -189,7 +189,7 @@ pub(super) fn without_invitation(error: ErrorReply) -> ErrorReply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::resp::frame::Frame;
+    use crate::api::resp::protocol::frame::Frame;
 
     #[test]
     fn an_exec_that_runs_nothing_does_not_let_later_writes_run() {

@@ -11,11 +11,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::state::{Announcing, Connection, OUT_BYTES_HIGH};
 use crate::api::resp::dispatch::Resolved;
-use crate::api::resp::error;
-use crate::api::resp::frame::{Frame, Version};
 use crate::api::resp::memory::{self, Threshold};
-use crate::api::resp::outcome::ErrorReply;
 use crate::api::resp::plan::RequestOptions;
+use crate::api::resp::protocol::error;
+use crate::api::resp::protocol::frame::{Frame, Version};
+use crate::api::resp::protocol::outcome::ErrorReply;
 use crate::api::resp::pubsub::subscriber::Subscriber;
 use crate::api::resp::pubsub::{Change, Topic};
 use crate::data::acl::Action;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use mlua::{Error, Lua, Table, Value};
 
 use super::errors::{message, out_of_memory};
-use crate::api::resp::frame::Frame;
+use crate::api::resp::protocol::frame::Frame;
 use crate::data::sorted::format_score;
 use crate::host::locks::lock_anyway as lock;
 

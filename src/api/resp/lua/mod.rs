@@ -29,8 +29,8 @@ use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, LuaString, StdLib, Table, Value, Variadic, VmState};
 
-use crate::api::resp::frame::Frame;
 use crate::api::resp::options::REDIS_VERSION;
+use crate::api::resp::protocol::frame::Frame;
 use crate::host::clock::random_u64;
 use crate::wire::unit::ScriptId;
 pub(super) use convert::status;

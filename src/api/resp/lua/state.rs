@@ -7,7 +7,7 @@ use mlua::{AppDataRef, Lua};
 
 use super::meter::Meter;
 use super::random::Generator;
-use crate::api::resp::frame::Frame;
+use crate::api::resp::protocol::frame::Frame;
 
 /// The state of the current run that the Rust functions behind the Lua libraries use.
 pub(super) struct Run {

@@ -7,8 +7,8 @@ use std::task::Waker;
 use bytes::{Bytes, BytesMut};
 use futures_util::task::AtomicWaker;
 
-use crate::api::resp::frame::{Frame, Version};
 use crate::api::resp::mailbox::IDLE_CAPACITY;
+use crate::api::resp::protocol::frame::{Frame, Version};
 use crate::host::locks::lock_anyway as lock;
 
 /// An inbox overflows when a message arrives while this many bytes wait in it.

@@ -20,9 +20,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::api::resp::frame::Frame;
-use crate::api::resp::glob::Matcher;
 use crate::api::resp::plan::RequestOptions;
+use crate::api::resp::protocol::frame::Frame;
+use crate::api::resp::protocol::glob::Matcher;
 use crate::host::handle::Handle;
 use crate::host::handle::relay::Subscribers;
 use crate::wire::interest::Interest;

@@ -6,11 +6,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Broker, Topic, pace, publishes};
-use crate::api::resp::arguments::word;
 use crate::api::resp::context::Server;
-use crate::api::resp::frame::Frame;
-use crate::api::resp::outcome::{Answer, ErrorReply};
 use crate::api::resp::plan::RequestOptions;
+use crate::api::resp::protocol::arguments::word;
+use crate::api::resp::protocol::frame::Frame;
+use crate::api::resp::protocol::outcome::{Answer, ErrorReply};
 use crate::data::acl::Action;
 use crate::host::access::Caller;
 use crate::host::handle::Handle;

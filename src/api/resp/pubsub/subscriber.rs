@@ -12,8 +12,8 @@ use tokio::time::{Interval, MissedTickBehavior};
 use super::inbox::{Inbox, Push};
 use super::{Broker, Table, Topic};
 use crate::api::resp::client_state::Client;
-use crate::api::resp::frame::Frame;
-use crate::api::resp::outcome::ErrorReply;
+use crate::api::resp::protocol::frame::Frame;
+use crate::api::resp::protocol::outcome::ErrorReply;
 use crate::data::acl::Action;
 use crate::data::op::RequestError;
 

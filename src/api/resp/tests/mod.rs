@@ -18,11 +18,12 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::commands::transactions;
+use super::protocol::error;
 use super::session::Server;
-use super::{Plain, RespOptions, budget, connection, error, execute, serve};
+use super::{Plain, RespOptions, budget, connection, execute, serve};
 use crate::api::backend::Backend;
-use crate::api::resp::frame::Frame;
 use crate::api::resp::plan::{Plan, RequestOptions, shape};
+use crate::api::resp::protocol::frame::Frame;
 use crate::data::consistency::{Ack, Consistency, Receipt};
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation, Kind, Op, Reply, Request, RequestError, Response, ScanPage, ScanRequest};

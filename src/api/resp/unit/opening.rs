@@ -6,7 +6,7 @@ use super::lease::LeaseRoute;
 use super::runner::Runner;
 use super::together::{GROUP_MAX, Together};
 use crate::api::backend::Backend;
-use crate::api::resp::outcome::ErrorReply;
+use crate::api::resp::protocol::outcome::ErrorReply;
 use crate::data::op::{Reply, Response};
 use crate::host::clock::mono_us;
 use crate::node::coordinator::is_declined;

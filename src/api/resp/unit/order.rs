@@ -2,7 +2,7 @@
 
 use crate::api::backend::Backend;
 use crate::api::resp::guarantees::Guarantees;
-use crate::api::resp::outcome::{Code, ErrorReply};
+use crate::api::resp::protocol::outcome::{Code, ErrorReply};
 use crate::data::op::Key;
 use crate::ring::slot;
 

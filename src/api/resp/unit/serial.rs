@@ -12,8 +12,8 @@ use tokio::sync::oneshot;
 
 use crate::api::backend::Backend;
 use crate::api::resp::guarantees::{Guarantees, SharedToken};
-use crate::api::resp::outcome::ErrorReply;
 use crate::api::resp::plan::RequestOptions;
+use crate::api::resp::protocol::outcome::ErrorReply;
 use crate::data::choices::Choices;
 use crate::data::consistency::{Consistency, Receipt};
 use crate::data::op::{Key, Op, Outcome, Reply, Request, RequestError, Response};
@@ -253,7 +253,7 @@ fn commit_error(error: RequestError, has_writes: bool) -> ErrorReply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::resp::outcome::Applied;
+    use crate::api::resp::protocol::outcome::Applied;
 
     #[test]
     fn only_an_unanswered_commit_of_writes_has_an_unknown_outcome() {

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::api::resp::error::{COSTLY_PATTERN, Refusal};
+use crate::api::resp::protocol::error::{COSTLY_PATTERN, Refusal};
 use crate::data::glob::matches;
 
 /// The number of glob matching steps allowed per byte of the matched text. One step examines one byte of the pattern.
@@ -28,7 +28,7 @@ impl Default for Matcher {
 
 impl Matcher {
     /// Returns a matcher that allows only `steps` steps beyond a linear scan of each text.
-    pub(super) fn with_steps(steps: usize) -> Self {
+    pub(in crate::api::resp) fn with_steps(steps: usize) -> Self {
         Self { steps_left: steps }
     }
 

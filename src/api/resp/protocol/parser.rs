@@ -60,7 +60,7 @@ pub struct Command {
 
 impl Command {
     /// Returns true if this is the placeholder for a command dropped by `Parser::discard`. It has no arguments.
-    pub(super) fn is_discarded(&self) -> bool {
+    pub(in crate::api::resp) fn is_discarded(&self) -> bool {
         self.arguments.is_empty()
     }
 
@@ -137,17 +137,17 @@ impl Parser {
     }
 
     /// Returns the memory used by the parsed arguments of the incomplete command.
-    pub(super) fn held_bytes(&self) -> usize {
+    pub(in crate::api::resp) fn held_bytes(&self) -> usize {
         self.partial.held_bytes
     }
 
-    pub(super) fn is_discarding(&self) -> bool {
+    pub(in crate::api::resp) fn is_discarding(&self) -> bool {
         self.partial.is_discarded
     }
 
     /// Frees the incomplete multibulk command, if any, and skips the rest of it as it arrives. [`Parser::next`] then
     /// returns a placeholder, so that the client still gets one reply per command.
-    pub(super) fn discard(&mut self, buffer: &mut BytesMut) {
+    pub(in crate::api::resp) fn discard(&mut self, buffer: &mut BytesMut) {
         if self.is_between_commands() || self.is_discarding() {
             return;
         }

@@ -3,22 +3,22 @@
 //! Rollbacks, retry prefixes, redirects and disconnections follow these types and never an error's text, which a script can
 //! choose freely. Only a [`RequestError`] or one of the node's limits makes an error a failure of the cluster.
 
-use crate::api::resp::error::{self, MAY_HAVE_HAPPENED, Refusal};
-use crate::api::resp::frame::Frame;
+use crate::api::resp::protocol::error::{self, MAY_HAVE_HAPPENED, Refusal};
+use crate::api::resp::protocol::frame::Frame;
 use crate::data::acl::Denial;
 use crate::data::consistency::Receipt;
-pub(super) use crate::data::failure::{Applied, Code};
+pub(in crate::api::resp) use crate::data::failure::{Applied, Code};
 use crate::data::op::{self, RequestError};
 use crate::data::terms::TermsError;
 
 const ROLLED_BACK: &str = "(rolled back: nothing was applied)";
 
 /// The reply to a command. An error that a handler has put into its plan is `Ok`, because it has no cause to act on.
-pub(super) type Answer = Result<Frame, ErrorReply>;
+pub(in crate::api::resp) type Answer = Result<Frame, ErrorReply>;
 
 /// An error reply.
 #[derive(Clone, PartialEq, Debug)]
-pub(super) struct ErrorReply {
+pub(in crate::api::resp) struct ErrorReply {
     pub code: Code,
     pub applied: Applied,
     /// The whole line that the client reads.
@@ -26,7 +26,7 @@ pub(super) struct ErrorReply {
 }
 
 /// A command that has run.
-pub(super) struct Outcome {
+pub(in crate::api::resp) struct Outcome {
     pub answer: Answer,
     /// The receipt of the command's request with the fewest acknowledgements, and the number of requests.
     pub receipt: Option<(Receipt, usize)>,
@@ -106,29 +106,29 @@ impl ErrorReply {
 
 /// Returns the frame that the client gets.
 #[inline]
-pub(super) fn frame(answer: Answer) -> Frame {
+pub(in crate::api::resp) fn frame(answer: Answer) -> Frame {
     answer.unwrap_or_else(|error| Frame::Error(error.text))
 }
 
 /// Returns the approximate memory of an answer, in bytes.
 #[inline]
-pub(super) fn weight(answer: &Answer) -> usize {
+pub(in crate::api::resp) fn weight(answer: &Answer) -> usize {
     answer.as_ref().map_or_else(|error| size_of::<Frame>() + error.text.len(), Frame::weight)
 }
 
 #[inline]
-pub(super) fn is_error(answer: &Answer) -> bool {
+pub(in crate::api::resp) fn is_error(answer: &Answer) -> bool {
     matches!(answer, Err(_) | Ok(Frame::Error(_)))
 }
 
 /// Returns the error if it is a [failure of the cluster](ErrorReply::is_cluster_failure).
-pub(super) fn cluster_failure(answer: &Answer) -> Option<&ErrorReply> {
+pub(in crate::api::resp) fn cluster_failure(answer: &Answer) -> Option<&ErrorReply> {
     answer.as_ref().err().filter(|error| error.is_cluster_failure())
 }
 
 /// Returns the word under which metrics and logs count an error.
 #[inline]
-pub(super) fn error_word(answer: &Answer) -> Option<&str> {
+pub(in crate::api::resp) fn error_word(answer: &Answer) -> Option<&str> {
     match answer {
         Err(ErrorReply { code: Code::Script, .. }) => Some("ERR"),
         Err(ErrorReply { text, .. }) | Ok(Frame::Error(text)) => text.split(' ').next(),

@@ -23,7 +23,7 @@
 
 use std::borrow::Cow;
 
-use crate::api::resp::frame::Frame;
+use crate::api::resp::protocol::frame::Frame;
 use crate::data::acl::Denial;
 use crate::data::op::{Outcome, RequestError};
 use crate::data::terms::TermsError;

@@ -63,12 +63,12 @@ impl Frame {
     }
 
     /// Returns an integer reply, limited to the largest integer that RESP allows.
-    pub(super) fn unsigned(value: u64) -> Self {
+    pub(in crate::api::resp) fn unsigned(value: u64) -> Self {
         Frame::Integer(i64::try_from(value).unwrap_or(i64::MAX))
     }
 
     /// Returns an array of status lines, which is the reply to a `HELP` subcommand.
-    pub(super) fn lines(lines: &[&'static str]) -> Self {
+    pub(in crate::api::resp) fn lines(lines: &[&'static str]) -> Self {
         Frame::Array(lines.iter().copied().map(Frame::Simple).collect())
     }
 

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use super::context::Call;
 use super::error::{self, Refusal};
+use crate::api::resp::context::Call;
 use crate::data::decimal::Decimal;
 use crate::data::id::OpId;
 
@@ -49,7 +49,7 @@ pub fn subcommand_arity(call: &Call<'_>, allowed: impl std::ops::RangeBounds<usi
 }
 
 /// Returns Redis's error for a subcommand that has too few or too many arguments.
-pub(super) fn wrong_subcommand_arity(call: &Call<'_>) -> Refusal {
+pub(in crate::api::resp) fn wrong_subcommand_arity(call: &Call<'_>) -> Refusal {
     let subcommand = String::from_utf8_lossy(&call.arguments[1]).to_ascii_lowercase();
     error::wrong_arity(&format!("{}|{subcommand}", call.name))
 }
