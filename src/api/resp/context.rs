@@ -13,7 +13,7 @@ use super::client_state::{Client, Session};
 use super::failover::CutOffCache;
 use super::flags::{ADMIN, BLOCKING, FAST, FLAG_NAMES, Flags, MOVABLE, READ, WRITE};
 use super::keyspace::KeyCounter;
-use super::memory::{self, ClientMemory};
+use super::limits::memory::{self, ClientMemory};
 use super::node_info::NodeInfo;
 use super::options::{RespOptions, ServerSettings};
 use super::plan::{Plan, Scope};
@@ -149,7 +149,7 @@ pub struct Server {
     pub rejected_total: AtomicU64,
     pub commands_total: AtomicU64,
     /// The total bytes of unparsed input buffered for all clients that keep sending without reading their replies (see
-    /// [`ReadAhead`](crate::api::resp::read_ahead::ReadAhead)).
+    /// [`ReadAhead`](crate::api::resp::limits::read_ahead::ReadAhead)).
     pub ahead_bytes: AtomicUsize,
     /// Permits that let a connection rejected at the connection limit stay open until the client has read the error.
     /// Without a permit the connection is closed immediately, and the client may not see the error.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use crate::api::backend::Backend;
-use crate::api::resp::budget::{self, Budget};
+use crate::api::resp::limits::budget::{self, Budget};
 use crate::api::resp::plan::{Many, Part, Plan, RequestOptions};
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{self, ErrorReply, Outcome};

@@ -10,9 +10,9 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
 use crate::api::backend::Backend;
-use crate::api::resp::budget::Budget;
 use crate::api::resp::execute::request;
 use crate::api::resp::key_scan::Scanner;
+use crate::api::resp::limits::budget::Budget;
 use crate::api::resp::paged_read;
 use crate::api::resp::plan::{RequestOptions, Scope};
 use crate::api::resp::protocol::frame::Frame;

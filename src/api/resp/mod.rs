@@ -18,10 +18,8 @@
 //! path of the default commands does not carry them.
 
 mod access;
-mod backpressure;
 mod blocking;
 mod booking;
-pub mod budget;
 mod client_state;
 pub mod commands;
 pub mod connection;
@@ -34,10 +32,10 @@ mod flush;
 mod guarantees;
 mod key_scan;
 mod keyspace;
+pub(crate) mod limits;
 mod listener;
 mod lua;
 pub mod mailbox;
-mod memory;
 mod namespace;
 mod node_info;
 mod observer;
@@ -50,7 +48,6 @@ mod pop;
 pub(crate) mod protocol;
 mod pubsub;
 pub mod queue;
-pub mod read_ahead;
 mod recovery;
 mod redirect;
 mod scan_types;
@@ -71,12 +68,14 @@ pub(crate) use options::{ServerSettings, UnitSettings};
 
 // The released paths of modules in the subfolders.
 #[doc(hidden)]
+pub use limits::{budget, read_ahead};
+#[doc(hidden)]
 pub use protocol::{error, frame, glob, parser};
 
 // Module paths used by the first release.
 #[doc(hidden)]
 pub mod ahead {
-    pub use super::read_ahead::*;
+    pub use super::limits::read_ahead::*;
 }
 #[doc(hidden)]
 pub mod letters {

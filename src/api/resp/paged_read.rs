@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use crate::api::backend::{Backend, Through};
-use crate::api::resp::budget::{BYTES_MAX, Budget, ENTRIES_MAX};
+use crate::api::resp::limits::budget::{BYTES_MAX, Budget, ENTRIES_MAX};
 use crate::api::resp::paged_removal;
 use crate::data::consistency::Receipt;
 use crate::data::list::{self, End, ListOp};

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 
 use crate::api::backend::Backend;
-use crate::api::resp::budget::Budget;
+use crate::api::resp::limits::budget::Budget;
 use crate::api::resp::plan::{Goal, KeyScan, RequestOptions};
 use crate::data::op::{Key, Kind, Op, Request, RequestError};
 use crate::data::types::Type;

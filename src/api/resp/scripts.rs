@@ -12,8 +12,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::api::backend::Backend;
 use crate::api::resp::execute::send_action;
+use crate::api::resp::limits::memory::{self, ClientMemory};
 use crate::api::resp::lua::{self, Failure, Meter, Pool, TimeSlices};
-use crate::api::resp::memory::{self, ClientMemory};
 use crate::api::resp::options::UnitSettings;
 use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::protocol::frame::Frame;

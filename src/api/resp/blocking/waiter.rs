@@ -9,12 +9,12 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use crate::api::backend::Backend;
-use crate::api::resp::budget::Budget;
 use crate::api::resp::client_state::Session;
 use crate::api::resp::context::{AWAITED_KEYS_MAX, Server};
 use crate::api::resp::dispatch::{self, Resolved};
 use crate::api::resp::execute::request;
 use crate::api::resp::guarantees::{Evidence, Guarantees, Overrides};
+use crate::api::resp::limits::budget::Budget;
 use crate::api::resp::pop::{Source, Take, is_empty};
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{Answer, Applied, Code, ErrorReply, Outcome};

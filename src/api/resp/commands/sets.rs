@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::prelude::*;
 use super::scan::page;
-use crate::api::resp::budget::{self, BYTES_MAX, ENTRIES_MAX};
+use crate::api::resp::limits::budget::{self, BYTES_MAX, ENTRIES_MAX};
 use crate::data::id::mix64;
 use crate::data::mutation::members_bytes;
 use crate::data::op::{DeadlineCondition, Key, Op, Reply, RequestError};

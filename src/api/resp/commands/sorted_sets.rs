@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::prelude::*;
 use super::scan::{ScanOptions, page};
-use crate::api::resp::budget;
+use crate::api::resp::limits::budget;
 use crate::api::resp::pop::sorted_pop;
 use crate::api::resp::protocol::error::NOT_FLOAT;
 use crate::api::resp::protocol::frame::Version;

@@ -8,8 +8,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::pipeline::Role;
 use super::state::{Connection, READ_BYTES_MIN};
-use crate::api::resp::backpressure::{Awaiting, Tick};
-use crate::api::resp::memory::{self, Threshold};
+use crate::api::resp::limits::backpressure::{Awaiting, Tick};
+use crate::api::resp::limits::memory::{self, Threshold};
 use crate::api::resp::plan::Plan;
 use crate::api::resp::protocol::outcome::{self, Answer, ErrorReply};
 use crate::data::op::Op;

@@ -8,11 +8,11 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::state::{Connection, Finished, ReplyStyle, Run, Work};
 use crate::api::backend::Backend;
-use crate::api::resp::budget::Budget;
 use crate::api::resp::client_state::Client;
 use crate::api::resp::execute::{self, request};
+use crate::api::resp::limits::budget::Budget;
+use crate::api::resp::limits::memory::ClientMemory;
 use crate::api::resp::mailbox::{Mailbox, PendingReply};
-use crate::api::resp::memory::ClientMemory;
 use crate::api::resp::paged_read;
 use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::protocol::outcome::Outcome;

@@ -11,7 +11,7 @@ use crate::api::backend::Backend;
 use crate::api::resp::client_state::Deferred;
 use crate::api::resp::dispatch::{self, Resolved};
 use crate::api::resp::flags::BLOCKING;
-use crate::api::resp::memory::{self, Threshold};
+use crate::api::resp::limits::memory::{self, Threshold};
 use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{ErrorReply, Outcome};

@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::state::{Announcing, Connection, OUT_BYTES_HIGH};
 use crate::api::resp::dispatch::Resolved;
-use crate::api::resp::memory::{self, Threshold};
+use crate::api::resp::limits::memory::{self, Threshold};
 use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::protocol::error;
 use crate::api::resp::protocol::frame::{Frame, Version};

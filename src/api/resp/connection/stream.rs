@@ -11,7 +11,7 @@ use tokio::task::unconstrained;
 
 use super::state::{Connection, READ_BYTES_MAX, READ_BYTES_MIN};
 use crate::api::backend::Backend;
-use crate::api::resp::read_ahead::Filled;
+use crate::api::resp::limits::read_ahead::Filled;
 use crate::host::clock;
 use crate::host::runtime;
 

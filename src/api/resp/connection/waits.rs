@@ -12,7 +12,7 @@ use crate::api::backend::Backend;
 use crate::api::resp::blocking::Waiter;
 use crate::api::resp::dispatch::Resolved;
 use crate::api::resp::flags::ISOLATED;
-use crate::api::resp::memory::Threshold;
+use crate::api::resp::limits::memory::Threshold;
 use crate::api::resp::pop::Take;
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{ErrorReply, Outcome};

@@ -12,7 +12,7 @@ use mlua::Lua;
 
 use super::errors::{out_of_memory, stopped};
 use super::time_slices::{Size, TimeSlice, TimeSlices};
-use crate::api::resp::memory::{Account, ClientMemory, Threshold};
+use crate::api::resp::limits::memory::{Account, ClientMemory, Threshold};
 use crate::host::clock::mono_us;
 use crate::host::locks::lock_anyway as lock;
 

@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::time_slices::{Size, TimeSlice};
 use super::{Failure, Job, Meter, TimeSlices, check, digest, run};
-use crate::api::resp::memory::{Account, ClientMemory};
+use crate::api::resp::limits::memory::{Account, ClientMemory};
 use crate::api::resp::protocol::frame::{Frame, Version};
 
 const MEMORY_BYTES: usize = 8 << 20;

@@ -1,7 +1,7 @@
 //! Tests of the node-wide budget for client buffers.
 
 use super::*;
-use crate::api::resp::memory::{Account, ClientMemory, Threshold, exhausted};
+use crate::api::resp::limits::memory::{Account, ClientMemory, Threshold, exhausted};
 
 const LIMIT: usize = 4 * MIB;
 

@@ -18,9 +18,10 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use super::commands::transactions;
+use super::limits::budget;
 use super::protocol::error;
 use super::session::Server;
-use super::{Plain, RespOptions, budget, connection, execute, serve};
+use super::{Plain, RespOptions, connection, execute, serve};
 use crate::api::backend::Backend;
 use crate::api::resp::plan::{Plan, RequestOptions, shape};
 use crate::api::resp::protocol::frame::Frame;

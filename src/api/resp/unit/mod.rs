@@ -30,10 +30,10 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use super::budget::Budget;
 use super::client_state::Client;
 use super::context::Server;
 use super::guarantees::{Evidence, SharedToken};
+use super::limits::budget::Budget;
 use super::plan::Plan;
 use super::protocol::outcome::{Answer, ErrorReply, Outcome};
 use super::queue::Touched;

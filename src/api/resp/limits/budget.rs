@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
-use crate::api::resp::memory::{self, Account, ClientMemory, Threshold};
+use crate::api::resp::limits::memory::{self, Account, ClientMemory, Threshold};
 use crate::api::resp::plan::Scope;
 use crate::api::resp::protocol::frame::Frame;
 use crate::data::op::{Op, Reply, RequestError};
@@ -39,7 +39,7 @@ pub struct Budget {
     /// its next step could remove data that the client has since written again through another node.
     pub hung_up: Arc<HungUp>,
     /// The keys that the command may list. Kept here because a key scan's plan has no field for its namespace.
-    pub(super) key_scope: Scope,
+    pub(in crate::api::resp) key_scope: Scope,
     /// The user whose rights limit the command's requests and scans.
     caller: Option<Caller>,
 }
@@ -69,33 +69,33 @@ impl Budget {
     }
 
     /// Makes the command's key scans cover `key_scope`.
-    pub(super) fn scanning(self, key_scope: Scope) -> Self {
+    pub(in crate::api::resp) fn scanning(self, key_scope: Scope) -> Self {
         Self { key_scope, ..self }
     }
 
     /// Limits the command to the rights of `caller`.
-    pub(super) fn for_caller(self, caller: Option<Caller>) -> Self {
+    pub(in crate::api::resp) fn for_caller(self, caller: Option<Caller>) -> Self {
         Self { caller, ..self }
     }
 
     /// Returns a fresh budget for one command of a transaction or script. It has its own `hung_up` flag, so the command
     /// does not stop when the client disconnects.
-    pub(super) fn detached(&self) -> Self {
+    pub(in crate::api::resp) fn detached(&self) -> Self {
         Self::new(self.value_bytes_max, Arc::default()).scanning(self.key_scope).for_caller(self.caller.clone())
     }
 
-    pub(super) fn caller(&self) -> Option<&Caller> {
+    pub(in crate::api::resp) fn caller(&self) -> Option<&Caller> {
         self.caller.as_ref()
     }
 
     /// Makes the collected data also count against the node's client buffer budget.
-    pub(super) fn charged_to(self, memory: Arc<ClientMemory>) -> Self {
+    pub(in crate::api::resp) fn charged_to(self, memory: Arc<ClientMemory>) -> Self {
         Self { account: Some(Mutex::new(Account::new(memory))), ..self }
     }
 
     /// Returns the `OVERLOADED` error if the command was stopped because the node ran out of memory for client buffers.
     /// Returns `None` otherwise, even if the reply exceeded its own size limit.
-    pub(super) fn memory_error(&self) -> Option<RequestError> {
+    pub(in crate::api::resp) fn memory_error(&self) -> Option<RequestError> {
         self.is_denied.load(Ordering::Relaxed).then(memory::exhausted)
     }
 

@@ -13,10 +13,10 @@ use std::task::{Context, Poll, ready};
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use crate::api::resp::backpressure::poll_timer;
 use crate::api::resp::client_state::Client;
 use crate::api::resp::context::Server;
-use crate::api::resp::memory::{Account, Threshold};
+use crate::api::resp::limits::backpressure::poll_timer;
+use crate::api::resp::limits::memory::{Account, Threshold};
 use crate::host::runtime::Sleep;
 
 /// The maximum bytes of unparsed input buffered for one client that keeps sending without reading its replies.
@@ -29,7 +29,7 @@ pub const PIECE_BYTES: usize = 16 << 10;
 const RECHECKS_MAX: u32 = 10;
 
 /// The result of one attempt to buffer more input from a client that is not reading its replies.
-pub(super) enum Filled {
+pub(in crate::api::resp) enum Filled {
     /// This many bytes were buffered; 0 if the buffer was full and should be tried again.
     Read(usize),
     /// The buffer has been full for too long: client and server are waiting for each other.
@@ -69,7 +69,7 @@ impl ReadAhead {
     }
 
     /// Like [`ReadAhead::poll_read`], for a connection that charges this buffer to `account`.
-    pub(super) fn poll_fill<S: AsyncRead + Unpin>(
+    pub(in crate::api::resp) fn poll_fill<S: AsyncRead + Unpin>(
         &mut self,
         stream: &mut S,
         context: &mut Context<'_>,
@@ -133,12 +133,12 @@ impl ReadAhead {
     }
 
     /// Returns the memory used by the buffered input.
-    pub(super) fn bytes(&self) -> usize {
+    pub(in crate::api::resp) fn bytes(&self) -> usize {
         self.chunks.len() * PIECE_BYTES
     }
 
     /// Returns true if reading has stopped because the buffer may not grow.
-    pub(super) fn is_paused(&self) -> bool {
+    pub(in crate::api::resp) fn is_paused(&self) -> bool {
         self.pause.is_some() || self.rechecks > 0
     }
 

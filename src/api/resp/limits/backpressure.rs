@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::host::runtime;
 use crate::host::runtime::Sleep;
 
-use crate::api::resp::memory::{Account, Threshold};
+use crate::api::resp::limits::memory::{Account, Threshold};
 
 /// A client counts as stalled after this many consecutive timer ticks (seconds, except in tests) in which the server
 /// waited for it and it transferred less than [`PROGRESS_BYTES`].
@@ -41,7 +41,7 @@ enum Admission {
 
 /// The result of a timer of [`Backpressure`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Tick {
+pub(in crate::api::resp) enum Tick {
     /// The connection only needs to check again whether buffer memory is available.
     Recheck,
     /// The connection transferred almost no data during the last timer period and should free its empty buffers.
@@ -55,7 +55,7 @@ pub(super) enum Tick {
 
 /// The ways in which a connection is waiting for its client.
 #[derive(Clone, Copy)]
-pub(super) struct Awaiting {
+pub(in crate::api::resp) struct Awaiting {
     /// The client has yet to send the rest of a command or transaction.
     pub input: bool,
     /// The client has yet to read replies or messages.
@@ -63,7 +63,7 @@ pub(super) struct Awaiting {
 }
 
 /// One connection's share of the client buffer budget, with the timers that enforce it.
-pub(super) struct Backpressure {
+pub(in crate::api::resp) struct Backpressure {
     pub account: Account,
     tick: Duration,
     admission: Admission,

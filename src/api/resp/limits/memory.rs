@@ -30,19 +30,19 @@ const SHARE_MAX: usize = 128 << 10;
 const CHARGE_UNIT: usize = 16 << 10;
 
 /// Returns the size in bytes of the client buffer budget for a node with the given `memory` setting.
-pub(super) fn limit_for(memory_bytes: u64) -> usize {
+pub(in crate::api::resp) fn limit_for(memory_bytes: u64) -> usize {
     client_bytes_max(memory_bytes) as usize
 }
 
 /// Returns the error for a command that failed, without changing any data, because the node's memory budget for client
 /// buffers is exhausted.
-pub(super) fn exhausted() -> RequestError {
+pub(in crate::api::resp) fn exhausted() -> RequestError {
     RequestError::Overloaded("the node's memory for client buffers is exhausted (setting memory)".into())
 }
 
 /// A level of the node's client buffer use at which connections with large buffers are slowed down or refused.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Threshold {
+pub(in crate::api::resp) enum Threshold {
     /// Half of the client buffer budget. From here on, connections with large buffers are slowed down.
     Throttle,
     /// The whole client buffer budget. From here on, large commands and large replies to reads fail with `OVERLOADED`.
@@ -53,7 +53,7 @@ pub(super) enum Threshold {
 }
 
 /// The total size of all client buffers of one RESP server, and its limit.
-pub(super) struct ClientMemory {
+pub(in crate::api::resp) struct ClientMemory {
     limit: usize,
     used: AtomicUsize,
     fair_share: AtomicUsize,
@@ -108,7 +108,7 @@ impl ClientMemory {
 }
 
 /// The part of the client buffer budget held by one connection or command. Dropping it releases the memory.
-pub(super) struct Account {
+pub(in crate::api::resp) struct Account {
     memory: Arc<ClientMemory>,
     charged: usize,
 }
