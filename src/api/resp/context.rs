@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 use super::client_state::{Client, Session};
 use super::failover::CutOffCache;
 use super::flags::{ADMIN, BLOCKING, FAST, FLAG_NAMES, Flags, MOVABLE, READ, WRITE};
-use super::keyspace::KeyCounter;
+use super::keys::keyspace::KeyCounter;
 use super::limits::memory::{self, ClientMemory};
 use super::node_info::NodeInfo;
 use super::options::{RespOptions, ServerSettings};

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use crate::api::backend::Backend;
+use crate::api::resp::keys::{key_scan, paged_read};
 use crate::api::resp::limits::budget::{self, Budget};
 use crate::api::resp::plan::{Many, Part, Plan, RequestOptions};
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{self, ErrorReply, Outcome};
-use crate::api::resp::{key_scan, paged_read};
 use crate::data::consistency::Receipt;
 use crate::data::failure::{Applied, Code, Failure, Invalid};
 use crate::data::id::{OpId, hash64, mix64};

@@ -28,10 +28,8 @@ pub(crate) mod dispatch;
 pub mod execute;
 mod failover;
 mod flags;
-mod flush;
 mod guarantees;
-mod key_scan;
-mod keyspace;
+pub(crate) mod keys;
 pub(crate) mod limits;
 mod listener;
 mod lua;
@@ -40,8 +38,6 @@ mod namespace;
 mod node_info;
 mod observer;
 mod options;
-pub mod paged_read;
-mod paged_removal;
 mod placement;
 pub mod plan;
 mod pop;
@@ -50,7 +46,6 @@ mod pubsub;
 pub mod queue;
 mod recovery;
 mod redirect;
-mod scan_types;
 mod scripts;
 mod sender;
 pub mod session;
@@ -67,6 +62,8 @@ pub use options::RespOptions;
 pub(crate) use options::{ServerSettings, UnitSettings};
 
 // The released paths of modules in the subfolders.
+#[doc(hidden)]
+pub use keys::paged_read;
 #[doc(hidden)]
 pub use limits::{budget, read_ahead};
 #[doc(hidden)]
@@ -87,5 +84,5 @@ pub mod refusal {
 }
 #[doc(hidden)]
 pub mod whole {
-    pub use super::paged_read::*;
+    pub use super::keys::paged_read::*;
 }

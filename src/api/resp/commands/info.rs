@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use super::client::is_subscriber;
 use super::prelude::*;
 use super::server::REDIS_VERSION;
-use crate::api::resp::keyspace::KeyCount;
+use crate::api::resp::keys::keyspace::KeyCount;
 use crate::api::resp::pubsub::Topic;
 use crate::host::clock;
 use crate::wire::status::NodeStatus;

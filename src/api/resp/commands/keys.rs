@@ -2,7 +2,7 @@
 
 use super::prelude::*;
 use crate::api::resp::flags::TIMED;
-use crate::api::resp::scan_types::in_redis;
+use crate::api::resp::keys::scan_types::in_redis;
 use crate::data::op::{DeadlineCondition, Key, Kind, Op, Reply};
 use crate::data::types::Type;
 

@@ -15,12 +15,12 @@ use crate::wire::carriers::scan::unpack_count;
 const LOOKUPS_AT_ONCE: usize = 64;
 
 /// Returns the type that Redis would report for a key of type `exact`. Redis stores a HyperLogLog in a string.
-pub(super) fn in_redis(exact: Type) -> Type {
+pub(in crate::api::resp) fn in_redis(exact: Type) -> Type {
     if exact == Type::HyperLogLog { Type::String } else { exact }
 }
 
 /// Selects the keys of the type that a scan asks for.
-pub(super) struct TypeFilter<'a, B> {
+pub(in crate::api::resp) struct TypeFilter<'a, B> {
     backend: &'a B,
     wanted: Option<Type>,
     terms: &'a RequestOptions,

@@ -7,8 +7,8 @@
 use bytes::Bytes;
 
 use crate::api::backend::{Backend, Through};
+use crate::api::resp::keys::paged_removal;
 use crate::api::resp::limits::budget::{BYTES_MAX, Budget, ENTRIES_MAX};
-use crate::api::resp::paged_removal;
 use crate::data::consistency::Receipt;
 use crate::data::list::{self, End, ListOp};
 use crate::data::op::{Op, Reply, Request, RequestError, Response};
@@ -56,7 +56,11 @@ pub async fn submit<B: Backend>(backend: &B, request: Request, budget: &Budget) 
 }
 
 /// Like [`submit`] for a request that [`is_whole`], but returns `None` if the collection needs several requests.
-pub(super) async fn submit_unpaged<B: Backend>(backend: &B, request: Request, budget: &Budget) -> Option<Response> {
+pub(in crate::api::resp) async fn submit_unpaged<B: Backend>(
+    backend: &B,
+    request: Request,
+    budget: &Budget,
+) -> Option<Response> {
     let response = match request.op {
         Op::Delete => backend.submit(request, &budget.hung_up).await,
         ref op if paged_removal::applies(op) => return Some(backend.submit(request, &budget.hung_up).await),

@@ -7,6 +7,7 @@ use futures_util::future::try_join_all;
 
 use crate::api::backend::Backend;
 use crate::api::resp::failover;
+use crate::api::resp::keys::scan_types::TypeFilter;
 use crate::api::resp::limits::budget::{self, Budget};
 use crate::api::resp::placement::Placement;
 use crate::api::resp::plan::{Goal, KeyScan, RequestOptions, Scope};
@@ -14,7 +15,6 @@ use crate::api::resp::protocol::error::Refusal;
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::glob::Matcher;
 use crate::api::resp::protocol::outcome::Answer;
-use crate::api::resp::scan_types::TypeFilter;
 use crate::data::id::{Namespace, Partition, mix64};
 use crate::data::op::{Key, Kind, RequestError, ScanPage, ScanRequest};
 use crate::data::path::key_hash;
@@ -34,7 +34,7 @@ const PAGE_KEYS: u32 = 1_000;
 const CURSOR_HASH_BITS: u32 = 39;
 
 /// Reads pages of the keys within one [`Scope`].
-pub(super) struct Scanner<'a, B> {
+pub(in crate::api::resp) struct Scanner<'a, B> {
     backend: &'a B,
     namespace: Option<Namespace>,
     /// For each partition, whether the scope includes it. `None` if it includes all.
@@ -97,7 +97,7 @@ impl<'a, B: Backend> Scanner<'a, B> {
 }
 
 /// Runs a key scan within the scope of the command's `budget`.
-pub(super) async fn run<B: Backend>(
+pub(in crate::api::resp) async fn run<B: Backend>(
     backend: &B,
     key_scan: &KeyScan,
     terms: &RequestOptions,

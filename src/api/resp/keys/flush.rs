@@ -11,9 +11,9 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 
 use crate::api::backend::Backend;
 use crate::api::resp::execute::request;
-use crate::api::resp::key_scan::Scanner;
+use crate::api::resp::keys::key_scan::Scanner;
+use crate::api::resp::keys::paged_read;
 use crate::api::resp::limits::budget::Budget;
-use crate::api::resp::paged_read;
 use crate::api::resp::plan::{RequestOptions, Scope};
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{Answer, ErrorReply};
@@ -41,7 +41,7 @@ struct Flush<'a, B> {
 }
 
 /// Deletes the keys of `namespace`, or of all namespaces if it is `None`.
-pub(super) async fn run<B: Backend>(
+pub(in crate::api::resp) async fn run<B: Backend>(
     backend: &B,
     namespace: Option<Namespace>,
     terms: RequestOptions,

@@ -36,7 +36,7 @@ fn removal_in(op: &Op) -> Option<ListOp> {
 }
 
 /// Returns true for an `LTRIM` or `LREM`.
-pub(super) fn applies(op: &Op) -> bool {
+pub(in crate::api::resp) fn applies(op: &Op) -> bool {
     removal_in(op).is_some()
 }
 
@@ -45,7 +45,7 @@ fn may_page<B: Backend>(backend: &B, request: &Request) -> bool {
 }
 
 /// Returns the request in the form that fails early if the command needs pages.
-pub(super) fn first_attempt<B: Backend>(backend: &B, request: Request) -> Request {
+pub(in crate::api::resp) fn first_attempt<B: Backend>(backend: &B, request: Request) -> Request {
     match removal_in(&request.op).filter(|_| may_page(backend, &request)) {
         Some(ListOp::Remove { count, value }) => {
             Request { op: ListOp::QuickRemove { count, value }.into_op(), ..request }
@@ -55,7 +55,7 @@ pub(super) fn first_attempt<B: Backend>(backend: &B, request: Request) -> Reques
 }
 
 /// Runs a request for which [`applies`] is true. The timeout applies to each page.
-pub(super) async fn submit<B: Backend>(backend: &B, request: Request, hung_up: &Arc<HungUp>) -> Response {
+pub(in crate::api::resp) async fn submit<B: Backend>(backend: &B, request: Request, hung_up: &Arc<HungUp>) -> Response {
     let first = backend.submit(first_attempt(backend, request.clone()), hung_up).await;
     if !matches!(first.result, Err(RequestError::CollectionTooLarge { .. })) || !may_page(backend, &request) {
         return first;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
 use crate::api::resp::execute::request;
-use crate::api::resp::key_scan::Scanner;
+use crate::api::resp::keys::key_scan::Scanner;
 use crate::api::resp::plan::{RequestOptions, Scope};
 use crate::data::id::Namespace;
 use crate::data::op::{Key, Op, Reply, RequestError, ScanPage};
@@ -38,7 +38,7 @@ const FRESH_WAIT: Duration = Duration::from_secs(10);
 
 /// The figures of one namespace that holds keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct KeyCount {
+pub(in crate::api::resp) struct KeyCount {
     pub namespace: u16,
     pub keys: u64,
     /// The number of keys that have an expiry, and their average time to live.
@@ -56,7 +56,7 @@ struct Latest {
 
 /// The latest key counts of one node. One count runs at a time.
 #[derive(Default)]
-pub(super) struct KeyCounter {
+pub(in crate::api::resp) struct KeyCounter {
     latest: Mutex<Latest>,
     guard: Arc<tokio::sync::Mutex<()>>,
 }
