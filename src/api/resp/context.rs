@@ -10,11 +10,11 @@ use bytes::Bytes;
 use tokio::sync::Semaphore;
 
 use super::client_state::{Client, Session};
-use super::failover::CutOffCache;
+use super::cluster::failover::CutOffCache;
+use super::cluster::node_info::NodeInfo;
 use super::flags::{ADMIN, BLOCKING, FAST, FLAG_NAMES, Flags, MOVABLE, READ, WRITE};
 use super::keys::keyspace::KeyCounter;
 use super::limits::memory::{self, ClientMemory};
-use super::node_info::NodeInfo;
 use super::options::{RespOptions, ServerSettings};
 use super::plan::{Plan, Scope};
 use super::protocol::error::Refusal;

@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use crate::api::resp::access;
 use crate::api::resp::client_state::Session;
+use crate::api::resp::cluster::node_info::NodeInfo;
 use crate::api::resp::commands::{self, Command, strings, tidewater, transactions};
 use crate::api::resp::context::{Call, Server};
 use crate::api::resp::flags::{BLOCKING, MOVABLE, READ, SERIAL_ONLY, WRITE};
 use crate::api::resp::guarantees::{Guarantees, Overrides};
 use crate::api::resp::namespace;
-use crate::api::resp::node_info::NodeInfo;
 use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::protocol::error::{self, Refusal};
 use crate::api::resp::protocol::outcome::ErrorReply;

@@ -11,10 +11,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use super::cluster::failover;
 use super::context::{AWAITED_KEYS_MAX, Server};
 use super::options::{RespOptions, ServerSettings};
 use super::recovery::POPS_MAX;
-use super::{commands, connection, failover};
+use super::{commands, connection};
 use crate::api::backend::Backend;
 use crate::api::stream::AnyStream;
 use crate::net::socket::keep_alive;

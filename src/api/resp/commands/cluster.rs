@@ -10,9 +10,9 @@
 use std::fmt::Write;
 
 use super::prelude::*;
-use crate::api::resp::failover;
-use crate::api::resp::node_info::NodeInfo;
-use crate::api::resp::placement::{Placement, address};
+use crate::api::resp::cluster::failover;
+use crate::api::resp::cluster::node_info::NodeInfo;
+use crate::api::resp::cluster::placement::{Placement, address};
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::Key;
 

@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::prelude::*;
+use crate::api::resp::cluster::node_info::NodeInfo;
 use crate::api::resp::guarantees::{Evidence, Guarantees, Overrides, SessionChoice};
-use crate::api::resp::node_info::NodeInfo;
 use crate::api::resp::plan::RequestOptions;
 use crate::data::choices::{Choice, Choices, check_fallback};
 use crate::data::consistency::{Consistency, Level, Receipt};

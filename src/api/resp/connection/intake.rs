@@ -11,15 +11,16 @@ use super::pipeline::{First, Role};
 use super::state::{Connection, IN_FLIGHT_BYTES_MAX, Job, ReplyStyle, Run, Work};
 use crate::api::backend::Backend;
 use crate::api::resp::client_state::ReplyMode;
+use crate::api::resp::cluster::{failover, redirect};
 use crate::api::resp::dispatch::{self, Resolved};
 use crate::api::resp::keys::paged_read;
 use crate::api::resp::limits::memory;
 use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::ErrorReply;
+use crate::api::resp::pubsub;
 use crate::api::resp::queue::Touched;
 use crate::api::resp::unit::{Unit, may_compute_keys};
-use crate::api::resp::{failover, pubsub, redirect};
 
 /// Maximum number of unanswered commands before authentication.
 const UNAUTHENTICATED_PIPELINE_MAX: usize = 8;

@@ -9,7 +9,9 @@ use tokio::task::unconstrained;
 use super::state::{self, Connection, Job};
 use crate::api::backend::Backend;
 use crate::api::resp::client_state::Deferred;
+use crate::api::resp::cluster::redirect;
 use crate::api::resp::dispatch::{self, Resolved};
+use crate::api::resp::execute;
 use crate::api::resp::flags::BLOCKING;
 use crate::api::resp::keys::flush;
 use crate::api::resp::limits::memory::{self, Threshold};
@@ -21,7 +23,6 @@ use crate::api::resp::task::Task;
 use crate::api::resp::unit::Unit;
 use crate::api::resp::unit::transaction::Dispatched;
 use crate::api::resp::wait::Wait;
-use crate::api::resp::{execute, redirect};
 use crate::data::id::Namespace;
 
 /// What the connection does for a command that it has accepted.

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 
 use crate::api::backend::Backend;
-use crate::api::resp::failover;
+use crate::api::resp::cluster::failover;
+use crate::api::resp::cluster::placement::Placement;
 use crate::api::resp::keys::scan_types::TypeFilter;
 use crate::api::resp::limits::budget::{self, Budget};
-use crate::api::resp::placement::Placement;
 use crate::api::resp::plan::{Goal, KeyScan, RequestOptions, Scope};
 use crate::api::resp::protocol::error::Refusal;
 use crate::api::resp::protocol::frame::Frame;

@@ -1,8 +1,9 @@
 //! Tests of how a cut-off node steers cluster clients away.
 
 use super::*;
-use crate::api::resp::failover::{advertised_liveness, retry_prefix};
-use crate::api::resp::{ServerSettings, commands, redirect};
+use crate::api::resp::cluster::failover::{advertised_liveness, retry_prefix};
+use crate::api::resp::cluster::redirect;
+use crate::api::resp::{ServerSettings, commands};
 use crate::data::consistency::Level;
 use crate::ring::slot;
 

@@ -475,7 +475,7 @@ pub(super) fn add_plan_keys(plan: &Plan, namespace: Namespace, keys: &mut Vec<Ke
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::resp::failover::retry_prefix;
+    use crate::api::resp::cluster::failover::retry_prefix;
     use crate::data::op::RequestError;
 
     #[test]

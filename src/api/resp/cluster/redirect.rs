@@ -4,14 +4,14 @@
 //! cannot follow a redirect. A node that waits to join runs no request.
 
 use crate::api::backend::Backend;
-use crate::api::resp::failover::ClusterClient;
-use crate::api::resp::placement::{Placement, address};
+use crate::api::resp::cluster::failover::ClusterClient;
+use crate::api::resp::cluster::placement::{Placement, address};
 use crate::api::resp::plan::Plan;
 use crate::api::resp::protocol::outcome::{Code, ErrorReply};
 use crate::ring::slot;
 
 /// Returns the slot of the first key of a plan, if it has a key.
-pub(super) fn slot_of(plan: &Plan) -> Option<u16> {
+pub(in crate::api::resp) fn slot_of(plan: &Plan) -> Option<u16> {
     let key = match plan {
         Plan::One(key, ..) => key,
         Plan::Many(many) => &many.parts.first()?.0,
@@ -21,7 +21,11 @@ pub(super) fn slot_of(plan: &Plan) -> Option<u16> {
 }
 
 /// Returns the `MOVED` reply for a command on `slot`, unless this node runs or forwards the commands of `client`.
-pub(super) fn for_client<B: Backend>(backend: &B, slot: Option<u16>, client: &ClusterClient) -> Option<ErrorReply> {
+pub(in crate::api::resp) fn for_client<B: Backend>(
+    backend: &B,
+    slot: Option<u16>,
+    client: &ClusterClient,
+) -> Option<ErrorReply> {
     let is_served =
         backend.takes_requests() || backend.as_handle().is_some_and(|node| node.proxies_for(client.slots()));
     if is_served { None } else { moved(backend, slot) }
@@ -41,7 +45,11 @@ fn moved<B: Backend>(backend: &B, slot: Option<u16>) -> Option<ErrorReply> {
 
 /// Replaces an `OUTOFSERVICE` reply with `MOVED` if nothing was applied and this node takes no requests. That happens
 /// when the node leaves the layout after accepting the command, or cannot forward it.
-pub(super) fn replace_refusal<B: Backend>(backend: &B, slot: Option<u16>, error: ErrorReply) -> ErrorReply {
+pub(in crate::api::resp) fn replace_refusal<B: Backend>(
+    backend: &B,
+    slot: Option<u16>,
+    error: ErrorReply,
+) -> ErrorReply {
     match error.code_if_not_applied() {
         Some(Code::OutOfService) => moved(backend, slot).unwrap_or(error),
         _ => error,

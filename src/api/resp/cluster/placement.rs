@@ -4,14 +4,14 @@
 
 use std::sync::Arc;
 
-use crate::api::resp::node_info::NodeInfo;
+use crate::api::resp::cluster::node_info::NodeInfo;
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, KeyLocation};
 use crate::node::availability::PartitionNodes;
 use crate::ring::layout::{Layout, Member};
 
 /// A view of a node in which the layout, the members' liveness and the owners all belong to one layout version.
-pub(super) struct Placement<'a> {
+pub(in crate::api::resp) struct Placement<'a> {
     node: &'a dyn NodeInfo,
     layout: Arc<Layout>,
     up: Vec<bool>,
@@ -19,7 +19,7 @@ pub(super) struct Placement<'a> {
 }
 
 impl<'a> Placement<'a> {
-    pub(super) fn of(node: &'a dyn NodeInfo) -> Self {
+    pub(in crate::api::resp) fn of(node: &'a dyn NodeInfo) -> Self {
         let (layout, up, owners) =
             Self::read(node, |layout| (0..layout.partitions).map(|at| node.owners(Partition(at))).collect());
         Self { node, layout, up, owners }
@@ -27,7 +27,10 @@ impl<'a> Placement<'a> {
 
     /// Returns the node's layout and liveness with the result of `read`, which is repeated if the layout changes
     /// meanwhile.
-    pub(super) fn read<T>(node: &dyn NodeInfo, read: impl Fn(&Layout) -> T) -> (Arc<Layout>, Vec<bool>, T) {
+    pub(in crate::api::resp) fn read<T>(
+        node: &dyn NodeInfo,
+        read: impl Fn(&Layout) -> T,
+    ) -> (Arc<Layout>, Vec<bool>, T) {
         loop {
             let (layout, up) = node.layout();
             let result = read(&layout);
@@ -38,7 +41,7 @@ impl<'a> Placement<'a> {
     }
 
     /// Keeps only the master of each partition: its first owner that is `up`, or else its first owner.
-    pub(super) fn with_masters_only(mut self, up: &[bool]) -> Self {
+    pub(in crate::api::resp) fn with_masters_only(mut self, up: &[bool]) -> Self {
         for owners in &mut self.owners {
             let master = owners.iter().find(|at| up.get(**at) == Some(&true)).or(owners.first()).copied();
             *owners = master.into_iter().collect();
@@ -47,7 +50,7 @@ impl<'a> Placement<'a> {
     }
 
     /// Adds `offset` to the RESP port of every member.
-    pub(super) fn with_port_offset(mut self, offset: u16) -> Self {
+    pub(in crate::api::resp) fn with_port_offset(mut self, offset: u16) -> Self {
         for member in &mut Arc::make_mut(&mut self.layout).members {
             if let Some((host, port)) = member.resp.rsplit_once(':')
                 && let Some(port) = port.parse::<u16>().ok().and_then(|port| port.checked_add(offset))
@@ -59,7 +62,7 @@ impl<'a> Placement<'a> {
     }
 
     /// Returns for each partition whether this node is one of its owners.
-    pub(super) fn own_partitions(&self) -> Vec<bool> {
+    pub(in crate::api::resp) fn own_partitions(&self) -> Vec<bool> {
         let me = self.layout.index_of(self.node.me());
         self.owners.iter().map(|owners| me.is_some_and(|me| owners.contains(&me))).collect()
     }
@@ -101,7 +104,7 @@ impl NodeInfo for Placement<'_> {
 
 /// Returns the host and port of a member's RESP listener. For a wildcard address the host is empty, which makes clients
 /// reuse the host they connected to.
-pub(super) fn address(member: &Member) -> (String, u16) {
+pub(in crate::api::resp) fn address(member: &Member) -> (String, u16) {
     let (host, port) = member.resp.rsplit_once(':').unwrap_or((member.resp.as_str(), "0"));
     let host = host.trim_start_matches('[').trim_end_matches(']');
     let host = if matches!(host, "0.0.0.0" | "::" | "*") { "" } else { host };

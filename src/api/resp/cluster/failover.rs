@@ -11,7 +11,7 @@ use std::sync::Mutex;
 use std::sync::atomic::Ordering;
 
 use crate::api::resp::client_state::Client;
-use crate::api::resp::node_info::NodeInfo;
+use crate::api::resp::cluster::node_info::NodeInfo;
 use crate::api::resp::options::ServerSettings;
 use crate::api::resp::protocol::outcome::{Code, ErrorReply};
 use crate::data::consistency::Consistency;
@@ -29,7 +29,7 @@ const QUIET_MS: u64 = 1_000;
 ///
 /// That is the case if this node is misconfigured, or if it can serve at most half of the keys while the members it
 /// cannot reach could serve them. The node cannot distinguish this partition from a crash of all those members.
-pub(super) fn is_cut_off(node: &dyn NodeInfo, consistency: &Consistency) -> bool {
+pub(in crate::api::resp) fn is_cut_off(node: &dyn NodeInfo, consistency: &Consistency) -> bool {
     if node.is_misconfigured() {
         return true;
     }
@@ -56,13 +56,13 @@ fn other_side(node: &dyn NodeInfo) -> Vec<bool> {
 ///
 /// A cut-off node offers the members on the other side of the partition. Replying with an error instead would also make
 /// clients ask another node, but only if they already know another node.
-pub(super) fn advertised_liveness(node: &dyn NodeInfo, consistency: &Consistency) -> Vec<bool> {
+pub(in crate::api::resp) fn advertised_liveness(node: &dyn NodeInfo, consistency: &Consistency) -> Vec<bool> {
     if is_cut_off(node, consistency) { other_side(node) } else { node.layout().1 }
 }
 
 /// Caches [`is_cut_off`] for the default consistency, because it visits every partition and is needed for every error.
 #[derive(Default)]
-pub(super) struct CutOffCache {
+pub(in crate::api::resp) struct CutOffCache {
     /// The layout version and member liveness for which the result was computed, and the result.
     last: Mutex<Option<(u64, Vec<bool>, bool)>>,
 }
@@ -82,13 +82,16 @@ impl CutOffCache {
 }
 
 /// Returns true for the errors with which a cut-off node rejects a command without applying it.
-pub(super) fn is_unavailable(error: &ErrorReply) -> bool {
+pub(in crate::api::resp) fn is_unavailable(error: &ErrorReply) -> bool {
     matches!(error.code_if_not_applied(), Some(Code::NoReplicas | Code::OutOfService))
 }
 
 /// Returns the Redis error code to put before `error` so that cluster clients retry: `CLUSTERDOWN` if they should also
 /// reload the slot map, otherwise `TRYAGAIN`. Returns `None` if a retry is useless or could apply a write twice.
-pub(super) fn retry_prefix(error: &ErrorReply, is_cut_off: impl FnOnce() -> bool) -> Option<&'static str> {
+pub(in crate::api::resp) fn retry_prefix(
+    error: &ErrorReply,
+    is_cut_off: impl FnOnce() -> bool,
+) -> Option<&'static str> {
     match error.code_if_not_applied()? {
         Code::Overloaded => Some("TRYAGAIN"),
         Code::NoReplicas | Code::Behind => Some(if is_cut_off() { "CLUSTERDOWN" } else { "TRYAGAIN" }),
@@ -98,7 +101,7 @@ pub(super) fn retry_prefix(error: &ErrorReply, is_cut_off: impl FnOnce() -> bool
 }
 
 /// Adds the [`retry_prefix`] if `resp.retry_prefixes` is set.
-pub(super) fn with_retry_prefix(
+pub(in crate::api::resp) fn with_retry_prefix(
     error: ErrorReply,
     settings: &ServerSettings,
     is_cut_off: impl FnOnce() -> bool,
@@ -110,14 +113,19 @@ pub(super) fn with_retry_prefix(
 }
 
 /// Returns true if the client gets `error` with a word on which some libraries send their whole pipeline again.
-pub(super) fn invites_resend(error: &ErrorReply, settings: &ServerSettings) -> bool {
+pub(in crate::api::resp) fn invites_resend(error: &ErrorReply, settings: &ServerSettings) -> bool {
     error.code_if_not_applied() == Some(Code::NoReplicas)
         || settings.retry_prefixes && retry_prefix(error, || false).is_some()
 }
 
 /// Returns true if the members that are down may make a command on `slot` fail with `NOREPLICAS`. A serial command also
 /// depends on the votes of the remaining owners, which only the request itself can find out.
-pub(super) fn may_be_unavailable(node: &dyn NodeInfo, slot: u16, consistency: &Consistency, is_serial: bool) -> bool {
+pub(in crate::api::resp) fn may_be_unavailable(
+    node: &dyn NodeInfo,
+    slot: u16,
+    consistency: &Consistency,
+    is_serial: bool,
+) -> bool {
     let (layout, up) = node.layout();
     let nodes = node.nodes(slot::partition_of_slot(slot, layout.partitions));
     nodes.owners.iter().any(|owner| up.get(*owner) != Some(&true))
@@ -128,7 +136,7 @@ pub(super) fn may_be_unavailable(node: &dyn NodeInfo, slot: u16, consistency: &C
 ///
 /// RESP has no handshake that identifies a cluster client. A connection counts as one if it names a client library
 /// (libraries reconnect automatically) and sends only keys that a slot map would route to this node.
-pub(super) struct ClusterClient {
+pub(in crate::api::resp) struct ClusterClient {
     /// The first distinct slots that the connection used.
     slots: Vec<u16>,
     /// Time at which the connection was opened or last answered a write that may have been applied.
