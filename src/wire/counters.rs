@@ -235,7 +235,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     (TIME, "cluster time as agreed by a majority of members, in Unix milliseconds"),
     ("timeouts_total", "requests that timed out before enough replicas answered"),
     ("unit_leases_expired_total", "transactions and scripts that lost their key because their node went silent"),
-    ("units_total", "turns at a key that this node granted to transactions and scripts"),
+    ("units_total", "key locks that this node granted to transactions and scripts"),
     ("trace_spans_dropped_total", "spans lost because the collector was unreachable or too slow"),
     ("trace_spans_exported_total", "spans accepted by the collector"),
     ("udp_receive_buffer_bytes", "size of the UDP receive buffer that the kernel granted"),

@@ -13,9 +13,9 @@ use crate::data::op::Op;
 /// The SHA-1 digest that names a script.
 pub(crate) type ScriptId = [u8; 20];
 
-/// The exclusive lock that a transaction or script has on one key at one node.
+/// Identifies the exclusive lock that a transaction or script has on one key at one node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) struct Hold {
+pub(crate) struct LockId {
     /// The random number that identifies the transaction or script.
     pub unit: u64,
     /// The node that granted the lock. It coordinates all commands of the transaction or script.
@@ -48,11 +48,11 @@ pub(crate) enum Action {
     /// version 7 on, units send `Lock` instead.
     Begin { unit: u64 },
     /// Runs the envelope's operation, provided that the transaction or script still has the key's lock.
-    Run(Hold),
+    Run(LockId),
     /// Keeps the lock by reporting that the transaction or script is still running, with no command in flight.
-    Renew(Hold),
+    Renew(LockId),
     /// Releases the key.
-    End(Hold),
+    End(LockId),
     /// Adds a script to the script directory, which the first reachable owner of the request's key keeps in memory.
     StoreScript { id: ScriptId, source: Bytes },
     /// Returns a script from the directory as `Reply::Value`.
@@ -65,7 +65,7 @@ pub(crate) enum Action {
     /// holder's ID as an integer, or 0 if the key is only reserved or about to change hands.
     Lock { unit: u64, claim: Claim, waited_us: u64, wait_us: u64 },
     /// Reports that the holder waits at another key for the unit `by`.
-    Blocked { hold: Hold, by: u64 },
+    Blocked { lock_id: LockId, by: u64 },
     /// Runs the envelope's operation when the key is free, or after `wait_us` even if another unit holds the key.
     Visit { wait_us: u64 },
     /// Returns the encoded causal context that the owner `node` has for the key's partition, as `Reply::Value`.
@@ -77,29 +77,31 @@ pub(crate) enum Action {
     /// Like `Run`, for a command that the driver sends without waiting for the requests before it. The owner declines it unless
     /// it can keep their order. If it `is_last`, the owner releases the group's keys once the command has taken effect there. If
     /// it `is_timed`, its TTL counts from the end of the group's wait for its keys. Needs cluster version 8.
-    Step { hold: Hold, place: Place, is_last: bool, is_timed: bool },
+    Step { lock_id: LockId, place: Place, is_last: bool, is_timed: bool },
     /// Like `Run`, but the owner may answer a write as soon as it has stored it, with a receipt that lists no acknowledgement.
     /// Needs cluster version 8.
-    Defer(Hold),
+    Defer(LockId),
     /// Waits until the unit's deferred writes since its last `Settle` have ended. Fails unless they number `writes`, and all have
     /// met their level. The receipt is their weakest. The unit may have released the key already. Needs cluster version 8.
-    Settle { hold: Hold, writes: u32 },
+    Settle { lock_id: LockId, writes: u32 },
     /// Has the owner start the confirmation that the unit's `LockAndConfirm` or `Take` will need. Needs cluster version 8.
     Prepare { unit: u64 },
-    /// Like a firm `LockAndConfirm` at `hold.node`, at the start of a group of `Step`s. If the key is refused, the owner releases
+    /// Like a firm `LockAndConfirm` at `lock_id.node`, at the start of a group of `Step`s. If the key is refused, the owner releases
     /// those that the group has taken. Needs cluster version 8.
-    Take { hold: Hold, place: Place, waited_us: u64 },
+    Take { lock_id: LockId, place: Place, waited_us: u64 },
 }
 
 impl Action {
     /// Returns the lock that the action uses, if the action belongs to a transaction or script that has already begun.
     /// A question to one owner is routed like such an action.
-    pub fn hold(&self) -> Option<Hold> {
+    pub fn lock_id(&self) -> Option<LockId> {
         match self {
-            Action::Run(hold) | Action::Renew(hold) | Action::End(hold) | Action::Blocked { hold, .. } => Some(*hold),
-            Action::Step { hold, .. } | Action::Defer(hold) | Action::Settle { hold, .. } => Some(*hold),
-            Action::Take { hold, .. } => Some(*hold),
-            Action::Context { node } | Action::Changed { node, .. } => Some(Hold { unit: 0, node: *node }),
+            Action::Run(lock_id) | Action::Renew(lock_id) | Action::End(lock_id) | Action::Blocked { lock_id, .. } => {
+                Some(*lock_id)
+            }
+            Action::Step { lock_id, .. } | Action::Defer(lock_id) | Action::Settle { lock_id, .. } => Some(*lock_id),
+            Action::Take { lock_id, .. } => Some(*lock_id),
+            Action::Context { node } | Action::Changed { node, .. } => Some(LockId { unit: 0, node: *node }),
             _ => None,
         }
     }

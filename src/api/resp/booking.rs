@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use crate::data::op::Key;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime;
-use crate::node::coordinator::unit::lock_set::Turns;
+use crate::node::coordinator::unit::lock_set::LockSet;
 
 /// The number of consecutive losses that earn a booking.
 const LOSSES: u32 = 2;
@@ -23,9 +23,9 @@ const BOOKED_US: u64 = 250_000;
 const KEYS_MAX: usize = 16;
 const BYTES_MAX: usize = 4 << 10;
 
-/// Reserved keys. Dropping this value releases those that are still in `turns`.
+/// Reserved keys. Dropping this value releases those that are still in `lock_set`.
 pub(super) struct Reservations {
-    pub turns: Arc<Mutex<Turns>>,
+    pub lock_set: Arc<Mutex<LockSet>>,
     pub _renewing: oneshot::Sender<()>,
 }
 

@@ -19,7 +19,7 @@ pub const NOSCRIPT: Flags = 1 << 9;
 pub const ENDS_MULTI: Flags = 1 << 10;
 /// The command is refused unless it is serial.
 pub(super) const SERIAL_ONLY: Flags = 1 << 11;
-/// The command takes several requests, and holds the turns of its keys meanwhile.
+/// The command takes several requests, and holds the locks of its keys meanwhile.
 pub(crate) const ISOLATED: Flags = 1 << 12;
 /// The command removes elements and returns them, so the node must recover an unknown outcome.
 pub(super) const POPS: Flags = 1 << 13;

@@ -33,8 +33,8 @@ impl Coordinator {
     ) -> Result<Option<NodeId>, StoreError> {
         let me = cx.options.me;
         let place = cx.view.owners(running.partition).position(|owner| owner == me);
-        let node = if let Some(hold) = running.hold() {
-            Some(hold.node)
+        let node = if let Some(lock_id) = running.lock_id() {
+            Some(lock_id.node)
         } else if cx.replica.is_replaying(running.partition)
             && running.unit.action.is_none()
             && !running.needs.prefers_first_owner(running.request.alike)
@@ -78,7 +78,7 @@ impl Coordinator {
         let mut request = running.request.clone();
         request.timeout_us = running.deadline_us.saturating_sub(cx.now.mono_us);
         // The command of a transaction or script goes to no other node, so its attempt may take all the time.
-        let attempts = if running.hold().is_some() { 1 } else { 3 };
+        let attempts = if running.lock_id().is_some() { 1 } else { 3 };
         // A removal is correct at any coordinator, so even a short timeout leaves it time for another one.
         let share = if attempts > 1 && running.needs.is_plain_removal() { 2 } else { 1 };
         let mut wait_us = RETRY_US.max(request.timeout_us / attempts);
@@ -129,7 +129,7 @@ impl Coordinator {
         // A silent owner may have applied the request. One that has refused it has not.
         running.request.fresh &= !silent && running.is_waited_for(cx);
         // The command of a transaction or script is sent once, and only to the node that granted its lock.
-        if running.hold().is_some() {
+        if running.lock_id().is_some() {
             let (node, mutation) = (cx.view.name_of(to).to_string(), !running.needs.is_read());
             return self.finish(cx, running, Err(RequestError::Disconnected { node, mutation }));
         }
@@ -231,7 +231,7 @@ impl Coordinator {
                 && running.remaining_us(cx) >= 2 * RETRY_US;
         // The last node of the circle gives a better reason than this node could.
         let again = again && (!is_outsider(cx, running.partition) || has_untried_node(cx, &running));
-        if again && running.hold().is_none() && cx.now.mono_us < running.deadline_us {
+        if again && running.lock_id().is_none() && cx.now.mono_us < running.deadline_us {
             let unknown = response.result.is_err_and(|error| error.outcome() == Outcome::Unknown);
             return self.forward_on(cx, running, unknown);
         }

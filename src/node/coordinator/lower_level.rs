@@ -153,7 +153,7 @@ impl Coordinator {
         running.stage = Stage::Starting;
         // An owner that has refused the higher level can serve the lower one. An unresponsive owner would only delay
         // the request further.
-        let is_routed = running.hold().is_some()
+        let is_routed = running.lock_id().is_some()
             || is_outsider(cx, running.partition)
             || running.unanswered_forward.is_none() && !cx.view.is_owner(running.partition, cx.options.me);
         if is_routed && let Some(to) = self.route(cx, &running, &NodeSet::default())? {

@@ -68,7 +68,7 @@ use level_counts::LevelCounts;
 use peer_latency::PeerLatency;
 use request::{InFlightRequest, Stage};
 use unit::deferral::Deferral;
-pub(crate) use unit::lock::LEASE_US;
+pub(crate) use unit::lock::LOCK_TIMEOUT_US;
 use unit::lock::UnitLocks;
 pub(crate) use unit::steps::is_declined;
 use write::provisional::ProvisionalWrites;

@@ -117,7 +117,7 @@ impl Leader {
         let may_vote = |node: &NodeId| peers.may_vote(cx, self.partition, *node);
         let possible: Vec<Ack> = owners.clone().filter(may_vote).map(|node| ack(cx, node)).collect();
         if let Some(needed) = command.unmet_level(cx, &possible) {
-            // A unit whose commit is refused must not block the partition until its lease ends.
+            // A unit whose commit is refused must not block the partition until its lock times out.
             if let Stage::Unit(unit) = &mut self.stage
                 && unit.is_continued_by(&command)
             {
@@ -130,7 +130,7 @@ impl Leader {
         match &mut self.stage {
             Stage::Unit(unit) if unit.is_continued_by(&command) => unit.steps.push_back(command),
             _ if command.continues_unit() => {
-                // The driver has given up on its `Begin`, which would block the partition until its lease ends.
+                // The driver has given up on its `Begin`, which would block the partition until its lock times out.
                 self.fail_queued(cx, |queued| queued.unit() == command.unit(), &unit_lost());
                 command.fail(cx, unit_lost());
             }

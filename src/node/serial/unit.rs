@@ -13,7 +13,7 @@ use crate::data::context::Interval;
 use crate::data::id::Incarnation;
 use crate::data::op::RequestError;
 use crate::data::terms::{UnitAction, UnitStep, Watch};
-use crate::node::coordinator::LEASE_US;
+use crate::node::coordinator::LOCK_TIMEOUT_US;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Replica;
 use crate::storage::StoreError;
@@ -34,7 +34,7 @@ impl Unit {
     }
 
     pub fn ends_us(&self) -> u64 {
-        self.deadline_us.min(self.active_us + LEASE_US)
+        self.deadline_us.min(self.active_us + LOCK_TIMEOUT_US)
     }
 }
 

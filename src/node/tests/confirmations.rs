@@ -7,22 +7,26 @@ use crate::data::terms::Terms;
 use crate::node::coordinator::is_declined;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::RequestTicket;
-use crate::wire::unit::{Action, Claim, Envelope, Hold, Place};
+use crate::wire::unit::{Action, Claim, Envelope, LockId, Place};
 
 impl Cluster {
-    /// Takes the turn of `k` at its first owner, for a unit that `driver` runs.
-    fn lock_and_confirm(&mut self, driver: usize) -> Hold {
+    /// Takes the lock of `k` at its first owner, for a unit that `driver` runs.
+    fn lock_and_confirm(&mut self, driver: usize) -> LockId {
         let lock = Action::LockAndConfirm { unit: 7, claim: Claim::Firm, waited_us: 0, wait_us: 150_000 };
         assert_eq!(self.run(driver, "k", lock.into_op()), Reply::Bool(true));
-        Hold { unit: 7, node: self.nodes[0].0 }
+        LockId { unit: 7, node: self.nodes[0].0 }
     }
 
     /// Sends numbered steps without waiting, and returns their results.
-    fn run_steps(&mut self, driver: usize, hold: Hold, steps: Vec<(u32, Op)>) -> Vec<Result<Reply, RequestError>> {
+    fn run_steps(&mut self, driver: usize, lock_id: LockId, steps: Vec<(u32, Op)>) -> Vec<Result<Reply, RequestError>> {
         let mut tickets = Vec::new();
         for (number, op) in steps {
-            let action =
-                Action::Step { hold, place: Place { number, is_first: number == 0 }, is_last: false, is_timed: false };
+            let action = Action::Step {
+                lock_id,
+                place: Place { number, is_first: number == 0 },
+                is_last: false,
+                is_timed: false,
+            };
             let request = self.request("k", Envelope { action, op }.into_op(), Consistency::default());
             tickets.push(self.submit(driver, request, Terms::default()));
         }
@@ -40,8 +44,8 @@ fn a_transaction_takes_three_round_trips_and_two_at_the_first_owner() {
         let mut cluster = Cluster::distant();
         let (began_us, at_ms) = (cluster.now.mono_us, Some(cluster.now.wall_ms + 60_000));
         let expire = Op::SetDeadline { at_ms, condition: DeadlineCondition::Always };
-        let hold = cluster.lock_and_confirm(driver);
-        let results = cluster.run_steps(driver, hold, (0..).zip([put("a"), append("b"), expire, Op::Get]).collect());
+        let lock_id = cluster.lock_and_confirm(driver);
+        let results = cluster.run_steps(driver, lock_id, (0..).zip([put("a"), append("b"), expire, Op::Get]).collect());
         assert_eq!(results, [Reply::Bool(true), Reply::Integer(2), Reply::Bool(true), text("ab")].map(Ok));
         assert_eq!((cluster.now.mono_us - began_us) / ROUND_TRIP_US, round_trips);
     }
@@ -50,8 +54,9 @@ fn a_transaction_takes_three_round_trips_and_two_at_the_first_owner() {
 #[test]
 fn a_step_that_overtakes_another_is_declined_with_all_later_ones() {
     let mut cluster = Cluster::new();
-    let hold = cluster.lock_and_confirm(1);
-    let results = cluster.run_steps(1, hold, vec![(0, put("a")), (2, append("c")), (1, append("b")), (3, append("d"))]);
+    let lock_id = cluster.lock_and_confirm(1);
+    let results =
+        cluster.run_steps(1, lock_id, vec![(0, put("a")), (2, append("c")), (1, append("b")), (3, append("d"))]);
     assert!(results[0].is_ok() && results[1..].iter().all(|it| it.as_ref().is_err_and(is_declined)), "{results:?}");
     assert_eq!(cluster.run(2, "k", Op::Get), text("a"));
 }
@@ -63,9 +68,9 @@ fn an_owner_that_has_missed_a_write_reads_the_others() {
     cluster.cut.insert((1, 0));
     cluster.run(1, "k", put("missed"));
     cluster.cut.clear();
-    let hold = cluster.lock_and_confirm(0);
-    assert!(cluster.run_steps(0, hold, vec![(0, Op::Get)])[0].as_ref().is_err_and(is_declined));
-    assert_eq!(cluster.run(0, "k", Envelope { action: Action::Run(hold), op: Op::Get }.into_op()), text("missed"));
+    let lock_id = cluster.lock_and_confirm(0);
+    assert!(cluster.run_steps(0, lock_id, vec![(0, Op::Get)])[0].as_ref().is_err_and(is_declined));
+    assert_eq!(cluster.run(0, "k", Envelope { action: Action::Run(lock_id), op: Op::Get }.into_op()), text("missed"));
 }
 
 #[test]
@@ -77,8 +82,8 @@ fn a_removal_that_finds_nothing_still_reaches_the_owners_that_have_the_value() {
     let alone = cluster.request("k", Op::Delete, Consistency::ONE);
     cluster.call(0, alone, Terms::default()).0.result.unwrap();
     cluster.cut.clear();
-    let hold = cluster.lock_and_confirm(0);
-    cluster.run(0, "k", Envelope { action: Action::Run(hold), op: Op::Delete }.into_op());
+    let lock_id = cluster.lock_and_confirm(0);
+    cluster.run(0, "k", Envelope { action: Action::Run(lock_id), op: Op::Delete }.into_op());
     cluster.isolate(Some(0));
     assert_eq!(cluster.run(1, "k", Op::Get), Reply::Value(None));
 }
@@ -89,24 +94,24 @@ impl Cluster {
         self.submit(0, request, Terms::default())
     }
 
-    /// Lets four units ask for the turn of `k` at its first owner.
-    fn ask_for_turns(&mut self) -> [(Hold, RequestTicket); 4] {
+    /// Lets four units ask for the lock of `k` at its first owner.
+    fn ask_for_locks(&mut self) -> [(LockId, RequestTicket); 4] {
         [1, 2, 3, 4].map(|unit| {
             let lock = Action::LockAndConfirm { unit, claim: Claim::Firm, waited_us: 0, wait_us: 150_000 };
-            (Hold { unit, node: self.nodes[0].0 }, self.submit_action(lock, Op::Exists))
+            (LockId { unit, node: self.nodes[0].0 }, self.submit_action(lock, Op::Exists))
         })
     }
 
     /// Runs the deferred `writes` of a script that has its key, releases the key, and starts to settle them.
-    fn defer_all(&mut self, hold: Hold, writes: Vec<Op>) -> RequestTicket {
+    fn defer_all(&mut self, lock_id: LockId, writes: Vec<Op>) -> RequestTicket {
         let count = writes.len() as u32;
         for op in writes {
-            let ticket = self.submit_action(Action::Defer(hold), op);
+            let ticket = self.submit_action(Action::Defer(lock_id), op);
             let response = self.answer(ticket).0;
             assert!(response.result.is_ok() && response.receipt.acks.is_empty(), "{response:?}");
         }
-        self.submit_action(Action::End(hold), Op::Exists);
-        self.submit_action(Action::Settle { hold, writes: count }, Op::Exists)
+        self.submit_action(Action::End(lock_id), Op::Exists);
+        self.submit_action(Action::Settle { lock_id, writes: count }, Op::Exists)
     }
 }
 
@@ -114,9 +119,9 @@ impl Cluster {
 fn the_scripts_on_a_busy_key_share_two_round_trips() {
     let mut cluster = Cluster::distant();
     let began_us = cluster.now.mono_us;
-    let settlements = cluster.ask_for_turns().map(|(hold, lock)| {
+    let settlements = cluster.ask_for_locks().map(|(lock_id, lock)| {
         assert_eq!(cluster.answer(lock).0.result, Ok(Reply::Bool(true)));
-        cluster.defer_all(hold, vec![append("a"), append("b"), append("c")])
+        cluster.defer_all(lock_id, vec![append("a"), append("b"), append("c")])
     });
     for settlement in settlements {
         let response = cluster.answer(settlement).0;
@@ -130,11 +135,11 @@ fn the_scripts_on_a_busy_key_share_two_round_trips() {
 fn the_transactions_on_a_busy_key_share_two_round_trips() {
     let mut cluster = Cluster::distant();
     let began_us = cluster.now.mono_us;
-    let steps = cluster.ask_for_turns().map(|(hold, lock)| {
+    let steps = cluster.ask_for_locks().map(|(lock_id, lock)| {
         assert_eq!(cluster.answer(lock).0.result, Ok(Reply::Bool(true)));
         [(0, "a"), (1, "b")].map(|(number, value)| {
             let step = Action::Step {
-                hold,
+                lock_id,
                 place: Place { number, is_first: number == 0 },
                 is_last: number == 1,
                 is_timed: false,
@@ -155,8 +160,8 @@ fn a_prepared_script_takes_one_round_trip_unless_its_confirmation_has_grown_old(
         cluster.submit_action(Action::Prepare { unit: 7 }, Op::Exists);
         (0..pause_ms).for_each(|_| cluster.tick(1));
         let began_us = cluster.now.mono_us;
-        let hold = cluster.lock_and_confirm(0);
-        let settlement = cluster.defer_all(hold, vec![append("a"), append("b")]);
+        let lock_id = cluster.lock_and_confirm(0);
+        let settlement = cluster.defer_all(lock_id, vec![append("a"), append("b")]);
         assert!(cluster.answer(settlement).0.result.is_ok());
         assert_eq!((cluster.now.mono_us - began_us) / ROUND_TRIP_US, round_trips);
     }
@@ -166,10 +171,10 @@ fn a_prepared_script_takes_one_round_trip_unless_its_confirmation_has_grown_old(
 fn a_settlement_fails_if_a_deferred_write_reaches_too_few_owners() {
     for planted in [InjectedBug::None, InjectedBug::DeferredWritesUnawaited] {
         let mut cluster = Cluster::distant_with_bug(planted);
-        let hold = cluster.lock_and_confirm(0);
-        cluster.run(0, "k", Envelope { action: Action::Run(hold), op: Op::Get }.into_op());
+        let lock_id = cluster.lock_and_confirm(0);
+        cluster.run(0, "k", Envelope { action: Action::Run(lock_id), op: Op::Get }.into_op());
         cluster.cut.extend([(0, 1), (0, 2)]);
-        let settlement = cluster.defer_all(hold, vec![put("a")]);
+        let settlement = cluster.defer_all(lock_id, vec![put("a")]);
         assert_eq!(cluster.answer(settlement).0.result.is_err(), planted == InjectedBug::None);
     }
 }
@@ -177,8 +182,8 @@ fn a_settlement_fails_if_a_deferred_write_reaches_too_few_owners() {
 #[test]
 fn a_settlement_fails_at_an_owner_that_has_restarted() {
     let mut cluster = Cluster::new();
-    let hold = Hold { unit: 7, node: cluster.nodes[0].0 };
-    let settlement = cluster.submit_action(Action::Settle { hold, writes: 1 }, Op::Exists);
+    let lock_id = LockId { unit: 7, node: cluster.nodes[0].0 };
+    let settlement = cluster.submit_action(Action::Settle { lock_id, writes: 1 }, Op::Exists);
     assert!(matches!(cluster.answer(settlement).0.result, Err(RequestError::Disconnected { mutation: true, .. })));
 }
 

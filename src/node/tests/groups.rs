@@ -8,15 +8,15 @@ use crate::data::terms::Terms;
 use crate::node::coordinator::is_declined;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{RequestTicket, ShardOptions};
-use crate::wire::unit::{Action, Claim, Envelope, Hold, Place};
+use crate::wire::unit::{Action, Claim, Envelope, LockId, Place};
 
 fn append() -> Op {
     Op::Append { value: "x".into() }
 }
 
 impl Cluster {
-    fn hold(&self, unit: u64) -> Hold {
-        Hold { unit, node: self.nodes[0].0 }
+    fn lock_id(&self, unit: u64) -> LockId {
+        LockId { unit, node: self.nodes[0].0 }
     }
 
     /// Sends an action from `driver` without letting time pass.
@@ -30,20 +30,20 @@ impl Cluster {
 
     /// Sends a whole transaction, and returns the tickets of its `Take`s and then of its commands.
     fn open(&mut self, driver: usize, unit: u64, keys: &[&str], commands: Vec<(&str, Op)>) -> Vec<RequestTicket> {
-        let (hold, count) = (self.hold(unit), keys.len() + commands.len());
+        let (lock_id, count) = (self.lock_id(unit), keys.len() + commands.len());
         let place = |number: usize| Place { number: number as u32, is_first: number == 0 };
         let mut tickets = Vec::new();
         for key in keys {
             tickets.push(self.act(
                 driver,
                 key,
-                Action::Take { hold, place: place(tickets.len()), waited_us: 0 },
+                Action::Take { lock_id, place: place(tickets.len()), waited_us: 0 },
                 Op::Exists,
             ));
         }
         for (key, op) in commands {
             let (place, is_last) = (place(tickets.len()), tickets.len() + 1 == count);
-            tickets.push(self.act(driver, key, Action::Step { hold, place, is_last, is_timed: true }, op));
+            tickets.push(self.act(driver, key, Action::Step { lock_id, place, is_last, is_timed: true }, op));
         }
         tickets
     }
@@ -111,7 +111,7 @@ fn a_ttl_counts_from_the_end_of_the_wait_for_the_keys() {
     let set = Op::Set { value: "v".into(), expiry: SetExpiry::At(at_ms), condition: Condition::Absent, old: false };
     let tickets = cluster.open(1, 7, &["k"], vec![("k", set), ("k", append()), ("k", Op::Deadline)]);
     cluster.tick(120);
-    cluster.act(0, "k", Action::End(cluster.hold(5)), Op::Exists);
+    cluster.act(0, "k", Action::End(cluster.lock_id(5)), Op::Exists);
     // The driver subtracts its own time of sending from the reply.
     assert_eq!(cluster.results(tickets)[2..], [Ok(Reply::Integer(2)), Ok(Reply::Deadline(Some(Some(at_ms))))]);
     assert_eq!(cluster.run(2, "k", Op::Deadline), Reply::Deadline(Some(Some(at_ms + 120))));
@@ -125,7 +125,7 @@ fn a_transaction_does_not_begin_just_before_the_expiry_of_a_key_that_it_took_ear
     cluster.lock_firmly(5, "k").unwrap();
     let tickets = cluster.open(1, 7, &["a", "k"], vec![("a", Op::Get)]);
     cluster.tick(100);
-    cluster.act(0, "k", Action::End(cluster.hold(5)), Op::Exists);
+    cluster.act(0, "k", Action::End(cluster.lock_id(5)), Op::Exists);
     assert_eq!(cluster.results(tickets)[2], Ok(Reply::Value(None)));
 }
 
@@ -137,7 +137,7 @@ fn waiting_transactions_leave_room_for_their_own_commands_and_for_other_keys() {
     cluster.lock_firmly(99, "k").unwrap();
     let waiting: Vec<_> = (1..=10).map(|unit| cluster.open(1, unit, &["k"], vec![("k", append()); 5])).collect();
     assert_eq!(cluster.run(0, "a", put("v")), Reply::Bool(true));
-    cluster.act(0, "k", Action::End(cluster.hold(99)), Op::Exists);
+    cluster.act(0, "k", Action::End(cluster.lock_id(99)), Op::Exists);
     let successes = |tickets| cluster.results(tickets).into_iter().filter(Result::is_ok).count();
     assert_eq!(waiting.into_iter().map(successes).collect::<Vec<_>>(), [6, 6, 0, 0, 0, 0, 0, 0, 0, 0]);
 }

@@ -5,7 +5,7 @@ use crate::data::consistency::Consistency;
 use crate::data::op::{Condition, Op, Reply, SetExpiry};
 use crate::data::terms::{Terms, TermsError};
 use crate::data::token::SessionToken;
-use crate::wire::unit::{Action, Envelope, Hold};
+use crate::wire::unit::{Action, Envelope, LockId};
 
 struct Session {
     cluster: Cluster,
@@ -142,7 +142,7 @@ fn a_transaction_follows_the_session() {
     let mut session = Session::on(Cluster::new());
     session.run_alone(2, put("mine"));
     session.run(1, Action::Begin { unit: 7 }.into_op());
-    let action = Action::Run(Hold { unit: 7, node: session.cluster.nodes[0].0 });
+    let action = Action::Run(LockId { unit: 7, node: session.cluster.nodes[0].0 });
     assert_eq!(session.run(1, Envelope { action, op: Op::Get }.into_op()), text("mine"));
 }
 

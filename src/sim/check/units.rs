@@ -11,11 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Reply, Request, Response};
-use crate::wire::unit::Hold;
+use crate::wire::unit::LockId;
 
 #[derive(Debug)]
 struct Command {
-    hold: Option<Hold>,
+    lock_id: Option<LockId>,
     is_read: bool,
     begun_us: u64,
     ended_us: u64,
@@ -34,8 +34,8 @@ pub(crate) struct Isolation {
 }
 
 impl Isolation {
-    pub fn begin(&mut self, ticket: u64, request: &Request, hold: Option<Hold>, now_us: u64) {
-        let command = Command { hold, is_read: request.op.is_read(), begun_us: now_us, ended_us: now_us };
+    pub fn begin(&mut self, ticket: u64, request: &Request, lock_id: Option<LockId>, now_us: u64) {
+        let command = Command { lock_id, is_read: request.op.is_read(), begun_us: now_us, ended_us: now_us };
         self.running.insert(ticket, (request.key.clone(), command));
     }
 
@@ -43,16 +43,16 @@ impl Isolation {
     pub fn ask(&mut self, unit: u64) {
         if self.unanswered.remove(&unit) {
             let is_discarded =
-                |command: &Command| command.is_read && command.hold.is_some_and(|hold| hold.unit == unit);
+                |command: &Command| command.is_read && command.lock_id.is_some_and(|lock_id| lock_id.unit == unit);
             self.done.values_mut().for_each(|done| done.retain(|command| !is_discarded(command)));
         }
     }
 
-    /// Records a request for the turn of `key` that the unit's commands follow without waiting for its reply.
-    pub fn take(&mut self, ticket: u64, key: Key, hold: Hold) {
-        self.ask(hold.unit);
-        self.granted_us.insert((hold.unit, key.clone()), None);
-        self.taking.insert(ticket, (hold.unit, key));
+    /// Records a request for the lock of `key` that the unit's commands follow without waiting for its reply.
+    pub fn take(&mut self, ticket: u64, key: Key, lock_id: LockId) {
+        self.ask(lock_id.unit);
+        self.granted_us.insert((lock_id.unit, key.clone()), None);
+        self.taking.insert(ticket, (lock_id.unit, key));
     }
 
     pub fn end(&mut self, ticket: u64, response: &Response, now_us: u64) -> Result<(), String> {
@@ -65,17 +65,18 @@ impl Isolation {
             return Ok(());
         };
         let (command, coordinator) = (Command { ended_us: now_us, ..command }, response.receipt.coordinator);
-        if command.hold.is_some_and(|hold| Some(hold.node) != coordinator) {
+        if command.lock_id.is_some_and(|lock_id| Some(lock_id.node) != coordinator) {
             return Err(format!("{command:?} on {key:?} ran at {coordinator:?}"));
         }
         let done = self.done.entry((coordinator, key.clone())).or_default();
-        if let Some((hold, first)) = command.hold.zip(done.iter().find(|other| other.hold == command.hold)) {
+        if let Some((lock_id, first)) = command.lock_id.zip(done.iter().find(|other| other.lock_id == command.lock_id))
+        {
             // A command that follows a `Take` is sent before its unit has the key.
             let granted_us =
-                self.granted_us.get(&(hold.unit, key.clone())).map_or(0, |at| at.unwrap_or(first.ended_us));
+                self.granted_us.get(&(lock_id.unit, key.clone())).map_or(0, |at| at.unwrap_or(first.ended_us));
             let held_us = first.begun_us.max(granted_us);
             let is_between = |it: &&Command| it.begun_us > held_us && it.ended_us < command.begun_us;
-            if let Some(other) = done.iter().filter(|other| other.hold != command.hold).find(is_between) {
+            if let Some(other) = done.iter().filter(|other| other.lock_id != command.lock_id).find(is_between) {
                 return Err(format!("{other:?} on {key:?} ran between {first:?} and {command:?}"));
             }
         }

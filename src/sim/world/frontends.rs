@@ -97,10 +97,10 @@ impl World {
         let (key, now_us) = (request.key.clone(), self.now_us);
         match Decoded::open(&request.op).ok().and_then(|(_, action)| action).as_deref() {
             None => self.frontends.isolation.begin(ticket, &request, None, now_us),
-            Some(Action::Run(hold) | Action::Defer(hold) | Action::Step { hold, .. }) => {
-                self.frontends.isolation.begin(ticket, &request, Some(*hold), now_us)
+            Some(Action::Run(lock_id) | Action::Defer(lock_id) | Action::Step { lock_id, .. }) => {
+                self.frontends.isolation.begin(ticket, &request, Some(*lock_id), now_us)
             }
-            Some(Action::Take { hold, .. }) => self.frontends.isolation.take(ticket, key, *hold),
+            Some(Action::Take { lock_id, .. }) => self.frontends.isolation.take(ticket, key, *lock_id),
             Some(Action::Lock { unit, .. } | Action::LockAndConfirm { unit, .. }) => {
                 self.frontends.isolation.ask(*unit)
             }

@@ -20,7 +20,7 @@ impl Envelope {
 
     /// Encodes this envelope inside an [`Op`], so that it can be sent as an ordinary request.
     pub fn into_op(self) -> Op {
-        let payload = [&[u8::from(self.action.hold().is_some())][..], &codec::encode(&self)[..]].concat();
+        let payload = [&[u8::from(self.action.lock_id().is_some())][..], &codec::encode(&self)[..]].concat();
         Extended { tag: Tag::TRANSACTION, access: self.access(), payload: &payload }.into_op()
     }
 
@@ -35,7 +35,7 @@ impl Envelope {
         let (&continues, encoded) = extended.payload.split_first().ok_or(RequestError::BadContext)?;
         let envelope: Self = codec::decode(encoded, encoded.len()).map_err(|_| RequestError::BadContext)?;
         let is_valid = envelope.access() == extended.access
-            && continues == u8::from(envelope.action.hold().is_some())
+            && continues == u8::from(envelope.action.lock_id().is_some())
             && !Self::is_in(&envelope.op)
             && (envelope.action.is_command() || envelope.op == Op::Exists);
         if is_valid { Ok(Some(envelope)) } else { Err(RequestError::BadContext) }
@@ -54,14 +54,14 @@ impl Envelope {
 mod tests {
     use super::*;
     use crate::data::id::NodeId;
-    use crate::wire::unit::{Action, Claim, Hold, Place};
+    use crate::wire::unit::{Action, Claim, LockId, Place};
 
-    const HOLD: Hold = Hold { unit: 7, node: NodeId(9) };
+    const LOCK_ID: LockId = LockId { unit: 7, node: NodeId(9) };
 
     #[test]
     fn an_envelope_round_trips_and_is_classified_like_its_operation() {
         for op in [Op::Get, Op::Delete, Op::Append { value: "x".into() }] {
-            let envelope = Envelope { action: Action::Run(HOLD), op: op.clone() };
+            let envelope = Envelope { action: Action::Run(LOCK_ID), op: op.clone() };
             let carrier = envelope.clone().into_op();
             assert_eq!((carrier.is_read(), carrier.only_removes()), (op.is_read(), op.only_removes()));
             assert!(Envelope::continues_unit(&carrier));
@@ -73,14 +73,14 @@ mod tests {
 
     #[test]
     fn an_invalid_envelope_is_refused() {
-        let delete = Envelope { action: Action::Run(HOLD), op: Op::Delete }.into_op();
+        let delete = Envelope { action: Action::Run(LOCK_ID), op: Op::Delete }.into_op();
         let extended = Extended::of(&delete).expect("an extended operation");
         for op in [
             Extended { access: Access::Read, ..extended }.into_op(),
             Extended { payload: &extended.payload[..3], ..extended }.into_op(),
             Extended { payload: &[], ..extended }.into_op(),
-            Envelope { action: Action::Run(HOLD), op: delete.clone() }.into_op(),
-            Envelope { action: Action::End(HOLD), op: Op::Delete }.into_op(),
+            Envelope { action: Action::Run(LOCK_ID), op: delete.clone() }.into_op(),
+            Envelope { action: Action::End(LOCK_ID), op: Op::Delete }.into_op(),
         ] {
             assert_eq!(Envelope::open(&op), Err(RequestError::BadContext));
         }
@@ -92,23 +92,23 @@ mod tests {
         let with_id = |tag: u8, rest: &[u8]| [&[tag][..], &id[..], rest].concat();
         for (action, bytes) in [
             (Action::Begin { unit: 7 }, vec![0, 7]),
-            (Action::Run(HOLD), vec![1, 7, 9]),
-            (Action::Renew(HOLD), vec![2, 7, 9]),
-            (Action::End(HOLD), vec![3, 7, 9]),
+            (Action::Run(LOCK_ID), vec![1, 7, 9]),
+            (Action::Renew(LOCK_ID), vec![2, 7, 9]),
+            (Action::End(LOCK_ID), vec![3, 7, 9]),
             (Action::StoreScript { id, source: "s".into() }, with_id(4, b"\x01s")),
             (Action::FetchScript { id }, with_id(5, b"")),
             (Action::FlushScripts, vec![6]),
             (Action::Lock { unit: 7, claim: Claim::Running, waited_us: 3, wait_us: 4 }, vec![7, 7, 2, 3, 4]),
-            (Action::Blocked { hold: HOLD, by: 5 }, vec![8, 7, 9, 5]),
+            (Action::Blocked { lock_id: LOCK_ID, by: 5 }, vec![8, 7, 9, 5]),
             (Action::Visit { wait_us: 4 }, vec![9, 4]),
-            (Action::Context { node: HOLD.node }, vec![10, 9]),
-            (Action::Changed { node: HOLD.node, since: "s".into() }, vec![11, 9, 1, b's']),
+            (Action::Context { node: LOCK_ID.node }, vec![10, 9]),
+            (Action::Changed { node: LOCK_ID.node, since: "s".into() }, vec![11, 9, 1, b's']),
             (Action::LockAndConfirm { unit: 7, claim: Claim::Firm, waited_us: 3, wait_us: 4 }, vec![12, 7, 1, 3, 4]),
-            (Action::Step { hold: HOLD, place, is_last: false, is_timed: true }, vec![13, 7, 9, 3, 1, 0, 1]),
-            (Action::Defer(HOLD), vec![14, 7, 9]),
-            (Action::Settle { hold: HOLD, writes: 3 }, vec![15, 7, 9, 3]),
+            (Action::Step { lock_id: LOCK_ID, place, is_last: false, is_timed: true }, vec![13, 7, 9, 3, 1, 0, 1]),
+            (Action::Defer(LOCK_ID), vec![14, 7, 9]),
+            (Action::Settle { lock_id: LOCK_ID, writes: 3 }, vec![15, 7, 9, 3]),
             (Action::Prepare { unit: 7 }, vec![16, 7]),
-            (Action::Take { hold: HOLD, place, waited_us: 4 }, vec![17, 7, 9, 3, 1, 4]),
+            (Action::Take { lock_id: LOCK_ID, place, waited_us: 4 }, vec![17, 7, 9, 3, 1, 4]),
         ] {
             assert_eq!(codec::encode(&action)[1..], bytes[..], "{action:?}");
         }

@@ -1,6 +1,6 @@
 //! Decides the isolation of a transaction, and runs its commands.
 
-use super::lease::has_multi_key_units;
+use super::locks::has_multi_key_units;
 use super::order::{self, CANNOT_OPT_OUT, Leeway, Order, common_slot, cross_slot, has_policy};
 use super::runner::{HeldMessage, Isolation, Runner};
 use super::serial::SerialScope;
@@ -18,7 +18,7 @@ use crate::data::id::Namespace;
 use crate::data::op::Key;
 use crate::host::clock::mono_us;
 
-/// A transaction on several keys takes no turns if it has more keys or more commands than this. Clients load data with such
+/// A transaction on several keys takes no locks if it has more keys or more commands than this. Clients load data with such
 /// transactions, and other commands on their keys would time out.
 const ISOLATED_MAX: usize = 256;
 /// A reply of at most this size is kept even if the transaction's reply is over its size limit.
@@ -30,8 +30,8 @@ const PLAIN_WATCH: &str = "ERR a serial transaction needs a serial WATCH: put TW
 
 /// A transaction that is ready to run.
 pub(super) struct Exec {
-    /// The keys whose turns the transaction takes first.
-    turns: Vec<Key>,
+    /// The keys whose locks the transaction takes first.
+    locked_keys: Vec<Key>,
     watches: Vec<PlainWatch>,
     booking: Option<Booking>,
     scope: Option<SerialScope>,
@@ -58,9 +58,9 @@ impl Exec {
         keys.sort_unstable();
         keys.dedup();
         let order = decide_order(&steps, &keys, &watched, &guarantees, backend)?;
-        let turns = match order {
+        let locked_keys = match order {
             Order::Serial => Vec::new(),
-            _ if keys.len() == 1 || can_hold_all(&steps, &keys, backend) => keys.clone(),
+            _ if keys.len() == 1 || can_lock_all(&steps, &keys, backend) => keys.clone(),
             _ => watched.plain.iter().map(|watch| watch.key.clone()).collect(),
         };
         let Watched { serial, plain, booking } = watched;
@@ -68,7 +68,7 @@ impl Exec {
             serial.first().map(|watch| &watch.key).or(keys.first().filter(|_| order == Order::Serial)).cloned();
         let scope = anchor.map(|key| SerialScope { key, watches: serial, session: guarantees.session });
         let mut exec = Self {
-            turns,
+            locked_keys,
             watches: plain,
             booking,
             scope,
@@ -104,18 +104,19 @@ impl Exec {
 }
 
 /// Returns true if a transaction on several keys is short enough to hold them all.
-fn can_hold_all<B: Backend>(steps: &[Step], keys: &[Key], backend: &B) -> bool {
+fn can_lock_all<B: Backend>(steps: &[Step], keys: &[Key], backend: &B) -> bool {
     let scans = steps.iter().any(|step| matches!(step.work, Work::Scan(..)));
     has_multi_key_units(backend) && steps.len().max(keys.len()) <= ISOLATED_MAX && !scans
 }
 
 /// Returns the keys whose turns a transaction on several keys gives up after a failure, rather than stop halfway. These are the
 /// keys on which no write depends on an earlier read. `watches` is sorted.
-fn dispensable(turns: &[Key], watches: &[PlainWatch], steps: &[(usize, Step)]) -> Vec<Key> {
-    if turns.len() == 1 || steps.iter().any(|(_, step)| matches!(step.work, Work::Script(_) | Work::Isolated(..))) {
+fn dispensable(locked_keys: &[Key], watches: &[PlainWatch], steps: &[(usize, Step)]) -> Vec<Key> {
+    if locked_keys.len() == 1 || steps.iter().any(|(_, step)| matches!(step.work, Work::Script(_) | Work::Isolated(..)))
+    {
         return Vec::new();
     }
-    turns.iter().filter(|key| watches.binary_search_by(|watch| watch.key.cmp(key)).is_err()).cloned().collect()
+    locked_keys.iter().filter(|key| watches.binary_search_by(|watch| watch.key.cmp(key)).is_err()).cloned().collect()
 }
 
 fn decide_order<B: Backend>(
@@ -153,15 +154,15 @@ impl<B: Backend> Runner<B> {
 
     /// Runs a transaction. The reply is null if a watched key has changed, and an error stands for the whole transaction.
     async fn try_exec(&mut self, exec: Exec) -> Answer {
-        let Exec { turns, watches, booking, scope, serial_steps, steps, terms, own, .. } = exec;
+        let Exec { locked_keys, watches, booking, scope, serial_steps, steps, terms, own, .. } = exec;
         let (mut replies, is_first) = (vec![Frame::Null; serial_steps.len() + steps.len()], serial_steps.is_empty());
-        let dispensable = dispensable(&turns, &watches, &steps);
+        let dispensable = dispensable(&locked_keys, &watches, &steps);
         let mut together = Together::new(steps);
         let (booked, began_us) = (booking.and_then(Booking::redeem).filter(|_| !watches.is_empty()), mono_us());
-        if !turns.is_empty() {
-            let mut lease = self.declare(turns.clone(), booked, terms);
-            lease.route.dispensable = dispensable.into();
-            let route = self.lease.insert(lease).route.clone();
+        if !locked_keys.is_empty() {
+            let mut locks = self.declare(locked_keys.clone(), booked, terms);
+            locks.route.dispensable = dispensable.into();
+            let route = self.locks.insert(locks).route.clone();
             if watches.is_empty() && scope.is_none() && Box::pin(self.open_together(&route, &mut together)).await? {
                 return self.steps(together, replies, is_first).await;
             }
@@ -169,7 +170,7 @@ impl<B: Backend> Runner<B> {
             self.check_client()?;
             if !watches.is_empty() {
                 let has_lost = self.has_changes(watches, terms, own).await?;
-                self.client.state.guarantees.losses().record(&turns, began_us, has_lost);
+                self.client.state.guarantees.losses().record(&locked_keys, began_us, has_lost);
                 if has_lost {
                     return Ok(Frame::NullArray);
                 }

@@ -3,7 +3,7 @@
 //! The node that receives a unit drives it, and sends its commands one by one, unless it passes a script to the owner
 //! of its keys (`remote`). `order` selects one of two isolations:
 //!
-//! - A `lease` locks each key at its first reachable owner. Nothing is rolled back, and no command is sent twice.
+//! - A default unit takes `locks` on its keys at their first reachable owners. Nothing is rolled back, and no command is sent twice.
 //! - A `serial` unit runs at the leader of its slot's partition, which applies all of its writes or none.
 //!
 //! A transaction, script or isolated command runs as a task of its own, so that a client that disconnects does not leave
@@ -11,7 +11,7 @@
 
 mod confinement;
 mod exec;
-mod lease;
+mod locks;
 mod opening;
 mod order;
 mod remote;
@@ -90,7 +90,7 @@ impl Unit {
             }
             (_, plan) => {
                 // The leader runs a slot's units one at a time. While they wait here instead, they use up neither their
-                // timeouts nor the script turns that the running one may need.
+                // timeouts nor the script threads that the running one may need.
                 let takes_slot = self.order == Order::Serial && !matches!(plan, Some(Plan::One(..)));
                 let slot = self.slot().filter(|_| takes_slot).map(u64::from);
                 let hashes = self.keys.iter().map(|key| hash64(&key.bytes)).chain(slot);
@@ -177,9 +177,9 @@ impl<B: Backend> Runner<B> {
 
     /// Runs one command, and adds the isolation that its transaction does not provide.
     async fn step(&mut self, step: Step) -> Answer {
-        let is_leased = self.lease.is_some();
+        let has_locks = self.locks.is_some();
         let isolation =
-            step.isolation().filter(|own| !self.is_serial() && (!is_leased || matches!(own, Isolation::Serial(_))));
+            step.isolation().filter(|own| !self.is_serial() && (!has_locks || matches!(own, Isolation::Serial(_))));
         let Step { mut work, terms, guarantees, keys, order, .. } = step;
         self.refresh(&mut work)?;
         let reply = match work {
@@ -196,7 +196,7 @@ impl<B: Backend> Runner<B> {
             Work::Cache(command) => Box::pin(self.server.scripts.run(command, &self.backend, terms)).await,
             Work::Watch => Box::pin(self.watch(keys, order == Order::Serial, terms, guarantees.own)).await,
         };
-        self.lease.take_if(|_| !is_leased);
+        self.locks.take_if(|_| !has_locks);
         reply
     }
 }

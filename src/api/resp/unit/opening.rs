@@ -1,8 +1,8 @@
-//! Takes the turns of a transaction in the same round as its first commands, so that a busy key is held only while they run.
+//! Takes the locks of a transaction in the same round as its first commands, so that a busy key is held only while they run.
 //!
 //! A first round finds the owner, which begins to confirm the keys. That round changes nothing, so it can move past a failed owner.
 
-use super::lease::LeaseRoute;
+use super::locks::LockRoute;
 use super::runner::Runner;
 use super::together::{GROUP_MAX, Together};
 use crate::api::backend::Backend;
@@ -12,18 +12,18 @@ use crate::host::clock::mono_us;
 use crate::node::coordinator::is_declined;
 
 impl<B: Backend> Runner<B> {
-    /// Returns true if the transaction has its turns and has begun. Otherwise it has neither changed nor taken any key.
+    /// Returns true if the transaction has its locks and has begun. Otherwise it has neither changed nor taken any key.
     pub(super) async fn open_together(
         &mut self,
-        lease: &LeaseRoute,
+        locks: &LockRoute,
         together: &mut Together,
     ) -> Result<bool, ErrorReply> {
         // The owner may change during a long wait, so each attempt looks for it again.
         while together.has_group()
-            && let Some(owner) = lease.prepare(&self.backend, GROUP_MAX).await?
+            && let Some(owner) = locks.prepare(&self.backend, GROUP_MAX).await?
         {
             self.check_client()?;
-            let mut requests = lease.assume(owner, |earlier| together.place(earlier));
+            let mut requests = locks.assume(owner, |earlier| together.place(earlier));
             let (takes, group, sent_us) = (requests.len(), self.next_group(together), mono_us());
             requests.extend(group.iter().zip(takes..).map(|(member, at)| member.enveloped(together.place(at))));
             let mut grants = self.submit_in_order(requests).await;
@@ -35,9 +35,9 @@ impl<B: Backend> Runner<B> {
             }
             // A longer wait for a later key needs reservations, which let other commands use the earlier keys meanwhile.
             let Ok(Reply::Integer(holder)) = grants[0].result else {
-                return Ok(lease.withdraw(None).map(|()| false)?);
+                return Ok(locks.withdraw(None).map(|()| false)?);
             };
-            lease.withdraw(Some(holder as u64))?;
+            locks.withdraw(Some(holder as u64))?;
         }
         Ok(false)
     }

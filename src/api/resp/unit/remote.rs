@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
-use super::lease::{KEYS_AT_ONCE, has_multi_key_units};
+use super::locks::{KEYS_AT_ONCE, has_multi_key_units};
 use super::order::common_slot;
 use super::runner::{Isolation, Runner};
 use super::script::Invocation;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::Semaphore;
 
-use super::lease::LeaseRoute;
+use super::locks::LockRoute;
 use super::order::has_policy;
 use super::serial::SerialRoute;
 use crate::api::backend::Backend;
@@ -29,7 +29,7 @@ const RETRY_WITHIN_US: u64 = 4_000_000;
 #[derive(Clone)]
 pub(super) enum Route {
     Direct,
-    Lease(LeaseRoute),
+    Locks(LockRoute),
     Serial(Arc<SerialRoute>),
 }
 
@@ -42,37 +42,40 @@ pub(super) struct Routed<B> {
 }
 
 impl<B: Backend> Routed<B> {
-    /// Submits a request under the turn of its key. If that fails and the turn is dispensable, the request goes to the next
+    /// Submits a request under the lock of its key. If that fails and the lock is dispensable, the request goes to the next
     /// owner with the same operation ID, like one outside a unit.
-    async fn submit_leased(&self, lease: &LeaseRoute, request: Request, hung_up: &Arc<HungUp>) -> Response {
-        if !lease.is_dispensable(&request.key) || has_policy(&self.sender.backend, &request.key) {
-            return self.attempt(lease, request, hung_up).await;
+    async fn submit_locked(&self, locks: &LockRoute, request: Request, hung_up: &Arc<HungUp>) -> Response {
+        if !locks.is_dispensable(&request.key) || has_policy(&self.sender.backend, &request.key) {
+            return self.attempt(locks, request, hung_up).await;
         }
         let sent_us = mono_us();
-        match self.attempt(lease, request.clone(), hung_up).await {
-            first if lease.hold(&request.key).is_some() => self.repeat(lease, request, first, sent_us, hung_up).await,
+        match self.attempt(locks, request.clone(), hung_up).await {
+            first if locks.lock_id(&request.key).is_some() => {
+                self.repeat(locks, request, first, sent_us, hung_up).await
+            }
             first => first,
         }
     }
 
-    async fn attempt(&self, lease: &LeaseRoute, mut request: Request, hung_up: &Arc<HungUp>) -> Response {
-        let action = match lease.action_for(&self.sender.backend, &request).await {
+    async fn attempt(&self, locks: &LockRoute, mut request: Request, hung_up: &Arc<HungUp>) -> Response {
+        let action = match locks.action_for(&self.sender.backend, &request).await {
             Ok(action) => action,
             Err(error) => return refused(error),
         };
-        let deferred = if let Some(Action::Defer(hold)) = action { Some((request.key.clone(), hold)) } else { None };
+        let deferred =
+            if let Some(Action::Defer(lock_id)) = action { Some((request.key.clone(), lock_id)) } else { None };
         if let Some(action) = action {
             request.op = Envelope { action, op: request.op }.into_op();
         }
         let (response, _) = self.sender.send(request, hung_up).await;
-        deferred.into_iter().for_each(|(key, hold)| lease.settlement().record(key, hold, &response));
+        deferred.into_iter().for_each(|(key, lock_id)| locks.settlement().record(key, lock_id, &response));
         response
     }
 
-    /// Gives up a dispensable turn and sends the request again, if the cluster has failed its `first` attempt.
+    /// Gives up a dispensable lock and sends the request again, if the cluster has failed its `first` attempt.
     pub async fn repeat(
         &self,
-        lease: &LeaseRoute,
+        locks: &LockRoute,
         request: Request,
         first: Response,
         sent_us: u64,
@@ -85,16 +88,16 @@ impl<B: Backend> Routed<B> {
         if is_in_doubt && mono_us() - sent_us > RETRY_WITHIN_US {
             return first;
         }
-        lease.forfeit(&self.sender.backend, &request.key);
+        locks.forfeit(&self.sender.backend, &request.key);
         let timeout_us = request.timeout_us.min(RETRY_WITHIN_US);
-        let second = self.attempt(lease, Request { fresh: false, timeout_us, ..request }, hung_up).await;
+        let second = self.attempt(locks, Request { fresh: false, timeout_us, ..request }, hung_up).await;
         if is_in_doubt && second.result.is_err() { first } else { second }
     }
 
     async fn submit_once(&self, request: Request, hung_up: &Arc<HungUp>) -> Response {
         match &self.route {
             Route::Direct => self.sender.send(request, hung_up).await.0,
-            Route::Lease(lease) => Box::pin(self.submit_leased(lease, request, hung_up)).await,
+            Route::Locks(locks) => Box::pin(self.submit_locked(locks, request, hung_up)).await,
             Route::Serial(unit) => Box::pin(unit.run(request, &self.sender.guarantees)).await,
         }
     }
@@ -107,7 +110,7 @@ impl<B: Backend> Routed<B> {
     }
 
     async fn submit_pop(&self, request: Request, source: Source, hung_up: &Arc<HungUp>) -> Response {
-        // A repeated pop is an ordinary request, which would wait for the turn that its own unit holds.
+        // A repeated pop is an ordinary request, which would wait for the lock that its own unit holds.
         let limit_us = if matches!(self.route, Route::Direct) { request.timeout_us } else { 0 };
         let until_us = mono_us().saturating_add(limit_us);
         let pop = match OpenPop::new(self.sender.clone(), request, source, &self.pops) {

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use super::lease::{Lease, Pace};
+use super::locks::{Locks, Pace};
 use super::route::{Route, Routed};
 use super::serial::{Ending, SerialScope, SerialUnit};
 use crate::api::backend::Backend;
@@ -26,14 +26,14 @@ use crate::host::locks::lock_anyway as lock;
 /// The means by which a unit keeps other commands out.
 #[derive(Clone)]
 pub(super) enum Isolation {
-    /// The turns of these distinct keys, and of those that the unit comes to use.
-    Lease(Vec<Key>),
+    /// The locks of these distinct keys, and of those that the unit comes to use.
+    Locks(Vec<Key>),
     Serial(SerialScope),
 }
 
 impl Isolation {
     pub fn of(keys: &[Key], is_serial: bool, guarantees: &Guarantees) -> Self {
-        let Some(key) = keys.first().filter(|_| is_serial) else { return Self::Lease(keys.to_vec()) };
+        let Some(key) = keys.first().filter(|_| is_serial) else { return Self::Locks(keys.to_vec()) };
         Self::Serial(SerialScope { key: key.clone(), watches: Vec::new(), session: guarantees.session.clone() })
     }
 }
@@ -55,10 +55,10 @@ pub(super) struct Runner<B> {
     pub budget: Budget,
     /// True if the unit is one ordinary command, which stops like any other when its client disconnects.
     is_one_command: bool,
-    pub lease: Option<Lease>,
-    /// The unit ID for which another node has had the keys of this script confirmed. The first lease takes it.
+    pub locks: Option<Locks>,
+    /// The unit ID for which another node has had the keys of this script confirmed. The first locks are taken under it.
     pub prepared_unit: Option<u64>,
-    /// The open serial unit. It may be inside a lease, but never waits for a turn, so the two cannot deadlock.
+    /// The open serial unit. It may run under `locks`, but never waits for one, so it cannot deadlock.
     pub serial: Option<SerialUnit>,
     pub held_messages: Vec<HeldMessage>,
     findings: Arc<Mutex<Findings>>,
@@ -84,7 +84,7 @@ impl<B: Backend> Runner<B> {
             client,
             budget,
             is_one_command,
-            lease: None,
+            locks: None,
             prepared_unit: None,
             serial: None,
             held_messages: Vec::new(),
@@ -109,9 +109,9 @@ impl<B: Backend> Runner<B> {
     }
 
     pub(super) fn routed(&self, guarantees: Guarantees) -> Routed<B> {
-        let route = match (&self.serial, &self.lease) {
+        let route = match (&self.serial, &self.locks) {
             (Some(unit), _) => Route::Serial(unit.route.clone()),
-            (None, Some(lease)) => Route::Lease(lease.route.clone()),
+            (None, Some(locks)) => Route::Locks(locks.route.clone()),
             (None, None) => Route::Direct,
         };
         let sender = Sender { backend: self.backend.clone(), guarantees, findings: self.findings.clone() };
@@ -147,10 +147,10 @@ impl<B: Backend> Runner<B> {
         }
         let mut routed = self.routed(guarantees);
         match (&mut routed.route, &plan) {
-            // A scan asks for the types of the keys that it finds, and needs none of their turns.
-            (Route::Lease(lease), Plan::Walk(_)) => lease.grows = false,
+            // A scan asks for the types of the keys that it finds, and needs none of their locks.
+            (Route::Locks(locks), Plan::Walk(_)) => locks.grows = false,
             // A command such as `LMOVE` removes data only after its copy is safe.
-            (Route::Lease(lease), Plan::Many(_)) => lease.pace = Pace::Replicated,
+            (Route::Locks(locks), Plan::Many(_)) => locks.pace = Pace::Replicated,
             _ => {}
         }
         let Outcome { answer, receipt, mutation } =
@@ -200,20 +200,20 @@ impl<B: Backend> Runner<B> {
         self.commit(reply).await
     }
 
-    pub(super) fn declare(&mut self, keys: Vec<Key>, booked: Option<Reservations>, terms: RequestOptions) -> Lease {
+    pub(super) fn declare(&mut self, keys: Vec<Key>, booked: Option<Reservations>, terms: RequestOptions) -> Locks {
         let unit = self.prepared_unit.take().unwrap_or_else(|| self.backend.random_u64());
-        Lease::declare(&self.backend, unit, keys, booked, terms)
+        Locks::declare(&self.backend, unit, keys, booked, terms)
     }
 
     /// Isolates the following plans. Returns false if a watched key has changed. None of the plans may then run, nor after
     /// an error.
     pub(super) async fn open(&mut self, isolation: Isolation, terms: RequestOptions) -> Result<bool, ErrorReply> {
         match isolation {
-            Isolation::Lease(keys) => {
-                let lease = self.declare(keys, None, terms);
-                Box::pin(lease.route.acquire(&self.backend, &self.budget.hung_up)).await?;
+            Isolation::Locks(keys) => {
+                let locks = self.declare(keys, None, terms);
+                Box::pin(locks.route.acquire(&self.backend, &self.budget.hung_up)).await?;
                 self.check_client()?;
-                self.lease = Some(lease);
+                self.locks = Some(locks);
             }
             Isolation::Serial(scope) => {
                 let unit = match Box::pin(SerialUnit::begin(&self.backend, scope, terms)).await {
@@ -265,7 +265,7 @@ impl<B: Backend> Runner<B> {
     pub(super) fn keep_receipt(&mut self, receipt: Receipt, requests: usize, mutation: bool) {
         self.mutation |= mutation;
         // The settlement of a deferred write has its receipt.
-        if receipt.acks.is_empty() && self.lease.as_ref().is_some_and(|lease| !lease.route.settlement().is_settled()) {
+        if receipt.acks.is_empty() && self.locks.as_ref().is_some_and(|locks| !locks.route.settlement().is_settled()) {
             return;
         }
         let is_write = mutation && !receipt.unchanged;

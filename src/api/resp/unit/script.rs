@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
-use super::lease::{NEEDS_VERSION_7, Pace, has_multi_key_units};
+use super::locks::{NEEDS_VERSION_7, Pace, has_multi_key_units};
 use super::order::{self, Leeway, Order, SESSION_OUTSIDE_POLICY, common_slot, cross_slot, has_policy};
 use super::runner::{HeldMessage, Isolation, Runner};
 use crate::api::backend::{Backend, has_bug};
@@ -220,7 +220,7 @@ impl<B: Backend> Runner<B> {
         invocation.is_read_only |= declares_no_writes(&source);
         let (client, is_in_serial_unit) = (self.client.clone(), self.is_serial());
         // A transaction holds its keys meanwhile, so its wait is limited.
-        let holds_keys = is_in_serial_unit || self.lease.is_some();
+        let holds_keys = is_in_serial_unit || self.locks.is_some();
         let limit = if holds_keys { Duration::from_micros(terms.timeout_us) } else { Duration::MAX };
         let _permit = client.state.script_permits.take(limit).await?;
         // A new script runs here, because this node must drop it from its cache if it does not compile.
@@ -237,7 +237,7 @@ impl<B: Backend> Runner<B> {
         let reply = self.interpret(&mut invocation, source.clone(), &meter, run).await;
         let mut reply = if is_in_serial_unit { reply } else { self.commit(reply).await };
         // The next unit may have the keys while the last writes replicate.
-        if let Some(route) = self.lease.take_if(|_| !holds_keys).map(|lease| lease.route) {
+        if let Some(route) = self.locks.take_if(|_| !holds_keys).map(|locks| locks.route) {
             if let Err(cause) = Box::pin(route.settle(&self.backend)).await {
                 reply = Err(settled.incomplete("its later commands may have been applied", &cause.into()));
             }
@@ -262,7 +262,7 @@ impl<B: Backend> Runner<B> {
             return Ok(permit);
         }
         match isolation {
-            Isolation::Lease(_) => self.lease = None,
+            Isolation::Locks(_) => self.locks = None,
             Isolation::Serial(_) => self.serial = None,
         }
         let permit = self.server.scripts.thread(terms).await?;
@@ -358,8 +358,8 @@ impl<B: Backend> Runner<B> {
         else {
             invocation.is_undecided = false;
             // A subscriber must find what the script has written before its message.
-            if let Some(lease) = &self.lease {
-                Box::pin(lease.route.settle(&self.backend)).await?;
+            if let Some(locks) = &self.locks {
+                Box::pin(locks.route.settle(&self.backend)).await?;
             }
             return self.publish(request, terms).await;
         };
@@ -388,9 +388,9 @@ impl<B: Backend> Runner<B> {
         let (server, id) = (self.server.clone(), invocation.id);
         let permit = self.take_keys_and_thread(isolation, invocation.terms).await?;
         // A transaction reports a failure at the command that met it, and a session needs the proof of each write.
-        let may_defer = matches!(isolation, Some(Isolation::Lease(_))) && guarantees.promise().is_none();
-        if let Some(lease) = self.lease.as_mut().filter(|_| may_defer) {
-            lease.route.pace = Pace::Stored;
+        let may_defer = matches!(isolation, Some(Isolation::Locks(_))) && guarantees.promise().is_none();
+        if let Some(locks) = self.locks.as_mut().filter(|_| may_defer) {
+            locks.route.pace = Pace::Stored;
         }
         let _stop = StopOnDrop(meter.clone());
         let job = Job {
@@ -430,7 +430,7 @@ impl<B: Backend> Runner<B> {
             if progress.writes > 0 {
                 meter.record_write();
             }
-            if self.lease.as_ref().is_none_or(|lease| lease.route.settlement().is_settled()) {
+            if self.locks.as_ref().is_none_or(|locks| locks.route.settlement().is_settled()) {
                 *settled = progress;
             }
             // The interpreter is waiting for this reply, unless its thread has failed.

@@ -11,15 +11,15 @@ use crate::api::resp::plan::RequestOptions;
 use crate::data::consistency::Receipt;
 use crate::data::op::{Key, RequestError, Response};
 use crate::host::locks::lock_anyway as lock;
-use crate::wire::unit::{Action, Hold};
+use crate::wire::unit::{Action, LockId};
 
 #[derive(Default)]
 pub(super) struct Settlement(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// A key of the unsettled writes, their hold, and their number.
-    open: Option<(Key, Hold, u32)>,
+    /// A key of the unsettled writes, their lock, and their number.
+    open: Option<(Key, LockId, u32)>,
     failure: Option<RequestError>,
     /// The weakest receipt of the settled writes.
     receipt: Option<Receipt>,
@@ -32,24 +32,25 @@ impl Settlement {
         state.open.is_none() && state.failure.is_none()
     }
 
-    /// Returns true if a write under `hold` may be deferred together with the unsettled ones.
-    pub fn admits(&self, hold: Hold) -> bool {
+    /// Returns true if a write under `lock_id` may be deferred together with the unsettled ones.
+    pub fn admits(&self, lock_id: LockId) -> bool {
         let state = lock(&self.0);
-        state.failure.is_none() && state.open.as_ref().is_none_or(|(_, open, _)| *open == hold)
+        state.failure.is_none() && state.open.as_ref().is_none_or(|(_, open, _)| *open == lock_id)
     }
 
     /// Records the response to a write that was sent with `Defer`.
-    pub fn record(&self, key: Key, hold: Hold, response: &Response) {
+    pub fn record(&self, key: Key, lock_id: LockId, response: &Response) {
         if response.result.is_ok() && response.receipt.acks.is_empty() {
-            lock(&self.0).open.get_or_insert((key, hold, 0)).2 += 1;
+            lock(&self.0).open.get_or_insert((key, lock_id, 0)).2 += 1;
         }
     }
 
     /// Waits for the unsettled writes. Fails if the outcome of any deferred write is unknown.
     pub async fn settle<B: Backend>(&self, backend: &B, terms: RequestOptions) -> Result<(), RequestError> {
         let open = lock(&self.0).open.take();
-        if let Some((key, hold, writes)) = open {
-            let Response { result, receipt } = send_action(backend, &key, Action::Settle { hold, writes }, terms).await;
+        if let Some((key, lock_id, writes)) = open {
+            let Response { result, receipt } =
+                send_action(backend, &key, Action::Settle { lock_id, writes }, terms).await;
             let mut state = lock(&self.0);
             state.failure = state.failure.take().or(result.err().map(RequestError::in_part));
             state.receipt = state.receipt.take().into_iter().chain([receipt]).min_by_key(Receipt::strength);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::lease::{NEEDS_VERSION_7, cluster_version, has_multi_key_units};
+use super::locks::{NEEDS_VERSION_7, cluster_version, has_multi_key_units};
 use super::order::{self, Leeway, Order, has_policy};
 use super::runner::Isolation;
 use super::script::{Invocation, add_plan_keys};
@@ -74,7 +74,7 @@ impl Step {
         }
         let work = match task {
             Task::Plan(plan) | Task::Blocking(_, plan) if resolved.command.has(ISOLATED) => {
-                match keys_to_hold(resolved, &keys, namespace, backend) {
+                match keys_to_lock(resolved, &keys, namespace, backend) {
                     held if held.is_empty() => Work::Plan(plan),
                     held => Work::Isolated(plan, held),
                 }
@@ -163,8 +163,8 @@ impl Step {
     pub fn isolation(&self) -> Option<Isolation> {
         match &self.work {
             _ if self.order == Order::Serial => Some(Isolation::of(&self.keys, true, &self.guarantees)),
-            Work::Script(_) => Some(Isolation::Lease(self.keys.clone())),
-            Work::Isolated(_, held) => Some(Isolation::Lease(held.clone())),
+            Work::Script(_) => Some(Isolation::Locks(self.keys.clone())),
+            Work::Isolated(_, held) => Some(Isolation::Locks(held.clone())),
             _ => None,
         }
     }
@@ -221,8 +221,8 @@ fn counts_from_now(resolved: &Resolved) -> bool {
     resolved.command.has(TIMED) && !resolved.arguments().iter().skip(first_option).any(is_absolute)
 }
 
-/// Returns the keys whose turns an isolated command on `keys` takes. Cluster version 6 allows one key, and version 5 none.
-fn keys_to_hold<B: Backend>(resolved: &Resolved, keys: &[Key], namespace: Namespace, backend: &B) -> Vec<Key> {
+/// Returns the keys whose locks an isolated command on `keys` takes. Cluster version 6 allows one key, and version 5 none.
+fn keys_to_lock<B: Backend>(resolved: &Resolved, keys: &[Key], namespace: Namespace, backend: &B) -> Vec<Key> {
     if has_multi_key_units(backend) || keys.is_empty() {
         return keys.to_vec();
     }
@@ -230,7 +230,7 @@ fn keys_to_hold<B: Backend>(resolved: &Resolved, keys: &[Key], namespace: Namesp
     if matches!(resolved.name(), "rename" | "renamenx" | "move") {
         return vec![Key { namespace, bytes: resolved.arguments()[1].clone() }];
     }
-    // Releases run the commands of these groups at version 5, where a request for a turn fails.
+    // Releases run the commands of these groups at version 5, where a request for a lock fails.
     let is_released = matches!(resolved.command.group, "string" | "set" | "generic");
     let has_turn = keys.len() == 1 && (!is_released || cluster_version(backend) >= RECORD_VERSION);
     if has_turn { keys.to_vec() } else { Vec::new() }

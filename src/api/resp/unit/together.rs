@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 
-use super::lease::LeaseRoute;
+use super::locks::LockRoute;
 use super::order::{Order, has_policy};
 use super::runner::Runner;
 use super::step::{Step, Work};
@@ -26,7 +26,7 @@ use crate::host::clock::mono_us;
 use crate::node::coordinator::is_declined;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::slot::slot;
-use crate::wire::unit::{Action, Envelope, Hold, Place};
+use crate::wire::unit::{Action, Envelope, LockId, Place};
 
 /// The most commands in one group. Their replies count against the transaction's limit only once all have arrived.
 pub(super) const GROUP_MAX: usize = 16;
@@ -63,7 +63,7 @@ impl Together {
 pub(super) struct Member {
     /// The command's request outside its envelope.
     request: Request,
-    hold: Hold,
+    lock_id: LockId,
     /// True if the owner releases the group's keys after this command.
     is_last: bool,
     is_timed: bool,
@@ -71,10 +71,10 @@ pub(super) struct Member {
 
 impl Member {
     pub fn enveloped(&self, place: Place) -> Request {
-        let Self { hold, is_last, is_timed, .. } = *self;
+        let Self { lock_id, is_last, is_timed, .. } = *self;
         let request = self.request.clone();
         Request {
-            op: Envelope { action: Action::Step { hold, place, is_last, is_timed }, op: request.op }.into_op(),
+            op: Envelope { action: Action::Step { lock_id, place, is_last, is_timed }, op: request.op }.into_op(),
             ..request
         }
     }
@@ -106,11 +106,11 @@ impl Step {
 
     /// Returns true if the command needs neither a key in the slot `finished` nor one that the transaction has yet to take. A
     /// `PUBLISH` needs all keys, so that messages leave in the order of their transactions.
-    fn runs_without(&self, finished: u16, lease: &LeaseRoute) -> bool {
+    fn runs_without(&self, finished: u16, locks: &LockRoute) -> bool {
         match &self.work {
             Work::Plan(Plan::Now(_)) => true,
             Work::Plan(Plan::One(key, ..)) | Work::Timed(Plan::One(key, ..), ..) => {
-                slot(&key.bytes) != finished && lease.hold(key).is_some()
+                slot(&key.bytes) != finished && locks.lock_id(key).is_some()
             }
             _ => false,
         }
@@ -145,29 +145,31 @@ impl<B: Backend> Runner<B> {
     /// Returns the next commands, as far as they may be sent together.
     pub(super) fn next_group(&self, together: &mut Together) -> Vec<Member> {
         let mut group = Vec::<Member>::new();
-        let Some(lease) = &self.lease else { return group };
+        let Some(locks) = &self.locks else { return group };
         for (_, step) in together.steps.iter_mut().take(GROUP_MAX) {
             let Some((key, op)) = self.refresh(&mut step.work).ok().and_then(|()| step.request()) else { break };
             let may_run = !has_policy(&self.backend, key)
                 && step.keeps_level(&self.backend, key)
                 && execute::refusal(key, op, &step.terms, &self.command_budget()).is_none();
-            let fits = |hold: &Hold| {
-                group.last().is_none_or(|Member { request: last, hold: its, .. }| {
-                    (its, slot(&last.key.bytes)) == (hold, slot(&key.bytes)) && (op.is_read() || !last.op.is_read())
+            let fits = |lock_id: &LockId| {
+                group.last().is_none_or(|Member { request: last, lock_id: its, .. }| {
+                    (its, slot(&last.key.bytes)) == (lock_id, slot(&key.bytes)) && (op.is_read() || !last.op.is_read())
                 })
             };
-            let Some(hold) = lease.route.hold_for_steps(key).filter(|hold| may_run && fits(hold)) else { break };
+            let Some(lock_id) = locks.route.lock_for_steps(key).filter(|lock_id| may_run && fits(lock_id)) else {
+                break;
+            };
             let request = execute::request(&self.backend, key.clone(), op.clone(), &step.terms, 0);
             let request = paged_removal::first_attempt(&self.backend, request);
             let is_timed =
                 matches!(step.work, Work::Timed(..)) && !has_bug(&self.backend, InjectedBug::TtlsCountFromQueueing);
-            group.push(Member { request, hold, is_last: false, is_timed });
+            group.push(Member { request, lock_id, is_last: false, is_timed });
         }
         let mut later = together.steps.iter().skip(group.len());
         if let Some(last) = group.last_mut() {
             let finished = slot(&last.request.key.bytes);
-            last.is_last = later.all(|(_, step)| step.runs_without(finished, &lease.route))
-                && lease.route.may_release(finished)
+            last.is_last = later.all(|(_, step)| step.runs_without(finished, &locks.route))
+                && locks.route.may_release(finished)
                 || has_bug(&self.backend, InjectedBug::KeysReleasedEarly);
         }
         group
@@ -180,9 +182,9 @@ impl<B: Backend> Runner<B> {
         mut group: VecDeque<(Member, Response)>,
         sent_us: u64,
     ) {
-        let Some(lease) = self.lease.as_ref().map(|lease| lease.route.clone()) else { return };
+        let Some(locks) = self.locks.as_ref().map(|locks| locks.route.clone()) else { return };
         if group.back().is_some_and(|(last, response)| last.is_last && response.result.is_ok()) {
-            group.iter().for_each(|(member, _)| lease.note_released(&member.request.key));
+            group.iter().for_each(|(member, _)| locks.note_released(&member.request.key));
         }
         // The first command that has failed, and the writes that have run only in their second attempts.
         let (mut failed, mut redone) = (None, Vec::<(usize, Key)>::new());
@@ -193,10 +195,10 @@ impl<B: Backend> Runner<B> {
                 return;
             }
             let (key, is_write, mut is_redone) = (&member.request.key, !member.request.op.is_read(), false);
-            if failed.is_none() && response.result.is_err() && lease.is_dispensable(key) {
+            if failed.is_none() && response.result.is_err() && locks.is_dispensable(key) {
                 let own = Choices::exactly(member.request.consistency);
                 let routed = self.routed(Guarantees { own, ..Guarantees::default() });
-                response = routed.repeat(&lease, member.request.clone(), response, sent_us, &Arc::default()).await;
+                response = routed.repeat(&locks, member.request.clone(), response, sent_us, &Arc::default()).await;
                 (together.is_disturbed, is_redone) = (true, response.result.is_ok() && !response.receipt.duplicate);
                 if member.needs_pages(&response) && !group.iter().any(|(later, its)| later.may_have_written(its)) {
                     return;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
 
-use super::lease::{KEYS_AT_ONCE, Lease};
+use super::locks::{KEYS_AT_ONCE, Locks};
 use super::runner::Runner;
 use crate::api::backend::{Backend, has_bug};
 use crate::api::resp::booking::Booking;
@@ -81,16 +81,16 @@ impl<B: Backend> Runner<B> {
     async fn book(&self, watched: &[Key], terms: RequestOptions) {
         let connection = &self.client.state.guarantees;
         let Some(keys) = connection.losses().watch(watched, mono_us()) else { return };
-        let lease = Lease::book(&self.backend, keys, terms);
-        if lease.route.acquire(&self.backend, &self.budget.hung_up).await.is_ok() {
-            let booking = Booking::start(lease.into_reservations());
+        let locks = Locks::book(&self.backend, keys, terms);
+        if locks.route.acquire(&self.backend, &self.budget.hung_up).await.is_ok() {
+            let booking = Booking::start(locks.into_reservations());
             connection.watches().booking = Some(booking);
         }
     }
 
-    /// Returns true if a watched key has been written or has expired. The unit holds the keys' turns.
+    /// Returns true if a watched key has been written or has expired. The unit holds the keys' locks.
     ///
-    /// The previous unit may have released a key while only the owner that grants its turns had the write, so that owner must answer.
+    /// The previous unit may have released a key while only the owner that grants its locks had the write, so that owner must answer.
     pub(super) async fn has_changes(
         &mut self,
         watches: Vec<PlainWatch>,
@@ -98,7 +98,7 @@ impl<B: Backend> Runner<B> {
         own: Choices,
     ) -> Result<bool, RequestError> {
         let routed = &self.routed(Guarantees { own, ..Guarantees::default() }.without_policy_age());
-        let lease = &self.lease.as_ref().map(|lease| lease.route.clone());
+        let locks = &self.locks.as_ref().map(|locks| locks.route.clone());
         let checks = stream::iter(watches).map(|PlainWatch { key, since, existed }| async move {
             // An expiry has no dot.
             let request = execute::request(routed, key.clone(), Op::Exists, &terms, 0);
@@ -108,7 +108,7 @@ impl<B: Backend> Runner<B> {
             let copies =
                 copies_to_meet(&routed.sender.backend, weakest(&routed.sender.backend, &key, terms, own).write);
             let ask = |node| Action::Changed { node, since: since.clone() };
-            let grantor = lease.as_ref().and_then(|lease| lease.hold(&key)).map(|hold| hold.node);
+            let grantor = locks.as_ref().and_then(|locks| locks.lock_id(&key)).map(|lock_id| lock_id.node);
             let replies = ask_owners(&routed.sender.backend, &key, ask, (copies, grantor), terms).await?;
             Ok(replies.contains(&Reply::Bool(true)))
         });

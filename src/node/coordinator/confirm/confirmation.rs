@@ -34,7 +34,7 @@ const UNIT_US: u64 = 200_000;
 /// other keys in between.
 const WRITE_PHASES_MAX: u32 = 2;
 
-/// The state of the confirmation of a request, or of a transaction's or script's hold on a key.
+/// The state of the confirmation of a request, or of a transaction's or script's lock on a key.
 #[derive(Clone, Default)]
 pub(in crate::node::coordinator) enum Confirmation {
     #[default]
@@ -91,7 +91,7 @@ struct Question {
     waiting: Vec<Ticket>,
 }
 
-/// The open questions. Each belongs to a request or a hold, and ends within a fraction of a request timeout.
+/// The open questions. Each belongs to a request or a lock, and ends within a fraction of a request timeout.
 #[derive(Default)]
 pub(in crate::node::coordinator) struct Questions(BTreeMap<Ticket, Question>);
 
@@ -363,9 +363,9 @@ impl Coordinator {
         has_demand: bool,
     ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
         let mut confirmation = running.confirmation.clone();
-        if let (Confirmation::Unasked, Some(hold)) = (&confirmation, running.hold()) {
+        if let (Confirmation::Unasked, Some(lock_id)) = (&confirmation, running.lock_id()) {
             confirmation =
-                self.units.confirmation(&running.request.key, hold.unit).map_or(confirmation, |held| held.clone());
+                self.units.confirmation(&running.request.key, lock_id.unit).map_or(confirmation, |held| held.clone());
         }
         let needs = running.needs;
         // The owner that has left this very request unanswered gets its chance to reply only in a read phase.

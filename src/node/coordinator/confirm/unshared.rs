@@ -60,7 +60,7 @@ fn entries(
     shared: &Context,
 ) -> Result<Option<Vec<LogEntry>>, StoreError> {
     // A transaction or script succeeds only if its own earlier writes do.
-    let before_unit = |one: Interval| match running.unit.before_hold {
+    let before_unit = |one: Interval| match running.unit.before_lock {
         Some(Dot { incarnation, counter }) if incarnation == one.incarnation => {
             Interval { last: one.last.min(counter), ..one }
         }

@@ -57,15 +57,15 @@ impl Coordinator {
         reply: &Reply,
     ) {
         let may_defer = running.unit.deferral == Deferral::Allowed && running.bounded.is_none();
-        let Some(hold) = running.hold().filter(|_| may_defer) else { return };
+        let Some(lock_id) = running.lock_id().filter(|_| may_defer) else { return };
         let (units, now_us) = (&mut self.deferred.0, cx.now.mono_us);
         if units.len() >= UNITS_MAX {
             units.retain(|_, deferred| deferred.open > 0 || now_us < deferred.active_us + KEPT_US);
         }
-        if units.get(&hold.unit).map_or(units.len() >= UNITS_MAX, |deferred| deferred.open >= OPEN_MAX) {
+        if units.get(&lock_id.unit).map_or(units.len() >= UNITS_MAX, |deferred| deferred.open >= OPEN_MAX) {
             return;
         }
-        let deferred = units.entry(hold.unit).or_default();
+        let deferred = units.entry(lock_id.unit).or_default();
         (deferred.started, deferred.open, deferred.active_us) = (deferred.started + 1, deferred.open + 1, now_us);
         running.unit.deferral = Deferral::Answered;
         cx.stats.add("deferred_writes_total", 1);
@@ -80,7 +80,7 @@ impl Coordinator {
         running: Box<InFlightRequest>,
         result: Result<Reply, RequestError>,
     ) -> Result<(), StoreError> {
-        let Some(unit) = running.hold().map(|hold| hold.unit) else { return Ok(()) };
+        let Some(unit) = running.lock_id().map(|lock_id| lock_id.unit) else { return Ok(()) };
         let Some(deferred) = self.deferred.0.get_mut(&unit) else { return Ok(()) };
         deferred.open = deferred.open.saturating_sub(1);
         deferred.failure = deferred.failure.take().or(result.err());

@@ -4,8 +4,8 @@
 //! for that key that this node coordinates waits. A unit begins only after earlier requests for the key have finished.
 //! The lock is in memory and local to one node: it orders nothing that another node coordinates.
 //!
-//! The lock is a lease, because the node that drives the unit may fail. Once a unit has lost the lock, all its further
-//! commands on that key are refused. `unit_turns` decides in which order a unit asks for several keys.
+//! The lock has a timeout, because the node that drives the unit may fail. Once a unit has lost the lock, all its further
+//! commands on that key are refused. `lock_set` decides in which order a unit asks for several keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,13 +23,13 @@ use crate::node::io::RequestTicket;
 use crate::node::script_cache::{SCRIPT_BYTES_MAX, ScriptCache};
 use crate::storage::StoreError;
 use crate::wire::message::{Scope, Ticket};
-use crate::wire::unit::{Action, Claim, Hold};
+use crate::wire::unit::{Action, Claim, LockId};
 
 /// A transaction or script that sends nothing for this long loses its key's lock to a waiting request. The time is
 /// shorter than the default request timeout, so that the waiting request still succeeds.
-pub(crate) const LEASE_US: u64 = 1_000_000;
+pub(crate) const LOCK_TIMEOUT_US: u64 = 1_000_000;
 /// A transaction or script that sends nothing for this long loses its key's lock even if no request waits.
-const UNCONTESTED_LEASE_US: u64 = 10_000_000;
+const UNCONTESTED_LOCK_TIMEOUT_US: u64 = 10_000_000;
 /// A forwarded request waits at most this long for a locked key before this node replies that it is still waiting.
 /// Without that reply, the sender would take the silence for a failure and try the next owner.
 pub(in crate::node::coordinator) const REPORT_AFTER_US: u64 = 150_000;
@@ -54,8 +54,8 @@ pub struct UnitRole {
     /// Set if the request was sent together with others, until it has taken effect.
     pub(in crate::node::coordinator) step: Option<Box<Step>>,
     pub(in crate::node::coordinator) deferral: Deferral,
-    /// This node's last dot before it granted the hold under which this `Run` runs. Its later writes to the key are the unit's.
-    pub(in crate::node::coordinator) before_hold: Option<Dot>,
+    /// This node's last dot before it granted the lock under which this `Run` runs. Its later writes to the key are the unit's.
+    pub(in crate::node::coordinator) before_lock: Option<Dot>,
 }
 
 impl UnitRole {
@@ -67,15 +67,18 @@ impl UnitRole {
                 Action::LockAndConfirm { unit, claim, waited_us, wait_us } => {
                     (*action, confirms) = (Action::Lock { unit, claim, waited_us, wait_us }, claim != Claim::Reserved);
                 }
-                Action::Step { hold, place, is_last, is_timed } => {
-                    (*action, step) = (Action::Run(hold), Some(Step::new(hold, place, Job::Run { is_last, is_timed })));
+                Action::Step { lock_id, place, is_last, is_timed } => {
+                    (*action, step) =
+                        (Action::Run(lock_id), Some(Step::new(lock_id, place, Job::Run { is_last, is_timed })));
                 }
-                Action::Take { hold, place, waited_us } => step = Some(Step::new(hold, place, Job::Take { waited_us })),
-                Action::Defer(hold) => (*action, deferral) = (Action::Run(hold), Deferral::Allowed),
+                Action::Take { lock_id, place, waited_us } => {
+                    step = Some(Step::new(lock_id, place, Job::Take { waited_us }))
+                }
+                Action::Defer(lock_id) => (*action, deferral) = (Action::Run(lock_id), Deferral::Allowed),
                 _ => {}
             }
         }
-        Self { action, has_started: false, confirms, step, deferral, before_hold: None }
+        Self { action, has_started: false, confirms, step, deferral, before_lock: None }
     }
 
     /// Replaces a `Take` that has reached its owner and is due with `lock`.
@@ -92,7 +95,7 @@ pub(in crate::node::coordinator) struct UnitLocks {
     /// The times at which locks must be examined again.
     due: BTreeSet<(u64, Key)>,
     /// A decaying maximum of the time for which recent transactions and scripts kept their keys locked.
-    recent_hold_us: u64,
+    recent_lock_us: u64,
     scripts: ScriptCache,
     /// The client requests that began in this batch to wait for a transaction or script, here or at another node.
     began_waiting: Vec<RequestTicket>,
@@ -123,7 +126,7 @@ struct Holder {
     /// The unit for which the holder has last waited at another key.
     blocked_by: Option<u64>,
     confirmation: Confirmation,
-    /// This node's last dot before the grant, if the hold has a confirmation.
+    /// This node's last dot before the grant, if the lock has a confirmation.
     before: Option<Dot>,
 }
 
@@ -217,12 +220,14 @@ impl UnitLocks {
         self.due.extend(at_us.map(|at_us| (at_us, key.clone())));
     }
 
-    /// Renews the lease of the transaction or script in `hold`. Returns `key`'s lock, or `None` if the lease is lost.
-    fn renew(&mut self, key: &Key, hold: Hold, now_us: u64) -> Option<&mut KeyLock> {
-        if let Some((_, active_us)) = self.keys.get_mut(key)?.lender.as_mut().filter(|(unit, _)| *unit == hold.unit) {
+    /// Renews a unit's lock on `key` and returns it, or returns `None` if the unit has lost the lock.
+    fn renew(&mut self, key: &Key, lock_id: LockId, now_us: u64) -> Option<&mut KeyLock> {
+        if let Some((_, active_us)) = self.keys.get_mut(key)?.lender.as_mut().filter(|(unit, _)| *unit == lock_id.unit)
+        {
             *active_us = now_us;
         }
-        let lock = self.keys.get_mut(key).filter(|lock| lock.holder.as_ref().is_some_and(|it| it.unit == hold.unit))?;
+        let lock =
+            self.keys.get_mut(key).filter(|lock| lock.holder.as_ref().is_some_and(|it| it.unit == lock_id.unit))?;
         lock.active_us = now_us;
         Some(lock)
     }
@@ -231,13 +236,13 @@ impl UnitLocks {
         self.keys.get_mut(key)?.holder.as_mut().filter(|holder| holder.unit == unit)
     }
 
-    /// Returns the confirmation of the hold that `unit` has on `key`.
+    /// Returns the confirmation of the lock that `unit` has on `key`.
     pub(in crate::node::coordinator) fn confirmation(&mut self, key: &Key, unit: u64) -> Option<&mut Confirmation> {
         Some(&mut self.holder(key, unit)?.confirmation)
     }
 
     pub(super) fn expiry_margin_us(&self) -> u64 {
-        (2 * self.recent_hold_us).clamp(EXPIRY_MARGIN_US_MIN, EXPIRY_MARGIN_US_MAX)
+        (2 * self.recent_lock_us).clamp(EXPIRY_MARGIN_US_MIN, EXPIRY_MARGIN_US_MAX)
     }
 
     /// Ends the reservation of `unit`, if another unit has borrowed it.
@@ -247,11 +252,11 @@ impl UnitLocks {
         }
     }
 
-    pub(super) fn release(&mut self, key: &Key, hold: Hold, now_us: u64) {
-        self.forget_lender(key, hold.unit);
-        let Some(Holder { since_us, .. }) = self.renew(key, hold, now_us).and_then(KeyLock::vacate) else { return };
+    pub(super) fn release(&mut self, key: &Key, lock_id: LockId, now_us: u64) {
+        self.forget_lender(key, lock_id.unit);
+        let Some(Holder { since_us, .. }) = self.renew(key, lock_id, now_us).and_then(KeyLock::vacate) else { return };
         let held_us = now_us.saturating_sub(since_us).min(EXPIRY_MARGIN_US_MAX);
-        self.recent_hold_us = held_us.max(self.recent_hold_us - self.recent_hold_us / 16);
+        self.recent_lock_us = held_us.max(self.recent_lock_us - self.recent_lock_us / 16);
         self.schedule(key, Some(now_us));
     }
 }
@@ -263,7 +268,7 @@ impl Coordinator {
     }
 
     /// Returns the request if no transaction or script blocks it. Otherwise returns `None`: the request was queued for
-    /// its key, refused because its lease is lost, or answered because it only concerns the lock or the script cache.
+    /// its key, refused because its lock is lost, or answered because it only concerns the lock or the script cache.
     pub(in crate::node::coordinator) fn pass_unit_lock(
         &mut self,
         cx: &mut RequestContext,
@@ -292,20 +297,20 @@ impl Coordinator {
                 return Ok(Some(running));
             }
             Some(&Action::Lock { unit, claim, .. }) if self.change_claim(cx, &running, unit, claim)? => {
-                self.confirm_hold(cx, &running)?;
+                self.confirm_lock(cx, &running)?;
                 Ok(DONE)
             }
             None | Some(Action::Begin { .. } | Action::Lock { .. } | Action::Visit { .. }) => {
                 self.wait_for_key(cx, running)?;
                 return Ok(None);
             }
-            Some(Action::Run(hold)) => {
-                let lock = self.units.renew(key, *hold, now_us).map(|lock| {
+            Some(Action::Run(lock_id)) => {
+                let lock = self.units.renew(key, *lock_id, now_us).map(|lock| {
                     lock.running += 1;
                     lock.holder.iter_mut().for_each(|holder| holder.claim = Claim::Running);
                     lock.holder.as_ref().and_then(|holder| holder.before)
                 });
-                running.unit.before_hold = lock.flatten();
+                running.unit.before_lock = lock.flatten();
                 if lock.is_some() || cx.options.planted == InjectedBug::LostHoldsUsed {
                     running.unit.has_started = true;
                     return Ok(Some(running));
@@ -315,17 +320,17 @@ impl Coordinator {
             Some(Action::LockAndConfirm { .. } | Action::Step { .. } | Action::Take { .. } | Action::Defer(_)) => {
                 unreachable!("a role holds the basic form")
             }
-            Some(&Action::Settle { hold, writes }) => {
-                return self.settle(cx, running, hold.unit, writes).map(|()| None);
+            Some(&Action::Settle { lock_id, writes }) => {
+                return self.settle(cx, running, lock_id.unit, writes).map(|()| None);
             }
             Some(&Action::Prepare { unit }) => {
                 self.prepare(cx, &running, unit)?;
                 Ok(DONE)
             }
-            Some(Action::Renew(hold)) => self.units.renew(key, *hold, now_us).map(|_| DONE).ok_or_else(lost),
-            Some(Action::Blocked { hold, by }) => {
+            Some(Action::Renew(lock_id)) => self.units.renew(key, *lock_id, now_us).map(|_| DONE).ok_or_else(lost),
+            Some(Action::Blocked { lock_id, by }) => {
                 self.units.schedule(key, Some(now_us));
-                let holder = self.units.renew(key, *hold, now_us).and_then(|lock| lock.holder.as_mut());
+                let holder = self.units.renew(key, *lock_id, now_us).and_then(|lock| lock.holder.as_mut());
                 holder.map(|holder| holder.blocked_by = Some(*by)).map(|()| DONE).ok_or_else(lost)
             }
             Some(Action::Context { node } | Action::Changed { node, .. })
@@ -335,9 +340,9 @@ impl Coordinator {
             }
             Some(Action::Context { .. }) => Ok(watch::context(cx, running.partition)?),
             Some(Action::Changed { since, .. }) => Ok(watch::has_changed(cx, running.partition, key, since)?),
-            Some(Action::End(hold)) => {
-                self.units.release(key, *hold, now_us);
-                self.groups.forget(hold.unit);
+            Some(Action::End(lock_id)) => {
+                self.units.release(key, *lock_id, now_us);
+                self.groups.forget(lock_id.unit);
                 Ok(DONE)
             }
             Some(Action::StoreScript { source, .. }) if source.len() > SCRIPT_BYTES_MAX => {
@@ -364,7 +369,7 @@ impl Coordinator {
     ) -> Result<bool, StoreError> {
         let (key, now_us, margin_us) = (&running.request.key, cx.now.mono_us, self.units.expiry_margin_us());
         self.units.forget_lender(key, unit);
-        let Some(lock) = self.units.renew(key, Hold { unit, node: cx.options.me }, now_us) else { return Ok(false) };
+        let Some(lock) = self.units.renew(key, LockId { unit, node: cx.options.me }, now_us) else { return Ok(false) };
         // A delayed request must not weaken the claim of a unit that has started.
         if lock.holder.as_ref().is_some_and(|holder| holder.claim == Claim::Running) {
             return Ok(true);
@@ -446,7 +451,7 @@ impl Coordinator {
         self.finish(cx, running, result)
     }
 
-    /// Examines the locks that are due: ends expired leases, and starts the waiting requests that may now run.
+    /// Examines the locks that are due: ends the expired ones, and starts the waiting requests that may now run.
     pub(in crate::node::coordinator) fn advance_unit_locks(
         &mut self,
         cx: &mut RequestContext,
@@ -460,7 +465,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Ends an expired lease on `key`, starts the next waiting request if possible, and schedules the next check. If
+    /// Ends an expired lock on `key`, starts the next waiting request if possible, and schedules the next check. If
     /// running requests block progress, the next check is scheduled when one of them finishes.
     fn advance_unit_lock(&mut self, cx: &mut RequestContext, key: &Key) -> Result<(), StoreError> {
         let now_us = cx.now.mono_us;
@@ -482,7 +487,7 @@ impl Coordinator {
             if lock.running > 0 && !lock.is_reserved() {
                 return Ok(());
             }
-            let ends_us = lock.active_us + if lock.is_wanted() { LEASE_US } else { UNCONTESTED_LEASE_US };
+            let ends_us = lock.active_us + if lock.is_wanted() { LOCK_TIMEOUT_US } else { UNCONTESTED_LOCK_TIMEOUT_US };
             if now_us < ends_us {
                 self.units.schedule(key, Some(ends_us));
                 return Ok(());
@@ -513,8 +518,8 @@ impl Coordinator {
         self.unpark(ticket).map_or(Ok(()), |next| self.resume(cx, next))
     }
 
-    /// Gives the hold that has just been granted to `running` the confirmation that this request has asked for.
-    fn confirm_hold(&mut self, cx: &mut RequestContext, running: &InFlightRequest) -> Result<(), StoreError> {
+    /// Gives the lock that has just been granted to `running` the confirmation that this request has asked for.
+    fn confirm_lock(&mut self, cx: &mut RequestContext, running: &InFlightRequest) -> Result<(), StoreError> {
         let (key, action) = (&running.request.key, running.unit.action.as_deref().filter(|_| running.unit.confirms));
         let Some(&Action::Lock { unit, .. }) = action else { return Ok(()) };
         if !matches!(self.units.confirmation(key, unit), Some(Confirmation::Unasked)) {
@@ -535,7 +540,7 @@ impl Coordinator {
         next.stage = Stage::Starting;
         if !next.is_command() {
             cx.stats.add("units_total", 1);
-            self.confirm_hold(cx, &next)?;
+            self.confirm_lock(cx, &next)?;
             return self.finish(cx, next, Ok(DONE));
         }
         next.unit.has_started = true;

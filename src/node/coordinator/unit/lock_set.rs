@@ -1,9 +1,9 @@
-//! Decides how a transaction or script (a *unit*) takes the turns of its keys. The Redis frontend and the simulator send
+//! Decides how a transaction or script (a *unit*) takes the locks of its keys. The Redis frontend and the simulator send
 //! the requests.
 //!
 //! A unit waits for its declared keys only in ascending order, so those waits form no cycle. It only *reserves* a key
 //! during a long wait for the next, and a running unit can borrow a reserved key. A key that a script computes may be out of
-//! order, and nothing can be rolled back, so one unit of a cycle *visits* the key: it uses the key without its turn.
+//! order, and nothing can be rolled back, so one unit of a cycle *visits* the key: it uses the key without its lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +11,10 @@ use super::lock::{REPORT_AFTER_US, waited_too_long};
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Reply, RequestError};
 use crate::node::injected_bugs::InjectedBug;
-use crate::wire::unit::{Action, Claim, Hold, Place};
+use crate::wire::unit::{Action, Claim, LockId, Place};
 
-/// The most keys whose turns one unit takes. Each needs four renewals per second.
-const HOLDS_MAX: usize = 1_024;
+/// The most keys whose locks one unit takes. Each needs four renewals per second.
+const LOCKS_MAX: usize = 1_024;
 /// The wait for a key that is asked for out of order, which lets a command in flight finish.
 const BRIEF_WAIT_US: u64 = 2_000;
 /// The wait for a key that the unit has reserved, which lets a borrower finish.
@@ -34,7 +34,7 @@ enum Phase {
     Opening,
     /// The unit waits for the declared key with this index.
     Reserving(usize),
-    /// The unit only reserves the declared key with this index, for a unit that will [inherit](Turns::inherit) it.
+    /// The unit only reserves the declared key with this index, for a unit that will [inherit](LockSet::inherit) it.
     Booking(usize),
     /// The unit asks at once for all declared keys from this index on.
     Confirming(usize),
@@ -46,14 +46,14 @@ enum Phase {
     Reporting(Key),
 }
 
-/// The turns of one unit. Its driver sends the [`requests`](Self::requests), passes each reply to
+/// The locks of one unit. Its driver sends the [`requests`](Self::requests), passes each reply to
 /// [`record`](Self::record) and calls [`advance`](Self::advance), until the unit [is ready](Self::is_ready).
-pub(crate) struct Turns {
+pub(crate) struct LockSet {
     unit: u64,
     timeout_us: u64,
     bug: InjectedBug,
     declared: Vec<Key>,
-    /// The node that has granted each turn.
+    /// The node that has granted each lock.
     held: BTreeMap<Key, NodeId>,
     visited: BTreeSet<Key>,
     phase: Phase,
@@ -65,7 +65,7 @@ pub(crate) struct Turns {
     blocker: (u64, u64),
 }
 
-impl Turns {
+impl LockSet {
     pub fn new(unit: u64, timeout_us: u64, bug: InjectedBug) -> Self {
         Self {
             unit,
@@ -95,7 +95,7 @@ impl Turns {
         if self.bug == InjectedBug::TurnsUnordered && self.unit.is_multiple_of(2) {
             keys.reverse();
         }
-        keys.truncate(HOLDS_MAX);
+        keys.truncate(LOCKS_MAX);
         let (phase, since_us) = match (keys.is_empty(), self.held.is_empty()) {
             (true, _) => (Phase::Ready, now_us),
             (false, true) => (Phase::Opening, now_us),
@@ -130,9 +130,9 @@ impl Turns {
     /// Makes the unit act as if it had all declared keys at `node`, and returns the requests that take them, in order. `place`
     /// gives the place of the request with an index.
     pub fn assume(&mut self, node: NodeId, mut place: impl FnMut(usize) -> Place, now_us: u64) -> Vec<(Key, Action)> {
-        let (hold, waited_us) = (Hold { unit: self.unit, node }, now_us.saturating_sub(self.started_us));
+        let (lock_id, waited_us) = (LockId { unit: self.unit, node }, now_us.saturating_sub(self.started_us));
         (self.held, self.phase) = (self.declared.iter().map(|key| (key.clone(), node)).collect(), Phase::Ready);
-        let take = |(at, key): (usize, &Key)| (key.clone(), Action::Take { hold, place: place(at), waited_us });
+        let take = |(at, key): (usize, &Key)| (key.clone(), Action::Take { lock_id, place: place(at), waited_us });
         self.declared.iter().enumerate().map(take).collect()
     }
 
@@ -153,9 +153,9 @@ impl Turns {
     /// Returns the action that runs a command on `key`, or `None` if the unit must first [reach](Self::reach) the key.
     pub fn action_for(&self, key: &Key) -> Option<Action> {
         match self.held.get(key) {
-            Some(node) => Some(Action::Run(Hold { unit: self.unit, node: *node })),
+            Some(node) => Some(Action::Run(LockId { unit: self.unit, node: *node })),
             None if self.visited.contains(key) => Some(Action::Visit { wait_us: 0 }),
-            None => (self.held.len() >= HOLDS_MAX).then_some(Action::Visit { wait_us: REPORT_AFTER_US }),
+            None => (self.held.len() >= LOCKS_MAX).then_some(Action::Visit { wait_us: REPORT_AFTER_US }),
         }
     }
 
@@ -165,16 +165,16 @@ impl Turns {
         !self.held.keys().next().is_some_and(&is_finished) || self.held.keys().all(is_finished)
     }
 
-    /// Makes the unit visit `key` from now on. Returns the hold that it had.
-    pub fn forfeit(&mut self, key: &Key) -> Option<Hold> {
+    /// Makes the unit visit `key` from now on. Returns the lock that it had.
+    pub fn forfeit(&mut self, key: &Key) -> Option<LockId> {
         let node = self.held.remove(key)?;
         self.visited.insert(key.clone());
-        Some(Hold { unit: self.unit, node })
+        Some(LockId { unit: self.unit, node })
     }
 
     /// Returns one request for each key that the unit holds.
-    pub fn for_holds(&self, action: impl Fn(Hold) -> Action) -> Vec<(Key, Action)> {
-        self.held.iter().map(|(key, node)| (key.clone(), action(Hold { unit: self.unit, node: *node }))).collect()
+    pub fn for_locks(&self, action: impl Fn(LockId) -> Action) -> Vec<(Key, Action)> {
+        self.held.iter().map(|(key, node)| (key.clone(), action(LockId { unit: self.unit, node: *node }))).collect()
     }
 
     /// Returns the requests of the next round, which may be sent at once.
@@ -195,11 +195,11 @@ impl Turns {
                 self.declared[*from..].iter().map(|key| lock(key, Claim::Firm, wait_us(key))).collect()
             }
             Phase::Retreating => {
-                self.for_holds(Action::End).into_iter().filter(|(key, _)| *key != self.declared[0]).collect()
+                self.for_locks(Action::End).into_iter().filter(|(key, _)| *key != self.declared[0]).collect()
             }
             // Early replies name the blocker, so that a cycle is found soon.
             Phase::Reaching(key) => vec![lock(key, Claim::Running, waited_us.max(BRIEF_WAIT_US))],
-            Phase::Reporting(_) => self.for_holds(|hold| Action::Blocked { hold, by: self.blocker.0 }),
+            Phase::Reporting(_) => self.for_locks(|lock_id| Action::Blocked { lock_id, by: self.blocker.0 }),
         }
     }
 
@@ -269,69 +269,70 @@ mod tests {
 
     const TIMEOUT_US: u64 = 2_000_000;
 
-    fn declaring(keys: &'static str) -> Turns {
-        let mut turns = Turns::new(100, TIMEOUT_US, InjectedBug::None);
-        turns.declare(keys.split(' ').map(Key::new).collect(), 0);
-        turns
+    fn declaring(keys: &'static str) -> LockSet {
+        let mut lock_set = LockSet::new(100, TIMEOUT_US, InjectedBug::None);
+        lock_set.declare(keys.split(' ').map(Key::new).collect(), 0);
+        lock_set
     }
 
     /// Runs a round in which `holder` has the key `busy`, and returns the keys of its requests.
-    fn round(turns: &mut Turns, (busy, holder): (&str, i64), now_us: u64) -> Result<String, RequestError> {
+    fn round(lock_set: &mut LockSet, (busy, holder): (&str, i64), now_us: u64) -> Result<String, RequestError> {
         let mut asked = String::new();
-        for (key, _) in turns.requests(now_us) {
+        for (key, _) in lock_set.requests(now_us) {
             asked += &String::from_utf8_lossy(&key.bytes);
             let reply = if key.bytes == busy { Reply::Integer(holder) } else { Reply::Bool(true) };
-            turns.record(key, &reply, NodeId(1));
+            lock_set.record(key, &reply, NodeId(1));
         }
-        turns.advance(now_us).map(|()| asked)
+        lock_set.advance(now_us).map(|()| asked)
     }
 
     #[test]
     fn a_unit_releases_later_keys_before_it_waits_for_an_earlier_one() {
-        let mut turns = declaring("c a b");
-        let rounds = ["b", "b", "b", "b", "b", "", "", ""].map(|busy| round(&mut turns, (busy, 1), 0).unwrap());
+        let mut lock_set = declaring("c a b");
+        let rounds = ["b", "b", "b", "b", "b", "", "", ""].map(|busy| round(&mut lock_set, (busy, 1), 0).unwrap());
         assert_eq!(rounds, ["a", "bc", "c", "a", "b", "b", "c", "abc"]);
-        assert!(turns.is_ready());
+        assert!(lock_set.is_ready());
     }
 
     #[test]
     fn a_unit_asks_for_all_keys_at_once_if_it_has_inherited_reservations() {
-        let mut booked = Turns::new(7, TIMEOUT_US, InjectedBug::None);
+        let mut booked = LockSet::new(7, TIMEOUT_US, InjectedBug::None);
         booked.book(vec![Key::new("b"), Key::new("c")], 0);
         assert_eq!(["b", "", ""].map(|busy| round(&mut booked, (busy, 1), 0).unwrap()), ["b", "b", "c"]);
-        let mut turns = Turns::new(100, TIMEOUT_US, InjectedBug::None);
-        turns.inherit(&mut booked);
-        turns.declare(vec![Key::new("a"), Key::new("b")], 900);
-        assert!(matches!(turns.requests(900)[1].1, Action::Lock { waited_us: 900, .. }));
-        assert_eq!(round(&mut turns, ("", 0), 0).unwrap(), "abc");
-        assert_eq!(turns.action_for(&Key::new("a")), Some(Action::Run(Hold { unit: 7, node: NodeId(1) })));
-        assert!(turns.is_ready() && booked.for_holds(Action::End).is_empty());
+        let mut lock_set = LockSet::new(100, TIMEOUT_US, InjectedBug::None);
+        lock_set.inherit(&mut booked);
+        lock_set.declare(vec![Key::new("a"), Key::new("b")], 900);
+        assert!(matches!(lock_set.requests(900)[1].1, Action::Lock { waited_us: 900, .. }));
+        assert_eq!(round(&mut lock_set, ("", 0), 0).unwrap(), "abc");
+        assert_eq!(lock_set.action_for(&Key::new("a")), Some(Action::Run(LockId { unit: 7, node: NodeId(1) })));
+        assert!(lock_set.is_ready() && booked.for_locks(Action::End).is_empty());
     }
 
     #[test]
     fn a_booking_ends_in_time_even_if_no_key_is_refused() {
-        let mut booked = Turns::new(7, TIMEOUT_US, InjectedBug::None);
+        let mut booked = LockSet::new(7, TIMEOUT_US, InjectedBug::None);
         booked.book(vec![Key::new("a"), Key::new("b")], 0);
         assert!(round(&mut booked, ("", 0), TIMEOUTS_MAX * TIMEOUT_US).is_err());
     }
 
     #[test]
     fn a_unit_releases_its_lowest_key_last() {
-        let mut turns = declaring("a b");
-        while !turns.is_ready() {
-            round(&mut turns, ("", 0), 0).unwrap();
+        let mut lock_set = declaring("a b");
+        while !lock_set.is_ready() {
+            round(&mut lock_set, ("", 0), 0).unwrap();
         }
-        let may_release = |turns: &Turns, name: &str| turns.may_release(|key| key.bytes == name);
-        assert_eq!([may_release(&turns, "a"), may_release(&turns, "b")], [false, true]);
-        turns.forfeit(&Key::new("b"));
-        assert!(may_release(&turns, "a"));
+        let may_release = |lock_set: &LockSet, name: &str| lock_set.may_release(|key| key.bytes == name);
+        assert_eq!([may_release(&lock_set, "a"), may_release(&lock_set, "b")], [false, true]);
+        lock_set.forfeit(&Key::new("b"));
+        assert!(may_release(&lock_set, "a"));
     }
 
     #[test]
     fn a_unit_waits_beyond_its_timeout_only_while_the_key_changes_hands() {
         for (step, timeouts) in [(0, 1), (1, TIMEOUTS_MAX)] {
-            let mut turns = declaring("a");
-            let failed = (0..10).find(|at| round(&mut turns, ("a", 1 + step * *at as i64), at * TIMEOUT_US).is_err());
+            let mut lock_set = declaring("a");
+            let failed =
+                (0..10).find(|at| round(&mut lock_set, ("a", 1 + step * *at as i64), at * TIMEOUT_US).is_err());
             assert_eq!(failed, Some(timeouts));
         }
     }
@@ -339,13 +340,13 @@ mod tests {
     #[test]
     fn only_a_computed_key_that_is_out_of_order_is_visited() {
         for (key, action) in [("a", Some(Action::Visit { wait_us: 0 })), ("c", None)] {
-            let mut turns = declaring("b");
-            round(&mut turns, ("", 0), 0).unwrap();
-            turns.reach(Key::new(key), 0);
+            let mut lock_set = declaring("b");
+            round(&mut lock_set, ("", 0), 0).unwrap();
+            lock_set.reach(Key::new(key), 0);
             for now_us in [0, CYCLE_US] {
-                assert_eq!(round(&mut turns, (key, 1), now_us).unwrap(), key);
+                assert_eq!(round(&mut lock_set, (key, 1), now_us).unwrap(), key);
             }
-            assert_eq!(turns.action_for(&Key::new(key)), action);
+            assert_eq!(lock_set.action_for(&Key::new(key)), action);
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::data::op::{RequestError, Response};
 use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::storage::StoreError;
-use crate::wire::unit::{Action, Hold};
+use crate::wire::unit::{Action, LockId};
 
 /// A request that waits for a locked key at an owner is not forwarded again if it has less time than this left.
 const FORWARD_AGAIN_US_MIN: u64 = 10_000;
@@ -21,8 +21,8 @@ impl InFlightRequest {
     }
 
     /// Returns the lock grant under which the request runs, if it belongs to a transaction or script that has begun.
-    pub(in crate::node::coordinator) fn hold(&self) -> Option<Hold> {
-        self.unit.action.as_ref()?.hold()
+    pub(in crate::node::coordinator) fn lock_id(&self) -> Option<LockId> {
+        self.unit.action.as_ref()?.lock_id()
     }
 }
 

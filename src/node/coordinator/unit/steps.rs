@@ -16,7 +16,7 @@ use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
-use crate::wire::unit::{Action, Claim, Hold, Place};
+use crate::wire::unit::{Action, Claim, LockId, Place};
 
 /// The error text of a step that has not run. Nodes match on it: never change it.
 const DECLINED: &str = "the command must wait for the one before it";
@@ -30,7 +30,7 @@ const KEPT_US: u64 = 10_000_000;
 /// A request's position, task and progress within its group.
 #[derive(Clone, Copy)]
 pub(in crate::node::coordinator) struct Step {
-    hold: Hold,
+    lock_id: LockId,
     place: Place,
     job: Job,
     state: State,
@@ -55,8 +55,8 @@ enum State {
 }
 
 impl Step {
-    pub fn new(hold: Hold, place: Place, job: Job) -> Box<Self> {
-        Box::new(Self { hold, place, job, state: State::Offered })
+    pub fn new(lock_id: LockId, place: Place, job: Job) -> Box<Self> {
+        Box::new(Self { lock_id, place, job, state: State::Offered })
     }
 }
 
@@ -161,7 +161,7 @@ impl Coordinator {
     ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
         let (ticket, now_us) = (self.ticket(), cx.now.mono_us);
         let Some(step) = running.unit.step.as_deref_mut() else { return Ok(Some(running)) };
-        let (unit, takes_key) = (step.hold.unit, matches!(step.job, Job::Take { .. }));
+        let (unit, takes_key) = (step.lock_id.unit, matches!(step.job, Job::Take { .. }));
         let mut group = self.groups.of(unit, now_us);
         let is_admitted = group.as_mut().is_some_and(|group| group.admit(step.place, now_us));
         let Some(group) = group.filter(|_| is_admitted || cx.options.planted == InjectedBug::StepsUnordered) else {
@@ -188,7 +188,7 @@ impl Coordinator {
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
     ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
-        let Some(&Step { hold: Hold { unit, .. }, job, .. }) = running.unit.step.as_deref() else {
+        let Some(&Step { lock_id: LockId { unit, .. }, job, .. }) = running.unit.step.as_deref() else {
             return Ok(Some(running));
         };
         let now_us = cx.now.mono_us;
@@ -258,8 +258,8 @@ impl Coordinator {
         now_us: u64,
     ) {
         let has_begun = |step: &&Step| !matches!(step.state, State::Offered | State::Waiting);
-        let Some(&Step { hold, job, .. }) = running.unit.step.as_deref().filter(has_begun) else { return };
-        let Some(group) = self.groups.by_unit.get_mut(&hold.unit) else { return };
+        let Some(&Step { lock_id, job, .. }) = running.unit.step.as_deref().filter(has_begun) else { return };
+        let Some(group) = self.groups.by_unit.get_mut(&lock_id.unit) else { return };
         match (job, result) {
             (Job::Run { is_timed: true, .. }, Ok(Reply::Deadline(Some(Some(at_ms))))) => {
                 *at_ms = at_ms.saturating_sub(group.delay_ms.unwrap_or(0));
@@ -268,25 +268,25 @@ impl Coordinator {
             (Job::Run { .. }, Err(_)) => group.fail(),
             (Job::Take { .. }, _) => {
                 group.fail();
-                std::mem::take(&mut group.keys).iter().for_each(|key| self.units.release(key, hold, now_us));
+                std::mem::take(&mut group.keys).iter().for_each(|key| self.units.release(key, lock_id, now_us));
             }
         }
-        if group.has_failed { self.groups.pass_on(hold.unit) } else { self.complete_step(running, now_us) }
+        if group.has_failed { self.groups.pass_on(lock_id.unit) } else { self.complete_step(running, now_us) }
     }
 
     /// Lets the step after `running` begin, or releases the keys, if `running` is a step that has taken effect.
     #[inline]
     pub(in crate::node::coordinator) fn complete_step(&mut self, running: &mut InFlightRequest, now_us: u64) {
-        let Some(Step { hold, job, .. }) = running.unit.step.take().map(|step| *step) else { return };
-        let Some(group) = self.groups.by_unit.get_mut(&hold.unit) else { return };
+        let Some(Step { lock_id, job, .. }) = running.unit.step.take().map(|step| *step) else { return };
+        let Some(group) = self.groups.by_unit.get_mut(&lock_id.unit) else { return };
         group.keys.insert(running.request.key.clone());
         let is_last = matches!(job, Job::Run { is_last: true, .. });
         if is_last {
-            std::mem::take(&mut group.keys).iter().for_each(|key| self.units.release(key, hold, now_us));
+            std::mem::take(&mut group.keys).iter().for_each(|key| self.units.release(key, lock_id, now_us));
         }
-        self.groups.pass_on(hold.unit);
+        self.groups.pass_on(lock_id.unit);
         if is_last {
-            self.groups.forget(hold.unit);
+            self.groups.forget(lock_id.unit);
         }
     }
 

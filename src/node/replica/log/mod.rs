@@ -2,7 +2,7 @@
 //!
 //! The log stores no values, so entries are sent with their rows' current state. If an entry's write has since been
 //! removed, the mutation that removed it is sent too. A receiver that applied the dot without its remover would diverge
-//! permanently. A removal in turn is sent with the value that replaced the removed entries (`log_replacements`).
+//! permanently. A removal in turn is sent with the value that replaced the removed entries (`replacements`).
 //!
 //! This file reads the log. `replacements` finds the value that a logged write has put in the place of removed entries, and
 //! `size` counts the log's entries and bytes.

@@ -1,4 +1,4 @@
-//! Takes the turns of a unit's keys, renews them while the unit waits and runs, and releases them.
+//! Takes the locks of a unit's keys, renews them while the unit waits and runs, and releases them.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -21,14 +21,14 @@ use crate::host::clock::mono_us;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::reply::HungUp;
 use crate::host::runtime;
-use crate::node::coordinator::LEASE_US;
-use crate::node::coordinator::unit::lock_set::{TIMEOUTS_MAX, Turns};
+use crate::node::coordinator::LOCK_TIMEOUT_US;
+use crate::node::coordinator::unit::lock_set::{LockSet, TIMEOUTS_MAX};
 use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
 use crate::ring::slot::slot;
-use crate::wire::unit::{Action, Hold, Place};
+use crate::wire::unit::{Action, LockId, Place};
 
-const RENEW_INTERVAL: Duration = Duration::from_micros(LEASE_US / 4);
-/// The most requests for turns or watched keys that one unit sends at once.
+const RENEW_INTERVAL: Duration = Duration::from_micros(LOCK_TIMEOUT_US / 4);
+/// The most requests for locks or watched keys that one unit sends at once.
 pub(super) const KEYS_AT_ONCE: usize = 32;
 /// A unit in several slots has no key confirmed if it has more than this many. Most confirmations would end before their use.
 const CONFIRMED_KEYS_MAX: usize = 16;
@@ -45,15 +45,15 @@ pub(super) fn has_multi_key_units<B: Backend>(backend: &B) -> bool {
     cluster_version(backend) >= SNAPSHOTS_VERSION
 }
 
-/// The turns of one unit. Dropping the lease releases them.
-pub(super) struct Lease {
-    pub route: LeaseRoute,
-    /// Closing this channel ends the task that renews the turns.
+/// The locks of one unit. Dropping this value releases them.
+pub(super) struct Locks {
+    pub route: LockRoute,
+    /// Closing this channel ends the task that renews the locks.
     _renewing: oneshot::Sender<()>,
 }
 
-impl Lease {
-    /// Returns a lease that has yet to take the turns of distinct `keys`, or of only the first before cluster version 7. It takes
+impl Locks {
+    /// Prepares to lock distinct `keys`, or only the first before cluster version 7. The unit takes
     /// over the ID and the reservations of `booked`.
     pub fn declare<B: Backend>(
         backend: &B,
@@ -66,44 +66,50 @@ impl Lease {
         if !backend.has_version_8() || slots.len() > 1 && keys.len() > CONFIRMED_KEYS_MAX {
             slots.clear();
         }
-        let mut turns = Turns::new(unit, terms.timeout_us, injected_bug(backend));
-        booked.into_iter().for_each(|booked| turns.inherit(&mut lock(&booked.turns)));
+        let mut lock_set = LockSet::new(unit, terms.timeout_us, injected_bug(backend));
+        booked.into_iter().for_each(|booked| lock_set.inherit(&mut lock(&booked.lock_set)));
         match keys.first() {
-            Some(key) if !has_multi_key_units(backend) => turns.begin(key.clone()),
-            _ => turns.declare(keys, mono_us()),
+            Some(key) if !has_multi_key_units(backend) => lock_set.begin(key.clone()),
+            _ => lock_set.declare(keys, mono_us()),
         }
-        Self::start(backend, turns, slots, terms)
+        Self::start(backend, lock_set, slots, terms)
     }
 
-    /// Returns a lease that has yet to reserve sorted, distinct `keys`, and that waits for about a quarter of a request timeout.
+    /// Prepares to reserve sorted, distinct `keys`, with a wait of about a quarter of a request timeout.
     pub fn book<B: Backend>(backend: &B, keys: Vec<Key>, terms: RequestOptions) -> Self {
-        let mut turns = Turns::new(backend.random_u64(), terms.timeout_us / (4 * TIMEOUTS_MAX), injected_bug(backend));
-        turns.book(keys, mono_us());
-        Self::start(backend, turns, BTreeSet::new(), terms)
+        let mut lock_set =
+            LockSet::new(backend.random_u64(), terms.timeout_us / (4 * TIMEOUTS_MAX), injected_bug(backend));
+        lock_set.book(keys, mono_us());
+        Self::start(backend, lock_set, BTreeSet::new(), terms)
     }
 
     pub fn into_reservations(self) -> Reservations {
-        Reservations { turns: self.route.shared.turns.clone(), _renewing: self._renewing }
+        Reservations { lock_set: self.route.shared.lock_set.clone(), _renewing: self._renewing }
     }
 
-    fn start<B: Backend>(backend: &B, turns: Turns, confirmed_slots: BTreeSet<u16>, terms: RequestOptions) -> Self {
+    fn start<B: Backend>(
+        backend: &B,
+        lock_set: LockSet,
+        confirmed_slots: BTreeSet<u16>,
+        terms: RequestOptions,
+    ) -> Self {
         let ((reaching, settlement), grows) = (Default::default(), has_multi_key_units(backend));
         let shared =
-            Arc::new(Shared { turns: Arc::new(Mutex::new(turns)), reaching, terms, confirmed_slots, settlement });
+            Arc::new(Shared { lock_set: Arc::new(Mutex::new(lock_set)), reaching, terms, confirmed_slots, settlement });
         let (renewing, released) = oneshot::channel();
         runtime::spawn(shared.clone().keep(backend.clone(), released));
-        let route = LeaseRoute { shared, grows, dispensable: Arc::default(), pace: Pace::Replicated };
+        let route = LockRoute { shared, grows, dispensable: Arc::default(), pace: Pace::Replicated };
         Self { route, _renewing: renewing }
     }
 }
 
-/// Addresses each request of a unit to the owner that has granted the turn of its key.
+/// Addresses each request of a unit to the owner that has granted the lock of its key.
 #[derive(Clone)]
-pub(super) struct LeaseRoute {
+pub(super) struct LockRoute {
     shared: Arc<Shared>,
-    /// True if a request for a further key first takes that key's turn. Otherwise it runs as an ordinary request.
+    /// True if a request for a further key first takes that key's lock. Otherwise it runs as an ordinary request.
     pub grows: bool,
-    /// The sorted keys on which the unit continues without the turn if the owner that has granted it fails.
+    /// The sorted keys on which the unit continues without the lock if the owner that has granted it fails.
     pub dispensable: Arc<[Key]>,
     pub pace: Pace,
 }
@@ -117,8 +123,8 @@ pub(super) enum Pace {
     Stored,
 }
 
-impl LeaseRoute {
-    /// Takes the turns of the declared keys. The wait ends if the client gives up.
+impl LockRoute {
+    /// Takes the locks of the declared keys. The wait ends if the client gives up.
     pub async fn acquire<B: Backend>(&self, backend: &B, hung_up: &HungUp) -> Result<(), RequestError> {
         self.shared.acquire(backend, hung_up).await
     }
@@ -126,7 +132,7 @@ impl LeaseRoute {
     /// Has the owner of the declared keys begin to confirm them, and returns that owner. Returns `None` if the keys are more than
     /// `keys_max`, or have no common slot or owner.
     pub async fn prepare<B: Backend>(&self, backend: &B, keys_max: usize) -> Result<Option<NodeId>, RequestError> {
-        let requests = lock(&self.shared.turns).preparations();
+        let requests = lock(&self.shared.lock_set).preparations();
         if self.shared.confirmed_slots.len() != 1 || requests.len() > keys_max {
             return Ok(None);
         }
@@ -137,51 +143,51 @@ impl LeaseRoute {
         Ok(owners.pop_first().filter(|_| owners.is_empty()))
     }
 
-    /// See [`Turns::assume`].
+    /// See [`LockSet::assume`].
     pub fn assume(&self, node: NodeId, place: impl FnMut(usize) -> Place) -> Vec<Request> {
-        let takes = lock(&self.shared.turns).assume(node, place, mono_us());
+        let takes = lock(&self.shared.lock_set).assume(node, place, mono_us());
         takes.into_iter().map(|(key, action)| action_request(key, action, self.shared.terms)).collect()
     }
 
-    /// See [`Turns::withdraw`].
+    /// See [`LockSet::withdraw`].
     pub fn withdraw(&self, holder: Option<u64>) -> Result<(), RequestError> {
-        lock(&self.shared.turns).withdraw(holder, mono_us())
+        lock(&self.shared.lock_set).withdraw(holder, mono_us())
     }
 
     pub fn is_dispensable(&self, key: &Key) -> bool {
         self.dispensable.binary_search(key).is_ok()
     }
 
-    pub fn hold(&self, key: &Key) -> Option<Hold> {
-        lock(&self.shared.turns).action_for(key)?.hold()
+    pub fn lock_id(&self, key: &Key) -> Option<LockId> {
+        lock(&self.shared.lock_set).action_for(key)?.lock_id()
     }
 
-    /// Gives up the turn of `key`, if the unit has it.
+    /// Gives up the lock of `key`, if the unit has it.
     pub fn forfeit<B: Backend>(&self, backend: &B, key: &Key) {
-        let Some(hold) = lock(&self.shared.turns).forfeit(key) else { return };
-        runtime::spawn(self.shared.send(backend, vec![(key.clone(), Action::End(hold))]).count().map(drop));
+        let Some(lock_id) = lock(&self.shared.lock_set).forfeit(key) else { return };
+        runtime::spawn(self.shared.send(backend, vec![(key.clone(), Action::End(lock_id))]).count().map(drop));
     }
 
     /// Records that the owner has released `key` by itself.
     pub fn note_released(&self, key: &Key) {
-        lock(&self.shared.turns).forfeit(key);
+        lock(&self.shared.lock_set).forfeit(key);
     }
 
-    /// Returns the hold on `key` if commands may be sent together under it.
-    pub fn hold_for_steps(&self, key: &Key) -> Option<Hold> {
-        self.hold(key).filter(|_| self.shared.confirms(key))
+    /// Returns the lock on `key` if commands may be sent together under it.
+    pub fn lock_for_steps(&self, key: &Key) -> Option<LockId> {
+        self.lock_id(key).filter(|_| self.shared.confirms(key))
     }
 
     /// Returns true if the unit may release the keys of one slot before those of the others.
     pub fn may_release(&self, finished: u16) -> bool {
-        lock(&self.shared.turns).may_release(|key| slot(&key.bytes) == finished)
+        lock(&self.shared.lock_set).may_release(|key| slot(&key.bytes) == finished)
     }
 
     pub fn settlement(&self) -> &Settlement {
         &self.shared.settlement
     }
 
-    /// Waits for the unit's deferred writes. This works even after the lease was dropped.
+    /// Waits for the unit's deferred writes. This works even after its locks were released.
     pub async fn settle<B: Backend>(&self, backend: &B) -> Result<(), RequestError> {
         self.shared.settlement.settle(backend, self.shared.terms).await
     }
@@ -191,17 +197,17 @@ impl LeaseRoute {
         let _reaching = self.shared.reaching.lock().await;
         let (key, is_write) = (&request.key, !request.op.is_read());
         // A policy makes the request serial, so it goes to its partition's leader.
-        let (is_serial, held) = (has_policy(backend, key), || lock(&self.shared.turns).action_for(key));
+        let (is_serial, held) = (has_policy(backend, key), || lock(&self.shared.lock_set).action_for(key));
         if !is_serial && self.grows && held().is_none() {
-            lock(&self.shared.turns).reach(key.clone(), mono_us());
+            lock(&self.shared.lock_set).reach(key.clone(), mono_us());
             Box::pin(self.shared.acquire(backend, &HungUp::default())).await?;
         }
         let is_in_only_slot = self.shared.confirmed_slots.len() == 1 && self.shared.confirms(key);
         let may_defer = is_write && self.pace == Pace::Stored && is_in_only_slot;
         match held().filter(|_| !is_serial) {
-            Some(Action::Run(hold)) if may_defer && self.settlement().admits(hold) => {
+            Some(Action::Run(lock_id)) if may_defer && self.settlement().admits(lock_id) => {
                 // The node puts the elements of a failed pop back, so it must know that outcome before the script gets them.
-                Ok(Some(if Source::of(&request.op).is_some() { Action::Run(hold) } else { Action::Defer(hold) }))
+                Ok(Some(if Source::of(&request.op).is_some() { Action::Run(lock_id) } else { Action::Defer(lock_id) }))
             }
             action if is_write && !self.settlement().is_settled() => {
                 Box::pin(self.settle(backend)).await.map(|()| action)
@@ -212,8 +218,8 @@ impl LeaseRoute {
 }
 
 struct Shared {
-    turns: Arc<Mutex<Turns>>,
-    /// Makes the concurrent requests of one command take their turns one after another.
+    lock_set: Arc<Mutex<LockSet>>,
+    /// Makes the concurrent requests of one command take their locks one after another.
     reaching: tokio::sync::Mutex<()>,
     terms: RequestOptions,
     /// The slots of the declared keys. An owner confirms each key of these slots once, instead of reading it for each command.
@@ -243,33 +249,33 @@ impl Shared {
     }
 
     async fn acquire<B: Backend>(&self, backend: &B, hung_up: &HungUp) -> Result<(), RequestError> {
-        while !lock(&self.turns).is_ready() {
+        while !lock(&self.lock_set).is_ready() {
             if hung_up.has_given_up() {
                 return Err(RequestError::given_up());
             }
-            let mut replies = self.send(backend, lock(&self.turns).requests(mono_us()));
-            // The round is completed even after a failure, so that the turns that it has got are released.
+            let mut replies = self.send(backend, lock(&self.lock_set).requests(mono_us()));
+            // The round is completed even after a failure, so that the locks that it has got are released.
             let mut outcome = Ok(());
             while let Some((key, Response { result, receipt })) = replies.next().await {
                 let node = receipt.coordinator.unwrap_or_else(|| backend.me());
-                outcome = outcome.and(result.map(|reply| lock(&self.turns).record(key, &reply, node)));
+                outcome = outcome.and(result.map(|reply| lock(&self.lock_set).record(key, &reply, node)));
             }
             outcome?;
-            lock(&self.turns).advance(mono_us())?;
+            lock(&self.lock_set).advance(mono_us())?;
         }
         Ok(())
     }
 
-    /// Renews the turns until `released` closes, and then releases them. The replies need no check: the next command under
-    /// a lost turn is refused, and a turn that was not released expires.
+    /// Renews the locks until `released` closes, and then releases them. The replies need no check: the next command under
+    /// a lost lock is refused, and a lock that was not released expires.
     async fn keep<B: Backend>(self: Arc<Self>, backend: B, mut released: oneshot::Receiver<()>) {
         while runtime::timeout(RENEW_INTERVAL, &mut released).await.is_err() {
             // An unresponsive owner must not delay the next renewals at the others.
-            let renewals = self.send(&backend, lock(&self.turns).for_holds(Action::Renew));
-            runtime::spawn(runtime::timeout(Duration::from_micros(LEASE_US), renewals.count()).map(drop));
+            let renewals = self.send(&backend, lock(&self.lock_set).for_locks(Action::Renew));
+            runtime::spawn(runtime::timeout(Duration::from_micros(LOCK_TIMEOUT_US), renewals.count()).map(drop));
         }
         // The next unit waits at the lowest key, and should find the others free.
-        let releases = lock(&self.turns).for_holds(Action::End).into_iter().rev().collect();
+        let releases = lock(&self.lock_set).for_locks(Action::End).into_iter().rev().collect();
         self.send(&backend, releases).count().await;
     }
 }
