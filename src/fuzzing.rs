@@ -77,7 +77,7 @@ pub fn messages(input: &[u8]) {
     if let Some(Body::PullReply { entries, .. }) = decode_stably::<Body>(input) {
         entries.unpack();
     }
-    let _ = PeerFrame::decode_shared(&input.to_vec().into(), BYTES_MAX).map(PeerFrame::into_parcel);
+    let _ = PeerFrame::decode_shared(&input.to_vec().into(), BYTES_MAX).map(PeerFrame::into_batch);
     let _ = codec::decode_v6::<AdminRequest>(input, BYTES_MAX);
     let _ = codec::decode_v6::<AdminReply>(input, BYTES_MAX);
     let _ = codec::decode_v7::<ClientMessageV7>(input, BYTES_MAX);

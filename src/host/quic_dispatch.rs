@@ -26,7 +26,7 @@ use crate::wire::admin::AdminFrame;
 use crate::wire::client::{ClientMessage, ClientMessageV7, ServerMessage};
 use crate::wire::codec;
 use crate::wire::frame::Class;
-use crate::wire::peer_frame::{Parcel, PeerFrame};
+use crate::wire::peer_frame::{MessageBatch, PeerFrame};
 use crate::wire::shard_message::Message;
 use crate::wire::trace::TracedTicket;
 
@@ -87,8 +87,8 @@ impl QuicDispatcher {
     }
 
     /// Adds the messages of a frame of `frame_bytes` to those that are `sorted` already.
-    fn take_parcel(&self, handle: &Handle, from: NodeId, parcel: Parcel, frame_bytes: usize, sorted: &mut Sorted) {
-        let Parcel { epoch, mut messages, traced } = parcel;
+    fn take_batch(&self, handle: &Handle, from: NodeId, batch: MessageBatch, frame_bytes: usize, sorted: &mut Sorted) {
+        let MessageBatch { epoch, mut messages, traced } = batch;
         if messages.iter().any(Message::is_page) {
             handle.control().count_page(frame_bytes);
         }
@@ -195,7 +195,7 @@ impl Inbound for QuicDispatcher {
                 Ok(PeerFrame::Control(message)) => handle.control().receive(from, message),
                 Ok(PeerFrame::Relay(message)) => handle.receive_relayed(from, message),
                 Ok(PeerFrame::Users(message)) => handle.access().receive(from, message),
-                Ok(other) => self.take_parcel(&handle, from, other.into_parcel(), frame.len(), &mut sorted),
+                Ok(other) => self.take_batch(&handle, from, other.into_batch(), frame.len(), &mut sorted),
                 Err(error) => {
                     if let Some(refused) = self.refuse() {
                         tracing::warn!(?from, refused, %error, "cannot decode a peer's frame");

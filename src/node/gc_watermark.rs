@@ -57,7 +57,7 @@ pub struct GcBounds {
 
 /// The steps of a GC round, in order. The module documentation explains each.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Step {
+enum RoundStage {
     /// Every member confirms that it too sees the members to be left out of the GC round as down. Only then does any
     /// member fence them (refuse their messages until their disk is wiped).
     ConfirmDown,
@@ -74,7 +74,7 @@ enum Step {
 #[derive(Default)]
 struct Round {
     number: Ticket,
-    step: Step,
+    step: RoundStage,
     since_us: u64,
     /// Members left out of this GC round because they are fenced (excluded for being down too long) or about to be.
     without: Vec<Fence>,
@@ -99,7 +99,7 @@ struct Round {
 
 impl Round {
     fn start_over(&mut self, members: impl Iterator<Item = NodeId>) {
-        self.step = if self.without.is_empty() { Step::Watermark } else { Step::ConfirmDown };
+        self.step = if self.without.is_empty() { RoundStage::Watermark } else { RoundStage::ConfirmDown };
         self.bounds = GcBounds { floor: Hlc(u64::MAX), began: self.bounds.began, target: Context::default() };
         (self.confirmed, self.is_shared) = (Context::default(), false);
         self.waiting = members.filter(|node| !is_excluded(&self.without, *node)).collect();
@@ -191,26 +191,26 @@ impl GcRounds {
             return;
         }
         let satisfied = match (round.step, answer) {
-            (Step::Watermark, Answer::Floor(Some(floor))) => {
+            (RoundStage::Watermark, Answer::Floor(Some(floor))) => {
                 let fastest = self.planted == InjectedBug::FloorOfTheFastest && round.bounds.floor != Hlc(u64::MAX);
                 round.bounds.floor =
                     if fastest { round.bounds.floor.max(floor) } else { round.bounds.floor.min(floor) };
                 true
             }
-            (Step::ConfirmDown, Answer::Away(away)) => away,
-            (Step::Hints, Answer::Hints(keeps)) => !keeps,
-            (Step::Contexts, Answer::Seen(seen)) => {
+            (RoundStage::ConfirmDown, Answer::Away(away)) => away,
+            (RoundStage::Hints, Answer::Hints(keeps)) => !keeps,
+            (RoundStage::Contexts, Answer::Seen(seen)) => {
                 round.bounds.target.join(&seen);
                 true
             }
-            (Step::Confirmation, Answer::Seen(seen)) => {
+            (RoundStage::Confirmation, Answer::Seen(seen)) => {
                 let satisfied = seen.covers(&round.bounds.target) || self.planted == InjectedBug::OwnersNotAsked;
                 if satisfied {
                     round.confirmed.join(&seen);
                 }
                 satisfied
             }
-            (Step::Watermark, Answer::Floor(None)) => false,
+            (RoundStage::Watermark, Answer::Floor(None)) => false,
             _ => return,
         };
         if satisfied {
@@ -239,40 +239,40 @@ impl GcRounds {
         let mut questions = Vec::new();
         let range = only.map_or((Unbounded, Unbounded), |only| (Included(only), Included(only)));
         for (partition, round) in self.rounds.range_mut(range) {
-            if matches!(round.step, Step::Confirmation | Step::Done)
+            if matches!(round.step, RoundStage::Confirmation | RoundStage::Done)
                 && round.frontier_at_us + CONFIRMATION_TIMEOUT_US <= now_us
             {
                 round.start_over(members.iter().copied());
             }
             if round.waiting.is_empty() {
                 let next: Vec<NodeId> = match round.step {
-                    Step::ConfirmDown => {
-                        round.step = Step::Watermark;
+                    RoundStage::ConfirmDown => {
+                        round.step = RoundStage::Watermark;
                         members.to_vec()
                     }
-                    Step::Watermark => {
-                        round.step = Step::Settling;
+                    RoundStage::Watermark => {
+                        round.step = RoundStage::Settling;
                         round.settled_us = now_us + self.settle_us;
                         Vec::new()
                     }
-                    Step::Settling if round.settled_us <= now_us => {
-                        round.step = Step::Hints;
+                    RoundStage::Settling if round.settled_us <= now_us => {
+                        round.step = RoundStage::Hints;
                         members.to_vec()
                     }
-                    Step::Hints => {
-                        round.step = Step::Contexts;
+                    RoundStage::Hints => {
+                        round.step = RoundStage::Contexts;
                         owners(*partition)
                     }
-                    Step::Contexts => {
-                        round.step = Step::Confirmation;
+                    RoundStage::Contexts => {
+                        round.step = RoundStage::Confirmation;
                         round.frontier_at_us = now_us;
                         owners(*partition)
                     }
-                    Step::Confirmation => {
-                        round.step = Step::Done;
+                    RoundStage::Confirmation => {
+                        round.step = RoundStage::Done;
                         Vec::new()
                     }
-                    Step::Settling | Step::Done => Vec::new(),
+                    RoundStage::Settling | RoundStage::Done => Vec::new(),
                 };
                 let without = &round.without;
                 round.waiting.extend(next.into_iter().filter(|node| !is_excluded(without, *node)));
@@ -280,15 +280,15 @@ impl GcRounds {
             }
             let last = round.waiting.len() == 1;
             let question = match round.step {
-                Step::ConfirmDown => Question::Away { members: round.without.clone() },
-                Step::Watermark => {
+                RoundStage::ConfirmDown => Question::Away { members: round.without.clone() },
+                RoundStage::Watermark => {
                     Question::Floor { without: round.without.clone(), upto: wall.min(round.bounds.floor) }
                 }
-                Step::Hints => Question::Hints { floor: round.bounds.floor },
-                Step::Contexts | Step::Confirmation => Question::Seen,
-                Step::Settling | Step::Done => continue,
+                RoundStage::Hints => Question::Hints { floor: round.bounds.floor },
+                RoundStage::Contexts | RoundStage::Confirmation => Question::Seen,
+                RoundStage::Settling | RoundStage::Done => continue,
             };
-            let may_ask = |node: NodeId| round.step != Step::Watermark || node != self.me || last;
+            let may_ask = |node: NodeId| round.step != RoundStage::Watermark || node != self.me || last;
             for node in round.waiting.iter().filter(|node| is_up(**node) && may_ask(**node)) {
                 if round.retry_at_us.get(node).is_none_or(|retry_at_us| *retry_at_us <= now_us) {
                     round.retry_at_us.insert(*node, now_us + RETRY_US);
@@ -318,7 +318,8 @@ impl GcRounds {
 
     /// Returns the ID and the result of the partition's round, once, when the round is complete.
     pub(crate) fn take_result(&mut self, partition: Partition) -> Option<(Ticket, RoundResult)> {
-        let round = self.rounds.get_mut(&partition).filter(|round| round.step == Step::Done && !round.is_shared)?;
+        let round =
+            self.rounds.get_mut(&partition).filter(|round| round.step == RoundStage::Done && !round.is_shared)?;
         round.is_shared = true;
         let GcBounds { floor, target, .. } = round.bounds.clone();
         Some((round.number, RoundResult { floor, target, confirmed: round.confirmed.clone() }))
@@ -336,7 +337,7 @@ impl GcRounds {
         let RoundResult { floor, target, confirmed } = result;
         self.rounds.entry(partition).or_insert_with(|| Round {
             number,
-            step: Step::Done,
+            step: RoundStage::Done,
             since_us: now_us,
             frontier_at_us: now_us,
             bounds: GcBounds { floor, began, target },
@@ -365,7 +366,7 @@ impl GcRounds {
         mine: impl Fn(Partition) -> Option<&'a Context>,
     ) -> Option<(Partition, GcBounds)> {
         let is_done = |(partition, round): &(&Partition, &Round)| {
-            round.step == Step::Done && mine(**partition).is_some_and(|mine| mine.covers(&round.confirmed))
+            round.step == RoundStage::Done && mine(**partition).is_some_and(|mine| mine.covers(&round.confirmed))
         };
         // Take the oldest round first, so that partitions that finish rounds quickly do not starve it.
         let (partition, _) = self.rounds.iter().filter(is_done).min_by_key(|(_, round)| round.since_us)?;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::anti_entropy::AntiEntropy;
-use super::coordinator::{Coordinator, Enclosure, Origin, RequestContext};
+use super::coordinator::{Attachment, Coordinator, Origin, RequestContext};
 use super::effects::{Effects, Outgoing};
 use super::event::{ClientRequest, Event, News, Received};
 use super::hints::Hints;
@@ -188,7 +188,7 @@ impl CoordinatorContext<'_, '_> {
 impl Coordinator {
     /// Starts a request. The request is either answered in this batch or left in flight.
     pub fn handle_request(&mut self, cx: &mut CoordinatorContext, origin: Origin, request: Request) -> Done {
-        cx.lend(|cx| self.start(cx, origin, request, Enclosure::None, None))
+        cx.lend(|cx| self.start(cx, origin, request, Attachment::None, None))
     }
 
     pub fn handle_timeout(&mut self, cx: &mut CoordinatorContext) -> Done {

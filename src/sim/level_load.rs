@@ -51,7 +51,7 @@ pub(crate) fn policies(plan: &Plan) -> impl Iterator<Item = Policy> {
 
 /// A request that a client is going to send. The client fills in its session token.
 #[derive(Clone)]
-pub(crate) struct Step {
+pub(crate) struct PlannedRequest {
     pub key: Key,
     pub op: Op,
     pub consistency: Consistency,
@@ -72,7 +72,7 @@ pub(crate) struct Script<'a> {
 }
 
 impl Script<'_> {
-    pub fn draw(&mut self, kind: u8) -> Vec<Step> {
+    pub fn draw(&mut self, kind: u8) -> Vec<PlannedRequest> {
         let slot = self.random.skewed(self.plan.keys);
         match kind {
             b'W' if self.random.chance(300_000) => self.after_plain_write(slot),
@@ -103,7 +103,7 @@ impl Script<'_> {
         self.wall_ms + if has_clock_leap(self.plan) { 86_400_000 } else { self.random.between(20, 500) }
     }
 
-    fn serial(&mut self, key: Key) -> Step {
+    fn serial(&mut self, key: Key) -> PlannedRequest {
         let mut terms =
             Terms { serial: (key.bytes[0] != b'P' || !self.has_policies).then_some(true), ..Terms::default() };
         let (at_ms, by) = (self.expiry_ms(), Decimal::from_integer(1));
@@ -142,13 +142,18 @@ impl Script<'_> {
             23 => Op::HashRemove { fields: vec![member] },
             _ => Op::HashAll,
         };
-        Step { key, op, consistency: self.any_consistency(), terms }
+        PlannedRequest { key, op, consistency: self.any_consistency(), terms }
     }
 
-    fn after_plain_write(&mut self, slot: u64) -> Vec<Step> {
+    fn after_plain_write(&mut self, slot: u64) -> Vec<PlannedRequest> {
         let key = Key::new(format!("W{{{slot}}}{}", self.number));
         let consistency = Consistency { owners_only: true, ..Consistency::default() };
-        let step = |op, serial| Step { key: key.clone(), op, consistency, terms: Terms { serial, ..Terms::default() } };
+        let step = |op, serial| PlannedRequest {
+            key: key.clone(),
+            op,
+            consistency,
+            terms: Terms { serial, ..Terms::default() },
+        };
         let second = match self.random.below(4) {
             0 => Op::Get,
             1 => Op::Increment { by: Decimal::from_integer(1), integer: true },
@@ -159,10 +164,15 @@ impl Script<'_> {
         vec![step(first, None), step(second, Some(true)), step(Op::Get, Some(true))]
     }
 
-    fn after_serial_write(&mut self, slot: u64) -> Vec<Step> {
+    fn after_serial_write(&mut self, slot: u64) -> Vec<PlannedRequest> {
         let key = Key::new(format!("Z{{{slot}}}{}", self.number));
         let consistency = Consistency { owners_only: true, ..Consistency::default() };
-        let step = |op, serial| Step { key: key.clone(), op, consistency, terms: Terms { serial, ..Terms::default() } };
+        let step = |op, serial| PlannedRequest {
+            key: key.clone(),
+            op,
+            consistency,
+            terms: Terms { serial, ..Terms::default() },
+        };
         let (write, read) = match self.random.below(4) {
             0 => (Op::Increment { by: Decimal::from_integer(1), integer: true }, Op::Get),
             1 => (self.set(SetExpiry::Never, Condition::Always), Op::Get),
@@ -190,13 +200,13 @@ impl Script<'_> {
         }
     }
 
-    fn bounded(&mut self, key: Key) -> Step {
+    fn bounded(&mut self, key: Key) -> PlannedRequest {
         let op = self.traceable(&key);
         let max_age_ms = op.is_read().then(|| *self.random.pick(&[0, 50, 200, 500, 500, 5_000]));
-        Step { key, op, consistency: self.any_consistency(), terms: Terms { max_age_ms, ..Terms::default() } }
+        PlannedRequest { key, op, consistency: self.any_consistency(), terms: Terms { max_age_ms, ..Terms::default() } }
     }
 
-    fn in_session(&mut self, key: Key) -> Step {
+    fn in_session(&mut self, key: Key) -> PlannedRequest {
         let op = self.traceable(&key);
         let consistency = match self.random.below(4) {
             0 => self.any_consistency(),
@@ -210,7 +220,7 @@ impl Script<'_> {
             max_age_ms: (!is_covered && op.is_read() && self.random.chance(50_000)).then_some(500),
             ..Terms::default()
         };
-        Step { key, op, consistency, terms }
+        PlannedRequest { key, op, consistency, terms }
     }
 }
 

@@ -8,7 +8,7 @@
 
 use bytes::Bytes;
 
-use super::level_load::{Script, Step};
+use super::level_load::{PlannedRequest, Script};
 use crate::data::list::{End, ListOp};
 use crate::data::op::{DeadlineCondition, Key, Op};
 use crate::data::operation::Operation;
@@ -22,7 +22,7 @@ pub(crate) fn list_op(op: &Op) -> Option<ListOp> {
 }
 
 impl Script<'_> {
-    pub(super) fn on_list(&mut self, key: Key) -> Step {
+    pub(super) fn on_list(&mut self, key: Key) -> PlannedRequest {
         let op = match key.bytes[0] {
             b'Q' => self.queue_op().into_op(),
             _ => self.any_list_op(key.bytes[0] == b'R'),
@@ -33,7 +33,7 @@ impl Script<'_> {
             (b'X', 1) if op.is_read() => Terms { max_age_ms: Some(200), ..Terms::default() },
             _ => Terms::default(),
         };
-        Step { key, op, consistency: self.any_consistency(), terms }
+        PlannedRequest { key, op, consistency: self.any_consistency(), terms }
     }
 
     /// The queue grows and drains in alternate seconds.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::level_load::Step;
+use super::level_load::PlannedRequest;
 use super::load;
 use super::plan::Plan;
 use super::random::Random;
@@ -55,7 +55,12 @@ pub(crate) struct Wish {
 
 /// Draws the options that a request names, and changes `step` to the least that the request is promised. Returns `None` for a
 /// request that bypasses the policies, as a node's own requests do.
-pub(crate) fn draw_wish(random: &mut Random, plan: &Plan, has_policies: bool, step: &mut Step) -> Option<Wish> {
+pub(crate) fn draw_wish(
+    random: &mut Random,
+    plan: &Plan,
+    has_policies: bool,
+    step: &mut PlannedRequest,
+) -> Option<Wish> {
     if step.terms.serial.is_some() || !ELIGIBLE.contains(&step.key.bytes[0]) || random.chance(200_000) {
         return None;
     }

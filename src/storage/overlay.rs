@@ -248,7 +248,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[derive(Clone, Debug)]
-    enum Step {
+    enum OverlayAction {
         Put(Space, Vec<u8>, Vec<u8>),
         Delete(Space, Vec<u8>),
         DeleteRange(Space, Vec<u8>, Vec<u8>),
@@ -261,14 +261,14 @@ mod tests {
         proptest::collection::vec(0u8..4, 0..4)
     }
 
-    fn step() -> impl Strategy<Value = Step> {
+    fn step() -> impl Strategy<Value = OverlayAction> {
         let space = || proptest::sample::select(&Space::ALL[..2]);
         prop_oneof![
             6 => (space(), key(), proptest::collection::vec(any::<u8>(), 0..3))
-                .prop_map(|(space, key, value)| Step::Put(space, key, value)),
-            3 => (space(), key()).prop_map(|(space, key)| Step::Delete(space, key)),
-            2 => (space(), key(), key()).prop_map(|(space, from, to)| Step::DeleteRange(space, from, to)),
-            1 => Just(Step::Commit),
+                .prop_map(|(space, key, value)| OverlayAction::Put(space, key, value)),
+            3 => (space(), key()).prop_map(|(space, key)| OverlayAction::Delete(space, key)),
+            2 => (space(), key(), key()).prop_map(|(space, from, to)| OverlayAction::DeleteRange(space, from, to)),
+            1 => Just(OverlayAction::Commit),
         ]
     }
 
@@ -284,19 +284,19 @@ mod tests {
             for step in steps {
                 let mut batch = Batch::new();
                 match step {
-                    Step::Put(space, key, value) => {
+                    OverlayAction::Put(space, key, value) => {
                         overlay.put(space, key.clone(), value.clone());
                         batch.put(space, key, value);
                     }
-                    Step::Delete(space, key) => {
+                    OverlayAction::Delete(space, key) => {
                         overlay.delete(space, key.clone());
                         batch.delete(space, key);
                     }
-                    Step::DeleteRange(space, from, to) => {
+                    OverlayAction::DeleteRange(space, from, to) => {
                         overlay.delete_range(space, from.clone(), to.clone());
                         batch.delete_range(space, from, to);
                     }
-                    Step::Commit => {
+                    OverlayAction::Commit => {
                         let (len, bytes) = (overlay.len(), overlay.bytes());
                         let taken = overlay.take_batch();
                         prop_assert_eq!((taken.len(), taken.bytes()), (len, bytes));

@@ -396,7 +396,7 @@ mod tests {
     }
 
     #[derive(Clone, Debug)]
-    enum Step {
+    enum StoreAction {
         /// Commits a batch. If the flag is set, the engine applies it but reports an error.
         Commit(Vec<Op>, bool),
         /// Scans a range up to a row limit. The flag makes the engine report the range as sparse.
@@ -411,7 +411,7 @@ mod tests {
             .prop_map(|(partition, rest)| Bytes::from([partition, rest.as_slice()].concat()))
     }
 
-    fn step() -> impl Strategy<Value = Step> {
+    fn step() -> impl Strategy<Value = StoreAction> {
         let space = || proptest::sample::select(vec![Space::Rows, Space::Rows, Space::Rows, Space::Log]);
         let value = (any::<u8>(), proptest::sample::select(vec![0, 1, VALUE_BYTES_MAX, VALUE_BYTES_MAX + 1]))
             .prop_map(|(byte, length)| Bytes::from(vec![byte; length]));
@@ -422,9 +422,9 @@ mod tests {
         ];
         prop_oneof![
             1 => (proptest::collection::vec(op, 1..6), proptest::bool::weighted(0.05))
-                .prop_map(|(ops, fails)| Step::Commit(ops, fails)),
+                .prop_map(|(ops, fails)| StoreAction::Commit(ops, fails)),
             3 => (key(), key(), 1..8_usize, any::<bool>()).prop_map(|(one, two, limit, is_sparse)| {
-                Step::Scan(one.clone().min(two.clone()), one.max(two), limit, is_sparse)
+                StoreAction::Scan(one.clone().min(two.clone()), one.max(two), limit, is_sparse)
             }),
         ]
     }
@@ -447,7 +447,7 @@ mod tests {
             let (engine, cache) = (Engine::default(), SparseCache::new(bytes_max));
             for step in steps {
                 match step {
-                    Step::Commit(ops, fails) => {
+                    StoreAction::Commit(ops, fails) => {
                         let mut batch = Batch::new();
                         for op in ops {
                             match op {
@@ -462,7 +462,7 @@ mod tests {
                         });
                         prop_assert_eq!(result.is_err(), fails);
                     }
-                    Step::Scan(from, to, limit, is_sparse) => {
+                    StoreAction::Scan(from, to, limit, is_sparse) => {
                         engine.steps_per_scan.set(if is_sparse { 1_000 } else { 0 });
                         let expected = page(limit, |visit| engine.store.scan(Space::Rows, &from, &to, visit));
                         prop_assert_eq!(page(limit, |visit| cache.scan(&engine, &from, &to, visit)), expected);

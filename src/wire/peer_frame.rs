@@ -71,7 +71,7 @@ pub(crate) enum PeerFrame {
 
 /// The messages of one shard that share a frame.
 #[derive(Clone, PartialEq, Debug, Default)]
-pub(crate) struct Parcel {
+pub(crate) struct MessageBatch {
     /// The revision of the cluster record that the shard used.
     pub epoch: u64,
     pub messages: Vec<Message>,
@@ -79,8 +79,8 @@ pub(crate) struct Parcel {
     pub traced: Vec<TracedTicket>,
 }
 
-impl Parcel {
-    /// Returns true if one frame can carry `message` after the parcel's messages.
+impl MessageBatch {
+    /// Returns true if one frame can carry `message` after the batch's messages.
     #[inline]
     pub fn takes(&self, epoch: u64, message: &Message) -> bool {
         epoch == self.epoch
@@ -99,9 +99,9 @@ pub(crate) struct ReadContext {
 }
 
 impl PeerFrame {
-    /// Returns the shortest frame that a cluster at this version can read. The parcel's messages must agree with
-    /// [`Parcel::takes`].
-    pub(crate) fn of(Parcel { epoch, messages: all, traced }: Parcel, cluster_version: u16) -> Self {
+    /// Returns the shortest frame that a cluster at this version can read. The batch's messages must agree with
+    /// [`MessageBatch::takes`].
+    pub(crate) fn of(MessageBatch { epoch, messages: all, traced }: MessageBatch, cluster_version: u16) -> Self {
         let (mut messages, mut levels, mut contexts) = (Vec::with_capacity(all.len()), Vec::new(), Vec::new());
         for message in all {
             match message {
@@ -133,8 +133,8 @@ impl PeerFrame {
         if acks.is_empty() { Self::Data { epoch, messages } } else { Self::WithAcks { epoch, messages, acks } }
     }
 
-    /// Returns the messages between shards that the frame carries. Other frames give an empty parcel.
-    pub(crate) fn into_parcel(self) -> Parcel {
+    /// Returns the messages between shards that the frame carries. Other frames give an empty batch.
+    pub(crate) fn into_batch(self) -> MessageBatch {
         let plain = |message| Message::Data { message, context: None };
         let data = |messages: DataMessages| messages.into_iter().map(plain).collect();
         let levels = |messages: Vec<LevelMessage>| messages.into_iter().map(Message::from).collect();
@@ -158,9 +158,9 @@ impl PeerFrame {
             Self::Levels { epoch, messages } => (epoch, levels(messages), Vec::new()),
             Self::TracedLevels { epoch, messages, traced } => (epoch, levels(messages), traced),
             Self::Handover { epoch, message } => (epoch, vec![Message::Handover(message)], Vec::new()),
-            Self::Control(_) | Self::Relay(_) | Self::Users(_) => return Parcel::default(),
+            Self::Control(_) | Self::Relay(_) | Self::Users(_) => return MessageBatch::default(),
         };
-        Parcel { epoch, messages, traced }
+        MessageBatch { epoch, messages, traced }
     }
 
     pub(crate) fn encode(&self) -> Bytes {
@@ -207,8 +207,8 @@ mod tests {
 
     const STAMP: Stamp = Stamp { hlc: Hlc(5), incarnation: Incarnation(1) };
 
-    fn parcel(messages: &[Box<PeerMessage>]) -> Parcel {
-        Parcel {
+    fn batch(messages: &[Box<PeerMessage>]) -> MessageBatch {
+        MessageBatch {
             epoch: 9,
             messages: messages.iter().map(|message| Message::from(*message.clone())).collect(),
             traced: Vec::new(),
@@ -233,11 +233,11 @@ mod tests {
         let ack =
             |(result, ticket)| PeerMessage { partition: Partition(3), body: Body::ReplicateAck { ticket, result } };
         let mut messages: DataMessages = results.into_iter().zip(0..).map(ack).map(Box::new).collect();
-        assert_eq!(PeerFrame::of(parcel(&messages), 6), PeerFrame::Data { epoch: 9, messages: messages.clone() });
-        let frame = PeerFrame::of(parcel(&messages), 7);
+        assert_eq!(PeerFrame::of(batch(&messages), 6), PeerFrame::Data { epoch: 9, messages: messages.clone() });
+        let frame = PeerFrame::of(batch(&messages), 7);
         assert!(matches!(&frame, PeerFrame::WithAcks { messages: others, .. } if *others == messages[2..]));
         messages.rotate_left(2);
-        assert_eq!(PeerFrame::decode(&frame.encode_for(7), usize::MAX).unwrap().into_parcel(), parcel(&messages));
+        assert_eq!(PeerFrame::decode(&frame.encode_for(7), usize::MAX).unwrap().into_batch(), batch(&messages));
     }
 
     #[test]
@@ -247,8 +247,8 @@ mod tests {
             Message::Data { message: Box::new(PeerMessage { partition: Partition(3), body }), context }
         };
         let messages = [(5, None), (4, Some(40)), (6, None), (2, Some(20))].map(read).into();
-        let parcel = Parcel { epoch: 9, messages, traced: Vec::new() };
-        assert_eq!(PeerFrame::of(parcel.clone(), 7).into_parcel(), parcel);
+        let batch = MessageBatch { epoch: 9, messages, traced: Vec::new() };
+        assert_eq!(PeerFrame::of(batch.clone(), 7).into_batch(), batch);
     }
 
     #[test]

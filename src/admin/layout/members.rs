@@ -1,7 +1,7 @@
 //! Plans the change that makes a given list of nodes the cluster's members.
 
 use super::operator::may_pass;
-use super::{ChangeError, Edit, Operator, Plan, Survey};
+use super::{ChangeError, Edit, LayoutPlan, Operator, Survey};
 use crate::admin::format::counted;
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::CommandError;
@@ -37,7 +37,11 @@ impl MemberList {
 impl Operator {
     /// Returns the plan that gives the surveyed cluster the members in `list`, or `None` if it has them already. Fails if a
     /// member that must leave is down, because it may hold the only copy of a write.
-    pub(crate) async fn plan_members(&self, survey: &Survey, list: &MemberList) -> Result<Option<Plan>, ChangeError> {
+    pub(crate) async fn plan_members(
+        &self,
+        survey: &Survey,
+        list: &MemberList,
+    ) -> Result<Option<LayoutPlan>, ChangeError> {
         let (record, mut wanted) = (&survey.record, Vec::new());
         for address in &list.addresses {
             wanted.push(self.member_at(survey, address, list.adopts_zones).await?);

@@ -31,7 +31,7 @@ pub(crate) use error::ChangeError;
 pub(crate) use members::MemberList;
 pub(crate) use nodes::{AskError, Nodes};
 pub(crate) use operator::Operator;
-pub(crate) use plan::{NodePlan, Plan, PlanHash};
+pub(crate) use plan::{LayoutPlan, NodePlan, PlanHash};
 pub(crate) use progress::ChangeProgress;
 pub(crate) use recovery::RecoveryPlan;
 pub(crate) use survey::{Survey, awaited_members};

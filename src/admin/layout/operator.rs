@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::edit::member_named;
-use super::{AskError, ChangeError, ChangeProgress, MemberEdit, Nodes, Plan, PlanHash, RecoveryPlan, Survey};
+use super::{AskError, ChangeError, ChangeProgress, LayoutPlan, MemberEdit, Nodes, PlanHash, RecoveryPlan, Survey};
 use crate::net::entropy;
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::{Command, CommandError, Record};
@@ -96,7 +96,7 @@ impl Operator {
 
     /// Plans the change to `next` from the present partition sizes. Fails if a joining node cannot be reached at the
     /// address that `next` gives it, or may not join.
-    pub(crate) async fn plan(&self, survey: &Survey, next: Layout) -> Result<Plan, ChangeError> {
+    pub(crate) async fn plan(&self, survey: &Survey, next: Layout) -> Result<LayoutPlan, ChangeError> {
         survey.check_stable()?;
         let record = &survey.record;
         let mut disk_free = survey.disk_free();
@@ -115,11 +115,11 @@ impl Operator {
                 sizes.entry(partition).and_modify(|largest| *largest = bytes.max(*largest)).or_insert(bytes);
             }
         }
-        Ok(Plan::new(record, next, &sizes, &disk_free))
+        Ok(LayoutPlan::new(record, next, &sizes, &disk_free))
     }
 
     /// Stores a plan on every reachable member, so that any operator can apply it by its hash.
-    pub(crate) async fn stage(&self, survey: &Survey, plan: &Plan) -> Result<(), ChangeError> {
+    pub(crate) async fn stage(&self, survey: &Survey, plan: &LayoutPlan) -> Result<(), ChangeError> {
         let request = AdminRequest::Stage { hash: plan.hash.0, layout: plan.after.clone() };
         let replies = self.nodes.ask_members(survey, request).await;
         if replies.contains(&AdminReply::Done) {
@@ -133,7 +133,7 @@ impl Operator {
     }
 
     /// Fails if a member is down or a node lacks disk space. A plan that changes only addresses tolerates down members.
-    pub(crate) fn check(survey: &Survey, plan: &Plan) -> Result<(), ChangeError> {
+    pub(crate) fn check(survey: &Survey, plan: &LayoutPlan) -> Result<(), ChangeError> {
         let down = survey.down();
         if !down.is_empty() && plan.after.hash() != plan.before.hash() {
             return Err(CommandError::MembersDown(down).into());
@@ -142,7 +142,7 @@ impl Operator {
     }
 
     /// Checks a plan and starts its change.
-    pub(crate) async fn apply(&self, survey: &Survey, plan: &Plan) -> Result<(), ChangeError> {
+    pub(crate) async fn apply(&self, survey: &Survey, plan: &LayoutPlan) -> Result<(), ChangeError> {
         Self::check(survey, plan)?;
         self.run(survey, Command::Apply(plan.after.clone())).await
     }

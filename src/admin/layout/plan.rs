@@ -44,7 +44,7 @@ impl FromStr for PlanHash {
 
 /// The consequences of changing from one layout to the next.
 #[derive(Clone, Debug)]
-pub(crate) struct Plan {
+pub(crate) struct LayoutPlan {
     pub hash: PlanHash,
     pub before: Layout,
     pub after: Layout,
@@ -56,7 +56,7 @@ pub(crate) struct Plan {
     pub warnings: Vec<String>,
 }
 
-/// One node's part in a [`Plan`]. Sizes are estimates of bytes on disk.
+/// One node's part in a [`LayoutPlan`]. Sizes are estimates of bytes on disk.
 #[derive(Clone, Debug)]
 pub(crate) struct NodePlan {
     /// The member as the new layout describes it, or as the old one does if it leaves.
@@ -92,7 +92,7 @@ impl NodePlan {
     }
 }
 
-impl Plan {
+impl LayoutPlan {
     /// Plans the change from the record's layout to `after`. A partition that is missing from `sizes` counts as empty.
     pub(crate) fn new(
         record: &Record,
@@ -245,10 +245,10 @@ mod tests {
     }
 
     /// Plans a change of a cluster whose partitions each take 1,000 bytes.
-    fn plan(before: Layout, after: Layout, disk_free: &[(&str, u64)]) -> Plan {
+    fn plan(before: Layout, after: Layout, disk_free: &[(&str, u64)]) -> LayoutPlan {
         let sizes = (0..64).map(|partition| (Partition(partition), 1_000)).collect();
         let disk_free = disk_free.iter().map(|(name, free)| (NodeId::from_name(name), *free)).collect();
-        Plan::new(&Record::first(before), after, &sizes, &disk_free)
+        LayoutPlan::new(&Record::first(before), after, &sizes, &disk_free)
     }
 
     #[test]

@@ -9,7 +9,7 @@
 //! command order. A member never replies `MOVED`; it forwards requests for keys it does not own. Cluster clients learn
 //! the owners from `CLUSTER SLOTS` and `COMMAND` and connect to them directly.
 //!
-//! Imports run one way: shared types (`frame`, `outcome`, `plan`, `client_state`, `context`, `task`), then the command families, the
+//! Imports run one way: shared types (`protocol`, `plan`, `client_state`, `context`, `task`), then the command families, the
 //! command table, `dispatch`, `unit`, `blocking`, `connection` and `listener`. Handlers
 //! read the table from `Server::commands`.
 //!

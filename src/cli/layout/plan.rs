@@ -5,11 +5,11 @@ use std::fmt::Write;
 use serde_json::{Value, json};
 
 use super::show::member_json;
-use crate::admin::layout::{NodePlan, Plan};
+use crate::admin::layout::{LayoutPlan, NodePlan};
 use crate::cli::render::{bytes, columns, count, counted};
 
 /// Formats a plan. `obstacle` is the reason why it cannot be applied now, and `apply` is the command that applies it.
-pub(super) fn text(plan: &Plan, obstacle: Option<&str>, apply: &str) -> String {
+pub(super) fn text(plan: &LayoutPlan, obstacle: Option<&str>, apply: &str) -> String {
     let mut text = format!("Plan {}: layout {} -> {}\n", plan.hash, plan.before.version, plan.after.version);
     for line in changes(plan) {
         let _ = writeln!(text, "  {line}");
@@ -52,7 +52,7 @@ pub(super) fn text(plan: &Plan, obstacle: Option<&str>, apply: &str) -> String {
 }
 
 /// Describes the consequences of a destructive plan, for the confirmation prompt.
-pub(super) fn consequences(plan: &Plan) -> String {
+pub(super) fn consequences(plan: &LayoutPlan) -> String {
     let mut text = format!("Plan {} will {}.", plan.hash, changes(plan).join("; "));
     for warning in &plan.warnings {
         let _ = write!(text, "\nWarning: {warning}");
@@ -61,7 +61,7 @@ pub(super) fn consequences(plan: &Plan) -> String {
 }
 
 /// Lists the differences between the two layouts, each as an imperative phrase.
-fn changes(plan: &Plan) -> Vec<String> {
+fn changes(plan: &LayoutPlan) -> Vec<String> {
     let mut lines = Vec::new();
     for NodePlan { member, before, is_leaving, .. } in &plan.nodes {
         let name = &member.name;
@@ -90,7 +90,7 @@ fn changes(plan: &Plan) -> Vec<String> {
 }
 
 /// Formats a plan as JSON. Scripts depend on the field names.
-pub(super) fn json(plan: &Plan, obstacle: Option<&str>) -> Value {
+pub(super) fn json(plan: &LayoutPlan, obstacle: Option<&str>) -> Value {
     let node = |node: &NodePlan| {
         let change = match &node.before {
             None => "add",

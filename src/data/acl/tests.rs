@@ -233,7 +233,7 @@ const RULES: [&str; 16] = [
 ];
 
 #[derive(Clone, Debug)]
-enum Step {
+enum TableAction {
     /// Applies rules to a user on one node, or deletes the user if there are none.
     Change {
         node: usize,
@@ -250,10 +250,10 @@ fn some_rules() -> impl Strategy<Value = Vec<&'static str>> {
     prop::collection::vec(prop::sample::select(RULES.to_vec()), 0..4)
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
+fn steps() -> impl Strategy<Value = Vec<TableAction>> {
     let change = (0..3_usize, prop::sample::select(NAMES.to_vec()), some_rules())
-        .prop_map(|(node, name, rules)| Step::Change { node, name, rules });
-    let merge = (0..3_usize, 0..3_usize).prop_map(|(from, into)| Step::Merge { from, into });
+        .prop_map(|(node, name, rules)| TableAction::Change { node, name, rules });
+    let merge = (0..3_usize, 0..3_usize).prop_map(|(from, into)| TableAction::Merge { from, into });
     prop::collection::vec(prop_oneof![change, merge], 0..30)
 }
 
@@ -265,11 +265,11 @@ struct Written {
 }
 
 /// Runs the steps on three nodes. Returns the tables, the bit set of the changes that each has applied, and the changes.
-fn run(steps: &[Step]) -> ([Table; 3], [u64; 3], Vec<Written>) {
+fn run(steps: &[TableAction]) -> ([Table; 3], [u64; 3], Vec<Written>) {
     let (mut tables, mut applied, mut history) = (<[Table; 3]>::default(), [0_u64; 3], Vec::new());
     for step in steps {
         match *step {
-            Step::Change { node, name, ref rules } => {
+            TableAction::Change { node, name, ref rules } => {
                 let before = tables[node].user(name);
                 let user =
                     if rules.is_empty() { before.deleted() } else { try_apply(&before, &rules.join(" ")).unwrap() };
@@ -277,7 +277,7 @@ fn run(steps: &[Step]) -> ([Table; 3], [u64; 3], Vec<Written>) {
                 history.push(Written { name, user, past: applied[node] });
                 applied[node] |= 1 << (history.len() - 1);
             }
-            Step::Merge { from, into } => {
+            TableAction::Merge { from, into } => {
                 tables[into] = merged(&tables[into], &tables[from]);
                 applied[into] |= applied[from];
             }

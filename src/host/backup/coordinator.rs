@@ -24,7 +24,7 @@ use crate::ring::view::View;
 use crate::storage::folder::format_at;
 use crate::wire::admin::{AdminReply, AdminRequest};
 use crate::wire::backup::{
-    BackupReply, BackupRequest, BackupSummary, JobStatus, MemberFiles, MemberStatus, PruneOptions, Step,
+    BackupReply, BackupRequest, BackupStep, BackupSummary, JobStatus, MemberFiles, MemberStatus, PruneOptions,
 };
 
 /// The time limits for reaching a member and for its reply.
@@ -94,7 +94,7 @@ impl Service {
         // After a failure, pruning spares what this attempt has stored, so that the next one can reuse it. It still
         // deletes the leftovers of earlier attempts, which would otherwise fill the target.
         let mut spared = BTreeSet::new();
-        for answer in job.ask_all(&taking_part, |_| Step::End { began_ms }).await {
+        for answer in job.ask_all(&taking_part, |_| BackupStep::End { began_ms }).await {
             if let Answer::Status(MemberStatus::Ended { objects }) = answer {
                 spared.extend(objects);
             }
@@ -135,7 +135,7 @@ impl Job<'_> {
         let (began_ms, began_us) = (clock::wall_ms(), clock::mono_us());
         let (origin, epoch, layout) = (self.record.origin, self.record.epoch, &self.record.layout);
         self.show("pausing hinted handoff", 0, 0);
-        let begin = |member: &Member| Step::Begin { member: member.name.clone(), origin, epoch };
+        let begin = |member: &Member| BackupStep::Begin { member: member.name.clone(), origin, epoch };
         let (mut missing, mut failure) = (BTreeMap::new(), None);
         for (member, answer) in layout.members.iter().zip(self.ask_all(&layout.members, begin).await) {
             match answer {
@@ -203,7 +203,9 @@ impl Job<'_> {
         let mut progress: HashMap<NodeId, (u64, u64, u64)> = HashMap::new();
         let began_us = clock::mono_us();
         while !pending.is_empty() {
-            let step = |member: &Member| if progress.contains_key(&member.id) { Step::Poll } else { Step::Checkpoint };
+            let step = |member: &Member| {
+                if progress.contains_key(&member.id) { BackupStep::Poll } else { BackupStep::Checkpoint }
+            };
             let answers = self.ask_all(&pending, step).await;
             let now_us = clock::mono_us();
             for (Member { id, name, .. }, answer) in pending.iter().zip(answers) {
@@ -259,7 +261,7 @@ impl Job<'_> {
     }
 
     /// Sends a step to all `members` at once, and returns their answers in the same order.
-    async fn ask_all(&self, members: &[Member], step: impl Fn(&Member) -> Step) -> Vec<Answer> {
+    async fn ask_all(&self, members: &[Member], step: impl Fn(&Member) -> BackupStep) -> Vec<Answer> {
         let mut calls = Vec::new();
         for member in members {
             calls.push(self.ask(member, step(member)));
@@ -267,7 +269,7 @@ impl Job<'_> {
         join_all(calls).await
     }
 
-    async fn ask(&self, member: &Member, step: Step) -> Answer {
+    async fn ask(&self, member: &Member, step: BackupStep) -> Answer {
         let id = self.id.to_owned();
         if member.id == self.service.handle.me() {
             return self.service.step(id, step).await.map_or_else(|error| Answer::Failed(error.0), Answer::Status);

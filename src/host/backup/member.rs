@@ -18,7 +18,7 @@ use crate::host::locks::lock;
 use crate::net::task;
 use crate::node::backup::{HintLease, LEASE_US};
 use crate::storage::Storage as _;
-use crate::wire::backup::{MemberFiles, MemberStatus, Step};
+use crate::wire::backup::{BackupStep, MemberFiles, MemberStatus};
 use crate::wire::codec;
 
 /// A member abandons a backup whose coordinator has not asked for its progress for this long. That frees the disk space
@@ -54,10 +54,10 @@ impl Drop for Session {
 
 impl Service {
     /// Carries out one step of the backup `id`. Repeating a step does no harm.
-    pub(super) async fn step(self: &Arc<Self>, id: String, step: Step) -> Result<MemberStatus, BackupError> {
+    pub(super) async fn step(self: &Arc<Self>, id: String, step: BackupStep) -> Result<MemberStatus, BackupError> {
         match step {
-            Step::Begin { member, origin, epoch } => self.begin(id, &member, origin, epoch).await,
-            Step::End { began_ms } => {
+            BackupStep::Begin { member, origin, epoch } => self.begin(id, &member, origin, epoch).await,
+            BackupStep::End { began_ms } => {
                 let session = lock(&self.session).take_if(|session| session.id == id);
                 let objects = session.map(|session| lock(&session.progress.stored).clone()).unwrap_or_default();
                 if let Some(began_ms) = began_ms {
@@ -65,12 +65,12 @@ impl Service {
                 }
                 Ok(MemberStatus::Ended { objects })
             }
-            Step::Checkpoint | Step::Poll => {
+            BackupStep::Checkpoint | BackupStep::Poll => {
                 let mut session = lock(&self.session);
                 let session = session.as_mut().filter(|session| session.id == id);
                 let session =
                     session.ok_or_else(|| BackupError::new("the node has restarted or begun another backup"))?;
-                if step == Step::Checkpoint && session.task.is_none() {
+                if step == BackupStep::Checkpoint && session.task.is_none() {
                     let Session { id, epoch, target, progress, .. } = &*session;
                     let work = self.clone().work(id.clone(), *epoch, target.clone(), progress.clone());
                     session.task = Some(task::spawn(work));

@@ -234,8 +234,11 @@ fn version_7_keeps_its_encodings() {
     let _ = writeln!(
         actual,
         "with-acks {:x}",
-        PeerFrame::of(crate::wire::peer_frame::Parcel { epoch: 9, messages: vec![ack.into()], traced: Vec::new() }, 7)
-            .encode_for(7)
+        PeerFrame::of(
+            crate::wire::peer_frame::MessageBatch { epoch: 9, messages: vec![ack.into()], traced: Vec::new() },
+            7
+        )
+        .encode_for(7)
     );
     let contexts = vec![(Partition(2), "c".into())];
     let claim = DotClaim { epoch: 9, incarnation: Incarnation(3), last_counters: vec![4], contexts };

@@ -15,7 +15,7 @@ use crate::net::tls::{ClusterAuthority, Identity, Role};
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::{Command, CommandError};
 use crate::wire::admin::{AdminReply, AdminRequest, ControlStatus};
-use crate::wire::backup::{BackupReply, BackupRequest, PruneOptions, Step};
+use crate::wire::backup::{BackupReply, BackupRequest, BackupStep, PruneOptions};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -137,7 +137,7 @@ async fn backup_commands_need_an_admin_and_backup_steps_need_a_member() {
         (BackupRequest::Job { id: "x".into() }, "admin"),
         (BackupRequest::List, "admin"),
         (BackupRequest::Prune(PruneOptions::default()), "admin"),
-        (BackupRequest::Step { id: "x".into(), step: Step::Poll }, "member"),
+        (BackupRequest::Step { id: "x".into(), step: BackupStep::Poll }, "member"),
     ] {
         for (who, caller) in [("admin", &site.admin), ("client", &client), ("stranger", &stranger), ("member", &member)]
         {

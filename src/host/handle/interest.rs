@@ -102,7 +102,7 @@ impl Handle {
             }
         };
         if tokio::time::timeout(timeout, all).await.is_err() {
-            self.inner.censuses.note_silence(&unaware());
+            self.inner.broadcasts.note_silence(&unaware());
         }
     }
 
@@ -113,7 +113,7 @@ impl Handle {
         let is_awaited = |node: &NodeId| {
             own.known_to.get(node).is_none_or(|known| *known < number)
                 && view.is_up(*node)
-                && self.inner.censuses.is_responsive(*node)
+                && self.inner.broadcasts.is_responsive(*node)
                 && self.inner.shared.peers.control_link(*node).is_some_and(|link| has_interests(&link))
         };
         view.peers_of(self.me()).map(|member| member.id).filter(is_awaited).collect()
@@ -197,7 +197,7 @@ impl Handle {
         let mut own = lock(&self.inner.interests.own);
         if process == own.announced.process {
             own.known_to.entry(from).and_modify(|known| *known = number.max(*known));
-            self.inner.censuses.note_answer(from);
+            self.inner.broadcasts.note_answer(from);
             self.inner.interests.acknowledged.notify_waiters();
         }
     }

@@ -1,6 +1,6 @@
 //! The entry point through which frontends submit requests to a node.
 
-pub(crate) mod census;
+pub(crate) mod broadcast;
 mod http;
 mod interest;
 mod machine;
@@ -113,7 +113,7 @@ struct Inner {
     /// Native requests that were refused because they arrived after their deadline.
     expired_in_transit: AtomicU64,
     relay: relay::Relay,
-    censuses: census::Censuses,
+    broadcasts: broadcast::Broadcasts,
     interests: interest::Interests,
     wakeups: Arc<Wakeups>,
     proxy: proxy::Proxy,
@@ -156,7 +156,7 @@ impl Handle {
             stopping: AtomicBool::new(false),
             expired_in_transit: AtomicU64::new(0),
             relay: relay::Relay::default(),
-            censuses: census::Censuses::default(),
+            broadcasts: broadcast::Broadcasts::default(),
             interests: interest::Interests::default(),
             wakeups: Arc::new(wakeups),
             proxy: proxy::Proxy::new(),

@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::Handle;
-use super::census::Census;
+use super::broadcast::Broadcast;
 use crate::data::context::Context;
 use crate::data::id::NodeId;
 use crate::data::op::{Key, RequestError};
@@ -137,14 +137,14 @@ impl Handle {
     /// Sends a question to every other member, or a message to those that may have subscribers for it, at most once. Fails,
     /// without sending it to any member, if the link to a member that is up has no capacity for it. Before cluster version 7,
     /// no member answers.
-    pub(crate) fn broadcast(&self, question: Question) -> Result<Census, RequestError> {
-        let (view, mut census) = (self.view(), Census::new(self));
+    pub(crate) fn broadcast(&self, question: Question) -> Result<Broadcast, RequestError> {
+        let (view, mut broadcast) = (self.view(), Broadcast::new(self));
         let publication = if let Question::Deliver(publication) = &question { Some(publication.clone()) } else { None };
         let (is_answered, publishes) = (view.version() >= SNAPSHOTS_VERSION, publication.is_some());
         let message = match question {
-            question if is_answered => RelayMessage::Ask { ticket: census.ticket, question },
+            question if is_answered => RelayMessage::Ask { ticket: broadcast.ticket, question },
             Question::Deliver(publication) => RelayMessage::Publish(publication),
-            _ => return Ok(census),
+            _ => return Ok(broadcast),
         };
         let frame = PeerFrame::Relay(message).encode();
         let _broadcasting = lock(&self.inner.relay.broadcasting);
@@ -162,12 +162,12 @@ impl Handle {
                 self.inner.relay.unsent.fetch_add(publishes.into(), Ordering::Relaxed);
             } else if is_answered
                 && view.is_up(member.id)
-                && (!publishes || self.inner.censuses.is_responsive(member.id))
+                && (!publishes || self.inner.broadcasts.is_responsive(member.id))
             {
-                census.awaited.push(member.id);
+                broadcast.awaited.push(member.id);
             }
         }
-        Ok(census)
+        Ok(broadcast)
     }
 
     fn ask_subscribers(&self, question: &Question) -> Audience {
@@ -258,7 +258,7 @@ impl Handle {
         match message {
             RelayMessage::Publish(publication) => drop(self.ask_subscribers(&Question::Deliver(publication))),
             RelayMessage::Ask { ticket, question } => self.send_answer(from, ticket, self.ask_subscribers(&question)),
-            RelayMessage::Answer { ticket, audience } => self.inner.censuses.receive(from, ticket, audience),
+            RelayMessage::Answer { ticket, audience } => self.inner.broadcasts.receive(from, ticket, audience),
             RelayMessage::Interest { announcement, asks } => self.take_interest(from, announcement, asks),
             RelayMessage::InterestKnown { process, number } => {
                 self.take_interest_acknowledgement(from, process, number)

@@ -19,7 +19,7 @@ use crate::node::scheduler::Work;
 use crate::wire::frame::{Class, FrameError};
 use crate::wire::levels::LevelBody;
 use crate::wire::message::{Body, Refusal, Rows, row_bytes};
-use crate::wire::peer_frame::{Parcel, PeerFrame};
+use crate::wire::peer_frame::{MessageBatch, PeerFrame};
 use crate::wire::serial::{Forwarded, Question, SerialBody};
 use crate::wire::shard_message::Message;
 
@@ -37,7 +37,7 @@ const LARGE_QUEUE_BYTES_MAX: usize = 48 << 20;
 struct Frame {
     to: NodeId,
     route: Route,
-    parcel: Parcel,
+    batch: MessageBatch,
     /// The estimated encoded size.
     bytes: usize,
 }
@@ -102,10 +102,10 @@ impl Lane {
                 bytes = encoded_size(&message);
             }
             let fits =
-                |frame: &&mut Frame| frame.to == to && frame.route == route && frame.parcel.takes(epoch, &message);
+                |frame: &&mut Frame| frame.to == to && frame.route == route && frame.batch.takes(epoch, &message);
             match frames.iter_mut().rev().find(fits) {
                 Some(frame) if frame.bytes + bytes <= FRAME_MESSAGES_BYTES => {
-                    frame.parcel.messages.push(message);
+                    frame.batch.messages.push(message);
                     frame.bytes += bytes;
                 }
                 _ => {
@@ -114,7 +114,7 @@ impl Lane {
                     frames.push_back(Frame {
                         to,
                         route,
-                        parcel: Parcel { epoch, messages, traced: Vec::new() },
+                        batch: MessageBatch { epoch, messages, traced: Vec::new() },
                         bytes,
                     });
                 }
@@ -125,22 +125,22 @@ impl Lane {
 
     /// Sends one frame. If it is too large, each of its messages goes to `retries` in a frame of its own. A reply that
     /// is too large by itself is replaced there by a size error.
-    fn send_frame(&mut self, Frame { to, route, mut parcel, .. }: Frame, retries: &mut VecDeque<Frame>) {
-        let traced = self.observer.as_mut().and_then(|observer| observer.send(to, &parcel.messages));
+    fn send_frame(&mut self, Frame { to, route, mut batch, .. }: Frame, retries: &mut VecDeque<Frame>) {
+        let traced = self.observer.as_mut().and_then(|observer| observer.send(to, &batch.messages));
         // A node of the first release would drop a frame that carries trace contexts.
-        parcel.traced = traced.filter(|_| self.shared.peers.control_link(to).is_some()).unwrap_or_default();
+        batch.traced = traced.filter(|_| self.shared.peers.control_link(to).is_some()).unwrap_or_default();
         let version = self.core.shard.view().version();
-        let frame = PeerFrame::of(parcel, version);
+        let frame = PeerFrame::of(batch, version);
         let encoded = frame.encode_for(version);
         let Err(error) = self.shared.peers.send_all_on(to, route, std::slice::from_ref(&encoded)).1 else {
             return self.count_sent(route, &frame, encoded.len());
         };
-        let Parcel { epoch, mut messages, .. } = frame.into_parcel();
+        let MessageBatch { epoch, mut messages, .. } = frame.into_batch();
         if let SendError::Unframeable(FrameError::TooLarge { max, .. }) = error
             && (messages.len() > 1 || messages.iter_mut().any(|message| message.shorten(max)))
         {
-            let alone = |message| Parcel { epoch, messages: vec![message], traced: Vec::new() };
-            retries.extend(messages.into_iter().map(|message| Frame { to, route, parcel: alone(message), bytes: 0 }));
+            let alone = |message| MessageBatch { epoch, messages: vec![message], traced: Vec::new() };
+            retries.extend(messages.into_iter().map(|message| Frame { to, route, batch: alone(message), bytes: 0 }));
             return;
         }
         // `Peers` counts failed sends. Requests are refused locally at once; other messages are repeated or repaired.

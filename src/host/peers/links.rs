@@ -129,18 +129,18 @@ impl Inner {
         if !arrival.protocol().is_peer() {
             return self.arrive_client(arrival);
         }
-        // The lock keeps `set_members` from missing a guest that it has just made a member.
-        let mut guests = lock(&self.guests);
+        // The lock keeps `set_members` from missing a non-member that it has just made a member.
+        let mut non_members = lock(&self.non_members);
         if let Some(peer) = self.member(arrival.peer()) {
-            drop(guests);
+            drop(non_members);
             return self.join(&peer, arrival.welcome(self.clone()));
         }
         let name = arrival.peer().name();
         let id = NodeId::from_name(name);
         let has_free_id = id != self.me && self.peer(id).is_none();
         let is_current = arrival.protocol().is_v6() && !self.endpoint.identity().refuses(arrival.protocol());
-        if is_current && has_free_id && guests.has_room_for(id) {
-            return guests.insert(id, arrival.welcome(self.clone()));
+        if is_current && has_free_id && non_members.has_room_for(id) {
+            return non_members.insert(id, arrival.welcome(self.clone()));
         }
         let text = format!("{name} is not a member of the layout");
         self.refuse_stranger(arrival, &text);
@@ -186,7 +186,7 @@ impl Sink for Inner {
             self.clients.fetch_sub(1, Ordering::Relaxed);
             return self.inbound.on_client_gone(link);
         }
-        lock(&self.guests).remove(link);
+        lock(&self.non_members).remove(link);
         if let Some(peer) = self.peer_of(link) {
             self.leave(&peer, link, &end.text);
         }

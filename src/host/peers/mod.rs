@@ -3,7 +3,7 @@
 //! ```text
 //!   send(node, class, frame) --> [peer: breaker, current link] --> net
 //!   set_members, kick ---------> [task per peer: dial, back off, dial again]
-//!   incoming connection -------> member: added to its links | client: passed to `Inbound` | other node: a guest
+//!   incoming connection -------> member: added to its links | client: passed to `Inbound` | other node: a non-member
 //! ```
 //!
 //! Either of two nodes may dial. Both prefer the link dialled by the node with the smaller ID and otherwise use the
@@ -15,10 +15,10 @@
 //! link fails at once; the frame is not queued, because it would be stale by the time a link exists.
 
 mod dial;
-mod guests;
 pub mod layouts;
 mod links;
 mod loss;
+mod non_members;
 mod peer;
 mod silence;
 
@@ -41,8 +41,8 @@ use crate::net::task;
 use crate::net::tls::{Identity, Protocol};
 use crate::wire::frame::Class;
 
-use guests::Guests;
 use layouts::Layouts;
+use non_members::NonMembers;
 use peer::Peer;
 pub use peer::{Dropped, PeerMember, PeerReport, SendError};
 pub(super) use silence::KEEP_ALIVE_MS;
@@ -114,7 +114,7 @@ struct Inner {
     options: PeersOptions,
     peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
     /// Locked before `peers` and a peer's `links`, if they are held together.
-    guests: Mutex<Guests>,
+    non_members: Mutex<NonMembers>,
     layouts: Layouts,
     dial_turns: Arc<dial::Turns>,
     clients: AtomicUsize,
@@ -135,7 +135,7 @@ impl Peers {
             inbound,
             options,
             peers: RwLock::default(),
-            guests: Mutex::default(),
+            non_members: Mutex::default(),
             layouts: Layouts::default(),
             dial_turns: Arc::default(),
             clients: AtomicUsize::new(0),
@@ -172,7 +172,7 @@ impl Peers {
         for peer in gone {
             self.0.remove_member(&peer);
         }
-        let promoted = lock(&self.0.guests).take_members(|link| self.0.peer_of(link));
+        let promoted = lock(&self.0.non_members).take_members(|link| self.0.peer_of(link));
         for (peer, link) in promoted {
             self.0.join(&peer, link);
         }
@@ -181,14 +181,14 @@ impl Peers {
     }
 
     /// Removes a member but keeps its link open, so that the requests in flight on it get their replies.
-    pub(super) fn keep_as_guest(&self, node: NodeId) {
-        let mut guests = lock(&self.0.guests);
+    pub(super) fn keep_as_non_member(&self, node: NodeId) {
+        let mut non_members = lock(&self.0.non_members);
         let Some(peer) = self.0.peers.write().expect("no code panics under the lock").remove(&node) else { return };
-        if let Some(link) = peer.current().filter(|_| guests.has_room_for(node)) {
+        if let Some(link) = peer.current().filter(|_| non_members.has_room_for(node)) {
             lock(&peer.links).remove(&link);
-            guests.insert(node, link);
+            non_members.insert(node, link);
         }
-        drop(guests);
+        drop(non_members);
         self.0.remove_member(&peer);
     }
 
@@ -213,7 +213,7 @@ impl Peers {
 
     /// Returns the link to `to` (member or not) if it has protocol version 6 or later, which control messages need.
     pub(super) fn control_link(&self, to: NodeId) -> Option<Link> {
-        let link = self.0.peer(to).and_then(|peer| peer.current()).or_else(|| lock(&self.0.guests).link(to));
+        let link = self.0.peer(to).and_then(|peer| peer.current()).or_else(|| lock(&self.0.non_members).link(to));
         link.filter(|link| link.protocol().is_peer() && link.protocol().is_v6())
     }
 
@@ -234,11 +234,11 @@ impl Peers {
         }
     }
 
-    /// Refuses the nodes of other clusters from now on. The first call also closes the links of the guests that are not
+    /// Refuses the nodes of other clusters from now on. The first call also closes the links of the non-members that are not
     /// members by `is_member`, because their handshakes compared no IDs.
     pub(super) fn set_cluster_id(&self, id: u64, is_member: impl Fn(NodeId) -> bool) {
         if self.0.endpoint.identity().set_cluster_id(id) {
-            lock(&self.0.guests).close_unless(is_member, "this node has a new cluster record; dial again");
+            lock(&self.0.non_members).close_unless(is_member, "this node has a new cluster record; dial again");
         }
     }
 

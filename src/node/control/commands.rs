@@ -19,12 +19,12 @@ pub(super) struct PendingCommand {
     /// True once a Paxos voter may have accepted the cluster record that carries out this command. Another proposer can
     /// then complete the command.
     pub may_be_chosen: bool,
-    plan: Option<Plan>,
+    plan: Option<PlannedRecord>,
 }
 
 /// The record that carries out a command, with the facts that it was computed from. Computing it can take placement
 /// tables, which are too slow to build for each message of a vote.
-struct Plan {
+struct PlannedRecord {
     epoch: u64,
     up: BTreeSet<NodeId>,
     next: Result<Record, CommandError>,
@@ -98,7 +98,7 @@ impl Control {
         }
         let epoch = self.state.record.epoch;
         pending.plan.take_if(|plan| plan.epoch != epoch || plan.up != self.up);
-        let plan = || Plan { epoch, up: self.up.clone(), next: self.record_after(&pending.command) };
+        let plan = || PlannedRecord { epoch, up: self.up.clone(), next: self.record_after(&pending.command) };
         pending.plan.get_or_insert_with(plan).next.clone().map(Some)
     }
 

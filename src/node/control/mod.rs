@@ -35,7 +35,7 @@ use paxos::{Proposal, Quorum};
 use sole_member::Listening;
 pub(crate) use sole_member::{LISTEN_US, SupersededMark};
 pub(crate) use state::ControlState;
-use survey::Survey;
+use survey::MemberPoll;
 
 /// The caller must call [`Control::tick`] at about this interval.
 pub(crate) const TICK_US: u64 = 50_000;
@@ -74,7 +74,7 @@ pub(crate) struct Control {
     /// The number of progress reports sent so far. It selects, round-robin, the peer that gets the next one.
     reports_sent: usize,
     ticks: u64,
-    survey: Option<Survey>,
+    survey: Option<MemberPoll>,
     proposal: Option<Proposal>,
     /// The earliest monotonic time at which this node may start its next Paxos ballot.
     propose_at_us: u64,

@@ -9,7 +9,7 @@ use crate::ring::record::LATEST_VERSION;
 use crate::wire::control::{ControlBody, SurveyRoute, Vote};
 
 /// A poll of all members that are not evicted, for their Paxos votes and the newest cluster version they support.
-pub(super) struct Survey {
+pub(super) struct MemberPoll {
     nonce: u64,
     /// For each member that has answered, the newest cluster version that it supports.
     pub versions: BTreeMap<NodeId, u16>,
@@ -21,7 +21,7 @@ impl Control {
     pub(super) fn start_survey(&mut self, out: &mut ControlOutbox) {
         if self.survey.is_none() {
             let nonce = self.draw();
-            self.survey = Some(Survey { nonce, versions: BTreeMap::new() });
+            self.survey = Some(MemberPoll { nonce, versions: BTreeMap::new() });
             self.take_survey_answer(self.me, nonce, LATEST_VERSION, Vote::default(), out);
             self.repeat_survey(out);
         }
@@ -36,7 +36,7 @@ impl Control {
 
     /// Returns the members that have not answered. The founders of a cluster all survey at once and at every tick, so each
     /// asks only a few at a time.
-    fn members_to_ask(&self, survey: &Survey) -> Vec<NodeId> {
+    fn members_to_ask(&self, survey: &MemberPoll) -> Vec<NodeId> {
         let members = self.state.record.active().map(|member| member.id);
         let silent: Vec<NodeId> = members.filter(|member| !survey.versions.contains_key(member)).collect();
         if self.is_founding() { in_turn(&silent, self.me.0.wrapping_add(self.ticks)).collect() } else { silent }

@@ -56,7 +56,7 @@ impl ForwardDedup {
 }
 
 /// What arrives with a request.
-pub(crate) enum Enclosure {
+pub(crate) enum Attachment {
     None,
     /// The client's session token or maximum age.
     Bounds(Bounds),
@@ -73,7 +73,7 @@ impl Coordinator {
         cx: &mut RequestContext,
         origin: Origin,
         request: Request,
-        enclosure: Enclosure,
+        attachment: Attachment,
         undecided: Option<u64>,
     ) -> Result<(), StoreError> {
         if let (Origin::Peer { node, ticket }, Some(op_id)) = (origin, request.op_id)
@@ -95,11 +95,11 @@ impl Coordinator {
         let needs = decoded.operation(&request.op).needs();
         // A transaction or script acts on an increment's result, which must include increments that this replica missed.
         let numeric_recheck = action.is_some() && needs.handling == Handling::Increments;
-        let (bounds, fallback, confirmation) = match enclosure {
-            Enclosure::None => (None, None, Confirmation::Unasked),
-            Enclosure::Bounds(bounds) => (Some(bounds), None, Confirmation::Unasked),
-            Enclosure::Fallback(level, bounds) => (bounds, Some(level), Confirmation::Unasked),
-            Enclosure::Voucher(seen) => (None, None, Confirmation::Vouched(Arc::new(seen))),
+        let (bounds, fallback, confirmation) = match attachment {
+            Attachment::None => (None, None, Confirmation::Unasked),
+            Attachment::Bounds(bounds) => (Some(bounds), None, Confirmation::Unasked),
+            Attachment::Fallback(level, bounds) => (bounds, Some(level), Confirmation::Unasked),
+            Attachment::Voucher(seen) => (None, None, Confirmation::Vouched(Arc::new(seen))),
         };
         let bounded = bounds.map(|bounds| Bounded::new(bounds, undecided));
         let mut running = Box::new(InFlightRequest {

@@ -14,6 +14,10 @@
 //! read only the local replica. Writes that must first read other replicas (a *pre-read*) do so concurrently.
 //! `docs/design/write-path.md` and `docs/design/read-path.md` describe both paths with examples.
 //!
+//! The files in this folder take a request from `admit` to its reply. The subfolders hold its phases (`read`, `write`), the
+//! checks that can replace a read of other replicas (`confirm`), the handling of retries (`retry`) and the locks of
+//! transactions and scripts (`unit`).
+//!
 //! The coordinator names no data type. It decodes the operation once, at admission, and leaves every decision that
 //! depends on the type to `node::types`.
 //!
@@ -61,7 +65,7 @@ use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, PeerMessage, Ticket};
 use admit::ForwardDedup;
-pub(crate) use admit::{Enclosure, check_op_id};
+pub(crate) use admit::{Attachment, check_op_id};
 use errors::in_doubt;
 pub(crate) use errors::{not_in_layout, removals_lost};
 use level_counts::LevelCounts;

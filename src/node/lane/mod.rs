@@ -16,7 +16,7 @@ use super::event::{Event, News, Received};
 use super::injected_bugs::InjectedBug;
 use super::repair::Outcome;
 use super::replica::Overlay;
-use super::scheduler::{Backlog, PerWork, Step, Work};
+use super::scheduler::{Backlog, PerWork, SliceStep, Work};
 use super::shard::{Shard, refuse};
 use crate::data::clock::Now;
 use crate::data::id::NodeId;
@@ -208,7 +208,7 @@ impl Lane {
     }
 
     /// Returns the next step of a slice of `work` that has run for `elapsed_us`, or `None` if the slice is over.
-    pub fn next_step(&mut self, now_us: u64, work: Work, elapsed_us: u64) -> Option<Step> {
+    pub fn next_step(&mut self, now_us: u64, work: Work, elapsed_us: u64) -> Option<SliceStep> {
         let is_own_due = self.shard.steps_due_us()[work as usize] <= now_us;
         self.backlog.next_step(work, now_us, elapsed_us, is_own_due)
     }
@@ -217,13 +217,13 @@ impl Lane {
     pub fn run_step(
         &mut self,
         now: Now,
-        (work, step): (Work, Step),
+        (work, step): (Work, SliceStep),
         overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         match step {
-            Step::Own => self.shard.step(now, work, overlay, out),
-            Step::Handle(event) => self.handle(now, *event, overlay, out),
+            SliceStep::Own => self.shard.step(now, work, overlay, out),
+            SliceStep::Handle(event) => self.handle(now, *event, overlay, out),
         }
     }
 

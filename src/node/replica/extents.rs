@@ -37,7 +37,7 @@ impl Replica {
             let operation = decoded.operation(&request.op);
             let needs = operation.needs();
             match operation.walk(WalkLimits::default()) {
-                _ if needs.handling == Handling::Counts && self.censuses.has(&prediction.prefix) => {}
+                _ if needs.handling == Handling::Counts && self.count_cache.has(&prediction.prefix) => {}
                 Some(Walk::Sorted(_)) => prediction.add_score_index(),
                 // Each link of a list is found through the previous one, so none can be predicted.
                 Some(Walk::List(_)) => {}

@@ -116,7 +116,7 @@ pub struct Replica {
     kinds: KindIndex,
     scores: ScoreIndex,
     bookmarks: Bookmarks,
-    censuses: cache::counts::Censuses,
+    count_cache: cache::counts::CountCache,
     own_pages: sync::own_writes::OwnPages,
     pub recent: RecentOps,
     /// Partitions whose checkpoint must be written in the current batch.
@@ -165,7 +165,7 @@ impl Replica {
             context_digests: Default::default(),
             scores: ScoreIndex::default(),
             bookmarks: Bookmarks::default(),
-            censuses: Default::default(),
+            count_cache: Default::default(),
             own_pages: Default::default(),
             due: BTreeSet::new(),
             resets: BTreeMap::new(),
@@ -211,7 +211,7 @@ impl Replica {
     /// Updates the indexes and caches for the rows that the batch has changed.
     fn follow_rows(&mut self, overlay: &mut Overlay) {
         self.update_score_index(overlay);
-        self.follow_censuses(overlay);
+        self.update_counts(overlay);
         for (key, value) in overlay.written(Space::Rows) {
             let partition = key.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes));
             let Some((prefix, component, member)) = split_row_key(key) else { continue };

@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[derive(Clone, Debug)]
-    enum Step {
+    enum ReplicaAction {
         Put(usize, Path, Row),
         Delete(usize, Path),
         /// Discards the first key's whole partition.
@@ -472,14 +472,14 @@ mod tests {
         Restart,
     }
 
-    fn step() -> impl Strategy<Value = Step> {
+    fn step() -> impl Strategy<Value = ReplicaAction> {
         prop_oneof![
-            8 => (0..3_usize, path(), row()).prop_map(|(key, path, row)| Step::Put(key, path, row)),
-            4 => (0..3_usize, path()).prop_map(|(key, path)| Step::Delete(key, path)),
-            1 => Just(Step::Forget),
-            3 => Just(Step::Read),
-            3 => Just(Step::Commit),
-            1 => Just(Step::Restart),
+            8 => (0..3_usize, path(), row()).prop_map(|(key, path, row)| ReplicaAction::Put(key, path, row)),
+            4 => (0..3_usize, path()).prop_map(|(key, path)| ReplicaAction::Delete(key, path)),
+            1 => Just(ReplicaAction::Forget),
+            3 => Just(ReplicaAction::Read),
+            3 => Just(ReplicaAction::Commit),
+            1 => Just(ReplicaAction::Restart),
         ]
     }
 
@@ -500,20 +500,20 @@ mod tests {
             let forgotten = replica.partition_of(&keys[0]);
             let mut models = [BTreeMap::new(), BTreeMap::new(), BTreeMap::new()];
             let mut overlay = Overlay::new(&store as &dyn Storage);
-            for step in steps.into_iter().chain([Step::Read, Step::Commit, Step::Read, Step::Read]) {
+            for step in steps.into_iter().chain([ReplicaAction::Read, ReplicaAction::Commit, ReplicaAction::Read, ReplicaAction::Read]) {
                 match step {
-                    Step::Put(key, path, row) => {
+                    ReplicaAction::Put(key, path, row) => {
                         let partition = replica.partition_of(&keys[key]);
                         replica.state(&overlay, partition).unwrap();
                         replica.record_component(partition, &prefixes[key], path.component);
                         overlay.put(Space::Rows, row_key(&prefixes[key], &path), codec::encode(&row));
                         models[key].insert(path, row);
                     }
-                    Step::Delete(key, path) => {
+                    ReplicaAction::Delete(key, path) => {
                         overlay.delete(Space::Rows, row_key(&prefixes[key], &path));
                         models[key].remove(&path);
                     }
-                    Step::Forget => {
+                    ReplicaAction::Forget => {
                         replica.state(&overlay, forgotten).unwrap();
                         replica.forget_partition(&mut overlay, forgotten).unwrap();
                         for (key, model) in keys.iter().zip(&mut models) {
@@ -522,7 +522,7 @@ mod tests {
                             }
                         }
                     }
-                    Step::Read => {
+                    ReplicaAction::Read => {
                         for (key, model) in keys.iter().zip(&models) {
                             for scope in &scopes {
                                 let wanted = model.iter().filter(|(path, _)| scope.covers(path));
@@ -543,10 +543,10 @@ mod tests {
                             }
                         }
                     }
-                    Step::Commit | Step::Restart => {
+                    ReplicaAction::Commit | ReplicaAction::Restart => {
                         replica.finish(&mut overlay);
                         store.commit(&overlay.take_batch(), false).unwrap();
-                        if matches!(step, Step::Restart) {
+                        if matches!(step, ReplicaAction::Restart) {
                             replica = Replica::new(Incarnation(2), 4, Objects::new(objects_bytes, 7));
                         }
                     }

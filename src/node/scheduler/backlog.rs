@@ -13,7 +13,7 @@ pub(crate) const SLICE_US: u64 = 500;
 const BYTES_MAX: usize = 64 << 20;
 
 /// The next step of a slice.
-pub(crate) enum Step {
+pub(crate) enum SliceStep {
     Handle(Box<Event>),
     /// Run the shard's own step for this kind of work.
     Own,
@@ -81,7 +81,13 @@ impl Backlog {
 
     /// Returns the next step of a slice that has run for `elapsed_us`, or `None` if the slice is over. `is_own_due` is
     /// true if the shard has a step of its own to run.
-    pub(crate) fn next_step(&mut self, work: Work, now_us: u64, elapsed_us: u64, is_own_due: bool) -> Option<Step> {
+    pub(crate) fn next_step(
+        &mut self,
+        work: Work,
+        now_us: u64,
+        elapsed_us: u64,
+        is_own_due: bool,
+    ) -> Option<SliceStep> {
         if elapsed_us >= SLICE_US && self.planted != InjectedBug::StepUnbounded {
             return None;
         }
@@ -91,12 +97,12 @@ impl Backlog {
                 self.bytes -= bytes;
                 if now_us <= since_us + self.wait_us_max || input.sender().is_none() {
                     *was_own = false;
-                    return Some(Step::Handle(input));
+                    return Some(SliceStep::Handle(input));
                 }
             }
         }
         *was_own = is_own_due;
-        is_own_due.then_some(Step::Own)
+        is_own_due.then_some(SliceStep::Own)
     }
 }
 
@@ -116,7 +122,8 @@ mod tests {
     fn own_steps_and_inputs_alternate_until_the_slice_is_over() {
         let mut backlog = Backlog::new(4_000);
         (0..2).for_each(|_| assert!(backlog.push(Work::CatchUp, message(), 1, 0)));
-        let mut is_own = |elapsed_us| Some(matches!(backlog.next_step(Work::CatchUp, 0, elapsed_us, true)?, Step::Own));
+        let mut is_own =
+            |elapsed_us| Some(matches!(backlog.next_step(Work::CatchUp, 0, elapsed_us, true)?, SliceStep::Own));
         assert_eq!([0, 1, 2, 3, 4, 5].map(|at| is_own(at).unwrap()), [true, false, true, false, true, true]);
         assert_eq!(is_own(SLICE_US), None);
     }

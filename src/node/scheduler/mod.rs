@@ -13,7 +13,7 @@
 mod backlog;
 mod budget;
 
-pub(crate) use backlog::{Backlog, SLICE_US, Step};
+pub(crate) use backlog::{Backlog, SLICE_US, SliceStep};
 pub(crate) use budget::{Budget, REST_US_MAX};
 
 /// A kind of background work.

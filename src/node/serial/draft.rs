@@ -15,7 +15,7 @@ use crate::data::object::Object;
 use crate::data::op::{DeadlineCondition, Key, Op, Reply, Request, RequestError, Response};
 use crate::data::path::Path;
 use crate::data::row::{Deadline, Generation, Put, Row};
-use crate::node::coordinator::{Coordinator, Enclosure, Origin, RequestContext, check_op_id};
+use crate::node::coordinator::{Attachment, Coordinator, Origin, RequestContext, check_op_id};
 use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Stats;
@@ -220,7 +220,13 @@ impl Draft {
                 out: &mut out,
                 stats: &mut draft.stats,
             };
-            Coordinator::new(0).start(&mut solo, Origin::Door { ticket: 0, sole: true }, request, Enclosure::None, None)
+            Coordinator::new(0).start(
+                &mut solo,
+                Origin::Door { ticket: 0, sole: true },
+                request,
+                Attachment::None,
+                None,
+            )
         })?;
         let unfinished = || Err(RequestError::Protocol("a serial command waited for another node".into()));
         Ok(out.replies.pop().map_or_else(unfinished, |reply| reply.response.result))

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::SerialContext;
 use super::command::Command;
 use super::context::missed;
-use super::leader::{Leader, Seat, Stage};
+use super::leader::{Leader, LeaderContext, Stage};
 use super::poll::Poll;
 use crate::data::clock::Hlc;
 use crate::data::context::{Context, Interval};
@@ -27,21 +27,21 @@ const SKIPPED_MAX: u64 = 1 << 20;
 
 impl Leader {
     /// Asks the voters to promise a ballot above all that this node knows.
-    pub(super) fn campaign(&mut self, cx: &mut SerialContext, seat: &mut Seat) -> Result<Stage, StoreError> {
-        let number = seat.voter.vote.promised.max(self.highest_rival).map_or(0, |ballot| ballot.number) + 1;
+    pub(super) fn campaign(&mut self, cx: &mut SerialContext, shared: &mut LeaderContext) -> Result<Stage, StoreError> {
+        let number = shared.voter.vote.promised.max(self.highest_rival).map_or(0, |ballot| ballot.number) + 1;
         // A candidate must not turn rivals away as if it led.
-        seat.voter.forget_leader(cx.options.me);
-        *seat.nonce += 1;
-        self.ballot = Some(Ballot { number, node: cx.options.me, nonce: *seat.nonce });
+        shared.voter.forget_leader(cx.options.me);
+        *shared.nonce += 1;
+        self.ballot = Some(Ballot { number, node: cx.options.me, nonce: *shared.nonce });
         cx.stats.add("serial_elections_total", 1);
-        Ok(Stage::Electing(Poll::start(cx, seat, self.next_round(), Question::Prepare)?))
+        Ok(Stage::Electing(Poll::start(cx, shared, self.next_round(), Question::Prepare)?))
     }
 
     /// Returns the next stage if a majority has promised and the replica has all decided positions.
     pub(super) fn conclude_election(
         &mut self,
         cx: &mut SerialContext,
-        seat: &mut Seat,
+        shared: &mut LeaderContext,
         poll: &Poll,
     ) -> Result<Option<Stage>, StoreError> {
         if !poll.has_majority(cx) {
@@ -76,7 +76,7 @@ impl Leader {
             self.fail_queued(cx, may_have_run, &missed("the decision of the partition's previous leader"));
         }
         (self.position, self.time_ms) = (proposal.base, proposal.time_ms);
-        self.propose(cx, seat, proposal.time_ms, proposal.deltas).map(Some)
+        self.propose(cx, shared, proposal.time_ms, proposal.deltas).map(Some)
     }
 
     /// Fills the positions up to `last` that no replica has, from the votes or else with empty mutations. Such a gap needs

@@ -42,7 +42,7 @@ const STUCK_US: u64 = 600_000;
 const ROUND_US_MAX: u64 = 5_000_000;
 
 /// The parts of the shard's serial state that a leader uses.
-pub(super) struct Seat<'a> {
+pub(super) struct LeaderContext<'a> {
     pub voter: &'a mut Voter,
     pub peers: &'a mut Peers,
     pub solo: &'a SoloView,
@@ -240,22 +240,26 @@ impl Leader {
     }
 
     /// Does all the work that needs no further input. Returns a successor if this node must stop leading.
-    pub fn advance(&mut self, cx: &mut SerialContext, seat: &mut Seat) -> Result<Option<Successor>, StoreError> {
+    pub fn advance(
+        &mut self,
+        cx: &mut SerialContext,
+        shared: &mut LeaderContext,
+    ) -> Result<Option<Successor>, StoreError> {
         self.expire(cx);
         loop {
-            if let Some(successor) = self.review_rivals(cx, seat) {
+            if let Some(successor) = self.review_rivals(cx, shared) {
                 return Ok(Some(successor));
             }
             let mut stage = std::mem::replace(&mut self.stage, Stage::Idle);
             let has_work = self.has_commands() || self.must_propose;
             let next = match &mut stage {
                 Stage::Waiting(at_us) if cx.now.mono_us < *at_us => None,
-                Stage::Waiting(_) if has_work => Some(self.campaign(cx, seat)?),
-                Stage::Electing(poll) => self.conclude_election(cx, seat, poll)?,
-                Stage::Deciding(poll) => self.conclude_round(cx, seat, poll)?,
-                Stage::Unit(unit) => self.continue_unit(cx, seat, unit)?,
+                Stage::Waiting(_) if has_work => Some(self.campaign(cx, shared)?),
+                Stage::Electing(poll) => self.conclude_election(cx, shared, poll)?,
+                Stage::Deciding(poll) => self.conclude_round(cx, shared, poll)?,
+                Stage::Unit(unit) => self.continue_unit(cx, shared, unit)?,
                 Stage::Idle if !has_work => None,
-                Stage::Idle if self.is_current(cx)? => Some(self.run_commands(cx, seat)?),
+                Stage::Idle if self.is_current(cx)? => Some(self.run_commands(cx, shared)?),
                 Stage::Idle | Stage::Waiting(_) => return Ok(Some(Successor(None))),
             };
             if let Some(next) = next {
@@ -265,7 +269,7 @@ impl Leader {
             let mut gives_up = false;
             if let Stage::Electing(poll) | Stage::Deciding(poll) = &mut stage {
                 gives_up = poll.age_us(cx) >= if has_work { ROUND_US_MAX } else { 2 * STUCK_US };
-                poll.ask(cx, seat.peers);
+                poll.ask(cx, shared.peers);
             }
             self.stage = stage;
             return Ok(gives_up.then_some(Successor(None)));
@@ -286,9 +290,9 @@ impl Leader {
     }
 
     /// Reacts to a higher ballot at this node's voter or at another.
-    fn review_rivals(&mut self, cx: &SerialContext, seat: &Seat) -> Option<Successor> {
-        let promised = seat.voter.vote.promised;
-        if !seat.voter.may_vote() || self.ballot.is_some() && promised != self.ballot {
+    fn review_rivals(&mut self, cx: &SerialContext, shared: &LeaderContext) -> Option<Successor> {
+        let promised = shared.voter.vote.promised;
+        if !shared.voter.may_vote() || self.ballot.is_some() && promised != self.ballot {
             return Some(Successor(promised.map(|ballot| ballot.node)));
         }
         // One objection does not stop work that has, or may still get, a majority without the objector.
@@ -300,7 +304,7 @@ impl Leader {
         let Objection::Outbid(rival) = objection else { return Some(Successor(Some(objector))) };
         // An idle leader that has been displaced yields, because two that both stand again may both give up.
         let was_confirming = matches!(&self.stage, Stage::Deciding(poll) if poll.proposal().is_none());
-        if was_confirming && rival.node != cx.options.me && seat.peers.responds(cx, rival.node) {
+        if was_confirming && rival.node != cx.options.me && shared.peers.responds(cx, rival.node) {
             return Some(Successor(Some(rival.node)));
         }
         self.highest_rival = self.highest_rival.max(Some(rival));
@@ -308,7 +312,7 @@ impl Leader {
         self.must_propose = true;
         // A random pause of up to three round trips lets one of two candidates finish.
         let span_us = self.poll().map_or(0, |poll| (3 * poll.age_us(cx)).min(STUCK_US));
-        self.stand_again(cx.now.mono_us + mix64(*seat.nonce) % (span_us + 1));
+        self.stand_again(cx.now.mono_us + mix64(*shared.nonce) % (span_us + 1));
         None
     }
 
@@ -328,10 +332,10 @@ impl Leader {
     /// Another leader may choose such a proposal although it has missed a plain write, so neither its effect nor a
     /// stored reply may depend on one. A leader that may be cut off, or may have been replaced while it was, confirms
     /// first, so that it can refuse the write or pass it on instead of leaving it in doubt.
-    fn may_run_unconfirmed(&self, cx: &SerialContext, seat: &Seat, command: &Command) -> bool {
+    fn may_run_unconfirmed(&self, cx: &SerialContext, shared: &LeaderContext, command: &Command) -> bool {
         let Task::Single(call) = &command.task else { return false };
         let is_blind = || !call.stores_reply && call.if_equal.is_none() && !needs_pre_read(&call.request.op);
-        let is_heard = |node| seat.peers.is_heard_since(cx, node, self.decided_us);
+        let is_heard = |node| shared.peers.is_heard_since(cx, node, self.decided_us);
         // Once the voters' loyalty has ended, an owner behind a cut link can be elected without this node's notice.
         let has_no_rival = || {
             cx.now.mono_us < self.decided_us + LOYALTY_US
@@ -344,17 +348,17 @@ impl Leader {
     }
 
     /// Runs commands from the front of the queue, or starts the round that confirms them.
-    fn run_commands(&mut self, cx: &mut SerialContext, seat: &mut Seat) -> Result<Stage, StoreError> {
+    fn run_commands(&mut self, cx: &mut SerialContext, shared: &mut LeaderContext) -> Result<Stage, StoreError> {
         if let Some(filler) = self.skip_removed_positions(cx)? {
-            return self.propose(cx, seat, serial_time_ms(cx, self.time_ms), Arc::new(vec![filler]));
+            return self.propose(cx, shared, serial_time_ms(cx, self.time_ms), Arc::new(vec![filler]));
         }
         let may_run = |this: &Self, cx: &SerialContext, command: &Command| {
-            this.is_confirmed(cx, command) || this.may_run_unconfirmed(cx, seat, command)
+            this.is_confirmed(cx, command) || this.may_run_unconfirmed(cx, shared, command)
         };
         if !self.must_propose && !self.queue.front().is_some_and(|command| may_run(self, cx, command)) {
-            return self.confirm(cx, seat);
+            return self.confirm(cx, shared);
         }
-        let mut draft = Draft::new(cx, seat.solo, self.partition, self.position, serial_time_ms(cx, self.time_ms))?;
+        let mut draft = Draft::new(cx, shared.solo, self.partition, self.position, serial_time_ms(cx, self.time_ms))?;
         while self.flight.commands.len() < COMMANDS_MAX
             && draft.bytes < BYTES_MAX
             && self.queue.front().is_some_and(|command| may_run(self, cx, command))
@@ -368,7 +372,7 @@ impl Leader {
                     draft.verdict(true)
                 }
                 Task::Step(..) if self.flight.commands.is_empty() && !self.must_propose => {
-                    return self.begin_unit(cx, seat, command, draft);
+                    return self.begin_unit(cx, shared, command, draft);
                 }
                 Task::Step(..) => {
                     self.queue.push_front(command);
@@ -383,33 +387,38 @@ impl Leader {
             }
             self.flight.commands.push((command, answer));
         }
-        self.submit(cx, seat, &mut draft)
+        self.submit(cx, shared, &mut draft)
     }
 
     /// Starts the round that the commands in flight need, or answers them if they need none.
-    pub fn submit(&mut self, cx: &mut SerialContext, seat: &mut Seat, draft: &mut Draft) -> Result<Stage, StoreError> {
+    pub fn submit(
+        &mut self,
+        cx: &mut SerialContext,
+        shared: &mut LeaderContext,
+        draft: &mut Draft,
+    ) -> Result<Stage, StoreError> {
         self.flight.seen = cx.seen(self.partition)?.clone();
         if draft.must_be_chosen() || self.must_propose {
             for (command, answer) in &mut self.flight.commands {
                 command.is_in_doubt |= command.writes() && !is_refusal(answer);
             }
-            return self.propose(cx, seat, draft.time_ms, Arc::new(std::mem::take(&mut draft.deltas)));
+            return self.propose(cx, shared, draft.time_ms, Arc::new(std::mem::take(&mut draft.deltas)));
         }
         if self.flight.commands.iter().any(|(command, _)| !self.is_confirmed(cx, command)) {
-            return self.confirm(cx, seat);
+            return self.confirm(cx, shared);
         }
         self.answer_flight(cx);
         Ok(Stage::Idle)
     }
 
-    fn confirm(&mut self, cx: &mut SerialContext, seat: &mut Seat) -> Result<Stage, StoreError> {
-        Ok(Stage::Deciding(Poll::start(cx, seat, self.next_round(), Question::Confirm)?))
+    fn confirm(&mut self, cx: &mut SerialContext, shared: &mut LeaderContext) -> Result<Stage, StoreError> {
+        Ok(Stage::Deciding(Poll::start(cx, shared, self.next_round(), Question::Confirm)?))
     }
 
     pub fn propose(
         &mut self,
         cx: &mut SerialContext,
-        seat: &mut Seat,
+        shared: &mut LeaderContext,
         time_ms: u64,
         deltas: Arc<Vec<Delta>>,
     ) -> Result<Stage, StoreError> {
@@ -426,9 +435,9 @@ impl Leader {
         );
         let proposal = Proposal { round, base: self.position, time_ms, deltas };
         let seen = cx.seen(self.partition)?.clone();
-        let poll = Poll::start(cx, seat, round, Question::Accept { proposal, seen })?;
+        let poll = Poll::start(cx, shared, round, Question::Accept { proposal, seen })?;
         if cx.has_bug(InjectedBug::AppliedBeforeMajority) {
-            seat.voter.apply(cx, round)?;
+            shared.voter.apply(cx, round)?;
         }
         cx.stats.add("serial_proposals_total", 1);
         Ok(Stage::Deciding(poll))
@@ -438,7 +447,7 @@ impl Leader {
     fn conclude_round(
         &mut self,
         cx: &mut SerialContext,
-        seat: &mut Seat,
+        shared: &mut LeaderContext,
         poll: &Poll,
     ) -> Result<Option<Stage>, StoreError> {
         if !poll.has_majority(cx) {
@@ -449,8 +458,8 @@ impl Leader {
         if poll.age_us(cx) < STUCK_US && wants_more() {
             // The pings let later commands be refused at once, so that a cut link stalls the partition only once.
             let mut absent = cx.other_voters(self.partition);
-            absent.retain(|node| !poll.consents.contains_key(node) && seat.peers.may_vote(cx, self.partition, *node));
-            absent.iter().for_each(|node| seat.peers.ping(cx, *node, self.partition));
+            absent.retain(|node| !poll.consents.contains_key(node) && shared.peers.may_vote(cx, self.partition, *node));
+            absent.iter().for_each(|node| shared.peers.ping(cx, *node, self.partition));
             if !absent.is_empty() {
                 return Ok(None);
             }
@@ -479,7 +488,7 @@ impl Leader {
         }
         if let Some(proposal) = poll.proposal() {
             (self.position, self.time_ms) = (proposal.last(), proposal.time_ms);
-            seat.voter.apply(cx, poll.round)?;
+            shared.voter.apply(cx, poll.round)?;
             for node in cx.other_voters(self.partition) {
                 if cx.is_up(node) && !proposal.deltas.is_empty() {
                     cx.send(node, self.partition, SerialBody::Chosen(poll.round));

@@ -52,7 +52,7 @@ use crate::wire::serial::SerialBody;
 pub(crate) use admit::applies;
 pub(crate) use context::SerialContext;
 use draft::SoloView;
-use leader::{Leader, Seat};
+use leader::{Leader, LeaderContext};
 use peers::Peers;
 use recover::Inquiry;
 use route::Router;
@@ -295,8 +295,8 @@ impl Serial {
         }
         let mut homeless = Vec::new();
         if let Some(active) = leader {
-            let mut seat = Seat { voter, peers: &mut self.peers, solo: &self.solo, nonce: &mut self.next };
-            if let Some(successor) = active.advance(cx, &mut seat)? {
+            let mut shared = LeaderContext { voter, peers: &mut self.peers, solo: &self.solo, nonce: &mut self.next };
+            if let Some(successor) = active.advance(cx, &mut shared)? {
                 homeless = active.take_commands();
                 homeless.iter_mut().for_each(|command| command.refusers.retain(|node| Some(*node) != successor.0));
                 *leader = None;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::SerialContext;
-use super::leader::Seat;
+use super::leader::LeaderContext;
 use super::peers::Peers;
 use crate::data::consistency::Ack;
 use crate::data::id::{NodeId, Partition};
@@ -41,12 +41,12 @@ impl Poll {
     /// Casts the leader's own vote and asks the others.
     pub fn start(
         cx: &mut SerialContext,
-        seat: &mut Seat,
+        shared: &mut LeaderContext,
         round: Round,
         question: Question,
     ) -> Result<Self, StoreError> {
-        let consents = BTreeMap::from([(cx.options.me, seat.voter.consent(cx, seat.peers, round, &question)?)]);
-        let (partition, began_us) = (seat.voter.partition, cx.now.mono_us);
+        let consents = BTreeMap::from([(cx.options.me, shared.voter.consent(cx, shared.peers, round, &question)?)]);
+        let (partition, began_us) = (shared.voter.partition, cx.now.mono_us);
         let mut poll =
             Self { partition, round, question, consents, recovering: BTreeSet::new(), began_us, repeat_at_us: 0 };
         // A sole voter applies its proposal before the fsync. A plain read must not pass the rows to another node, since a
@@ -54,7 +54,7 @@ impl Poll {
         if poll.proposal().is_some() && poll.has_majority(cx) && cx.view.peers_of(cx.options.me).next().is_some() {
             cx.out.fsync = Fsync::BeforeAll;
         }
-        poll.ask(cx, seat.peers);
+        poll.ask(cx, shared.peers);
         Ok(poll)
     }
 

@@ -35,10 +35,10 @@ const CHECK_US: u64 = 2_000;
 pub(super) struct Reads {
     /// The reads that have arrived in the current batch. They share the next survey.
     waiting: Vec<Command>,
-    surveys: Vec<Survey>,
+    surveys: Vec<PositionPoll>,
 }
 
-struct Survey {
+struct PositionPoll {
     ticket: Ticket,
     commands: Vec<Command>,
     awaited: Vec<NodeId>,
@@ -80,7 +80,8 @@ impl Reads {
     }
 
     pub fn due_us(&self, now_us: u64) -> u64 {
-        let due_us = |survey: &Survey| survey.until_us.min(survey.reported_us.map_or(u64::MAX, |_| now_us + CHECK_US));
+        let due_us =
+            |survey: &PositionPoll| survey.until_us.min(survey.reported_us.map_or(u64::MAX, |_| now_us + CHECK_US));
         self.surveys.iter().map(due_us).min().unwrap_or(u64::MAX)
     }
 
@@ -112,7 +113,7 @@ impl Reads {
             let has_expiries = cx.replica.state(cx.overlay, partition)?.ends;
             let leader =
                 voter.vote.promised.map(|ballot| ballot.node).filter(|node| has_expiries && peers.responds(cx, *node));
-            let mut survey = Survey::start(cx, partition, *next, leader, std::mem::take(&mut self.waiting));
+            let mut survey = PositionPoll::start(cx, partition, *next, leader, std::mem::take(&mut self.waiting));
             survey.repaired_count = repaired_count(cx, voter)?;
             survey.hear(cx.options.me, voter.report(cx, peers)?);
             self.surveys.push(survey);
@@ -145,7 +146,7 @@ fn repaired_count(cx: &mut SerialContext, voter: &Voter) -> Result<u64, StoreErr
     Ok(cx.applied(voter.partition)?.wrapping_sub(voter.decided_count))
 }
 
-impl Survey {
+impl PositionPoll {
     fn start(
         cx: &mut SerialContext,
         partition: Partition,

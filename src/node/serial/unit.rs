@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use super::SerialContext;
 use super::command::Command;
 use super::draft::Draft;
-use super::leader::{Leader, Seat, Stage};
+use super::leader::{Leader, LeaderContext, Stage};
 use crate::data::context::Interval;
 use crate::data::id::Incarnation;
 use crate::data::op::RequestError;
@@ -49,7 +49,7 @@ impl Leader {
     pub(super) fn begin_unit(
         &mut self,
         cx: &mut SerialContext,
-        seat: &mut Seat,
+        shared: &mut LeaderContext,
         command: Command,
         mut draft: Draft,
     ) -> Result<Stage, StoreError> {
@@ -59,7 +59,7 @@ impl Leader {
         };
         if self.has_changed(cx, &mut draft, watches)? && !cx.has_bug(InjectedBug::WatchesIgnored) {
             self.flight.commands.push((command, draft.verdict(false)));
-            return self.submit(cx, seat, &mut draft);
+            return self.submit(cx, shared, &mut draft);
         }
         // Garbage collection assumes that a write is stored within `settle_us` of its timestamp.
         let (id, active_us, deadline_us) = (*id, cx.now.mono_us, cx.now.mono_us + cx.options.settle_us / 2);
@@ -86,7 +86,7 @@ impl Leader {
     pub(super) fn continue_unit(
         &mut self,
         cx: &mut SerialContext,
-        seat: &mut Seat,
+        shared: &mut LeaderContext,
         unit: &mut Unit,
     ) -> Result<Option<Stage>, StoreError> {
         if !unit.steps.is_empty() {
@@ -98,7 +98,7 @@ impl Leader {
         while let Some(command) = unit.steps.pop_front() {
             match next {
                 Some(_) => command.fail(cx, unit_lost()),
-                None => next = self.run_step(cx, seat, &mut unit.draft, command)?,
+                None => next = self.run_step(cx, shared, &mut unit.draft, command)?,
             }
         }
         Ok(next)
@@ -107,7 +107,7 @@ impl Leader {
     fn run_step(
         &mut self,
         cx: &mut SerialContext,
-        seat: &mut Seat,
+        shared: &mut LeaderContext,
         draft: &mut Draft,
         command: Command,
     ) -> Result<Option<Stage>, StoreError> {
@@ -121,7 +121,7 @@ impl Leader {
                 if cx.has_bug(InjectedBug::HalfUnitProposed) {
                     draft.deltas.truncate(1);
                 }
-                return self.submit(cx, seat, draft).map(Some);
+                return self.submit(cx, shared, draft).map(Some);
             }
         };
         let bytes_max = cx.proposal_bytes_max();

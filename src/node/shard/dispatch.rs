@@ -5,7 +5,7 @@ use crate::data::id::{Dot, NodeId, OpId, Partition, StoreId};
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::Key;
-use crate::node::coordinator::{Enclosure, Origin};
+use crate::node::coordinator::{Attachment, Origin};
 use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Traffic;
@@ -137,7 +137,7 @@ impl Shard {
                 coordinator.take_tallied(&mut cx, from, ticket, dots)?;
             }
             Body::Forward { ticket, request } => {
-                self.coordinate(now, Origin::Peer { node: from, ticket }, request, Enclosure::None, overlay, out)?;
+                self.coordinate(now, Origin::Peer { node: from, ticket }, request, Attachment::None, overlay, out)?;
             }
             Body::ForwardReply { ticket, response } => {
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);

@@ -5,7 +5,7 @@ use crate::data::clock::Now;
 use crate::data::id::NodeId;
 use crate::data::op::{Request, Response};
 use crate::data::terms::{Proof, Terms, TermsError};
-use crate::node::coordinator::{Enclosure, Origin};
+use crate::node::coordinator::{Attachment, Origin};
 use crate::node::effects::Effects;
 use crate::node::event::ClientRequest;
 use crate::node::io::{RequestTicket, Traffic};
@@ -32,7 +32,7 @@ impl Shard {
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let ClientRequest { ticket, sole, .. } = call;
-        let mut enclosure = Enclosure::None;
+        let mut attachment = Attachment::None;
         if call.terms.is_some() || self.view.is_serial(&call.request.key) {
             match self.is_serial(now, &call.request, call.terms.as_deref().unwrap_or(&Terms::default())) {
                 Err(error) => {
@@ -44,14 +44,14 @@ impl Shard {
                     let fallback = call.terms.as_ref().and_then(|terms| terms.fallback);
                     let bounds = call.terms.filter(|terms| terms.is_bounded());
                     let bounds = bounds.map(|terms| Bounds { max_age_ms: terms.max_age_ms, session: terms.session });
-                    enclosure = match fallback {
-                        Some(level) => Enclosure::Fallback(level, bounds),
-                        None => bounds.map_or(Enclosure::None, Enclosure::Bounds),
+                    attachment = match fallback {
+                        Some(level) => Attachment::Fallback(level, bounds),
+                        None => bounds.map_or(Attachment::None, Attachment::Bounds),
                     };
                 }
             }
         }
-        self.coordinate(now, Origin::Door { ticket, sole }, call.request, enclosure, overlay, out)
+        self.coordinate(now, Origin::Door { ticket, sole }, call.request, attachment, overlay, out)
     }
 
     /// Checks a request's terms, and returns true if the request is serial.
@@ -74,13 +74,13 @@ impl Shard {
         now: Now,
         origin: Origin,
         request: Request,
-        enclosure: Enclosure,
+        attachment: Attachment,
         overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let undecided = self.undecided_for(now, &request.key);
         let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
-        coordinator.start(&mut cx, origin, request, enclosure, undecided)
+        coordinator.start(&mut cx, origin, request, attachment, undecided)
     }
 
     /// Handles the message that the peer `from` has produced in `epoch`.
@@ -111,14 +111,14 @@ impl Shard {
                     now,
                     Origin::Peer { node: from, ticket },
                     *request,
-                    Enclosure::Bounds(bounds),
+                    Attachment::Bounds(bounds),
                     overlay,
                     out,
                 );
             }
             LevelBody::VouchedForward { ticket, request, seen } => {
-                let enclosure = if epoch == self.view.epoch() { Enclosure::Voucher(seen) } else { Enclosure::None };
-                return self.coordinate(now, Origin::Peer { node: from, ticket }, *request, enclosure, overlay, out);
+                let attachment = if epoch == self.view.epoch() { Attachment::Voucher(seen) } else { Attachment::None };
+                return self.coordinate(now, Origin::Peer { node: from, ticket }, *request, attachment, overlay, out);
             }
             LevelBody::EarlyReply(early) => {
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);

@@ -7,7 +7,7 @@ use crate::data::context::Context;
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Op, Request, RequestError, ScanPage, ScanRequest};
 use crate::data::types::Type;
-use crate::node::coordinator::{Enclosure, Origin};
+use crate::node::coordinator::{Attachment, Origin};
 use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::RequestTicket;
@@ -163,7 +163,7 @@ impl Shard {
             let consistency = Consistency { read: Level::Count(owners), ..Consistency::default() };
             let request = Request { consistency, timeout_us, ..Request::new(key, Op::Kind) };
             let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
-            coordinator.start(&mut cx, Origin::Scan { ticket: asked, place }, request, Enclosure::None, None)?;
+            coordinator.start(&mut cx, Origin::Scan { ticket: asked, place }, request, Attachment::None, None)?;
         }
         Ok(())
     }

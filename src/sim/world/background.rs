@@ -6,7 +6,7 @@ use super::events::Event;
 use crate::data::id::Partition;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::repair::Job;
-use crate::node::scheduler::{REST_US_MAX, SLICE_US, Step, Work};
+use crate::node::scheduler::{REST_US_MAX, SLICE_US, SliceStep, Work};
 use crate::sim::check::answers::Facts;
 use crate::sim::check::rows;
 use crate::storage::{Batch, Op, Storage, Tables};
@@ -62,9 +62,9 @@ impl World {
     }
 
     /// Runs and commits one step of background work.
-    fn run_step(&mut self, at: usize, lane: usize, work: Work, step: Step) {
+    fn run_step(&mut self, at: usize, lane: usize, work: Work, step: SliceStep) {
         self.begin_batch(at, lane);
-        let inputs = if let Step::Handle(input) = &step { std::slice::from_ref(&**input) } else { &[] };
+        let inputs = if let SliceStep::Handle(input) = &step { std::slice::from_ref(&**input) } else { &[] };
         let (facts, _) = self.check_inputs((at, lane), inputs);
         let prepared = match self
             .prepare(at, lane, facts, |core, now, overlay, out| core.run_step(now, (work, step), overlay, out))

@@ -14,7 +14,7 @@ use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::ring::view::View;
 use crate::sim::check::proofs;
 use crate::sim::check::votes::Votes;
-use crate::sim::level_load::{self, SERIAL_KEYS, Script, Step};
+use crate::sim::level_load::{self, PlannedRequest, SERIAL_KEYS, Script};
 use crate::sim::load;
 use crate::sim::policy_load::{self, Wish};
 use crate::sim::random::Random;
@@ -54,7 +54,7 @@ pub(crate) struct Evaluated {
 
 #[derive(Default)]
 struct LevelClient {
-    script: VecDeque<Step>,
+    script: VecDeque<PlannedRequest>,
     /// The client's latest call, if it belongs to the current script.
     previous: Option<usize>,
     read: BTreeMap<Key, Reply>,
@@ -120,7 +120,7 @@ impl Levels {
     }
 
     /// Gives a request the options of its step.
-    pub(super) fn adapt(&mut self, call: usize, step: &Step, request: &mut Request) {
+    pub(super) fn adapt(&mut self, call: usize, step: &PlannedRequest, request: &mut Request) {
         (request.consistency, request.mixes) = (step.consistency, false);
         if self.calls[&call].is_serial {
             request.remember = self.load.chance(500_000);
@@ -131,7 +131,7 @@ impl Levels {
 
 impl World {
     /// Returns a client's next request in a run with levels. Returns `None` in other runs, and once the workload is over.
-    pub(super) fn draw_among_levels(&mut self, client: usize, kinds: &[u8]) -> Option<Step> {
+    pub(super) fn draw_among_levels(&mut self, client: usize, kinds: &[u8]) -> Option<PlannedRequest> {
         if !kinds.iter().any(u8::is_ascii_uppercase) {
             return None;
         }
@@ -158,7 +158,7 @@ impl World {
         Some(step)
     }
 
-    fn draw_script(&mut self, client: &LevelClient, kinds: &[u8]) -> Vec<Step> {
+    fn draw_script(&mut self, client: &LevelClient, kinds: &[u8]) -> Vec<PlannedRequest> {
         self.levels.has_policies = self.levels.has_policies || self.all_have_policies();
         let (number, wall_ms, plan) = (self.history.calls.len(), self.true_ms(), &self.plan);
         let (random, has_policies) = (&mut self.levels.load, self.levels.has_policies);
@@ -171,7 +171,7 @@ impl World {
         }
         let (key, op, _) = load::draw(random, &[kind], plan.keys, number, wall_ms, &BTreeMap::new());
         let op = if op == Op::DeleteRest && number.is_multiple_of(3) { finish_delete() } else { op };
-        vec![Step {
+        vec![PlannedRequest {
             key,
             op,
             consistency: load::consistency(random, plan.replicas, plan.zones),

@@ -22,7 +22,7 @@ use tokio::sync::Semaphore;
 use self::checkpoint::{Checkpoint, Page};
 use self::copy::{Copier, NotCopied, STRINGS_KIB_MAX};
 pub(crate) use self::source::RedisUrl;
-use self::source::{Keyspace, Reader, Survey};
+use self::source::{Keyspace, Reader, SourceInventory};
 use crate::admin::progress::Progress;
 use crate::admin::{CliError, format};
 use crate::client::{Client, ErrorKind};
@@ -105,7 +105,12 @@ pub(crate) async fn run(client: &Client, client_large: &Client, options: &CopyOp
 /// Deletes from Tidewater the keys of an interrupted `page` that Redis no longer has. The scan will not list them
 /// again, so a partial copy without a TTL would stay forever. If Redis has restarted or moved slots (`has_changed`),
 /// the scan starts again, so every key of the page is deleted.
-async fn delete_leftovers(client: &Client, page: &Page, survey: &Survey, has_changed: bool) -> Result<(), CliError> {
+async fn delete_leftovers(
+    client: &Client,
+    page: &Page,
+    survey: &SourceInventory,
+    has_changed: bool,
+) -> Result<(), CliError> {
     let source = match survey.keyspaces.iter().find(|keyspace| !has_changed && keyspace.name() == page.keyspace) {
         Some(keyspace) => Some(Reader::open(keyspace).await?),
         None => None,

@@ -105,7 +105,7 @@ impl Keyspace {
 }
 
 /// The databases to copy from a Redis server or Redis Cluster, and the processes that serve them.
-pub(super) struct Survey {
+pub(super) struct SourceInventory {
     pub keyspaces: Vec<Keyspace>,
     /// Describes the source's processes and their slots. A scan is complete only if this text was the same throughout.
     pub topology: String,
@@ -115,7 +115,7 @@ pub(super) struct Survey {
 
 /// Finds the keyspaces to copy: those of every master if `url` is a node of a Redis Cluster. Fails if a scan of the
 /// source would not return its current data.
-pub(super) async fn survey(url: &RedisUrl) -> Result<Survey, CliError> {
+pub(super) async fn survey(url: &RedisUrl) -> Result<SourceInventory, CliError> {
     let seed = Reader::connect(url, 0).await?;
     let seed_info = seed.info().await?;
     seed_info.check_is_data_server().map_err(CliError::usage)?;
@@ -136,7 +136,8 @@ pub(super) async fn survey(url: &RedisUrl) -> Result<Survey, CliError> {
     } else {
         masters.insert(url.label(), (url.clone(), BTreeSet::new()));
     }
-    let mut survey = Survey { keyspaces: Vec::new(), topology: String::new(), other_databases: BTreeSet::new() };
+    let mut survey =
+        SourceInventory { keyspaces: Vec::new(), topology: String::new(), other_databases: BTreeSet::new() };
     for (master, slots) in masters.into_values() {
         // Redis refuses the connection if it has no database with this number.
         let first_db = url.db.unwrap_or(0);

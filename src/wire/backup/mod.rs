@@ -20,13 +20,13 @@ pub(crate) enum BackupRequest {
     /// One step of the backup `id`, from its coordinator to a member.
     Step {
         id: String,
-        step: Step,
+        step: BackupStep,
     },
 }
 
 /// A member's steps in a backup, in order.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(crate) enum Step {
+pub(crate) enum BackupStep {
     /// Pauses the member's hinted handoff for a limited time, until its checkpoint is created. Fails unless the node is
     /// named `member` and its cluster record has this `origin` (hash of the first layout) and `epoch` (revision).
     Begin { member: String, origin: u64, epoch: u64 },
@@ -83,7 +83,7 @@ pub(crate) enum MemberStatus {
         total_bytes: u64,
     },
     Uploaded(MemberFiles),
-    /// The answer to [`Step::End`], with the hashes of the files that the member has uploaded or reused.
+    /// The answer to [`BackupStep::End`], with the hashes of the files that the member has uploaded or reused.
     Ended {
         objects: Vec<String>,
     },

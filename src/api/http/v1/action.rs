@@ -209,7 +209,7 @@ impl Amount {
 }
 
 /// A validated [`Action`].
-pub(super) struct Plan {
+pub(super) struct ValidAction {
     pub key: Bytes,
     pub op: Op,
     /// True if the result holds removed elements, which would be lost with it.
@@ -219,7 +219,7 @@ pub(super) struct Plan {
 }
 
 impl Action {
-    pub fn plan(self) -> Result<Plan, Problem> {
+    pub fn plan(self) -> Result<ValidAction, Problem> {
         let (key, op, shape): (Blob, Op, Shape) = match self {
             Self::Get { key } => (key, Op::Get, output::value),
             Self::Put { if_equal: Some(_), if_absent: Some(true), .. } => {
@@ -232,7 +232,10 @@ impl Action {
                 };
                 let condition = if if_absent == Some(true) { Condition::Absent } else { Condition::Always };
                 let op = Op::Set { value: value.0, expiry, condition, old: false };
-                return Ok(Plan { if_equal: if_equal.map(|old| old.0), ..Plan::new(key, op, output::written) });
+                return Ok(ValidAction {
+                    if_equal: if_equal.map(|old| old.0),
+                    ..ValidAction::new(key, op, output::written)
+                });
             }
             Self::Delete { key } => (key, Op::Delete, output::deleted),
             Self::TtlGet { key } => (key, Op::Deadline, output::expiry),
@@ -245,10 +248,15 @@ impl Action {
             }
             Self::SetGet { key, member: Some(name), cursor: None, limit: None } => {
                 let op = Op::SetContains { members: vec![name.0.clone()] };
-                return Ok(Plan::of_entry(key, op, name, output::member));
+                return Ok(ValidAction::of_entry(key, op, name, output::member));
             }
             Self::HashGet { key, field: Some(name), cursor: None, limit: None } => {
-                return Ok(Plan::of_entry(key, Op::HashGet { fields: vec![name.0.clone()] }, name, output::field));
+                return Ok(ValidAction::of_entry(
+                    key,
+                    Op::HashGet { fields: vec![name.0.clone()] },
+                    name,
+                    output::field,
+                ));
             }
             Self::SortedSetGet {
                 key,
@@ -259,7 +267,7 @@ impl Action {
                 offset: None,
                 limit: None,
             } => {
-                return Ok(Plan::of_entry(key, sorted::score(&name), name, output::scored_member));
+                return Ok(ValidAction::of_entry(key, sorted::score(&name), name, output::scored_member));
             }
             Self::SetGet { member: Some(_), .. }
             | Self::HashGet { field: Some(_), .. }
@@ -304,7 +312,10 @@ impl Action {
                 (key, ListOp::Push { end: end.into(), values, if_exists: false }.into_op(), output::length)
             }
             Self::ListPop { key, end, count } => {
-                return Ok(Plan { pops: true, ..Plan::new(key, lists::pop(end, count)?, output::popped) });
+                return Ok(ValidAction {
+                    pops: true,
+                    ..ValidAction::new(key, lists::pop(end, count)?, output::popped)
+                });
             }
             Self::ListSet { key, index, element } => {
                 (key, ListOp::Set { index: index.0, value: element.0 }.into_op(), output::written)
@@ -336,11 +347,11 @@ impl Action {
             Self::FlagGet { key } => (key, Op::FlagGet, output::flag),
             Self::FlagSet { key, on } => (key, Op::FlagSet { on }, output::flag_written),
         };
-        Ok(Plan::new(key, op, shape))
+        Ok(ValidAction::new(key, op, shape))
     }
 }
 
-impl Plan {
+impl ValidAction {
     fn new(key: Blob, op: Op, shape: impl FnOnce(Reply, Receipt) -> Shaped + Send + Sync + 'static) -> Self {
         Self { key: key.0, op, pops: false, if_equal: None, shape: Box::new(shape) }
     }

@@ -15,7 +15,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::action::{Action, Plan};
+use super::action::{Action, ValidAction};
 use super::call::Call;
 use super::output::Output;
 use super::problem::Problem;
@@ -63,7 +63,7 @@ pub(super) async fn respond(call: &Call) -> Result<Response, Problem> {
     }
     call.check_consistency()?;
     call.charge.grow(operations.len() * RECEIPT_BYTES)?;
-    let mut by_key: BTreeMap<Bytes, Vec<(usize, Plan)>> = BTreeMap::new();
+    let mut by_key: BTreeMap<Bytes, Vec<(usize, ValidAction)>> = BTreeMap::new();
     for (number, action) in operations.into_iter().enumerate() {
         let plan = action.plan().map_err(|problem| problem.in_operation(number))?;
         by_key.entry(plan.key.clone()).or_default().push((number, plan));
@@ -90,7 +90,7 @@ pub(super) async fn respond(call: &Call) -> Result<Response, Problem> {
 /// Runs the operations on one key, each given with its position in the batch.
 async fn run_in_order(
     call: &Call,
-    plans: Vec<(usize, Plan)>,
+    plans: Vec<(usize, ValidAction)>,
     result_memory: &AtomicUsize,
 ) -> Vec<(usize, BatchResult)> {
     let (mut results, mut failed) = (Vec::with_capacity(plans.len()), None);
@@ -117,7 +117,7 @@ async fn run_in_order(
 }
 
 /// Runs an operation that returns stored data.
-async fn read(call: &Call, plan: Plan, number: usize, result_memory: &AtomicUsize) -> Result<Output, Problem> {
+async fn read(call: &Call, plan: ValidAction, number: usize, result_memory: &AtomicUsize) -> Result<Output, Problem> {
     let too_large = || Problem::too_large("the results of this batch exceed 16 MiB: read this key in another request");
     let wait = Duration::from_micros(call.time_left_us()?);
     let _slot = tokio::time::timeout(wait, call.api.batch_reads.acquire())

@@ -19,7 +19,7 @@ use super::call::Call;
 use super::problem::Problem;
 use super::query::RING;
 use super::relay;
-use super::state::{MemberReport, Survey};
+use super::state::{MemberReport, StatusReports};
 use crate::api::http::admin::status_json;
 use crate::data::id::Partition;
 use crate::host::clock;
@@ -57,13 +57,15 @@ pub(super) async fn respond(call: &Call) -> Result<Response, Problem> {
     let view = api.node.view();
     let layout = &view.layout;
     let mut latest = api.survey.lock().await;
-    let is_fresh = |survey: &Survey| survey.epoch == view.epoch() && clock::mono_us() < survey.finished_us + REUSE_US;
+    let is_fresh =
+        |survey: &StatusReports| survey.epoch == view.epoch() && clock::mono_us() < survey.finished_us + REUSE_US;
     let members = match latest.as_ref().filter(|survey| is_fresh(survey)) {
         Some(survey) => survey.members.clone(),
         None => {
             let reports: Vec<_> = view.members().map(|member| report(call, member)).collect();
             let members: Vec<MemberReport> = stream::iter(reports).buffered(ASKED_AT_ONCE).collect().await;
-            *latest = Some(Survey { finished_us: clock::mono_us(), epoch: view.epoch(), members: members.clone() });
+            *latest =
+                Some(StatusReports { finished_us: clock::mono_us(), epoch: view.epoch(), members: members.clone() });
             members
         }
     };

@@ -45,7 +45,7 @@ pub(crate) struct Api {
     pub(super) batch_reads: Semaphore,
     pub(super) connections: Arc<Semaphore>,
     /// The cached status reports of the members, for `GET /v1/cluster`.
-    pub(super) survey: Mutex<Option<Survey>>,
+    pub(super) survey: Mutex<Option<StatusReports>>,
 }
 
 impl Api {
@@ -73,7 +73,7 @@ impl Api {
 }
 
 /// The status reports that one round of requests collected from the members.
-pub(super) struct Survey {
+pub(super) struct StatusReports {
     pub finished_us: u64,
     /// The revision of the cluster record that listed the members.
     pub epoch: u64,

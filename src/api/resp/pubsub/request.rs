@@ -14,7 +14,7 @@ use crate::api::resp::protocol::outcome::{Answer, ErrorReply};
 use crate::data::acl::Action;
 use crate::host::access::Caller;
 use crate::host::handle::Handle;
-use crate::host::handle::census::Census;
+use crate::host::handle::broadcast::Broadcast;
 use crate::host::handle::relay::Subscribers;
 use crate::wire::relay::{Audience, Publication, Question};
 
@@ -25,7 +25,7 @@ pub(in crate::api::resp) struct Request(Question);
 pub(in crate::api::resp) struct Sent {
     question: Question,
     answers: Vec<Audience>,
-    census: Option<Census>,
+    broadcast: Option<Broadcast>,
 }
 
 impl Request {
@@ -53,8 +53,8 @@ impl Request {
     }
 
     pub fn send(self, broker: &Broker, node: Option<Handle>) -> Result<Sent, ErrorReply> {
-        let census = node.map(|node| node.broadcast(self.0.clone())).transpose()?;
-        Ok(Sent { answers: vec![broker.answer(&self.0)], question: self.0, census })
+        let broadcast = node.map(|node| node.broadcast(self.0.clone())).transpose()?;
+        Ok(Sent { answers: vec![broker.answer(&self.0)], question: self.0, broadcast })
     }
 
     /// Returns the publication, if the command makes one.
@@ -66,8 +66,8 @@ impl Request {
 impl Sent {
     /// Waits for the other members for at most half of the request timeout, and returns the reply.
     pub async fn reply(mut self, caller: Option<Caller>, terms: RequestOptions) -> Frame {
-        if let Some(census) = self.census.take() {
-            self.answers.extend(census.answers(Duration::from_micros(terms.timeout_us / 2)).await);
+        if let Some(broadcast) = self.broadcast.take() {
+            self.answers.extend(broadcast.answers(Duration::from_micros(terms.timeout_us / 2)).await);
         }
         self.reply_so_far(caller)
     }

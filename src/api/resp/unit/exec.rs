@@ -4,7 +4,7 @@ use super::locks::has_multi_key_units;
 use super::order::{self, CANNOT_OPT_OUT, Leeway, Order, common_slot, cross_slot, has_policy};
 use super::runner::{HeldMessage, Isolation, Runner};
 use super::serial::SerialScope;
-use super::step::{Step, Work};
+use super::step::{ReadyCommand, Work};
 use super::together::Together;
 use crate::api::backend::Backend;
 use crate::api::resp::booking::Booking;
@@ -36,9 +36,9 @@ pub(super) struct Exec {
     booking: Option<Booking>,
     scope: Option<SerialScope>,
     /// The commands that commit together in `scope`, each with its index in the transaction.
-    serial_steps: Vec<(usize, Step)>,
+    serial_steps: Vec<(usize, ReadyCommand)>,
     /// The other commands, which run afterwards.
-    steps: Vec<(usize, Step)>,
+    steps: Vec<(usize, ReadyCommand)>,
     terms: RequestOptions,
     own: Choices,
     /// The database to return to if a watch aborts a transaction that selects another.
@@ -48,7 +48,7 @@ pub(super) struct Exec {
 impl Exec {
     /// Returns the transaction, the distinct keys that it names or watches, and its order.
     pub fn new<B: Backend>(
-        steps: Vec<Step>,
+        steps: Vec<ReadyCommand>,
         watched: Watched,
         guarantees: Guarantees,
         terms: RequestOptions,
@@ -93,7 +93,7 @@ impl Exec {
     }
 
     /// Returns true if a command's keys are in the slot of the serial watches. Fails if only some of them are.
-    fn is_in_scope(&self, step: &Step) -> Result<bool, ErrorReply> {
+    fn is_in_scope(&self, step: &ReadyCommand) -> Result<bool, ErrorReply> {
         let Some(scope) = &self.scope else { return Ok(false) };
         match step.keys.iter().filter(|key| common_slot([*key, &scope.key]).is_some()).count() {
             0 => Ok(false),
@@ -104,14 +104,14 @@ impl Exec {
 }
 
 /// Returns true if a transaction on several keys is short enough to hold them all.
-fn can_lock_all<B: Backend>(steps: &[Step], keys: &[Key], backend: &B) -> bool {
+fn can_lock_all<B: Backend>(steps: &[ReadyCommand], keys: &[Key], backend: &B) -> bool {
     let scans = steps.iter().any(|step| matches!(step.work, Work::Scan(..)));
     has_multi_key_units(backend) && steps.len().max(keys.len()) <= ISOLATED_MAX && !scans
 }
 
 /// Returns the keys whose turns a transaction on several keys gives up after a failure, rather than stop halfway. These are the
 /// keys on which no write depends on an earlier read. `watches` is sorted.
-fn dispensable(locked_keys: &[Key], watches: &[PlainWatch], steps: &[(usize, Step)]) -> Vec<Key> {
+fn dispensable(locked_keys: &[Key], watches: &[PlainWatch], steps: &[(usize, ReadyCommand)]) -> Vec<Key> {
     if locked_keys.len() == 1 || steps.iter().any(|(_, step)| matches!(step.work, Work::Script(_) | Work::Isolated(..)))
     {
         return Vec::new();
@@ -120,7 +120,7 @@ fn dispensable(locked_keys: &[Key], watches: &[PlainWatch], steps: &[(usize, Ste
 }
 
 fn decide_order<B: Backend>(
-    steps: &[Step],
+    steps: &[ReadyCommand],
     keys: &[Key],
     watched: &Watched,
     guarantees: &Guarantees,
@@ -197,7 +197,7 @@ impl<B: Backend> Runner<B> {
             let (at, reply) = match together.answers.pop_front() {
                 Some(answered) => answered,
                 None => match together.steps.pop_front() {
-                    Some((at, Step { work: Work::Publish(request), terms, .. })) if self.is_serial() => {
+                    Some((at, ReadyCommand { work: Work::Publish(request), terms, .. })) if self.is_serial() => {
                         self.held_messages.push(HeldMessage { request, terms, reply_at: Some(at) });
                         (at, Ok(Frame::Null))
                     }

@@ -52,11 +52,11 @@ use order::{Order, common_slot};
 pub(super) use remote::host_scripts;
 use runner::{Isolation, Runner};
 pub(super) use step::guarantees_of;
-use step::{Step, Work};
+use step::{ReadyCommand, Work};
 
 enum Body {
     /// One command outside a transaction.
-    Single(Box<Step>),
+    Single(Box<ReadyCommand>),
     Transaction(Box<Exec>),
 }
 
@@ -176,11 +176,11 @@ impl<B: Backend> Runner<B> {
     }
 
     /// Runs one command, and adds the isolation that its transaction does not provide.
-    async fn step(&mut self, step: Step) -> Answer {
+    async fn step(&mut self, step: ReadyCommand) -> Answer {
         let has_locks = self.locks.is_some();
         let isolation =
             step.isolation().filter(|own| !self.is_serial() && (!has_locks || matches!(own, Isolation::Serial(_))));
-        let Step { mut work, terms, guarantees, keys, order, .. } = step;
+        let ReadyCommand { mut work, terms, guarantees, keys, order, .. } = step;
         self.refresh(&mut work)?;
         let reply = match work {
             Work::Plan(plan) | Work::Timed(plan, ..) | Work::Isolated(plan, _) => match isolation {

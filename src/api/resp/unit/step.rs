@@ -41,7 +41,7 @@ pub(super) enum Work {
 }
 
 /// One command that is ready to run.
-pub(super) struct Step {
+pub(super) struct ReadyCommand {
     pub work: Work,
     pub terms: RequestOptions,
     pub guarantees: Guarantees,
@@ -54,7 +54,7 @@ pub(super) struct Step {
     unless_serial: Option<Refusal>,
 }
 
-impl Step {
+impl ReadyCommand {
     /// Builds a command's task and returns its step.
     pub fn prepare<B: Backend>(
         resolved: &Resolved,

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use super::locks::LockRoute;
 use super::order::{Order, has_policy};
 use super::runner::Runner;
-use super::step::{Step, Work};
+use super::step::{ReadyCommand, Work};
 use crate::api::backend::{Backend, has_bug};
 use crate::api::resp::execute;
 use crate::api::resp::guarantees::Guarantees;
@@ -34,7 +34,7 @@ pub(super) const GROUP_MAX: usize = 16;
 /// The commands of a transaction that have yet to run, and the answers of those that have run in a group.
 pub(super) struct Together {
     /// Each command comes with its index in the transaction, and so does each answer.
-    pub steps: VecDeque<(usize, Step)>,
+    pub steps: VecDeque<(usize, ReadyCommand)>,
     pub answers: VecDeque<(usize, Answer)>,
     /// The number of requests that were sent in groups.
     sent: u32,
@@ -43,7 +43,7 @@ pub(super) struct Together {
 }
 
 impl Together {
-    pub fn new(steps: Vec<(usize, Step)>) -> Self {
+    pub fn new(steps: Vec<(usize, ReadyCommand)>) -> Self {
         Self { steps: steps.into(), answers: VecDeque::new(), sent: 0, is_disturbed: false }
     }
 
@@ -90,7 +90,7 @@ impl Member {
     }
 }
 
-impl Step {
+impl ReadyCommand {
     /// Returns the key and the operation of a command that is one plain request.
     fn request(&self) -> Option<(&Key, &Op)> {
         let (Work::Plan(Plan::One(key, op, _)) | Work::Timed(Plan::One(key, op, _), ..)) = &self.work else {
@@ -212,8 +212,10 @@ impl<B: Backend> Runner<B> {
                     response.result = Err(error);
                 }
             }
-            let Some((at, Step { work: Work::Plan(Plan::One(.., shape)) | Work::Timed(Plan::One(.., shape), ..), .. })) =
-                together.steps.pop_front()
+            let Some((
+                at,
+                ReadyCommand { work: Work::Plan(Plan::One(.., shape)) | Work::Timed(Plan::One(.., shape), ..), .. },
+            )) = together.steps.pop_front()
             else {
                 unreachable!("the step has a request")
             };

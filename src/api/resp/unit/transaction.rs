@@ -3,7 +3,7 @@
 use super::confinement::may_compute_keys;
 use super::exec::Exec;
 use super::order::Order;
-use super::step::{Step, Work, guarantees_of, may_have_guarantees};
+use super::step::{ReadyCommand, Work, guarantees_of, may_have_guarantees};
 use super::{Body, Unit};
 use crate::api::backend::Backend;
 use crate::api::resp::dispatch::{self, Resolved};
@@ -180,20 +180,20 @@ impl Transaction {
         session: &mut Session,
         server: &Server,
         backend: &B,
-    ) -> Result<Vec<Step>, ErrorReply> {
+    ) -> Result<Vec<ReadyCommand>, ErrorReply> {
         let selected = session.client.namespace();
         let mut steps = Vec::with_capacity(self.queued.len());
         let (mut uses_selected, mut has_switched) = (false, false);
         for resolved in &self.queued {
             let guarantees = guarantees_of(resolved, inherited.clone(), &session.client).map_err(discarded)?;
-            let step = match Step::prepare(resolved, guarantees, session, server, backend) {
+            let step = match ReadyCommand::prepare(resolved, guarantees, session, server, backend) {
                 Ok(step) => step,
                 // Some rights can be checked only on a plan, and the user's rights may have changed. A command with
                 // guarantees may be the one that makes the transaction serial, so the others must not run without it.
                 Err(error) if error.code == Code::Denied || resolved.overrides.is_some() => {
                     return Err(discarded(error));
                 }
-                Err(error) => Step::refused(error.text, resolved.terms),
+                Err(error) => ReadyCommand::refused(error.text, resolved.terms),
             };
             uses_selected |= !step.keys.is_empty() && !has_switched;
             has_switched |= session.client.namespace() != selected;
@@ -225,7 +225,7 @@ pub(in crate::api::resp) fn single<B: Backend>(
     let guarantees = guarantees_of(resolved, session.client.state.guarantees.chosen(), &session.client)?;
     let given = resolved.overrides.as_deref();
     let returned_token = guarantees.session.clone().filter(|_| given.is_some_and(Overrides::has_token));
-    let mut step = Step::prepare(resolved, guarantees, session, server, backend)?;
+    let mut step = ReadyCommand::prepare(resolved, guarantees, session, server, backend)?;
     if given.is_none_or(|given| given.serial != Some(Some(false))) {
         step.follow_watches(&session.client, backend);
     }

@@ -114,7 +114,7 @@ impl Handle {
         departures.observe(next, self.me());
         self.inner.proxy.has_departed.store(departures.contains(self.me()), Ordering::SeqCst);
         for member in self.view().members().filter(|one| departures.contains(one.id) && !next.is_active(one.id)) {
-            self.inner.shared.peers.keep_as_guest(member.id);
+            self.inner.shared.peers.keep_as_non_member(member.id);
         }
     }
 

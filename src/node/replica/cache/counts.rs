@@ -1,9 +1,9 @@
-//! Caches the number of entries (a *census*) of each large set, hash and sorted set that clients count.
+//! Caches the number of entries of each large set, hash and sorted set that clients count.
 //!
-//! The first count of a key scans its rows, a page at a time. From then on, the end of each batch adjusts the census by the
+//! The first count of a key scans its rows, a page at a time. From then on, the end of each batch adjusts the cached count by the
 //! entries that the batch has changed. It counts entries by their TTL generations, so an expiry needs no adjustment.
 //!
-//! Invariant: a census describes the *committed* entries before its cursor. It is kept only in memory.
+//! Invariant: a cached count describes the *committed* entries before its cursor. It is kept only in memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,12 +22,12 @@ use crate::node::replica::{Overlay, Replica, get_row};
 use crate::storage::{Space, StoreError};
 use crate::wire::message::{Collection, PAGE_BYTES, Scope};
 
-/// The memory limit of one shard's [`Censuses`], and the allowance for each besides its key.
+/// The memory limit of one shard's [`CountCache`], and the allowance for each besides its key.
 const BYTES_MAX: usize = 4 << 20;
-const CENSUS_BYTES: usize = 256;
+const COUNT_BYTES: usize = 256;
 /// One step of a first count reads this many entries.
 const STEP_ENTRIES: u32 = 4_096;
-/// A key whose entries have more combinations of TTL generations than this gets no census.
+/// A key whose entries have more combinations of TTL generations than this gets no cached count.
 const GROUPS_MAX: usize = 64;
 
 /// The result of [`Replica::count`].
@@ -40,7 +40,7 @@ pub(crate) enum Counted {
 }
 
 #[derive(Clone)]
-struct Census {
+struct CachedCount {
     /// The position in hash order at which the first count continues.
     cursor: Option<u64>,
     /// The number of entries of each data type that are live as long as one of these generations is.
@@ -50,10 +50,10 @@ struct Census {
     last_use: u64,
 }
 
-/// One shard's censuses by row-key prefix, with one map for sets and one for hashes and sorted sets.
+/// One shard's cached counts by row-key prefix, with one map for sets and one for hashes and sorted sets.
 #[derive(Default)]
-pub(in crate::node::replica) struct Censuses {
-    by_prefix: [BTreeMap<Vec<u8>, Census>; 2],
+pub(in crate::node::replica) struct CountCache {
+    by_prefix: [BTreeMap<Vec<u8>, CachedCount>; 2],
     bytes: usize,
     uses: u64,
 }
@@ -63,9 +63,9 @@ fn name_of(path: &Path) -> Bytes {
     path.field().unwrap_or_else(|| path.member.clone())
 }
 
-impl Census {
+impl CachedCount {
     /// Adds `change` to the count of the group to which the entry `name` belongs. `rows` holds that entry's rows.
-    /// Returns false if a census cannot describe the entry.
+    /// Returns false if a cached count cannot describe the entry.
     fn add(&mut self, of: Collection, name: &[u8], rows: &Object, change: i64) -> bool {
         let mut generations = BTreeSet::new();
         for (path, row) in &rows.rows {
@@ -134,29 +134,29 @@ impl Census {
     }
 }
 
-impl Censuses {
+impl CountCache {
     /// Returns true if a count of the key with this row-key prefix is complete.
     pub fn has(&self, prefix: &[u8]) -> bool {
-        self.by_prefix.iter().any(|all| all.get(prefix).is_some_and(|census| census.cursor.is_none()))
+        self.by_prefix.iter().any(|all| all.get(prefix).is_some_and(|count| count.cursor.is_none()))
     }
 
-    fn take(&mut self, prefix: &[u8], of: Collection) -> Option<Census> {
-        self.by_prefix[of as usize].remove(prefix).inspect(|_| self.bytes -= CENSUS_BYTES + prefix.len())
+    fn take(&mut self, prefix: &[u8], of: Collection) -> Option<CachedCount> {
+        self.by_prefix[of as usize].remove(prefix).inspect(|_| self.bytes -= COUNT_BYTES + prefix.len())
     }
 
-    /// Keeps a census. At the memory limit, it first drops the half that was used least recently.
-    fn keep(&mut self, prefix: &[u8], of: Collection, census: Census) {
+    /// Keeps a cached count. At the memory limit, it first drops the half that was used least recently.
+    fn keep(&mut self, prefix: &[u8], of: Collection, count: CachedCount) {
         if self.bytes > BYTES_MAX {
-            let mut uses: Vec<u64> = self.by_prefix.iter().flatten().map(|(_, census)| census.last_use).collect();
+            let mut uses: Vec<u64> = self.by_prefix.iter().flatten().map(|(_, count)| count.last_use).collect();
             uses.sort_unstable();
-            self.by_prefix.iter_mut().for_each(|all| all.retain(|_, census| census.last_use > uses[uses.len() / 2]));
-            self.bytes = self.by_prefix.iter().flatten().map(|(prefix, _)| CENSUS_BYTES + prefix.len()).sum();
+            self.by_prefix.iter_mut().for_each(|all| all.retain(|_, count| count.last_use > uses[uses.len() / 2]));
+            self.bytes = self.by_prefix.iter().flatten().map(|(prefix, _)| COUNT_BYTES + prefix.len()).sum();
         }
-        self.bytes += CENSUS_BYTES + prefix.len();
-        self.by_prefix[of as usize].insert(prefix.to_vec(), census);
+        self.bytes += COUNT_BYTES + prefix.len();
+        self.by_prefix[of as usize].insert(prefix.to_vec(), count);
     }
 
-    /// Adjusts the censuses to the batch that is about to be committed. A census that cannot be adjusted is dropped.
+    /// Adjusts the cached counts to the batch that is about to be committed. A cached count that cannot be adjusted is dropped.
     pub fn follow(&mut self, overlay: &Overlay) {
         if self.bytes == 0 {
             return;
@@ -190,20 +190,20 @@ impl Replica {
             return Ok(Counted::Unknown);
         }
         let prefix = key_prefix(partition, key);
-        let mut census = match self.censuses.take(&prefix, of) {
-            Some(census) => census,
+        let mut count = match self.count_cache.take(&prefix, of) {
+            Some(count) => count,
             None if !self.has_more_entries(overlay, key, small, PAGE_BYTES)? => return Ok(Counted::Unknown),
-            None => Census { cursor: Some(0), groups: BTreeMap::new(), has_counters: false, last_use: 0 },
+            None => CachedCount { cursor: Some(0), groups: BTreeMap::new(), has_counters: false, last_use: 0 },
         };
-        if !census.advance(&Overlay::new(overlay.store()), &prefix, of)? {
+        if !count.advance(&Overlay::new(overlay.store()), &prefix, of)? {
             return Ok(Counted::Unknown);
         }
-        self.censuses.uses += 1;
-        self.censuses.keep(&prefix, of, Census { last_use: self.censuses.uses, ..census.clone() });
-        if census.cursor.is_some() {
+        self.count_cache.uses += 1;
+        self.count_cache.keep(&prefix, of, CachedCount { last_use: self.count_cache.uses, ..count.clone() });
+        if count.cursor.is_some() {
             return Ok(Counted::Unfinished);
         }
-        if !census.follow(overlay, &prefix, of)? {
+        if !count.follow(overlay, &prefix, of)? {
             return Ok(Counted::Unknown);
         }
         let mut expiries = Object::new(self.read(overlay, key, &Scope::Members(Vec::new()))?);
@@ -211,16 +211,16 @@ impl Replica {
         let is_live = |generations: &[Generation]| {
             generations.iter().any(|generation| expiries.is_alive(*generation, None, as_of.wall_ms))
         };
-        let live = census.groups.iter().filter(|((kind, generations), _)| *kind == own && is_live(generations));
+        let live = count.groups.iter().filter(|((kind, generations), _)| *kind == own && is_live(generations));
         Ok(Counted::Entries(live.map(|(_, count)| count).sum()))
     }
 
-    /// Keeps the censuses in step with the batch's rows. Call this once per batch, just before the commit.
-    pub(in crate::node::replica) fn follow_censuses(&mut self, overlay: &Overlay) {
+    /// Keeps the cached counts in step with the batch's rows. Call this once per batch, just before the commit.
+    pub(in crate::node::replica) fn update_counts(&mut self, overlay: &Overlay) {
         if overlay.deleted_ranges(Space::Rows).next().is_some() {
-            self.censuses = Censuses::default();
+            self.count_cache = CountCache::default();
         } else if self.planted != InjectedBug::CountsUnchanged {
-            self.censuses.follow(overlay);
+            self.count_cache.follow(overlay);
         }
     }
 }

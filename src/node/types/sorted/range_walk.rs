@@ -48,7 +48,7 @@ const WHOLE_MIN: u64 = 32;
 const SAMPLE_MIN: u64 = 64;
 
 #[derive(Clone, PartialEq, Debug)]
-enum Step {
+enum WalkStage {
     /// Read up to this many members in hash order, which may be all of them.
     Whole(u32),
     /// Read the member whose rank is wanted.
@@ -112,9 +112,9 @@ pub(crate) struct RangeWalk {
     op: SortedOp,
     /// Set for a range of ranks that are counted from both ends.
     borders: Option<Borders>,
-    step: Step,
+    step: WalkStage,
     /// The first step in a set that is too large to read whole.
-    first_step: Step,
+    first_step: WalkStage,
     window: Window,
     /// The number of members to skip at the start of the window. The `take` members after them are kept.
     skip: u64,
@@ -133,7 +133,7 @@ impl RangeWalk {
     /// Starts a walk, or returns `None` if `op` needs none. The walk first tries to read the set whole, if it has fewer
     /// than `whole_max` members.
     pub(super) fn new(op: &SortedOp, whole_max: u32) -> Option<Self> {
-        let (mut first_step, mut range, mut reverse) = (Step::Count, Range::ALL, false);
+        let (mut first_step, mut range, mut reverse) = (WalkStage::Count, Range::ALL, false);
         let mut borders = None;
         let (skip, take) = match *op {
             SortedOp::Range { ref selection } | SortedOp::RemoveRange { ref selection, .. } => {
@@ -148,12 +148,12 @@ impl RangeWalk {
                 (u64::MAX, 0)
             }
             SortedOp::Rank { ref member, reverse: is_reversed } => {
-                (first_step, reverse) = (Step::Member(sorted::field(member)), is_reversed);
+                (first_step, reverse) = (WalkStage::Member(sorted::field(member)), is_reversed);
                 (u64::MAX, 0)
             }
             SortedOp::Pick { count, seed } => {
                 let start = mix64(seed) % PLACES;
-                first_step = Step::Sample { start, from: start, has_wrapped: false };
+                first_step = WalkStage::Sample { start, from: start, has_wrapped: false };
                 (0, u64::from(count).max((u64::from(count) * 2).clamp(SAMPLE_MIN, MEMBERS_MAX / 2)))
             }
             _ => return None,
@@ -166,7 +166,7 @@ impl RangeWalk {
         Some(Self {
             op: op.clone(),
             borders,
-            step: Step::Whole(whole_max),
+            step: WalkStage::Whole(whole_max),
             first_step,
             window: Window { range, reverse, after, before, expired, limit: 0, counts_only: false },
             skip,
@@ -194,26 +194,26 @@ impl RangeWalk {
         (self.skipped, self.kept_bytes, self.pages) = (0, 0, 0);
         self.rows.rows.clear();
         self.kept.clear();
-        self.step = if self.first_step == Step::Count { self.count_or_list() } else { self.first_step.clone() };
+        self.step = if self.first_step == WalkStage::Count { self.count_or_list() } else { self.first_step.clone() };
     }
 
-    fn count_or_list(&self) -> Step {
-        if self.skip - self.skipped > SKIPS_LISTED { Step::Count } else { Step::List }
+    fn count_or_list(&self) -> WalkStage {
+        if self.skip - self.skipped > SKIPS_LISTED { WalkStage::Count } else { WalkStage::List }
     }
 
     /// Returns true if the next read counts or lists members in score order. Its replies go to [`RangeWalk::compare`].
     pub fn reads_window(&self) -> bool {
-        matches!(self.step, Step::Count | Step::List)
+        matches!(self.step, WalkStage::Count | WalkStage::List)
     }
 
     /// Returns the limit on the members of the next read, if that tries to fetch the whole set.
     pub fn whole_limit(&self) -> Option<u32> {
-        if let Step::Whole(limit) = self.step { Some(limit) } else { None }
+        if let WalkStage::Whole(limit) = self.step { Some(limit) } else { None }
     }
 
     /// Returns true if the next read only counts members, so the walk has not selected any yet.
     pub fn is_counting(&self) -> bool {
-        self.step == Step::Count
+        self.step == WalkStage::Count
     }
 
     /// Returns the rows to read next.
@@ -224,12 +224,12 @@ impl RangeWalk {
         let to_take = self.take.saturating_sub(self.kept.len() as u64);
         let wanted = to_skip.min(STRIDE_MIN).saturating_add(to_take).max(1 << self.pages.min(16));
         match &self.step {
-            Step::Whole(limit) => page(0, None, *limit),
-            Step::Member(field) => Scope::Fields(vec![field.clone()]),
-            Step::Count => window(to_skip.min(self.stride), true).scope(),
-            Step::List => window(wanted.min(LISTED_MAX), false).scope(),
-            Step::Verify { fields, .. } => Scope::Fields(fields.clone()),
-            Step::Sample { start, from, has_wrapped } => {
+            WalkStage::Whole(limit) => page(0, None, *limit),
+            WalkStage::Member(field) => Scope::Fields(vec![field.clone()]),
+            WalkStage::Count => window(to_skip.min(self.stride), true).scope(),
+            WalkStage::List => window(wanted.min(LISTED_MAX), false).scope(),
+            WalkStage::Verify { fields, .. } => Scope::Fields(fields.clone()),
+            WalkStage::Sample { start, from, has_wrapped } => {
                 page(*from, has_wrapped.then_some(*start), wanted.min(PAGE_PLACES.into()) as u32)
             }
         }
@@ -245,9 +245,9 @@ impl RangeWalk {
         if agree && may_trust && replies[0].counted_beside().is_empty() {
             return replies.pop();
         }
-        if self.step == Step::Count {
+        if self.step == WalkStage::Count {
             if self.stride == STRIDE_MIN {
-                self.step = Step::List;
+                self.step = WalkStage::List;
             }
             self.stride = (self.stride / 8).max(STRIDE_MIN);
             return None;
@@ -258,7 +258,7 @@ impl RangeWalk {
         let effects = hinted.iter().flat_map(|delta| &delta.mutations).flat_map(|mutation| &mutation.effects);
         let written = effects.filter_map(|effect| effect.path.field());
         fields.extend(written.filter(|field| Type::of_field(field) == Type::SortedSet));
-        self.step = Step::Verify { fields: fields.into_iter().collect(), end };
+        self.step = WalkStage::Verify { fields: fields.into_iter().collect(), end };
         None
     }
 
@@ -276,27 +276,28 @@ impl RangeWalk {
         self.rows.rows.extend(rows.of(Component::Deadline).map(|(path, row)| (path.clone(), row.clone())));
         let (summary, was_counting) = (Summary::of(rows), self.is_counting());
         let is_done = match self.step.clone() {
-            Step::Whole(_) if next.is_none() => {
+            WalkStage::Whole(_) if next.is_none() => {
                 return Ok(Progress::Done { rows: rows.clone(), skipped: 0, narrowed: None });
             }
-            Step::Whole(_) => {
+            WalkStage::Whole(_) => {
                 self.start_large();
                 false
             }
-            Step::Member(field) => {
+            WalkStage::Member(field) => {
                 self.window.before = sorted::position(evaluated, &field, wall_ms);
                 self.keep(rows, field);
-                self.step = Step::Count;
+                self.step = WalkStage::Count;
                 self.window.before.is_none()
             }
-            Step::Sample { start, has_wrapped, .. } => {
+            WalkStage::Sample { start, has_wrapped, .. } => {
                 let members = sorted::positions(evaluated, wall_ms);
                 if members.is_empty() && self.kept.is_empty() && ROWS.has_foreign(evaluated, wall_ms) {
                     return Ok(Progress::Done { rows: rows.clone(), skipped: 0, narrowed: None });
                 }
                 members.iter().for_each(|position| self.keep(rows, sorted::field(&position.member)));
                 self.pages += 1;
-                self.step = Step::Sample { start, from: next.unwrap_or(0), has_wrapped: has_wrapped || next.is_none() };
+                self.step =
+                    WalkStage::Sample { start, from: next.unwrap_or(0), has_wrapped: has_wrapped || next.is_none() };
                 self.kept.len() as u64 >= self.take || has_wrapped && next.is_none_or(|next| next >= start)
             }
             // The owners evaluated the scores with the wrong generations.
@@ -304,14 +305,14 @@ impl RangeWalk {
                 self.start_large();
                 false
             }
-            Step::Count => {
+            WalkStage::Count => {
                 let Summary { count, end, .. } = summary.ok_or_else(missing_summary)?;
                 self.skipped = self.skip.min(self.skipped + count);
                 self.stride = (self.stride * 2).min(STRIDE_MAX);
                 self.advance(end)
             }
-            Step::List => self.take_members(rows, evaluated, summary.ok_or_else(missing_summary)?.end, wall_ms),
-            Step::Verify { end, .. } => self.take_members(rows, evaluated, end, wall_ms),
+            WalkStage::List => self.take_members(rows, evaluated, summary.ok_or_else(missing_summary)?.end, wall_ms),
+            WalkStage::Verify { end, .. } => self.take_members(rows, evaluated, end, wall_ms),
         };
         if self.kept.len() as u64 > MEMBERS_MAX || self.kept_bytes > BYTES_MAX {
             return Err(RequestError::CollectionTooLarge { entries: MEMBERS_MAX, bytes: BYTES_MAX as u64 });
@@ -328,7 +329,7 @@ impl RangeWalk {
         }
         // Even a write that selects nothing needs a read by name, to find its earlier attempt.
         if was_counting && self.op.access() != Access::Read {
-            self.step = Step::Verify { fields: Vec::new(), end: None };
+            self.step = WalkStage::Verify { fields: Vec::new(), end: None };
             return Progress::Continues;
         }
         Progress::Done { rows: std::mem::take(&mut self.rows), skipped: self.skipped, narrowed: narrowed(&self.op) }

@@ -14,19 +14,19 @@ use crate::wire::relay::Audience;
 
 /// A node's questions that wait for answers.
 #[derive(Default)]
-pub(super) struct Censuses {
+pub(super) struct Broadcasts {
     /// By ticket. A channel receives at most one answer from each member.
     pending: Mutex<HashMap<u64, mpsc::UnboundedSender<(NodeId, Audience)>>>,
     /// The members that have missed a deadline, and have answered nothing since.
     unresponsive: Mutex<HashSet<NodeId>>,
 }
 
-impl Censuses {
+impl Broadcasts {
     pub fn receive(&self, from: NodeId, ticket: u64, answer: Audience) {
         self.note_answer(from);
-        if let Some(census) = lock(&self.pending).get(&ticket) {
+        if let Some(broadcast) = lock(&self.pending).get(&ticket) {
             // The caller may have stopped waiting.
-            drop(census.send((from, answer)));
+            drop(broadcast.send((from, answer)));
         }
     }
 
@@ -44,17 +44,17 @@ impl Censuses {
 }
 
 /// One question to the other members.
-pub(crate) struct Census {
+pub(crate) struct Broadcast {
     node: Handle,
     pub(super) ticket: u64,
     pub(super) awaited: Vec<NodeId>,
     answers: mpsc::UnboundedReceiver<(NodeId, Audience)>,
 }
 
-impl Census {
+impl Broadcast {
     pub(super) fn new(node: &Handle) -> Self {
         let (ticket, (sender, answers)) = (clock::random_u64(), mpsc::unbounded_channel());
-        lock(&node.inner.censuses.pending).insert(ticket, sender);
+        lock(&node.inner.broadcasts.pending).insert(ticket, sender);
         Self { node: node.clone(), ticket, awaited: Vec::new(), answers }
     }
 
@@ -70,14 +70,14 @@ impl Census {
             }
         };
         if tokio::time::timeout(timeout, all).await.is_err() {
-            self.node.inner.censuses.note_silence(&self.awaited);
+            self.node.inner.broadcasts.note_silence(&self.awaited);
         }
         answers
     }
 }
 
-impl Drop for Census {
+impl Drop for Broadcast {
     fn drop(&mut self) {
-        lock(&self.node.inner.censuses.pending).remove(&self.ticket);
+        lock(&self.node.inner.broadcasts.pending).remove(&self.ticket);
     }
 }
