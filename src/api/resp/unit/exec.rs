@@ -109,7 +109,7 @@ fn can_lock_all<B: Backend>(steps: &[ReadyCommand], keys: &[Key], backend: &B) -
     has_multi_key_units(backend) && steps.len().max(keys.len()) <= ISOLATED_MAX && !scans
 }
 
-/// Returns the keys whose turns a transaction on several keys gives up after a failure, rather than stop halfway. These are the
+/// Returns the keys whose locks a transaction on several keys gives up after a failure, rather than stop halfway. These are the
 /// keys on which no write depends on an earlier read. `watches` is sorted.
 fn dispensable(locked_keys: &[Key], watches: &[PlainWatch], steps: &[(usize, ReadyCommand)]) -> Vec<Key> {
     if locked_keys.len() == 1 || steps.iter().any(|(_, step)| matches!(step.work, Work::Script(_) | Work::Isolated(..)))

@@ -31,7 +31,7 @@ pub(super) enum Work {
     Timed(Plan, Box<Resolved>, u64),
     /// A key scan, and the keys that it covers.
     Scan(Plan, Scope),
-    /// A command of several requests, such as `RENAME` or `LMOVE`, and the keys whose turns it holds.
+    /// A command of several requests, such as `RENAME` or `LMOVE`, and the keys whose locks it holds.
     Isolated(Plan, Vec<Key>),
     /// A `PUBLISH`, `SPUBLISH` or `PUBSUB`, which waits for the other members.
     Publish(pubsub::request::Request),

@@ -87,12 +87,12 @@ impl InFlightRequest {
             // Only a row shows that a client has used the ID before, for another write.
             (request.remember && !request.fresh).then_some((Keeping::Row, OUTCOMES_VERSION))?
         } else if request.remember
-            || self.needs.handling == Handling::HandsOut && self.hold().is_none() && !is_only_attempt
+            || self.needs.handling == Handling::HandsOut && self.lock_id().is_none() && !is_only_attempt
         {
             (Keeping::Row, SNAPSHOTS_VERSION)
         } else {
             // The node that drives a transaction may repeat one of its commands.
-            (!is_only_attempt || self.hold().is_some()).then_some((Keeping::Memory, OUTCOMES_VERSION))?
+            (!is_only_attempt || self.lock_id().is_some()).then_some((Keeping::Memory, OUTCOMES_VERSION))?
         };
         let is_kept = version >= since
             && request.op_id.is_some()

@@ -26,7 +26,7 @@ impl InFlightRequest {
     fn reports_its_wait(&self, cx: &RequestContext) -> bool {
         self.is_forwarded()
             && self.needs.is_conditional()
-            && self.hold().is_none()
+            && self.lock_id().is_none()
             && cx.view.version() >= RECORD_VERSION
     }
 }
