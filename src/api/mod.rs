@@ -10,6 +10,7 @@
 //! frontend of any node serves any key. The QUIC frontend for native clients is in `host`.
 
 pub mod backend;
+mod dyn_backend;
 pub mod http;
 pub mod resp;
 mod stream;

@@ -30,21 +30,16 @@ const RECOVERY_US: u64 = 600_000_000;
 pub(super) const POPS_MAX: u32 = 100_000;
 
 /// A pop whose elements the node is responsible for.
-pub(super) struct OpenPop<B> {
-    sender: Sender<B>,
+pub(super) struct OpenPop {
+    sender: Sender,
     request: Request,
     source: Source,
     _permit: OwnedSemaphorePermit,
 }
 
-impl<B: Backend> OpenPop<B> {
+impl OpenPop {
     /// Prepares a first attempt whose operation ID the node has chosen. `pops` has a permit for each of [`POPS_MAX`].
-    pub fn new(
-        sender: Sender<B>,
-        request: Request,
-        source: Source,
-        pops: &Arc<Semaphore>,
-    ) -> Result<Self, RequestError> {
+    pub fn new(sender: Sender, request: Request, source: Source, pops: &Arc<Semaphore>) -> Result<Self, RequestError> {
         let full = |_| RequestError::Overloaded(format!("{POPS_MAX} pops are in flight or have an unknown outcome"));
         let permit = pops.clone().try_acquire_owned().map_err(full)?;
         Ok(Self { sender, request: Request { remember: true, ..request }, source, _permit: permit })

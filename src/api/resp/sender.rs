@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 
 use crate::api::backend::Backend;
+use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::guarantees::{Evidence, Guarantees};
 use crate::api::resp::protocol::outcome::ErrorReply;
 use crate::data::op::{Key, Request, RequestError, Response};
@@ -33,13 +34,13 @@ impl Findings {
 }
 
 #[derive(Clone)]
-pub(super) struct Sender<B> {
-    pub backend: B,
+pub(super) struct Sender {
+    pub backend: DynBackend,
     pub guarantees: Guarantees,
     pub findings: Arc<Mutex<Findings>>,
 }
 
-impl<B: Backend> Sender<B> {
+impl Sender {
     /// Submits a request that is not part of a serial unit. Also returns the request's position, if it has one.
     pub async fn send(&self, mut request: Request, hung_up: &Arc<HungUp>) -> (Response, Option<u64>) {
         let Guarantees { serial, max_age_ms, ref session, ref if_equal, own } = self.guarantees;
@@ -85,7 +86,7 @@ pub(super) fn refused(error: RequestError) -> Response {
 }
 
 /// Returns the distinct prefixes of the policies that apply to `keys`.
-pub(super) fn policies_of<B: Backend>(backend: &B, keys: &[Key]) -> Vec<Bytes> {
+pub(super) fn policies_of(backend: &DynBackend, keys: &[Key]) -> Vec<Bytes> {
     let Some(view) = backend.member().filter(|node| node.has_policies()).map(|node| node.view()) else {
         return Vec::new();
     };

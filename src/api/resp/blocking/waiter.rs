@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
-use crate::api::backend::Backend;
+use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::client_state::Session;
 use crate::api::resp::context::{AWAITED_KEYS_MAX, Server};
 use crate::api::resp::dispatch::{self, Resolved};
@@ -51,13 +51,13 @@ enum Attempt {
 }
 
 /// A blocking command that its handler has accepted.
-pub(in crate::api::resp) struct Waiter<B> {
+pub(in crate::api::resp) struct Waiter {
     resolved: Resolved,
     take: Take,
     /// A copy of the connection's session, which cannot change while the connection waits.
     session: Session,
     server: Arc<Server>,
-    sender: Sender<B>,
+    sender: Sender,
     node: Arc<dyn Member>,
     /// The receipt and the serial position of the latest request.
     receipt: Option<(Receipt, usize)>,
@@ -70,19 +70,19 @@ pub(in crate::api::resp) struct Waiter<B> {
     has_waited: bool,
     shares_reads: bool,
     /// The pop that has succeeded, with its elements.
-    taken: Option<(OpenPop<B>, Reply)>,
+    taken: Option<(OpenPop, Reply)>,
     has_written: bool,
     _permit: OwnedSemaphorePermit,
 }
 
-impl<B: Backend> Waiter<B> {
+impl Waiter {
     /// Returns the waiter, and the channel on which the connection must confirm that it has written the reply.
     pub fn new(
         resolved: Resolved,
         take: Take,
         session: &Session,
         server: Arc<Server>,
-        backend: B,
+        backend: DynBackend,
         node: Arc<dyn Member>,
     ) -> Result<(Self, oneshot::Sender<()>), ErrorReply> {
         if take.sources.len() > KEYS_MAX {

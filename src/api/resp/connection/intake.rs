@@ -214,7 +214,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.exclusive = barrier && self.publishing.is_none();
         let (touched, run) = match runnable {
             Runnable::Plan(plan) => (plan.touched(), Run::Plan(plan)),
-            Runnable::Unit(unit) => (unit.touched(), Run::Job(self.unit_job(unit, &mut style, backend))),
+            Runnable::Unit(unit) => (unit.touched(), Run::Job(self.unit_job(unit, &mut style))),
             Runnable::Job(job) => (Touched::Many(Vec::new()), Run::Job(job)),
             Runnable::Blocking(job, wait, _) => {
                 self.wait = Some(wait);
@@ -240,7 +240,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         refusal.map_or(Ok(()), Err)
     }
 
-    fn unit_job<B: Backend>(&mut self, unit: Box<Unit>, style: &mut ReplyStyle, backend: &B) -> Job {
+    fn unit_job(&mut self, unit: Box<Unit>, style: &mut ReplyStyle) -> Job {
         style.is_serial = unit.has_serial_requests();
         if unit.is_barrier {
             // `WAIT` must allow for writes to computed keys, which a policy may also have made serial.
@@ -248,7 +248,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         self.exclusive = unit.is_barrier;
         style.queue_bytes += unit.queued_bytes;
-        let (backend, server, client) = (backend.clone(), self.server.clone(), self.session.client.clone());
+        let (backend, server, client) = (self.backend.clone(), self.server.clone(), self.session.client.clone());
         Box::new(move |ticket, budget| unit.start(backend, server, client, ticket, budget))
     }
 

@@ -86,7 +86,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let waits = resolved.command.has(BLOCKING) && !self.session.in_transaction && backend.member().is_some();
         if !waits && self.transaction.handles(&resolved, &self.session, backend) {
             self.observer.begin(resolved.clone());
-            return self.prepare_unit(resolved, bytes, backend);
+            return self.prepare_unit(resolved, bytes);
         }
         let prepared = dispatch::task(&resolved, &mut self.session, &self.server, backend)
             .and_then(|(task, terms)| Ok((self.action_for(task, &resolved, backend)?, terms)));
@@ -95,21 +95,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Queues a command of `bytes` bytes in the open transaction, or prepares a unit to run.
-    fn prepare_unit<B: Backend>(
-        &mut self,
-        resolved: Resolved,
-        bytes: usize,
-        backend: &B,
-    ) -> Result<(Action, RequestOptions), ErrorReply> {
+    fn prepare_unit(&mut self, resolved: Resolved, bytes: usize) -> Result<(Action, RequestOptions), ErrorReply> {
         let (terms, is_queued) = (resolved.terms, self.session.in_transaction && resolved.name() != "exec");
         if is_queued && !self.backpressure.account.allows(self.transaction.bytes() + bytes, Threshold::Reject) {
             self.transaction.note_refusal(&self.session);
             return Err(memory::exhausted().into());
         }
-        Ok(match self.transaction.dispatch(resolved, bytes, &mut self.session, &self.server, backend)? {
+        Ok(match self.transaction.dispatch(resolved, bytes, &mut self.session, &self.server, &self.backend)? {
             Dispatched::Reply(reply) => (Action::Reply(reply), terms),
             Dispatched::Unit(unit) => {
-                let consistency = unit.consistency(backend, terms.consistency);
+                let consistency = unit.consistency(&self.backend, terms.consistency);
                 (Action::Run(Runnable::Unit(unit)), RequestOptions { consistency, ..terms })
             }
         })
@@ -123,7 +118,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             Task::Plan(plan) => Action::Run(Runnable::Plan(plan)),
             Task::Blocking(take, plan) => match backend.member() {
                 Some(node) => {
-                    let (job, wait) = self.blocking_job(resolved.clone(), *take, backend, node.shared())?;
+                    let (job, wait) = self.blocking_job(resolved.clone(), *take, node.shared())?;
                     Action::Run(Runnable::Blocking(job, wait, redirect::slot_of(&plan)))
                 }
                 None => Action::Run(Runnable::Plan(plan)),
@@ -134,7 +129,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             Task::Wait { known, wanted, timeout } => self.wait_action(known, wanted, timeout, terms),
             Task::Info { plan, is_fresh } => self.info_action(plan, is_fresh, terms),
-            Task::Flush(namespace) => Action::Run(Runnable::Job(self.flush_job(namespace, terms, backend.clone()))),
+            Task::Flush(namespace) => Action::Run(Runnable::Job(self.flush_job(namespace, terms))),
             Task::Deferred(work) => Action::Await(work),
             Task::Script | Task::Cache(_) | Task::Watch(_) => {
                 unreachable!("`Transaction::handles` takes these commands")
@@ -191,7 +186,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         })
     }
 
-    fn flush_job<B: Backend>(&mut self, namespace: Option<Namespace>, terms: RequestOptions, backend: B) -> Job {
+    fn flush_job(&mut self, namespace: Option<Namespace>, terms: RequestOptions) -> Job {
+        let backend = self.backend.clone();
         self.watches_eof = true;
         Box::new(move |_, budget| {
             Box::pin(async move {

@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 use super::pacing::Pacing;
 use super::pipeline::{Pipeline, Role};
 use crate::api::backend::Backend;
+use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::access;
 use crate::api::resp::client_state::{Client, Deferred, Session};
 use crate::api::resp::cluster::failover::ClusterClient;
@@ -117,6 +118,8 @@ pub(super) struct Wait {
 
 pub(super) struct Connection<S> {
     pub stream: S,
+    /// The backend for units, blocking commands and flushes.
+    pub backend: DynBackend,
     pub server: Arc<Server>,
     pub session: Session,
     pub parser: Parser,
@@ -192,6 +195,7 @@ impl<S> Connection<S> {
         access::start(&mut session, &server, || backend.access());
         Self {
             stream,
+            backend: DynBackend::new(backend.clone()),
             parser: Parser::new(server.parser_limits()),
             server,
             session,

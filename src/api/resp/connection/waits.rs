@@ -8,7 +8,6 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 
 use super::state::{Connection, Job, ReplyStyle, Wait};
-use crate::api::backend::Backend;
 use crate::api::resp::blocking::Waiter;
 use crate::api::resp::dispatch::Resolved;
 use crate::api::resp::flags::ISOLATED;
@@ -27,19 +26,18 @@ const BACKLOG: &str = "too much input is pipelined behind this blocking command;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Returns the job of a blocking command that its handler has accepted, and the state to keep while the job runs.
-    pub(super) fn blocking_job<B: Backend>(
+    pub(super) fn blocking_job(
         &mut self,
         resolved: Resolved,
         take: Take,
-        backend: &B,
         node: Arc<dyn Member>,
     ) -> Result<(Job, Wait), ErrorReply> {
         if resolved.command.has(ISOLATED) {
             // A move that can never run, such as a serial one across slots, must fail before it waits.
-            single(&resolved, &mut self.session, &self.server, backend)?;
+            single(&resolved, &mut self.session, &self.server, &self.backend)?;
         }
         let (waiter, confirm) =
-            Waiter::new(resolved, take, &self.session, self.server.clone(), backend.clone(), node.clone())?;
+            Waiter::new(resolved, take, &self.session, self.server.clone(), self.backend.clone(), node.clone())?;
         let wait = Wait { confirm: Some(confirm), is_serial: waiter.is_serial() };
         let job: Job = Box::new(move |ticket, budget| {
             let (reply, done) = oneshot::channel();

@@ -6,7 +6,7 @@ use super::runner::{HeldMessage, Isolation, Runner};
 use super::serial::SerialScope;
 use super::step::{ReadyCommand, Work};
 use super::together::Together;
-use crate::api::backend::Backend;
+use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::booking::Booking;
 use crate::api::resp::guarantees::Guarantees;
 use crate::api::resp::plan::RequestOptions;
@@ -47,12 +47,12 @@ pub(super) struct Exec {
 
 impl Exec {
     /// Returns the transaction, the distinct keys that it names or watches, and its order.
-    pub fn new<B: Backend>(
+    pub fn new(
         steps: Vec<ReadyCommand>,
         watched: Watched,
         guarantees: Guarantees,
         terms: RequestOptions,
-        backend: &B,
+        backend: &DynBackend,
     ) -> Result<(Self, Vec<Key>, Order), ErrorReply> {
         let mut keys: Vec<Key> = steps.iter().flat_map(|step| &step.keys).chain(watched.keys()).cloned().collect();
         keys.sort_unstable();
@@ -104,7 +104,7 @@ impl Exec {
 }
 
 /// Returns true if a transaction on several keys is short enough to hold them all.
-fn can_lock_all<B: Backend>(steps: &[ReadyCommand], keys: &[Key], backend: &B) -> bool {
+fn can_lock_all(steps: &[ReadyCommand], keys: &[Key], backend: &DynBackend) -> bool {
     let scans = steps.iter().any(|step| matches!(step.work, Work::Scan(..)));
     has_multi_key_units(backend) && steps.len().max(keys.len()) <= ISOLATED_MAX && !scans
 }
@@ -119,12 +119,12 @@ fn dispensable(locked_keys: &[Key], watches: &[PlainWatch], steps: &[(usize, Rea
     locked_keys.iter().filter(|key| watches.binary_search_by(|watch| watch.key.cmp(key)).is_err()).cloned().collect()
 }
 
-fn decide_order<B: Backend>(
+fn decide_order(
     steps: &[ReadyCommand],
     keys: &[Key],
     watched: &Watched,
     guarantees: &Guarantees,
-    backend: &B,
+    backend: &DynBackend,
 ) -> Result<Order, ErrorReply> {
     let says =
         |serial| guarantees.serial == Some(serial) || steps.iter().any(|step| step.guarantees.serial == Some(serial));
@@ -142,7 +142,7 @@ fn decide_order<B: Backend>(
     }
 }
 
-impl<B: Backend> Runner<B> {
+impl Runner {
     pub(super) async fn exec(&mut self, exec: Exec) -> Answer {
         let left_namespace = exec.left_namespace;
         let reply = self.try_exec(exec).await;

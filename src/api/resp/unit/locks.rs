@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 use super::order::has_policy;
 use super::settlement::Settlement;
 use crate::api::backend::{Backend, injected_bug};
+use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::booking::Reservations;
 use crate::api::resp::execute::{action_request, send_action};
 use crate::api::resp::plan::RequestOptions;
@@ -36,12 +37,12 @@ const CONFIRMED_KEYS_MAX: usize = 16;
 pub(super) const NEEDS_VERSION_7: &str = "ERR WATCH, and scripts with several keys or undeclared keys, need cluster \
     version 7; run `tidewater upgrade finalize`";
 
-pub(super) fn cluster_version<B: Backend>(backend: &B) -> u16 {
+pub(super) fn cluster_version(backend: &DynBackend) -> u16 {
     backend.member().map_or(RECORD_VERSION, |node| node.view().version())
 }
 
 /// Returns true if the cluster version lets a unit hold several keys.
-pub(super) fn has_multi_key_units<B: Backend>(backend: &B) -> bool {
+pub(super) fn has_multi_key_units(backend: &DynBackend) -> bool {
     cluster_version(backend) >= SNAPSHOTS_VERSION
 }
 
@@ -55,8 +56,8 @@ pub(super) struct Locks {
 impl Locks {
     /// Prepares to lock distinct `keys`, or only the first before cluster version 7. The unit takes
     /// over the ID and the reservations of `booked`.
-    pub fn declare<B: Backend>(
-        backend: &B,
+    pub fn declare(
+        backend: &DynBackend,
         unit: u64,
         keys: Vec<Key>,
         booked: Option<Reservations>,
@@ -76,7 +77,7 @@ impl Locks {
     }
 
     /// Prepares to reserve sorted, distinct `keys`, with a wait of about a quarter of a request timeout.
-    pub fn book<B: Backend>(backend: &B, keys: Vec<Key>, terms: RequestOptions) -> Self {
+    pub fn book(backend: &DynBackend, keys: Vec<Key>, terms: RequestOptions) -> Self {
         let mut lock_set =
             LockSet::new(backend.random_u64(), terms.timeout_us / (4 * TIMEOUTS_MAX), injected_bug(backend));
         lock_set.book(keys, mono_us());
@@ -87,12 +88,7 @@ impl Locks {
         Reservations { lock_set: self.route.shared.lock_set.clone(), _renewing: self._renewing }
     }
 
-    fn start<B: Backend>(
-        backend: &B,
-        lock_set: LockSet,
-        confirmed_slots: BTreeSet<u16>,
-        terms: RequestOptions,
-    ) -> Self {
+    fn start(backend: &DynBackend, lock_set: LockSet, confirmed_slots: BTreeSet<u16>, terms: RequestOptions) -> Self {
         let ((reaching, settlement), grows) = (Default::default(), has_multi_key_units(backend));
         let shared =
             Arc::new(Shared { lock_set: Arc::new(Mutex::new(lock_set)), reaching, terms, confirmed_slots, settlement });
@@ -125,13 +121,13 @@ pub(super) enum Pace {
 
 impl LockRoute {
     /// Takes the locks of the declared keys. The wait ends if the client gives up.
-    pub async fn acquire<B: Backend>(&self, backend: &B, hung_up: &HungUp) -> Result<(), RequestError> {
+    pub async fn acquire(&self, backend: &DynBackend, hung_up: &HungUp) -> Result<(), RequestError> {
         self.shared.acquire(backend, hung_up).await
     }
 
     /// Has the owner of the declared keys begin to confirm them, and returns that owner. Returns `None` if the keys are more than
     /// `keys_max`, or have no common slot or owner.
-    pub async fn prepare<B: Backend>(&self, backend: &B, keys_max: usize) -> Result<Option<NodeId>, RequestError> {
+    pub async fn prepare(&self, backend: &DynBackend, keys_max: usize) -> Result<Option<NodeId>, RequestError> {
         let requests = lock(&self.shared.lock_set).preparations();
         if self.shared.confirmed_slots.len() != 1 || requests.len() > keys_max {
             return Ok(None);
@@ -163,7 +159,7 @@ impl LockRoute {
     }
 
     /// Gives up the lock of `key`, if the unit has it.
-    pub fn forfeit<B: Backend>(&self, backend: &B, key: &Key) {
+    pub fn forfeit(&self, backend: &DynBackend, key: &Key) {
         let Some(lock_id) = lock(&self.shared.lock_set).forfeit(key) else { return };
         runtime::spawn(self.shared.send(backend, vec![(key.clone(), Action::End(lock_id))]).count().map(drop));
     }
@@ -188,12 +184,12 @@ impl LockRoute {
     }
 
     /// Waits for the unit's deferred writes. This works even after its locks were released.
-    pub async fn settle<B: Backend>(&self, backend: &B) -> Result<(), RequestError> {
+    pub async fn settle(&self, backend: &DynBackend) -> Result<(), RequestError> {
         self.shared.settlement.settle(backend, self.shared.terms).await
     }
 
     /// Returns the action under which `request` runs, or `None` if it runs as an ordinary request.
-    pub async fn action_for<B: Backend>(&self, backend: &B, request: &Request) -> Result<Option<Action>, RequestError> {
+    pub async fn action_for(&self, backend: &DynBackend, request: &Request) -> Result<Option<Action>, RequestError> {
         let _reaching = self.shared.reaching.lock().await;
         let (key, is_write) = (&request.key, !request.op.is_read());
         // A policy makes the request serial, so it goes to its partition's leader.
@@ -232,7 +228,7 @@ impl Shared {
         self.confirmed_slots.contains(&slot(&key.bytes))
     }
 
-    fn send<B: Backend>(&self, backend: &B, mut requests: Vec<(Key, Action)>) -> BoxStream<'static, (Key, Response)> {
+    fn send(&self, backend: &DynBackend, mut requests: Vec<(Key, Action)>) -> BoxStream<'static, (Key, Response)> {
         for (key, action) in &mut requests {
             if let Action::Lock { unit, claim, waited_us, wait_us } = *action
                 && self.confirms(key)
@@ -248,7 +244,7 @@ impl Shared {
         replies.buffer_unordered(KEYS_AT_ONCE).boxed()
     }
 
-    async fn acquire<B: Backend>(&self, backend: &B, hung_up: &HungUp) -> Result<(), RequestError> {
+    async fn acquire(&self, backend: &DynBackend, hung_up: &HungUp) -> Result<(), RequestError> {
         while !lock(&self.lock_set).is_ready() {
             if hung_up.has_given_up() {
                 return Err(RequestError::given_up());
@@ -268,7 +264,7 @@ impl Shared {
 
     /// Renews the locks until `released` closes, and then releases them. The replies need no check: the next command under
     /// a lost lock is refused, and a lock that was not released expires.
-    async fn keep<B: Backend>(self: Arc<Self>, backend: B, mut released: oneshot::Receiver<()>) {
+    async fn keep(self: Arc<Self>, backend: DynBackend, mut released: oneshot::Receiver<()>) {
         while runtime::timeout(RENEW_INTERVAL, &mut released).await.is_err() {
             // An unresponsive owner must not delay the next renewals at the others.
             let renewals = self.send(&backend, lock(&self.lock_set).for_locks(Action::Renew));

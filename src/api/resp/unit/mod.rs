@@ -41,6 +41,7 @@ use super::sender::policies_of;
 use super::session::Session;
 use super::{dispatch, namespace};
 use crate::api::backend::{Backend, has_bug};
+use crate::api::dyn_backend::DynBackend;
 use crate::data::consistency::Consistency;
 use crate::data::id::hash64;
 use crate::data::op::Key;
@@ -104,7 +105,7 @@ impl Unit {
     }
 
     /// Returns the consistency that the policy of the unit's first key gives a request that has `asked` for one by default.
-    pub fn consistency<B: Backend>(&self, backend: &B, asked: Consistency) -> Consistency {
+    pub fn consistency(&self, backend: &DynBackend, asked: Consistency) -> Consistency {
         let own = if let Body::Single(step) = &self.body { step.guarantees.own } else { Default::default() };
         let covered = backend.member().filter(|node| node.has_policies()).zip(self.keys.first());
         covered.map_or(asked, |(node, key)| node.levels_of(key, asked, own).0)
@@ -116,9 +117,9 @@ impl Unit {
     }
 
     /// Starts the unit and returns its result. Only an ordinary command stops if the returned future is dropped.
-    pub fn start<B: Backend>(
+    pub fn start(
         self,
-        backend: B,
+        backend: DynBackend,
         server: Arc<Server>,
         client: Arc<Client>,
         ticket: u64,
@@ -139,7 +140,7 @@ impl Unit {
         })
     }
 
-    async fn run<B: Backend>(self, mut runner: Runner<B>, ticket: u64) -> Outcome {
+    async fn run(self, mut runner: Runner, ticket: u64) -> Outcome {
         let mut answer = match self.body {
             Body::Single(step) => runner.step(*step).await,
             Body::Transaction(exec) => Box::pin(runner.exec(*exec)).await,
@@ -158,7 +159,7 @@ impl Unit {
     }
 }
 
-impl<B: Backend> Runner<B> {
+impl Runner {
     /// Plans a command again if it depends on the clock. A TTL counts from the start of its command, however long the
     /// transaction has waited for its keys.
     fn refresh(&self, work: &mut Work) -> Result<(), ErrorReply> {

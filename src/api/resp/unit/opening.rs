@@ -5,13 +5,12 @@
 use super::locks::LockRoute;
 use super::runner::Runner;
 use super::together::{GROUP_MAX, Together};
-use crate::api::backend::Backend;
 use crate::api::resp::protocol::outcome::ErrorReply;
 use crate::data::op::{Reply, Response};
 use crate::host::clock::mono_us;
 use crate::node::coordinator::is_declined;
 
-impl<B: Backend> Runner<B> {
+impl Runner {
     /// Returns true if the transaction has its locks and has begun. Otherwise it has neither changed nor taken any key.
     pub(super) async fn open_together(
         &mut self,

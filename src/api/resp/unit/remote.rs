@@ -17,6 +17,7 @@ use super::order::common_slot;
 use super::runner::{Isolation, Runner};
 use super::script::Invocation;
 use crate::api::backend::Backend;
+use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::execute::send_action;
 use crate::api::resp::guarantees::{Evidence, Guarantees, SharedToken};
 use crate::api::resp::limits::budget::Budget;
@@ -49,7 +50,7 @@ const SILENCE: Duration = Duration::from_secs(1);
 const PART_BYTES: usize = 128 << 10;
 const CONGESTION_PAUSE: Duration = Duration::from_millis(1);
 
-impl<B: Backend> Runner<B> {
+impl Runner {
     /// Runs a script at the owner of its keys. Returns `None` if the script has not started and must run on this node.
     pub(super) async fn run_at_owner(
         &mut self,
@@ -205,7 +206,7 @@ async fn accept(
     node: Handle,
     channel: &mut ScriptChannel,
     id: ScriptId,
-) -> Option<(Runner<Handle>, ScriptCall)> {
+) -> Option<(Runner, ScriptCall)> {
     let server = server.filter(|server| server.scripts.free_thread().is_some())?;
     let (cached, accepted_us) = (server.scripts.cache().get(&id), mono_us());
     channel.send(ScriptMessage::Accepted { has_source: cached.is_some() });
@@ -222,13 +223,13 @@ async fn accept(
     client.select(call.namespace);
     let budget = Budget::new(server.options.value_size_max, Arc::default());
     let budget = budget.for_caller(Some(caller)).charged_to(server.memory.clone());
-    let mut runner = Runner::new(node, server, client, budget, false);
+    let mut runner = Runner::new(DynBackend::new(node), server, client, budget, false);
     runner.prepared_unit = Some(channel.ticket());
     Some((runner, *call))
 }
 
 /// Runs a call for as long as its sender waits, and sends the outcome.
-async fn host(runner: Runner<Handle>, call: ScriptCall, channel: &mut ScriptChannel, id: ScriptId) {
+async fn host(runner: Runner, call: ScriptCall, channel: &mut ScriptChannel, id: ScriptId) {
     let (limit, hung_up, heard_us) = (silence_limit(&call), runner.budget.hung_up.clone(), AtomicU64::new(mono_us()));
     let mut running = Box::pin(run(runner, call, id, channel.has_typed_errors()));
     // The clock is read before every step of the script, because a timer fires too late after a stall.
@@ -266,7 +267,7 @@ async fn host(runner: Runner<Handle>, call: ScriptCall, channel: &mut ScriptChan
     });
 }
 
-async fn run(mut runner: Runner<Handle>, mut call: ScriptCall, id: ScriptId, has_typed_errors: bool) -> Ended {
+async fn run(mut runner: Runner, mut call: ScriptCall, id: ScriptId, has_typed_errors: bool) -> Ended {
     let session = call.session.take().map(|sent| {
         let token = SharedToken::default();
         // Advancing an unchanged token replaces it, which cannot fail.
@@ -274,7 +275,8 @@ async fn run(mut runner: Runner<Handle>, mut call: ScriptCall, id: ScriptId, has
         token
     });
     // The sender has no fallback level, and names no option that could override a policy. Otherwise it keeps the script.
-    let fallback = if runner.backend.as_member().fallback().is_some() { Choice::Off } else { Choice::Open };
+    let has_fallback = runner.backend.member().is_some_and(|node| node.fallback().is_some());
+    let fallback = if has_fallback { Choice::Off } else { Choice::Open };
     let own = Choices { fallback, ..Choices::default() };
     let guarantees = Guarantees { max_age_ms: call.max_age_ms, session: session.clone(), own, ..Guarantees::default() };
     let is_serial = call.is_serial;

@@ -34,14 +34,14 @@ pub(super) enum Route {
 }
 
 #[derive(Clone)]
-pub(super) struct Routed<B> {
-    pub sender: Sender<B>,
+pub(super) struct Routed {
+    pub sender: Sender,
     pub route: Route,
     /// The server's permits for pops.
     pub pops: Arc<Semaphore>,
 }
 
-impl<B: Backend> Routed<B> {
+impl Routed {
     /// Submits a request under the lock of its key. If that fails and the lock is dispensable, the request goes to the next
     /// owner with the same operation ID, like one outside a unit.
     async fn submit_locked(&self, locks: &LockRoute, request: Request, hung_up: &Arc<HungUp>) -> Response {
@@ -127,7 +127,7 @@ impl<B: Backend> Routed<B> {
     }
 }
 
-impl<B: Backend> Backend for Routed<B> {
+impl Backend for Routed {
     async fn submit(&self, request: Request, hung_up: &Arc<HungUp>) -> Response {
         match self.recoverable(&request) {
             Some(source) => Box::pin(self.submit_pop(request, source, hung_up)).await,

@@ -6,6 +6,7 @@ use super::locks::{Locks, Pace};
 use super::route::{Route, Routed};
 use super::serial::{Ending, SerialScope, SerialUnit};
 use crate::api::backend::Backend;
+use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::booking::Reservations;
 use crate::api::resp::client_state::Client;
 use crate::api::resp::context::Server;
@@ -47,8 +48,8 @@ pub(super) struct HeldMessage {
 }
 
 /// The state of a running unit.
-pub(super) struct Runner<B> {
-    pub backend: B,
+pub(super) struct Runner {
+    pub backend: DynBackend,
     pub server: Arc<Server>,
     pub client: Arc<Client>,
     /// Limits the total size of a transaction's replies. Each command gets a new budget with the same settings.
@@ -70,9 +71,9 @@ pub(super) struct Runner<B> {
     pub mutation: bool,
 }
 
-impl<B: Backend> Runner<B> {
+impl Runner {
     pub(super) fn new(
-        backend: B,
+        backend: DynBackend,
         server: Arc<Server>,
         client: Arc<Client>,
         budget: Budget,
@@ -108,7 +109,7 @@ impl<B: Backend> Runner<B> {
         lock(&self.findings).evidence = evidence;
     }
 
-    pub(super) fn routed(&self, guarantees: Guarantees) -> Routed<B> {
+    pub(super) fn routed(&self, guarantees: Guarantees) -> Routed {
         let route = match (&self.serial, &self.locks) {
             (Some(unit), _) => Route::Serial(unit.route.clone()),
             (None, Some(locks)) => Route::Locks(locks.route.clone()),

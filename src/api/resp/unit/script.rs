@@ -10,7 +10,8 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use super::locks::{NEEDS_VERSION_7, Pace, has_multi_key_units};
 use super::order::{self, Leeway, Order, SESSION_OUTSIDE_POLICY, common_slot, cross_slot, has_policy};
 use super::runner::{HeldMessage, Isolation, Runner};
-use crate::api::backend::{Backend, has_bug};
+use crate::api::backend::has_bug;
+use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::commands::scripting::{NO_SCRIPT, declared_keys};
 use crate::api::resp::dispatch::{self, Resolved};
 use crate::api::resp::flags::{ADMIN, MOVABLE, NOSCRIPT, WRITE};
@@ -121,11 +122,11 @@ impl Invocation {
     }
 
     /// Builds the task of one `redis.call`, with the same checks as a command from the client.
-    fn prepare<B: Backend>(
+    fn prepare(
         &mut self,
         resolved: &Resolved,
         server: &Server,
-        backend: &B,
+        backend: &DynBackend,
     ) -> Result<(Task, RequestOptions), ErrorReply> {
         let command = resolved.command;
         let has_key = command.keys.0 > 0 || command.has(MOVABLE);
@@ -203,7 +204,7 @@ impl Progress {
     }
 }
 
-impl<B: Backend> Runner<B> {
+impl Runner {
     /// Runs a script. `isolation` is `None` if the script's transaction isolates it.
     pub(super) async fn script(
         &mut self,

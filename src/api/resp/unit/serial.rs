@@ -11,6 +11,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::api::backend::Backend;
+use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::guarantees::{Guarantees, SharedToken};
 use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::protocol::outcome::ErrorReply;
@@ -168,7 +169,7 @@ pub(super) struct SerialUnit {
 
 impl SerialUnit {
     /// Opens a unit, after the partition's earlier serial commands.
-    pub async fn begin<B: Backend>(backend: &B, scope: SerialScope, options: RequestOptions) -> Result<Self, Ending> {
+    pub async fn begin(backend: &DynBackend, scope: SerialScope, options: RequestOptions) -> Result<Self, Ending> {
         let SerialScope { key, watches, session } = scope;
         let Some(node) = backend.member() else { return Err(Ending::failed(TermsError::NotFinalized)) };
         if let Some(token) = &session {

@@ -5,7 +5,7 @@
 
 use std::sync::Mutex;
 
-use crate::api::backend::Backend;
+use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::execute::send_action;
 use crate::api::resp::plan::RequestOptions;
 use crate::data::consistency::Receipt;
@@ -46,7 +46,7 @@ impl Settlement {
     }
 
     /// Waits for the unsettled writes. Fails if the outcome of any deferred write is unknown.
-    pub async fn settle<B: Backend>(&self, backend: &B, terms: RequestOptions) -> Result<(), RequestError> {
+    pub async fn settle(&self, backend: &DynBackend, terms: RequestOptions) -> Result<(), RequestError> {
         let open = lock(&self.0).open.take();
         if let Some((key, lock_id, writes)) = open {
             let Response { result, receipt } =

@@ -7,6 +7,7 @@ use super::order::{self, Leeway, Order, has_policy};
 use super::runner::Isolation;
 use super::script::{Invocation, add_plan_keys};
 use crate::api::backend::Backend;
+use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::access::DEFERRED;
 use crate::api::resp::dispatch::{self, Resolved};
 use crate::api::resp::flags::{ISOLATED, MOVABLE, TIMED, WRITE};
@@ -56,12 +57,12 @@ pub(super) struct ReadyCommand {
 
 impl ReadyCommand {
     /// Builds a command's task and returns its step.
-    pub fn prepare<B: Backend>(
+    pub fn prepare(
         resolved: &Resolved,
         guarantees: Guarantees,
         session: &mut Session,
         server: &Server,
-        backend: &B,
+        backend: &DynBackend,
     ) -> Result<Self, ErrorReply> {
         let (name, arguments) = (resolved.name(), resolved.arguments());
         let planned_ms = backend.wall_ms();
@@ -129,7 +130,7 @@ impl ReadyCommand {
 
     /// Makes the command serial if it names a key with a serial watch, and fresh if it names any watched key. A read could
     /// otherwise miss a write from before the `WATCH`, and `EXEC` would accept a decision that rests on a stale value.
-    pub fn follow_watches<B: Backend>(&mut self, client: &Client, backend: &B) {
+    pub fn follow_watches(&mut self, client: &Client, backend: &DynBackend) {
         let connection = &client.state.guarantees;
         if !connection.is_used() || self.guarantees.serial == Some(true) {
             return;
@@ -147,13 +148,13 @@ impl ReadyCommand {
     }
 
     /// Decides the order of a command that is not part of a serial transaction.
-    pub fn decide_order<B: Backend>(&mut self, backend: &B) -> Result<(), ErrorReply> {
+    pub fn decide_order(&mut self, backend: &DynBackend) -> Result<(), ErrorReply> {
         self.order = order::decide(&self.keys, |key| has_policy(backend, key), &self.guarantees, self.leeway)?;
         self.unless_serial.take().filter(|_| self.order != Order::Serial).map_or(Ok(()), |text| Err(text.into()))
     }
 
     /// Returns true if the command's requests on `key` run at the level in its `terms`, and at no other.
-    pub fn keeps_level<B: Backend>(&self, backend: &B, key: &Key) -> bool {
+    pub fn keeps_level(&self, backend: &DynBackend, key: &Key) -> bool {
         let (asked, own) = (self.terms.consistency, self.guarantees.own);
         let is_open = |node: &&dyn Member| node.has_policies() || node.fallback().or(own.fallback.value()).is_some();
         backend.member().filter(is_open).is_none_or(|node| node.levels_of(key, asked, own) == (asked, None))
@@ -222,7 +223,7 @@ fn counts_from_now(resolved: &Resolved) -> bool {
 }
 
 /// Returns the keys whose locks an isolated command on `keys` takes. Cluster version 6 allows one key, and version 5 none.
-fn keys_to_lock<B: Backend>(resolved: &Resolved, keys: &[Key], namespace: Namespace, backend: &B) -> Vec<Key> {
+fn keys_to_lock(resolved: &Resolved, keys: &[Key], namespace: Namespace, backend: &DynBackend) -> Vec<Key> {
     if has_multi_key_units(backend) || keys.is_empty() {
         return keys.to_vec();
     }

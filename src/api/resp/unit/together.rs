@@ -123,7 +123,7 @@ fn in_doubt(what: &str, at: usize) -> RequestError {
     RequestError::Timeout { needed: 0, got: 0, missing, mutation: true }
 }
 
-impl<B: Backend> Runner<B> {
+impl Runner {
     /// Runs the next commands as a group, if all earlier answers were taken. A group of one pays only if it releases its key.
     pub(super) async fn send_together(&mut self, together: &mut Together) {
         if together.is_disturbed || !together.answers.is_empty() || self.is_serial() {

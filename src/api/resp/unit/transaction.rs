@@ -6,6 +6,7 @@ use super::order::Order;
 use super::step::{ReadyCommand, Work, guarantees_of, may_have_guarantees};
 use super::{Body, Unit};
 use crate::api::backend::Backend;
+use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::dispatch::{self, Resolved};
 use crate::api::resp::flags::{ENDS_MULTI, ISOLATED, POPS, SERIAL_ONLY};
 use crate::api::resp::guarantees::{Guarantees, Overrides};
@@ -78,13 +79,13 @@ impl Transaction {
     }
 
     /// Queues a command of `bytes` bytes, or turns it into a runnable [`Unit`].
-    pub fn dispatch<B: Backend>(
+    pub fn dispatch(
         &mut self,
         resolved: Resolved,
         bytes: usize,
         session: &mut Session,
         server: &Server,
-        backend: &B,
+        backend: &DynBackend,
     ) -> Result<Dispatched, ErrorReply> {
         match resolved.command.name {
             "multi" => {
@@ -139,13 +140,13 @@ impl Transaction {
     }
 
     /// Plans the transaction that `exec` ends, and decides its isolation.
-    fn into_unit<B: Backend>(
+    fn into_unit(
         self,
         exec: &Resolved,
         watches: Watched,
         session: &mut Session,
         server: &Server,
-        backend: &B,
+        backend: &DynBackend,
     ) -> Result<Box<Unit>, ErrorReply> {
         // Each queued command already has its own consistency.
         if exec.terms.consistency != session.consistency {
@@ -174,12 +175,12 @@ impl Transaction {
     }
 
     /// Plans the queued commands. Their effects on the session, such as that of `SELECT`, take place now.
-    fn plan_steps<B: Backend>(
+    fn plan_steps(
         &self,
         inherited: &Guarantees,
         session: &mut Session,
         server: &Server,
-        backend: &B,
+        backend: &DynBackend,
     ) -> Result<Vec<ReadyCommand>, ErrorReply> {
         let selected = session.client.namespace();
         let mut steps = Vec::with_capacity(self.queued.len());
@@ -216,11 +217,11 @@ fn discarded(cause: impl Into<ErrorReply>) -> ErrorReply {
 }
 
 /// Prepares a command outside a transaction.
-pub(in crate::api::resp) fn single<B: Backend>(
+pub(in crate::api::resp) fn single(
     resolved: &Resolved,
     session: &mut Session,
     server: &Server,
-    backend: &B,
+    backend: &DynBackend,
 ) -> Result<Dispatched, ErrorReply> {
     let guarantees = guarantees_of(resolved, session.client.state.guarantees.chosen(), &session.client)?;
     let given = resolved.overrides.as_deref();

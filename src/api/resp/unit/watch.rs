@@ -9,6 +9,7 @@ use futures_util::stream::{self, FuturesUnordered, StreamExt};
 use super::locks::{KEYS_AT_ONCE, Locks};
 use super::runner::Runner;
 use crate::api::backend::{Backend, has_bug};
+use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::booking::Booking;
 use crate::api::resp::execute::{self, send_action};
 use crate::api::resp::guarantees::Guarantees;
@@ -30,7 +31,7 @@ use crate::wire::unit::Action;
 /// Once a majority of the owners has replied, each other owner gets this long if its reply matters.
 const STRAGGLER_WAIT: Duration = Duration::from_millis(250);
 
-impl<B: Backend> Runner<B> {
+impl Runner {
     /// Records for each key whether it exists, and its serial position or else its baseline.
     pub(super) async fn watch(
         &mut self,
@@ -123,22 +124,22 @@ impl<B: Backend> Runner<B> {
 }
 
 /// Returns the lowest consistency at which the connection's requests on `key` may run.
-fn weakest<B: Backend>(backend: &B, key: &Key, terms: RequestOptions, own: Choices) -> Consistency {
+fn weakest(backend: &DynBackend, key: &Key, terms: RequestOptions, own: Choices) -> Consistency {
     let Some(node) = backend.member() else { return terms.consistency };
     let (consistency, fallback) = node.levels_of(key, terms.consistency, own);
     fallback.map_or(consistency, |level| consistency.lowered(level, node.view().layout.replicas))
 }
 
 /// Returns a number of owners that intersects every majority, and every set of owners that satisfies `level`.
-fn copies_to_meet<B: Backend>(backend: &B, level: Level) -> usize {
+fn copies_to_meet(backend: &DynBackend, level: Level) -> usize {
     let replicas = backend.layout().0.replicas;
     usize::from(if matches!(level, Level::Quorum | Level::All) { replicas / 2 + 1 } else { replicas })
 }
 
 /// Returns the replies of the key's reachable owners, or only of the first `enough` if those agree. Fails if none replies, or
 /// if `required` is an owner and does not.
-async fn ask_owners<B: Backend>(
-    backend: &B,
+async fn ask_owners(
+    backend: &DynBackend,
     key: &Key,
     action: impl Fn(NodeId) -> Action,
     (enough, required): (usize, Option<NodeId>),
