@@ -45,6 +45,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{ArgMatches, FromArgMatches, Subcommand};
+use futures_util::future::LocalBoxFuture;
 use serde_json::Value;
 use tokio::runtime::{self, Runtime};
 
@@ -133,9 +134,20 @@ fn runtime(threads: u16) -> Result<Runtime, CliError> {
 
 /// Runs an async subcommand to completion on a new runtime.
 fn wait(verb: impl Future<Output = Result<ExitCode, CliError>>) -> Result<ExitCode, CliError> {
-    let runtime = runtime(0)?;
+    block_on(0, SHUTDOWN_TIMEOUT, Box::pin(verb))
+}
+
+/// Runs a subcommand on a new [`runtime`], and then waits up to `shutdown_timeout` for blocking threads. The future is boxed, so
+/// that all subcommands share one copy of Tokio's code.
+#[inline(never)]
+fn block_on(
+    threads: u16,
+    shutdown_timeout: Duration,
+    verb: LocalBoxFuture<'_, Result<ExitCode, CliError>>,
+) -> Result<ExitCode, CliError> {
+    let runtime = runtime(threads)?;
     let result = runtime.block_on(verb);
-    runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+    runtime.shutdown_timeout(shutdown_timeout);
     result
 }
 

@@ -66,7 +66,7 @@ pub fn run(mut args: NodeArgs) -> Result<ExitCode, CliError> {
         return foreign.map_or(Ok(ExitCode::SUCCESS), |fault| Err(CliError::failed(fault)));
     }
     if args.probe {
-        return super::runtime(1)?.block_on(probe::run(&loaded.config));
+        return super::block_on(1, RUNTIME_SHUTDOWN_WAIT, Box::pin(probe::run(&loaded.config)));
     }
     let log = Log::start_as(&loaded.config.log.filter, extra.log_format)?;
     let source = SettingsSource { file: args.config, environment, overrides: args.overrides };
@@ -77,11 +77,8 @@ fn run_to_the_end(loaded: Loaded, extra: ExtraSettings, source: SettingsSource) 
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
-    let runtime = super::runtime(loaded.config.thread_count())?;
-    let result = runtime.block_on(serve(loaded.config, extra, source));
-    // Any remaining work is a write stuck in the storage engine, and no task is waiting for it.
-    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_WAIT);
-    result
+    // Any work that outlasts `serve` is a write stuck in the storage engine, and no task is waiting for it.
+    super::block_on(loaded.config.thread_count(), RUNTIME_SHUTDOWN_WAIT, Box::pin(serve(loaded.config, extra, source)))
 }
 
 /// Returns true if a certificate issued for `hosts` is valid for the host in `address` (`host:port`).
