@@ -120,7 +120,7 @@ test-others:
 	cargo test --doc
 
 test-full: ## once for each finished piece of work: test-sim, test-upgrade and test-install
-	@$(MAKE) --no-print-directory --jobs 1 test-sim test-upgrade test-install
+	@$(MAKE) --no-print-directory --jobs 1 ARGS= test-sim test-upgrade test-install
 
 test-install: setup-build ## install from git and from a package archive, and run both installations
 	packaging/test-install.sh $(TARGET_DIR) $(ARGS)
