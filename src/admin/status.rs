@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 
 use crate::client::{Client, ClientError};
+use crate::data::collect::CollectTree;
 use crate::data::id::NodeId;
 use crate::net::entropy;
 use crate::net::task;
@@ -51,7 +52,7 @@ impl ClusterStatus {
         let asked: Vec<_> = layout.members.iter().map(|member| timed_status(&client, member.id)).collect();
         let (statuses, clocks): (Vec<_>, Vec<_>) = join_all(asked).await.into_iter().unzip();
         let clocks =
-            layout.members.iter().zip(clocks).filter_map(|(member, clock)| Some((member.id, clock?))).collect();
+            layout.members.iter().zip(clocks).filter_map(|(member, clock)| Some((member.id, clock?))).collect_tree();
         Self { layout: layout.version, nodes: layout.members.into_iter().zip(statuses).collect(), clocks }
     }
 

@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 
 use super::ClusterStatus;
 use crate::client::Client;
+use crate::data::collect::CollectTree;
 use crate::data::context::Context;
 use crate::data::id::{NodeId, Partition};
 use crate::ring::layout::Layout;
@@ -42,7 +43,7 @@ impl SyncBarrier {
             pending.entry(slot::partition(&key, layout.partitions)).or_insert((key, None));
         }
         Self {
-            hinting: layout.members.iter().map(|member| member.id).collect(),
+            hinting: layout.members.iter().map(|member| member.id).collect_tree(),
             view: View::new(layout.into()),
             pending,
             is_refused: false,

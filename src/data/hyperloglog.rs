@@ -17,6 +17,7 @@ use super::op::Reply;
 use super::path::{Component, Path};
 use super::row::Row;
 use super::types::Type;
+use crate::data::collect::CollectTree;
 
 const INDEX_BITS: u32 = 14;
 /// The number of registers of a HyperLogLog.
@@ -105,7 +106,7 @@ impl Sketch {
 
     fn from_blocks(blocks: impl IntoIterator<Item = (u8, Block)>) -> Self {
         let encoded = blocks.into_iter().map(|(number, block)| (number, encode_block(&block)));
-        Self { blocks: encoded.filter(|(_, bytes)| !bytes.is_empty()).collect() }
+        Self { blocks: encoded.filter(|(_, bytes)| !bytes.is_empty()).collect_tree() }
     }
 }
 

@@ -18,6 +18,7 @@ use super::path::{Component, Path, field_prefix};
 use super::row::{
     Generation, Holds, Register, ResetBaseline, Retried, Row, Tally, tally_holds, tally_is_live, tally_value,
 };
+use crate::data::collect::CollectTree;
 
 /// Some or all of the rows of one key.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -231,7 +232,7 @@ impl Object {
     /// recorded.
     pub fn counted_beside(&self) -> Vec<(OpId, Path)> {
         let rows = [Component::Retry, Component::FieldRetry].into_iter().flat_map(|component| self.of(component));
-        let fields: BTreeSet<Option<Bytes>> = rows.map(|(path, _)| path.field()).collect();
+        let fields: BTreeSet<Option<Bytes>> = rows.map(|(path, _)| path.field()).collect_tree();
         let mut beside = Vec::new();
         for field in fields {
             let field = field.as_deref();
@@ -349,7 +350,7 @@ impl Object {
             .into_iter()
             .flat_map(|component| self.of(component))
             .filter_map(|(path, _)| path.field())
-            .collect();
+            .collect_tree();
         named.into_iter().filter_map(|field| Some((field.clone(), self.text(Some(&field), wall_ms)?))).collect()
     }
 

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use super::task;
 use super::{entropy, socket};
+use crate::data::collect::CollectTree;
 use crate::data::id::mix64;
 pub use crate::wire::fault::FaultCounts;
 
@@ -127,7 +128,7 @@ impl FaultControl {
 
     /// Replaces all per-peer rules atomically, so that no packet sees a partial update.
     pub fn set_peers(&self, peers: impl IntoIterator<Item = (SocketAddr, Rule)>) {
-        let peers = peers.into_iter().map(|(peer, rule)| (canonical(peer), rule)).collect();
+        let peers = peers.into_iter().map(|(peer, rule)| (canonical(peer), rule)).collect_tree();
         self.change(|rules| rules.peers = peers);
     }
 
@@ -140,7 +141,7 @@ impl FaultControl {
     pub(crate) fn limit_links(&self, peers: impl Iterator<Item = SocketAddr>) {
         let (mut links, now) = (self.links(), entropy::instant());
         let link = |peer| (peer, links.idle_at.get(&peer).copied().unwrap_or(now));
-        links.idle_at = peers.map(canonical).map(link).collect();
+        links.idle_at = peers.map(canonical).map(link).collect_tree();
     }
 
     fn links(&self) -> std::sync::MutexGuard<'_, LimitedLinks> {

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use crate::data::collect::CollectTree;
 use crate::data::context::{Context, Interval};
 use crate::data::id::{Dot, NodeId, Partition};
 use crate::wire::status::SyncStatus;
@@ -438,7 +439,7 @@ impl AntiEntropy {
             ((u128::from(hash) * 1_000) >> 64) as u64
         };
         let shares: Vec<u64> = syncs.map(share).collect();
-        let ready: BTreeSet<Partition> = self.ready.iter().map(|(partition, _)| *partition).collect();
+        let ready: BTreeSet<Partition> = self.ready.iter().map(|(partition, _)| *partition).collect_tree();
         SyncStatus {
             under_way: shares.len() as u64,
             permille: shares.iter().sum::<u64>() / (shares.len() as u64).max(1),

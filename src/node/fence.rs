@@ -25,6 +25,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, StoreId};
 use crate::ring::view::View;
 use crate::storage::{Batch, Space, Storage, StoreError};
@@ -394,7 +395,7 @@ impl Fences {
 /// Reads the fenced (member, store ID) pairs from a store. For tools and tests that inspect a store.
 pub fn inspect(store: &dyn Storage) -> Result<BTreeSet<(NodeId, StoreId)>, StoreError> {
     let fences = Fences::load(&Overlay::new(store), 0, 0, 1)?;
-    Ok(fences.all().into_iter().map(|fence| (fence.node, fence.store)).collect())
+    Ok(fences.all().into_iter().map(|fence| (fence.node, fence.store)).collect_tree())
 }
 
 /// Adds to `batch` the deletion of all fencing state: fences, known store IDs and records of pending catch-ups.

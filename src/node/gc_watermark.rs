@@ -30,6 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Included, Unbounded};
 
 use crate::data::clock::Hlc;
+use crate::data::collect::CollectTree;
 use crate::data::context::Context;
 use crate::data::id::{NodeId, Partition};
 use crate::node::injected_bugs::InjectedBug;
@@ -102,7 +103,7 @@ impl Round {
         self.step = if self.without.is_empty() { RoundStage::Watermark } else { RoundStage::ConfirmDown };
         self.bounds = GcBounds { floor: Hlc(u64::MAX), began: self.bounds.began, target: Context::default() };
         (self.confirmed, self.is_shared) = (Context::default(), false);
-        self.waiting = members.filter(|node| !is_excluded(&self.without, *node)).collect();
+        self.waiting = members.filter(|node| !is_excluded(&self.without, *node)).collect_tree();
         self.not_ready.clear();
         self.retry_at_us.clear();
     }

@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::data::collect::CollectTree;
 use crate::data::context::Context;
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::node::context::ShardContext;
@@ -130,7 +131,7 @@ impl Handover {
                 .take(sources)
                 .filter(|node| *node != me && view.is_active(*node))
                 .map(source)
-                .collect(),
+                .collect_tree(),
         )
     }
 
@@ -154,7 +155,7 @@ impl Handover {
         for partition in loaded.filter(|partition| cx.has_old_copy(*partition)).collect::<Vec<_>>() {
             let waits = cx.options.planted != InjectedBug::CopiesDeletedEarly;
             let holders = view.holders(partition).filter(|node| waits && view.is_active(*node));
-            let holders = || holders.map(|node| (node, Peer::default())).collect();
+            let holders = || holders.map(|node| (node, Peer::default())).collect_tree();
             self.outgoing.entry(partition).or_insert_with(holders);
             self.step_at_us.get_or_insert(cx.now.mono_us);
         }

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use super::check::{Objects, objects, sorted_sets};
 use super::history::End;
 use super::world::World;
+use crate::data::collect::CollectTree;
 use crate::data::id::Partition;
 use crate::data::object::Object;
 use crate::data::op::{Key, Kind, Op, Reply, RequestError};
@@ -41,7 +42,7 @@ pub fn hold(world: &mut World) -> Result<(), String> {
 
 fn check_reads(world: &mut World, nodes: &[usize]) -> Result<(), String> {
     let objects = objects(world);
-    let keys: BTreeSet<Key> = world.history.calls.iter().map(|call| call.request.key.clone()).collect();
+    let keys: BTreeSet<Key> = world.history.calls.iter().map(|call| call.request.key.clone()).collect_tree();
     let mut asked = Vec::new();
     for key in &keys {
         let read = expected_read(&objects, key, world.true_ms());

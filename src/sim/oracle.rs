@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::data::clock::{Hlc, Stamp};
+use crate::data::collect::CollectTree;
 use crate::data::context::Context;
 use crate::data::id::{Dot, Incarnation, NodeId, OpId, Partition};
 use crate::data::mutation::{Delta, Mutation};
@@ -450,7 +451,7 @@ impl Oracle {
     /// Returns true if only one node allocated dots for the operation and none of them was lost. Only then is its order
     /// relative to other writes known.
     pub fn is_plain(&self, op_id: OpId) -> bool {
-        let nodes: BTreeSet<usize> = self.minted(op_id).map(|(_, node)| node).collect();
+        let nodes: BTreeSet<usize> = self.minted(op_id).map(|(_, node)| node).collect_tree();
         nodes.len() == 1 && !self.is_lost(op_id)
     }
 

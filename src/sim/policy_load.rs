@@ -10,6 +10,7 @@ use super::load;
 use super::plan::Plan;
 use super::random::Random;
 use crate::data::choices::{Choice, Choices};
+use crate::data::collect::CollectTree;
 use crate::data::consistency::{Consistency, Level};
 use crate::data::id::Namespace;
 use crate::ring::policy::Policy;
@@ -40,7 +41,7 @@ pub(crate) fn is_on(plan: &Plan) -> bool {
 /// Returns the policies of a cluster that starts at the latest version.
 pub(crate) fn policies(plan: &Plan) -> BTreeMap<Policy, Choices> {
     let all = table().into_iter().filter(|_| is_on(plan));
-    all.map(|(prefix, choices)| (Policy::new(Namespace::default(), prefix), choices)).collect()
+    all.map(|(prefix, choices)| (Policy::new(Namespace::default(), prefix), choices)).collect_tree()
 }
 
 /// The options that a simulated client sends with a request, and those that must apply after the key's policy is added.

@@ -10,6 +10,7 @@ use super::disk::SimDisk;
 use super::random::Random;
 use crate::data::acl::password::{PasswordHash, Salt};
 use crate::data::acl::rules::{self, Rule};
+use crate::data::collect::CollectTree;
 use crate::data::id::NodeId;
 use crate::node::users::{Members, TICK_US, UserSync, UsersOutbox, UsersState};
 use crate::storage::Storage;
@@ -108,7 +109,7 @@ impl World {
         let up = others().filter(|other| !self.is_cut(at) && !self.is_cut(*other));
         Members {
             others: others().map(|other| NodeId(other as u64)).collect(),
-            up: up.map(|other| NodeId(other as u64)).collect(),
+            up: up.map(|other| NodeId(other as u64)).collect_tree(),
             is_finalized: self.now_us >= self.nodes[at].finalized_us,
             allows_command_rules: self.now_us >= self.nodes[at].finalized_us,
             has_old_release: false,
@@ -150,7 +151,7 @@ impl World {
         let origin = ticket.and_then(|ticket| node.tickets.get(&ticket));
         let known = origin.map_or(&node.known, |change| &self.changes[*change].past).iter().chain(origin);
         let carries: Known =
-            known.copied().filter(|at| names.iter().any(|name| *name == self.changes[*at].name)).collect();
+            known.copied().filter(|at| names.iter().any(|name| *name == self.changes[*at].name)).collect_tree();
         let message = match message {
             UsersMessage::EntriesV7 { ticket, entries } if self.sends_version_6 => UsersMessage::Entries {
                 ticket,
@@ -184,7 +185,8 @@ impl World {
         if !is_safe || !others().all(|node| node.sync.state().is_complete) {
             return;
         }
-        let owed = (0..self.changes.len()).filter(|change| others().all(|node| node.known.contains(change))).collect();
+        let owed =
+            (0..self.changes.len()).filter(|change| others().all(|node| node.known.contains(change))).collect_tree();
         let node = &mut self.nodes[at];
         node.disk.wipe();
         (node.known, node.owed, node.finalized_us) = (Known::new(), owed, self.now_us + self.random.below(2_000_000));

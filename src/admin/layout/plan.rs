@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::ChangeError;
 use crate::admin::format::counted;
+use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, Partition, hash64};
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::Record;
@@ -180,7 +181,7 @@ fn partitions(view: &View) -> impl Iterator<Item = Partition> + use<> {
 
 /// Returns the smallest number of zones over which the owners of a partition are spread.
 fn zones_per_partition(view: &View) -> usize {
-    let zones = |partition| view.owners(partition).map(|owner| view.zone_of(owner)).collect::<BTreeSet<_>>().len();
+    let zones = |partition| view.owners(partition).map(|owner| view.zone_of(owner)).collect_tree::<BTreeSet<_>>().len();
     partitions(view).map(zones).min().unwrap_or(1)
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{AskError, ChangeError};
 use crate::admin::format::counted;
+use crate::data::collect::CollectTree;
 use crate::data::id::NodeId;
 use crate::ring::layout::Member;
 use crate::ring::record::{CommandError, FIRST_VERSION, LATEST_VERSION, Phase, Record};
@@ -110,7 +111,7 @@ impl Survey {
     /// Returns the disk space available to each node that reported it.
     pub(super) fn disk_free(&self) -> BTreeMap<NodeId, u64> {
         let free = |member: &Member| Some((member.id, self.status(member)?.disk_free_bytes?));
-        self.record.members().filter_map(free).collect()
+        self.record.members().filter_map(free).collect_tree()
     }
 
     /// Fails unless every member answers and supports the latest cluster version.
@@ -167,7 +168,7 @@ impl Survey {
             adjust(&mut status);
             (member.quic.clone(), Ok(status))
         };
-        Self { record: record.clone(), replies: record.members().map(reply).collect() }
+        Self { record: record.clone(), replies: record.members().map(reply).collect_tree() }
     }
 }
 

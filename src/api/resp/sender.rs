@@ -9,6 +9,7 @@ use crate::api::backend::Backend;
 use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::guarantees::{Evidence, Guarantees};
 use crate::api::resp::protocol::outcome::ErrorReply;
+use crate::data::collect::CollectTree;
 use crate::data::op::{Key, Request, RequestError, Response};
 use crate::data::terms::{Proof, Terms, TermsError};
 use crate::host::locks::lock_anyway as lock;
@@ -90,6 +91,6 @@ pub(super) fn policies_of(backend: &DynBackend, keys: &[Key]) -> Vec<Bytes> {
     let Some(view) = backend.member().filter(|node| node.has_policies()).map(|node| node.view()) else {
         return Vec::new();
     };
-    let prefixes: BTreeSet<&Bytes> = keys.iter().filter_map(|key| Some(&view.policy_of(key)?.prefix)).collect();
+    let prefixes: BTreeSet<&Bytes> = keys.iter().filter_map(|key| Some(&view.policy_of(key)?.prefix)).collect_tree();
     prefixes.into_iter().cloned().collect()
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use crate::data::collect::CollectTree;
 use crate::data::consistency::Receipt;
 use crate::data::context::Context;
 use crate::data::id::{NodeId, Partition};
@@ -100,11 +101,12 @@ impl Wait {
             return;
         }
         let written: BTreeSet<Partition> = match &self.writes.slots[..] {
-            [] => (0..partitions).map(Partition).collect(),
-            slots => slots.iter().map(|slot| slot::partition_of_slot(*slot, partitions)).collect(),
+            [] => (0..partitions).map(Partition).collect_tree(),
+            slots => slots.iter().map(|slot| slot::partition_of_slot(*slot, partitions)).collect_tree(),
         };
         let acknowledged = self.writes.owners_min.unwrap_or(owner_count / 2 + 1);
-        let mut open: BTreeMap<Partition, Copies> = written.into_iter().map(|at| (at, Copies::default())).collect();
+        let mut open: BTreeMap<Partition, Copies> =
+            written.into_iter().map(|at| (at, Copies::default())).collect_tree();
         let (mut pause, mut closed_min) = (FIRST_PAUSE, usize::MAX);
         while !hung_up.has_given_up() {
             for (partition, contexts) in ask_owners(node, &open, round_timeout).await {

@@ -10,6 +10,7 @@ use crate::admin::layout::{ChangeError, ChangeProgress, Survey};
 use crate::cli::faults::format;
 use crate::cli::render::{bytes, count, counted, duration};
 use crate::cli::status::{SerialObstacle, held_by};
+use crate::data::collect::CollectTree;
 use crate::net::options::NetOptions;
 use crate::ring::record::FIRST_VERSION;
 use crate::wire::admin::ControlStatus;
@@ -321,7 +322,7 @@ fn replication(probed: &Probed) -> Check {
     }
     let peers = statuses(cluster).flat_map(|status| &status.peers);
     let fenced: BTreeMap<_, _> =
-        peers.filter_map(|peer| Some((&peer.name, peer.absence.filter(|away| away.fenced)?))).collect();
+        peers.filter_map(|peer| Some((&peer.name, peer.absence.filter(|away| away.fenced)?))).collect_tree();
     for name in fenced.keys() {
         let problem = format!("{name} was down for longer than `horizon` and is fenced");
         findings.push(Finding::failure(problem, format!("Stop it, and {}.", remedy_for_loss(probed))));

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use super::Category;
+use crate::data::collect::CollectTree;
 
 /// The categories that allow a command for a user who has no rule for it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -158,7 +159,7 @@ static COMMANDS: LazyLock<BTreeMap<&str, CommandInfo>> = LazyLock::new(|| {
         .iter()
         .chain(ADDED_ROWS)
         .flat_map(|&(base, groups, names)| names.split(' ').map(move |name| CommandInfo { name, base, groups }));
-    each.map(|command| (command.name, command)).collect()
+    each.map(|command| (command.name, command)).collect_tree()
 });
 
 impl CommandInfo {

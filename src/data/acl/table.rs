@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::DEFAULT_USER;
 use super::commands::CommandRules;
 use super::user::User;
+use crate::data::collect::CollectTree;
 
 /// The random ID of one process that changes users. Each start picks a new one, so a wiped node cannot reuse a version.
 pub(crate) type Writer = u64;
@@ -35,7 +36,7 @@ pub(crate) struct EntryV7 {
 impl From<Entry> for EntryV7 {
     fn from(Entry { context, siblings }: Entry) -> Self {
         let split = |(writer, mut user): (Writer, User)| (writer, (std::mem::take(&mut user.commands).stored(), user));
-        Self { context, siblings: siblings.into_iter().map(split).collect() }
+        Self { context, siblings: siblings.into_iter().map(split).collect_tree() }
     }
 }
 
@@ -44,7 +45,7 @@ impl From<EntryV7> for Entry {
         let siblings = siblings
             .into_iter()
             .map(|(writer, (commands, user))| (writer, User { commands: commands.loaded(), ..user }));
-        Self { context, siblings: siblings.collect() }
+        Self { context, siblings: siblings.collect_tree() }
     }
 }
 
@@ -76,8 +77,8 @@ impl Entry {
     fn merged(&self, other: &Self) -> Self {
         let writers = self.context.keys().chain(other.context.keys());
         Self {
-            context: writers.map(|writer| (*writer, self.count(writer).max(other.count(writer)))).collect(),
-            siblings: self.survivors(other).chain(other.survivors(self)).collect(),
+            context: writers.map(|writer| (*writer, self.count(writer).max(other.count(writer)))).collect_tree(),
+            siblings: self.survivors(other).chain(other.survivors(self)).collect_tree(),
         }
     }
 }
@@ -94,7 +95,7 @@ impl Table {
     }
 
     pub(crate) fn from_v7(entries: Vec<(String, EntryV7)>) -> Self {
-        Self(entries.into_iter().map(|(name, entry)| (name, entry.into())).collect())
+        Self(entries.into_iter().map(|(name, entry)| (name, entry.into())).collect_tree())
     }
 
     /// Returns the effective user with this name, which may not [exist](User::exists).
@@ -109,7 +110,7 @@ impl Table {
     /// Returns the users that exist, including `default`.
     pub(crate) fn users(&self) -> BTreeMap<String, User> {
         let names = self.0.keys().map(String::as_str).chain([DEFAULT_USER]);
-        names.map(|name| (name.to_owned(), self.user(name))).filter(|(_, user)| user.exists).collect()
+        names.map(|name| (name.to_owned(), self.user(name))).filter(|(_, user)| user.exists).collect_tree()
     }
 
     pub(crate) fn entries(&self) -> impl Iterator<Item = (&String, &Entry)> {

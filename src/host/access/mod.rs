@@ -34,6 +34,7 @@ use tokio::sync::{Semaphore, mpsc};
 use crate::data::acl::DEFAULT_USER;
 use crate::data::acl::password::Secret;
 use crate::data::acl::user::User;
+use crate::data::collect::CollectTree;
 use crate::data::id::NodeId;
 use crate::host::locks::lock_anyway as lock;
 use crate::node::users::UsersState;
@@ -152,7 +153,7 @@ impl Access {
         if self.shared.restores_default {
             users.insert(DEFAULT_USER.to_owned(), User::initial_default());
         }
-        let by_name = users.into_iter().map(|(name, user)| (name, Arc::new(user))).collect();
+        let by_name = users.into_iter().map(|(name, user)| (name, Arc::new(user))).collect_tree();
         self.set_users(Users { by_name, is_complete: state.is_complete });
     }
 

@@ -15,6 +15,7 @@ use super::{Access, Caller, lock};
 use crate::data::acl::password::Salt;
 use crate::data::acl::rules;
 use crate::data::acl::user::User;
+use crate::data::collect::CollectTree;
 use crate::data::id::NodeId;
 use crate::host::control::is_store_empty;
 use crate::host::handle::Handle;
@@ -241,7 +242,7 @@ impl UsersTask {
 fn other_members(handle: &Handle) -> MemberNames {
     let record = handle.control().snapshot().record;
     let others = record.active().filter(|member| member.id != handle.me());
-    others.map(|member| (member.id, member.name.clone())).collect()
+    others.map(|member| (member.id, member.name.clone())).collect_tree()
 }
 
 fn members(handle: &Handle, shared: &LaneShared) -> Members {
@@ -250,7 +251,7 @@ fn members(handle: &Handle, shared: &LaneShared) -> Members {
     let (record, view) = (handle.control().snapshot().record, handle.view());
     let others: Vec<NodeId> = record.active().map(|member| member.id).filter(|id| *id != handle.me()).collect();
     Members {
-        up: others.iter().copied().filter(|member| view.is_up(*member)).collect(),
+        up: others.iter().copied().filter(|member| view.is_up(*member)).collect_tree(),
         is_finalized: record.version > FIRST_VERSION,
         allows_command_rules: record.version > RECORD_VERSION,
         has_old_release: record.version == FIRST_VERSION

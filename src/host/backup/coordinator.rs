@@ -13,6 +13,7 @@ use super::service::Service;
 use super::target::Folder;
 use super::verify::{check_listing, load_inventory};
 use super::{BackupError, Catalog, Manifest, Target};
+use crate::data::collect::CollectTree;
 use crate::data::id::{Incarnation, NodeId};
 use crate::host::clock;
 use crate::host::locks::lock;
@@ -247,11 +248,11 @@ impl Job<'_> {
         &self,
         inventories: &BTreeMap<NodeId, Inventory>,
     ) -> Result<(String, BTreeSet<Incarnation>), BackupError> {
-        let writers: BTreeSet<Incarnation> = inventories.values().flat_map(writers).collect();
+        let writers: BTreeSet<Incarnation> = inventories.values().flat_map(writers).collect_tree();
         let catalog = Catalog::load(&self.target).await?;
         let series = catalog.series_of(self.record.origin, &self.service.cluster, &writers);
         let series = series.map_or_else(|| format!("{:08x}", clock::random_u64() as u32), str::to_owned);
-        Ok((series, writers.into_iter().take(WRITERS_MAX).collect()))
+        Ok((series, writers.into_iter().take(WRITERS_MAX).collect_tree()))
     }
 
     fn show(&self, activity: &str, done_bytes: u64, total_bytes: u64) {

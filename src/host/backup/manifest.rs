@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::objects::{is_sha256, sha256};
 use super::settings::is_plain_name;
 use crate::data::choices::Choices;
+use crate::data::collect::CollectTree;
 use crate::data::id::{Incarnation, NodeId};
 use crate::node::backup::restored_record;
 use crate::ring::circle::Fallbacks;
@@ -123,7 +124,7 @@ impl Manifest {
             ));
         }
         self.layout.validate().map_err(|error| format!("its layout is invalid: {error}"))?;
-        policy::validate(&self.policies, &self.levels.iter().cloned().collect(), version)
+        policy::validate(&self.policies, &self.levels.iter().cloned().collect_tree(), version)
             .map_err(|error| format!("its policies are invalid: {error}"))?;
         let mut named: Vec<&String> = self.members.keys().chain(self.missing.keys()).collect();
         named.sort_unstable();
@@ -147,7 +148,7 @@ impl Manifest {
     /// Returns the record of the cluster that the restore `restore_id` creates. `layout` has the new addresses.
     pub(crate) fn restored_record(&self, restore_id: &str, layout: &Layout) -> Record {
         let record = restored_record(&self.id, restore_id, (self.epoch, self.cluster_version), layout);
-        let levels = self.levels.iter().cloned().collect();
+        let levels = self.levels.iter().cloned().collect_tree();
         Record { policies: self.policies.clone(), levels, fallbacks: self.fallbacks, ..record }
     }
 

@@ -8,6 +8,7 @@ use super::objects::is_sha256;
 use super::target::Folder;
 use super::verify::size_problems;
 use super::{BackupError, BackupSettings, Catalog, Manifest, Target};
+use crate::data::collect::CollectTree;
 use crate::host::clock;
 use crate::wire::backup::{PruneOptions, PruneReport};
 
@@ -69,15 +70,15 @@ pub(super) async fn prune_locked(
         expired
     } else {
         let known = catalog.manifests.iter().map(|manifest| &manifest.id);
-        let known: BTreeSet<&String> = known.chain(catalog.unreadable.iter().map(|(id, _)| id)).collect();
+        let known: BTreeSet<&String> = known.chain(catalog.unreadable.iter().map(|(id, _)| id)).collect_tree();
         if let Some(id) = options.delete.iter().find(|id| !known.contains(id)) {
             return Err(no_such_backup(target, id));
         }
-        options.delete.iter().collect()
+        options.delete.iter().collect_tree()
     };
     let kept: Vec<&Manifest> = catalog.manifests.iter().filter(|manifest| !deleted.contains(&manifest.id)).collect();
     let used: BTreeSet<&String> =
-        kept.iter().flat_map(|manifest| manifest.files()).map(|file| &file.sha256).chain(spared).collect();
+        kept.iter().flat_map(|manifest| manifest.files()).map(|file| &file.sha256).chain(spared).collect_tree();
     let unused: Vec<_> = objects.iter().filter(|entry| is_sha256(&entry.name) && !used.contains(&entry.name)).collect();
     if !options.is_dry_run {
         // Manifests go first, so that an interruption leaves no backup without its objects.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 use super::waiting::{WaitingListener, is_waiting};
+use crate::data::collect::CollectTree;
 use crate::host::HostError;
 use crate::host::options::{HostSettings, NodeConfig};
 use crate::net::admin::{AdminClient, AdminError};
@@ -88,7 +89,7 @@ async fn ask_seeds(client: &AdminClient, me: &str, seeds: &[String], first: Opti
     let (mut answers, mut failures) = (Vec::<ControlStatus>::new(), Vec::new());
     let founders = || first.into_iter().flat_map(|layout| &layout.members);
     let own_address = founders().find(|member| member.name == me).map(|member| &member.quic);
-    let seeds: BTreeSet<&String> = seeds.iter().chain(founders().map(|member| &member.quic)).collect();
+    let seeds: BTreeSet<&String> = seeds.iter().chain(founders().map(|member| &member.quic)).collect_tree();
     // The nodes that may have a record.
     let mut awaited: Vec<&String> = seeds.iter().copied().filter(|address| Some(*address) != own_address).collect();
     loop {

@@ -11,6 +11,7 @@ use super::port::{AdminCaller, Snapshot};
 use super::startup::{StoreAge, is_store_empty, store_state};
 use super::{RETIRED, SUPERSEDED, refused};
 use crate::data::choices::Rule;
+use crate::data::collect::CollectTree;
 use crate::data::id::NodeId;
 use crate::host::clock;
 use crate::host::handle::Handle;
@@ -120,7 +121,7 @@ impl ControlTask {
             self.inquiry.spawn(refused::record_of(peers.client_identity(), address));
         }
         let (port, epoch) = (self.handle.control(), self.control.record().epoch);
-        let up = self.handle.view().up_members().map(|member| member.id).collect();
+        let up = self.handle.view().up_members().map(|member| member.id).collect_tree();
         let finished = port.progress(epoch).is_done.then_some(epoch);
         self.control.tick(clock::mono_us(), up, finished, out);
         for peer in port.take_peers_to_greet() {

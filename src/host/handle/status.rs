@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::Handle;
 use crate::data::acl::DEFAULT_USER;
+use crate::data::collect::CollectTree;
 use crate::data::id::NodeId;
 use crate::host::clock;
 use crate::host::inbox::{Arrival, LaneSender};
@@ -150,9 +151,9 @@ impl Handle {
             partitions: view.layout.partitions.into(),
             hints: sum.hints,
             hint_bytes: sum.hint_bytes,
-            hints_for: sum.hints_for.into_iter().map(|(node, count)| (name_of(node), count)).collect(),
+            hints_for: sum.hints_for.into_iter().map(|(node, count)| (name_of(node), count)).collect_tree(),
             log_entries: sum.log_entries,
-            peer_lag: sum.peer_lag.into_iter().map(|(node, lag)| (name_of(node), lag)).collect(),
+            peer_lag: sum.peer_lag.into_iter().map(|(node, lag)| (name_of(node), lag)).collect_tree(),
             behind: sum.behind,
             unheard: sum.unheard,
             garbage: sum.garbage,
@@ -195,7 +196,7 @@ impl LaneTotals {
     fn sum(parts: Vec<Option<ShardStatus>>, last: &mut [ShardStatus]) -> Self {
         // Export every counter from the start, so that monitoring sees its first increment.
         let counted = COUNTERS.iter().filter(|(name, _)| name.ends_with("_total"));
-        let counters = counted.map(|(name, _)| (name.to_string(), 0)).collect();
+        let counters = counted.map(|(name, _)| (name.to_string(), 0)).collect_tree();
         let mut totals = Self { sum: ShardStatus::default(), counters };
         let mut unresponsive = 0;
         for (part, last) in parts.into_iter().zip(last) {

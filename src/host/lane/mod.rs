@@ -32,6 +32,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, Sleep};
 
 use crate::data::clock::Now;
+use crate::data::collect::CollectTree;
 use crate::data::id::{Incarnation, NodeId};
 use crate::data::op::{RequestError, ScanRequest};
 use crate::host::blocking::end_process;
@@ -476,7 +477,7 @@ impl Lane {
                 // Clear the flag before scanning, so that a later disconnection sends a new notification.
                 self.shared.left[self.number].swap(false, Ordering::SeqCst);
                 let left = self.replies.iter().filter(|(_, running)| running.is_cancelled()).map(|(ticket, _)| *ticket);
-                self.core.handle(now, Event::Left(left.collect()), overlay, out)?;
+                self.core.handle(now, Event::Left(left.collect_tree()), overlay, out)?;
             }
             Arrival::Scan { scan, reply, arrived_us } => {
                 match self.find_miss(None, |shard| shard.scan_extents(&scan)) {
@@ -532,7 +533,7 @@ impl Lane {
         self.refuse_waiting(&error(false), Refusal::StoreFailed { cause: cause.clone() }, &mut out);
         // The other requests were answered in the output that is now discarded, so their outcome is unknown.
         let replies = out.replies.iter().map(|reply| reply.ticket);
-        let answered: BTreeSet<u64> = replies.chain(out.pages.iter().map(|(ticket, _)| *ticket)).collect();
+        let answered: BTreeSet<u64> = replies.chain(out.pages.iter().map(|(ticket, _)| *ticket)).collect_tree();
         let is_open = |ticket: &&u64| !answered.contains(ticket);
         out.pages.extend(self.scans.keys().filter(is_open).map(|ticket| (*ticket, Err(error(false)))));
         self.replies.keys().filter(is_open).for_each(|ticket| out.refuse(*ticket, error(true)));

@@ -33,6 +33,7 @@ use tokio::task::JoinHandle;
 use super::breaker::{Backoff, Breaker};
 use super::clock;
 use super::locks::lock;
+use crate::data::collect::CollectTree;
 use crate::data::id::NodeId;
 use crate::net::endpoint::Endpoint;
 use crate::net::link::{self, CloseCode, Link, Route};
@@ -149,8 +150,11 @@ impl Peers {
     /// Replaces the set of members, ignoring this node itself. Links to removed or readdressed members are closed. The
     /// first call starts accepting connections; any earlier, members would be refused as unknown.
     pub fn set_members(&self, members: impl IntoIterator<Item = PeerMember>) {
-        let mut wanted: BTreeMap<NodeId, PeerMember> =
-            members.into_iter().filter(|member| member.id != self.0.me).map(|member| (member.id, member)).collect();
+        let mut wanted: BTreeMap<NodeId, PeerMember> = members
+            .into_iter()
+            .filter(|member| member.id != self.0.me)
+            .map(|member| (member.id, member))
+            .collect_tree();
         let mut gone = Vec::new();
         let mut peers = self.0.peers.write().expect("no code panics under the lock");
         peers.retain(|id, peer| {

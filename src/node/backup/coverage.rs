@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use super::Inventory;
+use crate::data::collect::CollectTree;
 use crate::data::context::Context;
 use crate::data::id::{NodeId, Partition};
 use crate::ring::record::{FIRST_VERSION, Phase, Record};
@@ -40,7 +41,7 @@ impl Coverage {
     pub(crate) fn of(view: &View, checkpoints: &BTreeMap<NodeId, Inventory>) -> Result<Self, u32> {
         let is_fenced =
             |node: NodeId| checkpoints.values().any(|other| other.fences.contains(&(node, checkpoints[&node].store)));
-        let included: BTreeSet<NodeId> = checkpoints.keys().copied().filter(|node| !is_fenced(*node)).collect();
+        let included: BTreeSet<NodeId> = checkpoints.keys().copied().filter(|node| !is_fenced(*node)).collect_tree();
         let is_complete = view.layout.members.iter().all(|member| included.contains(&member.id));
         let has_caught_up = |node: NodeId, partition: Partition| {
             included.contains(&node)

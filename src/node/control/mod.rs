@@ -24,6 +24,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 
+use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, mix64};
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::layout::Layout;
@@ -255,7 +256,7 @@ impl Control {
         let in_turn = self.reports_sent.checked_rem(peers.len()).map(|at| peers[at]);
         let driver = self.driver().filter(|driver| *driver != self.me && !record.is_stable());
         self.reports_sent += 1;
-        for peer in driver.into_iter().chain(in_turn).collect::<BTreeSet<_>>() {
+        for peer in driver.into_iter().chain(in_turn).collect_tree::<BTreeSet<_>>() {
             self.greet(peer, out);
         }
     }

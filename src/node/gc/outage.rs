@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{GC_ROUND_STARTS_MAX, Gc};
 use crate::data::clock::Hlc;
+use crate::data::collect::CollectTree;
 use crate::data::context::Context;
 use crate::data::id::{NodeId, Partition};
 use crate::node::context::ShardContext;
@@ -90,7 +91,7 @@ impl Gc {
             // A node that hears too few owners may be the one that is cut off, in one direction only.
             if owners.first() == Some(&me) && owners.len() > view.owner_count() / 2 {
                 let shared = self.outage.shared.entry(partition).or_insert_with(|| {
-                    let waiting = owners[1..].iter().copied().collect();
+                    let waiting = owners[1..].iter().copied().collect_tree();
                     SharedDots { number: cx.tickets.issue(), waiting, dots: state.seen.clone() }
                 });
                 for owner in &shared.waiting {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::data::clock::Now;
+use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, Partition};
 use crate::data::mutation::Delta;
 use crate::node::backup::HintLease;
@@ -266,7 +267,7 @@ impl Handoff {
         self.deliveries.offloading.insert((owner, partition), bytes);
         self.deliveries.last_offloaded = Some((owner, partition));
         for (at, delta) in page {
-            let waiting = others.iter().copied().filter(|node| *node != cx.options.me).collect();
+            let waiting = others.iter().copied().filter(|node| *node != cx.options.me).collect_tree();
             let offload = Offload { waiting, deadline_us: cx.now.mono_us + HINT_RETRY_US };
             if others.contains(&cx.options.me) && !self.apply_own_hint(cx, repair, partition, &delta)? {
                 continue;

@@ -18,6 +18,7 @@ use foca::{Foca, Member, Message, NoCustomBroadcast, OwnedNotification, State, T
 
 use super::options::SwimOptions;
 use super::packet::{Identity, Packet, PacketCodec};
+use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, StoreId, mix64};
 
 /// Maximum number of queued outgoing datagrams. Only a host that never polls reaches it.
@@ -131,7 +132,7 @@ impl Membership {
         let options = options.clamped();
         let identity = Identity { node: me, generation, renewals: 0, store };
         let peers: BTreeMap<NodeId, Peer> =
-            members.iter().filter(|node| **node != me).map(|node| (*node, Peer::default())).collect();
+            members.iter().filter(|node| **node != me).map(|node| (*node, Peer::default())).collect_tree();
         Self {
             me,
             foca: Foca::new(identity, options.for_members(peers.len() + 1).to_foca(), Random::new(seed), PacketCodec),
@@ -233,7 +234,7 @@ impl Membership {
     /// Returns all members that are up, including this node.
     pub fn up(&self) -> BTreeSet<NodeId> {
         let mine = (!self.left).then_some(self.me);
-        self.peers.iter().filter(|(_, peer)| peer.up).map(|(node, _)| *node).chain(mine).collect()
+        self.peers.iter().filter(|(_, peer)| peer.up).map(|(node, _)| *node).chain(mine).collect_tree()
     }
 
     /// Returns the generation under which peers know this process. It differs from the one passed to [`new`](Self::new)
@@ -250,7 +251,7 @@ impl Membership {
     /// emitting `Down` for those that were up.
     pub fn set_members(&mut self, now_us: u64, members: &[NodeId]) {
         self.advance(now_us);
-        let wanted: BTreeSet<NodeId> = members.iter().copied().filter(|node| *node != self.me).collect();
+        let wanted: BTreeSet<NodeId> = members.iter().copied().filter(|node| *node != self.me).collect_tree();
         let gone: Vec<NodeId> = self.peers.keys().copied().filter(|node| !wanted.contains(node)).collect();
         for node in gone {
             self.forget(node);
@@ -462,7 +463,7 @@ impl Membership {
         self.stats.stalls += 1;
         let timers = std::mem::take(&mut self.timers);
         self.timers =
-            timers.into_iter().map(|((due_us, sequence), timer)| ((due_us + late_us, sequence), timer)).collect();
+            timers.into_iter().map(|((due_us, sequence), timer)| ((due_us + late_us, sequence), timer)).collect_tree();
     }
 
     /// Applies the timers, datagrams and notifications that foca produced in the call that returned `outcome`.

@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
+use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, Partition};
 use crate::wire::message::Ticket;
 use crate::wire::status::ScrubStatus;
@@ -187,7 +188,7 @@ impl Scrub {
         others: impl Iterator<Item = NodeId>,
         now_us: u64,
     ) -> Option<Finding> {
-        let waiting: BTreeSet<NodeId> = others.collect();
+        let waiting: BTreeSet<NodeId> = others.collect_tree();
         let alone = waiting.is_empty();
         let until_us = now_us + ANSWER_US;
         self.comparison = Some(Comparison { number, digest, next, rows, waiting, answers: BTreeMap::new(), until_us });

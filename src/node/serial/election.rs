@@ -9,6 +9,7 @@ use super::context::missed;
 use super::leader::{Leader, LeaderContext, Stage};
 use super::poll::Poll;
 use crate::data::clock::Hlc;
+use crate::data::collect::CollectTree;
 use crate::data::context::{Context, Interval};
 use crate::data::id::{Dot, Incarnation};
 use crate::data::mutation::{Delta, Mutation};
@@ -96,7 +97,7 @@ impl Leader {
         let (incarnation, own) = (Incarnation::SERIAL, &poll.consents[&cx.options.me].seen);
         let known = if cx.has_bug(InjectedBug::HeldPositionsFilled) { own } else { known };
         let lost = known.missing_in(Interval { incarnation, first: 1, last }).flat_map(|gap| gap.first..=gap.last);
-        let mut lost: BTreeSet<u64> = lost.take(FILLED_AT_ONCE).collect();
+        let mut lost: BTreeSet<u64> = lost.take(FILLED_AT_ONCE).collect_tree();
         // A majority has accepted each of these positions, and every later round has repeated the chosen write. The latest
         // proposal for a position therefore has that write, unless the whole majority has lost its votes.
         let mut proposals: Vec<_> = poll.consents.values().filter_map(|consent| consent.accepted.as_ref()).collect();

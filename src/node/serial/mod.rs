@@ -39,6 +39,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::replica::{Overlay, Replica};
 use crate::data::clock::Hlc;
+use crate::data::collect::CollectTree;
 use crate::data::id::{Incarnation, NodeId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::op::{Key, RequestError};
@@ -109,7 +110,7 @@ impl Serial {
     ) -> Result<Self, StoreError> {
         let voters = Voter::load_all(overlay, |partition| share.contains(partition))?;
         let mut serial = Self {
-            registers: voters.into_iter().map(|voter| (voter.partition, Register::new(voter))).collect(),
+            registers: voters.into_iter().map(|voter| (voter.partition, Register::new(voter))).collect_tree(),
             share,
             wakes: BTreeSet::new(),
             ready: Vec::new(),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::data::clock::Now;
+use crate::data::collect::CollectTree;
 use crate::data::context::Context;
 use crate::data::id::{NodeId, Partition, StoreId};
 use crate::data::op::Key;
@@ -80,7 +81,7 @@ impl Shard {
             scrub: scrubber.scrub.report(),
             sync: repair.anti_entropy.syncs(self.stats.get("syncs_done_total"), self.stats.get("sync_rows_total")),
             fenced_out: self.fenced_out(),
-            absences: self.fences.absences(&self.view, self.options.me, self.replica.now_us).collect(),
+            absences: self.fences.absences(&self.view, self.options.me, self.replica.now_us).collect_tree(),
             stats: self.stats.clone(),
             ..ShardStatus::default()
         };

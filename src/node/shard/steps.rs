@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use super::{Background, Shard};
 use crate::data::clock::Now;
+use crate::data::collect::CollectTree;
 use crate::node::conditions::NodeCondition;
 use crate::node::context::SHARD_TICKET;
 use crate::node::effects::Effects;
@@ -189,7 +190,7 @@ impl Shard {
             gc.begin_anew();
         }
         let mut observed: BTreeSet<NodeCondition> =
-            cx.hints.by_owner().into_keys().map(NodeCondition::HintsFor).collect();
+            cx.hints.by_owner().into_keys().map(NodeCondition::HintsFor).collect_tree();
         observed.extend(std::mem::take(&mut cx.hints.refused).then_some(NodeCondition::HintsFull));
         observed.extend(repair.is_log_over(cx, 1).then_some(NodeCondition::LogTooLong));
         let is_syncing = repair.anti_entropy.takes_whole() || repair.snapshots.expects_any();

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::data::clock::Now;
+use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, StoreId};
 use crate::data::op::RequestError;
 use crate::node::effects::Effects;
@@ -78,7 +79,7 @@ impl Shard {
             view.peers_of(me).map(|peer| peer.id).filter(|peer| waits && view.is_up(*peer) && knows(*peer)).collect();
         let bootstrapping = replica.partitions_loaded().filter(|(at, state)| state.novice && view.is_holder(*at, me));
         let owners: BTreeSet<NodeId> =
-            bootstrapping.flat_map(|(at, _)| view.holders(at)).filter(|owner| *owner != me).collect();
+            bootstrapping.flat_map(|(at, _)| view.holders(at)).filter(|owner| *owner != me).collect_tree();
         let unknown: Vec<NodeId> = owners.into_iter().filter(|owner| !knows(*owner)).collect();
         self.fences.gone_since(overlay, unknown.into_iter(), me);
         if self.fences.learn(overlay, &view, me, |peer| caught_up.contains(&peer)) {

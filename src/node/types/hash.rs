@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::generation::generation_for_addition;
 use super::needs::{Handling, OwnRows, PreRead};
 use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_count, check_sizes, distinct, page};
+use crate::data::collect::CollectTree;
 use crate::data::failure::{Failure, Invalid};
 use crate::data::object::Object;
 use crate::data::op::{Reply, RequestError};
@@ -93,7 +94,9 @@ impl DataType for HashOp<'_> {
                 let generation = generation_for_addition(out, facts, None);
                 let mut added = 0;
                 // If a field is listed several times, its last value wins.
-                for (field, value) in fields.iter().map(|(field, value)| (field, value)).collect::<BTreeMap<_, _>>() {
+                for (field, value) in
+                    fields.iter().map(|(field, value)| (field, value)).collect_tree::<BTreeMap<_, _>>()
+                {
                     let is_new = !has(field);
                     added += i64::from(is_new);
                     if is_new || !absent_only {
@@ -132,7 +135,7 @@ impl DataType for HashOp<'_> {
 
     fn reply_if_empty(&self) -> Option<Reply> {
         let Self::Set { fields, .. } = self else { return None };
-        Some(Reply::Integer(names(fields).collect::<BTreeSet<_>>().len() as i64))
+        Some(Reply::Integer(names(fields).collect_tree::<BTreeSet<_>>().len() as i64))
     }
 }
 

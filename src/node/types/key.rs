@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::generation::{deadline, set_deadline};
 use super::needs::{Handling, OwnRows, PreRead};
 use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces};
+use crate::data::collect::CollectTree;
 use crate::data::object::Object;
 use crate::data::op::{Kind, Reply, RequestError};
 use crate::data::operation::KeyOp;
@@ -102,7 +103,7 @@ pub(crate) fn may_be_reset(object: &Object, wall_ms: u64) -> bool {
 /// Returns every data type of which the key has live rows, in the order of [`Type`].
 fn types(object: &Object, wall_ms: u64) -> Vec<Type> {
     let visible = object.rows.iter().filter(|(path, row)| object.path_is_visible(path, row, wall_ms));
-    visible.filter_map(|(path, _)| Type::of_path(path)).collect::<BTreeSet<Type>>().into_iter().collect()
+    visible.filter_map(|(path, _)| Type::of_path(path)).collect_tree::<BTreeSet<Type>>().into_iter().collect()
 }
 
 /// Returns the first of the key's live types. Sorted sets, HyperLogLogs and lists count as hashes.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::generation::generation_for_addition;
 use super::needs::{Handling, OwnRows, PreRead};
 use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_count, check_sizes, distinct, page};
+use crate::data::collect::CollectTree;
 use crate::data::id::mix64;
 use crate::data::object::Object;
 use crate::data::op::{Reply, RequestError};
@@ -79,7 +80,7 @@ impl DataType for SetOp<'_> {
         match reach {
             Reach::Beginning => more.then_some(Reach::Somewhere),
             Reach::Somewhere if !more => {
-                let places: BTreeSet<u64> = object.rows.keys().filter_map(Path::place).collect();
+                let places: BTreeSet<u64> = object.rows.keys().filter_map(Path::place).collect_tree();
                 // The owners' rows may differ, so the merged count can exceed the limit. Read at least one position.
                 let places = pick_places(*count).saturating_sub(u32::try_from(places.len()).unwrap_or(u32::MAX)).max(1);
                 Some(Reach::Around { places })

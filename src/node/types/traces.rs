@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::data::collect::CollectTree;
 use crate::data::id::OpId;
 use crate::data::mutation::Delta;
 use crate::data::path::Path;
@@ -49,7 +50,8 @@ impl Traces {
     pub(super) fn fields(&self, put: bool) -> Option<usize> {
         let fields = self.rows.iter().filter(|(path, _)| path.field().is_some());
         // A new score also resets the member's increments, which is not a write of its own.
-        let fields: BTreeSet<_> = fields.filter(|(_, wrote)| **wrote == put).map(|(path, _)| path.field()).collect();
+        let fields: BTreeSet<_> =
+            fields.filter(|(_, wrote)| **wrote == put).map(|(path, _)| path.field()).collect_tree();
         self.is_known.then_some(fields.len())
     }
 

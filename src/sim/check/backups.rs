@@ -12,6 +12,7 @@ use super::super::history::End;
 use super::super::oracle::{GlobalDot, Knowledge};
 use super::super::world::World;
 use super::{floors, rows_on};
+use crate::data::collect::CollectTree;
 use crate::data::id::{Incarnation, Partition};
 use crate::data::row::Row;
 use crate::storage::Storage;
@@ -75,7 +76,7 @@ impl RestoreChecker {
         Self {
             abandoned: dots
                 .filter(|dot| !in_rows.contains(dot) && !restored.iter().any(|disk| disk.has(*dot)))
-                .collect(),
+                .collect_tree(),
         }
     }
 

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::super::plan::Kind;
 use super::super::world::{Node, World};
 use super::{client_rows_on, floors, layouts, rows, rows_on};
+use crate::data::collect::CollectTree;
 use crate::data::context::Context;
 use crate::data::id::Partition;
 use crate::data::object::Object;
@@ -105,9 +106,9 @@ pub(super) fn essence(rows: &BTreeMap<Bytes, Bytes>, wall_ms: u64) -> BTreeMap<K
     }
     let essence = |object: Object| -> BTreeMap<Path, Row> {
         let part = |(path, row): (&Path, &Row)| Some((path.clone(), object.essential(path, row, wall_ms)?));
-        object.rows.iter().filter_map(part).collect()
+        object.rows.iter().filter_map(part).collect_tree()
     };
-    objects.into_iter().map(|(key, object)| (key, essence(object))).filter(|(_, rows)| !rows.is_empty()).collect()
+    objects.into_iter().map(|(key, object)| (key, essence(object))).filter(|(_, rows)| !rows.is_empty()).collect_tree()
 }
 
 /// If log entries are kept for less than this, one full sync per shard is excused: a delayed pull may have missed them.

@@ -16,6 +16,7 @@
 use std::collections::BTreeSet;
 
 use crate::data::clock::{Hlc, Stamp};
+use crate::data::collect::CollectTree;
 use crate::data::id::{Incarnation, NodeId, Partition};
 use crate::data::object::Object;
 use crate::data::path::{Path, key_prefix, parse_row_key, row_key};
@@ -47,7 +48,7 @@ pub fn cut(world: &World, at: usize, partition: Partition, cut: &GcBounds, since
     let all = (0..world.nodes.len()).filter(|node| view.is_active(world.nodes[*node].id));
     let fences_of = |node: usize| -> BTreeSet<NodeId> {
         let fences = read(world, node, |disk| fence::inspect(disk));
-        fences.into_iter().map(|(member, _)| member).collect()
+        fences.into_iter().map(|(member, _)| member).collect_tree()
     };
     let fenced = fences_of(at);
     let circle = all.clone().filter(|member| !view.is_outside_circle(partition, world.nodes[*member].id));

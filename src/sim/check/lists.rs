@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::{Look, Objects, meets, must_have_seen};
+use crate::data::collect::CollectTree;
 use crate::data::list::{self, End as Side, ListOp};
 use crate::data::op::{Key, Reply};
 use crate::data::path::Path;
@@ -72,7 +73,7 @@ pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
         let jobs = jobs(world, &calls);
         jobs.iter().filter(|job| !present.contains(&job.value)).try_for_each(|job| is_accounted_for(world, job))?;
         jobs.iter().try_for_each(|job| is_handed_out_once(world, job, &present))?;
-        let jobs = jobs.iter().map(|job| (&job.value, job)).collect();
+        let jobs = jobs.iter().map(|job| (&job.value, job)).collect_tree();
         for (call, op) in calls.iter().filter(|(call, _)| call.end == End::Acked) {
             is_plausible(world, &jobs, call, op).map_err(|message| format!("{op:?} {message}: {call:?}"))?;
         }
@@ -95,7 +96,7 @@ fn jobs<'a>(world: &World, calls: &[(&'a Call, ListOp)]) -> Vec<Job<'a>> {
         for (number, value) in values.iter().cloned().enumerate() {
             let written = world.ghost.rows_changed_by(push.op_id()).map(|(path, ..)| path);
             let suffix = (number as u32 + 1).to_be_bytes();
-            let paths: BTreeSet<&Path> = written.filter(|path| path.member.ends_with(&suffix)).collect();
+            let paths: BTreeSet<&Path> = written.filter(|path| path.member.ends_with(&suffix)).collect_tree();
             let removals = paths.iter().filter_map(|path| removals.get(path)).flatten().copied().collect();
             let pops = pops.get(&value).cloned().unwrap_or_default();
             jobs.push(Job { value, push, number, copies: paths.len(), removals, pops });
@@ -137,7 +138,7 @@ fn is_handed_out_once(world: &World, job: &Job, present: &[Bytes]) -> Result<(),
         return Err(format!("{:?} is present after {kept:?}", job.value));
     }
     let changes = kept.iter().flat_map(|pop| world.ghost.rows_changed_by(pop.op_id()));
-    let coordinators: BTreeSet<_> = changes.map(|(_, writer, _)| writer).collect();
+    let coordinators: BTreeSet<_> = changes.map(|(_, writer, _)| writer).collect_tree();
     if coordinators.len() < kept.len() && !world.ghost.forgot_between(kept[0].begun_us, kept[kept.len() - 1].ended_us) {
         return Err(format!("one coordinator handed out {:?} twice: {kept:?}", job.value));
     }

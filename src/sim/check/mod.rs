@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::history::{Call, End};
 use super::world::World;
+use crate::data::collect::CollectTree;
 use crate::data::consistency::{Consistency, Level, Receipt};
 use crate::data::id::Partition;
 use crate::data::object::Object;
@@ -158,7 +159,7 @@ fn survives_one_loss(world: &World, read: &Call, call: &Call) -> bool {
     call.owner_acks() > 1
         && read.receipt.as_ref().is_none_or(|receipt| world.fewest_owners_around(receipt.layout) > 1)
         && !world.ghost.forgot_between(call.begun_us, call.ended_us)
-        && losses.map(|(_, node)| node).collect::<BTreeSet<_>>().len() <= 1
+        && losses.map(|(_, node)| node).collect_tree::<BTreeSet<_>>().len() <= 1
 }
 
 /// Returns true if the removal is guaranteed to have observed every dot of the addition.

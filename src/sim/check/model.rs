@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use crate::data::collect::CollectTree;
 use crate::data::decimal::Decimal;
 use crate::data::failure::{Failure, Invalid};
 use crate::data::list::{End, ListOp, positions_reply};
@@ -141,7 +142,7 @@ fn apply_to_list(list: &mut Vec<Bytes>, op: ListOp) -> Result<Reply, Invalid> {
         }
         ListOp::Remove { count, value } => {
             let matches = indexes(count < 0).filter(|at| old[*at] == value);
-            let gone: BTreeSet<usize> = matches.take(or_all(count.unsigned_abs())).collect();
+            let gone: BTreeSet<usize> = matches.take(or_all(count.unsigned_abs())).collect_tree();
             *list = indexes(false).filter(|at| !gone.contains(at)).map(|at| old[at].clone()).collect();
             return Ok(Reply::Integer(gone.len() as i64));
         }

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::history::Call;
 use super::super::world::World;
+use crate::data::collect::CollectTree;
 use crate::data::consistency::{Ack, Level};
 use crate::data::id::NodeId;
 use crate::data::op::Response;
@@ -36,7 +37,7 @@ pub fn check(world: &World, at: usize, call: &Call, response: &Response) -> Resu
         meets(world, at, call, (level, replicas), &fsynced)
             .map_err(|message| format!("counting only fsynced copies: {message}"))?;
     }
-    let zones = counted.iter().map(|ack| ack.zone).collect::<BTreeSet<_>>().len();
+    let zones = counted.iter().map(|ack| ack.zone).collect_tree::<BTreeSet<_>>().len();
     if zones < usize::from(consistency.zones) && world.has_first_layout() {
         return Err(format!("{} zones were needed, got {:?} for {call:?}", consistency.zones, receipt.acks));
     }
@@ -70,8 +71,8 @@ fn meets(world: &World, at: usize, call: &Call, (level, replicas): (Level, u8), 
     let place = |ack: &Ack| ack.stand_in_for.unwrap_or(ack.node);
     if !matches!(level, Level::LocalQuorum | Level::EachQuorum) {
         let needed = usize::from(level.needed(replicas).min(replicas));
-        let places = acks.iter().map(|ack| place(ack)).collect::<BTreeSet<_>>().len();
-        let nodes = acks.iter().map(|ack| ack.node).collect::<BTreeSet<_>>().len();
+        let places = acks.iter().map(|ack| place(ack)).collect_tree::<BTreeSet<_>>().len();
+        let nodes = acks.iter().map(|ack| ack.node).collect_tree::<BTreeSet<_>>().len();
         if places < needed || nodes < needed {
             return Err(format!("{needed} acknowledgements were needed, got {acks:?} for {call:?}"));
         }

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use super::super::history::Call;
 use super::super::world::World;
 use super::{Look, Objects, must_have_seen};
+use crate::data::collect::CollectTree;
 use crate::data::consistency::Level;
 use crate::data::op::{Key, Op};
 
@@ -38,10 +39,10 @@ pub(super) fn stories(world: &World) -> BTreeMap<(&Key, Option<&Bytes>), Story<'
         };
         match call.op() {
             Op::SetAdd { members } => {
-                members.iter().collect::<BTreeSet<_>>().into_iter().for_each(|one| enter(Some(one), true))
+                members.iter().collect_tree::<BTreeSet<_>>().into_iter().for_each(|one| enter(Some(one), true))
             }
             Op::SetRemove { members } => {
-                members.iter().collect::<BTreeSet<_>>().into_iter().for_each(|one| enter(Some(one), false));
+                members.iter().collect_tree::<BTreeSet<_>>().into_iter().for_each(|one| enter(Some(one), false));
             }
             Op::FlagSet { on } => enter(None, *on),
             _ => {}

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::super::history::Call;
 use super::super::world::World;
 use super::{Look, Objects};
+use crate::data::collect::CollectTree;
 use crate::data::op::{Key, Op};
 
 /// A sibling write, with the writes whose clients had read its value.
@@ -50,7 +51,7 @@ pub fn check(world: &World, objects: &Objects) -> Result<(), String> {
 
 /// Checks that the writes in `story` allow the observation `look` to see exactly the siblings `values`.
 pub(super) fn may_be(look: &Look, story: &[Written], values: &[Bytes]) -> Result<(), String> {
-    let held: BTreeSet<&Bytes> = values.iter().collect();
+    let held: BTreeSet<&Bytes> = values.iter().collect_tree();
     let met = || story.iter().filter(|written| look.may_meet(written.call));
     for Written { call, value, replacers } in met() {
         let mut replacers = replacers.iter().filter(|other| look.may_meet(other));

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use super::super::history::{Call, End};
 use super::super::world::World;
 use super::{Look, Objects, registers};
+use crate::data::collect::CollectTree;
 use crate::data::hyperloglog::{self, Sketch, SketchOp};
 use crate::data::id::Partition;
 use crate::data::list::ListOp;
@@ -106,7 +107,7 @@ pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
         }
     }
     queues(world, objects)?;
-    for key in world.history.mutations(b'g').map(|(_, call)| &call.request.key).collect::<BTreeSet<_>>() {
+    for key in world.history.mutations(b'g').map(|(_, call)| &call.request.key).collect_tree::<BTreeSet<_>>() {
         let stored = objects.get(key).and_then(|object| Sketch::stored(object, world.wall_ms(0)));
         may_show_sketch(&look, key, &stored.unwrap_or_default())?;
     }
@@ -172,7 +173,7 @@ fn in_order(selection: &Selection, members: &[Scored]) -> Result<Vec<Position>, 
     let is_valid = positions.is_sorted_by(|one, two| one.precedes(two, selection.reverse))
         && positions.iter().all(|position| selection.range.admits(position))
         && selection.limit.is_none_or(|limit| members.len() as u64 <= limit)
-        && members.iter().map(|(member, _)| member).collect::<BTreeSet<_>>().len() == members.len();
+        && members.iter().map(|(member, _)| member).collect_tree::<BTreeSet<_>>().len() == members.len();
     if is_valid { Ok(positions) } else { Err(format!("{members:?} is no valid reply to {selection:?}")) }
 }
 
@@ -275,7 +276,7 @@ fn indexes(world: &World) -> Result<(), String> {
             }
         }
         let implied: BTreeMap<Vec<u8>, Vec<u8>> =
-            objects.iter().flat_map(|(prefix, object)| score_index::implied_by(prefix, object)).collect();
+            objects.iter().flat_map(|(prefix, object)| score_index::implied_by(prefix, object)).collect_tree();
         let mut stored = BTreeMap::new();
         let scanned = node.disk.scan(Space::Meta, &[score_index::TAG], &[score_index::TAG + 1], &mut |key, value| {
             stored.insert(key.to_vec(), value.to_vec());

@@ -11,6 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::data::clock::Hlc;
+use crate::data::collect::CollectTree;
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
 use crate::data::mutation::{Delta, Mutation};
 use crate::data::op::Key;
@@ -108,7 +109,7 @@ impl Votes {
     pub fn lose_tail(&mut self, at: usize, kept: u64) -> BTreeMap<Partition, u64> {
         let is_lost = |decided: &Decided| decided.alone_in.is_some_and(|(node, commit)| node == at && commit > kept);
         let first =
-            self.decided.iter().rev().filter(|(_, decided)| is_lost(decided)).map(|(place, _)| *place).collect();
+            self.decided.iter().rev().filter(|(_, decided)| is_lost(decided)).map(|(place, _)| *place).collect_tree();
         self.decided.retain(|_, decided| !is_lost(decided));
         first
     }
@@ -117,13 +118,17 @@ impl Votes {
     /// for the positions that a restored disk has.
     pub fn rewind(&mut self, last: impl Fn(Partition) -> u64, is_held: impl Fn(Partition, u64) -> bool) {
         let mut decided = std::mem::take(&mut self.decided);
-        let discarded = decided.keys().copied().filter(|(partition, position)| *position > last(*partition)).collect();
+        let discarded =
+            decided.keys().copied().filter(|(partition, position)| *position > last(*partition)).collect_tree();
         decided.retain(|(partition, position), _| *position <= last(*partition));
         // The checkpoints may lack the votes, and with them the serial time. The new disks count their commits anew.
         decided.values_mut().for_each(|decided| (decided.round, decided.alone_in) = (None, None));
-        let torn =
-            decided.keys().filter(|(partition, position)| !is_held(*partition, *position)).map(|it| it.0).collect();
-        let recovering = self.stored.keys().copied().collect();
+        let torn = decided
+            .keys()
+            .filter(|(partition, position)| !is_held(*partition, *position))
+            .map(|it| it.0)
+            .collect_tree();
+        let recovering = self.stored.keys().copied().collect_tree();
         *self = Self { decided, recovering, torn, discarded, ..Self::default() };
     }
 

@@ -10,6 +10,7 @@ use crate::api::backend::{Backend, layout_of, owners_in};
 use crate::api::resp::session::Server;
 use crate::api::resp::{RespOptions, connection};
 use crate::data::clock::Now;
+use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::data::path::key_hash;
@@ -135,7 +136,7 @@ impl Frontend {
                 |it: &Running| it.reply.hung_up_us().is_some_and(|at_us| at_us >= it.since_us + AWAITED_US);
             world.cancel(
                 self.at,
-                self.running.iter().filter(|(_, it)| has_given_up(it)).map(|(ticket, _)| *ticket).collect(),
+                self.running.iter().filter(|(_, it)| has_given_up(it)).map(|(ticket, _)| *ticket).collect_tree(),
             );
         }
         has_run

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::World;
 use super::control::Decided;
 use super::events::Event;
+use crate::data::collect::CollectTree;
 use crate::data::id::{Dot, Incarnation, StoreId};
 use crate::node::backup::{Coverage, HintLease, Inventory, LEASE_US, restore_batch, restored_record};
 use crate::node::injected_bugs::InjectedBug;
@@ -189,7 +190,7 @@ impl World {
     fn install_restored_record(&mut self, record: Record) {
         let Some(moves) = &mut self.moves else { return };
         (moves.configured, moves.old_release) = (BTreeSet::new(), BTreeSet::new());
-        moves.reached = (0..self.nodes.len()).map(|at| (at, record.epoch)).collect();
+        moves.reached = (0..self.nodes.len()).map(|at| (at, record.epoch)).collect_tree();
         moves.epochs.insert(record.epoch, Decided { view: View::of_record(&record), record, at_us: self.now_us });
         let view = &moves.latest().view;
         self.nodes.iter_mut().for_each(|node| node.placement = view.clone());

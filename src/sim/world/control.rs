@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::World;
 use super::events::Event;
 use super::operator::LARGE;
+use crate::data::collect::CollectTree;
 use crate::data::id::{Dot, NodeId, Partition, StoreId, hash64};
 use crate::node::control::{Control, ControlOutbox, ControlState, TICK_US};
 use crate::node::event::{Event as Input, News};
@@ -112,7 +113,7 @@ impl World {
 
     pub(super) fn tick_control(&mut self, at: usize) {
         let node = &self.nodes[at];
-        let up = self.nodes.iter().zip(&node.up).filter(|(_, up)| **up).map(|(node, _)| node.id).collect();
+        let up = self.nodes.iter().zip(&node.up).filter(|(_, up)| **up).map(|(node, _)| node.id).collect_tree();
         let epoch = node.placement.epoch();
         let finished =
             node.lanes.iter().all(|lane| lane.progress.is_done && lane.progress.epoch == epoch).then_some(epoch);
@@ -293,10 +294,10 @@ impl World {
 
 impl Moves {
     pub(super) fn new(first: Record, mut random: Random) -> Self {
-        let configured: BTreeSet<usize> = (0..first.layout.members.len()).collect();
+        let configured: BTreeSet<usize> = (0..first.layout.members.len()).collect_tree();
         let (view, is_old) = (View::of_record(&first), first.version == FIRST_VERSION);
         let old_release: BTreeSet<usize> =
-            configured.iter().copied().filter(|_| is_old && random.chance(200_000)).collect();
+            configured.iter().copied().filter(|_| is_old && random.chance(200_000)).collect_tree();
         let mut history = random.fork("history");
         Self {
             commands: BTreeMap::new(),

@@ -3,6 +3,7 @@
 //! The lost members keep their disks and start again later, so the recovered record must fence them.
 
 use super::World;
+use crate::data::collect::CollectTree;
 use crate::ring::record::{Command, FIRST_VERSION, Record};
 use crate::ring::recovery::Recovery;
 use crate::sim::random::Random;
@@ -63,7 +64,7 @@ impl World {
         let is_current = |record: &&Record| latest.is_some_and(|it| it.epoch <= record.epoch + 1 && record.epoch > 0);
         let Some(record) = newest.filter(is_current) else { return false };
         let is_stopped = |node: &_| states().all(|(running, _)| running != *node);
-        let lost = record.active().map(|member| member.id).filter(is_stopped).collect();
+        let lost = record.active().map(|member| member.id).filter(is_stopped).collect_tree();
         let recovery = Recovery { epoch: record.epoch, lost, moved: Vec::new() };
         let voters = || states().filter(|(node, _)| record.voters().any(|voter| voter == *node));
         let has_majority = voters().filter(|(_, state)| state.may_vote).count() > record.voters().count() / 2;

@@ -39,6 +39,7 @@ use super::oracle::Oracle;
 use super::plan::{NetworkConditions, Plan};
 use super::random::Random;
 use super::trace::Trace;
+use crate::data::collect::CollectTree;
 use crate::data::id::{Incarnation, NodeId, Partition, StoreId};
 use crate::data::op::{Key, Op};
 use crate::data::row::{Register, Row};
@@ -578,7 +579,7 @@ fn first_record(layout: Layout, plan: &Plan, has_moves: bool, random: &mut Rando
         false if needs_record => RECORD_VERSION,
         false => FIRST_VERSION,
     };
-    let policies = level_load::policies(plan).filter(|_| !has_moves).collect();
+    let policies = level_load::policies(plan).filter(|_| !has_moves).collect_tree();
     let has_circles = version == LATEST_VERSION && random.fork("circles").chance(500_000);
     let fallbacks = if has_circles { Fallbacks::Circle } else { Fallbacks::All };
     Record {

@@ -39,6 +39,7 @@ use std::time::UNIX_EPOCH;
 use thiserror::Error;
 
 use super::wipe::WIPE;
+use crate::data::collect::CollectTree;
 use crate::data::id::{Incarnation, hash64};
 use crate::ring::record::{OUTCOMES_VERSION, RECORD_VERSION, SNAPSHOTS_VERSION};
 pub(crate) use restore::RestoreFolder;
@@ -497,7 +498,7 @@ fn differences(was: &str, is: &str) -> Option<String> {
     if was.is_empty() {
         return None;
     }
-    let names: BTreeSet<&str> = was.keys().chain(is.keys()).copied().collect();
+    let names: BTreeSet<&str> = was.keys().chain(is.keys()).copied().collect_tree();
     let describe = |name: &str| {
         let (was, is) = (was.get(name).unwrap_or(&"unset"), is.get(name).unwrap_or(&"unset"));
         (was != is).then(|| format!("{name} was {was}, is {is}"))
@@ -533,7 +534,7 @@ fn fields(text: &str) -> BTreeMap<&str, &str> {
         .filter(|line| !line.starts_with('#'))
         .filter_map(|line| line.split_once('='))
         .map(|(name, value)| (name.trim(), value.trim().trim_matches('"')))
-        .collect()
+        .collect_tree()
 }
 
 /// Reads at most 256 KiB of a text file. That is enough for a marker with 1,000 members at up to 170 bytes each.

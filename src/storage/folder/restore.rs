@@ -13,6 +13,7 @@ use super::{
     FolderError, MARKER, Marker, STORE, check_name, create, failed, format_at, refuse_foreign, remove_if_there,
     sync_folder, take_lock, write_marker,
 };
+use crate::data::collect::CollectTree;
 use crate::storage::wipe::WIPE;
 
 const INCOMPLETE: &str = "restore-incomplete";
@@ -72,7 +73,7 @@ impl RestoreFolder {
 /// Makes the directory `store` private, and deletes everything in it except the regular files named in `wanted`.
 fn keep_only(store: &Path, wanted: &[&str]) -> io::Result<()> {
     fs::set_permissions(store, Permissions::from_mode(0o700))?;
-    let wanted: BTreeSet<&str> = wanted.iter().copied().collect();
+    let wanted: BTreeSet<&str> = wanted.iter().copied().collect_tree();
     for entry in fs::read_dir(store)? {
         let entry = entry?;
         let kind = entry.file_type()?;

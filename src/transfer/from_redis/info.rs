@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::data::collect::CollectTree;
+
 /// A replica that has heard nothing from its master for longer counts as stale. By default a master sends a ping every
 /// 10 seconds, and a replica reports its link as down only after 60.
 const SILENCE_SECONDS_MAX: u64 = 30;
@@ -12,7 +14,7 @@ pub(super) struct Info(BTreeMap<String, String>);
 impl Info {
     pub(super) fn parse(text: &str) -> Self {
         let fields = text.lines().filter_map(|line| line.split_once(':'));
-        Self(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+        Self(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect_tree())
     }
 
     pub(super) fn get(&self, name: &str) -> Option<&str> {
@@ -22,7 +24,7 @@ impl Info {
     /// Returns the number of keys in each database that has any.
     pub(super) fn databases(&self) -> BTreeMap<u32, u64> {
         let keys = |counts: &str| attribute(counts, "keys").and_then(|keys| keys.parse::<u64>().ok()).unwrap_or(0);
-        self.numbered("db").map(|(db, counts)| (db, keys(counts))).collect()
+        self.numbered("db").map(|(db, counts)| (db, keys(counts))).collect_tree()
     }
 
     /// Fails if the server speaks the Redis protocol but is not a Redis that stores keys.

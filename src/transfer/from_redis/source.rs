@@ -12,6 +12,7 @@ use redis::{
 
 use super::info::Info;
 use crate::admin::CliError;
+use crate::data::collect::CollectTree;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -243,7 +244,7 @@ impl Reader {
     pub(super) async fn keys(&self, cursor: u64) -> Result<(u64, BTreeSet<Bytes>), CliError> {
         let (next, keys): (u64, Vec<Vec<u8>>) =
             self.query(redis::cmd("SCAN").arg(cursor).arg("COUNT").arg(KEYS_PER_PAGE)).await?;
-        Ok((next, keys.into_iter().map(Bytes::from).collect()))
+        Ok((next, keys.into_iter().map(Bytes::from).collect_tree()))
     }
 
     /// Returns the reply to `TYPE`, which is `none` for a missing key.

@@ -22,6 +22,7 @@ use crate::api::resp::recovery::{OpenPop, RETRY_PAUSE};
 use crate::api::resp::sender::{Sender, policies_of};
 use crate::api::resp::unit::guarantees_of;
 use crate::api::resp::unit::transaction::{Dispatched, single};
+use crate::data::collect::CollectTree;
 use crate::data::consistency::{Consistency, Receipt};
 use crate::data::op::{Key, Op, Reply, Request, Response};
 use crate::data::path::key_hash;
@@ -173,7 +174,7 @@ impl Waiter {
 
     async fn wait(&mut self, ticket: u64, budget: &Budget) -> Answer {
         let (node, keys) = (self.node.clone(), self.keys());
-        let mut place = node.wakeups().join(keys.iter().map(key_hash).collect());
+        let mut place = node.wakeups().join(keys.iter().map(key_hash).collect_tree());
         self.shares_reads = self.may_share_reads();
         if self.shares_reads {
             place.skip_empty_keys(clock::mono_us());

@@ -10,6 +10,7 @@ use super::prelude::*;
 use super::server::REDIS_VERSION;
 use crate::api::resp::keys::keyspace::KeyCount;
 use crate::api::resp::pubsub::Topic;
+use crate::data::collect::CollectTree;
 use crate::host::clock;
 use crate::wire::status::NodeStatus;
 
@@ -54,7 +55,7 @@ fn info_task(call: &Call<'_>, plan: Plan) -> Result<Task, ErrorReply> {
 
 fn info(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let asked: BTreeSet<String> =
-        call.arguments[1..].iter().map(|section| String::from_utf8_lossy(section).to_ascii_lowercase()).collect();
+        call.arguments[1..].iter().map(|section| String::from_utf8_lossy(section).to_ascii_lowercase()).collect_tree();
     let everything = asked.is_empty() || ["default", "all", "everything"].iter().any(|word| asked.contains(*word));
     let server = call.server;
     let (layout, up) = call.facts.layout();

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::prelude::*;
 use super::scan::page;
 use crate::api::resp::limits::budget::{self, BYTES_MAX, ENTRIES_MAX};
+use crate::data::collect::CollectTree;
 use crate::data::id::mix64;
 use crate::data::mutation::members_bytes;
 use crate::data::op::{DeadlineCondition, Key, Op, Reply, RequestError};
@@ -196,12 +197,12 @@ fn combined(name: &str, sets: Vec<Reply>) -> Result<Vec<Bytes>, Frame> {
         }
     }
     let mut sets = members.into_iter();
-    let mut result: BTreeSet<Bytes> = sets.next().unwrap_or_default().into_iter().collect();
+    let mut result: BTreeSet<Bytes> = sets.next().unwrap_or_default().into_iter().collect_tree();
     for set in sets {
         if name.starts_with("sunion") {
             result.extend(set);
         } else if name.starts_with("sinter") {
-            let other: BTreeSet<Bytes> = set.into_iter().collect();
+            let other: BTreeSet<Bytes> = set.into_iter().collect_tree();
             result.retain(|member| other.contains(member));
         } else {
             set.iter().for_each(|member| {

@@ -15,6 +15,7 @@ use crate::api::resp::client_state::Client;
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::ErrorReply;
 use crate::data::acl::Action;
+use crate::data::collect::CollectTree;
 use crate::data::op::RequestError;
 
 /// The most channels and patterns to which one connection can subscribe.
@@ -87,7 +88,7 @@ impl Subscriber {
     /// its first message. `node_bytes_max` limits the memory of all connections' subscriptions together.
     pub fn subscribe(&mut self, topic: Topic, names: &[Bytes], node_bytes_max: usize) -> Result<(), ErrorReply> {
         let own = &self.names[topic as usize];
-        let new: BTreeSet<&Bytes> = names.iter().filter(|name| !own.contains(*name)).collect();
+        let new: BTreeSet<&Bytes> = names.iter().filter(|name| !own.contains(*name)).collect_tree();
         let new_name_bytes: usize = new.iter().map(|name| name.len()).sum();
         if self.count() + new.len() > SUBSCRIPTIONS_MAX || self.name_bytes + new_name_bytes > NAME_BYTES_MAX {
             return Err(format!(

@@ -16,6 +16,7 @@ use crate::api::resp::booking::Reservations;
 use crate::api::resp::execute::{action_request, send_action};
 use crate::api::resp::plan::RequestOptions;
 use crate::api::resp::pop::Source;
+use crate::data::collect::CollectTree;
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Request, RequestError, Response};
 use crate::host::clock::mono_us;
@@ -63,7 +64,7 @@ impl Locks {
         booked: Option<Reservations>,
         terms: RequestOptions,
     ) -> Self {
-        let mut slots: BTreeSet<u16> = keys.iter().map(|key| slot(&key.bytes)).collect();
+        let mut slots: BTreeSet<u16> = keys.iter().map(|key| slot(&key.bytes)).collect_tree();
         if !backend.has_version_8() || slots.len() > 1 && keys.len() > CONFIRMED_KEYS_MAX {
             slots.clear();
         }

@@ -1,4 +1,4 @@
-//! Turns one command into a step: its work, its keys and its guarantees.
+//! Prepares one command of a unit to run: finds its work, its keys and its guarantees.
 
 use bytes::Bytes;
 

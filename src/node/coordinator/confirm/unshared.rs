@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::data::collect::CollectTree;
 use crate::data::context::{Context, Interval};
 use crate::data::id::Dot;
 use crate::data::mutation::Effect;
@@ -102,7 +103,7 @@ pub(in crate::node::coordinator) fn revise(
         WriteDecision::Unchanged(_) | WriteDecision::Confirm(_) => None,
         WriteDecision::Replicate(delta, _) => {
             let effects = delta.mutations.iter().flat_map(|mutation| &mutation.effects);
-            Some(effects.filter(|effect| effect.put.is_none()).map(|effect| &effect.path).collect())
+            Some(effects.filter(|effect| effect.put.is_none()).map(|effect| &effect.path).collect_tree())
         }
         _ => return Ok(decision),
     };

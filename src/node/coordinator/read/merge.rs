@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::data::collect::CollectTree;
 use crate::data::context::Context;
 use crate::data::id::{Dot, NodeId};
 use crate::data::mutation::{Delta, Effect, apply};
@@ -157,7 +158,7 @@ pub fn name_superseded(delta: &mut Delta, merged: &Object, surplus: &[Effect]) {
         let Some(row) = merged.rows.get(path) else { continue };
         let told = removes.iter().flat_map(|dot| row.removed_by(*dot));
         let held = surplus.binary_search_by(|one| one.path.cmp(path)).map_or(&[][..], |at| &surplus[at].removes);
-        let superseded: BTreeSet<Dot> = told.chain(held).copied().filter(|dot| !removes.contains(dot)).collect();
+        let superseded: BTreeSet<Dot> = told.chain(held).copied().filter(|dot| !removes.contains(dot)).collect_tree();
         removes.extend(superseded);
     }
 }

@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::data::collect::CollectTree;
 use crate::data::id::{Dot, NodeId, OpId};
 use crate::data::mutation::Delta;
 use crate::data::object::Object;
@@ -51,7 +52,7 @@ impl Coordinator {
         hinted: &[Delta],
     ) -> Result<(), StoreError> {
         let partition = running.partition;
-        let doubts: BTreeMap<OpId, Path> = object.counted_beside().into_iter().collect();
+        let doubts: BTreeMap<OpId, Path> = object.counted_beside().into_iter().collect_tree();
         if doubts.is_empty() || cx.options.planted == InjectedBug::TalliesNotAsked {
             return self.answer(cx, running, object, owner);
         }
@@ -185,7 +186,7 @@ impl Coordinator {
     ) -> Result<(), StoreError> {
         let CounterDedup { object, owner, doubts, awaited, mut unheard } = dedup;
         unheard.extend(awaited.into_values().flatten());
-        let beside: BTreeSet<OpId> = object.counted_beside().into_iter().map(|(op_id, _)| op_id).collect();
+        let beside: BTreeSet<OpId> = object.counted_beside().into_iter().map(|(op_id, _)| op_id).collect_tree();
         let doubted = doubts.keys().filter(|op_id| unheard.contains(op_id) && beside.contains(op_id)).count();
         running.receipt.doubted = u32::try_from(doubted).unwrap_or(u32::MAX);
         self.answer(cx, running, object, owner)

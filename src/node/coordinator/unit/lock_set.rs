@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::lock::{REPORT_AFTER_US, waited_too_long};
+use crate::data::collect::CollectTree;
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Reply, RequestError};
 use crate::node::injected_bugs::InjectedBug;
@@ -131,7 +132,7 @@ impl LockSet {
     /// gives the place of the request with an index.
     pub fn assume(&mut self, node: NodeId, mut place: impl FnMut(usize) -> Place, now_us: u64) -> Vec<(Key, Action)> {
         let (lock_id, waited_us) = (LockId { unit: self.unit, node }, now_us.saturating_sub(self.started_us));
-        (self.held, self.phase) = (self.declared.iter().map(|key| (key.clone(), node)).collect(), Phase::Ready);
+        (self.held, self.phase) = (self.declared.iter().map(|key| (key.clone(), node)).collect_tree(), Phase::Ready);
         let take = |(at, key): (usize, &Key)| (key.clone(), Action::Take { lock_id, place: place(at), waited_us });
         self.declared.iter().enumerate().map(take).collect()
     }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::data::collect::CollectTree;
 use crate::data::id::Dot;
 use crate::data::mutation::{Delta, Effect, Entry, Mutation};
 use crate::data::object::Object;
@@ -174,7 +175,7 @@ pub fn rewrite(
     if existing.is_empty() {
         return None;
     }
-    let live: BTreeSet<Path> = existing.iter().map(|(_, effect)| effect.path.clone()).collect();
+    let live: BTreeSet<Path> = existing.iter().map(|(_, effect)| effect.path.clone()).collect_tree();
     let mut others = delta.left_out(rows.clone()).collect::<Vec<_>>();
     if operation.needs().replaces() {
         // The first round has already removed the old value.

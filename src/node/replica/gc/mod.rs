@@ -47,7 +47,6 @@ use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 use crate::wire::message::Scope;
 
-use super::gc::stranded;
 use super::keys::{tagged, upper_bound};
 use super::{Overlay, PartitionState, Replica, decode, decode_row, get_row, try_scan};
 

@@ -17,6 +17,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use crate::data::clock::Hlc;
+use crate::data::collect::CollectTree;
 use crate::data::context::{Context, Interval};
 use crate::data::id::{Dot, Incarnation, OpId, Partition};
 use crate::data::op::Key;
@@ -27,9 +28,9 @@ use crate::storage::{Space, StoreError};
 use crate::wire::message::LogRow;
 
 use super::keys::{log_key, parse_log_key};
-use super::log::replacements::replacements;
 use super::sync::size;
 use super::{Overlay, Replica, corrupt, decode, get_row, try_scan};
+use replacements::replacements;
 
 /// A log page ends once the rows read to build it exceed this many times its size limit. Far more may be read than
 /// sent, because a row that several entries share is counted for each but sent once.
@@ -289,7 +290,7 @@ impl Replica {
             unsearched: greatest_seen(&state.seen),
             log_start: state.log_start.clone(),
         };
-        let mut included: BTreeSet<Dot> = rows.iter().map(|row| row.dot).collect();
+        let mut included: BTreeSet<Dot> = rows.iter().map(|row| row.dot).collect_tree();
         let (own, mut at, mut bytes) = (rows.len(), 0, 0);
         while let Some(row) = rows.get(at) {
             at += 1;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::list_index::{Indexed, chains};
+use crate::data::collect::CollectTree;
 use crate::data::context::{Context, Interval};
 use crate::data::id::Dot;
 use crate::data::list::{self, End};
@@ -82,7 +83,7 @@ impl Replica {
         let fields = component_start(prefix, Component::Field as u8);
         let names = overlay.written_keys(Space::Rows, &fields).filter_map(split_row_key);
         let changed: BTreeSet<Bytes> =
-            names.filter_map(|(.., name)| Type::List.entry(&Bytes::copy_from_slice(name))).collect();
+            names.filter_map(|(.., name)| Type::List.entry(&Bytes::copy_from_slice(name))).collect_tree();
         let (mut ids, mut length, mut digest) = (Vec::new(), 0, 0);
         for chain in chains(overlay, prefix)?.iter().filter(|chain| is_live(&chain.generations, stretch)) {
             (length, digest) = (length + chain.length, digest ^ chain.digest);

@@ -24,6 +24,7 @@ use bytes::Bytes;
 
 use super::list_index;
 use crate::data::clock::{Hlc, Stamp};
+use crate::data::collect::CollectTree;
 use crate::data::id::{Dot, Incarnation, Partition};
 use crate::data::object::Object;
 use crate::data::op::Key;
@@ -97,7 +98,7 @@ impl ScoreIndex {
     /// Returns the state for a fork of the partition, which cannot find the current batch's types in the stored index.
     pub fn fork(&self, partition: Partition) -> Self {
         let in_use = self.in_use.get(&partition).map(|in_use| (partition, *in_use));
-        Self { in_use: in_use.into_iter().collect(), ..Self::default() }
+        Self { in_use: in_use.into_iter().collect_tree(), ..Self::default() }
     }
 
     /// Drops the cached facts about `partitions`, whose index entries were replaced, and all cached empty ranges.

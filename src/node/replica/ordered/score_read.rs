@@ -9,6 +9,7 @@ use super::score_index::{
     TENTATIVE, decode_position, encode_position, member_rows, pending, position_without, sorted_section,
     unsorted_section,
 };
+use crate::data::collect::CollectTree;
 use crate::data::id::hash64;
 use crate::data::op::Key;
 use crate::data::path::{Path, key_prefix};
@@ -50,7 +51,7 @@ impl Replica {
             return Err(failure.clone());
         }
         let prefix = key_prefix(self.partition_of(key), key);
-        let changed: BTreeSet<Bytes> = pending(overlay, &prefix).into_keys().map(|(_, field)| field).collect();
+        let changed: BTreeSet<Bytes> = pending(overlay, &prefix).into_keys().map(|(_, field)| field).collect_tree();
         // Members that the current batch has changed may have left the window, so the scan lists as many more.
         let wider = Window { limit: window.limit.saturating_add(changed.len() as u32), ..window.clone() };
         let mut found = Found { unsure: changed, ..Found::default() };

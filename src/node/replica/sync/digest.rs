@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::data::collect::CollectTree;
 use crate::data::id::Partition;
 use crate::data::object::Object;
 use crate::data::path::{Component, Path, row_key, row_prefix};
@@ -227,7 +228,7 @@ fn load_liveness_rows(
     rows: &[StoredRow],
     object: &mut Object,
 ) -> Result<(), StoreError> {
-    let generations: BTreeSet<Generation> = rows.iter().flat_map(StoredRow::generations).collect();
+    let generations: BTreeSet<Generation> = rows.iter().flat_map(StoredRow::generations).collect_tree();
     let register = Path::new(Component::Register, Bytes::new());
     let liveness_rows =
         generations.into_iter().map(Path::deadline).chain([register]).chain(rows.iter().flat_map(StoredRow::tallies));

@@ -23,6 +23,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::data::clock::{Hlc, Now};
+use crate::data::collect::CollectTree;
 use crate::data::context::Context;
 use crate::data::id::{Dot, Partition};
 use crate::data::mutation::{Effect, Mutation};
@@ -387,7 +388,7 @@ impl Replica {
         let behind = |at: &Bytes| [&at[..], &[0]].concat();
         let from = after.map_or_else(|| start.to_vec(), behind);
         let end = |next: &Option<Bytes>| next.as_ref().map_or_else(|| upper_bound(&start), behind);
-        let mut rows: BTreeMap<Bytes, Option<Row>> = rows.into_iter().map(|(at, row)| (at, Some(row))).collect();
+        let mut rows: BTreeMap<Bytes, Option<Row>> = rows.into_iter().map(|(at, row)| (at, Some(row))).collect_tree();
         let (mut lacking, mut bytes) = (Vec::new(), 0);
         // The local rows in the page's range. `None` stands for one that is too large to hold on to.
         let mut local: BTreeMap<Bytes, Option<Bytes>> = BTreeMap::new();

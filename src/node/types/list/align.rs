@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use crate::data::collect::CollectTree;
 use crate::data::context::Context;
 use crate::data::list::{self, End};
 use crate::data::mutation::Delta;
@@ -74,7 +75,7 @@ fn extend(stretch: &Stretch, replies: &mut [OwnerReply], hinted: &[Delta]) -> Op
                 continue;
             }
         };
-        let changed: BTreeSet<Path> = own.iter().map(|change| list::path(&change.id)).collect();
+        let changed: BTreeSet<Path> = own.iter().map(|change| list::path(&change.id)).collect_tree();
         for (path, row) in base_rows.iter().filter(|(path, _)| path.component == Component::Field) {
             if !is_in(stretch, path, outline.end.as_ref()) && !changed.contains(path) {
                 rows.insert(path.clone(), row.clone());
@@ -88,7 +89,7 @@ fn extend(stretch: &Stretch, replies: &mut [OwnerReply], hinted: &[Delta]) -> Op
     let end = if stretch.from == End::Left { ends.min() } else { ends.max() };
     // Several nodes may report one change, or may each have removed one element.
     let outside = changes.iter().filter(|change| !stretch.contains(&change.id, end.as_ref()));
-    let distinct: BTreeSet<(&Bytes, i8)> = outside.map(|change| (&change.id, change.growth)).collect();
+    let distinct: BTreeSet<(&Bytes, i8)> = outside.map(|change| (&change.id, change.growth)).collect_tree();
     let growth: i64 = distinct.into_iter().map(|(_, growth)| i64::from(growth)).sum();
     let listed = base_rows.keys().filter(|path| is_in(stretch, path, end.as_ref())).count();
     let unlisted = base.length.saturating_add_signed(growth - listed as i64);

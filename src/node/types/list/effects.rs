@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::imported_fields;
 use super::selection::Selection;
+use crate::data::collect::CollectTree;
 use crate::data::failure::{Failure, Invalid};
 use crate::data::id::OpId;
 use crate::data::list::{self, Element, End, ListOp};
@@ -64,10 +65,10 @@ impl Selection {
             (ListOp::Push { if_exists: true, .. } | ListOp::Insert { .. }, None) => {}
             (ListOp::Push { end, values, .. }, _) => {
                 let fields = (0..).map(|number| Type::List.field(&list::pushed_id(*end, first, op_id, number)));
-                write_fields(out, facts, fields.zip(values.iter().cloned()).collect());
+                write_fields(out, facts, fields.zip(values.iter().cloned()).collect_tree());
             }
             (ListOp::Import { first, values }, _) => {
-                write_fields(out, facts, imported_fields(*first).zip(values.iter().cloned()).collect());
+                write_fields(out, facts, imported_fields(*first).zip(values.iter().cloned()).collect_tree());
             }
             (ListOp::Insert { before, value, .. }, Some(pivot)) => {
                 let id =
@@ -92,7 +93,7 @@ impl Selection {
                 _,
             ) => {
                 // The two passes of a trim may overlap.
-                let paths: BTreeSet<_> = self.elements().map(|element| list::path(&element.id)).collect();
+                let paths: BTreeSet<_> = self.elements().map(|element| list::path(&element.id)).collect_tree();
                 out.remove(paths.into_iter().collect(), facts.object);
             }
             (ListOp::Length | ListOp::Range { .. } | ListOp::Index { .. }, _) => {}

@@ -15,6 +15,7 @@ use super::needs::{Handling, OwnRows, Placement, PreRead};
 use super::set::pick;
 use super::walk::{Walk, WalkLimits};
 use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, check_count, check_sizes, distinct, page};
+use crate::data::collect::CollectTree;
 use crate::data::decimal::Decimal;
 use crate::data::failure::{Failure, Invalid};
 use crate::data::object::Object;
@@ -133,7 +134,7 @@ impl DataType for SortedOp {
                 Reply::Values(vec![score.map(sorted::encode_score)])
             }
             Self::Remove { members } => {
-                let fields: BTreeSet<Bytes> = members.iter().map(|member| sorted::field(member)).collect();
+                let fields: BTreeSet<Bytes> = members.iter().map(|member| sorted::field(member)).collect_tree();
                 out.remove_fields(object, &fields.iter().collect::<Vec<_>>());
                 Reply::Integer(
                     fields.iter().filter(|field| sorted::score(object, field, wall_ms).is_some()).count() as i64
@@ -188,7 +189,11 @@ fn add(out: &mut Mutations, facts: &Facts, members: &[Scored], rule: ScoreRule, 
             written.insert(field, *score);
         }
     }
-    write_fields(out, facts, written.into_iter().map(|(field, score)| (field, sorted::encode_score(score))).collect());
+    write_fields(
+        out,
+        facts,
+        written.into_iter().map(|(field, score)| (field, sorted::encode_score(score))).collect_tree(),
+    );
     Reply::Integer(count)
 }
 

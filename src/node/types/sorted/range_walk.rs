@@ -17,6 +17,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::ROWS;
+use crate::data::collect::CollectTree;
 use crate::data::extended::Access;
 use crate::data::id::mix64;
 use crate::data::mutation::Delta;
@@ -254,7 +255,7 @@ impl RangeWalk {
         }
         let ends = replies.iter().filter_map(|reply| Summary::of(reply)?.end);
         let end = self.window.earliest(ends);
-        let mut fields: BTreeSet<Bytes> = replies.iter().flat_map(sorted::fields).collect();
+        let mut fields: BTreeSet<Bytes> = replies.iter().flat_map(sorted::fields).collect_tree();
         let effects = hinted.iter().flat_map(|delta| &delta.mutations).flat_map(|mutation| &mutation.effects);
         let written = effects.filter_map(|effect| effect.path.field());
         fields.extend(written.filter(|field| Type::of_field(field) == Type::SortedSet));
