@@ -84,6 +84,8 @@ impl ControlTasks {
 }
 
 #[cfg(test)]
+mod encoding_coverage;
+#[cfg(test)]
 mod encodings;
 #[cfg(test)]
 mod level_encodings;

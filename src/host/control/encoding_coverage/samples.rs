@@ -1,0 +1,319 @@
+//! Pins the messages of commit 91e5e12c that no other golden file has, and the released types that carry some of them.
+//!
+//! The numbers and texts within a sample differ, so that swapped fields change the bytes.
+
+use std::fmt::Debug;
+use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::path::Path;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::data::acl::password::Salt;
+use crate::data::acl::table::Table;
+use crate::data::acl::user::User;
+use crate::data::acl::{Denial, rules};
+use crate::data::choices::{Choice, Choices, Rule};
+use crate::data::clock::Hlc;
+use crate::data::consistency::{Level, Receipt};
+use crate::data::context::Context;
+use crate::data::failure::{Code, Failure, Feature, Invalid};
+use crate::data::hyperloglog::{Sketch, SketchOp};
+use crate::data::id::{Dot, Incarnation, Namespace, NodeId, Partition};
+use crate::data::list::{End, ListOp};
+use crate::data::op::{Condition, Key, Op, Reply, Request, RequestError, Response, ScanRequest};
+use crate::data::row::{Generation, Row, Sibling};
+use crate::data::sorted::{Position, Range, ScoreChange, ScoreRule, Selection, SortedOp};
+use crate::data::terms::{Proof, Terms};
+use crate::data::types::Type;
+use crate::ring::circle::Fallbacks;
+use crate::ring::policy::Policy;
+use crate::ring::record::tests::layout;
+use crate::ring::record::{Change, Command, CommandError, Phase, Record};
+use crate::wire::admin::{AdminReply, AdminRequest};
+use crate::wire::backup::{BackupReply, BackupSummary, JobStatus};
+use crate::wire::carriers::op::finish_delete;
+use crate::wire::carriers::scope::{Summary, Window};
+use crate::wire::carriers::stretch::{Outline, Stretch};
+use crate::wire::client::{ServerMessage, ServerMessageV7};
+use crate::wire::codec;
+use crate::wire::control::{Ballot, ControlBody, HandoverBody, RoundResult};
+use crate::wire::interest::{Announcement, Interest};
+use crate::wire::levels::{EarlyReply, LevelBody};
+use crate::wire::proxy::ProxyMessage;
+use crate::wire::relay::{Audience, Publication, Question, RelayMessage, Topic, WakeUp};
+use crate::wire::row_digests::{RowDigests, SyncPage};
+use crate::wire::unit::{Action, Claim, Envelope, LockId, Place};
+use crate::wire::users::{UsersMessage, UsersReply, UsersRequest};
+
+/// Returns a line `name hex` for each sample, and checks that the sample can be decoded again.
+fn pin<T>(name: &str, samples: impl IntoIterator<Item = T>) -> String
+where
+    T: Serialize + DeserializeOwned + PartialEq + Debug,
+{
+    let line = |sample: T| {
+        let bytes = codec::encode_v7(&sample);
+        assert_eq!(codec::decode_v7(&bytes, usize::MAX), Ok(sample));
+        format!("{name} {bytes:x}\n")
+    };
+    samples.into_iter().map(line).collect()
+}
+
+fn dot(counter: u64) -> Dot {
+    Dot { incarnation: Incarnation(21), counter }
+}
+
+fn context(counter: u64) -> Context {
+    Context::from_iter([dot(1), dot(counter), dot(counter + 1)])
+}
+
+fn response() -> Response {
+    Response { result: Ok(Reply::Integer(31)), receipt: Receipt::default() }
+}
+
+fn handovers() -> String {
+    let digests = RowDigests { after: "a".into(), last: Some("l".into()), buckets: vec![[1; 8]] };
+    let row = Row::Sibling(Sibling { dot: dot(2), life: Generation(3), payload: "v".into() });
+    let page = SyncPage {
+        seen: context(4),
+        dead: vec![dot(6)],
+        after: Some("a".into()),
+        rows: vec![("k".into(), row)],
+        next: Some("n".into()),
+        equal: vec![true, false],
+    };
+    let result = RoundResult { floor: Hlc(2), target: context(3), confirmed: context(5) };
+    let bodies = [
+        HandoverBody::CompareRows(Box::new(digests)),
+        HandoverBody::DifferingRows(Box::new(page)),
+        HandoverBody::RoundResult(Box::new(result)),
+    ];
+    pin("HandoverBody", bodies)
+}
+
+fn forwards() -> String {
+    let request = Request::new(Key::new("k"), Op::Get);
+    let vouched = LevelBody::VouchedForward { ticket: 7, request: Box::new(request.clone()), seen: context(8) };
+    let early = EarlyReply { ticket: 7, response: Box::new(response()), first: 8, last: dot(9) };
+    let terms = Box::new(Terms { max_age_ms: Some(8), ..Terms::default() });
+    let proxied = ProxyMessage::RequestWithFallback { request, deadline_ms: 7, terms, fallback: Level::Count(9) };
+    pin("LevelBody", [vouched, LevelBody::EarlyReply(early)]) + &pin("ProxyMessage", [proxied])
+}
+
+fn relayed() -> String {
+    let ask = |question| RelayMessage::Ask { ticket: 7, question };
+    let answer = |audience| RelayMessage::Answer { ticket: 7, audience };
+    let mut interest = Interest::default();
+    // This channel has a low group, which keeps the bit set short.
+    interest.add(Topic::Channel, b"bn");
+    interest.add(Topic::Pattern, b"p");
+    let messages = [
+        RelayMessage::Await(vec![2]),
+        RelayMessage::Wake(vec![2]),
+        ask(Question::Deliver(Publication { is_sharded: true, channel: "c".into(), payload: "p".into() })),
+        ask(Question::Receivers { is_sharded: false, channel: "c".into() }),
+        ask(Question::Subscribers { topic: Topic::Channel, channels: vec!["c".into()] }),
+        ask(Question::Names { topic: Topic::Pattern, pattern: None }),
+        ask(Question::Names { topic: Topic::Shard, pattern: Some("p".into()) }),
+        answer(Audience::Counts(vec![2])),
+        answer(Audience::Names(vec!["c".into()])),
+        answer(Audience::Refused("r".into())),
+        RelayMessage::WakeInTurn(vec![WakeUp { hash: 2, first: NodeId(3) }]),
+        RelayMessage::Interest { announcement: Announcement { process: 2, number: 3, interest }, asks: false },
+        RelayMessage::InterestKnown { process: 2, number: 3 },
+    ];
+    pin("RelayMessage", messages)
+}
+
+fn users() -> String {
+    let rules = ["on", ">p", "%R~r", "%W~w", "&c", "+@read", "+set", "-strlen"];
+    let rules = rules.map(|rule| rules::Rule::parse(rule.as_bytes()).unwrap());
+    let user = rules::apply(&User::default(), &rules, Salt::new("c", 2, "u")).unwrap();
+    let entries = vec![("u".to_owned(), Table::default().write(8, "u", user).into())];
+    let requests = [
+        UsersRequest::List { after: "u".into() },
+        UsersRequest::Set { name: "u".into(), rules: vec!["r".into()] },
+        UsersRequest::Delete { names: vec!["u".into()] },
+    ];
+    let replies = [
+        UsersReply::Page(vec![("u".into(), "r".into())]),
+        UsersReply::Changed { count: 2, warnings: vec!["w".into()] },
+        UsersReply::Refused("r".into()),
+        UsersReply::Unconfirmed("u".into()),
+    ];
+    pin("UsersMessage", [UsersMessage::EntriesV7 { ticket: Some(7), entries }])
+        + &pin("AdminRequest", requests.map(AdminRequest::Users))
+        + &pin("AdminReply", replies.map(AdminReply::Users))
+}
+
+fn records_and_policies() -> String {
+    let policy = Policy::new(Namespace(2), "p");
+    let plain = Record { origin: 1, epoch: 10, settled: 9, version: 8, ..Record::first(layout(1, &["a"])) };
+    let widening = Record {
+        change: Some(Change { phase: Phase::Drain, other: layout(1, &["b"]) }),
+        policies: [policy.clone()].into(),
+        salt: 11,
+        fallbacks: Fallbacks::Widening,
+        ..plain.clone()
+    };
+    let ballot = Ballot { round: 2, proposer: NodeId(3) };
+    let recover = ControlBody::Recover { ballot, lost: [NodeId(4)].into(), record: Some(Box::new(plain)) };
+    let commands = [
+        Command::SetFallbacks(Fallbacks::Circle),
+        Command::SetLevels(policy.clone(), Choices::default()),
+        Command::SetLevels(policy.clone(), Choices { max_age_ms: Choice::Off, ..Choices::default() }),
+    ];
+    let message = Box::new(ServerMessage::Response { ticket: 7, response: response() });
+    let reply =
+        ServerMessageV7::WithPolicy { message, proof: Proof::default(), policy: policy.with_rule(Rule::Serial) };
+    pin("ControlBody", [ControlBody::Record(Box::new(widening)), recover])
+        + &pin("AdminRequest", commands.map(AdminRequest::Run))
+        + &pin("AdminReply", [AdminReply::Refused(CommandError::BadPolicy("p".into()))])
+        + &pin("ServerMessageV7", [reply])
+}
+
+fn finished_backup() -> String {
+    let summary = BackupSummary {
+        id: "b".into(),
+        cluster: "c".into(),
+        series: "s".into(),
+        began_ms: 3,
+        duration_ms: 4,
+        members: 5,
+        missing: Vec::new(),
+        bytes: 6,
+        uploaded_bytes: 7,
+    };
+    let job =
+        JobStatus { id: "i".into(), activity: "a".into(), done_bytes: 1, total_bytes: 2, outcome: Some(Ok(summary)) };
+    pin("AdminReply", [AdminReply::Backup(BackupReply::Job(job))])
+}
+
+fn units() -> String {
+    let (lock_id, place) = (LockId { unit: 2, node: NodeId(3) }, Place { number: 4, is_first: true });
+    let actions = [
+        Action::Begin { unit: 2 },
+        Action::Run(lock_id),
+        Action::Renew(lock_id),
+        Action::End(lock_id),
+        Action::StoreScript { id: [1; 20], source: "s".into() },
+        Action::FetchScript { id: [1; 20] },
+        Action::FlushScripts,
+        Action::Lock { unit: 2, claim: Claim::Firm, waited_us: 5, wait_us: 6 },
+        Action::Blocked { lock_id, by: 5 },
+        Action::Visit { wait_us: 6 },
+        Action::Context { node: NodeId(3) },
+        Action::Changed { node: NodeId(3), since: "c".into() },
+        Action::LockAndConfirm { unit: 2, claim: Claim::Firm, waited_us: 5, wait_us: 6 },
+        Action::Step { lock_id, place, is_last: false, is_timed: true },
+        Action::Defer(lock_id),
+        Action::Settle { lock_id, writes: 5 },
+        Action::Prepare { unit: 2 },
+        Action::Take { lock_id, place, waited_us: 5 },
+    ];
+    let envelopes = actions.map(|action| Envelope { action, op: Op::Exists });
+    pin("Envelope", envelopes.clone()) + &pin("Op", envelopes.map(Envelope::into_op))
+}
+
+fn typed_operations() -> String {
+    let member = || Bytes::from("m");
+    let rule = |change| ScoreRule { presence: Condition::Always, change };
+    let select = |range| Selection { range, reverse: true, offset: 4, limit: Some(5) };
+    let sorted = [
+        SortedOp::Add { members: vec![(member(), 1.5)], rule: rule(ScoreChange::Any), counts_changes: true },
+        SortedOp::Increment { member: member(), by: 1.5, rule: rule(ScoreChange::Greater) },
+        SortedOp::Increment { member: member(), by: -1.5, rule: rule(ScoreChange::Less) },
+        SortedOp::Remove { members: vec![member()] },
+        SortedOp::RemoveRange { selection: select(Range::Rank(1, -2)), returns: false },
+        SortedOp::Scores { members: vec![member()] },
+        SortedOp::Range { selection: select(Range::Score(Included(1.5), Excluded(2.5))) },
+        SortedOp::Range { selection: select(Range::Name(Included("a".into()), Excluded("b".into()))) },
+        SortedOp::Count { range: Range::Score(Unbounded, Included(2.5)) },
+        SortedOp::Count { range: Range::Name(Excluded("a".into()), Unbounded) },
+        SortedOp::Rank { member: member(), reverse: true },
+        SortedOp::Page { from: 2, limit: 3 },
+        SortedOp::Pick { count: 2, seed: 3 },
+    ];
+    let sketches = [SketchOp::Merge(Sketch::of(["e"])), SketchOp::Count, SketchOp::Registers];
+    let lists = [
+        ListOp::QuickRemove { count: -2, value: "v".into() },
+        ListOp::RemoveEqual { ids: vec!["i".into()], value: "v".into() },
+    ];
+    pin("SortedOp", sorted.clone())
+        + &pin("Op", sorted.map(SortedOp::into_op))
+        + &pin("SketchOp", sketches.clone())
+        + &pin("Op", sketches.map(SketchOp::into_op))
+        + &pin("ListOp", lists)
+        + &pin("Op", [finish_delete()])
+}
+
+fn carried_reads() -> String {
+    use Type::{Flag, Hash, HyperLogLog, List, Set, Siblings, SortedSet};
+    let at = |order| Some(Position { order, member: "m".into() });
+    let (range, expired) = (Range::Rank(1, -2), vec![Generation(6)]);
+    let window = Window { range, reverse: true, after: at(4), before: at(5), expired, limit: 7, counts_only: false };
+    let summary = Summary { count: 2, names: 3, end: at(4) };
+    let stretch =
+        Stretch { from: End::Left, after: None, limit: 2, counts_only: true, expired: Vec::new(), since: None };
+    let outline = Outline { length: 2, digest: 3, count: 4, end: None, changes: None };
+    let scan = || ScanRequest { partition: Partition(2), after: Some(3), limit: 4, timeout_us: 5, majority: true };
+    let types = vec![Type::String, Set, Hash, SortedSet, HyperLogLog, Siblings, Flag, List];
+    pin("Scope", [window.scope(), stretch.scope()])
+        + &pin("PathAndRow", [summary.row(), outline.row()])
+        + &pin("Window", [window])
+        + &pin("Summary", [summary])
+        + &pin("ScanRequest", [scan().in_namespace(Namespace(6)), scan().in_every_namespace()])
+        + &pin("Reply", [Type::reply(types, false)])
+}
+
+fn failures() -> String {
+    let codes = [
+        Code::Command,
+        Code::WrongType,
+        Code::Denied,
+        Code::CrossSlot,
+        Code::Overloaded,
+        Code::StoreFailed,
+        Code::ClockAhead,
+        Code::Disconnected,
+        Code::Stopping,
+        Code::OutOfService,
+        Code::BadSession,
+        Code::Incomplete,
+    ];
+    // The receiver recognizes these causes by their texts.
+    let features = [Feature::Namespaces, Feature::NewTypes, Feature::Transactions, Feature::Lists];
+    let mistakes = [
+        Invalid::Namespace,
+        Invalid::ReservedField,
+        Invalid::Malformed,
+        Invalid::MemberTooLarge { size: 3, limit: 2 },
+        Invalid::NanScore,
+        Invalid::NoSuchKey,
+        Invalid::IndexOutOfRange,
+        Invalid::NoPlace,
+        Invalid::IdReused,
+    ];
+    let denied = Failure::Denied(Denial::Forbidden("r".into()));
+    let causes = features.map(Failure::NotFinalized).into_iter().chain(mistakes.map(Failure::Invalid)).chain([denied]);
+    pin("Code", codes) + &pin("RequestError", causes.map(RequestError::from))
+}
+
+#[test]
+fn the_samples_of_version_8_keep_their_encodings() {
+    let groups = [
+        handovers(),
+        forwards(),
+        relayed(),
+        users(),
+        records_and_policies(),
+        finished_backup(),
+        units(),
+        typed_operations(),
+        carried_reads(),
+        failures(),
+    ];
+    let (actual, golden) = (groups.concat(), super::read(Path::new("tests/compat/version-8/messages.txt")));
+    assert!(actual == golden, "an encoding has changed; this build writes:\n{actual}");
+}
