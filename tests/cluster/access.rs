@@ -4,15 +4,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidewater::admin::certificates;
+use tidewater::ClientError;
 use tidewater::api::resp::commands::{self, ADMIN, Command, READ, WRITE};
 use tidewater::data::decimal::Decimal;
 use tidewater::data::id::Partition;
 use tidewater::data::op::{Condition, DeadlineCondition, Op, RequestError, SetExpiry};
 use tidewater::wire::fault::FaultOrder;
-use tidewater::{Client, ClientError, ClientOptions};
 
-use crate::harness::{Cluster, LATEST_VERSION, Resp, WAIT_MAX, until, within};
+use crate::common::{Cluster, Resp, WAIT_MAX, run_test, until};
 
 const LONGEST: Duration = Duration::from_secs(240);
 
@@ -23,18 +22,13 @@ const OPEN_COMMANDS: &str = "asking auth command discard echo exec hello multi p
 
 /// Starts a finalized cluster in which `default` has the password `root`.
 async fn start(nodes: u16) -> Cluster {
-    let mut cluster = Cluster::make(nodes).await;
-    for number in 1..=nodes {
-        cluster.edit_settings(number, "[resp]\n", "[resp]\npasswords = [\"root\"]\n");
-        cluster.edit_settings(number, "[layout]\n", "[layout]\npartitions = 16\n");
-    }
-    cluster.start_as_upgraded().await;
+    let cluster = Cluster::make(nodes).await.with("resp", "passwords = ['root']").with("layout", "partitions = 16");
+    let cluster = cluster.unfinalized().started().await;
     cluster.until_all_see_each_other().await;
     let refusal = login(&cluster, 1, "default root").await.line("ACL SETUSER early on").await;
     assert!(refusal.starts_with("-ERR") && refusal.contains("tidewater upgrade finalize"), "{refusal}");
     cluster.operate("tls issue --dir data/tls --name admin --role admin --force").await.expect(0);
-    cluster.operate("upgrade finalize --yes").await.expect(0);
-    until("n1 is finalized", WAIT_MAX, async || cluster.metric(1, "cluster_version").await == LATEST_VERSION).await;
+    cluster.finalize().await;
     cluster
 }
 
@@ -62,17 +56,7 @@ async fn user(cluster: &Cluster, name: &str, rights: &str) -> Resp {
 
 /// Sends a command, and returns all strings and numbers of its reply, separated by spaces.
 async fn flat(resp: &mut Resp, line: &str) -> String {
-    let (mut next, mut left, mut words) = (resp.line(line).await, 0, Vec::new());
-    loop {
-        match next.strip_prefix('*').and_then(|count| count.parse::<usize>().ok()) {
-            Some(count) => left += count,
-            None => words.push(next),
-        }
-        if left == 0 {
-            return words.join(" ");
-        }
-        (next, left) = (resp.reply().await, left - 1);
-    }
+    resp.flat(line).await.join(" ")
 }
 
 async fn assert_refused(resp: &mut Resp, line: &str) {
@@ -85,26 +69,15 @@ fn shortest_call(command: &Command) -> String {
     format!("{}{}", command.name, " 1".repeat(command.arity.unsigned_abs() as usize - 1))
 }
 
-/// Issues a certificate for `user` into a folder of that name.
-async fn issue(cluster: &Cluster, user: &str, role: &str) {
-    let line = format!("tls issue --dir data/tls --out {user} --name client --role {role} --user {user}");
-    cluster.operate(&line).await.expect(0);
-}
-
-async fn connect(cluster: &Cluster, user: &str) -> Result<Client, ClientError> {
-    let identity = certificates::identity(&cluster.path().join(user)).expect("it was issued");
-    Client::connect(ClientOptions::new(cluster.local.addresses(), identity)).await
-}
-
 #[track_caller]
 fn assert_denied<T: std::fmt::Debug>(result: Result<T, ClientError>, what: &str) {
     let is_denied = result.as_ref().is_err_and(|error| error.refusal().is_some_and(RequestError::is_denied));
     assert!(is_denied, "{what}: {result:?}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_resp_command_is_refused_without_its_right() {
-    within(LONGEST, async {
+#[test]
+fn every_resp_command_is_refused_without_its_right() {
+    run_test(LONGEST, async {
         let cluster = start(1).await;
         let mut nobody = user(&cluster, "nobody", "~* &*").await;
         let mut outsider = user(&cluster, "outsider", "+@all -@admin ~own:* &own:*").await;
@@ -157,13 +130,12 @@ async fn every_resp_command_is_refused_without_its_right() {
         }
         assert_eq!(flat(&mut reader, "DBSIZE").await, ":0", "no refused command has written");
         assert_eq!(nobody.line("ACL WHOAMI").await, "nobody");
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn client_kill_closes_the_matching_connections() {
-    within(LONGEST, async {
+#[test]
+fn client_kill_closes_the_matching_connections() {
+    run_test(LONGEST, async {
         let cluster = start(1).await;
         let mut idle = user(&cluster, "ada", "&* +@pubsub").await;
         let (mut root, mut subscriber) = (login(&cluster, 1, "default root").await, login(&cluster, 1, "ada pw").await);
@@ -184,18 +156,15 @@ async fn client_kill_closes_the_matching_connections() {
         let own = format!("CLIENT KILL ID {}", &root.line("CLIENT ID").await[1..]);
         assert_eq!(root.line(&own).await, ":0");
         assert_eq!([root.line(&format!("{own} SKIPME no")).await, root.reply().await], [":1", "(end)"]);
-        until("the kill is audited", WAIT_MAX, async || cluster.log(1).contains("\"client kill\" detail=\"ada@")).await;
-    })
-    .await;
+        cluster.until_logged(1, "\"client kill\" detail=\"ada@").await;
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_that_return_no_value_need_either_right_to_the_key() {
     let cluster = start(1).await;
     let mut producer = user(&cluster, "producer", "+@read +@write %W~in:*").await;
-    for line in ["RPUSH in:l a b", "SET in:v abc", "SADD in:s a", "HSET in:h f abcd"] {
-        assert!(!producer.line(line).await.starts_with('-'), "{line}");
-    }
+    producer.run_all(&["RPUSH in:l a b", "SET in:v abc", "SADD in:s a", "HSET in:h f abcd"]).await;
     let mut writer = user(&cluster, "writer", "+@write ~*").await;
     for (line, expected) in [
         ("LLEN in:l", ":2"),
@@ -231,14 +200,12 @@ async fn commands_that_return_no_value_need_either_right_to_the_key() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn key_patterns_cover_sources_returned_values_scans_and_units() {
-    within(LONGEST, async {
+#[test]
+fn key_patterns_cover_sources_returned_values_scans_and_units() {
+    run_test(LONGEST, async {
         let cluster = start(1).await;
         let mut root = login(&cluster, 1, "default root").await;
-        for line in ["MSET own:a 1 shared:a 2 inbox:a 3 secret:a 4", "SADD shared:s x", "SADD secret:s y"] {
-            assert!(!root.line(line).await.starts_with('-'), "{line}");
-        }
+        root.run_all(&["MSET own:a 1 shared:a 2 inbox:a 3 secret:a 4", "SADD shared:s x", "SADD secret:s y"]).await;
         let mut app = user(&cluster, "app", "+@read +@write ~own:* %R~shared:* %W~inbox:*").await;
         for line in [
             "MGET own:a secret:a",
@@ -304,8 +271,7 @@ async fn key_patterns_cover_sources_returned_values_scans_and_units() {
         set_user(&cluster, "listener resetchannels &b").await;
         root.line("PUBLISH a hidden").await;
         assert_eq!(listener.reply().await, "(end)");
-    })
-    .await;
+    });
 }
 
 /// Returns one of each released operation.
@@ -349,15 +315,15 @@ fn every_op() -> Vec<Op> {
     ]
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_quic_message_is_refused_without_its_right() {
-    within(LONGEST, async {
+#[test]
+fn every_quic_message_is_refused_without_its_right() {
+    run_test(LONGEST, async {
         let cluster = start(1).await;
         set_user(&cluster, "nobody on ~*").await;
         set_user(&cluster, "app on +@read +@write ~own:* %R~shared:* %W~inbox:*").await;
         set_user(&cluster, "monitor on +@monitor").await;
         for (user, role) in [("nobody", "admin"), ("app", "client"), ("monitor", "client"), ("missing", "client")] {
-            issue(&cluster, user, role).await;
+            cluster.issue(user, role).await;
         }
         // A renewal without --user keeps the user.
         cluster.operate("tls issue --dir data/tls --out app --name client --role client --force").await.expect(0);
@@ -368,7 +334,7 @@ async fn every_quic_message_is_refused_without_its_right() {
         let n1 = legacy.member("n1").expect("a member").id;
         legacy.scrub(n1).await.expect("and may start a scrub");
 
-        let (nobody, app) = (connect(&cluster, "nobody").await.unwrap(), connect(&cluster, "app").await.unwrap());
+        let (nobody, app) = (cluster.connect_as("nobody").await.unwrap(), cluster.connect_as("app").await.unwrap());
         for op in every_op() {
             let what = format!("{op:?}");
             assert_denied(nobody.request("own:a", op.clone()).await, &what);
@@ -395,17 +361,16 @@ async fn every_quic_message_is_refused_without_its_right() {
         cluster.operate("status --tls-dir monitor").await.expect(0);
         cluster.operate("export --tls-dir monitor").await.expect(1);
 
-        assert!(connect(&cluster, "missing").await.is_err_and(|error| error.to_string().contains("NOPERM")));
+        assert!(cluster.connect_as("missing").await.is_err_and(|error| error.to_string().contains("NOPERM")));
         app.set("own:a", "2").await.expect("the key is its own");
         assert_eq!(login(&cluster, 1, "default root").await.line("ACL DELUSER app").await, ":1");
         assert_denied(app.get("own:a").await, "an open link of a deleted user");
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changes_reach_every_node_and_survive_restarts_and_wipes() {
-    within(LONGEST, async {
+#[test]
+fn changes_reach_every_node_and_survive_restarts_and_wipes() {
+    run_test(LONGEST, async {
         let mut cluster = start(3).await;
         set_user(&cluster, "ada on >first ~* +@all").await;
         set_user(&cluster, "bob on >pw ~* +@read").await;
@@ -424,8 +389,7 @@ async fn changes_reach_every_node_and_survive_restarts_and_wipes() {
         assert_eq!(ada.line("ACL SETUSER ada <first >second").await, "+OK");
         assert_eq!(ada.line("ACL SETUSER default off").await, "+OK");
         until("n3 is pending", WAIT_MAX, async || flat(&mut ada, "ACL PENDING").await == "n3").await;
-        until("n2 warns", WAIT_MAX, async || cluster.log(2).contains("revocation for default has not reached n3"))
-            .await;
+        cluster.until_logged(2, "revocation for default has not reached n3").await;
         assert!(!cluster.log(2).contains("last administrator"));
         cluster.restart(3).await;
         until("n3 has caught up", WAIT_MAX, async || flat(&mut ada, "ACL PENDING").await.is_empty()).await;
@@ -472,13 +436,12 @@ async fn changes_reach_every_node_and_survive_restarts_and_wipes() {
         cluster.edit_settings(1, "[resp]\n", "[acl]\nrestore_default = true\n[resp]\n");
         cluster.restart(1).await;
         assert_eq!(flat(&mut login(&cluster, 1, "default root").await, "ACL USERS").await, "ada bob default");
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_joining_node_enforces_the_users() {
-    within(LONGEST, async {
+#[test]
+fn a_joining_node_enforces_the_users() {
+    run_test(LONGEST, async {
         let mut cluster = Cluster::start_resizable(1, false).await;
         cluster.operate("tls issue --dir data/tls --name admin --role admin --force").await.expect(0);
         cluster.operate("upgrade finalize --yes").await.expect(0);
@@ -488,13 +451,12 @@ async fn a_joining_node_enforces_the_users() {
         cluster.start_joiner().await;
         until("n2 has the users", WAIT_MAX, async || try_login(&cluster, 2, "ada pw").await == "+OK").await;
         assert!(cluster.resp(2).await.line("GET a").await.starts_with("-NOAUTH"));
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn failures_and_administrative_actions_are_logged_without_secrets() {
-    within(LONGEST, async {
+#[test]
+fn failures_and_administrative_actions_are_logged_without_secrets() {
+    run_test(LONGEST, async {
         let cluster = start(1).await;
         let mut root = login(&cluster, 1, "default root").await;
         assert_eq!(root.line("ACL SETUSER ada on >hunter2 ~app:* %R~shared:* +@read").await, "+OK");
@@ -544,13 +506,12 @@ async fn failures_and_administrative_actions_are_logged_without_secrets() {
         assert!(!audit.contains("acl warning"), "{audit}");
         assert_eq!(root.line("ACL SETUSER default -@admin").await, "+OK");
         until("the node warns", WAIT_MAX, async || read().contains("the last administrator is gone")).await;
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn rules_for_single_commands_apply_on_every_node_and_survive_a_restart() {
-    within(LONGEST, async {
+#[test]
+fn rules_for_single_commands_apply_on_every_node_and_survive_a_restart() {
+    run_test(LONGEST, async {
         let mut cluster = start(2).await;
         let mut narrow =
             user(&cluster, "narrow", "~own:* &news +set +get +rename +keys +eval +subscribe +config|get").await;
@@ -585,21 +546,20 @@ async fn rules_for_single_commands_apply_on_every_node_and_survive_a_restart() {
         assert_refused(&mut wide, "DEL own:b").await;
 
         for name in ["narrow", "wide"] {
-            issue(&cluster, name, "client").await;
-            let client = connect(&cluster, name).await.expect("connected").within(WAIT_MAX);
+            cluster.issue(name, "client").await;
+            let client = cluster.connect_as(name).await.expect("connected").within(WAIT_MAX);
             assert_denied(client.delete("own:b").await, name);
             assert_denied(client.add_to_sorted_set("own:z", [("a", 1.0)]).await, name);
             assert_denied(client.request("own:h", Op::HashPageRemove { from: 0, limit: 1 }).await, name);
             assert_denied(client.explain(client.layout().0.members[0].id, "own:b").await, name);
             assert_eq!(client.get("own:b").await.expect("allowed").value, Some("1".into()));
         }
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_command_line_manages_users_with_an_admin_certificate() {
-    within(LONGEST, async {
+#[test]
+fn the_command_line_manages_users_with_an_admin_certificate() {
+    run_test(LONGEST, async {
         let mut cluster = start(3).await;
         for wrong in ["a:b on", "ada hunter2", "ada on --output json", "--password-stdin ada on"] {
             assert!(!cluster.operate(&format!("user set {wrong}")).await.expect(2).err.contains("hunter2"));
@@ -615,7 +575,7 @@ async fn the_command_line_manages_users_with_an_admin_certificate() {
                 .expect(0);
         }
         assert_eq!(cluster.operate("user list --output json").await.expect(0).json()["users"][3]["name"], "default");
-        issue(&cluster, "ada", "admin").await;
+        cluster.issue("ada", "admin").await;
         cluster.operate("user show bob --tls-dir ada").await.expect(0);
         assert!(cluster.operate("user set --tls-dir ada ada +@all").await.expect(1).err.contains("NOPERM"));
 
@@ -624,6 +584,5 @@ async fn the_command_line_manages_users_with_an_admin_certificate() {
         assert!(try_login(&cluster, 2, "bob pw").await.starts_with("-WRONGPASS"));
         cluster.kill(2).await;
         assert!(cluster.operate("user set ada off").await.expect(3).err.contains("only 1 of 3 members"));
-    })
-    .await;
+    });
 }

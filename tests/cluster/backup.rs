@@ -5,9 +5,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tidewater::Client;
@@ -15,12 +13,10 @@ use tidewater::client::{TermsError, WithProof};
 use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::list::End;
 use tidewater::devcluster::process::Signal;
-use tidewater::devcluster::{ClusterSpec, LocalCluster};
-use tokio::task::JoinSet;
 
 use crate::bad_input::SmallDisk;
-use crate::harness::{
-    Cluster, LATEST_VERSION, PROGRAM, WAIT_MAX, command, free_ports, http_get, output_of, until, within,
+use crate::common::{
+    Cluster, Dev, Load, WAIT_MAX, Workload, command, free_ports, output_of, run_test, told, until, within,
 };
 
 const LONGEST: Duration = Duration::from_secs(400);
@@ -29,27 +25,22 @@ const DIRECTORY: &str = "target = \"../backups\"\n";
 /// A rate at which a backup of [`fill`]'s data takes several seconds.
 const SLOW: &str = "target = \"../backups\"\nrate = \"64KiB\"\n";
 const AGE: &str = "backup_last_success_age_seconds";
-const CLIENTS: usize = 3;
+const CLIENTS: u32 = 3;
+/// The rounds of each client before and after a backup. Each round leaves at least one key.
+const ROUNDS: u64 = 11;
 const EXPIRES_MS: u64 = 4_000_000_000_000;
 
 /// Starts a cluster of version 5 with 16 partitions and these `[backup]` settings.
 async fn start_unfinalized(nodes: u16, backup: &str) -> Cluster {
-    let mut cluster = Cluster::make(nodes).await;
-    for number in 1..=nodes {
-        cluster.edit_settings(number, "[layout]\n", "[layout]\npartitions = 16\n");
-        cluster.edit_settings(number, DIRECTORY, backup);
-    }
-    cluster.start_as_upgraded().await;
+    let mut cluster = Cluster::make(nodes).await.with("layout", "partitions = 16").unfinalized();
+    (1..=nodes).for_each(|number| cluster.edit_settings(number, DIRECTORY, backup));
+    cluster.start_all().await;
     cluster.until_all_see_each_other().await;
     cluster
 }
 
 async fn finalize(cluster: &Cluster) {
-    cluster.operate("upgrade finalize --yes").await.expect(0);
-    for node in cluster.local.nodes() {
-        until("finalized", WAIT_MAX, async || cluster.metric(node.number, "cluster_version").await == LATEST_VERSION)
-            .await;
-    }
+    cluster.finalize().await;
     cluster.until_in_sync(&cluster.client().await).await;
 }
 
@@ -64,7 +55,7 @@ async fn patient_client(cluster: &Cluster) -> Client {
 }
 
 /// Returns bytes that do not compress.
-fn noise(mut state: u64, bytes: usize) -> Vec<u8> {
+pub fn noise(mut state: u64, bytes: usize) -> Vec<u8> {
     let next = |_| {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (state >> 56) as u8
@@ -128,8 +119,7 @@ async fn until_uploading(cluster: &Cluster, number: u16) {
 /// Kills the nodes that are running, and deletes every data directory.
 async fn destroy(cluster: &mut Cluster) {
     for number in 1..=cluster.local.nodes().len() as u16 {
-        cluster.kill(number).await;
-        fs::remove_dir_all(&cluster.node(number).store).expect("removed");
+        cluster.destroy(number).await;
     }
 }
 
@@ -145,67 +135,6 @@ async fn restore(cluster: &mut Cluster) -> Client {
     let client = patient_client(cluster).await;
     cluster.until_in_sync(&client).await;
     client.with(Consistency { read: Level::All, ..Consistency::default() })
-}
-
-/// Clients that work in numbered rounds, so that the rounds before a point in time determine what a backup must hold.
-#[derive(Default)]
-struct Load {
-    stop: AtomicBool,
-    /// The number of rounds that each client has finished.
-    rounds: [AtomicU64; CLIENTS],
-}
-
-impl Load {
-    /// In each round, a client writes a key, increments its counter and adds to its set. In odd rounds it also deletes
-    /// the key and the member of the previous round.
-    async fn run(self: Arc<Self>, client: Client, number: usize) {
-        let set = format!("set:{number}");
-        for round in (0_u64..).take_while(|_| !self.stop.load(Ordering::SeqCst)) {
-            client.set(format!("key:{number}:{round}"), round.to_string()).await.expect("set");
-            client.increment(format!("counter:{number}"), 1).await.expect("incremented");
-            client.add_to_set(&set, [round.to_string()]).await.expect("added");
-            if round % 2 == 1 {
-                client.delete(format!("key:{number}:{}", round - 1)).await.expect("deleted");
-                client.remove_from_set(&set, [(round - 1).to_string()]).await.expect("removed");
-            }
-            self.rounds[number].store(round + 1, Ordering::SeqCst);
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    }
-
-    fn rounds(&self) -> [u64; CLIENTS] {
-        self.rounds.each_ref().map(|rounds| rounds.load(Ordering::SeqCst))
-    }
-
-    async fn goes_on(&self) {
-        let before = self.rounds();
-        let has_advanced = async || self.rounds().iter().zip(before).all(|(now, before)| *now > before + 10);
-        until("the clients finish more rounds", WAIT_MAX * 3, has_advanced).await;
-    }
-}
-
-/// Checks one client's keys after a restore. It had finished `began` rounds when the backup began, `ended` when the
-/// backup ended, and `all` when the cluster was destroyed.
-async fn audit(client: &Client, number: usize, [began, ended, all]: [u64; 3]) {
-    let members = client.set_members(format!("set:{number}")).await.expect("read").value;
-    let members: BTreeSet<&[u8]> = members.iter().map(|member| &member[..]).collect();
-    for round in 0..all {
-        let expected = match round {
-            _ if round > ended => false,
-            _ if round % 2 == 1 && round < began => true,
-            _ if round + 1 < began => false,
-            _ => continue,
-        };
-        let (text, key) = (round.to_string(), format!("key:{number}:{round}"));
-        let value = client.get(&key).await.expect("read").value;
-        assert_eq!(value.as_deref(), expected.then_some(text.as_bytes()), "{key}, backed up in {began}..{ended}");
-        assert_eq!(members.contains(text.as_bytes()), expected, "member {round}, backed up in {began}..{ended}");
-    }
-    // A reused dot would make the owners drop this increment, or disagree.
-    let counter = format!("counter:{number}");
-    let count = client.increment(&counter, 1_000_000).await.expect("incremented").value - 1_000_000;
-    assert!((began..=ended + 1).contains(&(count as u64)), "the count is {count}, backed up in {began}..{ended}");
-    assert_eq!(client.increment(&counter, -1_000_000).await.expect("decremented").value, count);
 }
 
 async fn survives_the_loss_of_every_node(settings: &str) -> Cluster {
@@ -226,26 +155,29 @@ async fn survives_the_loss_of_every_node(settings: &str) -> Cluster {
     }
     assert_eq!(cluster.resp(1).await.line("ACL SETUSER ada on >lovelace ~* +@read").await, "+OK");
 
-    let (load, mut clients) = (Arc::new(Load::default()), JoinSet::new());
-    for number in 0..CLIENTS {
-        clients.spawn(load.clone().run(patient_client(&cluster).await, number));
-    }
-    load.goes_on().await;
-    let began = load.rounds();
+    let (timeout, deletes) = (Some(WAIT_MAX), Some(Consistency::default()));
+    let load = Load::start(&cluster, Workload { clients: CLIENTS, timeout, deletes, ..Workload::default() }).await;
+    load.clients.until_served(ROUNDS).await;
+    let began = Instant::now();
     let backup = create(&cluster).await;
-    let ended = load.rounds();
+    let taken = began..Instant::now();
     assert_eq!((&backup["state"], &backup["nodes"]), (&"complete".into(), &4.into()), "{backup}");
-    load.goes_on().await;
-    load.stop.store(true, Ordering::SeqCst);
-    clients.join_all().await;
+    load.clients.until_served(ROUNDS).await;
+    let ledger = load.stop().await;
+    ledger.assert_no_errors();
 
     destroy(&mut cluster).await;
     let drill =
         cluster.operate("backup verify --restore --config data/n1/node.toml --output json").await.expect(0).json();
-    assert!(drill["restore"]["keys"].as_u64() > Some(began.iter().sum::<u64>() / 2), "{drill}");
+    assert!(drill["restore"]["keys"].as_u64() > Some(ROUNDS * u64::from(CLIENTS)), "{drill}");
     let client = restore(&mut cluster).await;
-    for number in 0..CLIENTS {
-        audit(&client, number, [began[number], ended[number], load.rounds()[number]]).await;
+    ledger.audit_snapshot(&client, taken).await;
+    for counter in (0..CLIENTS).map(|number| format!("counter:{number}")) {
+        let audited = client.get(&counter).await.expect("read").value;
+        // A reused dot would make the owners drop this increment, or disagree.
+        let count = client.increment(&counter, 1_000_000).await.expect("incremented").value - 1_000_000;
+        assert_eq!(audited, Some(count.to_string().into()));
+        assert_eq!(client.increment(&counter, -1_000_000).await.expect("decremented").value, count);
     }
     assert!(client.get("{large}2").await.expect("read").value.is_some_and(|value| value == large));
     assert_eq!(client.deadline("lease").await.expect("read").value, Some(Some(EXPIRES_MS)));
@@ -267,9 +199,9 @@ async fn survives_the_loss_of_every_node(settings: &str) -> Cluster {
     cluster
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_directory_backup_survives_the_loss_of_every_node() {
-    within(LONGEST, async { drop(survives_the_loss_of_every_node(DIRECTORY).await) }).await;
+#[test]
+fn a_directory_backup_survives_the_loss_of_every_node() {
+    run_test(LONGEST, async { drop(survives_the_loss_of_every_node(DIRECTORY).await) });
 }
 
 /// Returns the settings for the loopback server that `tests/backup/with-s3.sh` has started.
@@ -294,7 +226,7 @@ async fn fails_without_showing_credentials(settings: &str, expected: &str) {
     let failed = cluster.operate("backup create").await.expect(1);
     assert!(failed.err.contains("in the backup target s3://tidewater/") && failed.err.contains(expected), "{failed:?}");
     let checked = cluster.operate("node --config data/n1/node.toml --check").await.expect(0);
-    let (_, status) = http_get(&cluster.node(1).http, "/status").await.expect("it answers");
+    let (_, status) = cluster.page(1, "/status").await;
     for text in [failed.err, checked.out, status, cluster.log(1)] {
         assert!(!text.contains("hush"), "{text}");
     }
@@ -306,8 +238,8 @@ async fn wrong_s3_credentials_are_reported_and_not_shown() {
     within(LONGEST, fails_without_showing_credentials(&s3_settings("refused", "hush-id", "hush-secret"), "403")).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_unreachable_s3_server_is_reported() {
+#[test]
+fn an_unreachable_s3_server_is_reported() {
     // The socket is bound but does not listen, so it refuses connections and no other process can take its port.
     let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
     socket.bind(([127, 0, 0, 1], 0).into()).expect("bound");
@@ -316,7 +248,7 @@ async fn an_unreachable_s3_server_is_reported() {
          s3 = {{ endpoint = \"https://{}\", access_key_id = \"hush-id\", secret_access_key = \"hush-secret\" }}\n",
         socket.local_addr().expect("an address")
     );
-    within(LONGEST, fails_without_showing_credentials(&settings, "Connection refused")).await;
+    run_test(LONGEST, fails_without_showing_credentials(&settings, "Connection refused"));
 }
 
 #[tokio::test]
@@ -329,14 +261,13 @@ async fn only_https_needs_the_certificate_authorities_of_the_system() {
         list.env("AWS_ENDPOINT_URL_S3", format!("{scheme}://{}", socket.local_addr().expect("an address")));
         list.env("AWS_ACCESS_KEY_ID", "test-key-id").env("AWS_SECRET_ACCESS_KEY", "test-secret");
         list.env_remove("AWS_SESSION_TOKEN").env_remove("SSL_CERT_FILE").env("SSL_CERT_DIR", empty.path());
-        let failed = output_of(&mut list).await.expect(1);
-        assert!(failed.err.contains(expected), "{failed:?}");
+        output_of(&mut list).await.fails(1, &[expected]);
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn backups_need_a_finalized_cluster_an_admin_and_a_shared_target() {
-    within(LONGEST, async {
+#[test]
+fn backups_need_a_finalized_cluster_an_admin_and_a_shared_target() {
+    run_test(LONGEST, async {
         let mut cluster = start_unfinalized(3, DIRECTORY).await;
         assert!(cluster.operate("backup create").await.expect(1).err.contains("tidewater upgrade finalize"));
         finalize(&cluster).await;
@@ -344,21 +275,19 @@ async fn backups_need_a_finalized_cluster_an_admin_and_a_shared_target() {
         cluster.stop(3).await;
         cluster.edit_settings(3, DIRECTORY, "target = \".\"\n");
         cluster.restart(3).await;
-        let failed = cluster.operate("backup create").await.expect(1);
-        assert!(failed.err.contains("n3: ") && failed.err.contains("the same backup.target"), "{failed:?}");
+        cluster.operate("backup create").await.fails(1, &["n3: ", "the same backup.target"]);
         assert!(listed(&cluster).await.is_empty());
 
         fs::remove_file(cluster.local.tls_dir().join("admin.crt")).expect("removed");
         for verb in ["create", "list", "verify", "prune"] {
             assert!(cluster.operate(&format!("backup {verb}")).await.expect(1).err.contains("admin certificate"));
         }
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_damaged_object_is_found_stops_a_restore_and_is_replaced_by_the_next_backup() {
-    within(LONGEST, async {
+#[test]
+fn a_damaged_object_is_found_stops_a_restore_and_is_replaced_by_the_next_backup() {
+    run_test(LONGEST, async {
         let mut cluster = start(1, DIRECTORY).await;
         fill(&cluster).await;
         let first = create(&cluster).await;
@@ -371,8 +300,7 @@ async fn a_damaged_object_is_found_stops_a_restore_and_is_replaced_by_the_next_b
         bytes[100] ^= 1;
         fs::write(&object, &bytes).expect("written");
         for depth in ["--deep", "--restore"] {
-            let failed = cluster.operate(&format!("backup verify {depth}")).await.expect(1);
-            assert!(failed.err.contains(hash) && failed.err.contains("is damaged"), "{failed:?}");
+            cluster.operate(&format!("backup verify {depth}")).await.fails(1, &[hash, "is damaged"]);
         }
         let elsewhere = format!("{} --set data=restored --backup {}", restore_line(1, "test"), id(&first));
         assert!(cluster.operate(&elsewhere).await.expect(1).err.contains("belongs to another cluster"));
@@ -380,7 +308,7 @@ async fn a_damaged_object_is_found_stops_a_restore_and_is_replaced_by_the_next_b
         assert!(cluster.operate(&restore_line(1, "test")).await.expect(1).err.contains("empty data directory"));
         assert!(cluster.operate(&elsewhere).await.expect(1).err.contains("is damaged"));
         let refused = cluster.operate("node --config data/n1/node.toml --set data=restored").await.expect(1);
-        assert!(refused.err.contains("restore into this directory has not finished"), "{refused:?}");
+        told(&refused.err, &["restore into this directory has not finished"]);
 
         cluster.restart(1).await;
         create(&cluster).await;
@@ -388,13 +316,12 @@ async fn a_damaged_object_is_found_stops_a_restore_and_is_replaced_by_the_next_b
         assert!(third["uploaded_bytes"].as_u64() < third["bytes"].as_u64().map(|bytes| bytes / 2), "{third}");
         cluster.stop(1).await;
         cluster.operate(&elsewhere).await.expect(0);
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_with_a_damaged_object_is_restored_from_the_other_replicas() {
-    within(LONGEST, async {
+#[test]
+fn a_member_with_a_damaged_object_is_restored_from_the_other_replicas() {
+    run_test(LONGEST, async {
         let mut cluster = start(3, DIRECTORY).await;
         fill(&cluster).await;
         assert_eq!(cluster.resp(1).await.line("DEL noise:0").await, ":1");
@@ -433,13 +360,12 @@ async fn a_member_with_a_damaged_object_is_restored_from_the_other_replicas() {
             let length = resp.line(&format!("TW.WITH READ one -- STRLEN noise:{number}")).await;
             assert_eq!(length, if number == 0 { ":0" } else { ":65536" });
         }
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_running_backup_excludes_others_and_a_killed_member_fails_only_that_backup() {
-    within(LONGEST, async {
+#[test]
+fn a_running_backup_excludes_others_and_a_killed_member_fails_only_that_backup() {
+    run_test(LONGEST, async {
         let mut cluster = start(3, SLOW).await;
         let good = create(&cluster).await;
         fill(&cluster).await;
@@ -468,8 +394,7 @@ async fn a_running_backup_excludes_others_and_a_killed_member_fails_only_that_ba
 
         destroy(&mut cluster).await;
         assert!(restore(&mut cluster).await.exists("noise:7").await.expect("read").value);
-    })
-    .await;
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -491,9 +416,9 @@ async fn a_restore_keeps_policies_and_ends_sessions() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_lock_and_the_checkpoint_of_a_killed_coordinator_do_not_stay() {
-    within(LONGEST, async {
+#[test]
+fn the_lock_and_the_checkpoint_of_a_killed_coordinator_do_not_stay() {
+    run_test(LONGEST, async {
         let mut cluster = start(1, SLOW).await;
         fill(&cluster).await;
         let (killed, ()) = tokio::join!(cluster.operate("backup create"), async {
@@ -508,14 +433,13 @@ async fn the_lock_and_the_checkpoint_of_a_killed_coordinator_do_not_stay() {
         assert!(checkpoints(&cluster, 1).is_empty() && listed(&cluster).await.is_empty());
         assert_eq!(create(&cluster).await["state"], "complete");
         assert!(checkpoints(&cluster, 1).is_empty() && files_in(&target(&cluster).join("locks")).is_empty());
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_target_fails_the_backup_and_keeps_the_previous_one() {
+#[test]
+fn a_full_target_fails_the_backup_and_keeps_the_previous_one() {
     let Some(disk) = SmallDisk::mount() else { return };
-    within(LONGEST, async {
+    run_test(LONGEST, async {
         let cluster = start(1, &format!("target = {:?}\n", disk.folder.path())).await;
         let good = create(&cluster).await;
         fill(&cluster).await;
@@ -525,13 +449,12 @@ async fn a_full_target_fails_the_backup_and_keeps_the_previous_one() {
         // Pruning needs a lock file, and must be able to free space on a target that has none left.
         disk.fill(0);
         cluster.operate(&format!("backup prune --delete {}", id(&good))).await.expect(0);
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_schedule_backs_up_and_prunes_and_the_age_survives_a_restart() {
-    within(LONGEST, async {
+#[test]
+fn the_schedule_backs_up_and_prunes_and_the_age_survives_a_restart() {
+    run_test(LONGEST, async {
         let mut cluster = start(3, "target = \"../backups\"\ninterval = \"2s\"\nkeep = 2\n").await;
         assert_eq!(cluster.metric(2, "backup_interval_seconds").await, 2);
         let mut seen = BTreeSet::new();
@@ -554,55 +477,26 @@ async fn the_schedule_backs_up_and_prunes_and_the_age_survives_a_restart() {
         cluster.edit_settings(2, "../backups", "../unmounted/backups");
         cluster.restart(2).await;
         assert!(cluster.metric(2, AGE).await >= 3);
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dev_restore_starts_a_cluster_that_can_grow() {
-    within(LONGEST, async {
+#[test]
+fn dev_restore_starts_a_cluster_that_can_grow() {
+    run_test(LONGEST, async {
         let cluster = start(2, DIRECTORY).await;
         patient_client(&cluster).await.increment("visits", 41).await.expect("written");
         create(&cluster).await;
         let (copy, first) = (cluster.path().join("copy"), free_ports(3));
-        let dev = || {
-            let ports = format!("--resp-port {first} --quic-port {first} --http-port {}", first + 3);
-            let mut dev = command(format!("dev --data copy --restore data/backups {ports}").split(' '));
-            dev.current_dir(cluster.path());
-            dev
-        };
-        let supervisor = Supervisor { process: dev().spawn().expect("it runs"), data: copy.clone() };
-        let is_ready = async || copy.join("n1/store/node.pid").exists() && copy.join("n2/store/node.pid").exists();
+        let dev = Dev::spawn(&copy, 3, first, &["--restore", target(&cluster).to_str().expect("text")]);
+        let is_ready = async || dev.node(1).is_some() && dev.node(2).is_some();
         until("the restored nodes are ready", WAIT_MAX * 3, is_ready).await;
-        assert!(output_of(&mut dev()).await.expect(2).err.contains("already holds a cluster"));
+        let ports = format!("--resp-port {first} --quic-port {first} --http-port {}", first + 3);
+        let refused = cluster.run(&format!("dev --data copy --restore data/backups {ports}")).await.expect(2);
+        told(&refused.err, &["already holds a cluster"]);
 
         let on_copy = format!("--connect 127.0.0.1:{first} --tls-dir copy/tls --timeout 60s");
         cluster.operate(&format!("status --wait in-sync {on_copy}")).await.expect(0);
         cluster.operate("dev --data copy --add-node").await.expect(0);
         assert_eq!(cluster.operate(&format!("get visits --read all {on_copy}")).await.expect(0).out.trim(), "41");
-        drop(supervisor);
-    })
-    .await;
-}
-
-/// A `tidewater dev` process. Dropping it kills the process and the nodes in its directory.
-struct Supervisor {
-    process: tokio::process::Child,
-    data: PathBuf,
-}
-
-impl Drop for Supervisor {
-    fn drop(&mut self) {
-        let _ = self.process.start_kill();
-        // The directory stays locked until the process has exited.
-        for _ in 0..200 {
-            if let Ok(local) = LocalCluster::open(&self.data, &ClusterSpec::default(), PROGRAM.into()) {
-                for node in local.nodes() {
-                    let _ = local.signal(node.number, Signal::Kill);
-                }
-                return;
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
-    }
+    });
 }

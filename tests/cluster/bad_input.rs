@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tempfile::TempDir;
+use tidewater::ClientError;
 use tidewater::admin::certificates::{self, CertSubject, create_authority, issue_certificate};
-use tidewater::client::Client;
 use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::op::{Outcome, RequestError};
 use tidewater::net::endpoint::Endpoint;
@@ -18,23 +18,17 @@ use tidewater::net::options::NetOptions;
 use tidewater::net::tls::{Identity, Role};
 use tidewater::storage::folder::FORMAT;
 use tidewater::wire::frame::Class;
-use tidewater::{ClientError, ClientOptions};
 use tokio::task::JoinSet;
 
-use crate::harness::{Cluster, Output, WAIT_MAX, command, free_ports, http_get, output_of, until, within};
+use crate::common::{
+    Cluster, Output, WAIT_MAX, command, free_ports, http_get, output_of, run_test, told, until, within,
+};
 
 const LONGEST: Duration = Duration::from_secs(60);
 
 /// Runs `tidewater node` with the configuration file `config` and extra arguments.
 async fn node(config: &Path, more: &[&str]) -> Output {
     output_of(command(["node", "--config"]).arg(config).args(more)).await
-}
-
-#[track_caller]
-fn told(text: &str, parts: &[&str]) {
-    for part in parts {
-        assert!(text.contains(part), "wanted: {part}\ngot: {text}");
-    }
 }
 
 /// Asserts that the node still runs as process `pid` and serves requests.
@@ -47,9 +41,9 @@ async fn assert_serving(cluster: &mut Cluster, number: u16, pid: u32) {
     assert!(!cluster.log(number).contains("panicked"), "{}", cluster.log(number));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_or_value_too_large_is_refused_and_nothing_is_written() {
-    within(LONGEST, async {
+#[test]
+fn a_key_or_value_too_large_is_refused_and_nothing_is_written() {
+    run_test(LONGEST, async {
         let mut cluster = Cluster::start(1).await;
         let pid = cluster.pid(1);
         let client = cluster.client().await;
@@ -77,18 +71,15 @@ async fn a_key_or_value_too_large_is_refused_and_nothing_is_written() {
         told(&refused, &["-ERR", "8388609 bytes", "value_size_max"]);
         assert_eq!(resp.line("EXISTS resp").await, ":0");
 
-        let file = cluster.path().join("large.bin");
-        std::fs::write(&file, vec![0; (8 << 20) + 1]).expect("written");
-        let output = cluster.run(["put", "cli", "--file", file.to_str().expect("text")]).await.expect(1);
-        told(&output.err, &["8388609 bytes", "value_size_max"]);
+        cluster.write("large.bin", vec![0; (8 << 20) + 1]);
+        cluster.run("put cli --file large.bin").await.fails(1, &["8388609 bytes", "value_size_max"]);
         assert_serving(&mut cluster, 1, pid).await;
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn invalid_settings_report_line_field_and_range() {
-    within(LONGEST, async {
+#[test]
+fn invalid_settings_report_line_field_and_range() {
+    run_test(LONGEST, async {
         let cluster = Cluster::make(1).await;
         let config = &cluster.node(1).config;
         let good = std::fs::read_to_string(config).expect("there");
@@ -97,9 +88,8 @@ async fn invalid_settings_report_line_field_and_range() {
         std::fs::write(&bad, &text).expect("written");
         let line_of = |what: &str| text.lines().position(|line| line.starts_with(what)).expect("there") + 1;
         for more in [&["--check"][..], &[]] {
-            let output = node(&bad, more).await.expect(2);
-            told(
-                &output.err,
+            node(&bad, more).await.fails(
+                2,
                 &[
                     &format!(
                         "bad.toml:{}:1: memroy: there is no such setting; did you mean memory?",
@@ -113,19 +103,16 @@ async fn invalid_settings_report_line_field_and_range() {
             );
             assert!(!cluster.node(1).store.exists(), "nothing was tried");
         }
-        let output = node(config, &["--set", "swim.probe_period=1ms"]).await.expect(2);
-        told(&output.err, &["--set", "swim.probe_period", "use a time from"]);
-        let output = node(config, &["--set", "colour=red"]).await.expect(2);
-        told(&output.err, &["--set: colour: there is no such setting"]);
-        let output = node(&config.with_file_name("nowhere.toml"), &[]).await.expect(2);
-        told(&output.err, &["cannot read the settings", "nowhere.toml"]);
-    })
-    .await;
+        let refused = node(config, &["--set", "swim.probe_period=1ms"]).await.expect(2);
+        told(&refused.err, &["--set", "swim.probe_period", "use a time from"]);
+        node(config, &["--set", "colour=red"]).await.fails(2, &["--set: colour: there is no such setting"]);
+        node(&config.with_file_name("nowhere.toml"), &[]).await.fails(2, &["cannot read the settings", "nowhere.toml"]);
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wrong_type_is_refused_and_leaves_the_value() {
-    within(LONGEST, async {
+#[test]
+fn a_wrong_type_is_refused_and_leaves_the_value() {
+    run_test(LONGEST, async {
         let mut cluster = Cluster::start(1).await;
         let pid = cluster.pid(1);
         let client = cluster.client().await;
@@ -143,12 +130,10 @@ async fn a_wrong_type_is_refused_and_leaves_the_value() {
         let mut resp = cluster.resp(1).await;
         assert!(resp.line("SADD text m").await.starts_with("-WRONGTYPE "));
         assert!(resp.line("INCR text").await.starts_with("-ERR value is not an integer"));
-        let output = cluster.run(["sadd", "text", "m"]).await.expect(1);
-        told(&output.err, &["wrong kind of value"]);
+        cluster.run("sadd text m").await.fails(1, &["wrong kind of value"]);
         assert_eq!(client.get("text").await.expect("read").value.as_deref(), Some(&b"hello"[..]));
         assert_serving(&mut cluster, 1, pid).await;
-    })
-    .await;
+    });
 }
 
 /// A link sink that reports only how the link closed.
@@ -176,9 +161,9 @@ async fn send_frames(identity: Identity, address: &str, frames: &[Bytes]) -> Lin
     within(WAIT_MAX, ends.recv()).await.expect("it ends")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn invalid_client_frame_closes_the_link_and_is_counted() {
-    within(LONGEST, async {
+#[test]
+fn invalid_client_frame_closes_the_link_and_is_counted() {
+    run_test(LONGEST, async {
         let mut cluster = Cluster::start(1).await;
         let pid = cluster.pid(1);
         let address = cluster.node(1).quic.clone();
@@ -189,8 +174,7 @@ async fn invalid_client_frame_closes_the_link_and_is_counted() {
             assert!(!end.text.is_empty());
         }
         assert_eq!(cluster.metric(1, "frames_refused_total").await, 3);
-        until("the frame is logged", WAIT_MAX, async || cluster.log(1).contains("cannot decode a client's frame"))
-            .await;
+        cluster.until_logged(1, "cannot decode a client's frame").await;
         told(&cluster.log(1), &["cannot decode a client's frame", "client=\"client\""]);
 
         let end = send_frames(cluster.identity(), &address, &[Bytes::from(vec![0; 17 << 20])]).await;
@@ -206,13 +190,12 @@ async fn invalid_client_frame_closes_the_link_and_is_counted() {
         assert_serving(&mut cluster, 1, pid).await;
         let client = cluster.client().await;
         client.set("a", "x").await.expect("other links are not disturbed");
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn invalid_peer_frame_is_dropped_and_counted() {
-    within(LONGEST, async {
+#[test]
+fn invalid_peer_frame_is_dropped_and_counted() {
+    run_test(LONGEST, async {
         let mut cluster = Cluster::start(3).await;
         cluster.until_all_see_each_other().await;
         let (layout, _) = cluster.client().await.refresh_layout().await.expect("a node answers");
@@ -231,19 +214,18 @@ async fn invalid_peer_frame_is_dropped_and_counted() {
             link.send_datagram(Bytes::from(vec![byte; 100])).expect("taken");
         }
         until("the frames are counted", WAIT_MAX, async || cluster.metric(1, "frames_refused_total").await == 32).await;
-        until("the frame is logged", WAIT_MAX, async || cluster.log(1).contains("cannot decode a peer's frame")).await;
+        cluster.until_logged(1, "cannot decode a peer's frame").await;
         assert_serving(&mut cluster, 1, pid).await;
         link.close(tidewater::net::link::CloseCode::Done, "done");
         cluster.restart(3).await;
         let client = cluster.client().await;
         cluster.until_in_sync(&client).await;
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn corrupt_resp_frame_closes_the_connection_with_an_error() {
-    within(LONGEST, async {
+#[test]
+fn corrupt_resp_frame_closes_the_connection_with_an_error() {
+    run_test(LONGEST, async {
         let mut cluster = Cluster::start(1).await;
         let pid = cluster.pid(1);
         let mut other = cluster.resp(1).await;
@@ -266,13 +248,12 @@ async fn corrupt_resp_frame_closes_the_connection_with_an_error() {
         assert!(output.starts_with("-ERR") || output == "(end)", "{output}");
         assert_eq!(other.line("PING").await, "+PONG", "other connections are not disturbed");
         assert_serving(&mut cluster, 1, pid).await;
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_foreign_certificate_is_refused_with_its_reason() {
-    within(LONGEST, async {
+#[test]
+fn a_foreign_certificate_is_refused_with_its_reason() {
+    run_test(LONGEST, async {
         let mut cluster = Cluster::start(1).await;
         let pid = cluster.pid(1);
         let foreign = cluster.path().join("foreign");
@@ -282,17 +263,12 @@ async fn a_foreign_certificate_is_refused_with_its_reason() {
             let subject = CertSubject { name, role, hosts: &[], days: 30 };
             issue_certificate(&authority, &foreign, subject, false).expect("issued");
         }
-        let identity = certificates::identity(&foreign).expect("good in itself");
-        let options = ClientOptions::new(cluster.local.addresses(), identity);
-        let refused = Client::connect(options).await.expect_err("not of this cluster").to_string();
+        let refused = cluster.connect_as("foreign").await.expect_err("not of this cluster").to_string();
         told(&refused, &["another authority issued its certificate", &cluster.node(1).quic]);
         until("the node counts it", WAIT_MAX, async || cluster.metric(1, "handshakes_failed_total").await > 0).await;
-        until("the refusal is logged", WAIT_MAX, async || cluster.log(1).contains("no link:")).await;
+        cluster.until_logged(1, "no link:").await;
 
-        let output = output_of(command(["get", "a", "--connect", &cluster.node(1).quic, "--tls-dir"]).arg(&foreign))
-            .await
-            .expect(1);
-        told(&output.err, &["another authority issued its certificate"]);
+        cluster.run("get a --tls-dir foreign").await.fails(1, &["another authority issued its certificate"]);
 
         // A client that trusts this cluster's CA but has a certificate from the other CA.
         let mixed = cluster.path().join("mixed");
@@ -310,26 +286,24 @@ async fn a_foreign_certificate_is_refused_with_its_reason() {
         let config = cluster.node(1).config.clone();
         let certificate = format!("tls.certificate={}", certificate.display());
         let key = format!("tls.key={}", key.display());
-        let output = node(&config, &["--set", &certificate, "--set", &key]).await.expect(1);
-        told(&output.err, &["was not issued by the authority"]);
+        node(&config, &["--set", &certificate, "--set", &key]).await.fails(1, &["was not issued by the authority"]);
 
         // Nor does a node whose own certificate has been revoked.
         let file = |name: &str| config.with_file_name(name);
         let wall_ms = tidewater::net::entropy::wall_ms();
         let own = Identity::load(&file("ca.crt"), &file("n1.crt"), &file("n1.key"), wall_ms).expect("good");
-        let output = node(&config, &["--set", &format!("tls.refused={}", own.fingerprint())]).await.expect(1);
-        told(&output.err, &["the certificate of node n1", "tls.refused"]);
+        let refused = node(&config, &["--set", &format!("tls.refused={}", own.fingerprint())]).await.expect(1);
+        told(&refused.err, &["the certificate of node n1", "tls.refused"]);
         cluster.restart(1).await;
         assert_ne!(cluster.pid(1), pid);
         let pid = cluster.pid(1);
         assert_serving(&mut cluster, 1, pid).await;
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unusable_data_directory_is_rejected_unchanged() {
-    within(LONGEST, async {
+#[test]
+fn unusable_data_directory_is_rejected_unchanged() {
+    run_test(LONGEST, async {
         let mut cluster = Cluster::start(2).await;
         let client = cluster.client().await;
         let all = Consistency { write: Level::All, ..Consistency::default() };
@@ -345,24 +319,23 @@ async fn unusable_data_directory_is_rejected_unchanged() {
 
         cluster.stop(1).await;
         let before = listing(&first);
-        let output = node(&config, &["--set", &other]).await.expect(1);
+        let refused = node(&config, &["--set", &other]).await.expect(1);
         told(
-            &output.err,
+            &refused.err,
             &["belongs to node \"n1\"", "this node is configured as \"n2\"", &first.display().to_string()],
         );
         let strange = format!("data={}", cluster.path().display());
-        let output = node(&config, &["--set", &strange]).await.expect(1);
-        told(&output.err, &["is not Tidewater's"]);
+        node(&config, &["--set", &strange]).await.fails(1, &["is not Tidewater's"]);
         assert_eq!(listing(&first), before, "it is as it was");
 
-        let output = node(&config, &["--set", "layout.partitions=512"]).await.expect(1);
-        told(&output.err, &["filled under another layout", "layout.partitions was 1024, is 512", "set [layout] back"]);
+        let refused = node(&config, &["--set", "layout.partitions=512"]).await.expect(1);
+        told(&refused.err, &["filled under another layout", "layout.partitions was 1024, is 512", "set [layout] back"]);
         let before = listing(&second);
         let of_first =
             |setting: &str, file: &str| format!("{setting}={}", cluster.node(1).config.with_file_name(file).display());
         let (certificate, key) = (of_first("tls.certificate", "n1.crt"), of_first("tls.key", "n1.key"));
-        let output = node(&config, &["--set", &certificate, "--set", &key]).await.expect(1);
-        told(&output.err, &["is that of node n1, but this is node n2", "tidewater tls issue"]);
+        let refused = node(&config, &["--set", &certificate, "--set", &key]).await.expect(1);
+        told(&refused.err, &["is that of node n1, but this is node n2", "tidewater tls issue"]);
         assert_eq!(listing(&second), before, "it is as it was");
 
         let marker = second.join("tidewater.toml");
@@ -370,16 +343,15 @@ async fn unusable_data_directory_is_rejected_unchanged() {
         let format_line = good.lines().find(|line| line.starts_with("format = ")).expect("a format");
         std::fs::write(&marker, good.replace(format_line, "format = 99")).expect("written");
         let before = listing(&second);
-        let output = node(&config, &[]).await.expect(1);
-        told(&output.err, &["has format 99", &format!("reads only format {FORMAT}"), "the version that wrote it"]);
+        let refused = node(&config, &[]).await.expect(1);
+        told(&refused.err, &["has format 99", &format!("reads only format {FORMAT}"), "the version that wrote it"]);
         assert_eq!(listing(&second), before, "it is as it was");
         std::fs::write(&marker, good).expect("written");
 
         cluster.start_all().await;
         let client = cluster.client().await;
         assert_eq!(client.get("a").await.expect("read").value.as_deref(), Some(&b"x"[..]));
-    })
-    .await;
+    });
 }
 
 /// Lists a directory's files with their sizes, except the lock file, which records its last holder.
@@ -392,9 +364,9 @@ fn listing(folder: &Path) -> Vec<(PathBuf, u64)> {
     files
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn port_in_use_error_names_the_setting() {
-    within(LONGEST, async {
+#[test]
+fn port_in_use_error_names_the_setting() {
+    run_test(LONGEST, async {
         let cluster = Cluster::make(1).await;
         let config = cluster.node(1).config.clone();
         let port = free_ports(1);
@@ -409,8 +381,7 @@ async fn port_in_use_error_names_the_setting() {
             told(&output.err.to_lowercase(), &["in use"]);
             assert!(began.elapsed() < WAIT_MAX);
         }
-    })
-    .await;
+    });
 }
 
 /// A small tmpfs, unmounted on drop.
@@ -476,19 +447,17 @@ impl Drop for SmallDisk {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn full_disk_affects_only_its_own_node() {
-    within(Duration::from_secs(90), async {
+#[test]
+fn full_disk_affects_only_its_own_node() {
+    run_test(Duration::from_secs(90), async {
         // Declared first, so that it is dropped after the nodes.
         let Some(disk) = SmallDisk::mount() else { return };
         let mut cluster = Cluster::make_alone(3).await;
-        let config = cluster.node(3).config.clone();
-        let text = std::fs::read_to_string(&config).expect("there");
         let store = cluster.node(3).store.clone();
         std::os::unix::fs::symlink(disk.folder.path().join("store"), &store).expect("linked");
         std::fs::create_dir(disk.folder.path().join("store")).expect("made");
         // A small memory budget makes the node flush early, so few writes are needed to reach the full disk.
-        std::fs::write(&config, text.replace("256MiB", "32MiB")).expect("written");
+        cluster.edit_settings(3, "256MiB", "32MiB");
         cluster.start_all().await;
         cluster.until_all_see_each_other().await;
         let pid = cluster.pid(3);
@@ -531,15 +500,14 @@ async fn full_disk_affects_only_its_own_node() {
             disk.empty();
             until("n3 takes writes again", WAIT_MAX, async || third.line("SET a x").await == "+OK").await;
         }
-        let (_, health) = http_get(&cluster.node(3).http, "/health").await.expect("the node is alive");
+        let (_, health) = cluster.page(3, "/health").await;
         told(&health, &["fenced"]);
-        until("the failure is logged", WAIT_MAX, async || cluster.log(3).contains("the store failed and is fenced"))
-            .await;
+        cluster.until_logged(3, "the store failed and is fenced").await;
         cluster.local.poll();
         assert_eq!(cluster.node(3).pid(), Some(pid), "alive");
         let refused = cluster.resp(3).await.line("TW.WITH WRITE one -- SET a x").await;
         told(&refused, &["-STOREFAILED ", "n3", "out of use"]);
-        let output = cluster.run(["status"]).await.expect(1);
+        let output = cluster.run("status").await.expect(1);
         told(&output.out, &["n3 has a failed store: ", "failed"]);
 
         // The other nodes keep serving, and no acknowledged write is lost.
@@ -557,13 +525,11 @@ async fn full_disk_affects_only_its_own_node() {
         disk.empty();
         cluster.stop(3).await;
         cluster.restart(3).await;
-        let client = cluster.client().await.within(Duration::from_secs(10));
-        cluster.until_in_sync(&client).await;
+        let client = cluster.client_in_sync(Duration::from_secs(10)).await;
         let all = client.with(Consistency { read: Level::All, ..Consistency::default() });
         for (key, byte) in acknowledged.iter().step_by(7) {
             let found = all.get(key).await.expect("all answer").value.expect("it is there");
             assert!(found.iter().all(|found| found == byte), "{key}");
         }
-    })
-    .await;
+    });
 }

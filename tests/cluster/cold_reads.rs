@@ -1,6 +1,6 @@
 //! A node with empty caches loads rows on other threads, from tables and from blob files.
 
-use crate::harness::Cluster;
+use crate::common::Cluster;
 
 #[tokio::test]
 async fn pipelined_commands_keep_their_order_while_their_rows_are_loaded() {

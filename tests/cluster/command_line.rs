@@ -2,8 +2,7 @@
 
 use tidewater::devcluster::process::{ReadyFile, Signal};
 
-use crate::commands::Dev;
-use crate::harness::{Cluster, Resp, WAIT_MAX, command, free_ports, output_of, until};
+use crate::common::{Cluster, Dev, Resp, WAIT_MAX, command, free_ports, output_of, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restarted_and_added_nodes_keep_the_flags_of_dev() {
@@ -24,8 +23,7 @@ async fn restarted_and_added_nodes_keep_the_flags_of_dev() {
     std::fs::write(data.join("n1/node.toml"), settings.replace("[layout]\n", "[layout]\npartitions = 16\n"))
         .expect("written");
 
-    let mut dev = Dev::start_with(&data, 1, first, &["--allow-faults", "--set", "resp.allow_flush=false"]).await;
-    dev.says("Ctrl-C stops all nodes.").await;
+    let mut dev = Dev::start(&data, 1, first, &["--allow-faults", "--set", "resp.allow_flush=false"]).await;
     let mut resp = Resp::connect(&format!("127.0.0.1:{first}")).await;
     assert_eq!(resp.line("ZADD z 1 a").await, ":1", "the cluster is new despite the failed attempts");
     assert!(resp.line("FLUSHALL").await.contains("resp.allow_flush"));
@@ -38,8 +36,7 @@ async fn restarted_and_added_nodes_keep_the_flags_of_dev() {
     assert_eq!(dev.stop().await, Some(0));
     drop(dev);
 
-    let mut dev = Dev::start(&data, 1, first).await;
-    dev.says("Ctrl-C stops all nodes.").await;
+    let mut dev = Dev::start(&data, 1, first, &[]).await;
     process(2).signal(Signal::Kill).expect("ours");
     dev.says("Start it again").await;
     run("dev --restart 2").await.expect(0);

@@ -1,147 +1,39 @@
 //! Tests each subcommand's standard output, standard error and exit code.
 
-use std::io::{BufRead as _, BufReader, Write as _};
+use std::io::Write as _;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidewater::devcluster::process::{ReadyFile, Signal};
+use tidewater::devcluster::process::Signal;
 use tidewater::devcluster::{ClusterSpec, LocalCluster, LocalNode};
-use tokio::sync::RwLockReadGuard;
 
-use crate::harness::{
-    Cluster, LATEST_VERSION, Output, PROGRAM, Resp, WAIT_MAX, command, free_ports, http_get, output_of,
-    shared_test_lock, until, within,
+use crate::common::{
+    Cluster, Dev, LATEST_VERSION, Output, PROGRAM, Resp, WAIT_MAX, command, free_ports, http_get, output_of, run_test,
+    send_signal, told, until, until_page, within,
 };
 
 const LONGEST: Duration = Duration::from_secs(60);
 
-#[track_caller]
-pub fn told(text: &str, parts: &[&str]) {
-    for part in parts {
-        assert!(text.contains(part), "wanted: {part}\ngot: {text}");
-    }
-}
-
-/// Runs a command line, split at spaces; quoting is not supported.
-pub async fn run(cluster: &Cluster, line: &str) -> Output {
-    cluster.run(line.split(' ')).await
-}
-
 /// Runs a command line and returns its exit code and its standard output without trailing whitespace.
 pub async fn asked(cluster: &Cluster, line: &str) -> (i32, String) {
-    let output = run(cluster, line).await;
+    let output = cluster.run(line).await;
     (output.code, output.out.trim_end().to_owned())
-}
-
-/// Sends SIGINT (Ctrl-C) to an unreaped child process.
-pub fn interrupt(pid: u32) {
-    let pid = libc::pid_t::try_from(pid).expect("a process id");
-    // SAFETY: kill takes two integers, and the process is an unreaped child of this one.
-    assert_eq!(unsafe { libc::kill(pid, libc::SIGINT) }, 0);
 }
 
 // --- dev
 
-/// A running `tidewater dev`. Dropping it also kills any nodes that a failed test left running.
-pub struct Dev {
-    child: Child,
-    data: PathBuf,
-    nodes: u16,
-    output: Arc<Mutex<String>>,
-    _turn: RwLockReadGuard<'static, ()>,
-}
-
-impl Dev {
-    pub async fn start(data: &Path, nodes: u16, first: u16) -> Self {
-        Self::start_with(data, nodes, first, &[]).await
-    }
-
-    pub async fn start_with(data: &Path, nodes: u16, first: u16, flags: &[&str]) -> Self {
-        let turn = shared_test_lock().await;
-        let mut child = Command::new(PROGRAM)
-            .args(["dev", "--data"])
-            .arg(data)
-            .args(["--nodes", &nodes.to_string(), "--resp-port", &first.to_string(), "--quic-port", &first.to_string()])
-            .args(["--http-port", &(first + nodes).to_string()])
-            .args(flags)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::inherit())
-            .spawn()
-            .expect("the program runs");
-        let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
-        let output = Arc::new(Mutex::new(String::new()));
-        let heard = output.clone();
-        std::thread::spawn(move || {
-            for line in lines.map_while(Result::ok) {
-                let mut heard = heard.lock().expect("no panic under it");
-                heard.push_str(&line);
-                heard.push('\n');
-            }
-        });
-        Self { child, data: data.to_owned(), nodes, output, _turn: turn }
-    }
-
-    fn output_of(&self) -> String {
-        self.output.lock().expect("no panic under it").clone()
-    }
-
-    pub async fn says(&self, part: &str) {
-        until(&format!("dev says {part:?}"), WAIT_MAX, async || self.output_of().contains(part)).await;
-    }
-
-    fn pid(&self, number: u16) -> Option<u32> {
-        ReadyFile::read(&self.data.join(format!("n{number}/store"))).map(|process| process.pid)
-    }
-
-    /// Sends SIGINT and returns the exit code.
-    pub async fn stop(&mut self) -> Option<i32> {
-        interrupt(self.child.id());
-        let mut status = None;
-        until("dev ends", WAIT_MAX, async || {
-            status = self.child.try_wait().expect("ours");
-            status.is_some()
-        })
-        .await;
-        status.and_then(|status| status.code())
-    }
-}
-
-impl Drop for Dev {
-    fn drop(&mut self) {
-        if self.child.try_wait().is_ok_and(|status| status.is_none()) {
-            interrupt(self.child.id());
-            let began = Instant::now();
-            while began.elapsed() < Duration::from_secs(10)
-                && self.child.try_wait().is_ok_and(|status| status.is_none())
-            {
-                std::thread::sleep(Duration::from_millis(50));
-            }
-            let _ = self.child.kill();
-            let _ = self.child.wait();
-        }
-        for number in 1..=self.nodes {
-            if let Some(process) = ReadyFile::read(&self.data.join(format!("n{number}/store"))) {
-                let _ = process.signal(Signal::Kill);
-            }
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dev_shows_its_nodes_and_leaves_a_killed_one_down_until_it_is_restarted() {
-    within(LONGEST, async {
+#[test]
+fn dev_shows_its_nodes_and_leaves_a_killed_one_down_until_it_is_restarted() {
+    run_test(LONGEST, async {
         let folder = tempfile::tempdir().expect("a folder");
         let data = folder.path().join("tide");
         let first = free_ports(3);
-        let mut dev = Dev::start(&data, 3, first).await;
-        dev.says("Ctrl-C stops all nodes.").await;
-        let welcome = dev.output_of();
+        let mut dev = Dev::start(&data, 3, first, &[]).await;
+        let welcome = dev.output();
         told(
             &welcome,
             &["3 nodes, 3 owners of each key, in ", "NODE", "PID", "REDIS", "QUIC", "HTTP", "LOG", "redis-cli -p"],
@@ -150,7 +42,7 @@ async fn dev_shows_its_nodes_and_leaves_a_killed_one_down_until_it_is_restarted(
             let row =
                 welcome.lines().find(|line| line.trim_start().starts_with(&format!("n{number} "))).expect("a row");
             let (redis, http) = (first + number - 1, first + 3 + number - 1);
-            let pid = dev.pid(number).expect("it is open");
+            let pid = dev.node(number).expect("it is open").pid;
             told(
                 row,
                 &[&pid.to_string(), &format!("127.0.0.1:{redis}"), &format!("http://127.0.0.1:{http}"), "node.log"],
@@ -167,40 +59,38 @@ async fn dev_shows_its_nodes_and_leaves_a_killed_one_down_until_it_is_restarted(
         assert_eq!(status.out.lines().filter(|line| line.contains(" z1 ")).count(), 3, "{}", status.out);
 
         let dev_with = async |words: &[&str]| output_of(command(["dev", "--data"]).arg(&data).args(words)).await;
-        told(&dev_with(&[]).await.expect(1).err, &["another `tidewater dev` is already running", "--data"]);
-        told(&dev_with(&["--nodes", "5"]).await.expect(2).err, &["was made with --nodes 3", "--add-node"]);
+        dev_with(&[]).await.fails(1, &["another `tidewater dev` is already running", "--data"]);
+        dev_with(&["--nodes", "5"]).await.fails(2, &["was made with --nodes 3", "--add-node"]);
 
-        ReadyFile::read(&data.join("n2/store")).expect("open").signal(Signal::Kill).expect("ours");
+        dev.node(2).expect("open").signal(Signal::Kill).expect("ours");
         dev.says("n2 was killed (signal 9, SIGKILL). Start it again: tidewater dev --data ").await;
         tokio::time::sleep(Duration::from_millis(1_500)).await;
-        assert_eq!(dev.pid(2), None, "it stays down");
+        assert_eq!(dev.node(2), None, "it stays down");
         assert!(http_get(&format!("127.0.0.1:{}", first + 4), "/health").await.is_none(), "it stays down");
 
-        told(&dev_with(&["--restart", "7"]).await.expect(2).err, &["there is no node 7", "1 to 3"]);
-        told(&dev_with(&["--restart", "1"]).await.expect(1).err, &["n1 is already running (pid "]);
+        dev_with(&["--restart", "7"]).await.fails(2, &["there is no node 7", "1 to 3"]);
+        dev_with(&["--restart", "1"]).await.fails(1, &["n1 is already running (pid "]);
         told(&dev_with(&["--restart", "2"]).await.expect(0).out, &["n2 is back (pid "]);
         dev.says("n2 is back (pid ").await;
 
         assert_eq!(dev.stop().await, Some(0));
         dev.says("All are stopped; the data is kept.").await;
         for number in 1..=3 {
-            assert_eq!(dev.pid(number), None, "n{number} is stopped, even if another process restarted it");
+            assert_eq!(dev.node(number), None, "n{number} is stopped, even if another process restarted it");
         }
         drop(dev);
 
-        let nowhere =
+        let refused =
             output_of(command(["dev", "--restart", "1", "--data"]).arg(folder.path().join("nowhere"))).await.expect(1);
-        told(&nowhere.err, &["holds no cluster made by `tidewater dev`", "--data"]);
-        let foreign = output_of(command(["dev", "--data"]).arg(folder.path())).await.expect(2);
-        told(&foreign.err, &["is not empty and was not made by `tidewater dev`"]);
+        told(&refused.err, &["holds no cluster made by `tidewater dev`", "--data"]);
+        let refused = output_of(command(["dev", "--data"]).arg(folder.path())).await.expect(2);
+        told(&refused.err, &["is not empty and was not made by `tidewater dev`"]);
 
-        let mut dev = Dev::start(&data, 3, first).await;
-        dev.says("Ctrl-C stops all nodes.").await;
+        let mut dev = Dev::start(&data, 3, first, &[]).await;
         let mut resp = Resp::connect(&format!("127.0.0.1:{}", first + 1)).await;
         assert_eq!(resp.line("GET a").await, "kept");
         assert_eq!(dev.stop().await, Some(0));
-    })
-    .await;
+    });
 }
 
 #[test]
@@ -221,9 +111,9 @@ fn generated_configs_parse_and_share_one_layout() {
 
 // --- node, status
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_check_prints_settings_and_probe_reports_readiness() {
-    within(LONGEST, async {
+#[test]
+fn node_check_prints_settings_and_probe_reports_readiness() {
+    run_test(LONGEST, async {
         let mut cluster = Cluster::make(1).await;
         let config = cluster.node(1).config.clone();
         let node = async |words: &[&str]| {
@@ -244,16 +134,15 @@ async fn node_check_prints_settings_and_probe_reports_readiness() {
             told(line, &[value, place]);
         }
         assert!(!cluster.node(1).store.exists(), "nothing was started");
-        told(&node(&["--probe"]).await.expect(1).err, &["n1 is not open"]);
+        node(&["--probe"]).await.fails(1, &["n1 is not open"]);
         cluster.start_all().await;
         told(&node(&["--probe"]).await.expect(0).out, &[&format!("n1 is open (pid {})", cluster.pid(1))]);
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn blocked_log_pipe_does_not_block_the_node() {
-    within(LONGEST, async {
+#[test]
+fn blocked_log_pipe_does_not_block_the_node() {
+    run_test(LONGEST, async {
         let cluster = Cluster::make(1).await;
         let (_unread, mut log) = std::io::pipe().expect("a pipe");
         // SAFETY: the descriptor is open, and this fcntl accesses no memory.
@@ -262,33 +151,27 @@ async fn blocked_log_pipe_does_not_block_the_node() {
         let mut node = command(["node", "--config"]);
         node.arg(&cluster.node(1).config).env("RUST_LOG", "debug").stderr(log);
         let mut node = node.spawn().expect("the program runs");
-        let http = &cluster.node(1).http;
-        until("it is open", WAIT_MAX, async || http_get(http, "/health").await.is_some_and(|(code, _)| code == 200))
-            .await;
-        run(&cluster, "put a x").await.expect(0);
+        until_page(&cluster.node(1).http, "/health", 200, "", WAIT_MAX).await;
+        cluster.run("put a x").await.expect(0);
         assert_eq!(cluster.resp(1).await.line("GET a").await, "x");
-        interrupt(node.id().expect("it runs"));
+        send_signal(node.id().expect("it runs"), libc::SIGINT);
         assert!(within(WAIT_MAX, node.wait()).await.expect("ours").success());
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_reports_health_in_text_json_and_exit_code() {
-    within(LONGEST, async {
+#[test]
+fn status_reports_health_in_text_json_and_exit_code() {
+    run_test(LONGEST, async {
         let mut cluster = Cluster::start(3).await;
-        until("the new cluster finalizes itself", WAIT_MAX, async || {
-            cluster.metric(1, "cluster_version").await == LATEST_VERSION
-        })
-        .await;
-        let level = run(&cluster, "status --wait level --timeout 20s").await.expect(0);
-        run(&cluster, "status --wait in-sync --timeout 20s").await.expect(0);
+        cluster.until_finalized().await;
+        let level = cluster.run("status --wait level --timeout 20s").await.expect(0);
+        cluster.run("status --wait in-sync --timeout 20s").await.expect(0);
         let lines: Vec<&str> = level.out.lines().take_while(|line| !line.is_empty()).collect();
         assert_eq!(lines.len(), 4, "{}", level.out);
         told(lines[0], &["NODE", "ZONE", "UP", "PARTITIONS", "HINTS", "LAG", "BEHIND", "STORE", "UPTIME", "VERSION"]);
         told(lines[1], &["n1", "z1", "up", "1024/1024", env!("CARGO_PKG_VERSION")]);
 
-        let status = run(&cluster, "status --output json").await.expect(0).json();
+        let status = cluster.run("status --output json").await.expect(0).json();
         assert_eq!((&status["well"], &status["level"]), (&json!(true), &json!(true)), "{status}");
         assert_eq!(status["nodes"].as_array().expect("a list").len(), 3);
         assert_eq!(status["cluster_version"], LATEST_VERSION);
@@ -296,22 +179,21 @@ async fn status_reports_health_in_text_json_and_exit_code() {
         assert_eq!(status["nodes"][2]["partitions_owned"], 1024);
 
         cluster.kill(3).await;
-        let status = run(&cluster, "status --timeout 1s").await.expect(1);
+        let status = cluster.run("status --timeout 1s").await.expect(1);
         told(&status.out, &["n3    z1    down", "n3 does not answer: n3 cannot be reached"]);
-        let status = run(&cluster, "status --timeout 1s --output json").await.expect(1).json();
+        let status = cluster.run("status --timeout 1s --output json").await.expect(1).json();
         assert_eq!((&status["well"], &status["nodes"][2]["up"]), (&json!(false), &json!(false)));
         assert!(status["nodes"][2]["why"].as_str().is_some_and(|why| why.contains("cannot be reached")), "{status}");
-        let waited = run(&cluster, "status --wait up --timeout 1s").await.expect(1);
-        told(&waited.err, &["the cluster is not up after 1.0 s", "n3 does not answer"]);
+        let refused = cluster.run("status --wait up --timeout 1s").await.expect(1);
+        told(&refused.err, &["the cluster is not up after 1.0 s", "n3 does not answer"]);
         cluster.restart(3).await;
-        run(&cluster, "status --wait up --timeout 20s").await.expect(0);
-    })
-    .await;
+        cluster.run("status --wait up --timeout 20s").await.expect(0);
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_waits_for_a_starting_cluster() {
-    within(LONGEST, async {
+#[test]
+fn status_waits_for_a_starting_cluster() {
+    run_test(LONGEST, async {
         let mut cluster = Cluster::make(1).await;
         let mut status = command(["status", "--wait", "up", "--timeout", "20s", "--connect", &cluster.node(1).quic]);
         status.arg("--tls-dir").arg(cluster.local.tls_dir());
@@ -322,15 +204,14 @@ async fn status_waits_for_a_starting_cluster() {
         };
         let (waited, ()) = tokio::join!(output_of(&mut status), start);
         told(&waited.expect(0).out, &["n1    z1    up"]);
-    })
-    .await;
+    });
 }
 
 // --- keys
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn key_subcommands_print_results_and_exit_codes() {
-    within(LONGEST, async {
+#[test]
+fn key_subcommands_print_results_and_exit_codes() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start(1).await;
         for (line, code, out) in [
             ("put greeting hello", 0, "written"),
@@ -387,41 +268,40 @@ async fn key_subcommands_print_results_and_exit_codes() {
         ] {
             assert_eq!(asked(&cluster, line).await, (code, out.to_owned()), "{line}");
         }
-        told(&run(&cluster, "get nothing").await.err, &["(not there)"]);
+        told(&cluster.run("get nothing").await.err, &["(not there)"]);
         told(&asked(&cluster, "sismember fruit apple plum").await.1, &["apple", "yes", "plum", "no"]);
 
         // A sibling write replaces the values covered by the context from an earlier read.
         for value in ["[1]", "[2]"] {
-            run(&cluster, &format!("siblings put cart {value}")).await.expect(0);
+            cluster.run(&format!("siblings put cart {value}")).await.expect(0);
         }
         let (code, both) = asked(&cluster, "siblings get cart").await;
         let context = both.lines().last().and_then(|line| line.strip_prefix("context ")).expect("a context").to_owned();
         assert_eq!((code, both.lines().count()), (0, 3), "{both}");
-        let joined = run(&cluster, &format!("siblings put cart [1,2] --context {context}")).await.expect(0);
+        let joined = cluster.run(&format!("siblings put cart [1,2] --context {context}")).await.expect(0);
         assert_eq!(joined.out.lines().next(), Some("[1,2]"), "{}", joined.out);
         assert_eq!(joined.out.lines().count(), 2, "{}", joined.out);
         assert_eq!(asked(&cluster, "siblings get nothing").await.0, 4);
-        let wrong = run(&cluster, &format!("siblings put other x --context {context}")).await.expect(1);
-        told(&wrong.err, &["context is not one that was given out for this key"]);
+        let refused = cluster.run(&format!("siblings put other x --context {context}")).await.expect(1);
+        told(&refused.err, &["context is not one that was given out for this key"]);
 
         // Binary values round-trip unchanged.
         let picture: Vec<u8> = (0..=255).cycle().take(100_000).collect();
         let (file, copy) = (cluster.path().join("picture"), cluster.path().join("copy"));
         std::fs::write(&file, &picture).expect("written");
-        run(&cluster, "put picture --file picture").await.expect(0);
+        cluster.run("put picture --file picture").await.expect(0);
         let mut raw = command(["get", "picture", "--raw", "--connect", &cluster.node(1).quic, "--tls-dir"]);
         raw.arg(cluster.local.tls_dir()).stdout(std::fs::File::create(&copy).expect("made"));
         assert!(raw.status().await.expect("it runs").success());
         assert!(std::fs::read(&copy).expect("there") == picture);
-        let shown = run(&cluster, "get picture").await.expect(0);
+        let shown = cluster.run("get picture").await.expect(0);
         assert!(shown.out.starts_with("\"\\x00\\x01") && shown.out.lines().count() == 1, "escaped, on one line");
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn key_subcommands_print_json() {
-    within(LONGEST, async {
+#[test]
+fn key_subcommands_print_json() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start(1).await;
         for (line, value) in [
             ("put a x", json!(true)),
@@ -443,84 +323,79 @@ async fn key_subcommands_print_json() {
             ("expire a 1h", json!(true)),
             ("del a", json!(true)),
         ] {
-            let answer = run(&cluster, &format!("{line} --output json")).await.expect(0).json();
+            let answer = cluster.run(&format!("{line} --output json")).await.expect(0).json();
             assert_eq!(answer["value"], value, "{line}: {answer}");
             assert_eq!(answer["receipt"]["coordinator"], "n1", "{line}: {answer}");
             assert_eq!(answer["attempts"], 1, "{line}: {answer}");
         }
-        let absent = run(&cluster, "get a --output json").await.expect(4).json();
+        let absent = cluster.run("get a --output json").await.expect(4).json();
         assert_eq!(absent["value"], Value::Null);
-        let each = run(&cluster, "sismember s x y --output json").await.expect(4).json();
+        let each = cluster.run("sismember s x y --output json").await.expect(4).json();
         told(&each["value"].to_string(), &["true", "false"]);
-        run(&cluster, "siblings put c x").await.expect(0);
-        let siblings = run(&cluster, "siblings get c --output json").await.expect(0).json();
+        cluster.run("siblings put c x").await.expect(0);
+        let siblings = cluster.run("siblings get c --output json").await.expect(0).json();
         assert_eq!(siblings["value"]["values"], json!(["x"]));
-        std::fs::write(cluster.path().join("bytes"), [0xff, 0]).expect("written");
-        run(&cluster, "put bytes --file bytes").await.expect(0);
-        let bytes = run(&cluster, "get bytes --output json").await.expect(0).json();
+        cluster.write("bytes", [0xff, 0]);
+        cluster.run("put bytes --file bytes").await.expect(0);
+        let bytes = cluster.run("get bytes --output json").await.expect(0).json();
         assert_eq!(bytes["value"], json!({ "base64": "/wA=" }));
         // Several keys produce one JSON object per line.
-        let several = run(&cluster, "del c bytes --output json").await.expect(0);
+        let several = cluster.run("del c bytes --output json").await.expect(0);
         for line in several.out.lines() {
             let answer: Value = serde_json::from_str(line).expect("JSON");
             assert_eq!(answer["value"], true, "{line}");
         }
         assert_eq!(several.out.lines().count(), 2);
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn tombstone_is_explained_scrubbed_and_collected() {
-    within(LONGEST, async {
+#[test]
+fn tombstone_is_explained_scrubbed_and_collected() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start(3).await;
         cluster.until_all_see_each_other().await;
-        run(&cluster, "put gone x --write all --timeout 10s").await.expect(0);
-        run(&cluster, "sadd kept a b --write all --timeout 10s").await.expect(0);
+        cluster.run("put gone x --write all --timeout 10s").await.expect(0);
+        cluster.run("sadd kept a b --write all --timeout 10s").await.expect(0);
         told(
-            &run(&cluster, "explain kept").await.expect(0).out,
+            &cluster.run("explain kept").await.expect(0).out,
             &["n2  owner  2 rows", "member a, by ", "on all owners"],
         );
-        run(&cluster, "del gone --write all --timeout 10s").await.expect(0);
-        let explained = run(&cluster, "explain gone").await.expect(0);
+        cluster.run("del gone --write all --timeout 10s").await.expect(0);
+        let explained = cluster.run("explain gone").await.expect(0);
         told(&explained.out, &["n1  owner  1 row", "tombstone, by ", "garbage-collect"]);
-        let json = run(&cluster, "explain gone --output json").await.expect(0).json();
+        let json = cluster.run("explain gone --output json").await.expect(0).json();
         assert_eq!(json["nodes"].as_array().map(Vec::len), Some(3), "{json}");
         assert_eq!(json["nodes"][0]["rows"][0]["component"], "Register", "{json}");
-        told(&run(&cluster, "scrub --wait 60s").await.expect(0).out, &["NODE  PARTITIONS", "n3    1,024"]);
+        told(&cluster.run("scrub --wait 60s").await.expect(0).out, &["NODE  PARTITIONS", "n3    1,024"]);
         // All nodes are up, so the tombstone is garbage-collected soon.
-        loop {
-            let status = run(&cluster, "status --output json").await.expect(0).json();
-            let left = |node: &Value| node["garbage"].as_u64();
-            if status["nodes"].as_array().expect("nodes").iter().all(|node| left(node) == Some(0)) {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(500)).await;
-        }
-        told(&run(&cluster, "explain gone").await.expect(0).out, &["no owner that answered has rows for this key"]);
-        run(&cluster, "get gone --read all").await.expect(4);
-        assert_eq!(run(&cluster, "sismember kept a b --read all").await.expect(0).err, "");
-    })
-    .await;
+        let is_collected = async || {
+            let status = cluster.run("status --output json").await.expect(0).json();
+            status["nodes"].as_array().expect("nodes").iter().all(|node| node["garbage"] == 0)
+        };
+        until("the tombstone is collected", LONGEST, is_collected).await;
+        told(&cluster.run("explain gone").await.expect(0).out, &["no owner that answered has rows for this key"]);
+        cluster.run("get gone --read all").await.expect(4);
+        assert_eq!(cluster.run("sismember kept a b --read all").await.expect(0).err, "");
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn where_and_receipts_name_the_replicas() {
-    within(LONGEST, async {
+#[test]
+fn where_and_receipts_name_the_replicas() {
+    run_test(LONGEST, async {
         let mut cluster = Cluster::start(3).await;
         cluster.until_all_see_each_other().await;
-        let found = run(&cluster, "where user:17").await.expect(0);
+        let found = cluster.run("where user:17").await.expect(0);
         told(found.out.lines().next().expect("a line"), &["slot ", "partition ", "layout 1"]);
         for name in ["n1", "n2", "n3"] {
             told(&found.out, &[&format!("{name}  owner  zone z1  up")]);
         }
-        let tagged = run(&cluster, "where {cart}:1 --output json").await.expect(0).json();
-        let other = run(&cluster, "where {cart}:2 --output json").await.expect(0).json();
+        let tagged = cluster.run("where {cart}:1 --output json").await.expect(0).json();
+        let other = cluster.run("where {cart}:2 --output json").await.expect(0).json();
         assert_eq!(tagged["slot"], other["slot"], "keys with one tag live together");
         assert_eq!(tagged["nodes"].as_array().map(Vec::len), Some(3));
 
         // The value goes to standard output and the receipt to standard error.
-        let written = run(&cluster, "put a x --write all --durable quorum --timeout 10s --explain").await.expect(0);
+        let written = cluster.run("put a x --write all --durable quorum --timeout 10s --explain").await.expect(0);
         assert_eq!(written.out, "written\n");
         told(
             &written.err,
@@ -531,23 +406,23 @@ async fn where_and_receipts_name_the_replicas() {
         }
         assert!(written.err.matches("fsynced").count() >= 2, "{}", written.err);
         assert!(!written.err.contains("missing"), "{}", written.err);
-        let read = run(&cluster, "get a --read one --owners --explain").await.expect(0);
+        let read = cluster.run("get a --read one --owners --explain").await.expect(0);
         assert_eq!(read.out, "x\n");
         told(&read.err, &["asked         read one: 1 answer, owners only"]);
-        let read = run(&cluster, "get a --read 3 --explain --output json").await.expect(0).json();
+        let read = cluster.run("get a --read 3 --explain --output json").await.expect(0).json();
         assert_eq!(read["receipt"]["acks"].as_array().map(Vec::len), Some(3), "{read}");
         for level in ["any", "one", "two", "quorum", "all", "2"] {
-            run(&cluster, &format!("put a x --write {level} --timeout 10s")).await.expect(0);
+            cluster.run(&format!("put a x --write {level} --timeout 10s")).await.expect(0);
         }
 
         // A write repeated with the same operation ID is applied once.
         let op_id = tidewater::Client::new_op_id();
         for _ in 0..2 {
-            let counted = run(&cluster, &format!("incr n 5 --op-id {op_id} --explain")).await.expect(0);
+            let counted = cluster.run(&format!("incr n 5 --op-id {op_id} --explain")).await.expect(0);
             assert_eq!(counted.out, "5\n");
             told(&counted.err, &[&op_id.to_string()]);
         }
-        told(&run(&cluster, &format!("incr n 5 --op-id {op_id} --explain")).await.err, &["counts once"]);
+        told(&cluster.run(&format!("incr n 5 --op-id {op_id} --explain")).await.err, &["counts once"]);
 
         // Unsatisfiable consistency levels are rejected before the request is sent.
         for (line, part) in [
@@ -558,7 +433,7 @@ async fn where_and_receipts_name_the_replicas() {
             ("put a y --zones 2", "this cluster has 1 zone"),
             ("put a y --write any --owners", "contradicts OWNERS"),
         ] {
-            told(&run(&cluster, line).await.expect(2).err, &[part]);
+            cluster.run(line).await.fails(2, &[part]);
         }
         assert_eq!(asked(&cluster, "get a").await, (0, "x".to_owned()));
 
@@ -567,7 +442,7 @@ async fn where_and_receipts_name_the_replicas() {
         let mut message = String::new();
         for round in 1.. {
             cluster.pause(3);
-            let unknown = run(&cluster, "incr n 5 --write all --owners --timeout 1s").await;
+            let unknown = cluster.run("incr n 5 --write all --owners --timeout 1s").await;
             cluster.resume(3);
             message.clone_from(&unknown.err);
             if unknown.code == 3 {
@@ -576,54 +451,51 @@ async fn where_and_receipts_name_the_replicas() {
             unknown.expect(1);
             assert!(round < 20, "never sent on to a silent owner: {message}");
             until("all are up again", WAIT_MAX, async || {
-                run(&cluster, "get n --read all --owners --timeout 5s").await.code == 0
+                cluster.run("get n --read all --owners --timeout 5s").await.code == 0
             })
             .await;
         }
         told(&message, &["It may have been applied. Repeat it with --op-id "]);
         let named = message.split("--op-id ").nth(1).and_then(|rest| rest.split(':').next()).expect("a name");
         until("all are up again", WAIT_MAX, async || {
-            run(&cluster, &format!("incr n 5 --write all --op-id {named} --timeout 5s")).await.code == 0
+            cluster.run(&format!("incr n 5 --write all --op-id {named} --timeout 5s")).await.code == 0
         })
         .await;
         assert_eq!(asked(&cluster, "get n --read all --timeout 10s").await, (0, "10".to_owned()));
         cluster.kill(2).await;
-        cluster.until_seen_up(1, &["n3"]).await;
-        cluster.until_seen_up(3, &["n1"]).await;
-        let refused = run(&cluster, "put a y --write all --timeout 4s").await.expect(1);
+        cluster.until_connected(&[1, 3]).await;
+        let refused = cluster.run("put a y --write all --timeout 4s").await.expect(1);
         told(&refused.err, &["needs 3 replicas and only 2 can be reached; missing: n2"]);
-        told(&run(&cluster, "where a").await.expect(0).out, &["n2  owner  zone z1  down"]);
-    })
-    .await;
+        told(&cluster.run("where a").await.expect(0).out, &["n2  owner  zone z1  down"]);
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn acknowledgements_are_spread_over_zones_when_asked() {
-    within(LONGEST, async {
+#[test]
+fn acknowledgements_are_spread_over_zones_when_asked() {
+    run_test(LONGEST, async {
         // n1 and n3 are in z1, n2 in z2.
         let mut cluster = Cluster::start_in_zones(3, 2).await;
         cluster.until_all_see_each_other().await;
-        told(&run(&cluster, "where a").await.expect(0).out, &["n1  owner  zone z1  up", "n2  owner  zone z2  up"]);
+        told(&cluster.run("where a").await.expect(0).out, &["n1  owner  zone z1  up", "n2  owner  zone z2  up"]);
         for at in 0..8 {
             let line = format!("put key:{at} x --zones 2 --timeout 10s --explain");
-            told(&run(&cluster, &line).await.expect(0).err, &["2 acknowledgements, 2 zones", "n2  owner  zone z2"]);
-            run(&cluster, &format!("put key:{at} x --write each-quorum --read local-quorum --timeout 10s"))
+            told(&cluster.run(&line).await.expect(0).err, &["2 acknowledgements, 2 zones", "n2  owner  zone z2"]);
+            cluster
+                .run(&format!("put key:{at} x --write each-quorum --read local-quorum --timeout 10s"))
                 .await
                 .expect(0);
         }
         cluster.kill(2).await;
-        cluster.until_seen_up(1, &["n3"]).await;
-        cluster.until_seen_up(3, &["n1"]).await;
-        let refused = run(&cluster, "put a x --zones 2").await.expect(1);
+        cluster.until_connected(&[1, 3]).await;
+        let refused = cluster.run("put a x --zones 2").await.expect(1);
         told(&refused.err, &["needs other replicas than the 2 that can be reached; missing: n2"]);
-        run(&cluster, "put a x").await.expect(0);
-    })
-    .await;
+        cluster.run("put a x").await.expect(0);
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn usage_and_connection_errors_give_advice() {
-    within(LONGEST, async {
+#[test]
+fn usage_and_connection_errors_give_advice() {
+    run_test(LONGEST, async {
         let cluster = Cluster::make(1).await;
         for (line, part) in [
             ("gett a", "'get'"),
@@ -652,25 +524,23 @@ async fn usage_and_connection_errors_give_advice() {
             told(&output.err, &[part]);
             assert!(output.out.is_empty(), "{line}: {}", output.out);
         }
-        let nothing = run_bare(&cluster, "").await.expect(2);
-        told(&nothing.err, &["Usage: tidewater", "Exit codes:", "status", "import"]);
+        run_bare(&cluster, "").await.fails(2, &["Usage: tidewater", "Exit codes:", "status", "import"]);
         told(&run_bare(&cluster, "--help").await.expect(0).out, &["Usage: tidewater", "Exit codes:"]);
         told(&run_bare(&cluster, "--version").await.expect(0).out, &[env!("CARGO_PKG_VERSION")]);
         for verb in ["dev", "node", "status", "put", "import", "export", "tls", "demo"] {
             told(&run_bare(&cluster, &format!("{verb} --help")).await.expect(0).out, &["Usage: tidewater"]);
         }
 
-        let missing = run_bare(&cluster, "get a --tls-dir nowhere").await.expect(1);
-        told(&missing.err, &["nowhere", "ca.crt", "`tidewater dev` makes them", "tidewater tls issue --role client"]);
-        let asleep = run(&cluster, "get a --timeout 1s").await.expect(1);
-        told(&asleep.err, &["no node answered", &cluster.node(1).quic, "Is the cluster running?", "tidewater dev"]);
+        let refused = run_bare(&cluster, "get a --tls-dir nowhere").await.expect(1);
+        told(&refused.err, &["nowhere", "ca.crt", "`tidewater dev` makes them", "tidewater tls issue --role client"]);
+        let refused = cluster.run("get a --timeout 1s").await.expect(1);
+        told(&refused.err, &["no node answered", &cluster.node(1).quic, "Is the cluster running?", "tidewater dev"]);
         // An earlier attempt with the same operation ID may have been applied.
         let named = "--op-id 01890000-0000-7000-8000-000000000000";
-        let unsure = run(&cluster, &format!("incr n {named} --timeout 300ms")).await.expect(3);
-        told(&unsure.err, &["no node answered", "it may have been applied", named]);
-        run(&cluster, &format!("get n {named} --timeout 300ms")).await.expect(1);
-    })
-    .await;
+        let refused = cluster.run(&format!("incr n {named} --timeout 300ms")).await.expect(3);
+        told(&refused.err, &["no node answered", "it may have been applied", named]);
+        cluster.run(&format!("get n {named} --timeout 300ms")).await.expect(1);
+    });
 }
 
 /// Runs a command line without the cluster's address and certificate.
@@ -678,9 +548,9 @@ async fn run_bare(cluster: &Cluster, line: &str) -> Output {
     output_of(command(line.split_whitespace()).current_dir(cluster.path())).await
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn certificates_are_created_shown_and_accepted() {
-    within(LONGEST, async {
+#[test]
+fn certificates_are_created_shown_and_accepted() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start(1).await;
         let at = |name: &str| cluster.path().join(name);
         let made = run_bare(&cluster, "tls init --dir ca --cluster shop").await.expect(0);
@@ -688,24 +558,22 @@ async fn certificates_are_created_shown_and_accepted() {
             &made.out,
             &["The authority of the cluster 'shop' is in ca", "tidewater tls issue --dir ca --name n1 --role node"],
         );
-        told(&run_bare(&cluster, "tls init --dir ca --cluster shop").await.expect(1).err, &["exists already"]);
+        run_bare(&cluster, "tls init --dir ca --cluster shop").await.fails(1, &["exists already"]);
         let issued = run_bare(&cluster, "tls issue --dir ca --name n1 --role node --host n1.example.net --out n1")
             .await
             .expect(0);
         told(&issued.out, &["n1/n1.crt and n1/n1.key are good for 825 days"]);
         let issue = "tls issue --dir ca --name client --role client --days 30";
         run_bare(&cluster, issue).await.expect(0);
-        told(&run_bare(&cluster, issue).await.expect(1).err, &["exists already: replace it with --force"]);
+        run_bare(&cluster, issue).await.fails(1, &["exists already: replace it with --force"]);
         run_bare(&cluster, &format!("{issue} --force")).await.expect(0);
         for key in ["ca/ca.key", "ca/client.key", "n1/n1.key"] {
             let mode = std::fs::metadata(at(key)).expect("there").permissions().mode();
             assert_eq!(mode & 0o777, 0o600, "{key}");
         }
         assert!(at("n1/ca.crt").exists() && !at("n1/ca.key").exists(), "the authority's key stays where it is");
-        told(
-            &run_bare(&cluster, "tls issue --dir nowhere --name n --role node").await.expect(1).err,
-            &["tidewater tls init --dir nowhere"],
-        );
+        let refused = run_bare(&cluster, "tls issue --dir nowhere --name n --role node").await.expect(1);
+        told(&refused.err, &["tidewater tls init --dir nowhere"]);
         for name in ["../n1", "ca"] {
             assert_ne!(
                 run_bare(&cluster, &format!("tls issue --dir ca --name {name} --role node")).await.code,
@@ -723,37 +591,27 @@ async fn certificates_are_created_shown_and_accepted() {
         assert_eq!(shown["certificates"][0]["fingerprint"].as_str().map(str::len), Some(64));
 
         // The cluster accepts a certificate from its own CA and rejects one from the "shop" CA.
-        let tls = cluster.local.tls_dir();
-        output_of(
-            command(["tls", "issue", "--name", "client", "--role", "client", "--dir"])
-                .arg(&tls)
-                .arg("--out")
-                .arg(at("app")),
-        )
-        .await
-        .expect(0);
+        run_bare(&cluster, "tls issue --name client --role client --dir data/tls --out app").await.expect(0);
         let get = async |folder: &str| {
             output_of(command(["exists", "a", "--connect", &cluster.node(1).quic, "--tls-dir"]).arg(at(folder))).await
         };
         get("app").await.expect(4);
-        told(&get("ca").await.expect(1).err, &["is not a node of this cluster", "another cluster"]);
-    })
-    .await;
+        get("ca").await.fails(1, &["is not a node of this cluster", "another cluster"]);
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn completion_scripts_list_the_subcommands() {
-    within(LONGEST, async {
+#[test]
+fn completion_scripts_list_the_subcommands() {
+    run_test(LONGEST, async {
         let cluster = Cluster::make(1).await;
         for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
             let script = run_bare(&cluster, &format!("completions {shell}")).await.expect(0).out;
             told(&script, &["dev", "status", "smembers", "import", "completions"]);
             if shell == "bash" {
-                std::fs::write(cluster.path().join("script"), &script).expect("written");
+                cluster.write("script", &script);
                 let read = Command::new("bash").args(["-n", "script"]).current_dir(cluster.path()).status();
                 assert!(read.expect("bash runs").success(), "bash can read it");
             }
         }
-    })
-    .await;
+    });
 }

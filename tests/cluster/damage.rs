@@ -4,17 +4,13 @@ use std::fs;
 
 use tidewater::data::id::mix64;
 
-use crate::harness::{Cluster, WAIT_MAX, http_get, until};
+use crate::common::{Cluster, WAIT_MAX, until};
 
 const KEYS: u64 = 200;
 
 /// Returns about 1 KiB of text that compresses poorly, so that the values fill most of a table file.
 fn value(key: u64) -> String {
     (0..64).map(|word| format!("{:016x}", mix64(key << 32 | word))).collect()
-}
-
-async fn health(cluster: &Cluster) -> (u16, String) {
-    http_get(&cluster.node(1).http, "/health").await.expect("the HTTP server answers")
 }
 
 #[tokio::test]
@@ -48,7 +44,7 @@ async fn a_corrupt_store_stays_stopped_until_its_marker_is_deleted() {
     fs::write(&table, intact).unwrap();
     for _ in 0..2 {
         cluster.restart(1).await;
-        let (code, body) = health(&cluster).await;
+        let (code, body) = cluster.page(1, "/health").await;
         assert!(code == 503 && body.contains("an earlier run found damaged data"), "{code} {body}");
         assert!(body.contains("DAMAGED") && body.contains("checksum"), "{body}");
         let reply = cluster.resp(1).await.line("SET other value").await;
@@ -58,6 +54,6 @@ async fn a_corrupt_store_stays_stopped_until_its_marker_is_deleted() {
 
     fs::remove_file(&marker).unwrap();
     cluster.restart(1).await;
-    assert_eq!(health(&cluster).await.0, 200);
+    assert_eq!(cluster.page(1, "/health").await.0, 200);
     assert_eq!(cluster.resp(1).await.line("HLEN hash").await, format!(":{KEYS}"));
 }

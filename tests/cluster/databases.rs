@@ -4,20 +4,20 @@ use std::time::Duration;
 
 use tidewater::data::id::Namespace;
 
-use crate::commands::{asked, run, told};
-use crate::harness::{Cluster, WAIT_MAX, until, within};
+use crate::commands::asked;
+use crate::common::{Cluster, WAIT_MAX, run_test, told, until};
 
 const LONGEST: Duration = Duration::from_secs(180);
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn export_and_import_keep_each_key_in_its_database() {
-    within(LONGEST, async {
+#[test]
+fn export_and_import_keep_each_key_in_its_database() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start_unfinalized(1).await;
-        told(&run(&cluster, "put k three --db 3").await.expect(2).err, &["tidewater upgrade finalize"]);
-        run(&cluster, "get k --db 16").await.expect(2);
+        cluster.run("put k three --db 3").await.fails(2, &["tidewater upgrade finalize"]);
+        cluster.run("get k --db 16").await.expect(2);
         cluster.operate("upgrade finalize --yes").await.expect(0);
         for line in ["put k zero", "put k three --db 3", "sadd k member --db 15", "siblings put c x --db 3"] {
-            run(&cluster, line).await.expect(0);
+            cluster.run(line).await.expect(0);
         }
         let client = cluster.client().await;
         let mut keys = Vec::new();
@@ -30,28 +30,27 @@ async fn export_and_import_keep_each_key_in_its_database() {
         assert_eq!(asked(&cluster, "export --db 15").await.1, r#"{"db":15,"key":"k","set":["member"]}"#);
         assert_eq!(asked(&cluster, "export --db 0").await.1, r#"{"key":"k","string":"zero"}"#);
 
-        run(&cluster, "export --out all.ndjson").await.expect(0);
+        cluster.run("export --out all.ndjson").await.expect(0);
         assert_eq!(cluster.resp(1).await.line("FLUSHALL").await, "+OK");
         assert_eq!(asked(&cluster, "export").await.1, "");
-        told(&run(&cluster, "import all.ndjson").await.expect(0).out, &["4 items acknowledged"]);
+        told(&cluster.run("import all.ndjson").await.expect(0).out, &["4 items acknowledged"]);
         for (line, value) in [("get k", "zero"), ("get k --db 3", "three"), ("smembers k --db 15", "member")] {
             assert_eq!(asked(&cluster, line).await.1, value);
         }
 
-        std::fs::write(cluster.path().join("n.ndjson"), r#"{"key":"n","counter":1}"#).expect("written");
+        cluster.write("n.ndjson", r#"{"key":"n","counter":1}"#);
         for db in [1, 2, 1] {
-            run(&cluster, &format!("import n.ndjson --db {db}")).await.expect(0);
+            cluster.run(&format!("import n.ndjson --db {db}")).await.expect(0);
             assert_eq!(asked(&cluster, &format!("get n --db {db}")).await.1, "1", "each database gets the record once");
         }
-        std::fs::write(cluster.path().join("bad.ndjson"), r#"{"db":16,"key":"n","counter":1}"#).expect("written");
-        told(&run(&cluster, "import bad.ndjson").await.expect(1).err, &["db: use a number from 0 to 15"]);
-    })
-    .await;
+        cluster.write("bad.ndjson", r#"{"db":16,"key":"n","counter":1}"#);
+        cluster.run("import bad.ndjson").await.fails(1, &["db: use a number from 0 to 15"]);
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wait_counts_an_owner_only_once_it_has_the_write() {
-    within(LONGEST, async {
+#[test]
+fn wait_counts_an_owner_only_once_it_has_the_write() {
+    run_test(LONGEST, async {
         let mut cluster = Cluster::start_resizable(3, false).await;
         cluster.until_all_see_each_other().await;
         let mut resp = cluster.resp(1).await;
@@ -70,21 +69,20 @@ async fn wait_counts_an_owner_only_once_it_has_the_write() {
         let client = cluster.client().await;
         let status = client.explain(client.member("n3").expect("a member").id, "late").await.expect("n3 answers");
         assert!(!status.rows.is_empty());
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cut_off_node_lists_its_stale_keys_only_at_level_one() {
-    within(LONGEST, async {
+#[test]
+fn a_cut_off_node_lists_its_stale_keys_only_at_level_one() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start_with_faults(3).await;
         cluster.until_all_see_each_other().await;
         let (mut majority, mut cut_off) = (cluster.resp(1).await, cluster.resp(3).await);
         assert_eq!(majority.line("TW.WITH WRITE all TIMEOUT 10000 -- SET deleted v").await, "+OK");
         cluster.until_in_sync(&cluster.client().await).await;
         cluster.operate("faults cut n3 n1,n2 --for 170s").await.expect(0);
-        cluster.until_seen_up(3, &[]).await;
-        cluster.until_seen_up(1, &["n2"]).await;
+        cluster.until_connected(&[3]).await;
+        cluster.until_connected(&[1, 2]).await;
         assert_eq!(majority.line("TW.CONSISTENCY TIMEOUT 10000").await, "+OK");
         assert_eq!(majority.line("DEL deleted").await, ":1");
         assert_eq!(majority.line("DBSIZE").await, ":0");
@@ -96,13 +94,12 @@ async fn a_cut_off_node_lists_its_stale_keys_only_at_level_one() {
         }
         told(&cut_off.line("DBSIZE").await, &["-NOREPLICAS", "level one would have worked"]);
         assert_eq!(cut_off.line("TW.WITH READ one TIMEOUT 10000 -- DBSIZE").await, ":1");
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flush_needs_its_setting_and_a_quorum_and_its_keys_do_not_return() {
-    within(LONGEST, async {
+#[test]
+fn a_flush_needs_its_setting_and_a_quorum_and_its_keys_do_not_return() {
+    run_test(LONGEST, async {
         let mut cluster = Cluster::start_resizable(3, false).await;
         cluster.until_all_see_each_other().await;
         let mut resp = cluster.resp(1).await;
@@ -120,6 +117,5 @@ async fn a_flush_needs_its_setting_and_a_quorum_and_its_keys_do_not_return() {
         cluster.until_all_see_each_other().await;
         cluster.until_in_sync(&cluster.client().await).await;
         assert_eq!(cluster.resp(3).await.line("DBSIZE").await, ":0");
-    })
-    .await;
+    });
 }

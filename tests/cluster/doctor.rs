@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::commands::told;
-use crate::harness::{WAIT_MAX, http_get, until, within};
+use crate::common::{WAIT_MAX, run_test, told, until};
 use crate::observability::start_with;
 
 /// Returns the problems that the check `name` reported as failures.
@@ -15,9 +14,9 @@ fn failures(report: &Value, name: &str) -> Vec<String> {
     failed.map(|finding| finding["problem"].as_str().unwrap().to_owned()).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn doctor_finds_a_partition_and_a_dead_node_and_leaves_no_keys() {
-    within(Duration::from_secs(150), async {
+#[test]
+fn doctor_finds_a_partition_and_a_dead_node_and_leaves_no_keys() {
+    run_test(Duration::from_secs(150), async {
         let mut cluster = start_with(3, "").await;
         let healthy = cluster.operate("doctor --read-only").await.expect(0).out;
         assert!(healthy.starts_with("ok    reachability  3 nodes") && healthy.contains("ok    links"), "{healthy}");
@@ -33,9 +32,8 @@ async fn doctor_finds_a_partition_and_a_dead_node_and_leaves_no_keys() {
         assert_eq!(cluster.resp(1).await.line("DBSIZE").await, ":0");
 
         cluster.operate("faults cut n1 n2,n3 --for 100s").await.expect(0);
-        cluster.until_seen_up(1, &[]).await;
-        cluster.until_seen_up(2, &["n3"]).await;
-        cluster.until_seen_up(3, &["n2"]).await;
+        cluster.until_connected(&[1]).await;
+        cluster.until_connected(&[2, 3]).await;
         let report = cluster.operate("doctor --output json").await.expect(1).json();
         let links: Vec<String> = failures(&report, "links").iter().map(|problem| problem[..18].to_owned()).collect();
         assert_eq!(links, ["n1 cannot reach n2", "n2 cannot reach n1", "n3 cannot reach n1"], "{report:#}");
@@ -49,27 +47,24 @@ async fn doctor_finds_a_partition_and_a_dead_node_and_leaves_no_keys() {
 
         cluster.kill(2).await;
         cluster.kill(3).await;
-        let stopped = cluster.run(["doctor", "--timeout", "500ms"]).await.expect(1).out;
+        let stopped = cluster.run("doctor --timeout 500ms").await.expect(1).out;
         assert!(
             stopped.starts_with("fail  reachability") && stopped.contains("-> Check that the nodes run"),
             "{stopped}"
         );
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_monitoring_user_learns_of_risky_settings_refused_commands_and_packet_loss() {
-    within(Duration::from_secs(150), async {
+#[test]
+fn a_monitoring_user_learns_of_risky_settings_refused_commands_and_packet_loss() {
+    run_test(Duration::from_secs(150), async {
         let cluster = start_with(2, "").await;
         cluster.operate("upgrade finalize --yes").await.expect(0);
         let mut resp = cluster.resp(1).await;
-        let authority = cluster.local.tls_dir().display().to_string();
         for (user, rules) in [("monitor", "+@monitor"), ("writer", "+@write ~*")] {
             let create = format!("ACL SETUSER {user} on >secret {rules}");
             until("the user is created", WAIT_MAX, async || resp.line(&create).await == "+OK").await;
-            let issue = format!("tls issue --dir {authority} --out {user} --name client --role client --user {user}");
-            cluster.operate(&issue).await.expect(0);
+            cluster.issue(user, "client").await;
         }
         for line in ["XADD a b", "xadd a b", "CLIENT TRACKING on", "hunter2"] {
             assert!(resp.line(line).await.starts_with("-ERR"), "{line}");
@@ -86,14 +81,13 @@ async fn a_monitoring_user_learns_of_risky_settings_refused_commands_and_packet_
                 "commands: XADD (2), CLIENT TRACKING (1), unknown names (1)",
             ],
         );
-        told(&cluster.operate("doctor --tls-dir writer").await.expect(1).err, &["it needs @monitor"]);
-        let (_, page) = http_get(&cluster.node(1).http, "/metrics").await.expect("it answers");
+        cluster.operate("doctor --tls-dir writer").await.fails(1, &["it needs @monitor"]);
+        let (_, page) = cluster.page(1, "/metrics").await;
         assert!(page.contains("tidewater_unsupported_commands_total{command=\"xadd\"} 2\n"), "{page}");
         assert!(!page.contains("hunter2"));
 
         cluster.operate("faults loss n1 n2 30%").await.expect(0);
         until("the loss is measured", WAIT_MAX, async || doctor().await.out.contains("of its latest packets to n"))
             .await;
-    })
-    .await;
+    });
 }

@@ -2,22 +2,21 @@
 
 use std::time::Duration;
 
-use tidewater::admin::certificates;
 use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::id::Namespace;
 use tidewater::data::op::RequestError;
 use tidewater::devcluster::Resizer;
-use tidewater::{Client, ClientError, ClientOptions, ErrorKind};
+use tidewater::{ClientError, ErrorKind};
 
-use crate::harness::{Cluster, WAIT_MAX, until, within};
+use crate::common::{Cluster, WAIT_MAX, run_test, until};
 
 fn kind<T>(result: Result<T, ClientError>) -> Option<ErrorKind> {
     result.err().map(|error| error.kind())
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_cause_of_a_refusal_has_its_kind() {
-    within(Duration::from_secs(120), async {
+#[test]
+fn each_cause_of_a_refusal_has_its_kind() {
+    run_test(Duration::from_secs(120), async {
         let cluster = Cluster::start_unfinalized(1).await;
         let client = cluster.client().await;
         assert_eq!(kind(client.add_to_sorted_set("z", [("a", 1.0)]).await), Some(ErrorKind::NotFinalized));
@@ -40,15 +39,10 @@ async fn each_cause_of_a_refusal_has_its_kind() {
         let mut resp = cluster.resp(1).await;
         until("users work", WAIT_MAX, async || resp.line("ACL SETUSER reader on +@read ~*").await.starts_with("+OK"))
             .await;
-        cluster
-            .operate("tls issue --dir data/tls --out reader --name client --role client --user reader")
-            .await
-            .expect(0);
-        let identity = certificates::identity(&cluster.path().join("reader")).unwrap();
-        let reader = Client::connect(ClientOptions::new(cluster.local.addresses(), identity)).await.unwrap();
+        cluster.issue("reader", "client").await;
+        let reader = cluster.connect_as("reader").await.unwrap();
         assert_eq!(kind(reader.set("k", "v").await), Some(ErrorKind::Denied));
-    })
-    .await;
+    });
 }
 
 /// Nodes of earlier releases send these texts, so they must be recognised for as long as those releases are supported.

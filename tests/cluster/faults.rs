@@ -5,39 +5,28 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, Output, WAIT_MAX, until, within};
+use crate::common::{Cluster, Resp, WAIT_MAX, run_test, told, until};
 
 const LONGEST: Duration = Duration::from_secs(90);
 
-async fn run(cluster: &Cluster, line: &str) -> Output {
-    cluster.run(line.split(' ')).await
-}
-
-#[track_caller]
-fn assert_prints(output: &Output, parts: &[&str]) {
-    for part in parts {
-        assert!(output.out.contains(part), "wanted: {part}\ngot: {output:#?}");
-    }
-}
-
 /// One node's faults from `faults show --output json`.
 async fn shown(cluster: &Cluster, number: usize) -> Value {
-    let output = run(cluster, "faults show --output json").await.expect(0);
+    let output = cluster.run("faults show --output json").await.expect(0);
     output.json()["nodes"][number - 1]["faults"].clone()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn cut_isolates_a_node_from_peers_but_not_from_clients() {
-    within(LONGEST, async {
+#[test]
+fn cut_isolates_a_node_from_peers_but_not_from_clients() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start_with_faults(3).await;
         let client = cluster.client().await;
-        run(&cluster, "put a before").await.expect(0);
+        cluster.run("put a before").await.expect(0);
 
-        let cut = run(&cluster, "faults cut n1 n2,n3 --for 60s").await.expect(0);
-        assert_prints(&cut, &["cut, n1 | n2, n3, for 1 m 00 s"]);
+        let cut = cluster.run("faults cut n1 n2,n3 --for 60s").await.expect(0);
+        told(&cut.out, &["cut, n1 | n2, n3, for 1 m 00 s"]);
         let (mut one, mut two) = (cluster.resp(1).await, cluster.resp(2).await);
-        cluster.until_seen_up(1, &[]).await;
-        cluster.until_seen_up(2, &["n3"]).await;
+        cluster.until_connected(&[1]).await;
+        cluster.until_connected(&[2, 3]).await;
         // n1 may notice the broken links shortly before it marks its peers as down.
         let mut refused = one.line("TW.WITH OWNERS yes -- SET a lost").await;
         for _ in 0..20 {
@@ -50,14 +39,14 @@ async fn cut_isolates_a_node_from_peers_but_not_from_clients() {
         assert_eq!(one.line("TW.WITH WRITE any -- SADD members one").await, ":1", "n1 goes on by itself");
         assert_eq!(two.line("SET a after").await, "+OK", "two of three go on");
         // `status` uses QUIC, like the peers do. n1 replies, so the cut does not affect clients.
-        let status = run(&cluster, "status").await.expect(0);
-        assert_prints(
-            &status,
+        let status = cluster.run("status").await.expect(0);
+        told(
+            &status.out,
             &["n1 is cut off from n2 (", "n3 is cut off from n1 (", "fault injection is enabled on n1, n2, n3"],
         );
         assert!(shown(&cluster, 1).await["packets"]["cut"].as_u64() > Some(0));
 
-        run(&cluster, "faults heal n1").await.expect(0);
+        cluster.run("faults heal n1").await.expect(0);
         for number in 1..=3 {
             assert_eq!(shown(&cluster, number).await["network"], Value::Array(Vec::new()), "n{number}");
         }
@@ -66,40 +55,36 @@ async fn cut_isolates_a_node_from_peers_but_not_from_clients() {
         assert_eq!(two.line("TW.WITH READ one -- SCARD members").await, ":1");
 
         // A one-way cut is installed on both nodes and expires by itself.
-        run(&cluster, "faults cut n1 n2 --one-way --for 1s").await.expect(0);
+        cluster.run("faults cut n1 n2 --one-way --for 1s").await.expect(0);
         let ends = [shown(&cluster, 1).await, shown(&cluster, 2).await];
         assert_eq!(ends.map(|end| end["network"][0]["fault"].clone()), ["cut_out", "cut_in"]);
-        run(&cluster, "faults delay n1 n3 5ms --jitter 2ms").await.expect(0);
+        cluster.run("faults delay n1 n3 5ms --jitter 2ms").await.expect(0);
         until("the cut is over, and the delay is not", WAIT_MAX, async || {
             let faults = shown(&cluster, 1).await["network"].clone();
             faults.as_array().is_some_and(|left| left.len() == 2 && left[0]["fault"] == "delay_us")
         })
         .await;
-        run(&cluster, "faults heal").await.expect(0);
+        cluster.run("faults heal").await.expect(0);
         cluster.until_in_sync(&client).await;
 
         for (line, part) in [
             ("faults cut n1 n9", "the layout has no node 'n9'; it has n1, n2, n3"),
             ("faults cut n1,n2 n2,n3", "n2 is on both sides"),
         ] {
-            let refused = run(&cluster, line).await.expect(2);
-            assert!(refused.err.contains(part), "{refused:#?}");
+            cluster.run(line).await.fails(2, &[part]);
         }
-    })
-    .await;
+    });
 }
 
 /// A node's reply to `TIME`, in seconds since the Unix epoch.
-async fn time_of(resp: &mut crate::harness::Resp) -> i64 {
-    assert_eq!(resp.line("TIME").await, "*2");
-    let seconds = resp.reply().await.parse().expect("seconds");
-    resp.reply().await;
-    seconds
+async fn time_of(resp: &mut Resp) -> i64 {
+    let [seconds, _] = &resp.flat("TIME").await[..] else { panic!("TIME has two parts") };
+    seconds.parse().expect("seconds")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clock_pause_kill_and_wipe_faults_take_effect() {
-    within(LONGEST, async {
+#[test]
+fn clock_pause_kill_and_wipe_faults_take_effect() {
+    run_test(LONGEST, async {
         let mut cluster = Cluster::start_with_faults(3).await;
         let client = cluster.client().await;
         for at in 0..50 {
@@ -109,14 +94,14 @@ async fn clock_pause_kill_and_wipe_faults_take_effect() {
         cluster.until_all_see_each_other().await;
         let mut one = cluster.resp(1).await;
         let real_s = || SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs() as i64;
-        assert_prints(&run(&cluster, "faults clock n1 +1h").await.expect(0), &["clock 1 h 00 m ahead: n1", "n1  done"]);
+        told(&cluster.run("faults clock n1 +1h").await.expect(0).out, &["clock 1 h 00 m ahead: n1", "n1  done"]);
         let wrong = [
             "n1 has its clock 1 h 00 m ahead (until it is healed)",
             "n1's clock is 1 h 00 m ahead of",
             "; it is using its peers' time",
         ];
         until("n1 has noticed", WAIT_MAX, async || {
-            let out = run(&cluster, "status").await.expect(0).out;
+            let out = cluster.run("status").await.expect(0).out;
             wrong.iter().all(|part| out.contains(part))
         })
         .await;
@@ -125,7 +110,7 @@ async fn clock_pause_kill_and_wipe_faults_take_effect() {
         for at in 0..50 {
             assert_eq!(one.line(&format!("SET key:{at} x")).await, "+OK", "its peers accept its timestamps");
         }
-        run(&cluster, "faults heal n1").await.expect(0);
+        cluster.run("faults heal n1").await.expect(0);
         let ahead_s = time_of(&mut one).await - real_s();
         assert!(ahead_s.abs() <= 5, "{ahead_s}");
 
@@ -135,22 +120,22 @@ async fn clock_pause_kill_and_wipe_faults_take_effect() {
             stat.rsplit_once(") ").expect("a stat").1.starts_with('T')
         };
         let began = Instant::now();
-        run(&cluster, "faults pause n2 --for 2s").await.expect(0);
+        cluster.run("faults pause n2 --for 2s").await.expect(0);
         until("n2 is suspended", WAIT_MAX, async || is_stopped()).await;
         assert_eq!(two.line("PING").await, "+PONG");
         assert!(began.elapsed() >= Duration::from_secs(2), "{:?}", began.elapsed());
         assert!(!is_stopped() && cluster.pid(2) == pid, "the same process goes on by itself");
 
-        run(&cluster, "faults kill n3").await.expect(0);
+        cluster.run("faults kill n3").await.expect(0);
         cluster.until_gone(3).await;
-        let unreached = run(&cluster, "faults loss n1 n3 5%").await.expect(1);
-        assert_prints(&unreached, &["n1  done", "n3  NOT DONE"]);
-        let enough = run(&cluster, "faults cut n1 n3").await.expect(0);
-        assert_prints(&enough, &["n1  done", "n3  not done here, but the other side is enough"]);
-        run(&cluster, "faults heal n1").await.expect(1);
+        let unreached = cluster.run("faults loss n1 n3 5%").await.expect(1);
+        told(&unreached.out, &["n1  done", "n3  NOT DONE"]);
+        let enough = cluster.run("faults cut n1 n3").await.expect(0);
+        told(&enough.out, &["n1  done", "n3  not done here, but the other side is enough"]);
+        cluster.run("faults heal n1").await.expect(1);
         cluster.restart(3).await;
 
-        run(&cluster, "faults wipe n3").await.expect(0);
+        cluster.run("faults wipe n3").await.expect(0);
         cluster.until_gone(3).await;
         cluster.restart(3).await;
         assert!(cluster.log(3).contains("the store has been wiped by an injected fault"), "{}", cluster.log(3));
@@ -163,13 +148,12 @@ async fn clock_pause_kill_and_wipe_faults_take_effect() {
                 "the wiped node has copied every key"
             );
         }
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn faults_are_rejected_unless_enabled() {
-    within(LONGEST, async {
+#[test]
+fn faults_are_rejected_unless_enabled() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start(2).await;
         let pid = cluster.pid(1);
         for line in [
@@ -180,16 +164,12 @@ async fn faults_are_rejected_unless_enabled() {
             "faults cut n1 n2",
             "faults heal n1",
         ] {
-            let refused = run(&cluster, line).await.expect(1);
-            assert_prints(
-                &refused,
-                &["n1  NOT DONE", "n1 does not allow fault injection: start it with --allow-faults"],
-            );
+            let refused = cluster.run(line).await.expect(1);
+            told(&refused.out, &["n1  NOT DONE", "n1 does not allow fault injection: start it with --allow-faults"]);
         }
-        assert_prints(&run(&cluster, "faults show").await.expect(0), &["n1  has fault injection disabled"]);
+        told(&cluster.run("faults show").await.expect(0).out, &["n1  has fault injection disabled"]);
         assert_eq!(cluster.pid(1), pid);
         assert!(!cluster.node(1).store.join("wipe").exists());
-        assert!(!run(&cluster, "status").await.expect(0).out.contains("fault injection"));
-    })
-    .await;
+        assert!(!cluster.run("status").await.expect(0).out.contains("fault injection"));
+    });
 }

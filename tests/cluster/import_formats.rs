@@ -6,8 +6,8 @@ use std::time::Duration;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-use crate::commands::{asked, run, told};
-use crate::harness::{Cluster, command, output_of, within};
+use crate::commands::asked;
+use crate::common::{Cluster, output_of, run_test, told};
 
 const LONGEST: Duration = Duration::from_secs(60);
 const COUNT: &str = r#"{"key":"n","counter":1}"#;
@@ -18,13 +18,9 @@ fn gzip(bytes: impl AsRef<[u8]>) -> Vec<u8> {
     encoder.finish().expect("compressed")
 }
 
-fn write(cluster: &Cluster, name: &str, content: impl AsRef<[u8]>) {
-    std::fs::write(cluster.path().join(name), content).expect("written");
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn record_files_are_read_however_they_were_saved() {
-    within(LONGEST, async {
+#[test]
+fn record_files_are_read_however_they_were_saved() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start(1).await;
         let text = r#"{"key":"text","string":"naïve 🌊"}"#;
         let lines = format!("{text}\n{COUNT}\n");
@@ -43,70 +39,67 @@ async fn record_files_are_read_however_they_were_saved() {
             ("backup", lines.clone().into()),
         ];
         for (total, (name, content)) in (1..).zip(files) {
-            write(&cluster, name, content);
-            told(&run(&cluster, &format!("import {name}")).await.expect(0).out, &["2 items acknowledged"]);
-            told(&run(&cluster, &format!("import {name}")).await.expect(0).out, &["2 acknowledged before"]);
+            cluster.write(name, content);
+            told(&cluster.run(&format!("import {name}")).await.expect(0).out, &["2 items acknowledged"]);
+            told(&cluster.run(&format!("import {name}")).await.expect(0).out, &["2 acknowledged before"]);
             assert_eq!(asked(&cluster, "get n").await.1, format!("{total}"), "{name}");
             assert_eq!(asked(&cluster, "get text").await.1, "naïve 🌊", "{name}");
-            run(&cluster, "del text").await.expect(0);
+            cluster.run("del text").await.expect(0);
         }
-        assert_eq!(run(&cluster, "export").await.expect(0).out.lines().count(), 1, "no file was stored as a value");
+        assert_eq!(cluster.run("export").await.expect(0).out.lines().count(), 1, "no file was stored as a value");
 
-        let mut piped = command(["import", "-", "--connect", &cluster.node(1).quic, "--tls-dir"]);
         let input = std::fs::File::open(cluster.path().join("array.json.gz")).expect("there");
-        output_of(piped.arg(cluster.local.tls_dir()).current_dir(cluster.path()).stdin(input)).await.expect(0);
+        output_of(cluster.cli().command("import -").stdin(input)).await.expect(0);
         assert_eq!(asked(&cluster, "get n").await.1, "11");
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn folders_and_other_json_stay_values_and_format_overrides_detection() {
-    within(LONGEST, async {
+#[test]
+fn folders_and_other_json_stay_values_and_format_overrides_detection() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start(1).await;
         std::fs::create_dir(cluster.path().join("folder")).expect("made");
-        write(&cluster, "folder/data.ndjson", COUNT);
-        write(&cluster, "config.json", r#"{"colour":"red"}"#);
-        run(&cluster, "import folder config.json").await.expect(0);
+        cluster.write("folder/data.ndjson", COUNT);
+        cluster.write("config.json", r#"{"colour":"red"}"#);
+        cluster.run("import folder config.json").await.expect(0);
         assert_eq!(asked(&cluster, "get folder/data.ndjson").await.1, COUNT);
         assert_eq!(asked(&cluster, "get config.json").await.1, r#"{"colour":"red"}"#);
         assert_eq!(asked(&cluster, "get n").await.0, 4);
 
         // The journal of the first import must not make the second one skip the file.
-        write(&cluster, "one.jsonl", COUNT);
-        run(&cluster, "import one.jsonl").await.expect(0);
-        run(&cluster, "import one.jsonl --format value").await.expect(0);
+        cluster.write("one.jsonl", COUNT);
+        cluster.run("import one.jsonl").await.expect(0);
+        cluster.run("import one.jsonl --format value").await.expect(0);
         assert_eq!(asked(&cluster, "get one.jsonl").await.1, COUNT);
-        run(&cluster, "import one.jsonl").await.expect(0);
+        cluster.run("import one.jsonl").await.expect(0);
         assert_eq!(asked(&cluster, "get n").await.1, "1");
 
-        write(&cluster, "titled.txt", format!("a title\n{COUNT}\n"));
-        told(&run(&cluster, "import titled.txt --format records").await.expect(1).err, &["titled.txt:1: invalid JSON"]);
+        cluster.write("titled.txt", format!("a title\n{COUNT}\n"));
+        cluster.run("import titled.txt --format records").await.fails(1, &["titled.txt:1: invalid JSON"]);
         assert_eq!(asked(&cluster, "get n").await.1, "2");
 
-        write(&cluster, "typo.json", format!(r#"[{{"key":"n","countr":1}},{COUNT}]"#));
+        cluster.write("typo.json", format!(r#"[{{"key":"n","countr":1}},{COUNT}]"#));
         for name in ["titled.txt", "typo.json"] {
-            told(&run(&cluster, &format!("import {name}")).await.expect(0).err, &["as one value", "--format records"]);
+            told(&cluster.run(&format!("import {name}")).await.expect(0).err, &["as one value", "--format records"]);
         }
-        assert_eq!(run(&cluster, "import typo.json --format value --quiet").await.expect(0).err, "");
+        assert_eq!(cluster.run("import typo.json --format value --quiet").await.expect(0).err, "");
 
-        write(&cluster, "log.jsonl", "{\"level\":\"info\"}\n");
-        told(&run(&cluster, "import log.jsonl").await.expect(1).err, &["no valid records", "--format value"]);
-        write(&cluster, "mac.jsonl", format!("{COUNT}\r{COUNT}\r"));
-        told(&run(&cluster, "import mac.jsonl").await.expect(1).err, &["not CR alone"]);
-    })
-    .await;
+        cluster.write("log.jsonl", "{\"level\":\"info\"}\n");
+        cluster.run("import log.jsonl").await.fails(1, &["no valid records", "--format value"]);
+        cluster.write("mac.jsonl", format!("{COUNT}\r{COUNT}\r"));
+        cluster.run("import mac.jsonl").await.fails(1, &["not CR alone"]);
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damaged_file_is_rejected_before_any_write() {
-    within(LONGEST, async {
+#[test]
+fn damaged_file_is_rejected_before_any_write() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start(1).await;
         let lines: String = (0..20_000).map(|at| format!("{{\"key\":\"k{at}\",\"string\":\"x\"}}\n")).collect();
         let complete = gzip(lines);
         let mut corrupt = complete.clone();
         corrupt[complete.len() - 8] ^= 1;
-        write(&cluster, "good.ndjson", COUNT);
+        cluster.write("good.ndjson", COUNT);
         for (name, content, expected) in [
             ("cut.ndjson.gz", complete[..complete.len() * 3 / 4].to_vec(), "the gzip data is truncated"),
             ("empty.ndjson.gz", Vec::new(), "the gzip data is truncated"),
@@ -114,31 +107,29 @@ async fn damaged_file_is_rejected_before_any_write() {
             ("cut.json", format!("[{COUNT},{COUNT}").into_bytes(), "invalid JSON array"),
             ("data.ndjson.zst", b"\x28\xb5\x2f\xfd....".to_vec(), "the data is compressed with zstd"),
         ] {
-            write(&cluster, name, content);
-            let rejected = run(&cluster, &format!("import good.ndjson {name}")).await.expect(1);
-            told(&rejected.err, &[&format!("{name}: {expected}"), "Nothing was imported"]);
+            cluster.write(name, content);
+            let refused = cluster.run(&format!("import good.ndjson {name}")).await.expect(1);
+            told(&refused.err, &[&format!("{name}: {expected}"), "Nothing was imported"]);
         }
-        assert_eq!(run(&cluster, "export").await.expect(0).out, "");
+        assert_eq!(cluster.run("export").await.expect(0).out, "");
 
         // A pipe cannot be checked in advance, so the error comes when the data ends.
         let counts = gzip(format!("{COUNT}\n{COUNT}\n"));
         let feed = async |content: &[u8], more: &[&str]| {
-            write(&cluster, "input", content);
-            let mut piped = command(["import", "-", "--connect", &cluster.node(1).quic, "--tls-dir"]);
+            cluster.write("input", content);
             let input = std::fs::File::open(cluster.path().join("input")).expect("there");
-            output_of(piped.arg(cluster.local.tls_dir()).args(more).current_dir(cluster.path()).stdin(input)).await
+            output_of(cluster.cli().command("import -").args(more).stdin(input)).await
         };
-        let cut = feed(&counts[..counts.len() - 4], &["--journal", "pipe.journal"]).await.expect(1);
-        told(&cut.err, &["standard input: the gzip data is truncated"]);
+        let refused = feed(&counts[..counts.len() - 4], &["--journal", "pipe.journal"]).await.expect(1);
+        told(&refused.err, &["standard input: the gzip data is truncated"]);
         feed(&counts, &["--journal", "pipe.journal"]).await.expect(0);
         assert_eq!(asked(&cluster, "get n").await.1, "2");
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn import_resumes_after_the_file_was_fixed_and_saved_differently() {
-    within(LONGEST, async {
+#[test]
+fn import_resumes_after_the_file_was_fixed_and_saved_differently() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start(1).await;
         let (bad, good) = (r#"{"key":"n","counter":"ten"}"#, r#"{"key":"n","counter":10}"#);
         let spaced = "{ \"counter\": 1,\n  \"key\": \"n\" }";
@@ -153,14 +144,13 @@ async fn import_resumes_after_the_file_was_fixed_and_saved_differently() {
                 "d.json: record 2: ",
             ),
         ] {
-            write(&cluster, name, broken);
-            told(&run(&cluster, &format!("import {name}")).await.expect(1).err, &[label]);
-            write(&cluster, name, fixed);
-            let resumed = run(&cluster, &format!("import {name}")).await.expect(0);
+            cluster.write(name, broken);
+            cluster.run(&format!("import {name}")).await.fails(1, &[label]);
+            cluster.write(name, fixed);
+            let resumed = cluster.run(&format!("import {name}")).await.expect(0);
             told(&resumed.out, &["1 item acknowledged", "1 acknowledged before"]);
             assert_eq!(asked(&cluster, "get n").await.1, "11", "{name}");
-            run(&cluster, "del n").await.expect(0);
+            cluster.run("del n").await.expect(0);
         }
-    })
-    .await;
+    });
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
-use crate::harness::{Cluster, Resp, WAIT_MAX, command, free_ports, output_of, until, within};
+use crate::common::{Cluster, Resp, WAIT_MAX, free_ports, output_of, run_test, told, until};
 
 const LONGEST: Duration = Duration::from_secs(180);
 
@@ -48,7 +48,7 @@ impl Redis {
 
 async fn finalized() -> Cluster {
     let cluster = Cluster::start(1).await;
-    tidewater::devcluster::Resizer::open(&cluster.local.data).unwrap().finalize().await.unwrap();
+    cluster.finalize().await;
     cluster
 }
 
@@ -60,9 +60,9 @@ fn words(count: usize, word: impl Fn(usize) -> String) -> String {
     (0..count).map(word).collect::<Vec<_>>().join(" ")
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_type_is_copied_with_its_ttl_and_the_rest_is_listed() {
-    within(LONGEST, async {
+#[test]
+fn every_type_is_copied_with_its_ttl_and_the_rest_is_listed() {
+    run_test(LONGEST, async {
         let cluster = finalized().await;
         let redis = Redis::start(cluster.path(), &["--requirepass", "secret"]).await;
         let (mut source, mut target) = (redis.connect().await, cluster.resp(1).await);
@@ -95,8 +95,8 @@ async fn every_type_is_copied_with_its_ttl_and_the_rest_is_listed() {
 
         let wrong = cluster.operate(&format!("import --from redis://:guess@{}", redis.address)).await.expect(1);
         assert!(wrong.err.contains("cannot connect to Redis") && !wrong.err.contains("guess"), "{wrong:?}");
-        let own = cluster.operate(&format!("import --from redis://{}", cluster.node(1).resp)).await.expect(2);
-        assert!(own.err.contains("names a Tidewater node"), "{own:?}");
+        let refused = cluster.operate(&format!("import --from redis://{}", cluster.node(1).resp)).await.expect(2);
+        told(&refused.err, &["names a Tidewater node"]);
         let line = format!("import --from redis://:secret@{} --output json", redis.address);
         let report = cluster.operate(&line).await.expect(1).json();
         assert_eq!((report["copied"].as_u64(), report["not_taken"].as_u64()), (Some(10), Some(3)), "{report}");
@@ -132,13 +132,12 @@ async fn every_type_is_copied_with_its_ttl_and_the_rest_is_listed() {
         assert!((1_800..=2_000).contains(&number(&target.line("TTL list").await)));
         let elements = cluster.operate("lrange list").await.expect(0).out;
         assert!(elements.lines().eq((0..2_000).map(|at| (at % 300).to_string())));
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_oversized_member_fails_only_its_key() {
-    within(LONGEST, async {
+#[test]
+fn an_oversized_member_fails_only_its_key() {
+    run_test(LONGEST, async {
         let cluster = finalized().await;
         let redis = Redis::start(cluster.path(), &[]).await;
         let (mut source, mut target) = (redis.connect().await, cluster.resp(1).await);
@@ -155,13 +154,12 @@ async fn an_oversized_member_fails_only_its_key() {
         assert_eq!(number(&target.line("EXISTS wide").await), 0, "a part of the sorted set was kept");
         target.line("SELECT 1").await;
         assert_eq!(number(&target.line("EXISTS later").await), 1);
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_source_without_current_data_is_refused_and_a_full_one_is_copied() {
-    within(LONGEST, async {
+#[test]
+fn a_source_without_current_data_is_refused_and_a_full_one_is_copied() {
+    run_test(LONGEST, async {
         let cluster = finalized().await;
         let redis = Redis::start(cluster.path(), &[]).await;
         let (mut source, mut target) = (redis.connect().await, cluster.resp(1).await);
@@ -170,15 +168,13 @@ async fn a_source_without_current_data_is_refused_and_a_full_one_is_copied() {
         source.ask(&[b"HSET", b"wide", b"small", b"1", b"large", &vec![b'x'; 17 << 20]]).await;
         let line = format!("import --from redis://{}", redis.address);
 
-        let missing = cluster.operate(&format!("{line}/99")).await.expect(1);
-        assert!(missing.err.contains("select database 99"), "{missing:?}");
+        cluster.operate(&format!("{line}/99")).await.fails(1, &["select database 99"]);
         let empty = cluster.operate(&format!("{line}/5")).await.expect(0);
         assert!(empty.err.contains("the databases with keys are 0"), "{empty:?}");
 
         // No server listens on this port, because this Redis is not part of a Redis Cluster.
         assert_eq!(source.line(&format!("REPLICAOF 127.0.0.1 {}", redis.bus_port)).await, "+OK");
-        let stale = cluster.operate(&line).await.expect(1);
-        assert!(stale.err.contains("not in sync with its master"), "{stale:?}");
+        cluster.operate(&line).await.fails(1, &["not in sync with its master"]);
         source.line("REPLICAOF NO ONE").await;
 
         source.line("CONFIG SET maxmemory 1").await;
@@ -187,13 +183,12 @@ async fn a_source_without_current_data_is_refused_and_a_full_one_is_copied() {
         assert!(full.out.contains("1 key copied") && full.out.contains("1 key not taken"), "{full:?}");
         assert!((800..=1_000).contains(&number(&target.line("TTL text").await)));
         assert_eq!(number(&target.line("EXISTS wide").await), 0, "a part of the hash was kept");
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_certificate_is_presented_to_redis() {
-    within(LONGEST, async {
+#[test]
+fn a_client_certificate_is_presented_to_redis() {
+    run_test(LONGEST, async {
         let cluster = finalized().await;
         let port = free_ports(1);
         let flags = format!(
@@ -203,9 +198,8 @@ async fn a_client_certificate_is_presented_to_redis() {
         let redis = Redis::start(cluster.path(), &flags.split(' ').collect::<Vec<_>>()).await;
         redis.connect().await.line("SET text hello").await;
         let import = async |from: String| {
-            let line = format!("import --connect {} --tls-dir data/tls --from {from}", cluster.node(1).quic);
-            let mut import = command(line.split(' '));
-            output_of(import.current_dir(cluster.path()).env("SSL_CERT_FILE", "data/tls/ca.crt")).await
+            output_of(cluster.cli().command(&format!("import --from {from}")).env("SSL_CERT_FILE", "data/tls/ca.crt"))
+                .await
         };
         let certificate = "--from-cert data/tls/client.crt --from-key data/tls/client.key";
 
@@ -214,8 +208,7 @@ async fn a_client_certificate_is_presented_to_redis() {
         import(format!("redis://{} {certificate}", redis.address)).await.expect(2);
         import(format!("rediss://127.0.0.1:{port} {certificate}")).await.expect(0);
         assert_eq!(cluster.resp(1).await.line("GET text").await, "hello");
-    })
-    .await;
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -225,13 +218,13 @@ async fn a_cluster_without_lists_keeps_its_own_key() {
     redis.connect().await.line("RPUSH queue a").await;
     cluster.operate("put queue kept").await.expect(0);
     let refused = cluster.operate(&format!("import --from redis://{}", redis.address)).await.expect(1);
-    assert!(refused.err.contains("lists need cluster version 7"), "{refused:?}");
+    told(&refused.err, &["lists need cluster version 7"]);
     assert_eq!(cluster.resp(1).await.line("GET queue").await, "kept");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stopped_copy_resumes() {
-    within(LONGEST, async {
+#[test]
+fn a_stopped_copy_resumes() {
+    run_test(LONGEST, async {
         // Without finalization the cluster refuses database 1, which stops the copy after database 0.
         let cluster = Cluster::start_unfinalized(1).await;
         let redis = Redis::start(cluster.path(), &[]).await;
@@ -244,12 +237,11 @@ async fn a_stopped_copy_resumes() {
         let long_key = "k".repeat(100_000);
         source.line(&format!("SET {long_key} x")).await;
         let line = format!("import --from redis://{}", redis.address);
-        let stopped = cluster.operate(&line).await.expect(1);
-        assert!(stopped.err.contains("upgrade finalize") && stopped.err.contains("to resume"), "{stopped:?}");
+        cluster.operate(&line).await.fails(1, &["upgrade finalize", "to resume"]);
 
         let mut target = cluster.resp(1).await;
         target.line("SET k7 newer").await;
-        tidewater::devcluster::Resizer::open(&cluster.local.data).unwrap().finalize().await.unwrap();
+        cluster.finalize().await;
         // A key of the unfinished page was partly written, and has ended in Redis since.
         target.line("SELECT 1").await;
         target.line("SADD session a").await;
@@ -260,13 +252,12 @@ async fn a_stopped_copy_resumes() {
         target.line("SELECT 0").await;
         assert!(target.line("GET k7").await.contains("newer"), "a finished page was copied again");
         assert_eq!(number(&target.line("DBSIZE").await), 1_200);
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_master_of_a_redis_cluster_is_copied() {
-    within(LONGEST, async {
+#[test]
+fn every_master_of_a_redis_cluster_is_copied() {
+    run_test(LONGEST, async {
         let cluster = finalized().await;
         let one = Redis::start(cluster.path(), &["--cluster-enabled", "yes"]).await;
         let two = Redis::start(cluster.path(), &["--cluster-enabled", "yes"]).await;
@@ -288,6 +279,5 @@ async fn every_master_of_a_redis_cluster_is_copied() {
         let mut target = cluster.resp(1).await;
         target.line("SELECT 2").await;
         assert_eq!(number(&target.line("DBSIZE").await), 50);
-    })
-    .await;
+    });
 }

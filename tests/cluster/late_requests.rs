@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use tidewater::data::op::Outcome;
 
-use crate::harness::{Cluster, WAIT_MAX, until, within};
+use crate::common::{Cluster, WAIT_MAX, until, within};
 
 #[tokio::test]
 async fn a_write_that_waited_in_the_socket_past_its_deadline_is_not_applied() {
     let cluster = Cluster::start(3).await;
     within(WAIT_MAX * 2, async {
-        let client = cluster.client().await.within(WAIT_MAX);
-        cluster.until_in_sync(&client).await;
+        let client = cluster.client_in_sync(WAIT_MAX).await;
         client.set("key", "acknowledged").await.expect("all nodes are up");
         // Open a link to every node, so that the write is sent whichever node it goes to.
         for member in client.layout().0.members {
@@ -25,14 +24,8 @@ async fn a_write_that_waited_in_the_socket_past_its_deadline_is_not_applied() {
         tokio::time::sleep(Duration::from_millis(300)).await;
         (1..=3).for_each(|node| cluster.resume(node));
 
-        until("a node has refused the late write", WAIT_MAX, async || {
-            let mut expired = 0;
-            for node in 1..=3 {
-                expired += cluster.metric(node, "expired_requests_total").await;
-            }
-            expired > 0
-        })
-        .await;
+        let is_refused = async || cluster.total("expired_requests_total").await > 0;
+        until("a node has refused the late write", WAIT_MAX, is_refused).await;
         assert_eq!(client.get("key").await.expect("all nodes are up").value.as_deref(), Some(&b"acknowledged"[..]));
         client.set("key", "later").await.expect("requests that arrive in time still run");
     })

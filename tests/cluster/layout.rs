@@ -6,8 +6,7 @@ use serde_json::Value;
 use tidewater::data::consistency::{Consistency, Level};
 
 use crate::bad_input::SmallDisk;
-use crate::commands::told;
-use crate::harness::{Cluster, LATEST_VERSION, WAIT_MAX, free_ports, until, within};
+use crate::common::{Cluster, LATEST_VERSION, WAIT_MAX, free_ports, run_test, told, until};
 
 const LONGEST: Duration = Duration::from_secs(240);
 const KEYS: usize = 64;
@@ -29,8 +28,7 @@ pub fn members(shown: &Value) -> Vec<String> {
 pub async fn start(nodes: u16) -> Cluster {
     let cluster = Cluster::start_resizable(nodes, false).await;
     cluster.operate("upgrade finalize --yes").await.expect(0);
-    let client = cluster.client().await.within(WAIT_MAX);
-    cluster.until_in_sync(&client).await;
+    let client = cluster.client_in_sync(WAIT_MAX).await;
     for at in 0..KEYS {
         client.set(format!("key:{at}"), at.to_string()).await.expect("all nodes are up");
     }
@@ -48,17 +46,14 @@ pub async fn assert_keys_are_kept(cluster: &Cluster) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_change_needs_a_finalized_cluster_an_admin_certificate_and_a_new_name() {
-    within(LONGEST, async {
+#[test]
+fn a_change_needs_a_finalized_cluster_an_admin_certificate_and_a_new_name() {
+    run_test(LONGEST, async {
         let mut cluster = Cluster::start_unfinalized(2).await;
-        let refused = async |cluster: &Cluster, line: &str, code, part: &str| {
-            told(&cluster.operate(line).await.expect(code).err, &[part]);
-        };
         let status = cluster.operate("status --output json").await.expect(0).json();
         assert!(status["cluster_version"] == 5 && status["nodes"][1]["protocol"] == LATEST_VERSION, "{status}");
-        refused(&cluster, "layout set n1 --weight 2", 1, "run `tidewater upgrade finalize` first").await;
-        refused(&cluster, "upgrade finalize", 2, "Add --yes").await;
+        cluster.operate("layout set n1 --weight 2").await.fails(1, &["run `tidewater upgrade finalize` first"]);
+        cluster.operate("upgrade finalize").await.fails(2, &["Add --yes"]);
         told(
             &cluster.operate("upgrade finalize --yes").await.expect(0).out,
             &[&format!("now runs at version {LATEST_VERSION}")],
@@ -73,36 +68,38 @@ async fn a_change_needs_a_finalized_cluster_an_admin_certificate_and_a_new_name(
         for file in ["ca.crt", "client.crt", "client.key"] {
             std::fs::copy(cluster.local.tls_dir().join(file), plain.join(file)).expect("copied");
         }
-        refused(&cluster, "layout set n1 --weight 2 --tls-dir plain", 1, "needs an admin certificate").await;
+        cluster.operate("layout set n1 --weight 2 --tls-dir plain").await.fails(1, &["needs an admin certificate"]);
         told(&cluster.operate("layout show --tls-dir plain").await.expect(0).out, &["2 members", "is stable"]);
 
-        refused(&cluster, "layout remove n1", 2, "2 replicas need 2 members").await;
-        refused(&cluster, "layout remove n7", 4, "no member n7; it has n1, n2").await;
-        refused(&cluster, "layout apply 0123456789abcdef", 4, "no reachable member has the plan").await;
-        refused(&cluster, "layout abort --yes", 1, "no layout change is in progress").await;
-        refused(&cluster, "layout evict n2 --yes", 1, "n2 is up").await;
+        cluster.operate("layout remove n1").await.fails(2, &["2 replicas need 2 members"]);
+        cluster.operate("layout remove n7").await.fails(4, &["no member n7; it has n1, n2"]);
+        cluster.operate("layout apply 0123456789abcdef").await.fails(4, &["no reachable member has the plan"]);
+        cluster.operate("layout abort --yes").await.fails(1, &["no layout change is in progress"]);
+        cluster.operate("layout evict n2 --yes").await.fails(1, &["n2 is up"]);
         let lower = cluster.operate("layout remove n1 --replicas 1").await.expect(0).out;
         told(&lower, &["remove n1", "DISK NEEDED", "Balance: ", "Warning: each key has one copy"]);
         let apply = lower.lines().last().and_then(|line| line.trim().strip_prefix("tidewater ")).expect("a command");
-        refused(&cluster, apply, 2, "Add --yes").await;
+        cluster.operate(apply).await.fails(2, &["Add --yes"]);
 
-        refused(&cluster, &format!("layout add {}", cluster.node(2).quic), 1, "the name n2 is already taken").await;
+        cluster
+            .operate(&format!("layout add {}", cluster.node(2).quic))
+            .await
+            .fails(1, &["the name n2 is already taken"]);
         let third = cluster.make_joiner();
         let waiting = format!("layout add {}", cluster.node(third).quic);
-        refused(&cluster, &waiting, 1, "cannot join: it does not answer").await;
+        cluster.operate(&waiting).await.fails(1, &["cannot join: it does not answer"]);
         cluster.edit_settings(third, "name = \"n3\"", "name = \"n2\"");
         cluster.edit_settings(third, "\"n3.", "\"../n2/n2.");
         let twin = cluster.operate("node --config data/n3/node.toml").await;
         assert_ne!(twin.code, 0);
         told(&format!("{}{}", twin.out, twin.err), &["a member called n2 is already running"]);
         assert_eq!(show(&cluster).await["layout"], 1);
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_operators_one_wins_and_the_other_plan_is_stale() {
-    within(LONGEST, async {
+#[test]
+fn of_two_operators_one_wins_and_the_other_plan_is_stale() {
+    run_test(LONGEST, async {
         let cluster = start(3).await;
         let plans = [cluster.plan("set n1 --zone east").await, cluster.plan("set n2 --zone west").await];
         let [first, second] = plans.each_ref().map(|plan| format!("layout apply {plan}"));
@@ -114,24 +111,23 @@ async fn of_two_operators_one_wins_and_the_other_plan_is_stale() {
 
         let again = cluster.operate(&format!("layout apply {} --wait", plans[winner])).await.expect(0);
         told(&again.out, &["has been applied already", "Layout 2", "is stable"]);
-        let stale = cluster.operate(&format!("layout apply {}", plans[1 - winner])).await.expect(1);
-        told(&stale.err, &["the plan is stale: the layout is now version 2"]);
+        let refused = cluster.operate(&format!("layout apply {}", plans[1 - winner])).await.expect(1);
+        told(&refused.err, &["the plan is stale: the layout is now version 2"]);
         let shown = show(&cluster).await;
         assert!(shown["nodes"][winner]["zone"] != "z1" && shown["nodes"][1 - winner]["zone"] == "z1", "{shown}");
         told(&cluster.operate("status").await.expect(0).out, &["configuration of n1, n2, n3 is outdated"]);
         assert_keys_are_kept(&cluster).await;
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dead_member_is_evicted_and_returns_only_with_an_empty_data_directory() {
-    within(LONGEST, async {
+#[test]
+fn a_dead_member_is_evicted_and_returns_only_with_an_empty_data_directory() {
+    run_test(LONGEST, async {
         let mut cluster = start(4).await;
         let plan = cluster.plan("set n1 --weight 2").await;
         cluster.kill(4).await;
-        told(&cluster.operate(&format!("layout apply {plan}")).await.expect(1).err, &["these members are down: n4"]);
-        told(&cluster.operate("layout evict n4").await.expect(2).err, &["Add --yes"]);
+        cluster.operate(&format!("layout apply {plan}")).await.fails(1, &["these members are down: n4"]);
+        cluster.operate("layout evict n4").await.fails(2, &["Add --yes"]);
         let evicted = cluster.operate("layout evict n4 --yes --wait --output json").await.expect(0).json();
         assert_eq!(members(&evicted), ["n1", "n2", "n3"]);
         assert_keys_are_kept(&cluster).await;
@@ -144,35 +140,31 @@ async fn a_dead_member_is_evicted_and_returns_only_with_an_empty_data_directory(
         .await;
         cluster.stop(4).await;
         std::fs::remove_dir_all(&cluster.node(4).store).expect("removed");
-        let settings = std::fs::read_to_string(&cluster.node(4).config).expect("readable");
-        let (own, _) = settings.split_once("[layout]").expect("a first member has a layout");
-        std::fs::write(&cluster.node(4).config, format!("join = {:?}\n{own}", cluster.node(1).quic)).expect("written");
+        cluster.configure_join(4, &format!("{:?}", cluster.node(1).quic));
         cluster.restart(4).await;
         let plan = cluster.plan(&format!("add {} --zone z1", cluster.node(4).quic)).await;
         let back = cluster.operate(&format!("layout apply {plan} --wait --output json")).await.expect(0).json();
         assert_eq!(members(&back), ["n1", "n2", "n3", "n4"]);
         assert_keys_are_kept(&cluster).await;
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn evicting_the_only_owner_needs_consent_to_the_loss() {
-    within(LONGEST, async {
+#[test]
+fn evicting_the_only_owner_needs_consent_to_the_loss() {
+    run_test(LONGEST, async {
         let mut cluster = start(3).await;
         let plan = cluster.plan("set --replicas 1").await;
         cluster.operate(&format!("layout apply {plan} --yes --wait")).await.expect(0);
         cluster.kill(3).await;
-        told(&cluster.operate("layout evict n3 --yes").await.expect(1).err, &["only copies", "--accept-data-loss"]);
+        cluster.operate("layout evict n3 --yes").await.fails(1, &["only copies", "--accept-data-loss"]);
         let evicted = cluster.operate("layout evict n3 --yes --accept-data-loss --wait --output json").await.expect(0);
         assert_eq!(members(&evicted.json()), ["n1", "n2"]);
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_moves_to_new_addresses_with_its_data() {
-    within(LONGEST, async {
+#[test]
+fn a_member_moves_to_new_addresses_with_its_data() {
+    run_test(LONGEST, async {
         let mut cluster = start(3).await;
         cluster.stop(3).await;
         // A local node's QUIC and Redis ports have the same number.
@@ -184,13 +176,12 @@ async fn a_member_moves_to_new_addresses_with_its_data() {
         cluster.restart(3).await;
         cluster.until_all_see_each_other().await;
         assert_keys_are_kept(&cluster).await;
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_joiner_with_a_full_disk_is_refused_until_it_has_space() {
-    within(LONGEST, async {
+#[test]
+fn a_joiner_with_a_full_disk_is_refused_until_it_has_space() {
+    run_test(LONGEST, async {
         // Declared first, so that it is dropped after the nodes.
         let Some(disk) = SmallDisk::mount() else { return };
         let mut cluster = start(1).await;
@@ -207,14 +198,13 @@ async fn a_joiner_with_a_full_disk_is_refused_until_it_has_space() {
 
         disk.fill(20 << 20);
         until("the joiner notices its full disk", WAIT_MAX, async || has_obstacle().await).await;
-        told(&cluster.operate(&apply).await.expect(1).err, &["n2 needs ", "of disk space", "has 0 B available"]);
+        cluster.operate(&apply).await.fails(1, &["n2 needs ", "of disk space", "has 0 B available"]);
         assert_eq!(members(&show(&cluster).await), ["n1"]);
         disk.empty();
         until("the joiner notices the free space", WAIT_MAX, async || !has_obstacle().await).await;
         assert_eq!(members(&cluster.operate(&apply).await.expect(0).json()), ["n1", "n2"]);
         assert_keys_are_kept(&cluster).await;
-    })
-    .await;
+    });
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -223,12 +213,10 @@ async fn circles_survive_a_restart_and_change_only_while_every_member_is_up() {
     cluster.operate("layout fallbacks circle").await.expect(2);
     cluster.operate("layout fallbacks circle --yes --wait").await.expect(0);
     cluster.stop(3).await;
-    cluster.until_seen_up(1, &["n2"]).await;
-    cluster.until_seen_up(2, &["n1"]).await;
-    let refused = cluster.operate("layout fallbacks all").await.expect(1);
-    assert!(refused.err.contains("n3"), "{refused:?}");
-    let waited = cluster.operate("status --wait in-sync --timeout 4s").await.expect(1);
-    assert!(waited.err.contains("waiting: n3 does not answer") && waited.err.contains("layout evict"), "{waited:?}");
+    cluster.until_connected(&[1, 2]).await;
+    cluster.operate("layout fallbacks all").await.fails(1, &["n3"]);
+    let refused = cluster.operate("status --wait in-sync --timeout 4s").await.expect(1);
+    told(&refused.err, &["waiting: n3 does not answer", "layout evict"]);
     cluster.restart(3).await;
     cluster.until_all_see_each_other().await;
     assert_eq!(cluster.metric(3, "cluster_circles").await, 1);

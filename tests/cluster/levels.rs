@@ -10,27 +10,19 @@ mod unique_ids;
 use std::time::Duration;
 
 use serde_json::json;
-use tidewater::admin::certificates;
 use tidewater::client::{TermsError, WithProof};
 use tidewater::data::op::SetExpiry;
 use tidewater::{Client, ClientOptions, ErrorKind};
 
-use crate::harness::{Cluster, LATEST_VERSION, WAIT_MAX, until};
+use crate::common::{Cluster, WAIT_MAX};
 use crate::http_api::client::Http;
 
 /// Starts three nodes with two lanes each, and waits until they have the latest cluster version and are in sync.
 pub async fn start() -> (Cluster, Client) {
-    let mut cluster = Cluster::make_with_faults(3).await;
-    for number in 1..=3 {
-        cluster.edit_settings(number, "[layout]\n", "[consistency]\ntimeout = \"20s\"\n\n[layout]\npartitions = 16\n");
-        cluster.edit_settings(number, "\ncluster = ", "\nlanes = 2\ncluster = ");
-    }
-    cluster.start_all().await;
-    for number in 1..=3 {
-        until("finalized", WAIT_MAX, async || cluster.metric(number, "cluster_version").await == LATEST_VERSION).await;
-    }
-    let client = cluster.client().await.within(WAIT_MAX);
-    cluster.until_in_sync(&client).await;
+    let cluster = Cluster::make(3).await.with_faults().with("", "lanes = 2").with("layout", "partitions = 16");
+    let cluster = cluster.with("consistency", "timeout = '20s'").started().await;
+    cluster.until_finalized().await;
+    let client = cluster.client_in_sync(WAIT_MAX).await;
     (cluster, client)
 }
 
@@ -126,9 +118,8 @@ async fn command_line(cluster: &Cluster) {
 
 async fn a_comparison_needs_the_right_to_read(cluster: &Cluster) {
     cluster.operate("user set writer on >secret +@write %W~*").await.expect(0);
-    cluster.operate("tls issue --dir data/tls --out writer --name client --role client --user writer").await.expect(0);
-    let identity = certificates::identity(&cluster.path().join("writer")).unwrap();
-    let writer = Client::connect(ClientOptions::new(cluster.local.addresses(), identity)).await.unwrap();
+    cluster.issue("writer", "client").await;
+    let writer = cluster.connect_as("writer").await.unwrap();
     writer.within(WAIT_MAX).serial().set("w", "a").await.unwrap();
     assert_eq!(writer.serial().get("w").await.unwrap_err().kind(), ErrorKind::Denied);
     assert_eq!(writer.set_if_equal("w", "a", "b", SetExpiry::Never).await.unwrap_err().kind(), ErrorKind::Denied);
@@ -138,7 +129,7 @@ async fn a_comparison_needs_the_right_to_read(cluster: &Cluster) {
 
 async fn an_isolated_node_refuses(cluster: &Cluster) {
     cluster.operate("faults cut n3 n1,n2").await.expect(0);
-    cluster.until_seen_up(3, &[]).await;
+    cluster.until_connected(&[3]).await;
     let (http, keys) = (Http::new(cluster, 1), ["x", "y"]);
     let batch = json!({ "operations": keys.map(|key| json!({ "op": "put", "key": key, "value": "new" })) });
     let written = http.with("tidewater-session", "new").send("POST /v1/batch", batch.to_string()).await;

@@ -7,7 +7,7 @@ use serde_json::json;
 use tidewater::Client;
 use tidewater::data::list::End::{Left, Right};
 
-use crate::harness::{Cluster, WAIT_MAX, until};
+use crate::common::{Cluster, WAIT_MAX, until};
 
 const EXPIRES_MS: u64 = 4_000_000_000_000;
 
@@ -87,10 +87,10 @@ async fn an_exported_list_is_imported_in_order_and_never_twice() {
     let text = fs::read_to_string(cluster.path().join("all.ndjson")).unwrap();
     let lines: Vec<&str> = text.lines().filter(|line| line.contains(r#""long""#)).collect();
     for count in [1, lines.len()] {
-        fs::write(cluster.path().join("resumed.ndjson"), lines[..count].join("\n")).unwrap();
+        cluster.write("resumed.ndjson", lines[..count].join("\n"));
         cluster.operate("import resumed.ndjson --journal journal").await.expect(0);
     }
-    fs::write(cluster.path().join("swapped.ndjson"), [lines[1], lines[0]].join("\n")).unwrap();
+    cluster.write("swapped.ndjson", [lines[1], lines[0]].join("\n"));
     assert!(cluster.operate("import swapped.ndjson").await.expect(1).err.contains("list_offset 0 would remove"));
     assert!(elements(&client, "long").await == long);
 }
@@ -101,7 +101,7 @@ async fn overlapping_offsets_are_reported_at_every_run_and_the_corrected_file_re
     let import = async |offset: u64| {
         let first = json!({"key": "q", "list": ["a", "b", "c"], "list_offset": 0});
         let second = json!({"key": "q", "list": ["d", "e"], "list_offset": offset});
-        fs::write(cluster.path().join("q.ndjson"), format!("{first}\n{second}\n")).unwrap();
+        cluster.write("q.ndjson", format!("{first}\n{second}\n"));
         cluster.operate("import q.ndjson").await
     };
     for offset in [2, 2, 0] {
@@ -129,10 +129,10 @@ async fn records_without_an_offset_append_once_and_bad_records_change_nothing() 
         (json!({"key": "text", "list": ["a"], "list_offset": 0.0}), "the wrong kind of value"),
     ];
     let lines = records.each_ref().map(|(record, _)| record.to_string());
-    fs::write(cluster.path().join("some.ndjson"), lines.join("\n")).unwrap();
+    cluster.write("some.ndjson", lines.join("\n"));
     let failed = cluster.operate("import some.ndjson").await.expect(1);
     assert!(records.iter().all(|(_, cause)| failed.err.contains(cause)), "{failed:?}");
-    fs::write(cluster.path().join("some.ndjson"), lines[..2].join("\n")).unwrap();
+    cluster.write("some.ndjson", lines[..2].join("\n"));
     for _ in 0..2 {
         cluster.operate("import some.ndjson").await.expect(0);
     }

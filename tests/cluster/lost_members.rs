@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::commands::told;
-use crate::harness::{Cluster, LATEST_VERSION, WAIT_MAX, free_ports, until, within};
+use crate::common::{Cluster, free_ports, run_test, told};
 use crate::layout::{assert_keys_are_kept, members, start};
 
 const LONGEST: Duration = Duration::from_secs(240);
@@ -14,11 +13,6 @@ async fn start_in_sync(nodes: u16) -> Cluster {
     let cluster = start(nodes).await;
     cluster.until_in_sync(&cluster.client().await).await;
     cluster
-}
-
-async fn destroy(cluster: &mut Cluster, number: u16) {
-    cluster.kill(number).await;
-    std::fs::remove_dir_all(&cluster.node(number).store).expect("removed");
 }
 
 /// Previews and carries out a recovery, checks the remaining members and the keys, and returns the preview.
@@ -31,35 +25,33 @@ async fn recover(cluster: &Cluster, survivors: &[&str]) -> Value {
     preview
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_member_is_gone_and_another_has_a_new_disk() {
-    within(LONGEST, async {
+#[test]
+fn one_member_is_gone_and_another_has_a_new_disk() {
+    run_test(LONGEST, async {
         let mut cluster = start_in_sync(3).await;
-        told(&cluster.operate("layout recover").await.expect(1).err, &["nothing to recover"]);
-        destroy(&mut cluster, 3).await;
-        destroy(&mut cluster, 2).await;
+        cluster.operate("layout recover").await.fails(1, &["nothing to recover"]);
+        cluster.destroy(3).await;
+        cluster.destroy(2).await;
         cluster.restart(2).await;
-        until("n2 has the record", WAIT_MAX, async || cluster.metric(2, "cluster_version").await == LATEST_VERSION)
-            .await;
+        cluster.until_finalized().await;
         assert_eq!(recover(&cluster, &["n1", "n2"]).await["new_stores"], json!(["n2"]));
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_last_of_three_members_continues_and_fences_the_others() {
-    within(LONGEST, async {
+#[test]
+fn the_last_of_three_members_continues_and_fences_the_others() {
+    run_test(LONGEST, async {
         let mut cluster = start_in_sync(3).await;
         cluster.kill(2).await;
         cluster.kill(3).await;
-        cluster.until_seen_up(1, &[]).await;
+        cluster.until_connected(&[1]).await;
         let (stale, preview, doctor) = tokio::join!(
             cluster.operate("layout recover 0123456789abcdef --yes"),
             cluster.operate("layout recover"),
             cluster.operate("doctor --read-only")
         );
         assert!(doctor.out.contains("layout recover") && !doctor.out.contains("evict"), "{doctor:?}");
-        told(&stale.expect(1).err, &["differ from the preview"]);
+        stale.fails(1, &["differ from the preview"]);
         told(&preview.expect(0).out, &["32 of 32 partitions lose a quorum", "cut off: n2, n3", "Nothing has changed"]);
         recover(&cluster, &["n1"]).await;
         let on_n1 = async |line| cluster.operate(&format!("{line} --connect {}", cluster.node(1).quic)).await;
@@ -70,15 +62,14 @@ async fn the_last_of_three_members_continues_and_fences_the_others() {
 
         assert_eq!(cluster.resp(1).await.line("DEL key:0").await, ":1");
         cluster.restart(2).await;
-        until("n2 is fenced", WAIT_MAX, async || cluster.log(2).contains("is retired and serves no data")).await;
+        cluster.until_logged(2, "is retired and serves no data").await;
         assert_eq!(cluster.resp(1).await.line("GET key:0").await, "(nil)");
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn doctor_fails_on_the_two_clusters_that_two_recoveries_leave() {
-    within(LONGEST, async {
+#[test]
+fn doctor_fails_on_the_two_clusters_that_two_recoveries_leave() {
+    run_test(LONGEST, async {
         let mut cluster = start_in_sync(2).await;
         let recover_alone = async |cluster: &Cluster| {
             let hash = cluster.plan("recover --timeout 2s").await;
@@ -91,17 +82,16 @@ async fn doctor_fails_on_the_two_clusters_that_two_recoveries_leave() {
         recover_alone(&cluster).await;
         cluster.restart(1).await;
         told(&cluster.operate("doctor").await.expect(1).out, &["fail  identity", "2 separate clusters: n1 ("]);
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_backup_of_five_members_is_restored_on_four() {
-    within(LONGEST, async {
+#[test]
+fn the_backup_of_five_members_is_restored_on_four() {
+    run_test(LONGEST, async {
         let mut cluster = start_in_sync(5).await;
         cluster.operate("backup create").await.expect(0);
         for number in 1..=5 {
-            destroy(&mut cluster, number).await;
+            cluster.destroy(number).await;
         }
         let lines = [1, 2, 3, 4].map(|number| format!("restore --config data/n{number}/node.toml --restore-id test"));
         for restored in futures_util::future::join_all(lines.iter().map(|line| cluster.operate(line))).await {
@@ -111,17 +101,16 @@ async fn the_backup_of_five_members_is_restored_on_four() {
             cluster.restart(number).await;
         }
         assert_eq!(recover(&cluster, &["n1", "n2", "n3", "n4"]).await["partitions"]["quorum_lost"], 0);
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn two_lost_machines_are_replaced_at_new_addresses() {
-    within(LONGEST, async {
+#[test]
+fn two_lost_machines_are_replaced_at_new_addresses() {
+    run_test(LONGEST, async {
         let mut cluster = start_in_sync(3).await;
         let moves = [2, 3].map(|number| (number, format!("127.0.0.1:{}", free_ports(1))));
         for (number, address) in &moves {
-            destroy(&mut cluster, *number).await;
+            cluster.destroy(*number).await;
             // Each replacement knows its own new address, and the old one of the other.
             cluster.edit_settings(*number, &cluster.node(*number).quic, address);
         }
@@ -136,6 +125,5 @@ async fn two_lost_machines_are_replaced_at_new_addresses() {
         cluster.operate(&format!("layout apply{} {seeds}", earlier.trim_start_matches(" --plan"))).await.expect(0);
         cluster.until_all_see_each_other().await;
         assert_keys_are_kept(&cluster).await;
-    })
-    .await;
+    });
 }

@@ -1,10 +1,10 @@
 //! End-to-end tests that run real node processes on this machine.
 //!
 //! ```text
-//!  harness    starts a cluster in a temporary directory on free ports, and stops it however the test ends
+//!  common     starts a cluster in a temporary directory on free ports, and stops it however the test ends
 //!  outage     behaviour while nodes are killed, paused or wiped
 //!  recovery   catching up and copying partitions while the cluster takes writes
-//!  resize     nodes join and leave under the checked load of `ledger`, also during faults
+//!  resize     nodes join and leave under checked load, also during faults
 //!  layout     the outcomes of `tidewater layout` and `tidewater upgrade`
 //!  orchestration   rollouts gated on probes, one configuration for all nodes, and `layout members`
 //!  backup     backups and restores under checked load, and their failures
@@ -25,19 +25,19 @@ mod bad_input;
 mod cold_reads;
 mod command_line;
 mod commands;
+#[path = "../common/mod.rs"]
+mod common;
 mod counters;
 mod damage;
 mod databases;
 mod doctor;
 mod error_kinds;
 mod faults;
-mod harness;
 mod http_api;
 mod import_formats;
 mod import_redis;
 mod late_requests;
 mod layout;
-mod ledger;
 mod levels;
 mod linearizable;
 mod lists;

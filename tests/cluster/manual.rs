@@ -6,8 +6,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::commands::Dev;
-use crate::harness::{PROGRAM, free_ports, output_of, within};
+use crate::common::{Dev, PROGRAM, free_ports, output_of, run_test};
 
 /// The commands in a page's `console` blocks, each with its expected output.
 fn examples(page: &str) -> Vec<(&str, String)> {
@@ -34,8 +33,7 @@ fn is_match(expected: &str, output: &str) -> bool {
 async fn follow(page: &str) {
     let folder = tempfile::tempdir().expect("a folder");
     let first = free_ports(3);
-    let mut dev = Dev::start(&folder.path().join("tidewater-data"), 3, first).await;
-    dev.says("Ctrl-C stops all nodes.").await;
+    let mut dev = Dev::start(&folder.path().join("tidewater-data"), 3, first, &[]).await;
     let programs = Path::new(PROGRAM).parent().expect("a folder");
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").expect("PATH is set"));
     let seeds: Vec<String> = (first..first + 3).map(|port| format!("127.0.0.1:{port}")).collect();
@@ -57,29 +55,29 @@ async fn follow(page: &str) {
     assert_eq!(dev.stop().await, Some(0));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_readme_example_works_as_written() {
-    within(Duration::from_secs(120), follow(include_str!("../../README.md"))).await;
+#[test]
+fn the_readme_example_works_as_written() {
+    run_test(Duration::from_secs(120), follow(include_str!("../../README.md")));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn getting_started_works_as_written() {
-    within(Duration::from_secs(120), follow(include_str!("../../docs/getting-started.md"))).await;
+#[test]
+fn getting_started_works_as_written() {
+    run_test(Duration::from_secs(120), follow(include_str!("../../docs/getting-started.md")));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn command_line_examples_work_as_written() {
-    within(Duration::from_secs(120), follow(include_str!("../../docs/command-line.md"))).await;
+#[test]
+fn command_line_examples_work_as_written() {
+    run_test(Duration::from_secs(120), follow(include_str!("../../docs/command-line.md")));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn import_export_examples_work_as_written() {
-    within(Duration::from_secs(120), follow(include_str!("../../docs/import-export.md"))).await;
+#[test]
+fn import_export_examples_work_as_written() {
+    run_test(Duration::from_secs(120), follow(include_str!("../../docs/import-export.md")));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn http_api_examples_work_as_written() {
-    within(Duration::from_secs(120), follow(include_str!("../../docs/http-api.md"))).await;
+#[test]
+fn http_api_examples_work_as_written() {
+    run_test(Duration::from_secs(120), follow(include_str!("../../docs/http-api.md")));
 }
 
 #[test]

@@ -5,18 +5,15 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, Resp, WAIT_MAX, http_get, until, within};
+use crate::common::{Cluster, Resp, WAIT_MAX, run_test, send_signal, until};
 
 const LONGEST: Duration = Duration::from_secs(120);
 const ALERTS: &str = include_str!("../../deploy/monitoring/alerts.yml");
 
 /// Starts a cluster whose nodes have the additional TOML sections `settings`, and allow fault injection.
 pub async fn start_with(nodes: u16, settings: &str) -> Cluster {
-    let mut cluster = Cluster::make(nodes).await;
-    for number in 1..=nodes {
-        cluster.edit_settings(number, "[quic]\n", &format!("allow_faults = true\n{settings}\n[quic]\n"));
-        cluster.edit_settings(number, "[layout]\n", "[layout]\npartitions = 32\n");
-    }
+    let mut cluster = Cluster::make(nodes).await.with("", "allow_faults = true").with("layout", "partitions = 32");
+    (1..=nodes).for_each(|number| cluster.edit_settings(number, "[quic]\n", &format!("{settings}\n[quic]\n")));
     cluster.start_all().await;
     cluster.until_all_see_each_other().await;
     cluster.until_in_sync(&cluster.client().await).await;
@@ -25,18 +22,7 @@ pub async fn start_with(nodes: u16, settings: &str) -> Cluster {
 
 /// Sends a command and returns the strings and numbers in its reply, without the nesting.
 async fn flat(resp: &mut Resp, line: &str) -> Vec<String> {
-    let (mut next, mut left, mut items) = (resp.line(line).await, 1, Vec::new());
-    loop {
-        left -= 1;
-        match next.strip_prefix('*') {
-            Some(count) => left += count.parse::<usize>().unwrap(),
-            None => items.push(next.trim_start_matches(':').to_owned()),
-        }
-        if left == 0 {
-            return items;
-        }
-        next = resp.reply().await;
-    }
+    resp.flat(line).await.iter().map(|item| item.trim_start_matches(':').to_owned()).collect()
 }
 
 fn field<'a>(items: &'a [String], name: &str) -> &'a str {
@@ -49,15 +35,11 @@ fn json_lines(log: &str) -> Vec<Value> {
     complete.lines().map(|line| serde_json::from_str(line).unwrap_or_else(|_| panic!("not JSON: {line}"))).collect()
 }
 
-async fn metrics(cluster: &Cluster, number: u16) -> String {
-    http_get(&cluster.node(number).http, "/metrics").await.expect("it answers").1
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_slow_log_shows_the_receipt_and_where_the_time_went() {
-    within(LONGEST, async {
+#[test]
+fn the_slow_log_shows_the_receipt_and_where_the_time_went() {
+    run_test(LONGEST, async {
         let cluster = start_with(3, "[log]\nformat = \"json\"\nslow_threshold = \"50ms\"").await;
-        cluster.run("faults delay n1 n3 80ms --for 60s".split(' ')).await.expect(0);
+        cluster.run("faults delay n1 n3 80ms --for 60s").await.expect(0);
         let mut resp = cluster.resp(1).await;
         assert_eq!(resp.line("CLIENT SETNAME shop").await, "+OK");
         assert_eq!(resp.line("TW.WITH WRITE all TIMEOUT 10000 -- SET private payload").await, "+OK");
@@ -89,13 +71,12 @@ async fn the_slow_log_shows_the_receipt_and_where_the_time_went() {
         assert_eq!(flat(&mut resp, "CONFIG GET slowlog-log-*").await[1], "0", "a refused command changes nothing");
         assert_eq!(resp.line("CONFIG SET slowlog-log-slower-than -1").await, "+OK");
         assert_eq!((resp.line("SLOWLOG RESET").await, resp.line("SLOWLOG LEN").await), ("+OK".into(), ":0".into()));
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_log_filter_changes_at_run_time_and_no_level_reveals_a_password() {
-    within(LONGEST, async {
+#[test]
+fn the_log_filter_changes_at_run_time_and_no_level_reveals_a_password() {
+    run_test(LONGEST, async {
         let cluster = start_with(1, "[log]\nfilter = \"info\"\nkey_names = true").await;
         let mut resp = cluster.resp(1).await;
         assert!(resp.line("CONFIG SET log-filter tidewater=loud").await.starts_with("-ERR the log filter was not"));
@@ -116,17 +97,15 @@ async fn the_log_filter_changes_at_run_time_and_no_level_reveals_a_password() {
         let entries = flat(&mut resp, "SLOWLOG DETAILS -1").await.join(" ");
         assert!(entries.contains("HELLO (redacted)") && !entries.contains("hunter2"), "{entries}");
         cluster.client().await.get("named").await.unwrap();
-        until("trace lines appear", WAIT_MAX, async || cluster.log(1).contains(" TRACE ")).await;
+        cluster.until_logged(1, " TRACE ").await;
 
         cluster.edit_settings(1, "filter = \"info\"", "filter = \"warn\"");
-        // SAFETY: kill takes two integers, and the process is an unreaped child of this one.
-        assert_eq!(unsafe { libc::kill(cluster.pid(1).cast_signed(), libc::SIGHUP) }, 0);
-        until("SIGHUP rereads the filter", WAIT_MAX, async || cluster.log(1).contains("to=\"warn\"")).await;
+        send_signal(cluster.pid(1), libc::SIGHUP);
+        cluster.until_logged(1, "to=\"warn\"").await;
         assert_eq!(flat(&mut resp, "CONFIG GET log-filter").await, ["log-filter", "warn"]);
         let log = cluster.log(1);
         assert!(log.contains("command=\"set\" key=\"named\"") && !log.contains("hunter2"));
-    })
-    .await;
+    });
 }
 
 /// Returns the metric names in PromQL text.
@@ -135,9 +114,9 @@ fn metric_names(text: &str) -> BTreeSet<&str> {
     words.filter(|word| word.starts_with("tidewater_") || word.starts_with("process_")).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn metrics_cover_commands_peers_and_hot_keys_and_every_name_that_the_monitoring_files_use() {
-    within(LONGEST, async {
+#[test]
+fn metrics_cover_commands_peers_and_hot_keys_and_every_name_that_the_monitoring_files_use() {
+    run_test(LONGEST, async {
         let mut cluster = start_with(2, "").await;
         cluster.stop(2).await;
         cluster.edit_settings(2, "[quic]\n", "[metrics]\nkey_names = true\n[quic]\n");
@@ -149,17 +128,14 @@ async fn metrics_cover_commands_peers_and_hot_keys_and_every_name_that_the_monit
             assert_eq!(resp.line("TW.WITH WRITE all TIMEOUT 10000 -- SET private 1").await, "+OK");
             assert!(resp.line("SADD private member").await.starts_with("-WRONGTYPE"));
             assert!(resp.line("NONSENSE").await.starts_with("-ERR"));
-            resp.send("TW.WITH READ one -- GET private\r\n".repeat(1_000).as_bytes()).await;
-            for _ in 0..1_000 {
-                assert_eq!(resp.reply().await, "1");
-            }
+            assert_eq!(resp.pipeline(["TW.WITH READ one -- GET private"; 1_000]).await, ["1"; 1_000]);
             for option in ["SERIAL yes", "MAXAGE 500", "SESSION yes"] {
                 assert_eq!(resp.line(&format!("TW.WITH {option} TIMEOUT 10000 -- GET private")).await, "1");
             }
             assert_eq!(field(&flat(&mut resp, "TW.HOTKEYS").await, "key"), "private");
         }
 
-        let page = metrics(&cluster, 1).await;
+        let page = cluster.page(1, "/metrics").await.1;
         let samples = page.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.rsplit_once(' '));
         let samples: BTreeMap<&str, f64> = samples.map(|(name, value)| (name, value.parse().unwrap())).collect();
         let value = |name: &str| *samples.get(name).unwrap_or_else(|| panic!("no {name} in\n{page}"));
@@ -189,7 +165,11 @@ async fn metrics_cover_commands_peers_and_hot_keys_and_every_name_that_the_monit
         assert_eq!(value("tidewater_wall_clock_seconds"), value("tidewater_wall_clock_ms") / 1e3);
         assert!(!page.contains("private"), "the route has no password");
         assert!(
-            metrics(&cluster, 2).await.contains(r#"tidewater_hot_key_requests_per_second{rank="1",key="private"}"#)
+            cluster
+                .page(2, "/metrics")
+                .await
+                .1
+                .contains(r#"tidewater_hot_key_requests_per_second{rank="1",key="private"}"#)
         );
 
         let mut exported = BTreeSet::new();
@@ -211,8 +191,7 @@ async fn metrics_cover_commands_peers_and_hot_keys_and_every_name_that_the_monit
             let unknown: Vec<_> = names.iter().filter(|name| !exported.contains(**name) && !is_backup(name)).collect();
             assert!(names.len() > 5 && unknown.is_empty(), "no node exports {unknown:?}");
         }
-    })
-    .await;
+    });
 }
 
 #[test]

@@ -15,7 +15,7 @@ use tokio::net::{TcpStream, UnixDatagram};
 use tokio::process::Child;
 use tokio_rustls::client::TlsStream;
 
-use crate::harness::{Cluster, Output, WAIT_MAX, command, http_get, output_of, until, within};
+use crate::common::{Cluster, Output, WAIT_MAX, command, output_of, run_test, send_signal, until};
 
 const LONGEST: Duration = Duration::from_secs(90);
 
@@ -52,9 +52,7 @@ impl Supervised {
     }
 
     fn signal(&self, signal: libc::c_int) {
-        let pid = libc::pid_t::try_from(self.process.id().expect("the node is running")).unwrap();
-        // SAFETY: kill takes two integers, and the process is a child of this test that has not been waited for.
-        assert_eq!(unsafe { libc::kill(pid, signal) }, 0);
+        send_signal(self.process.id().expect("the node is running"), signal);
     }
 
     fn log(&self) -> String {
@@ -89,28 +87,20 @@ async fn accepts(cluster: &Cluster, dir: &Path) -> (bool, bool) {
     (Client::connect(options).await.is_ok(), resp_tls(&cluster.node(1).resp, dir).await.is_ok())
 }
 
-async fn run(cluster: &Cluster, line: &str) -> Output {
-    cluster.run(line.split(' ')).await
-}
-
 async fn probe(cluster: &Cluster, number: u16) -> Output {
     output_of(command(["node", "--probe", "--config"]).arg(&cluster.node(number).config)).await
 }
 
-async fn status_code(cluster: &Cluster, number: u16, path: &str) -> u16 {
-    http_get(&cluster.node(number).http, path).await.expect("the node responds").0
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sighup_reloads_good_certificates_keeps_the_old_ones_on_error_and_never_stops_the_node() {
-    within(LONGEST, async {
+#[test]
+fn sighup_reloads_good_certificates_keeps_the_old_ones_on_error_and_never_stops_the_node() {
+    run_test(LONGEST, async {
         let cluster = Cluster::make(1).await;
         let mut node = Supervised::start(&cluster, &[("TIDEWATER_RESP__TLS", "true")]).await;
         let (old, new) = (cluster.local.tls_dir(), cluster.path().join("new"));
-        run(&cluster, "tls init --dir new --cluster dev").await.expect(0);
-        run(&cluster, "tls issue --dir new --name client --role client").await.expect(0);
-        run(&cluster, "tls issue --dir new --name n2 --role node --host localhost").await.expect(0);
-        run(&cluster, "tls issue --dir new --name n1 --role node --host localhost --days 40").await.expect(0);
+        cluster.run("tls init --dir new --cluster dev").await.expect(0);
+        cluster.run("tls issue --dir new --name client --role client").await.expect(0);
+        cluster.run("tls issue --dir new --name n2 --role node --host localhost").await.expect(0);
+        cluster.run("tls issue --dir new --name n1 --role node --host localhost --days 40").await.expect(0);
         let (old_client, mut old_resp) = (cluster.client().await, resp_tls(&cluster.node(1).resp, &old).await.unwrap());
         let install = |files: [&str; 3]| {
             for (from, to) in files.into_iter().zip(["ca.crt", "n1.crt", "n1.key"]) {
@@ -138,7 +128,7 @@ async fn sighup_reloads_good_certificates_keeps_the_old_ones_on_error_and_never_
         assert!((39..=40).contains(&cluster.metric(1, "certificate_days_left").await));
         ping(&mut old_resp).await;
 
-        run(&cluster, "tls issue --dir new --name n1 --role node --force --days 70").await.expect(0);
+        cluster.run("tls issue --dir new --name n1 --role node --force --days 70").await.expect(0);
         for file in ["n1.crt", "n1.key"] {
             fs::copy(new.join(file), cluster.node(1).config.with_file_name(file)).unwrap();
         }
@@ -151,30 +141,28 @@ async fn sighup_reloads_good_certificates_keeps_the_old_ones_on_error_and_never_
         node.signal(libc::SIGTERM);
         node.notified("STOPPING=1").await;
         assert!(node.process.wait().await.unwrap().success(), "{}", node.log());
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_serves_but_is_not_ready_during_its_shutdown_delay() {
-    within(LONGEST, async {
+#[test]
+fn a_node_serves_but_is_not_ready_during_its_shutdown_delay() {
+    run_test(LONGEST, async {
         let cluster = Cluster::make(1).await;
         let variables = [("TIDEWATER_SHUTDOWN_DELAY", "10m"), ("TIDEWATER_NEW_CLUSTER", "1")];
         let mut node = Supervised::start(&cluster, &variables).await;
-        until("it has caught up", WAIT_MAX, async || status_code(&cluster, 1, "/caught-up").await == 200).await;
+        until("it has caught up", WAIT_MAX, async || cluster.page(1, "/caught-up").await.0 == 200).await;
         node.signal(libc::SIGTERM);
-        until("it is not ready", WAIT_MAX, async || status_code(&cluster, 1, "/ready").await == 503).await;
-        assert_eq!((status_code(&cluster, 1, "/caught-up").await, status_code(&cluster, 1, "/live").await), (503, 200));
+        until("it is not ready", WAIT_MAX, async || cluster.page(1, "/ready").await.0 == 503).await;
+        assert_eq!((cluster.page(1, "/caught-up").await.0, cluster.page(1, "/live").await.0), (503, 200));
         assert_eq!(cluster.resp(1).await.line("SET key value").await, "+OK");
         node.signal(libc::SIGTERM);
         assert!(node.process.wait().await.unwrap().success(), "{}", node.log());
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_idle_node_feeds_the_watchdog_and_still_stops_cleanly() {
-    within(LONGEST, async {
+#[test]
+fn an_idle_node_feeds_the_watchdog_and_still_stops_cleanly() {
+    run_test(LONGEST, async {
         let cluster = Cluster::make(1).await;
         let mut node = Supervised::start(&cluster, &[("WATCHDOG_USEC", "400000"), ("TIDEWATER_LANES", "3")]).await;
         for _ in 0..3 {
@@ -183,31 +171,29 @@ async fn an_idle_node_feeds_the_watchdog_and_still_stops_cleanly() {
         node.signal(libc::SIGTERM);
         assert!(node.process.wait().await.unwrap().success(), "{}", node.log());
         assert!(cluster.node(1).store.join("clean").exists(), "no clean shutdown mark:\n{}", node.log());
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cut_off_node_is_ready_but_not_at_quorum() {
-    within(LONGEST, async {
+#[test]
+fn a_cut_off_node_is_ready_but_not_at_quorum() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start_with_faults(3).await;
-        let quorum = async |number| status_code(&cluster, number, "/ready?level=quorum").await;
+        let quorum = async |number| cluster.page(number, "/ready?level=quorum").await.0;
         until("n1 reaches a quorum", WAIT_MAX, async || quorum(1).await == 200).await;
         until("n1 has caught up", WAIT_MAX, async || cluster.metric(1, "caught_up").await == 1).await;
-        run(&cluster, "faults cut n1 n2,n3 --for 80s").await.expect(0);
+        cluster.run("faults cut n1 n2,n3 --for 80s").await.expect(0);
         until("only n1 lacks a quorum", WAIT_MAX, async || (quorum(1).await, quorum(2).await) == (503, 200)).await;
         for path in ["/live", "/health", "/ready", "/ready?level=one", "/caught-up"] {
-            assert_eq!(status_code(&cluster, 1, path).await, 200, "{path}");
+            assert_eq!(cluster.page(1, path).await.0, 200, "{path}");
         }
-        run(&cluster, "faults heal").await.expect(0);
+        cluster.run("faults heal").await.expect(0);
         until("n1 reaches a quorum again", WAIT_MAX, async || quorum(1).await == 200).await;
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_retry_prefixes_setting_reaches_the_resp_listener() {
-    within(LONGEST, async {
+#[test]
+fn the_retry_prefixes_setting_reaches_the_resp_listener() {
+    run_test(LONGEST, async {
         for (setting, expected) in [("false", "-NOREPLICAS "), ("true", "-CLUSTERDOWN NOREPLICAS ")] {
             // Only one of the three nodes runs.
             let cluster = Cluster::make(3).await;
@@ -215,84 +201,64 @@ async fn the_retry_prefixes_setting_reaches_the_resp_listener() {
             let mut resp = cluster.resp(1).await;
             until(expected, WAIT_MAX, async || resp.line("SET key value").await.starts_with(expected)).await;
         }
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_probe_fails_for_a_process_that_exists_but_does_not_respond() {
-    within(LONGEST, async {
+#[test]
+fn the_probe_fails_for_a_process_that_exists_but_does_not_respond() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start(1).await;
         probe(&cluster, 1).await.expect(0);
         cluster.pause(1);
-        let failed = probe(&cluster, 1).await.expect(1);
-        assert!(failed.err.contains("not ready: no response from"), "{}", failed.err);
+        probe(&cluster, 1).await.fails(1, &["not ready: no response from"]);
         cluster.resume(1);
         until("the probe passes again", WAIT_MAX, async || probe(&cluster, 1).await.code == 0).await;
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_marked_as_damaged_is_live_but_neither_healthy_nor_ready() {
-    within(LONGEST, async {
+#[test]
+fn a_store_marked_as_damaged_is_live_but_neither_healthy_nor_ready() {
+    run_test(LONGEST, async {
         let mut cluster = Cluster::start(1).await;
         cluster.stop(1).await;
         fs::write(cluster.node(1).store.join("store/DAMAGED"), "block checksum mismatch").unwrap();
         let node = Supervised::start(&cluster, &[("WATCHDOG_USEC", "400000")]).await;
         for (path, expected) in [("/live", 200), ("/health", 503), ("/ready", 503)] {
-            assert_eq!(status_code(&cluster, 1, path).await, expected, "{path}");
+            assert_eq!(cluster.page(1, path).await.0, expected, "{path}");
         }
-        let failed = probe(&cluster, 1).await.expect(1);
-        assert!(failed.err.contains("\"restart_helps\":false"), "{}", failed.err);
+        probe(&cluster, 1).await.fails(1, &["\"restart_helps\":false"]);
         // A restart loop would only hide the reason.
         node.notified("WATCHDOG=1").await;
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_certificate_that_outlives_its_authority_is_reported() {
-    within(LONGEST, async {
+#[test]
+fn a_certificate_that_outlives_its_authority_is_reported() {
+    run_test(LONGEST, async {
         let cluster = Cluster::make(1).await;
-        run(&cluster, "tls init --dir ca --cluster shop --days 20").await.expect(0);
-        let short = run(&cluster, "tls issue --dir ca --name n1 --role node --days 10").await.expect(0);
+        cluster.run("tls init --dir ca --cluster shop --days 20").await.expect(0);
+        let short = cluster.run("tls issue --dir ca --name n1 --role node --days 10").await.expect(0);
         assert!(!short.out.contains("Warning"), "{}", short.out);
         for line in ["tls issue --dir ca --name n2 --role node", "tls show --dir ca"] {
-            let out = run(&cluster, line).await.expect(0).out;
+            let out = cluster.run(line).await.expect(0).out;
             assert!(out.contains("before the certificate of node n2") && !out.contains("of node n1"), "{out}");
         }
-    })
-    .await;
+    });
 }
 
-fn copy_dir(from: &Path, to: &Path) {
-    fs::create_dir(to).unwrap();
-    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
-        if entry.file_type().unwrap().is_dir() {
-            copy_dir(&entry.path(), &to.join(entry.file_name()));
-        } else {
-            fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
-        }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_copy_of_a_data_directory_catches_up_and_rolls_nothing_back() {
-    within(LONGEST, async {
+#[test]
+fn an_old_copy_of_a_data_directory_catches_up_and_rolls_nothing_back() {
+    run_test(LONGEST, async {
         let mut cluster = Cluster::start(3).await;
         let (store, copy) = (cluster.node(3).store.clone(), cluster.path().join("copy"));
         let write_through_n3 = async |cluster: &Cluster, commands: &[&str]| {
             cluster.until_all_see_each_other().await;
-            let mut resp = cluster.resp(3).await;
-            for command in commands {
-                let reply = resp.line(&format!("TW.WITH WRITE all TIMEOUT 10000 -- {command}")).await;
-                assert!(!reply.starts_with('-'), "{command}: {reply}");
-            }
+            let lines = commands.iter().map(|command| format!("TW.WITH WRITE all TIMEOUT 10000 -- {command}"));
+            cluster.resp(3).await.run_all(&lines.collect::<Vec<_>>()).await;
         };
         write_through_n3(&cluster, &["SET changed old", "SET deleted old", "INCR count"]).await;
         cluster.stop(3).await;
-        copy_dir(&store, &copy);
+        cluster.copy_store(3, &copy);
         cluster.restart(3).await;
         write_through_n3(&cluster, &["SET changed new", "DEL deleted", "INCR count"]).await;
         cluster.stop(3).await;
@@ -308,8 +274,7 @@ async fn an_old_copy_of_a_data_directory_catches_up_and_rolls_nothing_back() {
                 assert_eq!(resp.line(&format!("TW.WITH READ one -- GET {key}")).await, expected, "{key} on n{number}");
             }
         }
-    })
-    .await;
+    });
 }
 
 #[test]

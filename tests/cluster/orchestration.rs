@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::process::Child;
 
-use crate::commands::told;
-use crate::harness::{Cluster, Output, Resp, WAIT_MAX, command, free_ports, http_get, output_of, until, within};
+use crate::backup::noise;
+use crate::common::{Cluster, Output, Resp, WAIT_MAX, command, output_of, run_test, told, until, until_page};
 use crate::layout::members;
 use crate::observability::start_with;
 
@@ -15,23 +15,16 @@ const LONGEST: Duration = Duration::from_secs(180);
 const CATCH_UP_MAX: Duration = Duration::from_secs(60);
 
 async fn until_caught_up(http: &str) {
-    until(&format!("{http} has caught up"), CATCH_UP_MAX, async || {
-        http_get(http, "/caught-up").await.is_some_and(|(code, _)| code == 200)
-    })
-    .await;
+    until_page(http, "/caught-up", 200, "", CATCH_UP_MAX).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_rollout_that_replaces_every_disk_and_waits_for_the_probe_keeps_every_key() {
-    within(LONGEST, async {
+#[test]
+fn a_rollout_that_replaces_every_disk_and_waits_for_the_probe_keeps_every_key() {
+    run_test(LONGEST, async {
         let mut cluster = start_with(3, "sync_rate = \"1MiB\"").await;
-        let (mut resp, mut state) = (cluster.resp(1).await, 1_u64);
+        let mut resp = cluster.resp(1).await;
         for key in 0..80 {
-            let noise = |_| {
-                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-                (state >> 56) as u8
-            };
-            let (key, value) = (key.to_string(), (0..32 << 10).map(noise).collect::<Vec<u8>>());
+            let (key, value) = (key.to_string(), noise(key, 32 << 10));
             let words = ["TW.WITH", "WRITE", "all", "TIMEOUT", "10000", "--", "SET", &key].map(str::as_bytes);
             assert_eq!(resp.ask(&[&words[..], &[&value]].concat()).await, "+OK");
         }
@@ -47,24 +40,19 @@ async fn a_rollout_that_replaces_every_disk_and_waits_for_the_probe_keeps_every_
         cluster.stop(3).await;
         cluster.stop(1).await;
         cluster.restart(1).await;
-        until("n1 names the absent member", WAIT_MAX, async || {
-            let response = http_get(&cluster.node(1).http, "/caught-up").await;
-            response.is_some_and(|(code, body)| code == 503 && body.contains("n1 waits for n3"))
-        })
-        .await;
-        assert_eq!(http_get(&cluster.node(1).http, "/ready").await.unwrap().0, 200);
-    })
-    .await;
+        until_page(&cluster.node(1).http, "/caught-up", 503, "n1 waits for n3", WAIT_MAX).await;
+        assert_eq!(cluster.page(1, "/ready").await.0, 200);
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_cluster_is_found_in_its_directory_and_names_the_member_that_it_waits_for() {
-    within(LONGEST, async {
+#[test]
+fn a_new_cluster_is_found_in_its_directory_and_names_the_member_that_it_waits_for() {
+    run_test(LONGEST, async {
         let mut cluster = Cluster::make(3).await;
         cluster.edit_settings(1, "[http]\n", "[http]\nhosts = ['test']\n");
         cluster.restart(1).await;
         cluster.restart(3).await;
-        cluster.until_seen_up(1, &["n3"]).await;
+        cluster.until_connected(&[1, 3]).await;
         std::os::unix::fs::symlink("data", cluster.path().join("tidewater-data")).unwrap();
         let run = async |line: &str| output_of(command(line.split(' ')).current_dir(cluster.path())).await;
         let outputs = tokio::join!(
@@ -82,38 +70,32 @@ async fn a_new_cluster_is_found_in_its_directory_and_names_the_member_that_it_wa
         for line in ["LPUSH list a", "SELECT 1", "EVAL return(1) 1 key", "TW.WITH SERIAL yes -- GET key"] {
             errors.push(resp.line(line).await);
         }
-        errors.push(http_get(&cluster.node(1).http, "/v1/kv/key?serial=yes").await.expect("n1 answers").1);
+        errors.push(cluster.page(1, "/v1/kv/key?serial=yes").await.1);
         errors.push(run("backup create").await.err);
         for text in errors {
             assert!(text.contains("new cluster waits for a member") && !text.contains("finalize"), "{text}");
         }
-    })
-    .await;
+    });
 }
 
 /// Nodes that share one configuration file, whose `[layout]` lists n1 and n2. Only their names and ports differ.
 struct Fleet {
-    /// Provides the directory and the authority. Its own node never runs.
+    /// Provides the directory, the certificates and the addresses, but starts no node.
     home: Cluster,
     config: PathBuf,
-    first_port: u16,
     nodes: [Option<Child>; 3],
 }
 
 impl Fleet {
     async fn new() -> Self {
-        let home = Cluster::make(1).await;
-        for number in 1..=3 {
-            home.operate(&format!("tls issue --dir data/tls --out . --name n{number} --role node")).await.expect(0);
-        }
-        let fleet =
-            Self { config: home.path().join("node.toml"), home, first_port: free_ports(3), nodes: [None, None, None] };
+        let home = Cluster::make(3).await;
+        let fleet = Self { config: home.path().join("node.toml"), home, nodes: [None, None, None] };
         let entry = |number| {
-            let (address, http) = (fleet.address(number), fleet.http(number));
+            let (address, http) = (fleet.address(number), &fleet.home.node(number).http);
             format!("{{ name = 'n{number}', quic = '{address}', resp = '{address}', http = '{http}' }}")
         };
         let text = format!(
-            "cluster = 'dev'\nthreads = 1\njoin = {:?}\ntls.authority = 'ca.crt'\nbackup.target = 'backups'\n\
+            "cluster = 'dev'\nthreads = 1\njoin = {:?}\ntls.authority = 'data/tls/ca.crt'\nbackup.target = 'backups'\n\
              [layout]\nreplicas = 2\npartitions = 16\nmembers = [{}, {}]\n",
             [1, 2, 3].map(|number| fleet.address(number)),
             entry(1),
@@ -125,18 +107,15 @@ impl Fleet {
 
     /// Returns a node's QUIC and RESP address.
     fn address(&self, number: u16) -> String {
-        format!("127.0.0.1:{}", self.first_port + number - 1)
-    }
-
-    fn http(&self, number: u16) -> String {
-        self.address(number + 3)
+        self.home.node(number).quic.clone()
     }
 
     /// Returns the command line `line` with the settings of one node.
     fn command(&self, number: u16, line: &str) -> tokio::process::Command {
-        let (address, http) = (self.address(number), self.http(number));
+        let (address, http) = (self.address(number), &self.home.node(number).http);
         let settings = format!(
-            "name=n{number} data=n{number} tls.certificate=n{number}.crt tls.key=n{number}.key member.zone=z{number} \
+            "name=n{number} data=n{number} member.zone=z{number} \
+             tls.certificate=data/n{number}/n{number}.crt tls.key=data/n{number}/n{number}.key \
              quic.listen={address} resp.listen={address} http.listen={http}"
         );
         let mut command = command(line.split(' ').chain(settings.split(' ').flat_map(|setting| ["--set", setting])));
@@ -145,7 +124,7 @@ impl Fleet {
     }
 
     fn start(&mut self, number: u16) {
-        let log = fs::File::create(self.home.path().join(format!("n{number}.log"))).unwrap();
+        let log = fs::File::create(&self.home.node(number).log).unwrap();
         self.nodes[usize::from(number) - 1] = Some(self.command(number, "node").stderr(log).spawn().unwrap());
     }
 
@@ -156,11 +135,6 @@ impl Fleet {
     async fn destroy(&mut self, number: u16) {
         self.kill(number).await;
         fs::remove_dir_all(self.home.path().join(format!("n{number}"))).unwrap();
-    }
-
-    async fn until_logged(&self, number: u16, text: &str) {
-        let log = self.home.path().join(format!("n{number}.log"));
-        until(text, WAIT_MAX, async || fs::read_to_string(&log).unwrap().contains(text)).await;
     }
 
     async fn operate(&self, line: &str) -> Output {
@@ -174,19 +148,19 @@ impl Fleet {
 
     /// Sends a command to a node once it has caught up.
     async fn ask(&self, number: u16, line: &str) -> String {
-        until_caught_up(&self.http(number)).await;
+        until_caught_up(&self.home.node(number).http).await;
         Resp::connect(&self.address(number)).await.line(line).await
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_file_founds_grows_restores_repairs_and_shrinks_a_cluster() {
-    within(LONGEST, async {
+#[test]
+fn one_file_founds_grows_restores_repairs_and_shrinks_a_cluster() {
+    run_test(LONGEST, async {
         let mut fleet = Fleet::new().await;
         fleet.start(1);
         fleet.start(2);
         // The third address may belong to the only member of an existing cluster.
-        fleet.until_logged(1, &format!("a new cluster waits for {}:", fleet.address(3))).await;
+        fleet.home.until_logged(1, &format!("a new cluster waits for {}:", fleet.address(3))).await;
         fleet.start(3);
         let grown = fleet.set_members(&[1, 2, 3], " --adopt-zones").await.expect(0).json();
         assert!(members(&grown) == ["n1", "n2", "n3"] && grown["changed"] == true, "{grown}");
@@ -195,7 +169,7 @@ async fn one_file_founds_grows_restores_repairs_and_shrinks_a_cluster() {
         assert_eq!(fleet.ask(3, "TW.WITH WRITE all -- SET key kept").await, "+OK");
         assert!(!fleet.operate("status").await.expect(0).out.contains("outdated"));
         for number in 1..=2 {
-            until_caught_up(&fleet.http(number)).await;
+            until_caught_up(&fleet.home.node(number).http).await;
         }
 
         fleet.operate("backup create").await.expect(0);
@@ -210,41 +184,39 @@ async fn one_file_founds_grows_restores_repairs_and_shrinks_a_cluster() {
         // n1 loses its restored disk too, and must not found a cluster while the members with data are down.
         fs::remove_dir_all(fleet.home.path().join("n1")).unwrap();
         fleet.start(1);
-        fleet.until_logged(1, "a new cluster waits for n2").await;
+        fleet.home.until_logged(1, "a new cluster waits for n2").await;
         fleet.start(2);
         fleet.start(3);
         assert_eq!(fleet.ask(1, "GET key").await, "kept");
 
-        told(&fleet.set_members(&[1], " --yes").await.expect(2).err, &["2 replicas need 2 members"]);
-        told(&fleet.set_members(&[1, 2], "").await.expect(2).err, &["remove n3", "--yes"]);
+        fleet.set_members(&[1], " --yes").await.fails(2, &["2 replicas need 2 members"]);
+        fleet.set_members(&[1, 2], "").await.fails(2, &["remove n3", "--yes"]);
         fleet.kill(3).await;
-        told(&fleet.set_members(&[1, 2], " --yes").await.expect(1).err, &["n3 cannot hand over data"]);
+        fleet.set_members(&[1, 2], " --yes").await.fails(1, &["n3 cannot hand over data"]);
         fleet.start(3);
-        until_caught_up(&fleet.http(3)).await;
+        until_caught_up(&fleet.home.node(3).http).await;
         assert_eq!(members(&fleet.set_members(&[1, 2], " --yes").await.expect(0).json()), ["n1", "n2"]);
         assert_eq!(fleet.ask(2, "DEL key").await, ":1");
 
         // An orchestrator keeps the volume of a removed node, and uses it again when the cluster grows.
-        fleet.until_logged(3, "this node is not a member").await;
+        fleet.home.until_logged(3, "this node is not a member").await;
         fleet.kill(3).await;
         fleet.start(3);
         assert_eq!(members(&fleet.set_members(&[1, 2, 3], "").await.expect(0).json()), ["n1", "n2", "n3"]);
         assert_eq!(fleet.ask(3, "TW.WITH READ all -- GET key").await, "(nil)");
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_whose_layout_contradicts_the_cluster_in_join_never_starts() {
-    within(LONGEST, async {
+#[test]
+fn a_node_whose_layout_contradicts_the_cluster_in_join_never_starts() {
+    run_test(LONGEST, async {
         let mut fleet = Fleet::new().await;
         (1..=3).for_each(|number| fleet.start(number));
-        until_caught_up(&fleet.http(1)).await;
+        until_caught_up(&fleet.home.node(1).http).await;
         fleet.destroy(2).await;
         for _ in 0..2 {
             let refused = output_of(&mut fleet.command(2, "node --set layout.partitions=32")).await;
             assert!(refused.code != 0 && refused.err.contains("[layout] differs"), "{refused:?}");
         }
-    })
-    .await;
+    });
 }

@@ -1,61 +1,37 @@
 //! Tests with nodes failing during writes: acknowledged writes survive, counters stay exact, and unsatisfiable requests
 //! fail quickly.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
+use tidewater::Client;
 use tidewater::admin::ClusterStatus;
 use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::op::{Outcome, RequestError};
-use tidewater::{Client, ClientOptions};
-use tokio::task::JoinSet;
 
-use crate::harness::{Cluster, until, within};
-use crate::ledger::Ledger;
+use crate::common::{Cluster, Load, WAIT_MAX, Workers, Workload, run_test, until_some};
 
-const CLIENTS: usize = 64;
+const CLIENTS: u32 = 64;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_node_in_turn_is_killed_and_no_client_sees_an_error() {
-    within(Duration::from_secs(120), async {
+#[test]
+fn each_node_in_turn_is_killed_and_no_client_sees_an_error() {
+    run_test(Duration::from_secs(120), async {
         let mut cluster = Cluster::start_alone(3).await;
-        let ledger = Arc::new(Ledger::default());
-        let mut clients = JoinSet::new();
-        for number in 0..CLIENTS {
-            let options = ClientOptions { timeout: Duration::from_secs(10), ..cluster.client_options() };
-            let ledger = ledger.clone();
-            clients.spawn(async move {
-                let client = Client::connect(options).await.expect("all nodes are up");
-                ledger.write_until_stopped(client.clone(), number).await;
-                client.close();
-            });
-        }
-        let acknowledged = || ledger.acknowledged.load(Ordering::Relaxed);
+        let load = Load::start(&cluster, Workload { clients: CLIENTS, repeats: true, ..Workload::default() }).await;
         for victim in 1..=3 {
             tokio::time::sleep(Duration::from_millis(700)).await;
-            let before = acknowledged();
+            let before = load.acknowledged();
             cluster.kill(victim).await;
             // Long enough for the other nodes to mark it as down.
             tokio::time::sleep(Duration::from_millis(2_500)).await;
-            assert!(acknowledged() - before > 200, "writing goes on without n{victim}");
+            assert!(load.acknowledged() - before > 200, "writing goes on without n{victim}");
             cluster.restart(victim).await;
         }
         tokio::time::sleep(Duration::from_millis(700)).await;
-        ledger.stop.store(true, Ordering::Relaxed);
-        while let Some(ended) = clients.join_next().await {
-            ended.expect("no client panics");
-        }
-        let errors = ledger.errors.lock().expect("no panic under it").clone();
-        assert!(errors.is_empty(), "{} of {}: {:#?}", errors.len(), acknowledged(), &errors[..errors.len().min(8)]);
-        assert!(ledger.retried.load(Ordering::Relaxed) > 0, "the kills caused retries");
-
-        let client = cluster.client().await;
-        cluster.until_in_sync(&client).await;
-        let wrong = ledger.audit(&client).await;
-        assert!(wrong.is_empty(), "{} of {}: {:#?}", wrong.len(), acknowledged(), &wrong[..wrong.len().min(8)]);
-    })
-    .await;
+        let ledger = load.stop_and_audit(&cluster).await;
+        ledger.assert_no_errors();
+        assert!(ledger.retried > 0, "the kills caused retries");
+    });
 }
 
 /// Checks a cluster in which only n1 is reachable. Writes that need one node succeed. Writes that need two owners fail
@@ -98,9 +74,9 @@ async fn alone(cluster: &Cluster, client: &Client, round: &str) {
     assert!(status.text().contains("n2 does not answer") && status.text().contains("n3 does not answer"));
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn last_node_serves_level_one_and_rejects_owner_quorums_quickly() {
-    within(Duration::from_secs(90), async {
+#[test]
+fn last_node_serves_level_one_and_rejects_owner_quorums_quickly() {
+    run_test(Duration::from_secs(90), async {
         let mut cluster = Cluster::start_alone(3).await;
         let client = cluster.client().await;
         client.set("before", "x").await.expect("all are up");
@@ -109,7 +85,7 @@ async fn last_node_serves_level_one_and_rejects_owner_quorums_quickly() {
 
         cluster.kill(2).await;
         cluster.kill(3).await;
-        cluster.until_seen_up(1, &[]).await;
+        cluster.until_connected(&[1]).await;
         // The client sends writes to any node that replied within the last second, and a write sent to a dead node has
         // an unknown outcome.
         tokio::time::sleep(Duration::from_millis(1_100)).await;
@@ -145,33 +121,25 @@ async fn last_node_serves_level_one_and_rejects_owner_quorums_quickly() {
             assert_eq!(all.get(format!("{round}:count")).await.expect("all answer").value.as_deref(), Some(&b"2"[..]));
             assert_eq!(all.get(format!("{round}:refused")).await.expect("all answer").value, None);
         }
-    })
-    .await;
+    });
 }
 
 /// A node that was stalled (by VM migration or a sleeping laptop) must process the replies that arrived meanwhile
 /// before it times out requests.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stalled_node_processes_replies_before_timeouts() {
+#[test]
+fn stalled_node_processes_replies_before_timeouts() {
     const AT_ONCE: usize = 100;
-    within(Duration::from_secs(90), async {
+    run_test(Duration::from_secs(90), async {
         let cluster = Cluster::start_alone(3).await;
         cluster.until_all_see_each_other().await;
-        let stop = Arc::new(AtomicBool::new(false));
-        let mut writers = tokio::task::JoinSet::new();
+        let mut writers = Workers::default();
         for writer in 0..4 {
-            let (mut resp, stop) = (cluster.resp(1).await, stop.clone());
-            writers.spawn(async move {
+            let mut resp = cluster.resp(1).await;
+            writers.spawn(|rounds| async move {
                 let mut refused = Vec::new();
-                for round in 0.. {
-                    if stop.load(Ordering::Relaxed) {
-                        break;
-                    }
-                    let line = |at: usize| format!("SET {writer}:{round}:{at} x\r\n");
-                    resp.send((0..AT_ONCE).map(line).collect::<String>().as_bytes()).await;
-                    for _ in 0..AT_ONCE {
-                        refused.extend(Some(resp.reply().await).filter(|reply| reply != "+OK"));
-                    }
+                for round in rounds.numbers() {
+                    let replies = resp.pipeline((0..AT_ONCE).map(|at| format!("SET {writer}:{round}:{at} x"))).await;
+                    refused.extend(replies.into_iter().filter(|reply| reply != "+OK"));
                 }
                 refused
             });
@@ -185,18 +153,16 @@ async fn stalled_node_processes_replies_before_timeouts() {
             stopped.iter().for_each(|number| cluster.resume(*number));
         }
         tokio::time::sleep(Duration::from_millis(500)).await;
-        stop.store(true, Ordering::Relaxed);
-        let refused = writers.join_all().await.concat();
+        let refused = writers.stop().await.concat();
         assert!(refused.is_empty(), "{} refused, the first: {}", refused.len(), refused[0]);
-    })
-    .await;
+    });
 }
 
 /// A Redis client that times out repeats its command on another node. The command has no operation ID, so the stalled
 /// node must not execute its copy later.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stalled_node_drops_commands_of_disconnected_clients() {
-    within(Duration::from_secs(60), async {
+#[test]
+fn stalled_node_drops_commands_of_disconnected_clients() {
+    run_test(Duration::from_secs(60), async {
         let cluster = Cluster::start(3).await;
         let (mut there, mut other) = (cluster.resp(1).await, cluster.resp(2).await);
         assert_eq!(there.line("PING").await, "+PONG");
@@ -218,13 +184,12 @@ async fn stalled_node_drops_commands_of_disconnected_clients() {
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_a_clean_shutdown_keeps_the_incarnation_without_confirmation() {
-    within(Duration::from_secs(60), async {
+#[test]
+fn only_a_clean_shutdown_keeps_the_incarnation_without_confirmation() {
+    run_test(Duration::from_secs(60), async {
         let mut cluster = Cluster::start(2).await;
         let client = cluster.client().await;
         let member = client.member("n2").expect("it is one");
@@ -244,95 +209,61 @@ async fn only_a_clean_shutdown_keeps_the_incarnation_without_confirmation() {
         // A normal start must not log a warning.
         cluster.until_in_sync(&client).await;
         assert!(!cluster.log(1).contains("is not a member"), "{}", cluster.log(1));
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn wiped_node_resumes_its_full_sync_while_reads_are_served() {
+#[test]
+fn wiped_node_resumes_its_full_sync_while_reads_are_served() {
     const KEYS: usize = 20_000;
     let value = |at: usize| format!("{at}:{}", "v".repeat(90));
-    within(Duration::from_secs(150), async {
-        let mut cluster = Cluster::make_alone(3).await;
-        for number in 1..=3 {
-            let config = &cluster.node(number).config;
-            let text = std::fs::read_to_string(config).expect("made");
-            std::fs::write(config, format!("sync_rate = \"512KiB\"\n{text}")).expect("ours");
-        }
-        cluster.start_all().await;
+    run_test(Duration::from_secs(150), async {
+        let mut cluster = Cluster::make_alone(3).await.with("", "sync_rate = '512KiB'").started().await;
         let client = cluster.client().await;
         let mut resp = cluster.resp(1).await;
         for first in (0..KEYS).step_by(500) {
-            let line = |at: usize| format!("SET k{at} {}\r\n", value(at));
-            resp.send((first..first + 500).map(line).collect::<String>().as_bytes()).await;
-            for _ in 0..500 {
-                assert_eq!(resp.reply().await, "+OK");
-            }
+            let lines = (first..first + 500).map(|at| format!("SET k{at} {}", value(at)));
+            assert_eq!(resp.pipeline(lines).await, ["+OK"; 500]);
         }
         cluster.until_in_sync(&client).await;
         // Wait for the logs to be trimmed; otherwise the wiped node would catch up from them instead of by full sync.
-        let nodes: Vec<_> = client.layout().0.members.iter().map(|member| member.id).collect();
-        until("no log is left", Duration::from_secs(60), async || {
-            let mut left = 0;
-            for node in &nodes {
-                left += client.status(*node).await.expect("it is up").log_entries;
-            }
-            left == 0
-        })
-        .await;
+        cluster.until_logs_are_trimmed(&client, WAIT_MAX * 3).await;
+        let third = client.layout().0.members[2].id;
 
-        cluster.kill(3).await;
-        std::fs::remove_dir_all(&cluster.node(3).store).expect("it is gone");
-        let stop = Arc::new(AtomicBool::new(false));
-        let reads = tokio::spawn({
-            let (client, stop) = (client.clone(), stop.clone());
-            async move {
-                let mut served = 0_usize;
-                while !stop.load(Ordering::Relaxed) {
-                    let at = served * 7_919 % KEYS;
-                    let read = client.get(format!("k{at}")).await.expect("two owners have it");
-                    assert_eq!(read.value.as_deref(), Some(value(at).as_bytes()), "k{at}: {:?}", read.receipt);
-                    served += 1;
-                }
-                served
+        cluster.destroy(3).await;
+        let (mut reads, reader) = (Workers::default(), client.clone());
+        reads.spawn(|rounds| async move {
+            let mut served = 0_usize;
+            for _ in rounds.numbers() {
+                let at = served * 7_919 % KEYS;
+                let read = reader.get(format!("k{at}")).await.expect("two owners have it");
+                assert_eq!(read.value.as_deref(), Some(value(at).as_bytes()), "k{at}: {:?}", read.receipt);
+                served += 1;
             }
+            served
         });
         cluster.restart(3).await;
-        let mut done = 0;
-        until("a third of the partitions is synced", Duration::from_secs(40), async || {
-            if let Ok(status) = client.status(nodes[2]).await {
-                done = status.sync.done;
-            }
-            done > 1024 / 3
-        })
-        .await;
+        let progress = async || Some(client.status(third).await.ok()?.sync.done).filter(|done| *done > 1024 / 3);
+        let done = until_some("a third of the partitions is synced", WAIT_MAX * 2, progress).await;
         cluster.kill(3).await;
         assert!(done < 1024, "it was killed on the way, with {done} of 1024 partitions");
 
         cluster.restart(3).await;
         cluster.until_in_sync(&client).await;
-        let more = client.status(nodes[2]).await.expect("it is up").sync.done;
+        let more = client.status(third).await.expect("it is up").sync.done;
         // Interrupted partition syncs are repeated; completed ones are not.
         assert!(more <= 1024 - done + 64, "{more} of 1024 partitions were taken after {done} had been");
         assert!(more >= 1024 - done - 64, "{more} of 1024 partitions were taken, and {done} before");
-        stop.store(true, Ordering::Relaxed);
-        let served = reads.await.expect("no read was wrong");
+        let served = reads.stop().await[0];
         assert!(served > 100, "{served} reads were served meanwhile");
 
         let all = client.with(Consistency { read: Level::All, ..Consistency::default() });
         for first in (0..KEYS).step_by(100) {
-            let mut reads = JoinSet::new();
-            for at in first..first + 100 {
-                let all = all.clone();
-                reads.spawn(async move { (at, all.get(format!("k{at}")).await.expect("all are up")) });
-            }
-            while let Some(read) = reads.join_next().await {
-                let (at, read) = read.expect("no panic");
+            let read = async |at| (at, all.get(format!("k{at}")).await.expect("all are up"));
+            for (at, read) in join_all((first..first + 100).map(read)).await {
                 assert_eq!(read.value.as_deref(), Some(value(at).as_bytes()), "k{at}");
                 assert!(read.receipt.disagreed.is_empty(), "k{at}: {:?}", read.receipt);
             }
         }
         client.close();
-    })
-    .await;
+    });
 }

@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 use tidewater::Client;
 
-use crate::harness::{Cluster, Resp, WAIT_MAX, until};
+use crate::common::{Cluster, Resp, WAIT_MAX, until};
 
 /// Connects with a long request timeout, so that a slow machine cannot cause errors.
 async fn patient(cluster: &Cluster, number: u16) -> Resp {
@@ -19,11 +19,6 @@ async fn non_owner(client: &Client, key: &str) -> u16 {
     name[1..].parse().expect("nodes are called n1, n2, ...")
 }
 
-async fn total(cluster: &Cluster, metric: &str) -> u64 {
-    let numbers = 1..=cluster.local.nodes().len() as u16;
-    join_all(numbers.map(|number| cluster.metric(number, metric))).await.into_iter().sum()
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn pipelines_that_exceed_the_request_limit_together_are_slowed_down_not_refused() {
     // 12,800 commands, against the default `requests_max` of 8,192.
@@ -36,11 +31,8 @@ async fn pipelines_that_exceed_the_request_limit_together_are_slowed_down_not_re
         connections.push(patient(&cluster, 1).await);
     }
     let pipelines = connections.iter_mut().enumerate().map(|(number, resp)| async move {
-        let commands: String = (0..DEPTH).map(|at| format!("SET key:{number}:{at} value\r\n")).collect();
-        resp.send(commands.as_bytes()).await;
-        for at in 0..DEPTH {
-            assert_eq!(resp.reply().await, "+OK", "command {at} of connection {number}");
-        }
+        let lines = (0..DEPTH).map(|at| format!("SET key:{number}:{at} value"));
+        assert_eq!(resp.pipeline(lines).await, ["+OK"; DEPTH], "connection {number}");
     });
     join_all(pipelines).await;
 }
@@ -56,7 +48,7 @@ async fn large_reads_stop_when_their_client_disconnects_and_complete_when_it_sta
     assert_eq!(other.line("SET small value").await, "+OK");
 
     let reads_before = cluster.metric(entry, "reads_total").await;
-    let bytes_before = total(&cluster, "foreground_sent_bytes_total").await;
+    let bytes_before = cluster.total("foreground_sent_bytes_total").await;
     let mut leaver = patient(&cluster, entry).await;
     leaver.send("GET large\r\n".repeat(128).as_bytes()).await;
     until("the first read starts", WAIT_MAX, async || cluster.metric(entry, "reads_total").await > reads_before).await;
@@ -64,13 +56,11 @@ async fn large_reads_stop_when_their_client_disconnects_and_complete_when_it_sta
     assert_eq!(other.line("GET small").await, "value");
     until("the reads end", WAIT_MAX, async || cluster.metric(entry, "requests_under_way").await == 0).await;
     let reads = cluster.metric(entry, "reads_total").await - reads_before;
-    let copies = (total(&cluster, "foreground_sent_bytes_total").await - bytes_before) / VALUE_BYTES as u64;
+    let copies = (cluster.total("foreground_sent_bytes_total").await - bytes_before) / VALUE_BYTES as u64;
     assert!(reads <= 24 && copies <= 24, "{reads} of 128 reads ran and {copies} copies of the value were sent");
 
     // More replies than fit in the send queue between two nodes.
-    other.send("GET large\r\n".repeat(12).as_bytes()).await;
-    for at in 0..12 {
-        let reply = other.reply().await;
+    for (at, reply) in other.pipeline(["GET large"; 12]).await.iter().enumerate() {
         assert_eq!(reply.len(), VALUE_BYTES, "read {at}: {reply:.200}");
     }
 }

@@ -5,7 +5,7 @@ use tidewater::client::WithProof;
 use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::id::Namespace;
 
-use crate::harness::{WAIT_MAX, until};
+use crate::common::{WAIT_MAX, until};
 use crate::http_api::client::Http;
 use crate::levels::start;
 
@@ -15,8 +15,7 @@ const ADD: &str = "policy add --db 0 --prefix lock: --serial";
 async fn a_policy_reaches_a_member_that_was_down_or_wiped() {
     let (mut cluster, client) = start().await;
     cluster.stop(3).await;
-    let pending = cluster.operate(&format!("{ADD} --wait-timeout 1ms --timeout 1s")).await.expect(3);
-    assert!(pending.err.contains("n3 does not answer"), "{pending:?}");
+    cluster.operate(&format!("{ADD} --wait-timeout 1ms --timeout 1s")).await.fails(3, &["n3 does not answer"]);
     cluster.restart(3).await;
     cluster.operate(ADD).await.expect(0);
     for (client, key, is_serial) in [
@@ -109,7 +108,7 @@ async fn policies_and_fallbacks_keep_a_node_answering_that_is_cut_off() {
     assert_eq!(client.with(Consistency::default()).set("cache:a", "1").await.unwrap().receipt.needed, 2);
 
     cluster.operate("faults cut n3 n1,n2").await.expect(0);
-    cluster.until_seen_up(3, &[]).await;
+    cluster.until_connected(&[3]).await;
     let mut resp = cluster.resp(3).await;
     for (line, reply) in [
         ("SET cache:b 1", "+OK"),
@@ -145,7 +144,7 @@ async fn policies_and_fallbacks_keep_a_node_answering_that_is_cut_off() {
     cluster.until_in_sync(&client).await;
     cluster.kill(1).await;
     cluster.kill(2).await;
-    cluster.until_seen_up(3, &[]).await;
+    cluster.until_connected(&[3]).await;
     let counted = client.fallback(Some(Level::Count(1))).increment("visits", 1).await.unwrap();
     assert!(counted.value == 3 && counted.receipt.is_degraded(), "{counted:?}");
     let counted = cluster.operate("incr visits --fallback one --explain --timeout 20s").await.expect(0);

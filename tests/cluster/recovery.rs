@@ -2,25 +2,20 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tidewater::Client;
-use tidewater::admin::ClusterStatus;
 use tidewater::data::consistency::{Consistency, Level};
 use tokio::task::JoinSet;
 
-use crate::harness::{Cluster, LATEST_VERSION, WAIT_MAX, until, within};
+use crate::common::{Cluster, WAIT_MAX, run_test, until};
 
 const LONGEST: Duration = Duration::from_secs(240);
 const KEYS: usize = 6_000;
 
-async fn finalized_cluster() -> (Cluster, Client) {
+pub async fn finalized_cluster() -> (Cluster, Client) {
     let cluster = Cluster::start_resizable(3, false).await;
-    let client = cluster.client().await.within(Duration::from_secs(10));
-    cluster.until_in_sync(&client).await;
-    cluster.operate("upgrade finalize --yes").await.expect(0);
-    for number in 1..=3 {
-        until("finalized", WAIT_MAX, async || cluster.metric(number, "cluster_version").await == LATEST_VERSION).await;
-    }
+    cluster.until_all_see_each_other().await;
+    let client = cluster.client_in_sync(Duration::from_secs(10)).await;
+    cluster.finalize().await;
     (cluster, client)
 }
 
@@ -40,9 +35,7 @@ fn trickle(client: &Client) -> JoinSet<()> {
 async fn send_all(cluster: &Cluster, lines: impl Iterator<Item = String>) {
     let (mut resp, lines) = (cluster.resp(1).await, lines.collect::<Vec<_>>());
     for lines in lines.chunks(50) {
-        resp.send(format!("{}\r\n", lines.join("\r\n")).as_bytes()).await;
-        for line in lines {
-            let reply = resp.reply().await;
+        for (line, reply) in lines.iter().zip(resp.pipeline(lines).await) {
             assert!(!reply.starts_with('-'), "{line}: {reply}");
         }
     }
@@ -56,11 +49,7 @@ fn value(at: usize) -> String {
 async fn write_old_data(cluster: &Cluster, client: &Client) {
     send_all(cluster, (0..KEYS).map(|at| format!("SET k{at} {}", value(at)))).await;
     send_all(cluster, (0..KEYS).step_by(10).map(|at| format!("DEL k{at}"))).await;
-    until("the logs are empty", WAIT_MAX * 6, async || {
-        let status = ClusterStatus::poll(client, Duration::from_secs(2)).await;
-        status.nodes.iter().all(|(_, status)| status.as_ref().is_ok_and(|status| status.log_entries == 0))
-    })
-    .await;
+    cluster.until_logs_are_trimmed(client, WAIT_MAX * 6).await;
 }
 
 async fn check_old_data(cluster: &Cluster) {
@@ -70,23 +59,17 @@ async fn check_old_data(cluster: &Cluster) {
         let read = all.get(format!("k{at}")).await.expect("all nodes are up");
         assert_eq!(read.value, (at % 10 != 0).then(|| value(at).into()), "k{at}");
         // Each owner drops its tombstones at its own time.
-        let agree = read.receipt.disagreed.is_empty() || read.value.is_none() && has_dropped_tombstones(cluster).await;
+        let agree = read.receipt.disagreed.is_empty()
+            || read.value.is_none() && cluster.total("delete_rows_dropped_total").await > 0;
         assert!(agree, "k{at}: {:?}", read.receipt);
     }
 }
 
-async fn has_dropped_tombstones(cluster: &Cluster) -> bool {
-    join_all((1..=3).map(|number| cluster.metric(number, "delete_rows_dropped_total")))
-        .await
-        .iter()
-        .any(|count| *count > 0)
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_returning_node_catches_up_on_a_hot_key_and_the_wait_ends_under_writes() {
+#[test]
+fn a_returning_node_catches_up_on_a_hot_key_and_the_wait_ends_under_writes() {
     let add =
         |first: usize| format!("SADD members {}", (first..first + 100).map(|at| format!("{at} ")).collect::<String>());
-    within(LONGEST, async {
+    run_test(LONGEST, async {
         let (mut cluster, client) = finalized_cluster().await;
         let _writer = trickle(&client);
         cluster.stop(3).await;
@@ -99,13 +82,12 @@ async fn a_returning_node_catches_up_on_a_hot_key_and_the_wait_ends_under_writes
         cluster.operate("status --wait in-sync --timeout 120s").await.expect(0);
         assert!(client.explain(third, "members").await.expect("n3 is up").seen.covers(&before));
         assert_eq!(cluster.resp(3).await.line("TW.WITH READ one -- SCARD members").await, ":30000");
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_owner_that_is_behind_gives_no_unmarked_stale_read_and_the_wait_does_not_end() {
-    within(LONGEST, async {
+#[test]
+fn an_owner_that_is_behind_gives_no_unmarked_stale_read_and_the_wait_does_not_end() {
+    run_test(LONGEST, async {
         let (mut cluster, client) = finalized_cluster().await;
         send_all(&cluster, (0..KEYS).step_by(30).map(|at| format!("SET k{at} old"))).await;
         cluster.until_in_sync(&client).await;
@@ -127,19 +109,17 @@ async fn an_owner_that_is_behind_gives_no_unmarked_stale_read_and_the_wait_does_
         }
         assert!(cluster.metric(3, "lagging_reads_total").await > 0);
         cluster.operate("status --wait in-sync --timeout 3s").await.expect(1);
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wiped_node_and_a_new_node_are_filled_by_snapshots_under_writes() {
-    within(LONGEST, async {
+#[test]
+fn a_wiped_node_and_a_new_node_are_filled_by_snapshots_under_writes() {
+    run_test(LONGEST, async {
         let (mut cluster, client) = finalized_cluster().await;
         write_old_data(&cluster, &client).await;
         let _writer = trickle(&client);
 
-        cluster.kill(3).await;
-        std::fs::remove_dir_all(&cluster.node(3).store).expect("the directory exists");
+        cluster.destroy(3).await;
         cluster.restart(3).await;
         cluster.operate("status --wait in-sync --timeout 120s").await.expect(0);
         assert!(cluster.metric(3, "snapshots_installed_total").await >= 24, "{}", cluster.log(3));
@@ -155,6 +135,5 @@ async fn a_wiped_node_and_a_new_node_are_filled_by_snapshots_under_writes() {
         assert!(cluster.metric(4, "snapshots_installed_total").await >= 18, "{}", cluster.log(4));
         assert!(cluster.metric(4, "background_transfer_microseconds_total").await > 0);
         check_old_data(&cluster).await;
-    })
-    .await;
+    });
 }

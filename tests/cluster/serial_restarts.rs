@@ -1,6 +1,6 @@
 //! Serial commands beside a dead node, and the reports of `status` and `doctor` when they cannot run.
 
-use crate::harness::{Cluster, WAIT_MAX, until};
+use crate::common::{Cluster, WAIT_MAX, until};
 
 async fn next_id(cluster: &Cluster, number: u16) -> String {
     cluster.resp(number).await.line("TW.WITH SERIAL yes -- INCR id").await
@@ -13,10 +13,7 @@ async fn until_serving(cluster: &Cluster, number: u16) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_crash_beside_a_dead_node_stops_nothing_and_a_wipe_is_reported() {
-    let mut cluster = Cluster::make(3).await;
-    for number in 1..=3 {
-        cluster.edit_settings(number, "[layout]\n", "[consistency]\ntimeout = \"10s\"\n\n[layout]\npartitions = 16\n");
-    }
+    let mut cluster = Cluster::make(3).await.with("consistency", "timeout = '10s'").with("layout", "partitions = 16");
     cluster.start_all().await;
     for number in 1..=3 {
         until_serving(&cluster, number).await;

@@ -2,8 +2,7 @@
 
 use std::fs;
 
-use crate::commands::told;
-use crate::harness::{Cluster, WAIT_MAX, free_ports, http_get, until};
+use crate::common::{Cluster, WAIT_MAX, free_ports, told, until, until_page, until_some};
 
 /// Returns a grown cluster in which `ada` holds `lock:a`. n1 is stopped, and has its first settings and no data.
 async fn grown_cluster_with_emptied_first_node() -> Cluster {
@@ -15,29 +14,19 @@ async fn grown_cluster_with_emptied_first_node() -> Cluster {
     let mut n2 = cluster.resp(2).await;
     assert_eq!(n2.line("ACL SETUSER ada on >secret ~* +@all").await, "+OK");
     assert_eq!(n2.line("SET lock:a ada NX").await, "+OK");
-    cluster.kill(1).await;
-    fs::remove_dir_all(&cluster.node(1).store).unwrap();
+    cluster.destroy(1).await;
     cluster
 }
 
 /// Repeats a command on a node until the reply is not an error, and returns that reply.
 async fn answer(cluster: &Cluster, number: u16, line: &str) -> String {
-    let mut reply = String::new();
-    until(line, WAIT_MAX, async || {
-        reply = cluster.resp(number).await.line(line).await;
-        !reply.starts_with('-')
-    })
-    .await;
-    reply
+    let ask = async || Some(cluster.resp(number).await.line(line).await).filter(|reply| !reply.starts_with('-'));
+    until_some(line, WAIT_MAX, ask).await
 }
 
 async fn until_superseded(cluster: &Cluster) {
-    until("n1 stops serving", WAIT_MAX, async || {
-        let health = http_get(&cluster.node(1).http, "/health").await;
-        health.is_some_and(|(code, body)| code == 503 && body.contains(r#""restart_helps":false"#))
-    })
-    .await;
-    let (_, health) = http_get(&cluster.node(1).http, "/health").await.expect("n1 still runs");
+    until_page(&cluster.node(1).http, "/health", 503, r#""restart_helps":false"#, WAIT_MAX).await;
+    let (_, health) = cluster.page(1, "/health").await;
     told(&health, &["a cluster of its own", "tidewater export", "`join`"]);
     for line in ["GET lock:a", "SET lock:b bob NX"] {
         let reply = cluster.resp(1).await.line(line).await;

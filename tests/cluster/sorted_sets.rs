@@ -8,18 +8,14 @@ use tidewater::data::consistency::{Consistency, Level};
 use tidewater::data::sorted::{Range, Selection};
 use tidewater::data::types::Type;
 
-use crate::harness::{Cluster, Resp, WAIT_MAX, until, within};
+use crate::common::{Cluster, Resp, WAIT_MAX, run_test, until};
 
 const LONGEST: Duration = Duration::from_secs(180);
 
 /// Finalizes the upgrade, and returns a client whose writes reach every owner.
 async fn finalize(cluster: &Cluster) -> Client {
     cluster.until_all_see_each_other().await;
-    cluster.operate("upgrade finalize --yes").await.expect(0);
-    for number in 1..=3 {
-        let mut resp = cluster.resp(number).await;
-        until("the node has the new version", WAIT_MAX, async || resp.line("ZCARD nothing").await == ":0").await;
-    }
+    cluster.finalize().await;
     let all = Consistency { write: Level::All, ..Consistency::default() };
     cluster.client().await.with(all).within(Duration::from_secs(10))
 }
@@ -40,9 +36,9 @@ fn many() -> Vec<(String, f64)> {
     (0..400).map(|number| (format!("m{number}"), f64::from(number))).collect()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn both_sides_of_a_partition_merge() {
-    within(LONGEST, async {
+#[test]
+fn both_sides_of_a_partition_merge() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start_unfinalized(3).await;
         let (mut one, mut two) = (cluster.resp(1).await, cluster.resp(2).await);
         until("the node answers", WAIT_MAX, async || one.line("EXISTS board").await == ":0").await;
@@ -55,8 +51,8 @@ async fn both_sides_of_a_partition_merge() {
         assert_eq!(one.line("TW.WITH WRITE all -- EXPIRE session 1000").await, ":1");
 
         cluster.operate("faults cut n1 n2,n3 --for 120s").await.expect(0);
-        cluster.until_seen_up(1, &[]).await;
-        cluster.until_seen_up(2, &["n3"]).await;
+        cluster.until_connected(&[1]).await;
+        cluster.until_connected(&[2, 3]).await;
         for (line, wanted) in [
             ("ZINCRBY board 500 m1", "501"),
             ("ZADD board 398 m398", ":0"),
@@ -95,13 +91,12 @@ async fn both_sides_of_a_partition_merge() {
                 assert_eq!(ask(&mut resp, &format!("TW.WITH READ one -- {line}")).await, wanted, "n{number}: {line}");
             }
         }
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_client_writes_what_export_and_import_restore() {
-    within(LONGEST, async {
+#[test]
+fn the_client_writes_what_export_and_import_restore() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start(3).await;
         let client = finalize(&cluster).await;
         client.add_to_sorted_set("board", many()).await.expect("added");
@@ -135,6 +130,5 @@ async fn the_client_writes_what_export_and_import_restore() {
         assert!(client.count_distinct("visitors").await.expect("read").value.abs_diff(3_000) < 75);
         assert_eq!(client.sorted_count("mixed", Range::ALL).await.expect("read").value, 400);
         assert_eq!(client.hash_get("mixed", ["field"]).await.expect("read").value, [Some(Bytes::from("value"))]);
-    })
-    .await;
+    });
 }

@@ -12,7 +12,8 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use crate::harness::{Cluster, WAIT_MAX, until, within};
+use crate::common::{Cluster, WAIT_MAX, run_test, until};
+use crate::http_api::client::Http;
 use crate::observability::start_with;
 
 const LONGEST: Duration = Duration::from_secs(120);
@@ -156,9 +157,9 @@ fn now_ns() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos() as u64
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_quorum_write_has_spans_from_all_three_nodes() {
-    within(LONGEST, async {
+#[test]
+fn one_quorum_write_has_spans_from_all_three_nodes() {
+    run_test(LONGEST, async {
         let collector = Collector::start().await;
         let cluster = start_with(3, &collector.settings("sample = 0\nheaders = [\"x-token=t0ken\"]")).await;
         let mut resp = cluster.resp(1).await;
@@ -197,31 +198,24 @@ async fn one_quorum_write_has_spans_from_all_three_nodes() {
         for wanted in ["post /v1/traces ", "content-type: application/x-protobuf", "x-token: t0ken"] {
             assert!(heads.contains(wanted), "no {wanted} in {heads}");
         }
-    })
-    .await;
+    });
 }
 
 /// Returns a key that `n1` does not own.
 async fn key_of_other_nodes(cluster: &Cluster) -> String {
     let client = cluster.client().await;
     for key in (0..200).map(|number| format!("key{number}")) {
-        if client
-            .whereabouts(&key)
-            .await
-            .unwrap()
-            .nodes
-            .iter()
-            .all(|(_, name, _, is_owner, _)| name != "n1" || !is_owner)
-        {
+        let location = client.whereabouts(&key).await.unwrap();
+        if location.nodes.iter().all(|(_, name, _, is_owner, _)| name != "n1" || !is_owner) {
             return key;
         }
     }
     panic!("n1 owns every key");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sampling_follows_forwarded_and_native_requests_and_survives_a_failing_collector() {
-    within(LONGEST, async {
+#[test]
+fn sampling_follows_forwarded_and_native_requests_and_survives_a_failing_collector() {
+    run_test(LONGEST, async {
         let collector = Collector::start().await;
         let mut cluster = start_with(4, &collector.settings("sample = 1.0\nkey_names = true")).await;
         let key = key_of_other_nodes(&cluster).await;
@@ -245,34 +239,24 @@ async fn sampling_follows_forwarded_and_native_requests_and_survives_a_failing_c
         collector.received.lock().unwrap().refuses = true;
         assert_eq!(resp.line(&format!("GET {key}")).await, "1");
         until("spans are dropped", WAIT_MAX, async || cluster.metric(1, "trace_spans_dropped_total").await > 0).await;
-        until("the loss is logged", WAIT_MAX, async || cluster.log(1).contains("cannot send traces")).await;
+        cluster.until_logged(1, "cannot send traces").await;
 
         collector.received.lock().unwrap().refuses = false;
         assert_eq!(resp.line("PING").await, "+PONG");
         cluster.stop(1).await;
         assert_eq!(roots("PING").len(), 1, "a stopping node sends its last spans");
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_http_request_continues_the_trace_of_its_traceparent_header() {
-    within(LONGEST, async {
+#[test]
+fn an_http_request_continues_the_trace_of_its_traceparent_header() {
+    run_test(LONGEST, async {
         let collector = Collector::start().await;
         let cluster = start_with(3, &collector.settings("sample = 0")).await;
-        let address = &cluster.node(1).http;
-        let request = format!(
-            "PUT /v1/kv/private HTTP/1.1\r\nhost: {address}\r\ntraceparent: 00-{}-{CLIENT_SPAN}-01\r\n\
-             content-type: application/octet-stream\r\ncontent-length: 1\r\nconnection: close\r\n\r\n1",
-            trace_id(1)
-        );
-        let (mut stream, mut response) = (TcpStream::connect(address).await.unwrap(), String::new());
-        stream.write_all(request.as_bytes()).await.unwrap();
-        stream.read_to_string(&mut response).await.unwrap();
-        assert!(response.starts_with("HTTP/1.1 20"), "{response}");
+        let http = Http::new(&cluster, 1).with("traceparent", &format!("00-{}-{CLIENT_SPAN}-01", trace_id(1)));
+        http.with("content-type", "application/octet-stream").send("PUT /v1/kv/private", "1").await.ok();
         let path = |node| format!("n1 PUT /v1/kv/{{key}} > n1 coordinate > n1 replicate > {node} replica write");
         let spans = collector.trace_with(&trace_id(1), &[path("n2"), path("n3")]).await;
         assert!(spans.iter().any(|span| span.parent == CLIENT_SPAN) && !format!("{spans:?}").contains("private"));
-    })
-    .await;
+    });
 }

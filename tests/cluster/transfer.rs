@@ -8,8 +8,8 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::io::AsyncWriteExt as _;
 
-use crate::commands::{asked, interrupt, run, told};
-use crate::harness::{Cluster, WAIT_MAX, command, output_of, until, within};
+use crate::commands::asked;
+use crate::common::{Cluster, WAIT_MAX, output_of, run_test, send_signal, told, until, within};
 
 const LONGEST: Duration = Duration::from_secs(60);
 
@@ -30,16 +30,9 @@ fn journals(folder: &Path) -> Vec<PathBuf> {
     entries.filter(|path| path.to_string_lossy().contains(".tidewater-import-")).collect()
 }
 
-/// Builds a `tidewater import -` command; the caller sets its standard input.
-fn import_input(cluster: &Cluster, more: &[&str]) -> tokio::process::Command {
-    let mut import = command(["import", "-", "--connect", &cluster.node(1).quic, "--tls-dir"]);
-    import.arg(cluster.local.tls_dir()).args(more).current_dir(cluster.path());
-    import
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_and_records_round_trip() {
-    within(LONGEST, async {
+#[test]
+fn files_and_records_round_trip() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start(1).await;
         let at = |name: &str| cluster.path().join(name);
         std::fs::create_dir_all(at("photos/2024")).expect("made");
@@ -49,16 +42,16 @@ async fn files_and_records_round_trip() {
         std::fs::write(at("notes.txt"), "hello").expect("written");
         std::fs::write(at("typed.ndjson"), TYPED).expect("written");
 
-        let files = run(&cluster, "import photos ./notes.txt --prefix backup/").await.expect(0);
+        let files = cluster.run("import photos ./notes.txt --prefix backup/").await.expect(0);
         told(&files.out, &["import: 3 items acknowledged, "]);
         assert!(journals(cluster.path()).is_empty(), "nothing is left to remember");
         assert_eq!(asked(&cluster, "get backup/notes.txt").await, (0, "hello".to_owned()));
         assert_eq!(asked(&cluster, "get backup/photos/empty").await, (0, String::new()));
-        let found = run(&cluster, "get backup/photos/2024/a.jpg --output json").await.expect(0).json();
+        let found = cluster.run("get backup/photos/2024/a.jpg --output json").await.expect(0).json();
         assert!(tidewater::cli::render::bytes_of_json(&found["value"]).expect("bytes") == picture);
 
         for round in 0..2 {
-            let typed = run(&cluster, "import typed.ndjson --output json --quiet").await.expect(0).json();
+            let typed = cluster.run("import typed.ndjson --output json --quiet").await.expect(0).json();
             assert_eq!(typed["complete"], true, "{typed}");
             // The file contains non-idempotent records, so the journal is kept and the second run skips every record.
             let acknowledged = if round == 0 { (9, 0) } else { (0, 9) };
@@ -81,7 +74,7 @@ async fn files_and_records_round_trip() {
 
         // A completed import from a pipe keeps no journal, so the same input is applied again.
         for sum in ["1", "2"] {
-            let mut child = import_input(&cluster, &[]).stdin(Stdio::piped()).spawn().expect("it runs");
+            let mut child = cluster.cli().command("import -").stdin(Stdio::piped()).spawn().expect("it runs");
             let mut input = child.stdin.take().expect("piped");
             input.write_all(b"{\"key\":\"piped\",\"counter\":1}\n").await.expect("taken");
             drop(input);
@@ -89,40 +82,39 @@ async fn files_and_records_round_trip() {
             assert_eq!(asked(&cluster, "get piped").await.1, sum);
         }
 
-        let all = run(&cluster, "export --quiet").await.expect(0);
+        let all = cluster.run("export --quiet").await.expect(0);
         told(&all.err, &["export: 13 keys, "]);
-        run(&cluster, "export --out all.ndjson --quiet").await.expect(0);
+        cluster.run("export --out all.ndjson --quiet").await.expect(0);
         let sorted = |text: &str| text.lines().map(str::to_owned).collect::<BTreeSet<_>>();
         let first = sorted(&std::fs::read_to_string(at("all.ndjson")).expect("there"));
         assert_eq!(first, sorted(&all.out));
         assert_eq!(first.len(), 13);
-        let only = run(&cluster, "export --prefix backup/ --quiet").await.expect(0);
+        let only = cluster.run("export --prefix backup/ --quiet").await.expect(0);
         assert_eq!(only.out.lines().count(), 3);
-        told(&run(&cluster, "export --output json").await.expect(2).err, &["leave out --output"]);
+        cluster.run("export --output json").await.fails(2, &["leave out --output"]);
 
         // Round trip through an empty cluster.
         let other = cluster.start_another(1).await;
         std::fs::copy(at("all.ndjson"), other.path().join("all.ndjson")).expect("copied");
-        told(&run(&other, "import all.ndjson").await.expect(0).out, &["13 items acknowledged"]);
-        let again = run(&other, "export --quiet").await.expect(0);
+        told(&other.run("import all.ndjson").await.expect(0).out, &["13 items acknowledged"]);
+        let again = other.run("export --quiet").await.expect(0);
         assert_eq!(sorted(&again.out), first);
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn multi_page_collection_round_trips() {
+#[test]
+fn multi_page_collection_round_trips() {
     const MEMBERS: usize = 12_000;
-    within(LONGEST, async {
+    run_test(LONGEST, async {
         let cluster = Cluster::start(1).await;
         let members: Vec<String> = (0..MEMBERS).map(|at| format!("m{at}")).collect();
         let pairs: Vec<_> = members.iter().map(|member| (member, "v")).collect();
         let set = json!({ "key": "set", "set": members, "expire_at_ms": 4_000_000_000_000_u64 });
         let hash = json!({ "key": "hash", "hash": pairs });
-        std::fs::write(cluster.path().join("large.ndjson"), format!("{set}\n{hash}\n")).expect("written");
-        run(&cluster, "import large.ndjson").await.expect(0);
+        cluster.write("large.ndjson", format!("{set}\n{hash}\n"));
+        cluster.run("import large.ndjson").await.expect(0);
 
-        let all = run(&cluster, "export --quiet").await.expect(0);
+        let all = cluster.run("export --quiet").await.expect(0);
         told(&all.err, &["export: 2 keys, "]);
         for (key, deadline) in [("set", true), ("hash", false)] {
             let named = format!(r#""key":"{key}""#);
@@ -132,20 +124,19 @@ async fn multi_page_collection_round_trips() {
         }
 
         let renamed = all.out.replace(r#""key":""#, r#""key":"again/"#);
-        std::fs::write(cluster.path().join("again.ndjson"), renamed).expect("written");
-        run(&cluster, "import again.ndjson").await.expect(0);
+        cluster.write("again.ndjson", renamed);
+        cluster.run("import again.ndjson").await.expect(0);
         for (verb, key) in [("smembers", "set"), ("hgetall", "hash")] {
             let (code, held) = asked(&cluster, &format!("{verb} {key}")).await;
             assert_eq!((code, held.lines().count()), (0, MEMBERS), "{key}");
             assert!(asked(&cluster, &format!("{verb} again/{key}")).await == (code, held), "{key}");
         }
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn import_reports_failed_items_and_continues() {
-    within(LONGEST, async {
+#[test]
+fn import_reports_failed_items_and_continues() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start(1).await;
         let lines = [
             r#"{"key":"good","string":"x"}"#,
@@ -154,13 +145,13 @@ async fn import_reports_failed_items_and_continues() {
             r#"{"key":"n","counter":7}"#,
             r#"{"key":"good","set":["a set beside a string"]}"#,
         ];
-        std::fs::write(cluster.path().join("mixed.ndjson"), lines.join("\n")).expect("written");
-        std::fs::write(cluster.path().join("large.bin"), vec![b'x'; (8 << 20) + 1]).expect("written");
-        std::fs::write(cluster.path().join("small.bin"), "x").expect("written");
-        run(&cluster, "put n 1").await.expect(0);
+        cluster.write("mixed.ndjson", lines.join("\n"));
+        cluster.write("large.bin", vec![b'x'; (8 << 20) + 1]);
+        cluster.write("small.bin", "x");
+        cluster.run("put n 1").await.expect(0);
         for round in 0..2 {
             let output =
-                run(&cluster, "import mixed.ndjson large.bin small.bin --concurrency 1 --retries 1").await.expect(1);
+                cluster.run("import mixed.ndjson large.bin small.bin --concurrency 1 --retries 1").await.expect(1);
             told(
                 &output.err,
                 &[
@@ -179,7 +170,7 @@ async fn import_reports_failed_items_and_continues() {
         }
         assert_eq!(asked(&cluster, "get small.bin").await.1, "x");
         let output =
-            run(&cluster, "import mixed.ndjson large.bin small.bin --output json --quiet").await.expect(1).json();
+            cluster.run("import mixed.ndjson large.bin small.bin --output json --quiet").await.expect(1).json();
         assert_eq!(
             (&output["complete"], &output["acknowledged_before"], &output["failed"]),
             (&json!(false), &json!(3), &json!(3))
@@ -187,40 +178,35 @@ async fn import_reports_failed_items_and_continues() {
         assert!(output["journal"].as_str().is_some_and(|path| cluster.path().join(path).exists()), "{output}");
 
         // The exit code is 1 even if standard output is closed.
-        let mut unheard = import_input(&cluster, &[]).stdin(Stdio::piped()).spawn().expect("it runs");
+        let mut unheard = cluster.cli().command("import -").stdin(Stdio::piped()).spawn().expect("it runs");
         drop(unheard.stdout.take());
         unheard.stdin.take().expect("piped").write_all(b"rubbish\n").await.expect("taken");
         assert_eq!(within(WAIT_MAX, unheard.wait()).await.expect("it ends").code(), Some(1));
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn killed_import_resumes_without_double_counting() {
+#[test]
+fn killed_import_resumes_without_double_counting() {
     const ITEMS: usize = 6_000;
-    within(LONGEST, async {
+    run_test(LONGEST, async {
         let cluster = Cluster::start(1).await;
         let lines: String = (0..ITEMS).map(|at| format!("{{\"key\":\"n{}\",\"counter\":1}}\n", at % 100)).collect();
-        std::fs::write(cluster.path().join("counts.ndjson"), lines).expect("written");
-        let import = |more: &[&str]| {
-            let mut command = command(["import", "counts.ndjson", "--connect", &cluster.node(1).quic, "--tls-dir"]);
-            command.arg(cluster.local.tls_dir()).args(more).current_dir(cluster.path());
-            command
-        };
+        cluster.write("counts.ndjson", lines);
+        let import = || cluster.cli().command("import counts.ndjson");
         let done = || {
             let text = journals(cluster.path()).first().and_then(|path| std::fs::read_to_string(path).ok());
             text.map_or(0, |text| text.lines().filter(|line| line.starts_with("done ")).count())
         };
         // The first run is killed with SIGKILL and the second is stopped with SIGINT.
-        let mut child = import(&["--concurrency", "16"]).spawn().expect("it runs");
+        let mut child = import().args(["--concurrency", "16"]).spawn().expect("it runs");
         until("some of it is in", WAIT_MAX, async || done() > 100).await;
         child.kill().await.expect("ours");
         let killed_at = done();
         assert!(killed_at < ITEMS, "killed too late to prove anything");
 
-        let child = import(&["--concurrency", "16"]).spawn().expect("it runs");
+        let child = import().args(["--concurrency", "16"]).spawn().expect("it runs");
         until("more of it is in", WAIT_MAX, async || done() > killed_at + 100).await;
-        interrupt(child.id().expect("it runs"));
+        send_signal(child.id().expect("it runs"), libc::SIGINT);
         let stopped = child.wait_with_output().await.expect("it ends");
         assert_eq!(stopped.status.code(), Some(1));
         told(&String::from_utf8_lossy(&stopped.stderr), &["import: resuming after ", "import: stopping"]);
@@ -229,25 +215,24 @@ async fn killed_import_resumes_without_double_counting() {
             &["not all items were acknowledged; repeat the command to resume"],
         );
 
-        let output = output_of(&mut import(&["--output", "json"])).await.expect(0).json();
+        let output = output_of(import().args(["--output", "json"])).await.expect(0).json();
         let (now, before) =
             (output["acknowledged"].as_u64().expect("a number"), output["acknowledged_before"].as_u64());
         assert_eq!(now + before.expect("a number"), ITEMS as u64);
         assert!(now < ITEMS as u64 - 200, "the import resumed instead of restarting: {output}");
-        let again = self::output_of(&mut import(&[])).await.expect(0);
+        let again = output_of(&mut import()).await.expect(0);
         told(&again.out, &["0 items acknowledged", "6,000 acknowledged before", "would count twice"]);
-        let all = run(&cluster, "export --quiet").await.expect(0);
+        let all = cluster.run("export --quiet").await.expect(0);
         assert_eq!(all.out.lines().count(), 100);
         for line in all.out.lines() {
             assert!(line.ends_with(r#""string":"60"}"#), "{line}");
         }
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn import_resumes_in_an_edited_file_and_keeps_key_order() {
-    within(LONGEST, async {
+#[test]
+fn import_resumes_in_an_edited_file_and_keeps_key_order() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start(1).await;
         let path = cluster.path().join("all.ndjson");
         let count = r#"{"key":"n","counter":1}"#;
@@ -258,22 +243,22 @@ async fn import_resumes_in_an_edited_file_and_keeps_key_order() {
         }
         lines.extend([count; 3].map(str::to_owned));
         std::fs::write(&path, lines.join("\n")).expect("written");
-        told(&run(&cluster, "import all.ndjson").await.expect(1).out, &["205 items acknowledged", "1 failed"]);
+        told(&cluster.run("import all.ndjson").await.expect(1).out, &["205 items acknowledged", "1 failed"]);
         assert_eq!(asked(&cluster, "get last").await.1, "199");
         assert_eq!(asked(&cluster, "smembers split").await.1, "a\nb");
-        let split = run(&cluster, "export --prefix split --quiet").await.expect(0);
+        let split = cluster.run("export --prefix split --quiet").await.expect(0);
         told(&split.out, &[r#""expire_at_ms":4000000000000"#]);
 
         // Removing the bad line shifts all other lines; one more increment is appended.
         lines.remove(0);
         lines.push(count.to_owned());
         std::fs::write(&path, lines.join("\n")).expect("written");
-        let again = run(&cluster, "import all.ndjson").await.expect(0);
+        let again = cluster.run("import all.ndjson").await.expect(0);
         told(&again.err, &["resuming after 205 items", "--afresh"]);
         told(&again.out, &["1 item acknowledged", "205 acknowledged before"]);
         assert_eq!(asked(&cluster, "get n").await.1, "4");
 
-        let afresh = run(&cluster, "import all.ndjson --afresh").await.expect(0);
+        let afresh = cluster.run("import all.ndjson --afresh").await.expect(0);
         told(&afresh.out, &["206 items acknowledged"]);
         assert_eq!(asked(&cluster, "get n").await.1, "8");
 
@@ -281,7 +266,7 @@ async fn import_resumes_in_an_edited_file_and_keeps_key_order() {
         for value in ["1", "2", "1"] {
             let text = format!("{}\n{{\"key\":\"back\",\"string\":\"{value}\"}}", lines.join("\n"));
             std::fs::write(&path, text).expect("written");
-            told(&run(&cluster, "import all.ndjson").await.expect(0).out, &["1 item acknowledged"]);
+            told(&cluster.run("import all.ndjson").await.expect(0).out, &["1 item acknowledged"]);
             assert_eq!(asked(&cluster, "get back").await.1, value);
         }
         assert_eq!(asked(&cluster, "get n").await.1, "8");
@@ -289,20 +274,19 @@ async fn import_resumes_in_an_edited_file_and_keeps_key_order() {
         // A changed string overwrites the counter that followed it, and the increment is not applied again.
         for (base, code, sum) in [("10", 0, "15"), ("20", 1, "20")] {
             let text = format!("{{\"key\":\"sum\",\"string\":\"{base}\"}}\n{{\"key\":\"sum\",\"counter\":5}}\n");
-            std::fs::write(cluster.path().join("sum.ndjson"), text).expect("written");
-            let output = run(&cluster, "import sum.ndjson").await.expect(code);
+            cluster.write("sum.ndjson", text);
+            let output = cluster.run("import sum.ndjson").await.expect(code);
             assert_eq!(output.err.contains("sum.ndjson:2: skipped because"), code == 1, "{output:?}");
             assert_eq!(asked(&cluster, "get sum").await.1, sum);
         }
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn interrupted_import_waits_for_requests_in_flight() {
-    within(LONGEST, async {
+#[test]
+fn interrupted_import_waits_for_requests_in_flight() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start(1).await;
-        let mut child = import_input(&cluster, &[]).stdin(Stdio::piped()).spawn().expect("it runs");
+        let mut child = cluster.cli().command("import -").stdin(Stdio::piped()).spawn().expect("it runs");
         until("it has found the node", WAIT_MAX, async || !journals(cluster.path()).is_empty()).await;
         cluster.pause(1);
         let mut input = child.stdin.take().expect("piped");
@@ -313,7 +297,7 @@ async fn interrupted_import_waits_for_requests_in_flight() {
         until("the request is in flight", WAIT_MAX, is_sent).await;
         // Let the import reach the end of its input, and then handle the signal before the node replies.
         tokio::time::sleep(Duration::from_millis(200)).await;
-        interrupt(child.id().expect("it runs"));
+        send_signal(child.id().expect("it runs"), libc::SIGINT);
         tokio::time::sleep(Duration::from_millis(200)).await;
         cluster.resume(1);
         let stopped = within(WAIT_MAX, child.wait_with_output()).await.expect("it ends");
@@ -321,16 +305,15 @@ async fn interrupted_import_waits_for_requests_in_flight() {
         told(&String::from_utf8_lossy(&stopped.stdout), &["1 item acknowledged"]);
         assert!(stopped.status.success(), "all was acknowledged: {stopped:?}");
         assert_eq!(asked(&cluster, "get n").await.1, "1");
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn import_never_shortens_an_expiry() {
-    within(LONGEST, async {
+#[test]
+fn import_never_shortens_an_expiry() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start(1).await;
         for line in ["put text now", "sadd members now", "sadd brief now", "expire brief 1h", "incr count 5"] {
-            run(&cluster, line).await.expect(0);
+            cluster.run(line).await.expect(0);
         }
         let lines = [
             r#"{"key":"text","string":"old","expire_at_ms":1000}"#,
@@ -341,8 +324,8 @@ async fn import_never_shortens_an_expiry() {
             r#"{"key":"count","counter":1,"expire_at_ms":4000000000000}"#,
             r#"{"key":"new","set":["x"],"expire_at_ms":4000000000000}"#,
         ];
-        std::fs::write(cluster.path().join("backup.ndjson"), lines.join("\n")).expect("written");
-        let restored = run(&cluster, "import backup.ndjson").await.expect(0);
+        cluster.write("backup.ndjson", lines.join("\n"));
+        let restored = cluster.run("import backup.ndjson").await.expect(0);
         told(&restored.out, &["5 items acknowledged", "2 already expired"]);
         for (line, out) in [
             ("get text", "now"),
@@ -355,32 +338,31 @@ async fn import_never_shortens_an_expiry() {
             assert_eq!(asked(&cluster, line).await, (0, out.to_owned()), "{line}");
         }
         for key in ["brief", "new"] {
-            let deadline = run(&cluster, &format!("ttl {key} --output json")).await.expect(0).json();
+            let deadline = cluster.run(&format!("ttl {key} --output json")).await.expect(0).json();
             assert_eq!(deadline["value"]["expire_at_ms"], json!(4_000_000_000_000_u64), "{key}");
         }
 
         // A record that is rejected for its type must not extend the key's expiry.
-        run(&cluster, "sadd hour now").await.expect(0);
-        run(&cluster, "expire hour 1h").await.expect(0);
+        cluster.run("sadd hour now").await.expect(0);
+        cluster.run("expire hour 1h").await.expect(0);
         let line = r#"{"key":"hour","hash":{"f":"v"},"expire_at_ms":4000000000000}"#;
-        std::fs::write(cluster.path().join("refused.ndjson"), line).expect("written");
-        run(&cluster, "import refused.ndjson").await.expect(1);
-        let deadline = run(&cluster, "ttl hour --output json").await.expect(0).json();
+        cluster.write("refused.ndjson", line);
+        cluster.run("import refused.ndjson").await.expect(1);
+        let deadline = cluster.run("ttl hour --output json").await.expect(0).json();
         let at_ms = deadline["value"]["expire_at_ms"].as_u64();
         assert!(at_ms.is_some_and(|at_ms| at_ms < 4_000_000_000_000), "{deadline}");
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn failed_record_blocks_later_records_of_its_key() {
-    within(LONGEST, async {
+#[test]
+fn failed_record_blocks_later_records_of_its_key() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start(1).await;
         let lines =
             [r#"{"key":"k","set":["first"]}"#, r#"{"key":"k","string":"last"}"#, r#"{"key":"other","string":"x"}"#];
-        std::fs::write(cluster.path().join("all.ndjson"), lines.join("\n")).expect("written");
-        run(&cluster, "put k 1").await.expect(0);
-        let output = run(&cluster, "import all.ndjson").await.expect(1);
+        cluster.write("all.ndjson", lines.join("\n"));
+        cluster.run("put k 1").await.expect(0);
+        let output = cluster.run("import all.ndjson").await.expect(1);
         told(
             &output.err,
             &[
@@ -390,27 +372,27 @@ async fn failed_record_blocks_later_records_of_its_key() {
         );
         told(&output.out, &["1 item acknowledged", "1 failed", "1 blocked by a failed item"]);
         assert_eq!(asked(&cluster, "get k").await.1, "1");
-        run(&cluster, "del k").await.expect(0);
-        let output = run(&cluster, "import all.ndjson").await.expect(0);
+        cluster.run("del k").await.expect(0);
+        let output = cluster.run("import all.ndjson").await.expect(0);
         told(&output.out, &["2 items acknowledged", "1 acknowledged before"]);
         assert_eq!(asked(&cluster, "get k").await.1, "last");
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unfinished_pipe_import_requires_journal_or_afresh() {
-    within(LONGEST, async {
+#[test]
+fn unfinished_pipe_import_requires_journal_or_afresh() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start(1).await;
         let count = "{\"key\":\"n\",\"counter\":1}\n";
         let feed = async |text: &str, more: &[&str]| {
             let path = cluster.path().join("input");
             std::fs::write(&path, text).expect("written");
-            output_of(import_input(&cluster, more).stdin(std::fs::File::open(&path).expect("there"))).await
+            output_of(cluster.cli().command("import -").args(more).stdin(std::fs::File::open(&path).expect("there")))
+                .await
         };
         let unfinished = feed(&format!("{count}rubbish\n"), &[]).await.expect(1);
         told(&unfinished.out, &["1 item acknowledged", "repeat the command with --journal .tidewater-import-"]);
-        told(&feed(count, &[]).await.expect(1).err, &["--journal .tidewater-import-", "--afresh"]);
+        feed(count, &[]).await.fails(1, &["--journal .tidewater-import-", "--afresh"]);
         assert_eq!(asked(&cluster, "get n").await.1, "1");
         let journal = journals(cluster.path()).remove(0);
         let name = journal.file_name().and_then(|name| name.to_str()).expect("text");
@@ -418,35 +400,33 @@ async fn unfinished_pipe_import_requires_journal_or_afresh() {
         assert!(!journal.exists(), "all is done");
 
         // Ctrl-C ends an import that is waiting on an idle pipe.
-        let mut idle = import_input(&cluster, &[]).stdin(Stdio::piped()).spawn().expect("it runs");
+        let mut idle = cluster.cli().command("import -").stdin(Stdio::piped()).spawn().expect("it runs");
         let mut input = idle.stdin.take().expect("piped");
         input.write_all(count.as_bytes()).await.expect("taken");
         until("it is in", WAIT_MAX, async || asked(&cluster, "get n").await.1 == "2").await;
-        interrupt(idle.id().expect("it runs"));
+        send_signal(idle.id().expect("it runs"), libc::SIGINT);
         assert_eq!(within(WAIT_MAX, idle.wait()).await.expect("it ends").code(), Some(1));
         drop(input);
         feed(count, &["--afresh"]).await.expect(0);
         assert_eq!(asked(&cluster, "get n").await.1, "3");
-    })
-    .await;
+    });
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn export_reports_unreadable_keys_and_continues() {
-    within(LONGEST, async {
+#[test]
+fn export_reports_unreadable_keys_and_continues() {
+    run_test(LONGEST, async {
         let cluster = Cluster::start(1).await;
-        run(&cluster, "put good x").await.expect(0);
+        cluster.run("put good x").await.expect(0);
         let client = cluster.client().await;
         for value in 1..=4_u8 {
             // The last reply fails because the siblings together exceed the message limit, but the write is applied.
             let _ = client.put_sibling("large", vec![value; 5 << 20], None).await;
         }
         client.close();
-        let output = run(&cluster, "export --out all.ndjson").await.expect(1);
-        told(&output.err, &["export: large: ", "export: 1 key, ", "1 key could not be read; the others are in "]);
+        let refused = cluster.run("export --out all.ndjson").await.expect(1);
+        told(&refused.err, &["export: large: ", "export: 1 key, ", "1 key could not be read; the others are in "]);
         assert!(!cluster.path().join("all.ndjson").exists(), "an incomplete export must not create the output file");
         let part = std::fs::read_to_string(cluster.path().join("all.ndjson.part")).expect("the partial file is kept");
         assert_eq!(part, "{\"key\":\"good\",\"string\":\"x\"}\n");
-    })
-    .await;
+    });
 }

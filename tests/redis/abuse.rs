@@ -2,7 +2,7 @@
 
 use std::net::{Shutdown, TcpStream};
 
-use crate::harness::{Cluster, encode, until};
+use crate::harness::{Cluster, assert_starts, encode, until};
 
 /// Writes values that `check_kept` verifies after the test.
 fn keep(cluster: &Cluster, prefix: &str) {
@@ -80,8 +80,7 @@ fn noise_gets_errors_and_harms_no_node() {
     assert_eq!(resp.reply(), "+PONG");
     for noise in [&b"\xff\xfe\xfd\r\n"[..], b"+OK\r\n", b"~2\r\n", b"*1\r\n$0\r\n\r\n", b"*1\r\n$3\r\n\x00\r\n\r\n"] {
         resp.send(noise);
-        let actual = resp.reply();
-        assert!(actual.starts_with("-ERR unknown command '"), "{actual}");
+        assert_starts(&resp.reply(), "-ERR unknown command '");
         assert_eq!(resp.line("PING"), "+PONG", "the connection stays open");
     }
     // Random bytes on many connections must not harm any node.
@@ -180,8 +179,7 @@ fn an_oversized_command_is_rejected() {
     let value = vec![b'v'; 8 << 20];
     let mut words: Vec<&[u8]> = vec![b"SADD", b"bulky"];
     words.extend(std::iter::repeat_n(&value[..], 9));
-    let actual = resp.ask(&words);
-    assert!(actual.starts_with("-ERR the arguments of one command may have 67108864 bytes together"), "{actual}");
+    assert_starts(&resp.ask(&words), "-ERR the arguments of one command may have 67108864 bytes together");
     assert_eq!(resp.line("EXISTS bulky"), ":0");
     cluster.check_alive();
 }

@@ -9,8 +9,8 @@ const WRONG_PASSWORD: &str = "-WRONGPASS invalid username-password pair or user 
 
 #[test]
 fn tls() {
-    let cluster = Cluster::start("tls = true");
-    let authority = cluster.tls_dir().join("ca.crt").display().to_string();
+    let cluster = Cluster::start_restricted("tls = true");
+    let authority = cluster.nodes.local.tls_dir().join("ca.crt").display().to_string();
     for number in 1..=3 {
         let tls = ["--tls", "--cacert", &authority];
         let ask = |words: &[&str]| cluster.redis_cli(number, &[&tls[..], words].concat(), "");
@@ -31,7 +31,7 @@ fn tls() {
 
 #[test]
 fn passwords() {
-    let cluster = Cluster::start(r#"passwords = ["old secret", "new"]"#);
+    let cluster = Cluster::start_restricted(r#"passwords = ["old secret", "new"]"#);
     let mut resp = cluster.resp(1);
     for line in ["GET a", "SET a 1", "PING", "COMMAND", "INFO", "CLUSTER SLOTS", "TW.WHERE a", "TW.WITH -- GET a"] {
         assert_eq!(resp.line(line), NO_AUTH, "{line}");
@@ -71,7 +71,7 @@ fn passwords() {
 
 #[test]
 fn a_connection_over_the_limit_gets_an_error() {
-    let cluster = Cluster::start("connections_max = 20");
+    let cluster = Cluster::start_restricted("connections_max = 20");
     let mut held: Vec<Resp> = (0..20).map(|_| cluster.resp(1)).collect();
     for resp in &mut held {
         assert_eq!(resp.line("PING"), "+PONG");

@@ -88,7 +88,6 @@ fn waiters_on_all_nodes_get_each_element_once() {
 #[test]
 fn a_wait_ends_with_its_client_or_its_rights() {
     let cluster = Cluster::start("");
-    cluster.until_all_answer();
     let (mut admin, mut worker) = (cluster.patient(1), cluster.patient(1));
     for (reason, reply) in [("TIMEOUT", "(nil)"), ("ERROR", "-UNBLOCKED")] {
         let unblock = format!("CLIENT UNBLOCK {} {reason}", block(&mut worker, &mut admin, "BLPOP jobs 0"));
@@ -152,21 +151,20 @@ fn a_delivered_element_is_not_put_back_if_a_later_reply_is_unread() {
 
 #[test]
 fn a_pop_that_times_out_takes_one_element_and_a_wait_outlasts_a_node() {
-    let mut cluster = Cluster::start_with_faults("");
-    cluster.until_all_answer();
+    let cluster = Cluster::start_with_faults("");
     let (mut admin, mut worker, mut stopped) = (cluster.patient(1), cluster.patient(1), cluster.resp(3));
     assert_eq!(admin.line("TW.WITH WRITE all -- RPUSH jobs a b"), ":2");
-    cluster.operate(&["faults", "cut", "n3", "n1,n2", "--for", "120s"]);
+    cluster.operate("faults cut n3 n1,n2 --for 120s");
     block(&mut worker, &mut admin, "TW.WITH WRITE all TIMEOUT 200 -- BLPOP jobs 0");
     // The count waits for the unreachable node for a bounded time, in which the pop times out.
     assert_eq!(cluster.resp(1).line("PUBLISH news x"), ":0");
-    cluster.operate(&["faults", "heal"]);
+    cluster.operate("faults heal");
     assert_eq!(worker.reply(), "[jobs, a]");
     assert_eq!(admin.line("LRANGE jobs 0 -1"), "[b]");
 
     block(&mut stopped, &mut cluster.resp(3), "BLPOP later 0");
     block(&mut worker, &mut admin, "BLPOP later 0");
-    cluster.signal(3, Signal::Terminate);
+    cluster.nodes.local.signal(3, Signal::Terminate).expect("the node runs");
     assert_eq!(stopped.reply(), "(end)");
     assert_eq!(cluster.patient(2).line("RPUSH later c"), ":1");
     assert_eq!(worker.reply(), "[later, c]");

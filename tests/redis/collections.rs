@@ -1,13 +1,9 @@
 //! Set and hash commands return the same replies as Redis, including edge cases.
 
 use crate::harness::Cluster;
+use crate::tables::{EMPTY, NIL, NOT_INTEGER, SYNTAX, WRONG_TYPE};
 
-const NIL: &str = "(nil)";
-const EMPTY: &str = "(empty array)";
-const SYNTAX: &str = "(error) ERR syntax error";
-const NOT_INTEGER: &str = "(error) ERR value is not an integer or out of range";
 const NOT_POSITIVE: &str = "(error) ERR value is out of range, must be positive";
-const WRONG_TYPE: &str = "(error) WRONGTYPE Operation against a key holding the wrong kind of value";
 
 #[test]
 fn sets() {

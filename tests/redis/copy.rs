@@ -1,8 +1,7 @@
 //! `RENAME`, `COPY`, `MOVE`, `SMOVE` and `SETRANGE`.
 
 use crate::harness::Cluster;
-
-const WRONG_TYPE: &str = "(error) WRONGTYPE Operation against a key holding the wrong kind of value";
+use crate::tables::WRONG_TYPE;
 
 #[test]
 fn rename_and_copy_keep_the_type_and_the_expiry() {

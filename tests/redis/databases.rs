@@ -3,9 +3,7 @@
 use crate::harness::{Cluster, Resp, until};
 
 fn in_database(cluster: &Cluster, node: u16, database: u16) -> Resp {
-    let mut resp = cluster.resp(node);
-    assert_eq!(resp.line(&format!("SELECT {database}")), "+OK");
-    resp
+    cluster.resp(node).after(&format!("SELECT {database}"))
 }
 
 fn fill(resp: &mut Resp, prefix: &str, count: usize) {
@@ -47,7 +45,6 @@ fn databases_need_a_finalized_upgrade() {
 #[test]
 fn databases_are_separate_in_commands_scans_and_flushes() {
     let cluster = Cluster::start("");
-    cluster.until_all_answer();
     let [mut zero, mut one, mut last] = [(1, 0), (2, 1), (3, 15)].map(|(node, db)| in_database(&cluster, node, db));
     assert_eq!(zero.line("FLUSHDB"), "+OK");
     assert_eq!(
@@ -83,7 +80,6 @@ fn databases_are_separate_in_commands_scans_and_flushes() {
 #[test]
 fn a_client_that_asks_each_master_for_its_nodes_counts_each_key_once() {
     let cluster = Cluster::start("");
-    cluster.until_all_answer();
     fill(&mut cluster.resp(1), "k", 99);
     let report = cluster.run("redis-cli", ["--cluster", "info", cluster.address(1)], "");
     assert!(report.contains("100 keys in 3 masters"), "{report}");

@@ -1,12 +1,11 @@
 //! Cluster clients move away from a node that is cut off from its peers.
 
-use crate::harness::{Cluster, until};
+use crate::harness::{Cluster, assert_starts, until};
 
 /// Cuts n1 off while a redis-py cluster client is connected, and returns the error that n1 then gives a plain client.
 fn fail_over(resp_settings: &str) -> String {
     let cluster = Cluster::start_with_faults(resp_settings);
-    cluster.until_all_answer();
-    let (nodes, tls) = (cluster.quic_addresses().join(","), cluster.tls_dir().display().to_string());
+    let (nodes, tls) = (cluster.nodes.local.addresses().join(","), cluster.nodes.local.tls_dir().display().to_string());
     let program = env!("CARGO_BIN_EXE_tidewater");
     let cut = [program, "faults", "cut", "n1", "n2,n3", "--for", "120s", "--connect", &nodes, "--tls-dir", &tls];
     let output = cluster.python("failover.py", &cut);
@@ -22,12 +21,10 @@ fn fail_over(resp_settings: &str) -> String {
 
 #[test]
 fn cluster_clients_recover_with_the_default_error_codes() {
-    let error = fail_over("");
-    assert!(error.starts_with("-NOREPLICAS "), "{error}");
+    assert_starts(&fail_over(""), "-NOREPLICAS ");
 }
 
 #[test]
 fn cluster_clients_recover_with_retry_prefixes() {
-    let error = fail_over("retry_prefixes = true");
-    assert!(error.starts_with("-CLUSTERDOWN NOREPLICAS "), "{error}");
+    assert_starts(&fail_over("retry_prefixes = true"), "-CLUSTERDOWN NOREPLICAS ");
 }

@@ -3,9 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::harness::{Cluster, Resp};
-
-const SYNTAX: &str = "(error) ERR syntax error";
-const NOT_INTEGER: &str = "(error) ERR value is not an integer or out of range";
+use crate::tables::{NOT_INTEGER, SYNTAX};
 
 #[test]
 fn keys_come_and_go() {
@@ -145,8 +143,7 @@ fn scans_reject_invalid_arguments() {
 #[test]
 fn scans_over_all_keys() {
     let cluster = Cluster::start("");
-    let mut first = cluster.resp(1);
-    assert_eq!(first.line("TW.CONSISTENCY WRITE all"), "+OK");
+    let mut first = cluster.resp(1).after("TW.CONSISTENCY WRITE all");
     crate::harness::until("all owners acknowledge", || first.line("SET walk:0 v") == "+OK");
     for number in 1..300 {
         assert_eq!(first.line(&format!("SET walk:{number} v")), "+OK");

@@ -107,7 +107,6 @@ fn a_range_that_exceeds_one_message_is_read_in_pages() {
 #[test]
 fn a_list_that_is_too_long_for_one_request_is_searched_and_trimmed() {
     let cluster = Cluster::start("");
-    cluster.until_all_answer();
     let mut resp = cluster.patient(1);
     for first in (0..102_000).step_by(2_000) {
         let values: Vec<String> = (first..first + 2_000).map(|number| number.to_string()).collect();

@@ -1,7 +1,7 @@
 //! Tests of the RESP frontend on real clusters, using redis-cli, redis-benchmark, redis-py and raw sockets.
 //!
 //! ```text
-//!  harness      three-node clusters, tool runners and command tables; no process outlives its test
+//!  harness      blocking access to the clusters of `tests/common`; `resp` and `tables` send commands to them
 //!  strings      strings and counters                \
 //!  collections  sets and hashes                      > tables that compare redis-cli output with Redis's
 //!  keys         deletion, expiry and key scans      /
@@ -37,6 +37,8 @@ mod bits;
 mod blocking;
 mod clients;
 mod collections;
+#[path = "../common/mod.rs"]
+mod common;
 mod copy;
 mod databases;
 mod failover;
@@ -48,11 +50,13 @@ mod pipelines;
 mod pubsub;
 mod replies;
 mod resize;
+mod resp;
 mod serial;
 mod server;
 mod sessions;
 mod sorted_algebra;
 mod sorted_sets;
 mod strings;
+mod tables;
 mod tidewater;
 mod units;

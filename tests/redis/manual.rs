@@ -68,7 +68,6 @@ fn examples_in_the_manual_print_the_replies_shown() {
             continue;
         }
         let cluster = Cluster::start("");
-        cluster.until_all_answer();
         for steps in blocks {
             let commands: Vec<&str> = steps.iter().map(|step| step.command).collect();
             for (step, output) in steps.iter().zip(cluster.run_commands(&commands)) {

@@ -77,7 +77,6 @@ fn a_resp3_connection_gets_pushes_between_its_replies() {
 #[test]
 fn a_subscriber_that_does_not_read_is_disconnected_and_delays_nobody() {
     let cluster = Cluster::start("");
-    cluster.until_all_answer();
     let (mut stalled, mut reading, mut publisher) = (cluster.resp(1), cluster.resp(1), cluster.patient(2));
     stalled.line("SUBSCRIBE flood");
     reading.line("SUBSCRIBE flood");
@@ -97,7 +96,6 @@ fn a_subscriber_that_does_not_read_is_disconnected_and_delays_nobody() {
 #[test]
 fn a_burst_slows_its_publisher_and_no_message_is_lost() {
     let cluster = Cluster::start("");
-    cluster.until_all_answer();
     let (mut subscriber, mut publisher) = (cluster.resp(1), cluster.resp(2));
     subscriber.line("SUBSCRIBE burst");
     let publish = encode(&["PUBLISH", "burst", &"x".repeat(1 << 20)]);
@@ -115,7 +113,6 @@ fn a_burst_slows_its_publisher_and_no_message_is_lost() {
 #[test]
 fn a_subscriber_that_loses_its_rights_is_disconnected() {
     let cluster = Cluster::start("");
-    cluster.until_all_answer();
     let login = |user: &str| {
         let mut resp = cluster.resp(1);
         until("the login succeeds", || resp.ask(&["AUTH", user, "long-enough-password"]) == "+OK");

@@ -126,9 +126,9 @@ fn an_operation_id_covers_one_command() {
 
 #[test]
 fn a_resent_pipeline_repeats_no_write() {
-    let mut cluster = Cluster::start("");
-    cluster.operate(&["policy", "add", "--prefix", "lock:", "--serial"]);
-    [2, 3].into_iter().for_each(|node| cluster.signal(node, Signal::Kill));
+    let cluster = Cluster::start("");
+    cluster.operate("policy add --prefix lock: --serial");
+    [2, 3].into_iter().for_each(|node| cluster.nodes.local.signal(node, Signal::Kill).expect("the node runs"));
     let mut resp = cluster.resp(1);
     until("n1 sees that it is alone", || resp.line("GET plain").starts_with("-NOREPLICAS"));
     resp.check(&[("TW.CONSISTENCY READ one WRITE one", "+OK")]);
@@ -166,7 +166,7 @@ fn jobs_in(reply: &str) -> impl Iterator<Item = String> {
 /// Workers pop through n1, which receives slowly and then not at all. The first owner of their keys is `owner`.
 fn pop_through_a_cut(owner: &str) {
     let cluster = Cluster::start_with_faults("");
-    cluster.operate(&["policy", "add", "--prefix", "serial:", "--serial"]);
+    cluster.operate("policy add --prefix serial: --serial");
     let mut majority = cluster.patient(2);
     let tag = tag_of(&mut majority, owner);
     let key = |prefix: &str, at: usize| format!("{prefix}:{tag}{at}");
@@ -176,7 +176,7 @@ fn pop_through_a_cut(owner: &str) {
         (0..JOBS).for_each(|job| majority.send(format!("{} job{job}\r\n", queue.fill.replace('%', key)).as_bytes()));
         (0..JOBS).for_each(|_| assert_starts(&majority.reply(), ":"));
     }
-    cluster.operate(&["faults", "delay", "n2,n3", "n1", "150ms", "--one-way", "--for", "120s"]);
+    cluster.operate("faults delay n2,n3 n1 150ms --one-way --for 120s");
     let is_cut = AtomicBool::new(false);
     let work = |(key, queue): &(String, &Queue)| {
         let (mut resp, mut received, mut doubts) = (cluster.resp(1), BTreeSet::new(), 0);
@@ -196,7 +196,7 @@ fn pop_through_a_cut(owner: &str) {
         };
         let workers: Vec<_> = queues.iter().map(start).collect();
         std::thread::sleep(Duration::from_secs(1));
-        cluster.operate(&["faults", "cut", "n2,n3", "n1", "--one-way", "--for", "120s"]);
+        cluster.operate("faults cut n2,n3 n1 --one-way --for 120s");
         is_cut.store(true, Ordering::SeqCst);
         workers.into_iter().map(|worker| worker.join().expect("the worker ends")).collect()
     });
@@ -212,7 +212,7 @@ fn pop_through_a_cut(owner: &str) {
     for (queue, (received, doubts)) in queues.iter().zip(&results) {
         assert!(missing(queue, received) <= *doubts, "{} on {} took an element without a word", queue.1.pop, queue.0);
     }
-    cluster.operate(&["faults", "heal"]);
+    cluster.operate("faults heal");
     cluster.until_all_answer();
     for (queue, (received, _)) in queues.iter().zip(&results) {
         until(&format!("{} on {} loses no element", queue.1.pop, queue.0), || missing(queue, received) == 0);

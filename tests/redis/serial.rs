@@ -6,13 +6,11 @@ const TRANSFER: &str = "local n = redis.call('DECR', KEYS[1]) redis.call('SET', 
 const ROLLED_BACK: &str = "(rolled back: nothing was applied)";
 
 fn serial(cluster: &Cluster, number: u16) -> Resp {
-    let mut resp = cluster.patient(number);
-    assert_eq!(resp.line("TW.CONSISTENCY SERIAL yes"), "+OK");
-    resp
+    cluster.patient(number).after("TW.CONSISTENCY SERIAL yes")
 }
 
 fn add_policy(cluster: &Cluster) {
-    cluster.operate(&["policy", "add", "--prefix", "safe:", "--serial"]);
+    cluster.operate("policy add --prefix safe: --serial");
 }
 
 #[test]
@@ -186,7 +184,6 @@ fn check_policy_across_slots(resp: &mut Resp) {
 #[test]
 fn a_policy_makes_unmodified_clients_serial() {
     let cluster = Cluster::start("");
-    cluster.until_all_answer();
     add_policy(&cluster);
     assert_eq!(cluster.python("serial.py", &[]), "15 -15 15\n");
     let resp = &mut cluster.patient(1);
@@ -221,7 +218,6 @@ fn a_policy_makes_unmodified_clients_serial() {
 #[test]
 fn a_failed_unit_leaves_no_write_and_no_message() {
     let cluster = Cluster::start_with_faults("script_memory = \"2MiB\"");
-    cluster.until_all_answer();
     let (resp, mut listener) = (&mut serial(&cluster, 1), cluster.resp(1));
     listener.check(&[("PSUBSCRIBE news*", "[psubscribe")]);
     let script = "redis.call('SET', KEYS[1], ARGV[1]) local receivers = redis.call('PUBLISH', 'news', ARGV[1]) \
@@ -231,7 +227,7 @@ fn a_failed_unit_leaves_no_write_and_no_message() {
     assert!(reply.starts_with("-ERR the script needs over") && reply.ends_with(ROLLED_BACK), "{reply}");
     assert_eq!(resp.transaction(&["PUBLISH news 2", "MGET {f}a {f}b"]), "[:1, [1, 1]]");
 
-    cluster.operate(&["faults", "cut", "n1", "n2,n3", "--for", "120s"]);
+    cluster.operate("faults cut n1 n2,n3 --for 120s");
     until("n1 knows that it is cut off", || resp.line("CLUSTER INFO").contains("cluster_state:fail"));
     let reply = resp.transaction(&["PUBLISH news lost", "INCR {f}a", "INCR {f}b"]);
     assert!(reply.starts_with("-NOREPLICAS") && reply.ends_with(ROLLED_BACK), "{reply}");

@@ -72,8 +72,7 @@ fn the_bound_of_a_connection_applies_only_to_its_reads() {
 #[test]
 fn a_session_reads_its_writes_through_any_node_or_fails() {
     let cluster = Cluster::start_with_faults("");
-    cluster.until_all_answer();
-    cluster.operate(&["faults", "cut", "n1", "n2,n3", "--for", "120s"]);
+    cluster.operate("faults cut n1 n2,n3 --for 120s");
     let (alone, writer) = (&mut cluster.patient(1), &mut cluster.patient(2));
     until("n1 knows that it is cut off", || alone.line("CLUSTER INFO").contains("cluster_state:fail"));
     until("n2 knows that n1 is down", || writer.line("TW.WITH WRITE all -- SET probe 1").starts_with("-NOREPLICAS"));
@@ -95,7 +94,7 @@ fn a_session_reads_its_writes_through_any_node_or_fails() {
     for (read, _) in reads {
         alone.check(&[(&format!("TW.WITH SESSION {token} -- {read}"), "-BEHIND")]);
     }
-    cluster.operate(&["faults", "heal"]);
+    cluster.operate("faults heal");
     for (read, value) in reads {
         let mut reply = String::new();
         until("n1 reaches the writes", || {

@@ -3,12 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::harness::{Cluster, Resp, until};
-
-const NIL: &str = "(nil)";
-const EMPTY: &str = "(empty array)";
-const SYNTAX: &str = "(error) ERR syntax error";
-const NOT_FLOAT: &str = "(error) ERR value is not a valid float";
-const WRONG_TYPE: &str = "(error) WRONGTYPE Operation against a key holding the wrong kind of value";
+use crate::tables::{EMPTY, NIL, NOT_FLOAT, SYNTAX, WRONG_TYPE};
 
 #[test]
 fn scores() {
@@ -144,9 +139,7 @@ fn scan_filters_by_the_exact_type() {
 
 /// Connects with a timeout that allows for large requests on a slow machine.
 fn patient(cluster: &Cluster, number: u16) -> Resp {
-    let mut resp = cluster.resp(number);
-    assert_eq!(resp.line("TW.CONSISTENCY TIMEOUT 20000"), "+OK");
-    resp
+    cluster.resp(number).after("TW.CONSISTENCY TIMEOUT 20000")
 }
 
 fn fill(resp: &mut Resp, key: &str, members: impl IntoIterator<Item = (String, i64)>) {
@@ -230,7 +223,6 @@ fn a_large_set_is_read_by_name_and_expires() {
 fn a_set_too_large_for_one_delete_is_deleted_in_pages() {
     // On a slow machine a page of the deletion stalls the nodes, so this test has a cluster of its own.
     let cluster = Cluster::start("");
-    cluster.until_all_answer();
     let mut resp = patient(&cluster, 1);
     fill(&mut resp, "huge", (0..21_000).map(|number| (format!("m{number}"), number)));
     assert_eq!(resp.line("ZREVRANGE huge 0 1"), "[m20999, m20998]");

@@ -1,13 +1,9 @@
 //! String and counter commands return the same replies as Redis, including edge cases.
 
 use crate::harness::{Cluster, until};
+use crate::tables::{NIL, NOT_FLOAT, NOT_INTEGER, SYNTAX, WRONG_TYPE};
 
-const NIL: &str = "(nil)";
-const SYNTAX: &str = "(error) ERR syntax error";
-const NOT_INTEGER: &str = "(error) ERR value is not an integer or out of range";
-const NOT_FLOAT: &str = "(error) ERR value is not a valid float";
 const OVERFLOW: &str = "(error) ERR increment or decrement would overflow";
-const WRONG_TYPE: &str = "(error) WRONGTYPE Operation against a key holding the wrong kind of value";
 
 #[test]
 fn set_and_get() {

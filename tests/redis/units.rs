@@ -152,13 +152,12 @@ fn a_watch_loop_wins_against_transactions_that_write_its_key_in_every_attempt() 
 #[test]
 fn a_watch_notices_a_transaction_that_only_the_first_owner_has_stored() {
     let cluster = Cluster::start_with_non_owner();
-    cluster.until_all_answer();
     let place = cluster.resp(1).line("TW.WHERE k");
     let nodes: Vec<&str> = place.split("node, ").skip(1).map(|rest| &rest[..2]).collect();
     let [mut writer, mut watcher] = [nodes[0], nodes[3]].map(|node| cluster.patient(node[1..].parse().unwrap()));
     watcher.check(&[("WATCH k", "+OK")]);
-    cluster.operate(&["faults", "delay", nodes[0], &nodes[1..3].join(","), "200ms", "--one-way"]);
-    cluster.operate(&["faults", "delay", nodes[0], nodes[3], "15ms", "--one-way"]);
+    cluster.operate(&format!("faults delay {} {} 200ms --one-way", nodes[0], nodes[1..3].join(",")));
+    cluster.operate(&format!("faults delay {} {} 15ms --one-way", nodes[0], nodes[3]));
 
     writer.send(b"MULTI\r\nSET k first\r\nEXEC\r\n");
     let mut reader = cluster.patient(nodes[0][1..].parse().unwrap());
@@ -277,7 +276,6 @@ fn units_need_the_finalized_cluster_version() {
 #[test]
 fn units_obey_the_access_rules() {
     let cluster = Cluster::start("");
-    cluster.until_all_answer();
     let resp = &mut cluster.patient(1);
     assert_eq!(resp.line("ACL SETUSER ada on >secret ~own:* %R~shown:* +@read +@write"), "+OK");
     until("the user exists", || resp.line("AUTH ada secret") == "+OK");
@@ -306,7 +304,6 @@ fn units_obey_the_access_rules() {
 #[test]
 fn the_limits_of_units_follow_the_settings() {
     let cluster = Cluster::start("script_timeout = \"4s\"\nscript_memory = \"2MiB\"\nmulti_key_transactions = false");
-    cluster.until_all_answer();
     let (mut endless, mut other) = (cluster.patient(1), cluster.patient(1));
     let mut listener = cluster.resp(1);
     assert_eq!(listener.line("SUBSCRIBE started"), "[subscribe, started, :1]");
@@ -341,7 +338,6 @@ fn the_limits_of_units_follow_the_settings() {
 #[test]
 fn one_pipeline_cannot_take_every_script_thread() {
     let cluster = Cluster::start("script_timeout = \"60s\"");
-    cluster.until_all_answer();
     let mut listener = cluster.resp(1);
     assert_eq!(listener.line("SUBSCRIBE started"), "[subscribe, started, :1]");
     // Each script waits for replies rather than spinning, so that the test leaves the machine some CPU.
@@ -359,7 +355,6 @@ fn one_pipeline_cannot_take_every_script_thread() {
 #[test]
 fn scripts_share_the_memory_of_their_node() {
     let cluster = Cluster::start("script_timeout = \"60s\"\nscript_memory = \"200MiB\"");
-    cluster.until_all_answer();
     let allocate = |mib: u32| {
         format!("local s, t = string.rep(string.rep('x', 1024), 1024), {{}} for i = 1, {mib} do t[i] = s .. i end")
     };
@@ -398,8 +393,7 @@ fn a_unit_finishes_after_its_client_has_left() {
 #[test]
 fn each_side_of_a_partition_runs_its_own_units_and_increments_merge() {
     let cluster = Cluster::start_with_faults("");
-    cluster.until_all_answer();
-    cluster.operate(&["faults", "cut", "n1", "n2,n3", "--for", "120s"]);
+    cluster.operate("faults cut n1 n2,n3 --for 120s");
     let (mut alone, mut majority) = (cluster.patient(1), cluster.patient(2));
     until("n1 knows that it is cut off", || alone.line("CLUSTER INFO").contains("cluster_state:fail"));
     until("n2 knows that n1 is down", || majority.line("TW.WITH WRITE all -- SET probe 1").starts_with("-NOREPLICAS"));
@@ -416,7 +410,7 @@ fn each_side_of_a_partition_runs_its_own_units_and_increments_merge() {
         let script = "return redis.call('INCRBY', KEYS[1], ARGV[1])";
         assert_eq!(resp.ask(&["EVAL", script, "1", "merged", by]), format!(":{by}"));
     }
-    cluster.operate(&["faults", "heal"]);
+    cluster.operate("faults heal");
     until("the increments have merged", || {
         [&mut alone, &mut majority].map(|resp| resp.line("GET merged")) == ["15"; 2]
     });

@@ -1,14 +1,11 @@
 //! The upgrade from commit 6b03212, of a new cluster with lists and a serial policy.
 
-use libc::{SIGKILL, SIGTERM};
-
 use crate::cluster::Release::{New, Old};
-use crate::cluster::{Cluster, NAMES, Versions};
-use crate::load::Load;
+use crate::cluster::{Cluster, NODES, Versions};
 use crate::serial_load::{PREFIX, SerialLoad};
 use crate::steps::{
-    finalize, finalizing_is_refused, old_release_gets_no_link, old_release_refuses_the_store, restart_empty,
-    restart_with_hints,
+    finalize, finalizing_is_refused, old_release_is_shut_out, readmit_n4, roll_back_and_upgrade_all, start_load,
+    upgrade_half,
 };
 
 /// The versions to which a new cluster of the release finalizes itself.
@@ -17,41 +14,20 @@ const RELEASED: Versions = Versions { cluster: 7, format: 8 };
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_with_lists_and_policies_is_upgraded_rolled_back_and_finalized() {
     println!("starting four old nodes, and storing a policy, a lock and a list");
-    let mut cluster = Cluster::start_old("TIDEWATER_6B03212", NAMES.len()).await;
-    cluster.until_settled().await;
+    let mut cluster = Cluster::start_old("TIDEWATER_6B03212", NODES.len()).await;
     cluster.until_at(RELEASED).await;
-    cluster.cli.expect(Old, &format!("policy add --prefix {PREFIX} --serial"), 0).await;
+    cluster.expect(Old, &format!("policy add --prefix {PREFIX} --serial"), 0).await;
     fill(&cluster).await;
-    let (load, serial) = (Load::start_with_sorted_set(&cluster), SerialLoad::start(&cluster));
-    load.until_served().await;
+    let (load, serial) = (start_load(&cluster, true).await, SerialLoad::start(&cluster));
     serial.until_served().await;
 
-    println!("upgrading n1, which then loses its disk and copies everything from old nodes");
-    restart_with_hints(&mut cluster, &load, "n1", SIGTERM, New).await;
-    check(&cluster, &serial).await;
-    restart_empty(&mut cluster, &load, "n1", New).await;
-    check(&cluster, &serial).await;
-
-    println!("upgrading n2, changing a policy with each release, and rolling n2 back");
-    restart_with_hints(&mut cluster, &load, "n2", SIGTERM, New).await;
-    cluster.cli.expect(New, "policy add --prefix other: --serial", 0).await;
-    cluster.cli.expect(Old, "policy remove --prefix other:", 0).await;
+    upgrade_half(&mut cluster, &load, async |cluster, _| check(cluster, &serial).await).await;
+    println!("changing a policy with each release");
+    cluster.expect(New, "policy add --prefix other: --serial", 0).await;
+    cluster.expect(Old, "policy remove --prefix other:", 0).await;
     check(&cluster, &serial).await;
     finalizing_is_refused(&cluster).await;
-    restart_with_hints(&mut cluster, &load, "n2", SIGTERM, Old).await;
-    check(&cluster, &serial).await;
-
-    println!("upgrading n2 and n3 after kills; n4 loses its disk and copies everything from new nodes");
-    restart_with_hints(&mut cluster, &load, "n2", SIGKILL, New).await;
-    serial.until_served().await;
-    restart_with_hints(&mut cluster, &load, "n3", SIGKILL, New).await;
-    serial.until_served().await;
-    restart_empty(&mut cluster, &load, "n4", Old).await;
-    check(&cluster, &serial).await;
-
-    println!("upgrading n4 and finalizing");
-    cluster.stop("n4", SIGTERM).await;
-    cluster.start("n4", New).await;
+    roll_back_and_upgrade_all(&mut cluster, &load, async |cluster, _| check(cluster, &serial).await).await;
     // A rollback is still possible.
     cluster.until_at(RELEASED).await;
     let newest = cluster.newest_versions().await;
@@ -59,22 +35,18 @@ async fn a_cluster_with_lists_and_policies_is_upgraded_rolled_back_and_finalized
     finalize(&mut cluster, &load, newest).await;
     check(&cluster, &serial).await;
     serial.stop_and_check(&cluster).await;
-    load.stop_and_check(&cluster).await;
+    load.stop_and_audit(&cluster.nodes).await;
 
-    println!("checking that the old command line still works, and that old nodes are shut out");
-    cluster.cli.expect(Old, "status", 0).await;
-    assert!(cluster.cli.expect(Old, "policy list", 0).await.contains(PREFIX));
-    assert_eq!(cluster.cli.expect(Old, "get serial:lock --serial", 0).await.trim_end(), "holder");
-    assert_eq!(cluster.cli.expect(Old, "incr id:order --serial", 0).await, "1\n");
-    old_release_refuses_the_store(&mut cluster, newest).await;
-    old_release_gets_no_link(&mut cluster).await;
-    cluster.kill("n4").await;
-    cluster.start("n4", New).await;
-    cluster.until_in_sync().await;
-    cluster.until_at(newest).await;
-    for name in NAMES {
-        check_node(&cluster, name).await;
-        cluster.check_frames(name).await;
+    println!("checking that the old command line still works");
+    cluster.expect(Old, "status", 0).await;
+    assert!(cluster.expect(Old, "policy list", 0).await.contains(PREFIX));
+    assert_eq!(cluster.expect(Old, "get serial:lock --serial", 0).await.trim_end(), "holder");
+    assert_eq!(cluster.expect(Old, "incr id:order --serial", 0).await, "1\n");
+    old_release_is_shut_out(&mut cluster, newest).await;
+    readmit_n4(&mut cluster, newest).await;
+    for node in NODES {
+        check_node(&cluster, node).await;
+        cluster.check_frames(node).await;
     }
 }
 
@@ -89,20 +61,20 @@ async fn fill(cluster: &Cluster) {
         ("LREM list 0 removed", "1"),
         ("RPOP list", "popped"),
     ];
-    cluster.resp("n1").await.expect(&writes).await;
+    cluster.resp(1).await.expect(&writes).await;
 }
 
 /// Checks that serial commands make progress, and that every node serves the data of [`fill`].
 async fn check(cluster: &Cluster, serial: &SerialLoad) {
     serial.until_served().await;
-    for name in NAMES {
-        check_node(cluster, name).await;
+    for node in NODES {
+        check_node(cluster, node).await;
     }
 }
 
 /// A node that does not own `list` passes the script to an owner, which may run the other release.
-async fn check_node(cluster: &Cluster, name: &str) {
-    let mut resp = cluster.resp(name).await;
+async fn check_node(cluster: &Cluster, node: u16) {
+    let mut resp = cluster.resp(node).await;
     let steps = [
         ("TW.CONSISTENCY OWNERS yes TIMEOUT 10000", "OK"),
         ("LRANGE list 0 -1", "a b c d"),
@@ -112,5 +84,5 @@ async fn check_node(cluster: &Cluster, name: &str) {
     ];
     resp.expect(&steps).await;
     let receipt = resp.call("TW.RECEIPT").await;
-    assert!(receipt.contains("position"), "{name} does not apply the policy: {receipt}");
+    assert!(receipt.contains("position"), "n{node} does not apply the policy: {receipt}");
 }

@@ -4,10 +4,11 @@
 //! The tests ask the current build for its cluster version and store format, so raising those needs no edit here.
 
 mod cluster;
+#[path = "../common/mod.rs"]
+mod common;
 mod from_20b9660;
 mod from_428aa42;
 mod from_6b03212;
-mod load;
 #[path = "../compat/resp.rs"]
 mod resp;
 mod serial_load;

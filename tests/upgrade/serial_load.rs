@@ -6,12 +6,12 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
-use tokio::task::JoinHandle;
+use tidewater::Client;
 
-use crate::cluster::{Cluster, NAMES, WAIT_MAX, until};
+use crate::cluster::{Cluster, NODES, WAIT_MAX};
+use crate::common::{Rounds, Workers};
 use crate::resp::Resp;
 
 /// The prefix of the keys that need a serial policy.
@@ -26,29 +26,26 @@ const FAILURES: [&str; 6] = ["NOREPLICAS", "TIMEOUT", "DISCONNECTED", "OVERLOADE
 struct Writer {
     /// The index of the node that gets each write first.
     home: usize,
-    addresses: [String; NAMES.len()],
+    addresses: [String; NODES.len()],
 }
 
 impl Writer {
     /// Returns the numbers that the client has drawn.
-    async fn run(self, rounds: Arc<AtomicU64>, stop: Arc<AtomicBool>) -> Vec<u64> {
+    async fn run(self, rounds: Arc<Rounds>) -> Vec<u64> {
         let mut numbers = Vec::new();
-        while !stop.load(Ordering::Relaxed) {
+        for _ in rounds.numbers() {
             let number = self.write(&format!("INCR {COUNTER}")).await;
             numbers.push(number);
             self.write(&format!("RPUSH {SERIAL_LIST} {number}")).await;
             self.write(&format!("RPUSH {PLAIN_LIST}{} {number}", self.home)).await;
-            rounds.fetch_add(1, Ordering::Relaxed);
-            // Leave CPU time for the nodes' background work.
-            tokio::time::sleep(Duration::from_millis(200)).await;
+            rounds.finish(true, Duration::from_millis(200)).await;
         }
         numbers
     }
 
     /// Sends a write until two nodes have answered it, and returns its reply.
     async fn write(&self, command: &str) -> u64 {
-        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
-        let id = uuid::Builder::from_unix_timestamp_millis(now_ms, &rand::random()).into_uuid();
+        let id = Client::new_op_id();
         let line = format!("TW.WITH OWNERS yes TIMEOUT 10000 -- TW.ID {id} -- {command}");
         let (at, first) = self.send(&line, self.home).await;
         let (_, second) = self.send(&line, at + 1).await;
@@ -58,60 +55,46 @@ impl Writer {
 
     /// Tries the nodes in turn, starting at the index `first`. Returns the index of the one that answered, and its reply.
     async fn send(&self, line: &str, first: usize) -> (usize, u64) {
-        let (began, mut at) = (Instant::now(), first % NAMES.len());
+        let (began, mut at) = (Instant::now(), first % NODES.len());
         loop {
             if let Ok(mut resp) = Resp::connect(&self.addresses[at]).await
                 && let Ok(reply) = resp.try_call(line).await
                 && !FAILURES.contains(&&reply[..])
             {
-                return (at, reply.parse().unwrap_or_else(|_| panic!("`{line}` at {}: {reply}", NAMES[at])));
+                return (at, reply.parse().unwrap_or_else(|_| panic!("`{line}` at n{}: {reply}", NODES[at])));
             }
             assert!(began.elapsed() < WAIT_MAX, "no node answers `{line}`");
             tokio::time::sleep(Duration::from_millis(100)).await;
-            at = (at + 1) % NAMES.len();
+            at = (at + 1) % NODES.len();
         }
     }
 }
 
 /// The running load.
-pub struct SerialLoad {
-    /// For each client, the number of rounds that it has finished, and its task.
-    writers: Vec<(Arc<AtomicU64>, JoinHandle<Vec<u64>>)>,
-    stop: Arc<AtomicBool>,
-}
+pub struct SerialLoad(Workers<Vec<u64>>);
 
 impl SerialLoad {
     pub fn start(cluster: &Cluster) -> Self {
-        let stop = Arc::new(AtomicBool::new(false));
-        let start = |home| {
-            let writer = Writer { home, addresses: NAMES.map(|name| cluster.address(name)) };
-            let rounds = Arc::<AtomicU64>::default();
-            (rounds.clone(), tokio::spawn(writer.run(rounds, stop.clone())))
-        };
-        Self { writers: (0..NAMES.len()).map(start).collect(), stop }
+        let mut writers = Workers::default();
+        for home in 0..NODES.len() {
+            let writer = Writer { home, addresses: NODES.map(|node| cluster.nodes.node(node).resp.clone()) };
+            writers.spawn(|rounds| writer.run(rounds));
+        }
+        Self(writers)
     }
 
     /// Waits until each client has begun and finished another round.
     pub async fn until_served(&self) {
-        let goals: Vec<u64> = self.writers.iter().map(|(rounds, _)| rounds.load(Ordering::Relaxed) + 2).collect();
-        for ((rounds, task), goal) in self.writers.iter().zip(goals) {
-            let is_served = async || (task.is_finished() || rounds.load(Ordering::Relaxed) >= goal).then_some(());
-            until("a serial client is served", is_served).await;
-            assert!(!task.is_finished(), "a serial client has panicked");
-        }
+        self.0.until_served(2).await;
     }
 
     /// Stops the load, and checks that each number was drawn once, and is once in each list, in its client's order.
     pub async fn stop_and_check(self, cluster: &Cluster) {
-        self.stop.store(true, Ordering::Relaxed);
-        let mut drawn = Vec::new();
-        for (_, task) in self.writers {
-            drawn.push(task.await.expect("the client has not panicked"));
-        }
+        let drawn = self.0.stop().await;
         let count = drawn.concat().len();
         println!("the serial clients drew {count} numbers");
         assert_eq!(BTreeSet::from_iter(drawn.concat()), (1..=count as u64).collect(), "the drawn numbers");
-        let mut resp = cluster.resp("n1").await;
+        let mut resp = cluster.resp(1).await;
         resp.expect(&[("TW.CONSISTENCY READ all OWNERS yes TIMEOUT 10000", "OK")]).await;
         resp.expect(&[(&format!("GET {COUNTER}"), &count.to_string())]).await;
         let mut read = async |key: &str| -> Vec<u64> {

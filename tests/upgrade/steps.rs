@@ -2,95 +2,138 @@
 
 use std::time::{Duration, Instant};
 
-use libc::{SIGKILL, SIGTERM};
+use tidewater::data::consistency::Consistency;
+use tidewater::devcluster::process::Signal::{self, Kill, Terminate};
 
 use crate::cluster::Release::{New, Old};
-use crate::cluster::{Cluster, NAMES, Release, Versions, until};
-use crate::load::Load;
+use crate::cluster::{Cluster, NODES, Release, Versions, WAIT_MAX};
+use crate::common::{Load, Workload, until};
 
 pub const FINALIZE: &str = "upgrade finalize --yes";
 /// The time for which a node of the old release tries to get a link to a finalized cluster.
 const SHUT_OUT_TIME: Duration = Duration::from_secs(5);
+/// The number of rounds without a failure that show that a client is served.
+const ROUNDS: u64 = 3;
+
+/// Starts a load from the command line of the old release and from the library. Its sloppy quorums produce hints.
+pub async fn start_load(cluster: &Cluster, sorted_sets: bool) -> Load {
+    let deletes = Some(Consistency { owners_only: true, ..Consistency::default() });
+    let workload = Workload { clients: 2, deletes, sorted_sets, cli: Some(cluster.cli(Old)), ..Workload::default() };
+    let load = Load::start(&cluster.nodes, workload).await;
+    load.clients.until_served(ROUNDS).await;
+    load
+}
+
+/// Upgrades n1 and n2. Calls `check` with each node that has restarted.
+pub async fn upgrade_half(cluster: &mut Cluster, load: &Load, check: impl AsyncFn(&Cluster, u16)) {
+    println!("upgrading n1, which then loses its disk and copies everything from old nodes; upgrading n2");
+    restart_with_hints(cluster, load, 1, Terminate, New).await;
+    check(cluster, 1).await;
+    restart_empty(cluster, load, 1, New).await;
+    check(cluster, 1).await;
+    restart_with_hints(cluster, load, 2, Terminate, New).await;
+    check(cluster, 2).await;
+}
+
+/// Continues after [`upgrade_half`]: rolls n2 back, and then upgrades every node.
+pub async fn roll_back_and_upgrade_all(cluster: &mut Cluster, load: &Load, check: impl AsyncFn(&Cluster, u16)) {
+    println!("rolling n2 back; upgrading n2 and n3 after kills");
+    for (node, signal, release) in [(2, Terminate, Old), (2, Kill, New), (3, Kill, New)] {
+        restart_with_hints(cluster, load, node, signal, release).await;
+        check(cluster, node).await;
+    }
+    println!("n4 loses its disk and copies everything from new nodes; upgrading n4");
+    restart_empty(cluster, load, 4, Old).await;
+    check(cluster, 4).await;
+    cluster.stop(4, Terminate).await;
+    cluster.start(4, New).await;
+}
 
 /// Restarts a node with `release`. It stays down until nodes of the other release hold hints, which they must deliver.
-pub async fn restart_with_hints(cluster: &mut Cluster, load: &Load, name: &'static str, signal: i32, release: Release) {
-    cluster.stop(name, signal).await;
-    let others = cluster.names_of(if release == Old { New } else { Old });
+async fn restart_with_hints(cluster: &mut Cluster, load: &Load, node: u16, signal: Signal, release: Release) {
+    cluster.stop(node, signal).await;
+    let others = cluster.nodes_of(if release == Old { New } else { Old });
     let delivered = cluster.total(&others, "hints_delivered_total").await;
     let has_hints = async || {
-        for other in &others {
-            if cluster.status(other).await.hints_for.get(name).is_some_and(|hints| *hints > 0) {
-                return Some(());
+        for &other in &others {
+            if cluster.status(other).await.hints_for.get(&format!("n{node}")).is_some_and(|hints| *hints > 0) {
+                return true;
             }
         }
-        None
+        false
     };
-    until(&format!("one of {others:?} holds a hint for {name}"), has_hints).await;
-    load.until_served().await;
-    cluster.start(name, release).await;
+    until(&format!("one of {others:?} holds a hint for n{node}"), WAIT_MAX, has_hints).await;
+    load.clients.until_served(ROUNDS).await;
+    cluster.start(node, release).await;
     assert!(cluster.total(&others, "hints_delivered_total").await > delivered, "{others:?} delivered no hint");
-    load.until_served().await;
+    load.clients.until_served(ROUNDS).await;
 }
 
 /// Restarts a node with `release` and an empty data directory, and waits until it has finished a full sync.
-pub async fn restart_empty(cluster: &mut Cluster, load: &Load, name: &'static str, release: Release) {
-    let others: Vec<&str> = NAMES.into_iter().filter(|other| *other != name).collect();
-    for other in &others {
-        let has_trimmed = async || (cluster.total(&[other], "log_trimmed_total").await > 0).then_some(());
-        until(&format!("{other} has trimmed its log, so that only a full sync can help"), has_trimmed).await;
+async fn restart_empty(cluster: &mut Cluster, load: &Load, node: u16, release: Release) {
+    let others: Vec<u16> = NODES.into_iter().filter(|other| *other != node).collect();
+    for &other in &others {
+        let has_trimmed = async || cluster.total(&[other], "log_trimmed_total").await > 0;
+        until(&format!("n{other} has trimmed its log, so that only a full sync can help"), WAIT_MAX, has_trimmed).await;
     }
-    cluster.stop(name, SIGTERM).await;
-    cluster.wipe(name);
-    cluster.start(name, release).await;
-    let has_synced = async || (cluster.status(name).await.sync.done > 0).then_some(());
-    until(&format!("{name} has finished a full sync"), has_synced).await;
-    load.until_served().await;
+    cluster.stop(node, Terminate).await;
+    cluster.nodes.destroy(node).await;
+    cluster.start(node, release).await;
+    let has_synced = async || cluster.status(node).await.sync.done > 0;
+    until(&format!("n{node} has finished a full sync"), WAIT_MAX, has_synced).await;
+    load.clients.until_served(ROUNDS).await;
 }
 
 /// Checks that finalizing fails, and that the error names the nodes that run the old release.
 pub async fn finalizing_is_refused(cluster: &Cluster) {
-    let refusal = cluster.cli.expect(New, FINALIZE, 1).await;
-    assert!(cluster.names_of(Old).iter().all(|name| refusal.contains(name)), "{refusal}");
+    let refusal = cluster.expect(New, FINALIZE, 1).await;
+    assert!(cluster.nodes_of(Old).iter().all(|node| refusal.contains(&format!("n{node}"))), "{refusal}");
 }
 
 /// Finalizes with the current build, and checks that a node keeps the new versions when it is killed.
 pub async fn finalize(cluster: &mut Cluster, load: &Load, newest: Versions) {
-    cluster.cli.expect(New, FINALIZE, 0).await;
+    cluster.expect(New, FINALIZE, 0).await;
     cluster.until_at(newest).await;
-    load.until_served().await;
-    cluster.stop("n1", SIGKILL).await;
-    cluster.start("n1", New).await;
+    load.clients.until_served(ROUNDS).await;
+    cluster.stop(1, Kill).await;
+    cluster.start(1, New).await;
     cluster.until_at(newest).await;
-    load.until_served().await;
+    load.clients.until_served(ROUNDS).await;
 }
 
-/// Checks that the old release refuses the finalized data directory of n4, and leaves n4 stopped.
-pub async fn old_release_refuses_the_store(cluster: &mut Cluster, newest: Versions) {
-    cluster.stop("n4", SIGTERM).await;
-    let refusal = cluster.cli.expect(Old, "node --config n4.toml", 1).await;
+/// Checks that the old release refuses the finalized data directory of n4, and gets no link with an empty one. The
+/// other nodes must still serve the old client. Leaves n4 on the old release.
+pub async fn old_release_is_shut_out(cluster: &mut Cluster, newest: Versions) {
+    println!("checking that the old release is shut out");
+    cluster.stop(4, Terminate).await;
+    let refusal = cluster.expect(Old, "node --config data/n4/node.toml", 1).await;
     assert!(refusal.contains(&format!("format {}", newest.format)), "{refusal}");
-}
 
-/// Starts the stopped n4 with the old release and an empty data directory. Checks that n4 gets no link, and that the
-/// other nodes still serve the old client.
-pub async fn old_release_gets_no_link(cluster: &mut Cluster) {
-    let others = cluster.names_of(New);
+    let others = cluster.nodes_of(New);
     let has_link = async |cluster: &Cluster| {
-        for other in &others {
+        for &other in &others {
             if cluster.status(other).await.peers.iter().any(|peer| peer.name == "n4" && peer.connected) {
                 return true;
             }
         }
         false
     };
-    until("the links to n4 are closed", async || (!has_link(cluster).await).then_some(())).await;
-    cluster.wipe("n4");
-    cluster.spawn("n4", Old);
+    until("the links to n4 are closed", WAIT_MAX, async || !has_link(cluster).await).await;
+    cluster.nodes.destroy(4).await;
+    cluster.spawn(4, Old).await;
     let began = Instant::now();
     while began.elapsed() < SHUT_OUT_TIME {
         assert!(!has_link(cluster).await, "a finalized node has a link to the old release");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert_eq!(cluster.total(&others, "layout_outvoted").await, 0);
-    cluster.cli.expect(Old, "put served yes --timeout 30s", 0).await;
+    cluster.expect(Old, "put served yes --timeout 30s", 0).await;
+}
+
+/// Starts n4, which was shut out, with the current build. The emptied node must learn the record from its peers.
+pub async fn readmit_n4(cluster: &mut Cluster, newest: Versions) {
+    cluster.nodes.kill(4).await;
+    cluster.start(4, New).await;
+    cluster.nodes.until_in_sync(&cluster.client).await;
+    cluster.until_at(newest).await;
 }

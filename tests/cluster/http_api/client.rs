@@ -9,7 +9,7 @@ use tidewater::data::id::OpId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::harness::{Cluster, WAIT_MAX, within};
+use crate::common::{Cluster, WAIT_MAX, within};
 
 #[derive(Clone)]
 pub struct Http {

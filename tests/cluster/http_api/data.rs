@@ -7,18 +7,16 @@ use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
 
 use super::client::Http;
-use crate::harness::{Cluster, WAIT_MAX, http_get, until};
+use crate::common::{Cluster, WAIT_MAX, until};
 
 async fn one_node() -> (Cluster, Http) {
-    let mut cluster = Cluster::make(1).await;
-    cluster.edit_settings(1, "[tls]", "[consistency]\ntimeout = \"20s\"\n\n[tls]");
-    cluster.start_all().await;
+    let cluster = Cluster::make(1).await.with("consistency", "timeout = '20s'").started().await;
     let http = Http::new(&cluster, 1);
     (cluster, http)
 }
 
 async fn answers(cluster: &Cluster, code: &str) -> u64 {
-    let (_, status) = http_get(&cluster.node(1).http, "/status").await.expect("it answers");
+    let (_, status) = cluster.page(1, "/status").await;
     serde_json::from_str::<Value>(&status).expect("JSON")["requests"]["answers"][code].as_u64().expect("a count")
 }
 
@@ -181,9 +179,7 @@ async fn all_pages(http: &Http, path: &str, field: &str) -> Vec<Value> {
 
 #[tokio::test]
 async fn pages_list_every_key_and_member_once() {
-    let mut cluster = Cluster::make(1).await;
-    cluster.edit_settings(1, "[tls]", "[consistency]\ntimeout = \"20s\"\n\n[tls]");
-    cluster.start_as_upgraded().await;
+    let cluster = Cluster::make(1).await.with("consistency", "timeout = '20s'").unfinalized().started().await;
     let http = Http::new(&cluster, 1);
     // The keys with a hash tag share a partition, which therefore takes several pages.
     let keys: BTreeSet<String> = (0..30).flat_map(|at| [format!("key{at}"), format!("{{tag}}{at}")]).collect();

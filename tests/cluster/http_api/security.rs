@@ -3,17 +3,11 @@
 use serde_json::json;
 
 use super::client::Http;
-use crate::harness::{Cluster, WAIT_MAX, output_of, until};
+use crate::common::{Cluster, WAIT_MAX, output_of, until};
 
 async fn start_with_password(nodes: u16, http_settings: &str) -> Cluster {
-    let mut cluster = Cluster::make(nodes).await;
-    for number in 1..=nodes {
-        cluster.edit_settings(number, "[resp]\n", "[resp]\npasswords = [\"secret\"]\n");
-        cluster.edit_settings(number, "[http]\n", &format!("[http]\n{http_settings}\n"));
-        cluster.edit_settings(number, "[tls]", "[consistency]\ntimeout = \"20s\"\n\n[tls]");
-    }
-    cluster.start_all().await;
-    cluster
+    let cluster = Cluster::make(nodes).await.with("resp", "passwords = ['secret']").with("http", http_settings);
+    cluster.with("consistency", "timeout = '20s'").started().await
 }
 
 #[tokio::test]
@@ -44,13 +38,11 @@ async fn a_configuration_of_the_first_release_exposes_no_data() {
 #[tokio::test]
 async fn data_beyond_loopback_needs_a_password() {
     let cluster = Cluster::make(1).await;
-    let config = cluster.node(1).config.display().to_string();
-    let check = ["node", "--check", "--config", &config, "--set", "http.listen=0.0.0.0:8001"];
-    let refused = cluster.run(check).await.expect(2);
-    assert!(refused.err.contains("http.data_api") && refused.err.contains("no password"), "{}", refused.err);
-    cluster.run([&check[..], &["--set", "resp.open=true"]].concat()).await.expect(2);
-    cluster.run([&check[..], &["--set", "http.data_api=false"]].concat()).await.expect(0);
-    let allowed = cluster.run([&check[..], &["--set", "resp.passwords=secret"]].concat()).await.expect(0);
+    let check = "node --check --config data/n1/node.toml --set http.listen=0.0.0.0:8001";
+    cluster.run(check).await.fails(2, &["http.data_api", "no password"]);
+    cluster.run(&format!("{check} --set resp.open=true")).await.expect(2);
+    cluster.run(&format!("{check} --set http.data_api=false")).await.expect(0);
+    let allowed = cluster.run(&format!("{check} --set resp.passwords=secret")).await.expect(0);
     assert!(allowed.out.contains("set http.tls = true"), "{}", allowed.out);
 }
 
@@ -141,13 +133,8 @@ async fn every_route_refuses_a_user_without_the_right() {
 
 #[tokio::test]
 async fn protected_status_needs_a_monitoring_user_and_faults_are_audited() {
-    let mut cluster = Cluster::make(2).await;
-    for number in 1..=2 {
-        cluster.edit_settings(number, "[resp]\n", "[resp]\npasswords = [\"secret\"]\n");
-        cluster.edit_settings(number, "[http]\n", "[http]\nprotect_status = true\n");
-        cluster.edit_settings(number, "cluster =", "allow_faults = true\ncluster =");
-    }
-    cluster.start_all().await;
+    let cluster = Cluster::make(2).await.with("", "allow_faults = true").with("resp", "passwords = ['secret']");
+    let cluster = cluster.with("http", "protect_status = true").started().await;
     add_users(&cluster, &["nobody ~*", "monitor +@monitor"]).await;
     let http = Http::new(&cluster, 1);
     for path in ["/status", "/metrics", "/where?key=a"] {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use tidewater::sim::random::Random;
 use todc_utils::{Action, History, Specification, WGLChecker};
 
-use crate::harness::WAIT_MAX;
+use crate::common::WAIT_MAX;
 
 /// The number of keys that the clients write at a time.
 const KEYS: usize = 3;

@@ -6,17 +6,15 @@
 mod history;
 
 use std::process::Stdio;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
-use tokio::task::{JoinSet, block_in_place};
+use tokio::task::block_in_place;
 
-use crate::harness::{Cluster, WAIT_MAX, until, within};
-use crate::ledger::Ledger;
+use crate::common::{Cluster, Load, WAIT_MAX, Workload, until, within};
 use history::{Recorder, is_linearizable};
 
 const LONGEST: Duration = Duration::from_secs(400);
@@ -81,22 +79,12 @@ impl Workloads {
 
 /// Waits until each of `nodes` has acknowledged a serial write to every probe key. `command` lacks only the key.
 async fn until_answered(cluster: &Cluster, nodes: &[u16], command: &str) {
-    let mut probes = JoinSet::new();
-    for (node, key) in nodes.iter().flat_map(|node| (0..PROBES).map(move |key| (*node, key))) {
+    let probe = async |(node, key)| {
         let (mut resp, line) = (cluster.resp(node).await, format!("{command} safe:probe:{key}"));
-        probes.spawn(async move {
-            let began = Instant::now();
-            loop {
-                let reply = resp.line(&line).await;
-                if reply.starts_with(':') {
-                    return;
-                }
-                assert!(began.elapsed() < WAIT_MAX * 2, "n{node} still answers {line} with {reply}");
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        });
-    }
-    probes.join_all().await;
+        let is_answered = async || resp.line(&line).await.starts_with(':');
+        until(&format!("n{node} acknowledges {line}"), WAIT_MAX * 2, is_answered).await;
+    };
+    join_all(nodes.iter().flat_map(|node| (0..PROBES).map(move |key| (*node, key))).map(probe)).await;
 }
 
 /// Injects a fault, requires the nodes of `majority` to answer during it, and heals it.
@@ -127,11 +115,9 @@ async fn serial_commands_stay_linearizable_under_faults_and_plain_ones_do_not() 
     let mut cluster = Cluster::start_resizable(3, true).await;
     within(LONGEST, async {
         cluster.operate("upgrade finalize --yes").await.expect(0);
-        let (client, ledger) = (cluster.client().await.within(Duration::from_secs(10)), Arc::new(Ledger::default()));
-        cluster.until_in_sync(&client).await;
-        let (writer, written) = (client.clone(), ledger.clone());
-        let traffic = tokio::spawn(async move { written.write_until_stopped(writer, 0).await });
-        until("the cluster has data", WAIT_MAX * 2, async || ledger.acknowledged.load(Ordering::Relaxed) > 300).await;
+        let client = cluster.client_in_sync(Duration::from_secs(10)).await;
+        let load = Load::start(&cluster, Workload { clients: 1, repeats: true, ..Workload::default() }).await;
+        until("the cluster has data", WAIT_MAX * 2, async || load.acknowledged() > 300).await;
         client.increment("safe:earlier", 41).await.expect("all nodes are up");
         cluster.operate("policy add --prefix safe: --serial").await.expect(0);
 
@@ -150,8 +136,7 @@ async fn serial_commands_stay_linearizable_under_faults_and_plain_ones_do_not() 
 
         println!("redis-py: {}", workloads.check_python().await);
         workloads.python.kill().await.expect("the script is ours");
-        ledger.stop.store(true, Ordering::Relaxed);
-        traffic.await.expect("the writer does not panic");
+        let ledger = load.stop().await;
         let (last, answered) = (&cluster.node(4).resp, [workloads.serial.answered(), workloads.plain.answered()]);
         let (serial, plain) = block_in_place(|| (workloads.serial.finish(last), workloads.plain.finish(last)));
         for (key, calls) in &serial {
@@ -164,7 +149,7 @@ async fn serial_commands_stay_linearizable_under_faults_and_plain_ones_do_not() 
 
         cluster.until_in_sync(&client).await;
         assert_eq!(client.increment("safe:earlier", 1).await.expect("all nodes are up").value, 42);
-        assert_eq!(ledger.audit(&client).await, [""; 0]);
+        ledger.audit(&client).await;
     })
     .await;
 }
