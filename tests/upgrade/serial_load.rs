@@ -6,13 +6,13 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tidewater::Client;
 
-use crate::cluster::{Cluster, NODES, WAIT_MAX};
+use crate::cluster::{Cluster, NODES};
 use crate::common::{Rounds, Workers};
-use crate::resp::Resp;
+use crate::failover::Failover;
 
 /// The prefix of the keys that need a serial policy.
 pub const PREFIX: &str = "serial:";
@@ -20,13 +20,11 @@ const COUNTER: &str = "serial:counter";
 const SERIAL_LIST: &str = "serial:jobs";
 /// The prefix of each client's own plain list.
 const PLAIN_LIST: &str = "jobs:";
-/// The error codes of a write that a fault has stopped.
-const FAILURES: [&str; 6] = ["NOREPLICAS", "TIMEOUT", "DISCONNECTED", "OVERLOADED", "STOPPING", "OUTOFSERVICE"];
 
 struct Writer {
     /// The index of the node that gets each write first.
     home: usize,
-    addresses: [String; NODES.len()],
+    nodes: Failover,
 }
 
 impl Writer {
@@ -46,27 +44,11 @@ impl Writer {
     /// Sends a write until two nodes have answered it, and returns its reply.
     async fn write(&self, command: &str) -> u64 {
         let id = Client::new_op_id();
-        let line = format!("TW.WITH OWNERS yes TIMEOUT 10000 -- TW.ID {id} -- {command}");
-        let (at, first) = self.send(&line, self.home).await;
-        let (_, second) = self.send(&line, at + 1).await;
-        assert_eq!(first, second, "the replies to `{line}`");
-        first
-    }
-
-    /// Tries the nodes in turn, starting at the index `first`. Returns the index of the one that answered, and its reply.
-    async fn send(&self, line: &str, first: usize) -> (usize, u64) {
-        let (began, mut at) = (Instant::now(), first % NODES.len());
-        loop {
-            if let Ok(mut resp) = Resp::connect(&self.addresses[at]).await
-                && let Ok(reply) = resp.try_call(line).await
-                && !FAILURES.contains(&&reply[..])
-            {
-                return (at, reply.parse().unwrap_or_else(|_| panic!("`{line}` at n{}: {reply}", NODES[at])));
-            }
-            assert!(began.elapsed() < WAIT_MAX, "no node answers `{line}`");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            at = (at + 1) % NODES.len();
-        }
+        let lines = [format!("TW.WITH OWNERS yes TIMEOUT 10000 -- TW.ID {id} -- {command}")];
+        let (attempts, first) = self.nodes.send(&lines, self.home).await;
+        let (_, second) = self.nodes.send(&lines, self.home + attempts).await;
+        assert_eq!(first, second, "the replies to {lines:?}");
+        first.parse().unwrap_or_else(|_| panic!("{lines:?}: {first}"))
     }
 }
 
@@ -77,7 +59,7 @@ impl SerialLoad {
     pub fn start(cluster: &Cluster) -> Self {
         let mut writers = Workers::default();
         for home in 0..NODES.len() {
-            let writer = Writer { home, addresses: NODES.map(|node| cluster.nodes.node(node).resp.clone()) };
+            let writer = Writer { home, nodes: Failover::new(cluster) };
             writers.spawn(|rounds| writer.run(rounds));
         }
         Self(writers)
