@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use tidewater::data::consistency::Level;
-use tidewater::data::id::{NodeId, OpId};
+use tidewater::data::id::OpId;
 use tidewater::data::op::{DeadlineCondition, Op, Reply};
 
-use super::cluster::{Cluster, layout};
+use super::cluster::{Cluster, ids, layout, three_nodes};
 
 fn member(number: usize) -> Bytes {
     format!("m{number}").into()
@@ -19,7 +19,7 @@ fn members(numbers: std::ops::Range<usize>) -> Op {
 #[test]
 fn probing_owners_that_differ_removes_no_member() {
     let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
+    let ids = ids(&layout);
     for (lagging, count) in [(ids[0], 70), (ids[1], 100), (ids[2], 200)] {
         let mut cluster = Cluster::new(&layout);
         let other = *ids.iter().find(|id| **id != lagging).unwrap();
@@ -44,9 +44,7 @@ fn probing_owners_that_differ_removes_no_member() {
 /// All rows within the probe have expired, but a later row is live.
 #[test]
 fn a_large_key_exists_if_a_row_beyond_the_probe_is_live() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let mut cluster = Cluster::new(&layout);
+    let (mut cluster, ids) = three_nodes();
     cluster.run(ids[0], members(0..500));
     let set_deadline = |at_ms| Op::SetDeadline { at_ms: Some(at_ms), condition: DeadlineCondition::Always };
     let soon = set_deadline(cluster.now.wall_ms + 1_000);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidewater::data::clock::Hlc;
 use tidewater::data::consistency::{Consistency, Level};
-use tidewater::data::id::{Dot, Incarnation, NodeId, Partition};
+use tidewater::data::id::{Dot, Incarnation, Partition};
 use tidewater::data::mutation::{Delta, Mutation};
 use tidewater::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, SetExpiry};
 use tidewater::node::io::{Input, ShardOptions};
@@ -17,14 +17,14 @@ use tidewater::ring::view::View;
 use tidewater::storage::{MemoryStore, Storage};
 use tidewater::wire::message::{Body, Kept, PeerMessage, Refusal, Role};
 
-use super::cluster::{Cluster, START, layout};
+use super::cluster::{Cluster, Node, START, ids, layout, placement, three_nodes};
 
 /// A log entry is sent with the current state of the rows that it touched, which can exceed the message limit.
 #[test]
 fn a_log_entry_too_large_for_a_message_arrives_by_full_sync() {
     const MESSAGE_BYTES: usize = 20_000;
     let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
+    let ids = ids(&layout);
     let mut cluster = Cluster::with_messages_of(&layout, MESSAGE_BYTES);
     let field = |number: usize| Bytes::from(format!("f{number}"));
     let set = |number: usize, value: &'static [u8]| Op::HashSet {
@@ -54,24 +54,22 @@ fn set(value: &'static [u8], condition: Condition) -> Op {
 /// One owner missed a write and another has since lost its disk. A quorum of those two must not report the key absent.
 #[test]
 fn a_wiped_owner_does_not_count_toward_a_read_quorum() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
     for (lacks, loses, holds) in [(0, 1, 2), (0, 2, 1), (1, 0, 2), (1, 2, 0), (2, 0, 1), (2, 1, 0)] {
         for asked in [lacks, loses] {
-            let mut cluster = Cluster::new(&layout);
+            let (mut cluster, ids) = three_nodes();
             cluster.lagging = Some(ids[lacks]);
             assert_eq!(cluster.run(ids[holds], set(b"v", Condition::Always)).result, Ok(Reply::Bool(true)));
             cluster.lagging = None;
-            cluster.wipe(&layout, ids[loses]);
+            cluster.wipe(ids[loses]);
             let actual = cluster.run(ids[asked], set(b"other", Condition::Absent)).result;
             assert_eq!(actual, Ok(Reply::Bool(false)), "{lacks}, {loses}, {asked}");
             assert_eq!(cluster.run(ids[asked], Op::Delete).result, Ok(Reply::Bool(true)));
             // A bootstrapping replica still answers when no other owner is reachable.
-            cluster.wipe(&layout, ids[loses]);
-            cluster.cut_off(&layout, &[ids[loses]]);
+            cluster.wipe(ids[loses]);
+            cluster.cut_off(&[ids[loses]]);
             assert_eq!(cluster.read(ids[loses], Level::Count(1), Op::Get), Some(Reply::Value(None)));
             // Once it has caught up, it counts like any other owner.
-            cluster.heal(&layout);
+            cluster.heal();
             cluster.advance(10);
             cluster.run(ids[holds], set(b"new", Condition::Always));
             cluster.unreachable = vec![ids[lacks], ids[holds]];
@@ -84,8 +82,7 @@ fn a_wiped_owner_does_not_count_toward_a_read_quorum() {
 #[test]
 fn a_value_acknowledged_by_a_fallback_node_does_not_inherit_the_old_expiry() {
     let layout = layout(&["n1", "n2", "n3", "n4"], 3);
-    let partition = View::new(layout.clone()).partition_of(b"k");
-    let owners: Vec<NodeId> = View::new(layout.clone()).owners(partition).collect();
+    let (owners, _) = placement(&layout);
     for (here, knows, away) in [(0, 1, 2), (1, 2, 0), (2, 0, 1), (0, 2, 1), (1, 0, 2), (2, 1, 0)] {
         let mut cluster = Cluster::new(&layout);
         cluster.run(owners[knows], set(b"old", Condition::Always));
@@ -95,9 +92,9 @@ fn a_value_acknowledged_by_a_fallback_node_does_not_inherit_the_old_expiry() {
         let ends = Op::SetDeadline { at_ms, condition: DeadlineCondition::Always };
         assert_eq!(cluster.run(owners[knows], ends).result, Ok(Reply::Bool(true)));
         cluster.lagging = None;
-        cluster.set_liveness(&layout, owners[here], owners[away], false);
+        cluster.set_liveness(owners[here], owners[away], false);
         cluster.run(owners[here], set(b"new", Condition::Always));
-        cluster.set_liveness(&layout, owners[here], owners[away], true);
+        cluster.set_liveness(owners[here], owners[away], true);
         cluster.advance(40);
         for owner in &owners {
             let actual = cluster.read(*owner, Level::Quorum, Op::Get);
@@ -110,10 +107,7 @@ fn a_value_acknowledged_by_a_fallback_node_does_not_inherit_the_old_expiry() {
 #[test]
 fn a_value_written_in_a_partition_does_not_inherit_the_old_expiry() {
     let layout = layout(&["n1", "n2", "n3", "n4", "n5"], 3);
-    let view = View::new(layout.clone());
-    let partition = view.partition_of(b"k");
-    let owners: Vec<NodeId> = view.owners(partition).collect();
-    let others: Vec<NodeId> = view.stand_ins(partition).collect();
+    let (owners, others) = placement(&layout);
     for cut_off in [[others[0], others[1]], [owners[2], others[0]]] {
         let mut cluster = Cluster::new(&layout);
         cluster.run(owners[0], set(b"old", Condition::Always));
@@ -124,10 +118,10 @@ fn a_value_written_in_a_partition_does_not_inherit_the_old_expiry() {
         let at_ms = Some(cluster.now.wall_ms + 30_000);
         let ends = Op::SetDeadline { at_ms, condition: DeadlineCondition::Always };
         assert_eq!(cluster.run(owners[0], ends).result, Ok(Reply::Bool(true)));
-        cluster.cut_off(&layout, &cut_off);
+        cluster.cut_off(&cut_off);
         cluster.lagging = None;
         assert_eq!(cluster.run(cut_off[0], set(b"new", Condition::Always)).result, Ok(Reply::Bool(true)));
-        cluster.heal(&layout);
+        cluster.heal();
         cluster.advance(40);
         for owner in &owners {
             let actual = cluster.read(*owner, Level::Quorum, Op::Get);
@@ -156,11 +150,8 @@ fn check_offloading(is_up: bool) {
     let partitions: Vec<Partition> = (0..layout.partitions).map(Partition).filter(theirs).collect();
 
     let mut now = START;
-    let store = MemoryStore::default();
-    let mut turn = Turn::new(&store as &dyn Storage);
     let options = ShardOptions { hint_bytes_max: HINT_BYTES_MAX, ..ShardOptions::new(here) };
-    let mut shard = Shard::start(options, Arc::new(view.clone()), Incarnation(1), now, &mut turn).unwrap();
-    drop(turn);
+    let mut node = Node::start(options, view, 1, now);
     for number in 1..10_000_u64 {
         let mutation = Mutation { dot: Dot { incarnation: Incarnation(9), counter: number }, effects: Vec::new() };
         let delta = Delta {
@@ -175,12 +166,12 @@ fn check_offloading(is_up: bool) {
         let body = Body::Replicate { ticket: number, delta: Arc::new(delta), role, sync: false };
         let partition = partitions[number as usize % partitions.len()];
         let input = Input::Message { from: other, message: PeerMessage { partition, body } };
-        let said = run_turn(&mut shard, now, &store, [input]).unwrap().sends;
+        let said = node.turn(now, [input]).sends;
         if said.iter().any(|(.., message)| matches!(message.body, Body::ReplicateAck { result: Err(_), .. })) {
             break;
         }
     }
-    assert!(shard.status().hint_bytes > HINT_BYTES_MAX / 4 * 3, "hint storage is nearly full");
+    assert!(node.shard.status().hint_bytes > HINT_BYTES_MAX / 4 * 3, "hint storage is nearly full");
 
     let (mut acks, mut handed_over) = (Vec::new(), BTreeSet::new());
     for turn in 0..200 {
@@ -190,7 +181,7 @@ fn check_offloading(is_up: bool) {
             now.wall_ms += 2_000;
         }
         let answers = if turn % 20 == 0 { std::mem::take(&mut acks) } else { Vec::new() };
-        let said = run_turn(&mut shard, now, &store, answers).unwrap().sends;
+        let said = node.turn(now, answers).sends;
         let mut keys = BTreeSet::new();
         for (to, _, PeerMessage { partition, body }) in said {
             let Body::Replicate { ticket, delta, role: Role::OwnerOfHint, .. } = body else { continue };
@@ -209,7 +200,7 @@ fn check_offloading(is_up: bool) {
         assert!(keys.len() < 60, "{} hints of 20 kB at once", keys.len());
     }
     assert!(handed_over.len() > 2, "partitions take turns: {handed_over:?}");
-    assert!(shard.status().hint_bytes <= HINT_BYTES_MAX / 4 * 3, "hint storage has free space again");
+    assert!(node.shard.status().hint_bytes <= HINT_BYTES_MAX / 4 * 3, "hint storage has free space again");
 }
 
 /// After a restart, a peer that has not reported must not be shown as lacking every write.
@@ -240,24 +231,21 @@ fn the_log_is_bounded_when_a_live_owner_accepts_no_writes() {
     const LOG_ENTRIES_MAX: u64 = 10;
     let layout = layout(&["n1", "n2"], 2);
     let me = layout.members[0].id;
-    let (store, mut now) = (MemoryStore::default(), START);
-    let view = layout.members.iter().fold(View::new(layout.clone()), |view, of| view.with_up(of.id, true));
-    let mut turn = Turn::new(&store as &dyn Storage);
+    let (view, mut now) = (View::new(layout).all_up(), START);
     let options = ShardOptions { log_entries_max: LOG_ENTRIES_MAX, ..ShardOptions::new(me) };
-    let mut shard = Shard::start(options, Arc::new(view), Incarnation(1), now, &mut turn).unwrap();
-    drop(turn);
+    let mut node = Node::start(options, view, 1, now);
     for (many, is_kept) in [(2 * LOG_ENTRIES_MAX, true), (2, false)] {
         for number in 0..many {
             let one = Consistency { write: Level::Count(1), ..Consistency::default() };
             let request = Request::new(Key::new(format!("{number}")), set(b"v", Condition::Always));
             let input = Input::Request { ticket: number, request: Request { consistency: one, ..request }, sole: true };
-            run_turn(&mut shard, now, &store, [input]).unwrap();
+            node.turn(now, [input]);
         }
         for _ in 0..60 {
             now.mono_us += 1_000_000;
             now.wall_ms += 1_000;
-            run_turn(&mut shard, now, &store, None).unwrap();
+            node.turn(now, None);
         }
-        assert_eq!(shard.status().log_entries > 0, is_kept, "{}", shard.status().log_entries);
+        assert_eq!(node.shard.status().log_entries > 0, is_kept, "{}", node.shard.status().log_entries);
     }
 }

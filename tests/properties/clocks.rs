@@ -5,7 +5,7 @@ use tidewater::data::consistency::Level;
 use tidewater::data::id::NodeId;
 use tidewater::data::op::{Condition, DeadlineCondition, Op, Reply, SetExpiry};
 
-use super::cluster::{Cluster, layout};
+use super::cluster::{Cluster, ids, layout, three_nodes};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -49,7 +49,7 @@ fn assert_no_early_expiry(cluster: &mut Cluster, ids: &[NodeId], node: NodeId) {
 #[test]
 fn one_fast_clock_neither_expires_values_early_nor_rejects_operation_ids() {
     let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
+    let ids = ids(&layout);
     for wrong in [ids[0], ids[1]] {
         let mut cluster = Cluster::new(&layout);
         cluster.ahead = Some((wrong, HOUR_MS));
@@ -72,9 +72,7 @@ fn one_fast_clock_neither_expires_values_early_nor_rejects_operation_ids() {
 /// time.
 #[test]
 fn correcting_all_clocks_does_not_expire_new_values_early() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let mut cluster = Cluster::new(&layout);
+    let (mut cluster, ids) = three_nodes();
     let get = |cluster: &mut Cluster, node| cluster.run(node, Op::Get).result;
     cluster.now.wall_ms += HOUR_MS;
     for round in 0..600 {
@@ -101,9 +99,7 @@ fn correcting_all_clocks_does_not_expire_new_values_early() {
 /// that promise.
 #[test]
 fn a_promised_but_unagreed_watermark_expires_no_value() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let mut cluster = Cluster::new(&layout);
+    let (mut cluster, ids) = three_nodes();
     cluster.now.wall_ms += HOUR_MS;
     cluster.unreachable = vec![ids[2]];
     for round in 0..600 {

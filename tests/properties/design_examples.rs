@@ -10,16 +10,14 @@ use tidewater::data::op::Op;
 use tidewater::data::row::Row;
 use tidewater::ring::layout::Layout;
 use tidewater::ring::slot::slot;
-use tidewater::ring::view::View;
 
 use super::cluster::{Cluster, layout};
-use super::network::{add, set};
+use super::ops::{add, set};
 
 /// Starts a cluster with the default 3 replicas and 1,024 partitions.
-fn start<const NODES: usize>(names: [&str; NODES]) -> (Arc<Layout>, Cluster, [NodeId; NODES]) {
+fn start<const NODES: usize>(names: [&str; NODES]) -> (Cluster, [NodeId; NODES]) {
     let layout = Arc::new(Layout { partitions: 1_024, ..Layout::clone(&layout(&names, 3)) });
-    let cluster = Cluster::new(&layout);
-    (layout, cluster, names.map(NodeId::from_name))
+    (Cluster::new(&layout), names.map(NodeId::from_name))
 }
 
 fn write(cluster: &mut Cluster, node: NodeId, key: &str, level: Level, op: Op) {
@@ -49,14 +47,14 @@ fn state(cluster: &mut Cluster, node: NodeId, key: &str) -> String {
 #[test]
 fn architecture_a_write_with_one_owner_down() {
     const KEY: &str = "user:7";
-    let (layout, mut cluster, [n1, n2, n3, n4]) = start(["n1", "n2", "n3", "n4"]);
-    let view = View::new(layout.clone());
+    let (mut cluster, [n1, n2, n3, n4]) = start(["n1", "n2", "n3", "n4"]);
+    let view = &cluster.view;
     let partition = view.partition_of(KEY.as_bytes());
     let preference: Vec<NodeId> = view.owners(partition).chain(view.stand_ins(partition)).collect();
     assert_eq!((slot(KEY.as_bytes()), partition), (2_780, Partition(173)));
     assert_eq!(preference, [n2, n4, n3, n1]);
 
-    cluster.cut_off(&layout, &[n1, n2, n4]);
+    cluster.cut_off(&[n1, n2, n4]);
     write(&mut cluster, n2, KEY, Level::Quorum, set("ada"));
     assert_eq!(
         [n2, n4, n3, n1].map(|node| state(&mut cluster, node, KEY)),
@@ -64,7 +62,7 @@ fn architecture_a_write_with_one_owner_down() {
     );
     assert_eq!(cluster.hints(n1).0, 1);
 
-    cluster.heal(&layout);
+    cluster.heal();
     cluster.advance(2);
     assert_eq!(state(&mut cluster, n3, KEY), "ada@B1 {B:1}");
     assert_eq!(cluster.hints(n1).0, 0);
@@ -73,20 +71,20 @@ fn architecture_a_write_with_one_owner_down() {
 #[test]
 fn anti_entropy_a_set_converges_after_a_partition() {
     const KEY: &str = "cart:42";
-    let (layout, mut cluster, [n1, n2, n3]) = start(["n1", "n2", "n3"]);
+    let (mut cluster, [n1, n2, n3]) = start(["n1", "n2", "n3"]);
     write(&mut cluster, n1, KEY, Level::Quorum, add("apple"));
     assert_eq!(state(&mut cluster, n3, KEY), "apple@A1 {A:1}");
 
-    cluster.cut_off(&layout, &[n3]);
+    cluster.cut_off(&[n3]);
     write(&mut cluster, n3, KEY, Level::Count(1), add("plum"));
-    cluster.cut_off(&layout, &[n1, n2]);
+    cluster.cut_off(&[n1, n2]);
     write(&mut cluster, n1, KEY, Level::Quorum, add("pear"));
     write(&mut cluster, n2, KEY, Level::Quorum, Op::SetRemove { members: vec!["apple".into()] });
     assert_eq!(state(&mut cluster, n1, KEY), "pear@A2 {A:2, B:1}");
     assert_eq!(state(&mut cluster, n2, KEY), "pear@A2 {A:2, B:1}");
     assert_eq!(state(&mut cluster, n3, KEY), "apple@A1 plum@C1 {A:1, C:1}");
 
-    cluster.heal(&layout);
+    cluster.heal();
     cluster.advance(2);
     for node in [n1, n2, n3] {
         assert_eq!(state(&mut cluster, node, KEY), "pear@A2 plum@C1 {A:2, B:1, C:1}");
@@ -96,10 +94,10 @@ fn anti_entropy_a_set_converges_after_a_partition() {
 #[test]
 fn garbage_collection_a_tombstone_waits_for_a_down_owner() {
     const KEY: &str = "session:9";
-    let (layout, mut cluster, [n1, n2, n3]) = start(["n1", "n2", "n3"]);
+    let (mut cluster, [n1, n2, n3]) = start(["n1", "n2", "n3"]);
     write(&mut cluster, n1, KEY, Level::Quorum, set("open"));
-    cluster.cut_off(&layout, &[n3]);
-    cluster.cut_off(&layout, &[n1, n2]);
+    cluster.cut_off(&[n3]);
+    cluster.cut_off(&[n1, n2]);
     write(&mut cluster, n1, KEY, Level::Quorum, Op::Delete);
 
     cluster.advance(60);
@@ -108,7 +106,7 @@ fn garbage_collection_a_tombstone_waits_for_a_down_owner() {
     assert_eq!(state(&mut cluster, n3, KEY), "open@A1 {A:1}");
     assert_eq!(cluster.explain(n1, KEY).held.expect("a GC round is waiting").by, ["n3"]);
 
-    cluster.heal(&layout);
+    cluster.heal();
     cluster.advance(5);
     for node in [n1, n2, n3] {
         assert_eq!(state(&mut cluster, node, KEY), "tombstone@A2 {A:2}", "the round is still settling");

@@ -1,23 +1,20 @@
 //! Garbage collection is invisible to clients, and it eventually removes all garbage.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use proptest::prelude::*;
 use tidewater::data::clock::Now;
-use tidewater::data::id::{Incarnation, NodeId, OpId};
+use tidewater::data::id::OpId;
 use tidewater::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, RequestError, SetExpiry};
 use tidewater::node::io::{Input, ShardOptions};
-use tidewater::node::replica::Turn;
 use tidewater::node::shard::{Shard, run_turn};
-use tidewater::ring::layout::{Layout, Member};
 use tidewater::ring::view::View;
 use tidewater::sim::load::{self, SiblingsRead};
 use tidewater::sim::random::Random;
 use tidewater::storage::{MemoryStore, Space, Storage};
 
-use super::cluster::{Cluster, START, layout};
+use super::cluster::{self, Cluster, START, layout, placement};
 use super::model::Model;
 
 const NEVER_US: u64 = u64::MAX >> 1;
@@ -34,18 +31,12 @@ struct Node {
 
 impl Node {
     fn new(collect_rest_us: u64, seed: u64) -> Self {
-        let id = NodeId::from_name("n1");
-        let [name, zone, quic, resp, http] = ["n1", "z", "n1:1", "n1:2", "n1:3"].map(String::from);
-        let members = vec![Member { id, name, zone, weight: 1, quic, resp, http }];
-        let view = View::new(Arc::new(Layout { version: 1, parent: 0, replicas: 1, partitions: 8, members }));
-        let store = MemoryStore::default();
-        let now = START;
+        let view = View::new(layout(&["n1"], 1)).all_up();
+        let (id, now) = (view.layout.members[0].id, START);
         let options =
             ShardOptions { settle_us: 100_000, collect_rest_us, op_id_window_ms: 2_000, ..ShardOptions::new(id) };
-        let mut turn = Turn::new(&store as &dyn Storage);
         let op_id_window_ms = options.op_id_window_ms;
-        let shard = Shard::start(options, Arc::new(view.with_up(id, true)), Incarnation(1), now, &mut turn).unwrap();
-        drop(turn);
+        let cluster::Node { shard, store } = cluster::Node::start(options, view, 1, now);
         let (random, read) = (Random::new(seed), SiblingsRead::new());
         Self { shard, store, random, read, now, op_id_window_ms }
     }
@@ -128,14 +119,13 @@ fn many_keys_that_expire_together_are_collected_quickly() {
 #[test]
 fn expired_rows_are_collected_while_the_first_owner_is_fenced() {
     let layout = layout(&["n1", "n2", "n3"], 3);
-    let view = View::new(layout.clone());
-    let owners: Vec<NodeId> = view.owners(view.partition_of(b"k")).collect();
+    let (owners, _) = placement(&layout);
     let mut cluster = Cluster::new(&layout);
     cluster.run(owners[1], Op::SetAdd { members: vec![Bytes::from_static(b"m")] });
     let ends = Op::SetDeadline { at_ms: Some(cluster.now.wall_ms + 1_000), condition: DeadlineCondition::Always };
     assert_eq!(cluster.run(owners[1], ends).result, Ok(Reply::Bool(true)));
     cluster.advance(2);
-    cluster.fence(&layout, owners[0]);
+    cluster.fence(owners[0]);
     cluster.advance(300);
     assert_eq!([cluster.rows(owners[1]), cluster.rows(owners[2])], [0, 0]);
 }

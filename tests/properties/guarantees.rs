@@ -8,21 +8,16 @@ use tidewater::data::decimal::Decimal;
 use tidewater::data::id::{NodeId, OpId};
 use tidewater::data::op::{Op, Reply, RequestError, Response};
 use tidewater::node::io::Input;
-use tidewater::ring::layout::Layout;
-use tidewater::ring::view::View;
 use tidewater::wire::message::Body;
 
 use super::cluster::{Cluster, layout};
-use super::network::{Network, add, expire_at, increment, members, set};
+use super::ops::{add, expire_at, increment, members, set};
 
 /// Five nodes, with the three owners of the key `k` first.
-fn five_nodes() -> (Arc<Layout>, Cluster, [NodeId; 5]) {
-    let layout = layout(&["n1", "n2", "n3", "n4", "n5"], 3);
-    let view = View::new(layout.clone());
-    let partition = view.partition_of(b"k");
-    let nodes: Vec<NodeId> = view.owners(partition).chain(view.stand_ins(partition)).collect();
-    let cluster = Cluster::new(&layout);
-    (layout, cluster, nodes.try_into().unwrap())
+fn five_nodes() -> (Cluster, [NodeId; 5]) {
+    let cluster = Cluster::new(&layout(&["n1", "n2", "n3", "n4", "n5"], 3));
+    let nodes = cluster.ids.clone().try_into().unwrap();
+    (cluster, nodes)
 }
 
 fn strict() -> Consistency {
@@ -51,8 +46,8 @@ fn hash_set() -> Op {
 
 #[test]
 fn a_forwarded_write_that_arrives_after_its_deadline_has_no_effect() {
-    let mut network = Network::new();
-    network.run(0, set("a"), None).unwrap();
+    let mut network = Cluster::requests_only();
+    network.finish(0, set("a"), None).unwrap();
     let ticket = network.start(1, Level::Quorum, Op::Append { value: "-late".into() });
     let delayed = std::mem::take(&mut network.in_flight);
     assert!(matches!(delayed[..], [ref one] if matches!(one.message.body, Body::Forward { .. })));
@@ -60,7 +55,7 @@ fn a_forwarded_write_that_arrives_after_its_deadline_has_no_effect() {
     network.turn(1, None);
     assert!(matches!(network.answer(ticket), Err(RequestError::Timeout { mutation: true, .. })));
 
-    network.run(2, set("b"), None).unwrap();
+    network.finish(2, set("b"), None).unwrap();
     network.in_flight = delayed;
     network.deliver(|_| true);
     network.assert_reads_everywhere(&Op::Get, &text("b"));
@@ -68,8 +63,8 @@ fn a_forwarded_write_that_arrives_after_its_deadline_has_no_effect() {
 
 #[test]
 fn a_write_whose_pre_read_is_answered_after_the_deadline_has_no_effect() {
-    let mut network = Network::new();
-    network.run(0, set("a"), None).unwrap();
+    let mut network = Cluster::requests_only();
+    network.finish(0, set("a"), None).unwrap();
     let ticket = network.start(0, Level::Quorum, Op::Delete);
     network.deliver(|envelope| envelope.to != 0);
     network.advance_ms(2_001);
@@ -80,7 +75,7 @@ fn a_write_whose_pre_read_is_answered_after_the_deadline_has_no_effect() {
 
 #[test]
 fn a_forwarded_request_succeeds_although_the_owners_clock_is_far_ahead() {
-    let (_, mut cluster, [a, .., e]) = five_nodes();
+    let (mut cluster, [a, .., e]) = five_nodes();
     cluster.ahead = Some((a, 60_000));
     assert_eq!(cluster.run(e, set("v")).result, Ok(Reply::Bool(true)));
     assert_eq!(cluster.run(e, Op::Get).result, Ok(text("v")));
@@ -89,14 +84,14 @@ fn a_forwarded_request_succeeds_although_the_owners_clock_is_far_ahead() {
 #[test]
 fn exactly_one_client_starts_each_window_of_a_rate_limiter() {
     for addition in [increment(), hash_increment(), add("m"), hash_set()] {
-        let mut network = Network::new();
+        let mut network = Cluster::requests_only();
         network.orders_additions = true;
-        network.run(0, addition.clone(), None).unwrap();
+        network.finish(0, addition.clone(), None).unwrap();
         // More windows than a bounded probe has rows.
         for window in 0..80 {
-            assert_eq!(network.run(1, expire_at(network.now.wall_ms + 200), None), Ok(Reply::Bool(true)));
+            assert_eq!(network.finish(1, expire_at(network.now.wall_ms + 200), None), Ok(Reply::Bool(true)));
             network.advance_ms(300);
-            assert_eq!(network.run(2, Op::Exists, None), Ok(Reply::Bool(false)), "{addition:?}, window {window}");
+            assert_eq!(network.finish(2, Op::Exists, None), Ok(Reply::Bool(false)), "{addition:?}, window {window}");
             let tickets = [2, 1, 0].map(|at| network.start(at, Level::Quorum, addition.clone()));
             network.deliver(|_| true);
             let firsts = tickets.into_iter().filter(|ticket| network.answer(*ticket) == Ok(Reply::Integer(1)));
@@ -107,12 +102,12 @@ fn exactly_one_client_starts_each_window_of_a_rate_limiter() {
 
 #[test]
 fn a_strict_read_fails_rather_than_count_an_owner_that_lost_its_data() {
-    let (layout, mut cluster, [a, b, c, ..]) = five_nodes();
+    let (mut cluster, [a, b, c, ..]) = five_nodes();
     cluster.run(a, set("old")).result.unwrap();
     cluster.lagging = Some(c);
     cluster.run_with(a, strict(), set("new")).result.unwrap();
-    cluster.wipe(&layout, a);
-    cluster.cut_off(&layout, &[a, c]);
+    cluster.wipe(a);
+    cluster.cut_off(&[a, c]);
 
     for node in [a, c] {
         let error = cluster.run_with(node, strict(), Op::Get).result.unwrap_err();
@@ -122,7 +117,7 @@ fn a_strict_read_fails_rather_than_count_an_owner_that_lost_its_data() {
         assert_eq!(degraded(cluster.run(node, Op::Get)), text("old"));
     }
 
-    cluster.heal(&layout);
+    cluster.heal();
     for node in [a, b, c] {
         let response = cluster.run_with(node, strict(), Op::Get);
         assert!(!response.receipt.is_degraded(), "{response:?}");
@@ -132,10 +127,10 @@ fn a_strict_read_fails_rather_than_count_an_owner_that_lost_its_data() {
 
 #[test]
 fn a_strict_read_succeeds_if_every_owner_replies() {
-    let (layout, mut cluster, [a, b, c, ..]) = five_nodes();
+    let (mut cluster, [a, b, c, ..]) = five_nodes();
     cluster.run(a, set("v")).result.unwrap();
     cluster.lagging = Some(a);
-    cluster.wipe(&layout, a);
+    cluster.wipe(a);
     for node in [a, b, c] {
         let response = cluster.run_with(node, Consistency { read: Level::All, ..strict() }, Op::Get);
         assert_eq!((response.receipt.owners(), response.result), (3, Ok(text("v"))));
@@ -146,9 +141,9 @@ fn a_strict_read_succeeds_if_every_owner_replies() {
 fn one_owner_and_a_fallback_node_serve_every_request() {
     // A bridge looks like the second case: the failure detector reports the unreachable owners as up.
     for is_detected in [true, false] {
-        let (layout, mut cluster, [a, b, c, d, e]) = five_nodes();
+        let (mut cluster, [a, b, c, d, e]) = five_nodes();
         if is_detected {
-            cluster.cut_off(&layout, &[c, d, e]);
+            cluster.cut_off(&[c, d, e]);
         }
         cluster.unreachable = vec![a, b];
         for node in [c, d, e] {
@@ -165,10 +160,10 @@ fn one_owner_and_a_fallback_node_serve_every_request() {
 #[test]
 fn fallback_nodes_alone_accept_writes_but_never_report_absence() {
     for is_detected in [true, false] {
-        let (layout, mut cluster, [a, b, c, d, e]) = five_nodes();
+        let (mut cluster, [a, b, c, d, e]) = five_nodes();
         cluster.run(a, add("before")).result.unwrap();
         if is_detected {
-            cluster.cut_off(&layout, &[d, e]);
+            cluster.cut_off(&[d, e]);
         }
         cluster.unreachable = vec![a, b, c];
         assert!(cluster.run(d, Op::SetMembers).result.is_err());
@@ -181,7 +176,7 @@ fn fallback_nodes_alone_accept_writes_but_never_report_absence() {
 
         assert!(cluster.run(e, Op::Delete).result.is_err());
 
-        cluster.heal(&layout);
+        cluster.heal();
         cluster.advance(5);
         assert_eq!(cluster.run_with(a, strict(), Op::SetMembers).result, Ok(members(&["before", "during"])));
     }
@@ -196,24 +191,24 @@ fn a_retry_of_an_applied_write_reaches_its_level_through_a_fallback_node() {
         (hash_set(), Op::HashLength, Reply::Integer(1)),
     ];
     for (write, read, expected) in cases {
-        let (layout, mut cluster, [a, _, _, d, _]) = five_nodes();
+        let (mut cluster, [a, _, _, d, _]) = five_nodes();
         // The first attempt reaches only its coordinator, and fails.
         let op_id = OpId::new(cluster.now.wall_ms, [7; 10]);
-        cluster.unreachable = layout.members.iter().map(|member| member.id).filter(|node| *node != a).collect();
+        cluster.unreachable = cluster.ids.iter().copied().filter(|node| *node != a).collect();
         let mut first = cluster.submit_attempt(a, write.clone(), op_id, true);
         while first.is_empty() {
             first = cluster.tick();
         }
         assert!(first[0].result.is_err());
 
-        cluster.cut_off(&layout, &[a, d]);
+        cluster.cut_off(&[a, d]);
         let retry = cluster.retry(a, write.clone(), op_id);
         assert!(retry.receipt.duplicate, "{retry:?}");
         degraded(retry);
 
         // The acknowledged write survives the loss of the only owner that has it.
-        cluster.wipe(&layout, a);
-        cluster.heal(&layout);
+        cluster.wipe(a);
+        cluster.heal();
         cluster.advance(10);
         assert_eq!(cluster.run_with(d, strict(), read).result, Ok(expected), "{write:?}");
     }
@@ -226,17 +221,17 @@ fn a_fallback_node_stores_a_retry_that_was_partly_overwritten() {
         fields: fields.iter().map(|(field, value)| ((*field).into(), (*value).into())).collect(),
         absent_only: false,
     };
-    let (layout, mut cluster, [a, _, _, d, _]) = five_nodes();
+    let (mut cluster, [a, _, _, d, _]) = five_nodes();
     let (write, op_id) = (hash(&[("f1", "a"), ("f2", "b")]), OpId::new(cluster.now.wall_ms, [200; 10]));
-    cluster.unreachable = layout.members.iter().map(|member| member.id).filter(|node| *node != a).collect();
+    cluster.unreachable = cluster.ids.iter().copied().filter(|node| *node != a).collect();
     assert!(cluster.submit_attempt(a, write.clone(), op_id, true).is_empty());
     cluster.advance(3);
-    cluster.cut_off(&layout, &[a, d]);
+    cluster.cut_off(&[a, d]);
     degraded(cluster.run(a, hash(&[("f2", "c")])));
     degraded(cluster.retry(a, write, op_id));
 
-    cluster.wipe(&layout, a);
-    cluster.heal(&layout);
+    cluster.wipe(a);
+    cluster.heal();
     cluster.advance(10);
     let expected = Reply::Pairs(vec![("f1".into(), "a".into()), ("f2".into(), "c".into())]);
     assert_eq!(cluster.run_with(d, strict(), Op::HashAll).result, Ok(expected));
@@ -244,14 +239,14 @@ fn a_fallback_node_stores_a_retry_that_was_partly_overwritten() {
 
 #[test]
 fn a_write_whose_forward_was_unanswered_is_not_reported_as_not_applied() {
-    let mut network = Network::new();
-    network.run(0, set("a"), None).unwrap();
+    let mut network = Cluster::requests_only();
+    network.finish(0, set("a"), None).unwrap();
     let ticket = network.start(1, Level::Quorum, Op::Append { value: "b".into() });
     network.deliver_except(|envelope| matches!(envelope.message.body, Body::ForwardReply { .. }));
     assert_eq!(std::mem::take(&mut network.in_flight).len(), 1, "the first owner's reply is lost");
 
     // Node 1 coordinates the write itself, and reaches too few owners for the pre-read.
-    let alone = network.view.with_up(network.owners[1], true);
+    let alone = network.view.with_up(network.ids[1], true);
     network.turn(1, Some(Input::View(Arc::new(alone))));
     for _ in 0..30 {
         network.advance_ms(50);
@@ -259,5 +254,5 @@ fn a_write_whose_forward_was_unanswered_is_not_reported_as_not_applied() {
     }
     let result = network.answer(ticket);
     assert!(matches!(result, Err(RequestError::Timeout { needed: 1, got: 0, mutation: true, .. })), "{result:?}");
-    assert_eq!(network.run(0, Op::Get, None), Ok(text("ab")));
+    assert_eq!(network.finish(0, Op::Get, None), Ok(text("ab")));
 }

@@ -4,7 +4,8 @@ use tidewater::data::consistency::Level;
 use tidewater::data::op::Op;
 use tidewater::wire::message::{Body, Rows};
 
-use super::network::{Network, add, members};
+use super::cluster::Cluster;
+use super::ops::{add, members};
 
 fn remove(member: &'static str) -> Op {
     Op::SetRemove { members: vec![member.into()] }
@@ -12,13 +13,13 @@ fn remove(member: &'static str) -> Op {
 
 #[test]
 fn a_read_omits_a_removed_member_that_arrives_after_the_owners_have_agreed() {
-    let mut net = Network::new();
-    net.run(0, add("a"), None).unwrap();
+    let mut net = Cluster::requests_only();
+    net.finish(0, add("a"), None).unwrap();
     net.start(0, Level::Quorum, add("m"));
     net.deliver_except(|envelope| envelope.to == 2 && matches!(envelope.message.body, Body::Replicate { .. }));
     let addition = std::mem::take(&mut net.in_flight);
     assert!(!addition.is_empty());
-    net.run(0, remove("m"), Some(2)).unwrap();
+    net.finish(0, remove("m"), Some(2)).unwrap();
 
     let read = net.start(2, Level::Quorum, Op::SetMembers);
     net.deliver(|envelope| envelope.to != 2);
@@ -35,10 +36,10 @@ fn a_read_omits_a_removed_member_that_arrives_after_the_owners_have_agreed() {
 
 #[test]
 fn an_owner_whose_full_reply_is_lost_does_not_count_toward_a_read() {
-    let mut net = Network::new();
-    net.run(0, add("a"), None).unwrap();
+    let mut net = Cluster::requests_only();
+    net.finish(0, add("a"), None).unwrap();
     // Node 2 has no trace of m, node 1 has its addition, and only node 0 knows of its removal.
-    net.run(0, add("m"), Some(2)).unwrap();
+    net.finish(0, add("m"), Some(2)).unwrap();
     let removal = net.start(0, Level::Count(1), remove("m"));
     assert!(net.answer(removal).is_ok());
     net.in_flight.clear();

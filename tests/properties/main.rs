@@ -1,7 +1,7 @@
 //! Property and scenario tests that run real shards in memory, without a network or a real clock.
 //!
-//! `cluster` and `network` are the two harnesses, and `model` is a reference model of one key. Every other file tests
-//! one topic.
+//! `cluster` is the harness, `ops` builds common operations, and `model` is a reference model of one key. Every other
+//! file tests one topic.
 
 mod bounded_probe;
 mod catch_up;
@@ -14,7 +14,7 @@ mod gc;
 mod guarantees;
 mod late_reads;
 mod model;
-mod network;
+mod ops;
 mod paged_delete;
 mod placement;
 mod provisional;

@@ -5,7 +5,7 @@ use tidewater::data::decimal::Decimal;
 use tidewater::data::id::{NodeId, OpId};
 use tidewater::data::op::{Condition, DeadlineCondition, Op, Reply, RequestError, SetExpiry};
 
-use super::cluster::{Cluster, layout};
+use super::cluster::{Cluster, three_nodes};
 
 /// More entries than one request may delete.
 const LARGE: usize = 20_500;
@@ -43,10 +43,8 @@ fn remove_all(cluster: &mut Cluster, node: NodeId, is_set: bool) -> usize {
 
 #[test]
 fn a_large_collection_is_deleted_in_pages_while_an_owner_lags() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
     for is_set in [true, false] {
-        let mut cluster = Cluster::new(&layout);
+        let (mut cluster, ids) = three_nodes();
         let add = |numbers: std::ops::Range<usize>| match is_set {
             true => Op::SetAdd { members: numbers.map(name).collect() },
             false => Op::HashSet { fields: numbers.map(|at| (name(at), name(at))).collect(), absent_only: false },
@@ -70,9 +68,7 @@ fn a_large_collection_is_deleted_in_pages_while_an_owner_lags() {
 /// Counter reset baselines remain until garbage collection and must not count as entries.
 #[test]
 fn an_emptied_hash_of_counters_can_be_overwritten() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let mut cluster = Cluster::new(&layout);
+    let (mut cluster, ids) = three_nodes();
     let count = |field| Op::HashIncrement { field: name(field), by: Decimal::from_integer(1), integer: true };
     for number in 0..LARGE {
         assert!(cluster.run(ids[number % 3], count(number / 3)).result.is_ok());
@@ -88,9 +84,7 @@ fn an_emptied_hash_of_counters_can_be_overwritten() {
 /// Expired entries must not count against the size limit of a delete or overwrite.
 #[test]
 fn a_large_expired_set_can_be_overwritten() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let mut cluster = Cluster::new(&layout);
+    let (mut cluster, ids) = three_nodes();
     cluster.run(ids[0], Op::SetAdd { members: (0..LARGE).map(name).collect() });
     let absent = Op::Set { value: Bytes::new(), expiry: SetExpiry::Never, condition: Condition::Absent, old: false };
     assert_eq!(cluster.run(ids[1], absent).result, Ok(Reply::Bool(false)), "the condition is still evaluated");
@@ -104,9 +98,7 @@ fn a_large_expired_set_can_be_overwritten() {
 /// Deduplication must come before the size check, or a retry would delete the members added since.
 #[test]
 fn a_retried_delete_is_not_repeated_after_the_key_has_grown_again() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let mut cluster = Cluster::new(&layout);
+    let (mut cluster, ids) = three_nodes();
     let fill = || Op::SetAdd { members: (0..LARGE).map(name).collect() };
     cluster.run(ids[0], fill());
     let op_id = OpId::new(cluster.now.wall_ms, [201; 10]);

@@ -7,7 +7,8 @@ use tidewater::data::consistency::Level;
 use tidewater::data::decimal::Decimal;
 use tidewater::data::op::{Op, Reply};
 
-use super::network::{Network, add, expire_at, increment, members};
+use super::cluster::Cluster;
+use super::ops::{add, expire_at, increment, members};
 
 /// Returns an addition to a counter, a set, a hash or a hash counter, for `kind` 0 to 3.
 fn put(kind: usize, name: &str) -> Op {
@@ -30,11 +31,11 @@ fn remove(kind: usize, name: &str) -> Op {
 }
 
 /// Returns a cluster in which a value was written, given a 10-second TTL and deleted. Node 2 missed the deletion.
-fn deleted(before: Op) -> Network {
-    let mut net = Network::new();
-    net.run(0, before, None).unwrap();
-    net.run(0, expire_at(net.now.wall_ms + 10_000), None).unwrap();
-    net.run(0, Op::Delete, Some(2)).unwrap();
+fn deleted(before: Op) -> Cluster {
+    let mut net = Cluster::requests_only();
+    net.finish(0, before, None).unwrap();
+    net.finish(0, expire_at(net.now.wall_ms + 10_000), None).unwrap();
+    net.finish(0, Op::Delete, Some(2)).unwrap();
     net
 }
 
@@ -77,20 +78,20 @@ fn concurrent_additions_after_a_deletion_do_not_inherit_its_expiry() {
 #[test]
 fn the_retry_of_an_expired_increment_counts_despite_later_increments() {
     for (is_deleted, again_first) in [(false, false), (false, true), (true, false), (true, true)] {
-        let mut net = Network::new();
-        net.run(2, increment(), None).unwrap();
+        let mut net = Cluster::requests_only();
+        net.finish(2, increment(), None).unwrap();
         let ends_ms = net.now.wall_ms + if is_deleted { 10_000 } else { 1_000 };
-        net.run(1, expire_at(ends_ms), Some(2)).unwrap();
+        net.finish(1, expire_at(ends_ms), Some(2)).unwrap();
         if is_deleted {
-            net.run(1, Op::Delete, Some(2)).unwrap();
+            net.finish(1, Op::Delete, Some(2)).unwrap();
         }
         net.advance_ms(2_000);
-        let (_, x) = net.submit(2, "k", Level::Quorum, increment(), None);
+        let (_, x) = net.attempt(2, "k", Level::Quorum, increment(), None);
         let after = net.start(2, Level::Quorum, increment());
         net.advance_ms(150);
         let late = if again_first { std::mem::take(&mut net.in_flight) } else { Vec::new() };
         net.deliver_except(|_| false);
-        let (again, _) = net.submit(1, "k", Level::Quorum, increment(), Some(x));
+        let (again, _) = net.attempt(1, "k", Level::Quorum, increment(), Some(x));
         net.deliver_between(1, 0);
         net.in_flight.extend(late);
         net.deliver_except(|_| false);
@@ -98,7 +99,7 @@ fn the_retry_of_an_expired_increment_counts_despite_later_increments() {
         let case = format!("deleted {is_deleted}, again first {again_first}");
         for _ in 0..2 {
             for at in 0..3 {
-                let actual = net.run(at, Op::Get, None);
+                let actual = net.finish(at, Op::Get, None);
                 assert_eq!(actual, Ok(Reply::Value(Some("2".into()))), "{case}, at {at}");
             }
             net.advance_ms(20_000);
@@ -114,14 +115,14 @@ fn additions_persist_or_expire_correctly_in_any_message_order() {
     for round in 0..2_000 {
         let kind = below(4);
         let is_deleted = below(3) > 0;
-        let mut net = Network::new();
-        net.run(below(3), put(kind, "a"), None).unwrap();
+        let mut net = Cluster::requests_only();
+        net.finish(below(3), put(kind, "a"), None).unwrap();
         let ends_ms = net.now.wall_ms + 10_000;
         let misses = below(3);
         let missed = [Some(misses), None][below(2)];
-        net.run((misses + 1 + below(2)) % 3, expire_at(ends_ms), missed).unwrap();
+        net.finish((misses + 1 + below(2)) % 3, expire_at(ends_ms), missed).unwrap();
         if is_deleted {
-            net.run((misses + 1 + below(2)) % 3, Op::Delete, Some(misses)).unwrap();
+            net.finish((misses + 1 + below(2)) % 3, Op::Delete, Some(misses)).unwrap();
         }
         let names: Vec<String> = (0..1 + below(5)).map(|at| format!("m{at}")).collect();
         let mut tickets = Vec::new();
@@ -151,7 +152,7 @@ fn additions_persist_or_expire_correctly_in_any_message_order() {
                 _ => (Op::HashLength, Reply::Integer(live_count as i64)),
             };
             for at in 0..3 {
-                let actual = net.run(at, read.clone(), None);
+                let actual = net.finish(at, read.clone(), None);
                 let case = format!("round {round}, kind {kind}, deleted {is_deleted}, late {is_late}, at {at}");
                 assert_eq!(actual.as_ref(), Ok(&expected), "{case}");
             }
@@ -168,7 +169,7 @@ fn one_client_sees_single_node_behaviour() {
     for round in 0..2_000 {
         let mut below = dice(round);
         let (kind, slow) = (below(4), below(3));
-        let mut net = Network::new();
+        let mut net = Cluster::requests_only();
         let ends_ms = net.now.wall_ms + 1_000_000;
         let (mut live, mut will_end, mut history) = (BTreeMap::<String, i64>::new(), false, Vec::new());
         for _ in 0..3 + below(8) {
@@ -195,7 +196,7 @@ fn one_client_sees_single_node_behaviour() {
             let at = below(3);
             history.push(format!("{op:?} at {at}"));
             let ticket = net.start(at, Level::Quorum, op);
-            while !net.answers.contains_key(&ticket) {
+            while net.response(ticket).is_none() {
                 if net.in_flight.is_empty() {
                     net.advance_ms(10);
                     (0..3).for_each(|at| net.turn(at, None));
@@ -220,7 +221,7 @@ fn one_client_sees_single_node_behaviour() {
                 _ => (Op::HashAll, Reply::Pairs(counts.collect())),
             };
             for at in 0..3 {
-                assert_eq!(net.run(at, read.clone(), None).as_ref(), Ok(&expected), "round {round}: {history:#?}");
+                assert_eq!(net.finish(at, read.clone(), None).as_ref(), Ok(&expected), "round {round}: {history:#?}");
             }
             net.advance_ms(2_000_000);
         }
@@ -232,19 +233,19 @@ fn one_client_sees_single_node_behaviour() {
 #[test]
 fn an_addition_after_expire_expires_although_an_earlier_one_arrives_late() {
     for (kind, comes_last) in (0..4).flat_map(|kind| [(kind, false), (kind, true)]) {
-        let mut net = Network::new();
+        let mut net = Cluster::requests_only();
         let first = net.start(0, Level::Quorum, put(kind, "a"));
         net.deliver_except(|envelope| envelope.to == 2);
         assert!(net.answer(first).is_ok());
         let late = std::mem::take(&mut net.in_flight);
-        assert_eq!(net.run(2, expire_at(net.now.wall_ms + 10_000), None), Ok(Reply::Bool(true)));
+        assert_eq!(net.finish(2, expire_at(net.now.wall_ms + 10_000), None), Ok(Reply::Bool(true)));
         if comes_last {
-            assert!(net.run(2, put(kind, "b"), None).is_ok());
+            assert!(net.finish(2, put(kind, "b"), None).is_ok());
         }
         net.in_flight.extend(late);
         net.deliver_except(|_| false);
         if !comes_last {
-            assert!(net.run(2, put(kind, "b"), None).is_ok());
+            assert!(net.finish(2, put(kind, "b"), None).is_ok());
         }
         net.advance_ms(20_000);
         net.assert_reads_everywhere(&Op::Exists, &Reply::Bool(false));
@@ -254,9 +255,9 @@ fn an_addition_after_expire_expires_although_an_earlier_one_arrives_late() {
 /// An addition that was applied but timed out is still a valid anchor for later additions.
 #[test]
 fn a_timed_out_addition_does_not_make_members_outlive_the_expiry() {
-    let mut net = Network::new();
-    net.run(0, add("x"), None).unwrap();
-    net.run(0, expire_at(net.now.wall_ms + 100_000), None).unwrap();
+    let mut net = Cluster::requests_only();
+    net.finish(0, add("x"), None).unwrap();
+    net.finish(0, expire_at(net.now.wall_ms + 100_000), None).unwrap();
     let ticket = net.start(0, Level::All, add("a"));
     net.deliver_except(|envelope| envelope.from == 2);
     net.in_flight.clear();
@@ -266,8 +267,8 @@ fn a_timed_out_addition_does_not_make_members_outlive_the_expiry() {
     }
     assert!(net.answer(ticket).is_err());
     net.in_flight.clear();
-    net.run(1, remove(1, "x"), None).unwrap();
-    net.run(0, add("b"), None).unwrap();
+    net.finish(1, remove(1, "x"), None).unwrap();
+    net.finish(0, add("b"), None).unwrap();
     net.assert_reads_everywhere(&Op::SetMembers, &members(&["a", "b"]));
     net.advance_ms(200_000);
     net.assert_reads_everywhere(&Op::SetMembers, &members(&[]));
@@ -279,11 +280,11 @@ fn a_timed_out_addition_does_not_make_members_outlive_the_expiry() {
 fn a_retry_does_not_acknowledge_a_misplaced_addition() {
     for kind in 0..4 {
         let mut net = deleted(put(kind, "a"));
-        let (_, op_id) = net.submit(2, "k", Level::Quorum, put(kind, "b"), None);
+        let (_, op_id) = net.attempt(2, "k", Level::Quorum, put(kind, "b"), None);
         net.deliver_except(|envelope| envelope.to == 2);
         net.in_flight.clear();
         net.advance_ms(500);
-        let (again, _) = net.submit(0, "k", Level::Quorum, put(kind, "b"), Some(op_id));
+        let (again, _) = net.attempt(0, "k", Level::Quorum, put(kind, "b"), Some(op_id));
         net.deliver_between(0, 1);
         assert!(net.answer(again).is_err(), "kind {kind}");
     }
@@ -292,10 +293,10 @@ fn a_retry_does_not_acknowledge_a_misplaced_addition() {
 /// Two in-flight increments must not hide from each other that the counter existed before, and has a newer expiry.
 #[test]
 fn in_flight_increments_do_not_outlive_an_extended_expiry() {
-    let mut net = Network::new();
-    net.run(1, increment(), None).unwrap();
-    net.run(0, expire_at(net.now.wall_ms + 10_000), None).unwrap();
-    net.run(0, expire_at(net.now.wall_ms + 12_000), Some(1)).unwrap();
+    let mut net = Cluster::requests_only();
+    net.finish(1, increment(), None).unwrap();
+    net.finish(0, expire_at(net.now.wall_ms + 10_000), None).unwrap();
+    net.finish(0, expire_at(net.now.wall_ms + 12_000), Some(1)).unwrap();
     let tickets = [0, 0].map(|_| net.start(1, Level::All, increment()));
     net.deliver(|envelope| envelope.from != 0 && envelope.to != 0);
     net.deliver_except(|_| false);
@@ -311,12 +312,12 @@ fn in_flight_increments_do_not_outlive_an_extended_expiry() {
 #[test]
 fn a_retry_finds_a_relocated_addition() {
     let mut net = deleted(add("a"));
-    let (first, op_id) = net.submit(2, "k", Level::Quorum, add("b"), None);
+    let (first, op_id) = net.attempt(2, "k", Level::Quorum, add("b"), None);
     net.deliver_except(|_| false);
     assert!(net.answer(first).is_ok());
     for at in 0..3 {
         net.advance_ms(300);
-        let (again, _) = net.submit(at, "k", Level::Quorum, add("b"), Some(op_id));
+        let (again, _) = net.attempt(at, "k", Level::Quorum, add("b"), Some(op_id));
         net.deliver_except(|_| false);
         assert!(net.answer(again).is_ok(), "at {at}");
     }
@@ -327,11 +328,11 @@ fn a_retry_finds_a_relocated_addition() {
 /// The expiry must not share a dot with the deduplication write that its coordinator makes on seeing the other attempt.
 #[test]
 fn an_expiry_applies_to_a_deduplicated_increment() {
-    let mut net = Network::new();
-    let (_, op_id) = net.submit(0, "k", Level::Quorum, increment(), None);
+    let mut net = Cluster::requests_only();
+    let (_, op_id) = net.attempt(0, "k", Level::Quorum, increment(), None);
     net.in_flight.clear();
     net.advance_ms(300);
-    let (again, _) = net.submit(1, "k", Level::Quorum, increment(), Some(op_id));
+    let (again, _) = net.attempt(1, "k", Level::Quorum, increment(), Some(op_id));
     for _ in 0..20 {
         net.deliver_between(1, 2);
         net.in_flight.clear();
@@ -351,13 +352,13 @@ fn an_expiry_applies_to_a_deduplicated_increment() {
 #[test]
 fn a_member_removed_during_a_stalled_pre_read_does_not_return() {
     let mut net = deleted(add("a"));
-    let (late, op_id) = net.submit(0, "k", Level::Quorum, add("m"), None);
+    let (late, op_id) = net.attempt(0, "k", Level::Quorum, add("m"), None);
     net.deliver_except(|envelope| envelope.to == 0);
     let replies = std::mem::take(&mut net.in_flight);
-    assert!(!replies.is_empty() && !net.answers.contains_key(&late));
+    assert!(!replies.is_empty() && net.response(late).is_none());
     net.advance_ms(400);
     for (op, first_try) in [(add("m"), Some(op_id)), (remove(1, "m"), None)] {
-        let (ticket, _) = net.submit(1, "k", Level::Quorum, op, first_try);
+        let (ticket, _) = net.attempt(1, "k", Level::Quorum, op, first_try);
         net.deliver_between(1, 2);
         assert!(net.answer(ticket).is_ok());
     }

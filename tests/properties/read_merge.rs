@@ -10,31 +10,27 @@ use tidewater::data::decimal::Decimal;
 use tidewater::data::id::NodeId;
 use tidewater::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, RequestError, SetExpiry};
 use tidewater::node::io::Input;
-use tidewater::node::shard::run_turn;
-use tidewater::ring::view::View;
 use tidewater::wire::message::{Body, PeerMessage, Reading, Refusal, Rows};
 
-use super::cluster::{Cluster, Node, START, layout, nodes};
+use super::cluster::{Cluster, START, ids, layout, placement, three_nodes};
 
 #[test]
 fn a_stale_hint_does_not_resurrect_a_member() {
     let layout = layout(&["n1", "n2", "n3"], 2);
-    let view = View::new(layout.clone());
-    let partition = view.partition_of(b"k");
-    let owners: Vec<NodeId> = view.owners(partition).collect();
+    let (owners, _) = placement(&layout);
     let (here, other) = (owners[0], owners[1]);
     let mut cluster = Cluster::new(&layout);
 
     // The fallback node stores the addition as a hint for the down owner.
-    cluster.set_liveness(&layout, here, other, false);
+    cluster.set_liveness(here, other, false);
     let added = cluster.run_now(here, Op::SetAdd { members: vec![Bytes::from_static(b"x")] });
     assert!(added.result.is_ok() && added.receipt.acks.len() == 2, "{added:?}");
     // The owner returns and applies the removal. The fallback node has not delivered its hint.
-    cluster.set_liveness(&layout, here, other, true);
+    cluster.set_liveness(here, other, true);
     let removed = cluster.run_now(here, Op::SetRemove { members: vec![Bytes::from_static(b"x")] });
     assert!(removed.result.is_ok() && removed.receipt.acks.len() == 2, "{removed:?}");
     // The owner goes down again, so the stale hint is the second reply.
-    cluster.set_liveness(&layout, here, other, false);
+    cluster.set_liveness(here, other, false);
     let read = cluster.run_now(here, Op::SetMembers);
     assert_eq!(read.receipt.acks.len(), 2, "the fallback node has answered: {read:?}");
     assert_eq!(read.result.unwrap(), Reply::Members(Vec::new()));
@@ -44,8 +40,7 @@ fn a_stale_hint_does_not_resurrect_a_member() {
 #[test]
 fn a_removal_also_works_on_an_owner_that_missed_a_repeated_addition() {
     let layout = layout(&["n1", "n2", "n3"], 3);
-    let view = View::new(layout.clone());
-    let owners: Vec<NodeId> = view.owners(view.partition_of(b"k")).collect();
+    let (owners, _) = placement(&layout);
     let member = || vec![Bytes::from_static(b"x")];
     // First case: the stale owner is not read, and the latest entry lists the dot that it superseded. Second case: the
     // stale owner is read and supplies a dot that no entry lists any more.
@@ -68,13 +63,11 @@ fn a_removal_also_works_on_an_owner_that_missed_a_repeated_addition() {
 #[test]
 fn a_read_fails_immediately_if_only_fallback_nodes_without_hints_reply() {
     let layout = layout(&["n1", "n2", "n3", "n4", "n5"], 3);
-    let view = View::new(layout.clone());
-    let partition = view.partition_of(b"k");
-    let owners: Vec<NodeId> = view.owners(partition).collect();
+    let (owners, _) = placement(&layout);
     let mut cluster = Cluster::new(&layout);
     assert!(cluster.run_now(owners[0], Op::SetAdd { members: vec![Bytes::from_static(b"x")] }).result.is_ok());
-    let left: Vec<NodeId> = view.stand_ins(partition).collect();
-    cluster.cut_off(&layout, &left);
+    let (_, left) = placement(&layout);
+    cluster.cut_off(&left);
     for asked in left {
         let read = cluster.run_now(asked, Op::SetMembers).result;
         assert!(matches!(read, Err(RequestError::Unavailable { needed: 2, .. })), "{read:?}");
@@ -85,12 +78,10 @@ fn a_read_fails_immediately_if_only_fallback_nodes_without_hints_reply() {
 #[test]
 fn replies_still_count_after_another_owner_refuses() {
     let layout = layout(&["n1", "n2", "n3", "n4", "n5"], 5);
-    let view = View::new(layout.clone());
-    let owners: Vec<NodeId> = view.owners(view.partition_of(b"k")).collect();
-    let mut nodes = nodes(&layout, START);
-    let Node { shard, store } = nodes.get_mut(&owners[0]).unwrap();
+    let (owners, _) = placement(&layout);
+    let mut node = Cluster::new(&layout).nodes.remove(&owners[0]).unwrap();
     let request = Request::new(Key::new("k"), Op::Get);
-    let mut turn = |input| run_turn(shard, START, &*store, Some(input)).unwrap();
+    let mut turn = |input| node.turn(START, [input]);
     let asked = turn(Input::Request { ticket: 1, request, sole: false }).sends;
     let [(refuses, _, first), (answers, _, second)] = &asked[..] else { panic!("two are asked: {asked:?}") };
     let reply = |from: NodeId, asked: &PeerMessage, result| {
@@ -109,9 +100,8 @@ fn replies_still_count_after_another_owner_refuses() {
 #[test]
 fn an_owner_with_a_matching_digest_is_reread_to_check_a_hint() {
     let layout = layout(&["n1", "n2", "n3", "n4"], 3);
-    let nodes: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let view = View::new(layout.clone());
-    let owners: Vec<NodeId> = view.owners(view.partition_of(b"k")).collect();
+    let nodes = ids(&layout);
+    let (owners, _) = placement(&layout);
     let fallback = *nodes.iter().find(|node| !owners.contains(node)).unwrap();
     let mut cluster = Cluster::new(&layout);
     let member = || vec![Bytes::from_static(b"x")];
@@ -120,18 +110,18 @@ fn an_owner_with_a_matching_digest_is_reread_to_check_a_hint() {
     let (behind, first, second) = (owners[2], owners[0], owners[1]);
     cluster.lagging = Some(behind);
     for node in [first, second, fallback] {
-        cluster.set_liveness(&layout, node, behind, false);
+        cluster.set_liveness(node, behind, false);
     }
     cluster.unreachable.clear();
     assert_eq!(cluster.run_now(first, Op::SetAdd { members: member() }).result.unwrap(), Reply::Integer(1));
     for node in [first, second, fallback] {
-        cluster.set_liveness(&layout, node, behind, true);
+        cluster.set_liveness(node, behind, true);
     }
     assert_eq!(cluster.run_now(second, Op::SetRemove { members: member() }).result.unwrap(), Reply::Integer(1));
 
     // That owner coordinates a read while another is down. The third owner's digest matches (no rows), and the hint
     // contains x.
-    cluster.set_liveness(&layout, behind, first, false);
+    cluster.set_liveness(behind, first, false);
     for level in [Level::Quorum, Level::All] {
         let read = cluster.read(behind, level, Op::SetMembers);
         assert_eq!(read, Some(Reply::Members(Vec::new())), "at {level:?}");
@@ -141,9 +131,9 @@ fn an_owner_with_a_matching_digest_is_reread_to_check_a_hint() {
 #[test]
 fn the_receipt_of_a_refused_write_lists_the_reachable_nodes() {
     let layout = layout(&["n1", "n2"], 2);
-    let nodes: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
+    let nodes = ids(&layout);
     let mut cluster = Cluster::new(&layout);
-    cluster.set_liveness(&layout, nodes[0], nodes[1], false);
+    cluster.set_liveness(nodes[0], nodes[1], false);
     let value = Bytes::from_static(b"x");
     let set = Op::Set { value, expiry: SetExpiry::Never, condition: Condition::Always, old: false };
     let refused = cluster.run_now(nodes[0], set);
@@ -156,9 +146,7 @@ fn the_receipt_of_a_refused_write_lists_the_reachable_nodes() {
 /// An overloaded node would get even less done if every queued request needed a pre-read.
 #[test]
 fn a_request_sent_to_one_node_only_needs_no_pre_read_however_late() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let nodes: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let mut cluster = Cluster::new(&layout);
+    let (mut cluster, nodes) = three_nodes();
     cluster.unreachable = nodes[1..].to_vec();
     let add = || Op::SetAdd { members: vec![Bytes::from_static(b"x")] };
     assert_eq!(
@@ -167,7 +155,7 @@ fn a_request_sent_to_one_node_only_needs_no_pre_read_however_late() {
         "another node may have run it, so the coordinator does a pre-read"
     );
     // Use a new cluster, because the unanswered request still holds the key's lock.
-    let mut cluster = Cluster::new(&layout);
+    let (mut cluster, nodes) = three_nodes();
     cluster.unreachable = nodes[1..].to_vec();
     let answers = cluster.submit_late(nodes[0], add(), true);
     assert_eq!(answers.first().expect("answered at once").result, Ok(Reply::Integer(1)));
@@ -223,7 +211,7 @@ proptest! {
         asked in 0..4_usize,
     ) {
         let layout = layout(&["n1", "n2", "n3", "n4"], 3);
-        let nodes: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
+        let nodes = ids(&layout);
         let mut cluster = Cluster::new(&layout);
         for step in steps {
             match step {
@@ -232,7 +220,7 @@ proptest! {
                 Step::See(node, up) => {
                     let back = cluster.unreachable.clone().into_iter().map(|node| (node, true));
                     for (other, up) in back.chain((!up).then_some((nodes[node], false))) {
-                        nodes.iter().filter(|of| **of != other).for_each(|of| cluster.set_liveness(&layout, *of, other, up));
+                        nodes.iter().filter(|of| **of != other).for_each(|of| cluster.set_liveness(*of, other, up));
                     }
                 }
             }

@@ -12,7 +12,7 @@ use tidewater::data::decimal::Decimal;
 use tidewater::data::id::NodeId;
 use tidewater::data::op::{Op, Reply};
 
-use super::cluster::{Cluster, layout};
+use super::cluster::{Cluster, ids, layout};
 
 const OWNERS: usize = 3;
 
@@ -104,18 +104,18 @@ fn run_locally(cluster: &mut Cluster, node: NodeId, op: Op) -> Reply {
 
 fn compare<R: Reference>(steps: Vec<Step>) -> Result<(), TestCaseError> {
     let layout = layout(&["n1", "n2", "n3"], OWNERS as u8);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
+    let ids = ids(&layout);
     let mut cluster = Cluster::new(&layout);
     let mut references = vec![R::default(); OWNERS];
     for (number, step) in steps.into_iter().enumerate() {
-        ids.iter().for_each(|id| cluster.cut_off(&layout, &[*id]));
+        ids.iter().for_each(|id| cluster.cut_off(&[*id]));
         match step {
             Step::Mutate { at, choice } => {
                 references[at].mutate(at, choice, &mut |op| run_locally(&mut cluster, ids[at], op));
             }
             Step::Converge { at } => {
                 let next = (at + 1) % OWNERS;
-                cluster.cut_off(&layout, &[ids[at], ids[next]]);
+                cluster.cut_off(&[ids[at], ids[next]]);
                 cluster.advance(3);
                 let theirs = references[next].clone();
                 references[at].merge(theirs);

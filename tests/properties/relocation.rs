@@ -7,7 +7,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidewater::data::consistency::Level;
 use tidewater::data::decimal::Decimal;
-use tidewater::data::id::Incarnation;
 use tidewater::data::mutation::Effect;
 use tidewater::data::op::{Condition, DeadlineCondition, Op, Reply, SetExpiry};
 use tidewater::data::path::{Component, parse_row_key};
@@ -17,16 +16,16 @@ use tidewater::ring::view::View;
 use tidewater::storage::{Space, Storage};
 use tidewater::wire::message::Body;
 
-use super::cluster::{Cluster, layout, wiped};
-use super::network::{Envelope, Network, add, expire_at, increment, members, set};
+use super::cluster::{Cluster, Envelope, layout};
+use super::ops::{add, expire_at, increment, members, set};
 
 #[test]
 fn an_owner_that_missed_an_extended_expiry_does_not_make_data_outlive_it() {
-    let mut net = Network::new();
-    net.run(0, add("a"), None).unwrap();
-    net.run(0, expire_at(net.now.wall_ms + 1_000), None).unwrap();
+    let mut net = Cluster::requests_only();
+    net.finish(0, add("a"), None).unwrap();
+    net.finish(0, expire_at(net.now.wall_ms + 1_000), None).unwrap();
     let ends_ms = net.now.wall_ms + 60_000;
-    net.run(0, expire_at(ends_ms), Some(1)).unwrap();
+    net.finish(0, expire_at(ends_ms), Some(1)).unwrap();
     net.advance_ms(1_500);
     let added = net.start(0, Level::Quorum, add("b"));
     net.deliver(|envelope| envelope.from == 1 || envelope.to == 1);
@@ -41,9 +40,9 @@ fn an_owner_that_missed_an_extended_expiry_does_not_make_data_outlive_it() {
 /// continue.
 #[test]
 fn a_relocated_and_retimestamped_value_stays_in_its_last_generation() {
-    let mut net = Network::new();
-    net.run(2, set("v0"), None).unwrap();
-    net.run(1, expire_at(net.now.wall_ms + 1_000), Some(2)).unwrap();
+    let mut net = Cluster::requests_only();
+    net.finish(2, set("v0"), None).unwrap();
+    net.finish(1, expire_at(net.now.wall_ms + 1_000), Some(2)).unwrap();
     net.advance_ms(2_100);
     // This write has a later timestamp and reaches no other node.
     net.start(0, Level::Count(1), set("other"));
@@ -60,7 +59,7 @@ fn a_relocated_and_retimestamped_value_stays_in_its_last_generation() {
     let mut names = (0..).map(|number| format!("o{number}"));
     let beside = names.find(|name| net.view.partition_of(name.as_bytes()) == partition).unwrap();
     net.advance_ms(200);
-    net.submit(1, &beside, Level::Quorum, set("x"), None);
+    net.attempt(1, &beside, Level::Quorum, set("x"), None);
     net.deliver_except(|envelope| envelope.to == 2);
     net.in_flight = delayed;
     net.deliver_except(|_| false);
@@ -70,8 +69,8 @@ fn a_relocated_and_retimestamped_value_stays_in_its_last_generation() {
 
 #[test]
 fn a_member_removed_meanwhile_is_not_relocated() {
-    let mut net = Network::new();
-    net.run(0, add("a"), None).unwrap();
+    let mut net = Cluster::requests_only();
+    net.finish(0, add("a"), None).unwrap();
     let ends_ms = net.now.wall_ms + 1_000;
     net.start(0, Level::Count(1), expire_at(ends_ms));
     net.in_flight.clear();
@@ -88,14 +87,14 @@ fn a_member_removed_meanwhile_is_not_relocated() {
     // An owner refused the write, and it has been removed, so it cannot be relocated.
     assert!(net.answer(added).is_err());
     net.deliver_between(1, 2);
-    assert_eq!(net.run(1, Op::SetMembers, Some(0)), Ok(members(&["a"])));
+    assert_eq!(net.finish(1, Op::SetMembers, Some(0)), Ok(members(&["a"])));
 }
 
 #[test]
 fn an_increment_deleted_meanwhile_is_not_subtracted_twice() {
-    let mut net = Network::new();
+    let mut net = Cluster::requests_only();
     for _ in 0..3 {
-        net.run(2, increment(), None).unwrap();
+        net.finish(2, increment(), None).unwrap();
     }
     let ends_ms = net.now.wall_ms + 10_000;
     for op in [expire_at(ends_ms), Op::Delete] {
@@ -121,16 +120,16 @@ fn an_increment_deleted_meanwhile_is_not_subtracted_twice() {
 fn a_retry_is_not_reported_done_if_the_first_attempt_had_expired() {
     // Retry on a node that knows the expiry, and on one that does not.
     for again_at in [1, 2] {
-        let mut net = Network::new();
-        net.run(2, add("a"), None).unwrap();
-        net.run(1, expire_at(net.now.wall_ms + 1_000), Some(2)).unwrap();
+        let mut net = Cluster::requests_only();
+        net.finish(2, add("a"), None).unwrap();
+        net.finish(1, expire_at(net.now.wall_ms + 1_000), Some(2)).unwrap();
         net.advance_ms(2_000);
-        let (_, op_id) = net.submit(2, "k", Level::Quorum, add("b"), None);
+        let (_, op_id) = net.attempt(2, "k", Level::Quorum, add("b"), None);
         // All owners receive the write, but their replies are lost.
         net.deliver_except(|envelope| envelope.to == 2);
         net.in_flight.clear();
         net.advance_ms(300);
-        let (again, _) = net.submit(again_at, "k", Level::Quorum, add("b"), Some(op_id));
+        let (again, _) = net.attempt(again_at, "k", Level::Quorum, add("b"), Some(op_id));
         if again_at == 1 {
             net.deliver_between(1, 0);
             assert_eq!(net.answer(again), Ok(Reply::Integer(1)));
@@ -151,15 +150,15 @@ fn a_retry_is_not_reported_done_if_the_first_attempt_had_expired() {
 #[test]
 fn the_last_mutation_of_a_relocated_increment_is_the_one_that_counts() {
     for before in [0, 2] {
-        let mut net = Network::new();
-        net.run(0, increment(), None).unwrap();
+        let mut net = Cluster::requests_only();
+        net.finish(0, increment(), None).unwrap();
         for _ in 0..before {
-            net.run(2, increment(), None).unwrap();
+            net.finish(2, increment(), None).unwrap();
         }
         let ends_ms = net.now.wall_ms + 10_000;
-        net.run(0, expire_at(ends_ms), Some(2)).unwrap();
-        net.run(0, Op::Delete, Some(2)).unwrap();
-        let (added, op_id) = net.submit(2, "k", Level::Quorum, increment(), None);
+        net.finish(0, expire_at(ends_ms), Some(2)).unwrap();
+        net.finish(0, Op::Delete, Some(2)).unwrap();
+        let (added, op_id) = net.attempt(2, "k", Level::Quorum, increment(), None);
         let is_count = |effect: &Effect| matches!(effect.put, Some(Put::Tally { .. }));
         let (mut seen, mut writes) = (BTreeSet::new(), 0);
         while !net.in_flight.is_empty() {
@@ -172,9 +171,7 @@ fn the_last_mutation_of_a_relocated_increment_is_the_one_that_counts() {
                     writes += 1;
                 }
             }
-            let Envelope { from, to, message } = net.in_flight.remove(0);
-            let from = net.owners[from];
-            net.turn(to, Some(Input::Message { from, message }));
+            net.deliver_at(0);
         }
         assert!(net.answer(added).is_ok());
         assert!(writes >= 2, "{before} before: the increment was not relocated");
@@ -186,19 +183,19 @@ fn the_last_mutation_of_a_relocated_increment_is_the_one_that_counts() {
 #[test]
 fn a_relocated_increment_counts_once_beside_its_retry() {
     for (before, after) in [(0, 0), (2, 0), (2, 1)] {
-        let mut net = Network::new();
+        let mut net = Cluster::requests_only();
         for _ in 0..before {
-            net.run(2, increment(), None).unwrap();
+            net.finish(2, increment(), None).unwrap();
         }
-        net.run(0, set_at("10", net.now.wall_ms + 60_000), Some(2)).unwrap();
-        let (_, x) = net.submit(2, "k", Level::Quorum, increment(), None);
+        net.finish(0, set_at("10", net.now.wall_ms + 60_000), Some(2)).unwrap();
+        let (_, x) = net.attempt(2, "k", Level::Quorum, increment(), None);
         let mut late = std::mem::take(&mut net.in_flight);
         for _ in 0..after {
             net.start(2, Level::Quorum, increment());
             late.append(&mut net.in_flight);
         }
         net.advance_ms(300);
-        let (again, _) = net.submit(1, "k", Level::Quorum, increment(), Some(x));
+        let (again, _) = net.attempt(1, "k", Level::Quorum, increment(), Some(x));
         net.deliver_between(1, 0);
         assert_eq!(net.answer(again), Ok(Reply::Integer(11)));
         net.in_flight = late;
@@ -215,18 +212,18 @@ fn is_write(envelope: &Envelope) -> bool {
 /// A retry transfers an operation's rows one at a time. If two rows shared a dot, receiving one would hide the other.
 #[test]
 fn a_relocated_increment_survives_the_retry_of_an_earlier_one() {
-    let mut net = Network::new();
-    let (first, x) = net.submit(2, "k", Level::Quorum, increment(), None);
+    let mut net = Cluster::requests_only();
+    let (first, x) = net.attempt(2, "k", Level::Quorum, increment(), None);
     net.deliver_except(|_| false);
     assert!(net.answer(first).is_ok());
-    net.run(0, expire_at(net.now.wall_ms + 1_000), Some(2)).unwrap();
+    net.finish(0, expire_at(net.now.wall_ms + 1_000), Some(2)).unwrap();
     net.advance_ms(2_000);
-    assert!(net.run(0, increment(), Some(2)).is_ok());
+    assert!(net.finish(0, increment(), Some(2)).is_ok());
     let added = net.start(2, Level::Quorum, increment());
     net.deliver(|envelope| envelope.to == 0 && is_write(envelope));
     net.deliver(|envelope| envelope.to == 2);
     let round_two = std::mem::take(&mut net.in_flight);
-    let (again, _) = net.submit(2, "k", Level::Quorum, increment(), Some(x));
+    let (again, _) = net.attempt(2, "k", Level::Quorum, increment(), Some(x));
     net.deliver_except(|_| false);
     assert!(net.answer(again).is_ok());
     net.in_flight = round_two;
@@ -241,12 +238,12 @@ fn a_relocated_increment_survives_the_retry_of_an_earlier_one() {
 }
 
 /// The stale node adds a member and loses the replies. Asserts that a retry succeeds only if the member is visible.
-fn assert_retry_is_truthful(net: &mut Network, again_at: usize) {
-    let (_, op_id) = net.submit(2, "k", Level::Quorum, add("b"), None);
+fn assert_retry_is_truthful(net: &mut Cluster, again_at: usize) {
+    let (_, op_id) = net.attempt(2, "k", Level::Quorum, add("b"), None);
     net.deliver_except(|envelope| envelope.to == 2);
     net.in_flight.clear();
     net.advance_ms(300);
-    let (again, _) = net.submit(again_at, "k", Level::Quorum, add("b"), Some(op_id));
+    let (again, _) = net.attempt(again_at, "k", Level::Quorum, add("b"), Some(op_id));
     for _ in 0..100 {
         net.deliver_except(|_| false);
         net.advance_ms(100);
@@ -260,9 +257,9 @@ fn assert_retry_is_truthful(net: &mut Network, again_at: usize) {
 /// A first attempt that exists only in an expired TTL generation does not count as done.
 #[test]
 fn a_retry_on_a_node_that_knows_the_expiry_succeeds_only_if_visible() {
-    let mut net = Network::new();
-    net.run(2, add("a"), None).unwrap();
-    net.run(1, expire_at(net.now.wall_ms + 1_000), Some(2)).unwrap();
+    let mut net = Cluster::requests_only();
+    net.finish(2, add("a"), None).unwrap();
+    net.finish(1, expire_at(net.now.wall_ms + 1_000), Some(2)).unwrap();
     net.advance_ms(2_000);
     assert_retry_is_truthful(&mut net, 1);
 }
@@ -275,11 +272,11 @@ fn set_at(value: &str, at_ms: u64) -> Op {
 /// A value's initial expiry has no row of its own, and can later be replaced by an earlier one.
 #[test]
 fn an_increment_restarts_after_a_missed_shortened_expiry() {
-    let mut net = Network::new();
-    net.run(0, set_at("5", net.now.wall_ms + 60_000), None).unwrap();
-    net.run(0, expire_at(net.now.wall_ms + 1_000), Some(2)).unwrap();
+    let mut net = Cluster::requests_only();
+    net.finish(0, set_at("5", net.now.wall_ms + 60_000), None).unwrap();
+    net.finish(0, expire_at(net.now.wall_ms + 1_000), Some(2)).unwrap();
     net.advance_ms(2_000);
-    net.run(2, increment(), None).unwrap();
+    net.finish(2, increment(), None).unwrap();
     net.assert_reads_everywhere(&Op::Get, &Reply::Value(Some("1".into())));
 }
 
@@ -287,12 +284,12 @@ fn an_increment_restarts_after_a_missed_shortened_expiry() {
 #[test]
 fn a_concurrent_expiry_wins_over_the_start_of_a_generation() {
     for before in [3, 0] {
-        let mut net = Network::new();
-        net.run(0, increment(), None).unwrap();
+        let mut net = Cluster::requests_only();
+        net.finish(0, increment(), None).unwrap();
         for _ in 0..before {
-            net.run(2, increment(), None).unwrap();
+            net.finish(2, increment(), None).unwrap();
         }
-        net.run(0, expire_at(net.now.wall_ms + 1_000), Some(2)).unwrap();
+        net.finish(0, expire_at(net.now.wall_ms + 1_000), Some(2)).unwrap();
         net.advance_ms(2_000);
         let added = net.start(2, Level::Quorum, increment());
         net.deliver(|envelope| envelope.to == 0 && is_write(envelope));
@@ -317,16 +314,16 @@ fn a_concurrent_expiry_wins_over_the_start_of_a_generation() {
 /// A retry finds the first attempt in the generation that it was relocated to.
 #[test]
 fn a_retry_finds_a_relocated_increment() {
-    let mut net = Network::new();
-    net.run(2, increment(), None).unwrap();
-    net.run(0, expire_at(net.now.wall_ms + 1_000), Some(2)).unwrap();
+    let mut net = Cluster::requests_only();
+    net.finish(2, increment(), None).unwrap();
+    net.finish(0, expire_at(net.now.wall_ms + 1_000), Some(2)).unwrap();
     net.advance_ms(2_000);
-    let (_, y) = net.submit(2, "k", Level::Quorum, increment(), None);
+    let (_, y) = net.attempt(2, "k", Level::Quorum, increment(), None);
     net.deliver(|envelope| envelope.to == 0 && is_write(envelope));
     net.deliver(|envelope| envelope.to == 2);
     net.in_flight.clear();
     net.advance_ms(300);
-    let (again, _) = net.submit(2, "k", Level::Quorum, increment(), Some(y));
+    let (again, _) = net.attempt(2, "k", Level::Quorum, increment(), Some(y));
     for _ in 0..50 {
         net.deliver_except(|_| false);
         net.advance_ms(100);
@@ -339,14 +336,14 @@ fn a_retry_finds_a_relocated_increment() {
 
 #[test]
 fn repairing_one_row_of_a_relocated_increment_does_not_hide_the_other() {
-    let mut net = Network::new();
+    let mut net = Cluster::requests_only();
     let count = || Op::HashIncrement { field: "f".into(), by: Decimal::from_integer(1), integer: true };
     for _ in 0..2 {
-        net.run(2, count(), None).unwrap();
+        net.finish(2, count(), None).unwrap();
     }
     let ends_ms = net.now.wall_ms + 100_000;
     for op in [expire_at(ends_ms), Op::Delete] {
-        net.run(0, op, Some(2)).unwrap();
+        net.finish(0, op, Some(2)).unwrap();
     }
     let added = net.start(2, Level::Quorum, count());
     net.deliver(|envelope| envelope.to == 0 && is_write(envelope));
@@ -375,12 +372,12 @@ fn repairing_one_row_of_a_relocated_increment_does_not_hide_the_other() {
 /// The same rule holds in TTL generations after the first.
 #[test]
 fn a_retry_of_an_expired_attempt_in_a_later_generation_succeeds_only_if_visible() {
-    let mut net = Network::new();
-    net.run(2, add("a"), None).unwrap();
-    net.run(1, expire_at(net.now.wall_ms + 1_000), None).unwrap();
+    let mut net = Cluster::requests_only();
+    net.finish(2, add("a"), None).unwrap();
+    net.finish(1, expire_at(net.now.wall_ms + 1_000), None).unwrap();
     net.advance_ms(2_000);
-    net.run(2, add("a"), None).unwrap();
-    net.run(1, expire_at(net.now.wall_ms + 1_000), Some(2)).unwrap();
+    net.finish(2, add("a"), None).unwrap();
+    net.finish(1, expire_at(net.now.wall_ms + 1_000), Some(2)).unwrap();
     net.advance_ms(2_000);
     assert_retry_is_truthful(&mut net, 2);
 }
@@ -388,15 +385,15 @@ fn a_retry_of_an_expired_attempt_in_a_later_generation_succeeds_only_if_visible(
 /// The coordinator of the addition missed the `PERSIST` and believes that the set has expired.
 #[test]
 fn an_addition_joins_a_set_whose_persist_the_coordinator_missed() {
-    let mut net = Network::new();
-    net.run(0, add("a"), None).unwrap();
-    net.run(0, expire_at(net.now.wall_ms + 1_000), None).unwrap();
+    let mut net = Cluster::requests_only();
+    net.finish(0, add("a"), None).unwrap();
+    net.finish(0, expire_at(net.now.wall_ms + 1_000), None).unwrap();
     let persist = Op::SetDeadline { at_ms: None, condition: DeadlineCondition::Always };
-    net.run(0, persist, Some(2)).unwrap();
+    net.finish(0, persist, Some(2)).unwrap();
     net.advance_ms(2_000);
-    net.run(2, add("b"), None).unwrap();
+    net.finish(2, add("b"), None).unwrap();
     net.assert_reads_everywhere(&Op::SetMembers, &members(&["a", "b"]));
-    net.run(0, expire_at(net.now.wall_ms + 1_000), None).unwrap();
+    net.finish(0, expire_at(net.now.wall_ms + 1_000), None).unwrap();
     net.advance_ms(2_000);
     net.assert_reads_everywhere(&Op::SetMembers, &members(&[]));
 }
@@ -407,9 +404,9 @@ fn an_addition_joins_a_set_whose_persist_the_coordinator_missed() {
 fn an_increment_expires_with_a_value_that_its_coordinator_missed() {
     for before in [None, Some(set("7")), Some(increment())] {
         for learns_of_value in [false, true] {
-            let mut net = Network::new();
+            let mut net = Cluster::requests_only();
             if let Some(before) = &before {
-                net.run(2, before.clone(), None).unwrap();
+                net.finish(2, before.clone(), None).unwrap();
             }
             let ends_ms = net.now.wall_ms + 60_000;
             let counted = if learns_of_value {
@@ -424,8 +421,8 @@ fn an_increment_expires_with_a_value_that_its_coordinator_missed() {
                 net.deliver_except(|_| false);
                 net.answer(counted)
             } else {
-                net.run(0, set_at("0", ends_ms), Some(2)).unwrap();
-                net.run(2, increment(), None)
+                net.finish(0, set_at("0", ends_ms), Some(2)).unwrap();
+                net.finish(2, increment(), None)
             };
             assert!(counted.is_ok());
             net.assert_reads_everywhere(&Op::Get, &Reply::Value(Some("1".into())));
@@ -442,13 +439,13 @@ fn the_reply_to_a_relocated_write_excludes_expired_data() {
     let field = || Op::HashIncrement { field: "f".into(), by: Decimal::from_integer(1), integer: true };
     let one = Reply::Integer(1);
     for (op, times) in [(increment(), 3), (field(), 3), (add("a"), 1)] {
-        let mut net = Network::new();
+        let mut net = Cluster::requests_only();
         for _ in 0..times {
-            net.run(0, op.clone(), None).unwrap();
+            net.finish(0, op.clone(), None).unwrap();
         }
-        net.run(0, expire_at(net.now.wall_ms + 1_000), Some(2)).unwrap();
+        net.finish(0, expire_at(net.now.wall_ms + 1_000), Some(2)).unwrap();
         net.advance_ms(2_000);
-        assert_eq!(net.run(2, op, None).as_ref(), Ok(&one));
+        assert_eq!(net.finish(2, op, None).as_ref(), Ok(&one));
         net.assert_reads_everywhere(&Op::Deadline, &Reply::Deadline(Some(None)));
     }
 }
@@ -456,16 +453,16 @@ fn the_reply_to_a_relocated_write_excludes_expired_data() {
 /// Concurrent writes whose coordinator missed an expiry must share one new TTL generation.
 #[test]
 fn concurrent_relocations_share_one_generation() {
-    let mut net = Network::new();
-    net.run(0, add("a"), None).unwrap();
-    net.run(0, expire_at(net.now.wall_ms + 1_000), Some(2)).unwrap();
+    let mut net = Cluster::requests_only();
+    net.finish(0, add("a"), None).unwrap();
+    net.finish(0, expire_at(net.now.wall_ms + 1_000), Some(2)).unwrap();
     net.advance_ms(2_000);
     let tickets: Vec<u64> = (0..50).map(|at| net.start(2, Level::Quorum, add(&format!("m{at}")))).collect();
     net.deliver_except(|_| false);
     for ticket in tickets {
         assert!(net.answer(ticket).is_ok());
     }
-    assert_eq!(net.run(0, Op::SetLength, None), Ok(Reply::Integer(50)));
+    assert_eq!(net.finish(0, Op::SetLength, None), Ok(Reply::Integer(50)));
     // Setting an expiry writes one mutation per TTL generation, which reveals their number.
     let ended = net.start(0, Level::Quorum, expire_at(net.now.wall_ms + 60_000));
     let mut most = 0;
@@ -475,9 +472,7 @@ fn concurrent_relocations_share_one_generation() {
                 most = most.max(delta.mutations.len());
             }
         }
-        let Envelope { from, to, message } = net.in_flight.remove(0);
-        let from = net.owners[from];
-        net.turn(to, Some(Input::Message { from, message }));
+        net.deliver_at(0);
     }
     assert!(net.answer(ended).is_ok());
     assert!((1..5).contains(&most), "{most} generations");
@@ -487,9 +482,9 @@ fn concurrent_relocations_share_one_generation() {
 /// a coordinator that has it too, or the increment would move back and expire with the deleted value.
 #[test]
 fn a_relocated_increment_does_not_return_to_the_deleted_generation() {
-    let mut net = Network::new();
-    net.run(1, increment(), None).unwrap();
-    net.run(0, expire_at(net.now.wall_ms + 10_000), None).unwrap();
+    let mut net = Cluster::requests_only();
+    net.finish(1, increment(), None).unwrap();
+    net.finish(0, expire_at(net.now.wall_ms + 10_000), None).unwrap();
     // Only node 0 learns that the key is deleted and re-created. All nodes learn of the new TTL.
     for op in [Op::Delete, increment()] {
         net.start(0, Level::Count(1), op);
@@ -505,14 +500,14 @@ fn a_relocated_increment_does_not_return_to_the_deleted_generation() {
     assert!(net.answer(ticket).is_ok());
     net.deliver_except(|_| false);
     net.advance_ms(20_000);
-    assert_eq!(net.run(0, Op::Get, None), Ok(Reply::Value(Some("2".into()))));
+    assert_eq!(net.finish(0, Op::Get, None), Ok(Reply::Value(Some("2".into()))));
 }
 
 /// Returns a network in which node 2 has missed that a counter with a TTL was deleted and re-created.
-fn with_missed_recreation() -> Network {
-    let mut net = Network::new();
-    net.run(1, increment(), None).unwrap();
-    net.run(0, expire_at(net.now.wall_ms + 100_000), None).unwrap();
+fn with_missed_recreation() -> Cluster {
+    let mut net = Cluster::requests_only();
+    net.finish(1, increment(), None).unwrap();
+    net.finish(0, expire_at(net.now.wall_ms + 100_000), None).unwrap();
     for op in [Op::Delete, increment()] {
         net.start(0, Level::Count(1), op);
         net.deliver_except(|envelope| envelope.to == 2);
@@ -522,7 +517,7 @@ fn with_missed_recreation() -> Network {
 }
 
 /// Increments at node 2. Node 1 answers the first attempt, and only node 0 answers the relocated ones.
-fn increment_on_a_stale_report(net: &mut Network) {
+fn increment_on_a_stale_report(net: &mut Cluster) {
     let ticket = net.start(2, Level::Quorum, increment());
     net.deliver(|envelope| envelope.to == 1);
     net.deliver(|envelope| envelope.from == 1);
@@ -539,7 +534,7 @@ fn an_increment_is_not_relocated_into_a_generation_that_has_expired() {
     net.in_flight.clear();
     net.advance_ms(2_000);
     increment_on_a_stale_report(&mut net);
-    assert_eq!(net.run(0, Op::Get, None), Ok(Reply::Value(Some("1".into()))));
+    assert_eq!(net.finish(0, Op::Get, None), Ok(Reply::Value(Some("1".into()))));
 }
 
 #[test]
@@ -551,18 +546,18 @@ fn an_increment_does_not_stay_in_a_target_generation_that_was_deleted() {
     net.in_flight.clear();
     increment_on_a_stale_report(&mut net);
     net.advance_ms(20_000);
-    assert_eq!(net.run(0, Op::Get, None), Ok(Reply::Value(Some("1".into()))));
+    assert_eq!(net.finish(0, Op::Get, None), Ok(Reply::Value(Some("1".into()))));
 }
 
 /// The coordinator applied a delete that reached no other owner. A second delete must still reach a quorum.
 #[test]
 fn a_delete_of_a_locally_deleted_key_still_reaches_a_quorum() {
-    let mut net = Network::new();
-    net.run(0, set("v"), None).unwrap();
+    let mut net = Cluster::requests_only();
+    net.finish(0, set("v"), None).unwrap();
     net.start(0, Level::Quorum, Op::Delete);
     net.deliver_except(is_write);
     net.in_flight.clear();
-    assert_eq!(net.run(0, Op::Delete, None), Ok(Reply::Bool(false)));
+    assert_eq!(net.finish(0, Op::Delete, None), Ok(Reply::Bool(false)));
     // Read without node 0, as if its disk were lost.
     let read = net.start(1, Level::Quorum, Op::Get);
     net.deliver_between(1, 2);
@@ -572,10 +567,9 @@ fn a_delete_of_a_locally_deleted_key_still_reaches_a_quorum() {
 /// One owner missed a value and another lost its disk. The third has the value and is slow but responsive.
 #[test]
 fn a_wiped_owner_does_not_count_while_another_owner_is_slow() {
-    let mut net = Network::new();
-    net.run(1, set("v"), Some(0)).unwrap();
-    let wiped = wiped(&net.view.layout, net.owners[2], Incarnation(9), net.now);
-    net.nodes.insert(net.owners[2], wiped);
+    let mut net = Cluster::requests_only();
+    net.finish(1, set("v"), Some(0)).unwrap();
+    net.wipe(net.ids[2]);
     let put = Op::Set { value: "w".into(), expiry: SetExpiry::Never, condition: Condition::Absent, old: false };
     let put = net.start(0, Level::Quorum, put);
     for _ in 0..8 {
@@ -599,10 +593,10 @@ fn a_string_replaces_a_collection_that_its_coordinator_missed() {
         (Op::FlagSet { on: true }, Op::FlagGet, Reply::Bool(false)),
     ];
     for (add, read, gone) in adds {
-        let mut net = Network::new();
-        net.run(0, add, Some(2)).unwrap();
-        assert_eq!(net.run(2, set("v"), None), Ok(Reply::Bool(true)));
-        assert_eq!(net.run(1, Op::GetDelete, None), Ok(Reply::Value(Some(Bytes::from_static(b"v")))));
+        let mut net = Cluster::requests_only();
+        net.finish(0, add, Some(2)).unwrap();
+        assert_eq!(net.finish(2, set("v"), None), Ok(Reply::Bool(true)));
+        assert_eq!(net.finish(1, Op::GetDelete, None), Ok(Reply::Value(Some(Bytes::from_static(b"v")))));
         net.assert_reads_everywhere(&read, &gone);
         net.assert_reads_everywhere(&Op::Exists, &Reply::Bool(false));
     }
@@ -611,7 +605,7 @@ fn a_string_replaces_a_collection_that_its_coordinator_missed() {
 /// Old expiry rows must not accumulate, and a new expiry must not rewrite all earlier ones.
 #[test]
 fn repeated_set_and_expire_keeps_few_rows() {
-    let deadlines = |net: &Network| {
+    let deadlines = |net: &Cluster| {
         let stores = net.nodes.values().map(|node| {
             let mut count = 0;
             node.store
@@ -625,34 +619,34 @@ fn repeated_set_and_expire_keeps_few_rows() {
         });
         stores.max().unwrap()
     };
-    let mut net = Network::new();
+    let mut net = Cluster::requests_only();
     for round in 0..50 {
-        net.run(round % 3, set(&round.to_string()), None).unwrap();
+        net.finish(round % 3, set(&round.to_string()), None).unwrap();
         let value = Reply::Value(Some(round.to_string().into()));
         net.assert_reads_everywhere(&Op::Get, &value);
         net.assert_reads_everywhere(&Op::Deadline, &Reply::Deadline(Some(None)));
         let ends_ms = net.now.wall_ms + 86_400_000;
-        net.run(0, expire_at(ends_ms), None).unwrap();
+        net.finish(0, expire_at(ends_ms), None).unwrap();
         net.assert_reads_everywhere(&Op::Deadline, &Reply::Deadline(Some(Some(ends_ms))));
     }
     assert!(deadlines(&net) <= 5, "{}", deadlines(&net));
 
-    let mut net = Network::new();
+    let mut net = Cluster::requests_only();
     let first_ends_ms = net.now.wall_ms + 60_000;
     for round in 0..10 {
-        net.run(round % 3, Op::Delete, None).unwrap();
-        net.run(0, add("a"), None).unwrap();
-        net.run(1, expire_at(first_ends_ms + round as u64 * 1_000), None).unwrap();
+        net.finish(round % 3, Op::Delete, None).unwrap();
+        net.finish(0, add("a"), None).unwrap();
+        net.finish(1, expire_at(first_ends_ms + round as u64 * 1_000), None).unwrap();
     }
     let generations = deadlines(&net);
     net.advance_ms(60_000 + 8_500);
-    net.run(0, add("b"), None).unwrap();
+    net.finish(0, add("b"), None).unwrap();
     net.assert_reads_everywhere(&Op::SetMembers, &members(&["a", "b"]));
     net.assert_reads_everywhere(&Op::Deadline, &Reply::Deadline(Some(Some(first_ends_ms + 9_000))));
     assert!(generations <= 11, "{generations}");
     // A deleted value's expiry does not apply to later values.
     let ends_ms = net.now.wall_ms + 500;
-    net.run(2, expire_at(ends_ms), None).unwrap();
+    net.finish(2, expire_at(ends_ms), None).unwrap();
     net.assert_reads_everywhere(&Op::Deadline, &Reply::Deadline(Some(Some(ends_ms))));
     net.advance_ms(1_000);
     net.assert_reads_everywhere(&Op::SetMembers, &members(&[]));
@@ -661,15 +655,15 @@ fn repeated_set_and_expire_keeps_few_rows() {
 /// The overwritten value's expiry reaches this owner late, and must not apply to the new value.
 #[test]
 fn a_value_written_by_a_returning_owner_does_not_inherit_the_old_expiry() {
-    let mut net = Network::new();
-    net.run(0, increment(), None).unwrap();
-    let all = net.owners.iter().fold(net.view.clone(), |view, owner| view.with_up(*owner, true));
-    net.turn(1, Some(Input::View(Arc::new(all.with_up(net.owners[0], false)))));
+    let mut net = Cluster::requests_only();
+    net.finish(0, increment(), None).unwrap();
+    let all = net.view.all_up();
+    net.turn(1, Some(Input::View(Arc::new(all.with_up(net.ids[0], false)))));
     let ends = net.start(1, Level::Count(1), expire_at(net.now.wall_ms + 1_000));
     assert!(net.answer(ends).is_ok());
     let late = std::mem::take(&mut net.in_flight);
     net.turn(1, Some(Input::View(Arc::new(all))));
-    net.turn(0, Some(Input::LinkUp(net.owners[1])));
+    net.turn(0, Some(Input::LinkUp(net.ids[1])));
     let put = net.start(0, Level::Quorum, set("0"));
     net.deliver_except(|envelope| envelope.to == 1);
     assert_eq!(net.answer(put), Ok(Reply::Bool(true)));
@@ -690,11 +684,11 @@ fn additions_through_fallback_nodes_do_not_join_an_expired_generation() {
     cluster.run_now(owner, add("a")).result.unwrap();
     cluster.run_now(owner, expire_at(cluster.now.wall_ms + 1_000)).result.unwrap();
     cluster.advance(2);
-    cluster.cut_off(&layout, &stand_ins);
+    cluster.cut_off(&stand_ins);
     for member in ["b", "c"] {
         assert_eq!(cluster.run(stand_ins[0], add(member)).result, Ok(Reply::Integer(1)));
     }
-    cluster.heal(&layout);
+    cluster.heal();
     cluster.advance(5);
     assert_eq!(cluster.run_now(owner, Op::SetMembers).result, Ok(members(&["b", "c"])));
     cluster.run_now(owner, expire_at(cluster.now.wall_ms + 1_000)).result.unwrap();
@@ -705,8 +699,8 @@ fn additions_through_fallback_nodes_do_not_join_an_expired_generation() {
 /// A `GETDEL` must not be re-timestamped past an acknowledged value that it did not return.
 #[test]
 fn getdel_removes_only_the_value_that_it_returns() {
-    let mut net = Network::new();
-    net.run(0, set("old"), None).unwrap();
+    let mut net = Cluster::requests_only();
+    net.finish(0, set("old"), None).unwrap();
     net.advance_ms(1_000);
     let taken = net.start(0, Level::Quorum, Op::GetDelete);
     net.deliver(|envelope| matches!(envelope.message.body, Body::Read { .. }));
@@ -722,10 +716,10 @@ fn getdel_removes_only_the_value_that_it_returns() {
 /// Both writes reuse the same empty TTL generation independently, and one coordinator then receives the other's write.
 #[test]
 fn concurrent_overwrites_both_clear_the_expiry() {
-    let mut net = Network::new();
+    let mut net = Cluster::requests_only();
     for value in ["a", "b", "e", "f", "g"] {
-        net.run(0, set(value), None).unwrap();
-        net.run(0, expire_at(net.now.wall_ms + 60_000), None).unwrap();
+        net.finish(0, set(value), None).unwrap();
+        net.finish(0, expire_at(net.now.wall_ms + 60_000), None).unwrap();
     }
     let (one, two) = (net.start(0, Level::Quorum, set("c")), net.start(1, Level::Quorum, set("d")));
     net.deliver_except(|_| false);
@@ -739,25 +733,23 @@ fn concurrent_overwrites_both_clear_the_expiry() {
 /// the relocated increment and never receive the cancellation of the original.
 #[test]
 fn the_cancellation_of_a_relocated_increment_has_its_own_dot() {
-    let mut net = Network::new();
+    let mut net = Cluster::requests_only();
     for at in [0, 2, 2] {
-        net.run(at, increment(), None).unwrap();
+        net.finish(at, increment(), None).unwrap();
     }
-    net.run(0, expire_at(net.now.wall_ms + 10_000), Some(2)).unwrap();
-    net.run(0, Op::Delete, Some(2)).unwrap();
+    net.finish(0, expire_at(net.now.wall_ms + 10_000), Some(2)).unwrap();
+    net.finish(0, Op::Delete, Some(2)).unwrap();
     let added = net.start(2, Level::Quorum, increment());
     let counts = |effect: &&Effect| matches!(effect.put, Some(Put::Tally { .. } | Put::Floor { .. }));
     let mut is_cancelled = false;
     while !net.in_flight.is_empty() {
-        let Envelope { from, to, message } = net.in_flight.remove(0);
-        if let Body::Replicate { delta, .. } = &message.body {
+        if let Body::Replicate { delta, .. } = &net.in_flight[0].message.body {
             let rows: Vec<usize> =
                 delta.mutations.iter().map(|one| one.effects.iter().filter(counts).count()).collect();
             assert!(rows.iter().all(|rows| *rows <= 1), "{delta:?}");
             is_cancelled |= rows.iter().sum::<usize>() >= 2;
         }
-        let from = net.owners[from];
-        net.turn(to, Some(Input::Message { from, message }));
+        net.deliver_at(0);
     }
     assert!(net.answer(added).is_ok() && is_cancelled);
     net.assert_reads_everywhere(&Op::Get, &Reply::Value(Some("1".into())));

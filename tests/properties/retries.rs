@@ -7,8 +7,8 @@ use tidewater::data::op::{Condition, DeadlineCondition, Op, Reply, RequestError,
 use tidewater::node::io::Input;
 use tidewater::wire::message::Body;
 
-use super::cluster::{Cluster, layout};
-use super::network::{Envelope, Network, add, set};
+use super::cluster::{Cluster, Envelope, ids, layout, three_nodes};
+use super::ops::{add, set};
 
 fn increment() -> Op {
     Op::Increment { by: Decimal::from_integer(1), integer: true }
@@ -29,9 +29,7 @@ fn count_twice(cluster: &mut Cluster, ids: &[NodeId]) {
 /// After an expiry, each attempt starts its own TTL generation. Deduplication must work across generations.
 #[test]
 fn an_increment_retried_after_an_expiry_counts_once() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let mut cluster = Cluster::new(&layout);
+    let (mut cluster, ids) = three_nodes();
     assert_eq!(cluster.run(ids[0], increment()).result, Ok(Reply::Integer(1)));
     let at_ms = Some(cluster.now.wall_ms + 1_000);
     let ends = Op::SetDeadline { at_ms, condition: DeadlineCondition::Always };
@@ -48,12 +46,10 @@ fn an_increment_retried_after_an_expiry_counts_once() {
 /// One attempt missed a value with an expiry time, so the two attempts are in different TTL generations.
 #[test]
 fn attempts_that_saw_different_values_count_once() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
     let set =
         |value: &'static str, expiry| Op::Set { value: value.into(), condition: Condition::Always, expiry, old: false };
     for (first, again) in [(0, 1), (1, 0)] {
-        let mut cluster = Cluster::new(&layout);
+        let (mut cluster, ids) = three_nodes();
         assert!(cluster.run(ids[0], set("0", SetExpiry::Never)).result.is_ok());
         cluster.advance(2);
         cluster.unreachable = vec![ids[0]];
@@ -85,9 +81,7 @@ fn attempts_that_saw_different_values_count_once() {
 /// The duplicate and its removal sum to 0, which must read as an absent key and not as the value 0.
 #[test]
 fn a_retried_increment_that_was_deleted_leaves_no_value() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let mut cluster = Cluster::new(&layout);
+    let (mut cluster, ids) = three_nodes();
     count_twice(&mut cluster, &ids);
     assert_eq!(cluster.run(ids[1], Op::Delete).result, Ok(Reply::Bool(true)));
     cluster.unreachable.clear();
@@ -102,9 +96,7 @@ fn a_retried_increment_that_was_deleted_leaves_no_value() {
 /// Increments with client-chosen operation IDs must not each keep a row that every later increment reads.
 #[test]
 fn increments_with_operation_ids_count_once_and_use_few_rows() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let mut cluster = Cluster::new(&layout);
+    let (mut cluster, ids) = three_nodes();
     cluster.run(ids[0], Op::Exists);
     for number in 0..50_u8 {
         cluster.advance(1);
@@ -129,8 +121,6 @@ fn increments_with_operation_ids_count_once_and_use_few_rows() {
 /// A client whose reply was lost must not get a retry reply claiming that it acquired a lock that another client holds.
 #[test]
 fn a_retry_gets_the_first_reply_or_an_unknown_outcome() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
     let set =
         |value: &'static str, condition, old| Op::Set { value: value.into(), expiry: SetExpiry::Never, condition, old };
     let add = Op::SetAdd { members: vec!["a".into(), "b".into()] };
@@ -150,7 +140,7 @@ fn a_retry_gets_the_first_reply_or_an_unknown_outcome() {
         (None, absent.clone()),
         (Some(absent.clone()), absent),
     ] {
-        let mut cluster = Cluster::new(&layout);
+        let (mut cluster, ids) = three_nodes();
         if let Some(value_held) = value_held {
             cluster.run(ids[0], value_held);
         }
@@ -186,7 +176,7 @@ fn a_decimal_that_became_an_integer_can_be_incremented() {
 #[test]
 fn a_retried_pop_does_not_return_a_member_that_another_client_removed() {
     let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
+    let ids = ids(&layout);
     let members = || vec!["job".into()];
     for behind in &ids {
         for at in &ids {
@@ -217,9 +207,9 @@ fn a_cancelled_write_does_not_overwrite_the_clients_next_write() {
         (Op::Delete, false, None),
         (Op::Delete, true, Some("new")),
     ] {
-        let mut net = Network::new();
-        net.run(0, set("first"), None).unwrap();
-        let late = net.submit_sole(0, op.clone());
+        let mut net = Cluster::requests_only();
+        net.finish(0, set("first"), None).unwrap();
+        let late = net.start_sole(0, op.clone());
         let in_flight = std::mem::take(&mut net.in_flight);
         net.advance_ms(1_000);
         if has_hung_up {
@@ -240,23 +230,23 @@ fn a_cancelled_write_does_not_overwrite_the_clients_next_write() {
 
 #[test]
 fn a_removal_retried_at_level_one_keeps_a_later_addition() {
-    let mut net = Network::new();
+    let mut net = Cluster::requests_only();
     let remove = || Op::SetRemove { members: vec!["m".into()] };
-    net.run(0, add("m"), None).unwrap();
-    let (_, op_id) = net.submit(0, "k", Level::Count(1), remove(), None);
+    net.finish(0, add("m"), None).unwrap();
+    let (_, op_id) = net.attempt(0, "k", Level::Count(1), remove(), None);
     net.deliver_except(|envelope| envelope.to == 2);
     net.in_flight.clear();
-    net.run(0, add("m"), None).unwrap();
+    net.finish(0, add("m"), None).unwrap();
 
     // Node 2 satisfies the level alone, but only the other owners know of the first attempt.
-    let (retry, _) = net.submit(2, "k", Level::Count(1), remove(), Some(op_id));
+    let (retry, _) = net.attempt(2, "k", Level::Count(1), remove(), Some(op_id));
     net.deliver(|_| true);
-    assert!(net.answers[&retry].receipt.duplicate);
+    assert!(net.response(retry).unwrap().receipt.duplicate);
     net.assert_reads_everywhere(&Op::SetMembers, &Reply::Members(vec!["m".into()]));
 }
 
 /// Delivers the pre-read of node 0 and returns the replies, which are held back. All other messages are lost.
-fn hold_read_replies(net: &mut Network) -> Vec<Envelope> {
+fn hold_read_replies(net: &mut Cluster) -> Vec<Envelope> {
     net.deliver(|envelope| envelope.from == 0 && matches!(envelope.message.body, Body::Read { .. }));
     let mut replies = std::mem::take(&mut net.in_flight);
     replies.retain(|envelope| envelope.to == 0 && matches!(envelope.message.body, Body::ReadReply { .. }));
@@ -266,9 +256,9 @@ fn hold_read_replies(net: &mut Network) -> Vec<Envelope> {
 
 #[test]
 fn a_delete_that_stalls_in_its_second_pre_read_keeps_the_clients_next_write() {
-    let mut net = Network::new();
-    net.run(0, set("first"), None).unwrap();
-    let (late, op_id) = net.submit(0, "k", Level::Quorum, Op::Delete, None);
+    let mut net = Cluster::requests_only();
+    net.finish(0, set("first"), None).unwrap();
+    let (late, op_id) = net.attempt(0, "k", Level::Quorum, Op::Delete, None);
     let replies = hold_read_replies(&mut net);
 
     // Another client's write makes node 0 repeat the pre-read.
@@ -282,20 +272,20 @@ fn a_delete_that_stalls_in_its_second_pre_read_keeps_the_clients_next_write() {
     // The client retries at node 1 and writes again. Node 0 receives only that last write.
     for (op, first_try) in [(Op::Delete, Some(op_id)), (set("new"), None)] {
         net.in_flight.clear();
-        let (ticket, _) = net.submit(1, "k", Level::Quorum, op, first_try);
+        let (ticket, _) = net.attempt(1, "k", Level::Quorum, op, first_try);
         net.deliver_between(1, 2);
         assert!(net.answer(ticket).is_ok());
     }
     net.deliver(|envelope| matches!(envelope.message.body, Body::Replicate { .. }));
     net.in_flight = replies;
     net.deliver(|_| true);
-    assert!(net.answers[&late].receipt.duplicate, "a third pre-read finds the retry");
+    assert!(net.response(late).unwrap().receipt.duplicate, "a third pre-read finds the retry");
     net.assert_reads_everywhere(&Op::Get, &Reply::Value(Some("new".into())));
 }
 
 #[test]
 fn a_repeated_pre_read_keeps_the_timestamp_that_the_first_one_saw() {
-    let mut net = Network::new();
+    let mut net = Cluster::requests_only();
     // Only node 1 has this write, whose timestamp is ahead of the clock.
     net.now.wall_ms += 400;
     net.start(1, Level::Count(1), set("ahead"));
@@ -303,7 +293,7 @@ fn a_repeated_pre_read_keeps_the_timestamp_that_the_first_one_saw() {
     net.in_flight.clear();
 
     let op_id = OpId::new(net.now.wall_ms, [200; 10]);
-    let (retry, _) = net.submit(0, "k", Level::Quorum, set("new"), Some(op_id));
+    let (retry, _) = net.attempt(0, "k", Level::Quorum, set("new"), Some(op_id));
     net.deliver(|envelope| envelope.to != 0);
     net.deliver(|envelope| envelope.from == 1);
     net.deliver(|envelope| envelope.from == 2);

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use tidewater::data::id::{NodeId, Partition};
+use tidewater::data::id::Partition;
 use tidewater::data::op::{Condition, DeadlineCondition, Op, RequestError, ScanRequest, SetExpiry};
 
-use super::cluster::{Cluster, layout};
+use super::cluster::{Cluster, ids, layout, three_nodes};
 
 fn set() -> Op {
     Op::Set { value: Bytes::from_static(b"v"), expiry: SetExpiry::Never, condition: Condition::Always, old: false }
@@ -21,7 +21,7 @@ fn names(prefix: &str, numbers: std::ops::Range<usize>) -> impl Iterator<Item = 
 fn a_scan_lists_the_live_keys_while_an_owner_lags() {
     for members in [&["n1", "n2", "n3"][..], &["n1", "n2", "n3", "n4", "n5"]] {
         let layout = layout(members, 3);
-        let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
+        let ids = ids(&layout);
         for lagging in &ids {
             let mut cluster = Cluster::new(&layout);
             let other = *ids.iter().find(|id| *id != lagging).unwrap();
@@ -43,9 +43,7 @@ fn a_scan_lists_the_live_keys_while_an_owner_lags() {
 
 #[test]
 fn a_scan_uses_the_remaining_owners() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let mut cluster = Cluster::new(&layout);
+    let (mut cluster, ids) = three_nodes();
     names("k", 0..50).for_each(|name| cluster.write(ids[0], &name, set()));
     cluster.unreachable = vec![ids[1]];
     assert_eq!(cluster.scan(ids[0], 100).0.len(), 50, "an unresponsive owner is replaced");
@@ -59,9 +57,7 @@ fn a_scan_uses_the_remaining_owners() {
 /// The first rows of the key have expired, but a later row is live.
 #[test]
 fn a_large_key_is_listed_if_a_later_row_is_live() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let mut cluster = Cluster::new(&layout);
+    let (mut cluster, ids) = three_nodes();
     let add = |numbers: std::ops::Range<usize>| Op::SetAdd { members: names("m", numbers).map(Bytes::from).collect() };
     cluster.write(ids[0], "large", add(0..1_000));
     let at_ms = Some(cluster.now.wall_ms + 1_000);
@@ -75,12 +71,10 @@ fn a_large_key_is_listed_if_a_later_row_is_live() {
 /// Two empty pages from wiped owners must not form a majority.
 #[test]
 fn wiped_owners_do_not_hide_keys() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let mut cluster = Cluster::new(&layout);
+    let (mut cluster, ids) = three_nodes();
     names("k", 0..50).for_each(|name| cluster.write(ids[1], &name, set()));
-    cluster.wipe(&layout, ids[0]);
-    cluster.wipe(&layout, ids[2]);
+    cluster.wipe(ids[0]);
+    cluster.wipe(ids[2]);
     for at in &ids {
         assert_eq!(cluster.scan(*at, 100).0.len(), 50, "at {at}");
     }
@@ -88,9 +82,7 @@ fn wiped_owners_do_not_hide_keys() {
 
 #[test]
 fn a_large_expired_key_is_not_listed() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let mut cluster = Cluster::new(&layout);
+    let (mut cluster, ids) = three_nodes();
     for part in 0..9 {
         let members = names("m", part * 4_000..(part + 1) * 4_000).map(Bytes::from).collect();
         cluster.write(ids[0], "large", Op::SetAdd { members });

@@ -1,10 +1,9 @@
 //! A scrub detects lost rows, even in a very large collection.
 
 use bytes::Bytes;
-use tidewater::data::id::NodeId;
 use tidewater::data::op::{Op, Reply};
 
-use super::cluster::{Cluster, layout};
+use super::cluster::three_nodes;
 
 const MEMBERS: usize = 30_000;
 
@@ -12,9 +11,7 @@ const MEMBERS: usize = 30_000;
 fn a_large_set_is_compared_in_bounded_ranges() {
     // Lose the last member, or nearly all members so that the peers have far more rows in each range.
     for lost in [1, MEMBERS - 10] {
-        let layout = layout(&["n1", "n2", "n3"], 3);
-        let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-        let mut cluster = Cluster::new(&layout);
+        let (mut cluster, ids) = three_nodes();
         let members: Vec<Bytes> = (0..MEMBERS).map(|number| Bytes::from(format!("m{number}"))).collect();
         for some in members.chunks(1_000) {
             let added = cluster.run(ids[0], Op::SetAdd { members: some.to_vec() }).result;

@@ -1,43 +1,37 @@
 //! A stale coordinator has missed recent writes that the other owners acknowledged. With quorum reads and writes, its
 //! own writes must not be lost and its replies must match those of a single node.
 
-use std::collections::VecDeque;
-
 use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::test_runner::{RngSeed, TestCaseError};
 use tidewater::data::clock::Now;
 use tidewater::data::consistency::Level;
 use tidewater::data::decimal::Decimal;
-use tidewater::data::id::{NodeId, OpId};
+use tidewater::data::id::OpId;
 use tidewater::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, RequestError, Response, SetExpiry};
 use tidewater::node::coordinator::plan;
 use tidewater::node::io::Input;
-use tidewater::node::shard::run_turn;
 use tidewater::sim::load::{self, SiblingsRead};
 use tidewater::sim::random::Random;
-use tidewater::wire::message::{Body, PeerMessage};
+use tidewater::wire::message::Body;
 
-use super::cluster::{Cluster, Node, START, layout, nodes};
+use super::cluster::{Cluster, Envelope, START, ids, layout, placement, three_nodes};
 use super::model::Model;
+use super::ops::{increment, set};
 
 /// After a stall all request deadlines have passed, but the peers' replies may be waiting unread.
 #[test]
 fn a_stalled_coordinator_reads_pending_replies_before_timing_out() {
     let layout = layout(&["n1", "n2", "n3"], 3);
     // The first owner coordinates both writes itself. A forwarded write would expire during the stall.
-    let view = tidewater::ring::view::View::new(layout.clone());
-    let owners: Vec<NodeId> = view.owners(view.partition_of(b"k")).collect();
+    let (owners, _) = placement(&layout);
     let (here, there) = (owners[0], owners[1]);
     // A conditional write needs a pre-read before it writes.
     for condition in [Condition::Always, Condition::Absent] {
         for (timer_first, is_answered) in [(false, true), (true, true), (true, false)] {
             let mut now = START;
-            let mut nodes = nodes(&layout, now);
-            let mut turn = |node: NodeId, now: Now, input: Option<Input>| {
-                let Node { shard, store } = nodes.get_mut(&node).unwrap();
-                run_turn(shard, now, store, input).unwrap()
-            };
+            let mut nodes = Cluster::new(&layout).nodes;
+            let mut turn = |node, now: Now, input: Option<Input>| nodes.get_mut(&node).unwrap().turn(now, input);
             let value = Bytes::from_static(b"x");
             let set = Op::Set { value, expiry: SetExpiry::Never, condition, old: false };
             let request = Request::new(Key::new(Bytes::from_static(b"k")), set);
@@ -81,93 +75,51 @@ fn a_stalled_coordinator_reads_pending_replies_before_timing_out() {
 /// delayed write must not overwrite that value.
 #[test]
 fn a_delayed_first_attempt_does_not_overwrite_the_next_write() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let (first, second) = (ids[0], ids[1]);
+    let write = |value: &str, wall_ms: u64, fresh: bool| {
+        let op_id = Some(OpId::new(wall_ms, [value.as_bytes()[0]; 10]));
+        Request { op_id, fresh, ..Request::new(Key::new("k"), set(value)) }
+    };
+    // `ask` runs until only the messages that `holds` selects are left.
+    let ask = |cluster: &mut Cluster, at: usize, request: Request, holds: &dyn Fn(&Envelope) -> bool| {
+        cluster.answers.clear();
+        let ticket = cluster.ticket();
+        cluster.turn(at, Some(Input::Request { ticket, request, sole: false }));
+        cluster.deliver_except(holds);
+        // The abandoned coordinator may reply with an error.
+        cluster.answers.drain(..).filter_map(|(_, response)| response.result.ok()).collect::<Vec<_>>()
+    };
     // The first coordinator either wrote immediately, or received the request late and did a pre-read.
     for late in [false, true] {
-        let mut now = START;
-        let mut nodes = nodes(&layout, now);
-        let set = |value: &'static [u8], wall_ms: u64, fresh: bool| {
-            let set = Op::Set {
-                value: Bytes::from_static(value),
-                expiry: SetExpiry::Never,
-                condition: Condition::Always,
-                old: false,
-            };
-            let request = Request::new(Key::new(Bytes::from_static(b"k")), set);
-            let op_id = Some(OpId::new(wall_ms, [value[0]; 10]));
-            Request { op_id, fresh, ..request }
-        };
-        let mut ticket = 0;
-        // `deliver` runs until only the messages that `holds` selects are left.
-        let mut held: Vec<(NodeId, NodeId, PeerMessage)> = Vec::new();
-        let mut deliver =
-            |now: Now, to: NodeId, request: Option<Request>, holds: &dyn Fn(NodeId, NodeId, &Body) -> bool| {
-                ticket += 1;
-                let mut waiting: VecDeque<(NodeId, Input)> =
-                    request.map(|request| (to, Input::Request { ticket, request, sole: false })).into_iter().collect();
-                let (open, still): (Vec<_>, Vec<_>) = std::mem::take(&mut held)
-                    .into_iter()
-                    .partition(|(from, to, message)| !holds(*from, *to, &message.body));
-                held = still;
-                waiting.extend(open.into_iter().map(|(from, to, message)| (to, Input::Message { from, message })));
-                let mut actual = Vec::new();
-                while let Some((at, input)) = waiting.pop_front() {
-                    let Node { shard, store } = nodes.get_mut(&at).unwrap();
-                    let out = run_turn(shard, now, store, Some(input)).unwrap();
-                    // The abandoned coordinator may reply with an error.
-                    actual.extend(out.replies.into_iter().filter_map(|(_, response)| response.result.ok()));
-                    for (to, _, message) in out.sends {
-                        if holds(at, to, &message.body) {
-                            held.push((at, to, message));
-                        } else {
-                            waiting.push_back((to, Input::Message { from: at, message }));
-                        }
-                    }
-                }
-                actual
-            };
-        let sent_ms = now.wall_ms;
-        if late {
-            now.wall_ms += 500;
-            now.mono_us += 500_000;
-        }
+        let (cluster, ids) = &mut three_nodes();
+        let nodes @ [first, second, _] = [0, 1, 2].map(|at| cluster.index_of(ids[at]));
+        let sent_ms = cluster.now.wall_ms;
+        cluster.advance_ms(if late { 500 } else { 0 });
         // Only the first coordinator's reads get through. The replies and its writes are held back.
-        let asks = |body: &Body| matches!(body, Body::Read { .. });
-        let actual = deliver(now, first, Some(set(b"old", sent_ms, true)), &|from, to, body| {
-            to == first || from == first && !asks(body)
+        let actual = ask(cluster, first, write("old", sent_ms, true), &|one| {
+            one.to == first || one.from == first && !matches!(one.message.body, Body::Read { .. })
         });
         assert!(actual.is_empty(), "the first attempt is unacknowledged");
-        if !late {
-            now.wall_ms += 400;
-            now.mono_us += 400_000;
-        }
-        now.wall_ms += 1;
-        now.mono_us += 1_000;
+        cluster.advance_ms(if late { 1 } else { 401 });
         // The second coordinator cannot find the first attempt, because the first coordinator is unresponsive.
-        let silent = |from: NodeId, to: NodeId, _: &Body| from == first || to == first;
-        let mut actual = deliver(now, second, Some(set(b"old", sent_ms, false)), &silent);
+        let silent = |one: &Envelope| one.from == first || one.to == first;
+        let mut actual = ask(cluster, second, write("old", sent_ms, false), &silent);
         for _ in 0..20 {
             if !actual.is_empty() {
                 break;
             }
-            now.wall_ms += 10;
-            now.mono_us += 10_000;
-            actual = deliver(now, second, Some(Request::new(Key::new(Bytes::from_static(b"z")), Op::Get)), &silent);
+            cluster.advance_ms(10);
+            actual = ask(cluster, second, Request::new(Key::new("z"), Op::Get), &silent);
             actual.retain(|actual| !matches!(actual, Reply::Value(_)));
         }
         assert!(matches!(actual[..], [Reply::Bool(true)]), "{late}: {actual:?}");
-        now.wall_ms += 5;
-        now.mono_us += 5_000;
-        let actual = deliver(now, second, Some(set(b"new", now.wall_ms, true)), &silent);
+        cluster.advance_ms(5);
+        let next = write("new", cluster.now.wall_ms, true);
+        let actual = ask(cluster, second, next, &silent);
         assert!(matches!(actual[..], [Reply::Bool(true)]), "{late}: {actual:?}");
-        now.wall_ms += 5;
-        now.mono_us += 5_000;
-        deliver(now, first, None, &|_, _, _| false);
-        for node in &ids {
-            let actual =
-                deliver(now, *node, Some(Request::new(Key::new(Bytes::from_static(b"k")), Op::Get)), &|_, _, _| false);
+        cluster.advance_ms(5);
+        cluster.deliver(|_| true);
+        for node in nodes {
+            let actual = ask(cluster, node, Request::new(Key::new("k"), Op::Get), &|_| false);
             assert_eq!(actual, [Reply::Value(Some(Bytes::from_static(b"new")))], "{late}, at {node}");
         }
     }
@@ -261,14 +213,11 @@ fn at_least(actual: &[u8], expected: &[u8]) -> bool {
 
 /// Runs the steps and compares every reply with the sequential model.
 fn check_steps(of: &Use, steps: Vec<Step>, exact: bool) -> Result<(), TestCaseError> {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let nodes: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let mut cluster = Cluster::new(&layout);
+    let (mut cluster, nodes) = three_nodes();
     let mut model = Model::default();
     let mut history = Vec::new();
     for (number, Step { at, misses, rest_ms, draw }) in steps.into_iter().enumerate() {
-        cluster.now.wall_ms += rest_ms;
-        cluster.now.mono_us += rest_ms * 1_000;
+        cluster.advance_ms(rest_ms);
         let op = draw_op(of, draw, number, cluster.now.wall_ms);
         cluster.lagging = misses.map(|misses| nodes[misses]);
         let response = cluster.run(nodes[at], op.clone());
@@ -333,8 +282,7 @@ fn an_expiry_survives_a_mutation_that_anti_entropy_delivered_first() {
     let ends_ms = cluster.now.wall_ms + 60_000;
     cluster.run(node, Op::SetDeadline { at_ms: Some(ends_ms), condition: DeadlineCondition::Always });
     for rest_ms in (0..2_000).step_by(37) {
-        cluster.now.wall_ms += rest_ms;
-        cluster.now.mono_us += rest_ms * 1_000;
+        cluster.advance_ms(rest_ms);
         cluster.run(node, hset(&["m0", "m3"]));
         let left = cluster.run(node, Op::Deadline);
         assert!(
@@ -347,18 +295,13 @@ fn an_expiry_survives_a_mutation_that_anti_entropy_delivered_first() {
 /// A value that resets increments unknown to its coordinator must not also reset later increments.
 #[test]
 fn an_increment_after_a_set_survives() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let add = || Op::Increment { by: Decimal::from_integer(1), integer: true };
-    let mut cluster = Cluster::new(&layout);
+    let (mut cluster, ids) = three_nodes();
     cluster.lagging = Some(ids[0]);
-    assert_eq!(cluster.run_now(ids[1], add()).result, Ok(Reply::Integer(1)));
+    assert_eq!(cluster.run_now(ids[1], increment()).result, Ok(Reply::Integer(1)));
     cluster.lagging = None;
     cluster.delay_acks_to = Some(ids[0]);
-    let value = Bytes::from_static(b"10");
-    let set = Op::Set { value, expiry: SetExpiry::Never, condition: Condition::Always, old: false };
-    assert!(cluster.submit(ids[0], set).is_empty(), "the coordinator waits for acknowledgements");
-    assert!(cluster.run_now(ids[1], add()).result.is_ok());
+    assert!(cluster.submit(ids[0], set("10")).is_empty(), "the coordinator waits for acknowledgements");
+    assert!(cluster.run_now(ids[1], increment()).result.is_ok());
     let actual: Vec<_> = cluster.release().into_iter().map(|response| response.result).collect();
     assert_eq!(actual, [Ok(Reply::Bool(true))]);
     for node in ids {
@@ -371,13 +314,9 @@ fn an_increment_after_a_set_survives() {
 /// another node finds the value.
 #[test]
 fn a_set_does_not_succeed_before_earlier_increments_are_reset() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let value = Bytes::from_static(b"10");
-    let set = || Op::Set { value: value.clone(), expiry: SetExpiry::Never, condition: Condition::Always, old: false };
     let is_unsure = |response: &Response| matches!(response.result, Err(RequestError::Timeout { mutation: true, .. }));
     for (late, other) in [(true, 1), (false, 1), (false, 2)] {
-        let mut cluster = Cluster::new(&layout);
+        let (mut cluster, ids) = three_nodes();
         cluster.lagging = Some(ids[0]);
         assert_eq!(
             cluster.run_now(ids[1], Op::Increment { by: Decimal::from_integer(5), integer: true }).result,
@@ -387,7 +326,7 @@ fn a_set_does_not_succeed_before_earlier_increments_are_reset() {
         cluster.delay_acks_to = Some(ids[0]);
         let op_id = OpId::new(cluster.now.wall_ms, [77; 10]);
         assert!(
-            cluster.submit_attempt(ids[0], set(), op_id, true).is_empty(),
+            cluster.submit_attempt(ids[0], set("10"), op_id, true).is_empty(),
             "the coordinator waits for acknowledgements"
         );
         if late {
@@ -396,13 +335,13 @@ fn a_set_does_not_succeed_before_earlier_increments_are_reset() {
             assert!(actual.len() == 1 && is_unsure(&actual[0]), "{actual:?}");
             continue;
         }
-        let actual = cluster.retry(ids[other], set(), op_id);
+        let actual = cluster.retry(ids[other], set("10"), op_id);
         assert!(is_unsure(&actual), "{actual:?}");
         let actual: Vec<_> = cluster.release().into_iter().map(|response| response.result).collect();
         assert_eq!(actual, [Ok(Reply::Bool(true))]);
-        assert_eq!(cluster.retry(ids[other], set(), op_id).result, Ok(Reply::Bool(true)));
+        assert_eq!(cluster.retry(ids[other], set("10"), op_id).result, Ok(Reply::Bool(true)));
         for node in &ids {
-            assert_eq!(cluster.run_now(*node, Op::Get).result, Ok(Reply::Value(Some(value.clone()))), "at {node}");
+            assert_eq!(cluster.run_now(*node, Op::Get).result, Ok(Reply::Value(Some("10".into()))), "at {node}");
         }
     }
 }
@@ -411,26 +350,17 @@ fn a_set_does_not_succeed_before_earlier_increments_are_reset() {
 /// survive.
 #[test]
 fn an_increment_between_two_timestamps_of_a_set_survives() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let add = || Op::Increment { by: Decimal::from_integer(1), integer: true };
-    let set = |value: &'static [u8]| Op::Set {
-        value: Bytes::from_static(value),
-        expiry: SetExpiry::Never,
-        condition: Condition::Always,
-        old: false,
-    };
     for (ahead, other) in [(1, 2), (2, 1)] {
-        let mut cluster = Cluster::new(&layout);
-        cluster.run_now(ids[ahead], add());
+        let (mut cluster, ids) = three_nodes();
+        cluster.run_now(ids[ahead], increment());
         // Only one owner holds a value with a later timestamp than the coordinator will assign.
         cluster.unreachable = vec![ids[0], ids[other]];
         cluster.ahead = Some((ids[ahead], 300));
-        assert!(cluster.submit(ids[ahead], set(b"7")).is_empty(), "the coordinator waits for acknowledgements");
+        assert!(cluster.submit(ids[ahead], set("7")).is_empty(), "the coordinator waits for acknowledgements");
         cluster.unreachable.clear();
         cluster.delay_acks_to = Some(ids[0]);
-        assert!(cluster.submit(ids[0], set(b"10")).is_empty(), "the coordinator waits for acknowledgements");
-        assert!(cluster.run_now(ids[other], add()).result.is_ok());
+        assert!(cluster.submit(ids[0], set("10")).is_empty(), "the coordinator waits for acknowledgements");
+        assert!(cluster.run_now(ids[other], increment()).result.is_ok());
         cluster.release();
         cluster.advance(3);
         let sum = cluster.run_now(ids[0], Op::Get).result;
@@ -446,17 +376,16 @@ fn an_increment_between_two_timestamps_of_a_set_survives() {
 #[test]
 fn an_increment_survives_the_timed_out_pre_read_of_another() {
     let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let add = || Op::Increment { by: Decimal::from_integer(1), integer: true };
+    let ids = ids(&layout);
     for node in &ids {
         let mut cluster = Cluster::new(&layout);
-        cluster.run_now(*node, add());
+        cluster.run_now(*node, increment());
         cluster.advance(2);
         cluster.unreachable = ids.iter().copied().filter(|other| other != node).collect();
         let op_id = OpId::new(cluster.now.wall_ms, [99; 10]);
-        let mut actual = cluster.submit_with_id(*node, Level::Count(1), add(), op_id);
+        let mut actual = cluster.submit_with_id(*node, Level::Count(1), increment(), op_id);
         assert!(actual.is_empty(), "the coordinator waits for its pre-read");
-        assert_eq!(cluster.submit_late(*node, add(), true).len(), 1, "counted at once");
+        assert_eq!(cluster.submit_late(*node, increment(), true).len(), 1, "counted at once");
         while actual.is_empty() {
             actual = cluster.tick();
         }

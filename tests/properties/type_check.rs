@@ -4,7 +4,7 @@ use tidewater::data::decimal::Decimal;
 use tidewater::data::id::NodeId;
 use tidewater::data::op::{Condition, DeadlineCondition, Kind, Op, Reply, RequestError, SetExpiry};
 
-use super::cluster::{Cluster, layout};
+use super::cluster::{Cluster, ids, layout, three_nodes};
 
 fn set(value: &'static str, condition: Condition, old: bool) -> Op {
     Op::Set { value: value.into(), condition, expiry: SetExpiry::Never, old }
@@ -18,7 +18,7 @@ fn add(member: &'static str) -> Op {
 /// an up-to-date one.
 fn stale(first: Vec<Op>, later: Vec<Op>, check: impl Fn(&mut Cluster, NodeId, NodeId)) {
     let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
+    let ids = ids(&layout);
     for (at, away) in ids.iter().enumerate() {
         let other = ids[(at + 1) % 3];
         let mut cluster = Cluster::new(&layout);
@@ -66,9 +66,7 @@ fn a_string_replaces_a_whole_set_that_the_coordinator_missed() {
 /// The first rows of the key have expired, but a member added later is live.
 #[test]
 fn a_live_member_after_expired_ones_makes_the_key_exist() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let mut cluster = Cluster::new(&layout);
+    let (mut cluster, ids) = three_nodes();
     let members = (0..500).map(|number: u32| number.to_string().into()).collect();
     assert!(cluster.run(ids[0], Op::SetAdd { members }).result.is_ok());
     let at_ms = Some(cluster.now.wall_ms + 500);
@@ -120,9 +118,7 @@ fn a_number_that_the_coordinator_missed_can_be_incremented() {
 /// An import must be able to restore a key that holds two types.
 #[test]
 fn a_request_may_opt_into_mixing_types() {
-    let layout = layout(&["n1", "n2", "n3"], 3);
-    let ids: Vec<NodeId> = layout.members.iter().map(|member| member.id).collect();
-    let mut cluster = Cluster::new(&layout);
+    let (mut cluster, ids) = three_nodes();
     assert!(cluster.run(ids[0], set("v", Condition::Always, false)).result.is_ok());
     assert_eq!(cluster.run(ids[1], add("a")).result, Err(RequestError::WrongType));
     assert_eq!(cluster.run_mixing_types(ids[1], add("a")).result, Ok(Reply::Integer(1)));

@@ -9,7 +9,7 @@ use tidewater::data::op::{Condition, Op, Reply, RequestError, SetExpiry};
 use tidewater::ring::layout::Layout;
 use tidewater::ring::view::View;
 
-use super::cluster::{Cluster, layout_of_zones};
+use super::cluster::{Cluster, layout_of_zones, placement};
 
 fn add() -> Op {
     Op::SetAdd { members: vec![Bytes::from_static(b"x")] }
@@ -26,16 +26,14 @@ fn place(ack: &Ack) -> NodeId {
 
 /// Returns the view, the owners of the key and the other members.
 fn owners(layout: &Arc<Layout>) -> (View, Vec<NodeId>, Vec<NodeId>) {
-    let view = View::new(layout.clone());
-    let partition = view.partition_of(b"k");
-    let (owners, others) = (view.owners(partition).collect(), view.stand_ins(partition).collect());
-    (view, owners, others)
+    let (owners, others) = placement(layout);
+    (View::new(layout.clone()), owners, others)
 }
 
 /// Marks the node as down in the views of all other nodes.
 fn lose(cluster: &mut Cluster, layout: &Arc<Layout>, node: NodeId) {
     let others = layout.members.iter().map(|member| member.id).filter(|other| *other != node);
-    others.for_each(|other| cluster.set_liveness(layout, other, node, false));
+    others.for_each(|other| cluster.set_liveness(other, node, false));
 }
 
 #[test]
@@ -58,7 +56,7 @@ fn each_quorum_is_met_in_each_zone_or_not_at_all() {
 
     let others: Vec<NodeId> =
         layout.members.iter().map(|member| member.id).filter(|node| view.zone_of(*node) != zone).collect();
-    cluster.cut_off(&layout, &others);
+    cluster.cut_off(&others);
     for op in [add(), Op::SetMembers] {
         let response = cluster.run_with(here, at(Level::EachQuorum), op);
         assert!(matches!(response.result, Err(RequestError::Unavailable { .. })), "{response:?}");
