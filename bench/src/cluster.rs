@@ -14,10 +14,11 @@ use tidewater::devcluster::process::ReadyFile;
 use tidewater::devcluster::{ClusterSpec, LocalCluster, LocalNode, Resizer};
 use tidewater::wire::status::ScrubStatus;
 use tidewater::{Client, ClientOptions};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::network::{HOSTS, Namespace, Network, address};
 use crate::process::{Process, prepare};
+use crate::wait::retry;
 
 pub type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
@@ -121,16 +122,8 @@ impl Cluster {
             node.spawn(&program, &settings)?;
         }
         let options = ClientOptions::new(seeds, identity);
-        let began = Instant::now();
-        let client = loop {
-            match Client::connect(options.clone()).await {
-                Ok(client) => break client,
-                Err(error) if began.elapsed() > Duration::from_secs(20) => {
-                    return Err(format!("{error}\n{}", nodes[0].last_words()).into());
-                }
-                Err(_) => sleep(Duration::from_millis(100)).await,
-            }
-        };
+        let client = retry(Duration::from_secs(20), 100, || Client::connect(options.clone())).await;
+        let client = client.map_err(|error| format!("{error}\n{}", nodes[0].last_words()))?;
         let cluster = Self { nodes, client, options, program, settings, network, folder };
         cluster.until_level().await?;
         // The resizer knows only the loopback addresses.
@@ -163,12 +156,9 @@ impl Cluster {
         }
         drop(resizer);
         (first..self.nodes.len()).try_for_each(|at| self.spawn(at))?;
-        let began = Instant::now();
-        while let Some(node) = self.nodes[first..].iter().find(|node| ReadyFile::read(&node.store).is_none()) {
-            if began.elapsed() > JOINER_START_TIMEOUT {
-                return Err(format!("{} did not start:\n{}", node.name, node.last_words()).into());
-            }
-            sleep(Duration::from_millis(20)).await;
+        for node in &self.nodes[first..] {
+            let ready = retry(JOINER_START_TIMEOUT, 20, || async { ReadyFile::read(&node.store).ok_or(()) }).await;
+            ready.map_err(|()| node.failure("did not start"))?;
         }
         Ok(())
     }
@@ -213,45 +203,30 @@ impl Cluster {
     }
 
     pub async fn until_open(&self, at: usize) -> Outcome<()> {
-        let began = Instant::now();
         let node = &self.nodes[at];
         // Look up by name: the layout sorts differently (n10 before n2).
         let id = self.client.member(&node.name)?.id;
         let asker = self.client.within(Duration::from_millis(300));
-        loop {
-            if asker.status(id).await.is_ok() {
-                return Ok(());
-            }
-            if began.elapsed() > CONVERGE_TIMEOUT {
-                return Err(format!("{} does not answer:\n{}", node.name, node.last_words()).into());
-            }
-            sleep(Duration::from_millis(20)).await;
-        }
+        retry(CONVERGE_TIMEOUT, 20, || asker.status(id)).await.map(drop).map_err(|_| node.failure("does not answer"))
+    }
+
+    async fn status(&self) -> ClusterStatus {
+        ClusterStatus::poll(&self.client, Duration::from_secs(1)).await
     }
 
     pub async fn until_level(&self) -> Outcome<()> {
-        let began = Instant::now();
-        loop {
-            let census = ClusterStatus::take(&self.client, Duration::from_secs(1)).await;
-            if census.is_in_sync() {
-                return Ok(());
-            }
-            if began.elapsed() > CONVERGE_TIMEOUT {
-                return Err(
-                    format!("the replicas did not converge within {CONVERGE_TIMEOUT:?}:\n{}", census.text()).into()
-                );
-            }
-            sleep(Duration::from_millis(50)).await;
-        }
+        let in_sync = || async {
+            let status = self.status().await;
+            if status.is_in_sync() { Ok(()) } else { Err(status) }
+        };
+        let failure = format!("the replicas did not converge within {CONVERGE_TIMEOUT:?}");
+        retry(CONVERGE_TIMEOUT, 50, in_sync).await.map_err(|status| format!("{failure}:\n{}", status.text()).into())
     }
 
     /// Returns the named counter of each node in layout order, with 0 for a node that does not reply.
     pub async fn counters(&self, name: &str) -> Vec<u64> {
-        let census = ClusterStatus::take(&self.client, Duration::from_secs(1)).await;
-        let of = |status: &Result<tidewater::wire::status::NodeStatus, String>| {
-            status.as_ref().ok().and_then(|status| status.counters.get(name).copied()).unwrap_or(0)
-        };
-        census.nodes.iter().map(|(_, status)| of(status)).collect()
+        let statuses = self.status().await.nodes.into_iter().map(|(_, status)| status.ok());
+        statuses.map(|status| status.and_then(|status| status.counters.get(name).copied()).unwrap_or(0)).collect()
     }
 
     pub async fn total(&self, name: &str) -> u64 {
@@ -264,23 +239,20 @@ impl Cluster {
         for member in &layout.members {
             self.client.scrub(member.id).await?;
         }
-        let done = async {
-            loop {
-                let census = ClusterStatus::take(&self.client, Duration::from_secs(1)).await;
-                let statuses: Vec<_> = census.nodes.iter().filter_map(|(_, status)| status.as_ref().ok()).collect();
-                if statuses.len() == self.nodes.len() && statuses.iter().all(|status| !status.scrub.running) {
-                    return statuses.iter().fold(ScrubStatus::default(), |sum, status| ScrubStatus {
-                        partitions_done: sum.partitions_done + status.scrub.partitions_done,
-                        skipped: sum.skipped + status.scrub.skipped,
-                        rows: sum.rows + status.scrub.rows,
-                        findings: sum.findings + status.scrub.findings,
-                        ..sum
-                    });
-                }
-                sleep(Duration::from_millis(200)).await;
-            }
+        let finished = || async {
+            let scrubs = self.status().await.nodes.into_iter().filter_map(|(_, status)| Some(status.ok()?.scrub));
+            let scrubs: Vec<_> = scrubs.filter(|scrub| !scrub.running).collect();
+            if scrubs.len() == self.nodes.len() { Ok(scrubs) } else { Err("the scrub did not finish in time") }
         };
-        Ok(timeout(CONVERGE_TIMEOUT, done).await.map_err(|_| "the scrub did not finish in time")?)
+        Ok(retry(CONVERGE_TIMEOUT, 200, finished).await?.iter().fold(ScrubStatus::default(), |sum, scrub| {
+            ScrubStatus {
+                partitions_done: sum.partitions_done + scrub.partitions_done,
+                skipped: sum.skipped + scrub.skipped,
+                rows: sum.rows + scrub.rows,
+                findings: sum.findings + scrub.findings,
+                ..sum
+            }
+        }))
     }
 }
 
@@ -322,6 +294,11 @@ impl Node {
         command.args(settings.iter().map(|setting| format!("--set={setting}")));
         self.child = Some(Process::spawn(prepare(&mut command, log)?)?);
         Ok(())
+    }
+
+    /// Returns an error with the node's name, `what` and the end of its log.
+    pub(crate) fn failure(&self, what: &str) -> Box<dyn Error + Send + Sync> {
+        format!("{} {what}:\n{}", self.name, self.last_words()).into()
     }
 
     pub fn last_words(&self) -> String {

@@ -17,6 +17,7 @@
 
 use std::future::poll_fn;
 use std::hint::black_box;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -41,6 +42,7 @@ pub mod run;
 pub mod system_under_test;
 pub mod target;
 pub(crate) mod topology;
+pub(crate) mod wait;
 
 /// Options shared by several developer tools: `--json`, `--rounds N` and `--only TEXT`.
 #[derive(Clone, Debug)]
@@ -230,6 +232,16 @@ pub async fn unless<T>(stop: impl Future<Output = ()>, work: impl Future<Output 
         () = stop => Err("interrupted".into()),
         done = work => done,
     }
+}
+
+/// Runs `work` on a new runtime that has only the calling thread.
+pub(crate) fn block_on<T>(work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
+}
+
+/// Locks `mutex` even if it is poisoned, because the panic has already ended the run.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// CPU time used so far, in microseconds.

@@ -7,8 +7,6 @@
 mod library;
 mod tools;
 
-use std::fs;
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{ArgMatches, FromArgMatches};
@@ -22,7 +20,7 @@ use crate::options::Options;
 use crate::report::live::{Live, View};
 use crate::report::{State, Verdict};
 use crate::results::Run;
-use crate::run::{Progress, default_folder, run_with};
+use crate::run::{Progress, run_with};
 
 fn main() -> ExitCode {
     let words: Vec<String> = std::env::args().collect();
@@ -58,25 +56,17 @@ fn dispatch(matches: &ArgMatches) -> Outcome<bool> {
 
 /// Runs a benchmark and writes its report. Returns false if the checker found a violation or could not finish.
 fn start(options: &Options) -> Outcome<bool> {
-    let folder = output_folder(options)?;
+    let folder = tools::files::create_folder(options.args.out.clone())?;
     let run = measure(options)?;
     let written = report::write_runs(std::slice::from_ref(&run), &folder)?;
     println!("{}\nreport      {}", report::run_summary(&run), written.page.display());
     Ok(Verdict::of_run(&run).state == State::Kept)
 }
 
-/// Creates the output directory before the run, so that a wrong path wastes no measurement.
-fn output_folder(options: &Options) -> Outcome<PathBuf> {
-    let folder = options.args.out.clone().unwrap_or_else(default_folder);
-    fs::create_dir_all(&folder)
-        .map_err(|error| format!("cannot create the directory {}: {error}", folder.display()))?;
-    Ok(folder)
-}
-
 /// Runs a benchmark and displays its progress.
 fn measure(options: &Options) -> Outcome<Run> {
     let words: Vec<String> = std::env::args().collect();
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+    block_on(async {
         let (sender, progress) = mpsc::channel(256);
         let shown = tokio::spawn(show(progress));
         let run = run_with(options, &words, &sender, stop_signal).await;

@@ -425,12 +425,12 @@ async fn measure(
             if world.until_us.load(Ordering::Relaxed) < due_us {
                 break;
             }
-            meter.look(&pids.lock().unwrap_or_else(std::sync::PoisonError::into_inner));
+            meter.look(&crate::lock(&pids));
             let look: Option<StatusSample> = *looks.borrow_and_update();
             let recent = look.filter(|look| world.now_us() < look.at_us + 2_000_000);
             let slice = pool.second().slice((at - 1) as f64, recent.and(world.health.backlog()));
             slices.push(slice.clone());
-            let faults = world.faults_text.lock().unwrap_or_else(std::sync::PoisonError::into_inner).clone();
+            let faults = crate::lock(&world.faults_text).clone();
             let measured_s = plan.duration.as_secs_f64();
             // A slow display misses updates instead of delaying the run.
             let _ = progress.try_send(Progress { phase: "measuring".into(), slice: Some(slice), faults, measured_s });
@@ -444,7 +444,7 @@ async fn measure(
         let (pids, args) = (pids.clone(), plan.args.server_pids.clone());
         let changed = |injection: &Injection| {
             let now = if args.is_empty() { injection.pids() } else { args.clone() };
-            *pids.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = now;
+            *crate::lock(&pids) = now;
         };
         let played = player.play(until_s, changed).await;
         // A fault that cannot be injected ends the load at once.

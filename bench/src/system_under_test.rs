@@ -152,8 +152,8 @@ fn describe_zones(options: &Options, zones: usize) -> String {
 
 /// Returns the distinct versions of the Tidewater nodes.
 async fn versions_from_status(client: &Client) -> String {
-    let census = ClusterStatus::take(client, Duration::from_secs(1)).await;
-    let statuses = census.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
+    let status = ClusterStatus::take(client, Duration::from_secs(1)).await;
+    let statuses = status.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
     named(statuses.map(|status| format!("tidewater {}", status.version)))
 }
 

@@ -6,48 +6,62 @@ mod results;
 mod stores;
 
 use std::io::{BufRead, BufReader};
-use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use results::{Health, Results, Run, SideFigures};
+use results::{Health, Run, SideFigures};
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_tidewater-bench");
-
-fn bench(words: &[&str]) -> Output {
-    Command::new(PROGRAM).args(words).output().expect("the program was built for this test")
-}
-
-/// Builds a `run` command with these arguments that writes its results to `out`.
-fn prepared(port: &str, words: &[&str], out: &Path) -> Command {
-    let usual = ["--port", port, "--keys", "300", "--connections", "8", "--warm-up", "500ms", "--out"];
-    let mut command = Command::new(PROGRAM);
-    command.arg("run").args(usual).arg(out).args(words);
+fn bench(line: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_tidewater-bench"));
+    command.args(shlex::split(line).expect("balanced quotes"));
     command
 }
 
-fn results(out: &Path) -> Run {
-    let json = std::fs::read(out.join("results.json")).expect("results");
-    serde_json::from_slice(&json).expect("results of this version")
+/// A finished command. `output` has its standard output and then its standard error.
+struct Ended {
+    code: Option<i32>,
+    output: String,
+    stderr: String,
+    out: tempfile::TempDir,
+}
+
+impl Ended {
+    fn with_report(command: &mut Command) -> Self {
+        let out = tempfile::tempdir().expect("a folder");
+        let ended = command.arg("--out").arg(out.path().join("out")).output().expect("it was built");
+        Self { code: ended.status.code(), output: text(&ended), stderr: String::from_utf8(ended.stderr).unwrap(), out }
+    }
+
+    fn file(&self, name: &str) -> String {
+        std::fs::read_to_string(self.out.path().join("out").join(name)).expect(name)
+    }
+
+    /// Asserts that the command exited with `code`, and returns its results.
+    fn results<T: serde::de::DeserializeOwned>(&self, code: i32) -> T {
+        assert_eq!(self.code, Some(code), "{}", self.output);
+        serde_json::from_str(&self.file("results.json")).expect("results of this version")
+    }
+}
+
+fn finish(line: &str) -> Output {
+    bench(line).output().expect("it was built")
+}
+
+fn text(ended: &Output) -> String {
+    format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr))
+}
+
+fn small_run(port: &str, options: &str) -> Command {
+    bench(&format!("run --port {port} --keys 300 --connections 8 --warm-up 500ms {options}"))
 }
 
 /// Runs a benchmark, asserts that it exits with `code` and returns its results.
-fn run(port: &str, words: &[&str], code: i32) -> Results {
-    run_fully(port, words, code).results
-}
-
-fn run_fully(port: &str, words: &[&str], code: i32) -> Run {
-    let folder = tempfile::tempdir().expect("a folder");
-    let out = folder.path().join("out");
-    let ended = prepared(port, words, &out).output().expect("the program was built for this test");
-    let output = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
-    assert_eq!(ended.status.code(), Some(code), "{output}");
-    results(&out)
+fn run(port: &str, options: &str, code: i32) -> Run {
+    Ended::with_report(&mut small_run(port, options)).results(code)
 }
 
 #[test]
 fn a_node_is_killed_and_nothing_is_lost() {
-    let words = ["--duration", "6s", "--delete-share", "0.1", "--fault", "at 1s kill n2 for 2s"];
-    let results = run("22100", &words, 0);
+    let results = run("22100", "--duration 6s --delete-share 0.1 --fault 'at 1s kill n2 for 2s'", 0).results;
     let check = &results.check;
     assert!(check.verified > 0 && check.keys_read_at_end == 300, "{check:?}");
     assert_eq!(check.lost + check.duplicated + check.resurrected + check.invented, 0, "{check:?}");
@@ -64,9 +78,8 @@ fn a_node_is_killed_and_nothing_is_lost() {
 #[test]
 fn layout_changes_are_measured_and_lose_nothing() {
     for (port, nodes, change) in [("22220", "3", "add n4"), ("22240", "4", "remove n1")] {
-        let fault = format!("at 1s {change}");
-        let words = ["--nodes", nodes, "--duration", "4s", "--rate", "200", "--delete-share", "0.1", "--fault", &fault];
-        let results = run(port, &words, 0);
+        let options = format!("--nodes {nodes} --duration 4s --rate 200 --delete-share 0.1 --fault 'at 1s {change}'");
+        let results = run(port, &options, 0).results;
         let check = &results.check;
         assert_eq!((check.keys_read_at_end, check.lost, check.resurrected), (300, 0, 0), "{check:?}");
         let [measured] = &results.changes[..] else { panic!("{:?}", results.changes) };
@@ -78,8 +91,7 @@ fn layout_changes_are_measured_and_lose_nothing() {
 
 #[test]
 fn counters_over_resp_in_an_open_loop() {
-    let words = ["--duration", "3s", "--protocol", "resp", "--workload", "counter", "--rate", "200"];
-    let Run { results, details } = run_fully("22120", &words, 0);
+    let Run { results, details } = run("22120", "--duration 3s --protocol resp --workload counter --rate 200", 0);
     let check = &results.check;
     assert!(check.verified > 0 && check.keys_read_at_end == 300, "{check:?}");
     assert_eq!(check.lost + check.duplicated + check.invented + check.stale_against_promise, 0, "{check:?}");
@@ -95,9 +107,8 @@ fn counters_over_resp_in_an_open_loop() {
 
 #[test]
 fn half_the_peak_rate_is_offered_throughout_a_fault() {
-    let words =
-        ["--duration", "4s", "--rate", "50%", "--warm-up", "4s", "--fault", "at 1s partition n1 | n2,n3 for 1s"];
-    let Run { results, details } = run_fully("22200", &words, 0);
+    let options = "--duration 4s --rate 50% --warm-up 4s --fault 'at 1s partition n1 | n2,n3 for 1s'";
+    let Run { results, details } = run("22200", options, 0);
     let (offered, highest) = (results.setting.offered_rate.expect("a rate"), results.setting.highest_rate);
     // The JSON round trip may change the last digit.
     let half = |highest: f64| highest > 0.0 && (offered * 2.0 / highest - 1.0).abs() < 1e-9;
@@ -112,23 +123,22 @@ fn half_the_peak_rate_is_offered_throughout_a_fault() {
 
 #[test]
 fn run_fails_if_replicas_do_not_converge_in_time() {
-    let results = run("22140", &["--duration", "1s", "--settle", "0s"], 1);
+    let results = run("22140", "--duration 1s --settle 0s", 1).results;
     let check = &results.check;
     assert_eq!((check.not_level, check.unread, check.keys_read_at_end), (true, 300, 0), "{check:?}");
 }
 
 #[test]
 fn siblings_of_rival_writers_are_all_kept() {
-    let words = ["--duration", "5s", "--workload", "siblings", "--fault", "at 1s kill n2 for 2s"];
-    let results = run("22160", &words, 0);
+    let results = run("22160", "--duration 5s --workload siblings --fault 'at 1s kill n2 for 2s'", 0).results;
     assert!(results.check.verified > 0 && results.check.keys_read_at_end == 300, "{:?}", results.check);
 }
 
 #[test]
 fn interrupt_ends_the_load_and_keeps_the_measurements() {
     let folder = tempfile::tempdir().expect("a folder");
-    let words = ["--duration", "10m", "--fault", "at 1s pause n3"];
-    let mut command = prepared("22180", &words, folder.path());
+    let mut command = small_run("22180", "--duration 10m --fault 'at 1s pause n3'");
+    command.arg("--out").arg(folder.path());
     let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("the program was built");
     let output = BufReader::new(child.stderr.take().expect("a pipe"));
     for line in output.lines().map_while(Result::ok) {
@@ -138,7 +148,8 @@ fn interrupt_ends_the_load_and_keeps_the_measurements() {
         }
     }
     assert_eq!(child.wait().expect("a child of ours").code(), Some(1));
-    let results = results(folder.path()).results;
+    let json = std::fs::read(folder.path().join("results.json")).expect("results");
+    let results = serde_json::from_slice::<Run>(&json).expect("results of this version").results;
     assert!(results.cut_short.contains("interrupted") && (3..60).contains(&results.slices.len()), "{results:?}");
     assert!(results.faults[0].to_s.is_some(), "{:?}", results.faults);
     assert_eq!((results.check.keys_read_at_end, results.check.lost), (300, 0), "{:?}", results.check);
@@ -147,69 +158,62 @@ fn interrupt_ends_the_load_and_keeps_the_measurements() {
 #[test]
 fn invalid_arguments_are_rejected_before_the_run() {
     for (words, output) in [
-        (&["run", "--workload", "z"][..], "use one of a, b"),
-        (&["run", "no-such-scenario"], "neither a scenario (canonical"),
-        (&["run", "--fault", "at 1s explode n1"], "column 7: 'explode' is not a fault"),
-        (&["run", "wipe", "--duration", "3s"], "make it longer"),
-        (&["run", "--nodes", "6", "--zones", "3", "--write-level", "local-quorum"], "use --regions"),
-        (&["run", "--link-delay", "20ms"], "needs --regions"),
-        (&["run", "regions", "--link-bandwidth", "5MB"], "as 50Mbit"),
-        (&["run", "--set", "memroy=1GiB"], "did you mean memory"),
-        (&["run", "--set", "name=other"], "chooses this setting"),
-        (&["run", "--workload", "locks", "--value-bytes", "50"], "does not apply"),
-        (&["levels", "--regions", "4"], "at least as many --nodes"),
-        (&["levels", "--serial"], "choose --levels"),
-        (&["levels", "--fault", "at 1s add n4"], "a fixed layout"),
-        (&["levels", "--fault", "at 1m kill z1"], "make it longer"),
-        (&["soak", "--patterns", "cache,stack"], "the patterns are limiter, cache-string"),
-        (&["soak", "--duration", "0s"], "raise --rate or --duration"),
-        (&["soak", "--duration", "2d"], "the maximum is one day"),
-        (&["soak", "--restart-every", "1ms"], "at least one pattern's turn"),
+        ("run --workload z", "use one of a, b"),
+        ("run no-such-scenario", "neither a scenario (canonical"),
+        ("run --fault 'at 1s explode n1'", "column 7: 'explode' is not a fault"),
+        ("run wipe --duration 3s", "make it longer"),
+        ("run --nodes 6 --zones 3 --write-level local-quorum", "use --regions"),
+        ("run --link-delay 20ms", "needs --regions"),
+        ("run regions --link-bandwidth 5MB", "as 50Mbit"),
+        ("run --set memroy=1GiB", "did you mean memory"),
+        ("run --set name=other", "chooses this setting"),
+        ("run --workload locks --value-bytes 50", "does not apply"),
+        ("levels --regions 4", "at least as many --nodes"),
+        ("levels --serial", "choose --levels"),
+        ("levels --fault 'at 1s add n4'", "a fixed layout"),
+        ("levels --fault 'at 1m kill z1'", "make it longer"),
+        ("soak --patterns cache,stack", "the patterns are limiter, cache-string"),
+        ("soak --duration 0s", "raise --rate or --duration"),
+        ("soak --duration 2d", "the maximum is one day"),
+        ("soak --restart-every 1ms", "at least one pattern's turn"),
     ] {
-        let ended = bench(words);
+        let ended = finish(words);
         let stderr_text = String::from_utf8_lossy(&ended.stderr).into_owned();
         assert!(!ended.status.success() && stderr_text.contains(output), "{words:?}: {stderr_text}");
     }
-    assert_eq!(bench(&["run", "--keys", "0"]).status.code(), Some(2));
-    let listed = bench(&["scenarios"]);
+    assert_eq!(finish("run --keys 0").status.code(), Some(2));
+    let listed = finish("scenarios");
     assert!(String::from_utf8_lossy(&listed.stdout).contains("canonical"));
 }
 
 #[test]
 fn growth_tool_reads_its_data_and_restarts_nodes() {
-    let words = "growth --port 22900 --keys 2100 --members 1200 --requests 200 --rounds 1".split(' ');
-    let ended = Command::new(PROGRAM).args(words).output().expect("it was built for this test");
-    let output = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
-    assert!(ended.status.success() && output.contains("first answer after a clean shutdown"), "{output}");
+    let ended = finish("growth --port 22900 --keys 2100 --members 1200 --requests 200 --rounds 1");
+    assert!(ended.status.success() && text(&ended).contains("first answer after a clean shutdown"), "{ended:?}");
 }
 
 #[test]
 fn scale_plots_the_cost_of_each_command() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let words = "scale --port 22970 --nodes 3 --requests 100 --idle 1 --out".split(' ');
-    let ended = Command::new(PROGRAM).args(words).arg(folder.path()).output().expect("it was built for this test");
-    assert!(ended.status.success() && String::from_utf8_lossy(&ended.stdout).contains("DEL, packets"), "{ended:?}");
-    let page = std::fs::read_to_string(folder.path().join("report.html")).expect("the report");
+    let ended = Ended::with_report(&mut bench("scale --port 22970 --nodes 3 --requests 100 --idle 1"));
+    assert!(ended.code == Some(0) && ended.output.contains("DEL, packets"), "{}", ended.output);
+    assert!(!ended.stderr.contains("DEL, packets"), "the table belongs on standard output");
+    let page = ended.file("report.html");
     assert!(page.contains("PUBLISH on 3 nodes") && !page.contains("NaN"), "{page}");
 }
 
 #[test]
 fn soak_keeps_the_live_data_of_every_pattern_constant_across_a_restart() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let words = "soak --port 22920 --duration 4s --rate 400 --restart-every 3s --out".split(' ');
-    let ended = Command::new(PROGRAM).args(words).arg(folder.path()).output().expect("it was built for this test");
-    let output = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
+    let ended = Ended::with_report(&mut bench("soak --port 22920 --duration 4s --rate 400 --restart-every 3s"));
+    let output = &ended.output;
     assert!(output.contains("Restarted n1") && output.contains("stayed constant: 656 keys"), "{output}");
     assert!(!output.contains("with ERR") && !output.contains("with WRONGTYPE"), "{output}");
     // A run of seconds has no steady state, so either verdict is possible.
-    assert_eq!(ended.status.success(), output.contains("Passed"), "{output}");
-    let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).expect(name);
-    let results: serde_json::Value = serde_json::from_str(&read("results.json")).expect("JSON");
+    let results: serde_json::Value = ended.results(if output.contains("Passed") { 0 } else { 1 });
     let samples = results["samples"].as_array().expect("samples");
     let sum = |field: &str| samples.iter().filter_map(|sample| sample[field].as_f64()).sum::<f64>();
     assert!(samples.len() == 20 && (1_600.0..1_606.0).contains(&sum("commands")), "{results}");
     assert!(["cpu_us_per_command", "memory_bytes", "disk_bytes"].iter().all(|field| sum(field) > 0.0), "{results}");
-    let page = read("report.html");
+    let page = ended.file("report.html");
     assert!(page.contains("Resident memory") && page.contains("leaderboard, µs") && !page.contains("NaN"));
 }
 
@@ -219,14 +223,10 @@ fn side<'a>(run: &'a Run, name: &str) -> &'a SideFigures {
     run.details.sides.iter().find(is_wanted).unwrap_or_else(|| panic!("no side {name}: {:?}", run.details))
 }
 
-fn words(line: &str) -> Vec<&str> {
-    line.split(' ').collect()
-}
-
 #[test]
 fn native_clients_are_cut_off_with_their_side_and_waiting_writes_starve_no_read() {
-    let options = words("--read-level one --rate 90 --duration 3s --timeout 1s --connections 2 --fault");
-    let run = run_fully("22960", &[&options[..], &["at 0s partition n1 | n2,n3"]].concat(), 0);
+    let options = "--read-level one --rate 90 --duration 3s --timeout 1s --connections 2";
+    let run = run("22960", &format!("{options} --fault 'at 0s partition n1 | n2,n3'"), 0);
     let (minority, majority) = (side(&run, "n1"), side(&run, "n2,n3"));
     assert!(minority.writes.answered < minority.writes.sent && majority.writes.answered > 0, "{:?}", run.details);
     assert!(minority.reads.answered > 0 && minority.stale.count > 0, "{minority:?}");
@@ -238,11 +238,9 @@ fn native_clients_are_cut_off_with_their_side_and_waiting_writes_starve_no_read(
 
 #[test]
 fn local_quorum_keeps_answering_in_a_region_that_is_cut_off() {
-    let options = words(
-        "--nodes 6 --regions 3 --read-level local-quorum --write-level local-quorum \
-        --protocol resp --keys 60 --rate 90 --duration 3s",
-    );
-    let run = run_fully("22980", &[&options[..], &["--fault", "at 0s partition z1 | z2,z3"]].concat(), 0);
+    let options = "--nodes 6 --regions 3 --read-level local-quorum --write-level local-quorum --protocol resp \
+        --keys 60 --rate 90 --duration 3s --fault 'at 0s partition z1 | z2,z3'";
+    let run = run("22980", options, 0);
     assert!(run.results.setting.target.contains("6 nodes in 3 zones"), "{:?}", run.results.setting);
     // A client that followed the slot map across the partition would read nothing stale.
     assert!(side(&run, "z1").stale.count > 0, "{:?}", run.details);
@@ -255,27 +253,26 @@ fn local_quorum_keeps_answering_in_a_region_that_is_cut_off() {
 fn link_bandwidth_slows_a_large_write() {
     let options = "--regions 3 --link-bandwidth 4Mbit --value-bytes 50000 --keys 2 --connections 1 --read-share 0 \
         --protocol resp --timeout 20s --warm-up 0s --duration 1s";
-    let results = run("22950", &words(options), 0);
+    let results = run("22950", options, 0).results;
     // No machine can beat the 100 ms in which the link carries one value.
     assert!(results.faults.is_empty() && results.operations[0].latency.min_us >= 95_000, "{:?}", results.operations);
 }
 
 #[test]
 fn levels_share_one_page_and_one_picture() {
-    let folder = tempfile::tempdir().expect("a folder");
     let options = "levels --port 22940 --levels one,fallback,sloppy,session,max-age --keys 100 --rate 90 --warm-up 0s --duration 1s \
-        --timeout 10s --peak-clients 3 --peak-duration 1s --healthy --title <b> --out";
-    let ended = Command::new(PROGRAM).args(words(options)).arg(folder.path()).output().expect("it was built");
-    assert!(ended.status.success(), "{ended:?}");
-    let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).expect(name);
-    let [page, picture, tables] = ["report.html", "levels.svg", "levels.md"].map(read);
+        --timeout 10s --peak-clients 3 --peak-duration 1s --healthy --title <b>";
+    let ended = Ended::with_report(&mut bench(options));
+    assert_eq!(ended.code, Some(0), "{}", ended.output);
+    let [page, picture, tables] = ["report.html", "levels.svg", "levels.md"].map(|name| ended.file(name));
     assert!(page.contains(&picture) && picture.contains(">max-age<") && !page.contains("NaN") && !page.contains("<b>"));
     assert!(picture.contains("asks for that strict quorum") && picture.contains("5 nodes"), "{picture}");
     for ratio in ["session against one", "max-age against one", "serial against durable"] {
         assert!(tables.contains(ratio), "{tables}");
     }
     for name in ["session", "max-age", "peak-durable-3", "peak-serial-3"] {
-        let total = results(&folder.path().join(name)).details.sides.remove(0);
+        let run: Run = serde_json::from_str(&ended.file(&format!("{name}/results.json"))).expect(name);
+        let total = &run.details.sides[0];
         // No machine can beat the round trip between the regions, which is not a fault.
         assert!(total.health == Health::Calm && total.writes.p50_us >= Some(39_000), "{name}: {total:?}");
     }
@@ -285,31 +282,28 @@ fn levels_share_one_page_and_one_picture() {
 fn settings_reach_the_nodes_and_a_resp_target_takes_a_user_name() {
     let folder = tempfile::tempdir().expect("a folder");
     // The cluster of a second, almost idle run is the target.
-    let mut host =
-        prepared("22930", &words("--nodes 1 --rate 1 --duration 2m --set resp.passwords=first"), folder.path());
-    let mut host =
-        host.env("TMPDIR", folder.path()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("it was built");
+    let mut host = small_run("22930", "--nodes 1 --rate 1 --duration 2m --set resp.passwords=first --out");
+    host.arg(folder.path()).env("TMPDIR", folder.path());
+    let mut host = host.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("it was built");
     let mut progress = BufReader::new(host.stderr.take().expect("a pipe")).lines().map_while(Result::ok);
     let created = progress.any(|line| line.contains("warming up")).then(|| {
         let mut server = redis::Client::open("redis://:first@127.0.0.1:22930")?.get_connection()?;
-        redis::cmd("ACL").arg(words("SETUSER ada on >second ~* +@all")).exec(&mut server)
+        redis::cmd("ACL").arg(&["SETUSER", "ada", "on", ">second", "~*", "+@all"]).exec(&mut server)
     });
     let [known, unknown] = ["ada", "default"].map(|user| {
         let options = "run --target resp://127.0.0.1:22930 --keys 20 --connections 2 --rate 20 --warm-up 0s --duration 1s \
             --settle 0s --user";
-        let mut command = Command::new(PROGRAM);
-        command.args(words(options)).args([user, "--out"]).arg(folder.path().join(user));
-        command.env("REDISCLI_AUTH", "second").output().expect("it was built")
+        Ended::with_report(bench(options).arg(user).env("REDISCLI_AUTH", "second"))
     });
     host.kill().and_then(|()| host.wait()).expect("a child of ours");
-    assert!(matches!(created, Some(Ok(()))) && known.status.success(), "{created:?} {known:?}");
-    assert!(String::from_utf8_lossy(&unknown.stderr).contains("WRONGPASS"), "{unknown:?}");
+    assert!(matches!(created, Some(Ok(()))) && known.code == Some(0), "{created:?} {}", known.output);
+    assert!(unknown.stderr.contains("WRONGPASS"), "{}", unknown.output);
 }
 
 #[test]
 fn command_comparison_names_every_missing_program() {
     let empty = tempfile::tempdir().expect("a folder");
-    let ended = Command::new(PROGRAM).arg("compare-commands").env("PATH", empty.path()).output().expect("it was built");
+    let ended = bench("compare-commands").env("PATH", empty.path()).output().expect("it was built");
     let output = String::from_utf8_lossy(&ended.stderr);
     assert_eq!(ended.status.code(), Some(1), "{output}");
     for program in ["redis-server", "redis-cli", "kvrocks"] {
@@ -320,7 +314,7 @@ fn command_comparison_names_every_missing_program() {
 #[test]
 #[ignore = "needs redis-server and kvrocks on PATH"]
 fn command_comparison_measures_all_three_systems() {
-    let ended = bench(&["compare-commands", "--json", "--rounds", "1", "--keys", "300", "--requests", "3000"]);
+    let ended = finish("compare-commands --json --rounds 1 --keys 300 --requests 3000");
     assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
     let rows: Vec<serde_json::Value> = serde_json::from_slice(&ended.stdout).expect("JSON");
     assert_eq!(rows.len(), 19);
@@ -347,10 +341,10 @@ fn each_developer_tool_has_its_own_help() {
         ("scale", "--fallbacks"),
         ("soak", "--restart-every"),
     ] {
-        let ended = bench(&[tool, "--help"]);
-        let help = format!("{}{}", String::from_utf8_lossy(&ended.stdout), String::from_utf8_lossy(&ended.stderr));
+        let ended = finish(&format!("{tool} --help"));
+        let help = text(&ended);
         assert!(ended.status.success() && help.contains(option), "{tool}: {help}");
-        assert_eq!(bench(&[tool, "--no-such-option"]).status.code(), Some(2), "{tool}");
+        assert_eq!(finish(&format!("{tool} --no-such-option")).status.code(), Some(2), "{tool}");
     }
 }
 

@@ -1,46 +1,10 @@
 //! End-to-end runs of the comparison of stores, of random faults and of the workloads with contended keys.
 
-use std::fs;
 use std::process::Command;
 
 use serde_json::Value;
-use tempfile::TempDir;
 
-use super::PROGRAM;
-
-struct Run {
-    code: Option<i32>,
-    output: String,
-    out: TempDir,
-}
-
-impl Run {
-    fn of(command: &mut Command) -> Self {
-        let out = tempfile::tempdir().unwrap();
-        let ended = command.arg("--out").arg(out.path()).output().unwrap();
-        Self {
-            code: ended.status.code(),
-            output: String::from_utf8([ended.stdout, ended.stderr].concat()).unwrap(),
-            out,
-        }
-    }
-
-    fn file(&self, name: &str) -> String {
-        fs::read_to_string(self.out.path().join(name)).unwrap()
-    }
-
-    /// Asserts that the run passed, and returns its results.
-    fn passed(&self) -> Value {
-        assert_eq!(self.code, Some(0), "{}", self.output);
-        serde_json::from_str(&self.file("results.json")).unwrap()
-    }
-}
-
-fn bench(line: &str) -> Command {
-    let mut command = Command::new(PROGRAM);
-    command.args(shlex::split(line).unwrap());
-    command
-}
+use super::{Ended, bench};
 
 fn number(value: &Value) -> f64 {
     value.as_f64().unwrap()
@@ -54,7 +18,7 @@ fn missing_programs_and_unsupported_faults_are_named() {
         ("--fault 'at 1s kill n4'", &["there is no node n4"]),
         ("--fault 'at 1s kill n1 for 1m'", &["raise --duration"]),
     ] {
-        let run = Run::of(bench(&format!("stores {options}")).env("PATH", ""));
+        let run = Ended::with_report(bench(&format!("stores {options}")).env("PATH", ""));
         assert!(run.code == Some(1) && expected.iter().all(|text| run.output.contains(text)), "{}", run.output);
     }
 }
@@ -66,13 +30,13 @@ fn clients_are_cut_off_with_their_host() {
     let is_possible =
         Command::new("unshare").args(["--net", "sh", "-c", probe]).output().is_ok_and(|ended| ended.status.success());
     let options = "--stores tidewater --rate 60 --warm-up 2s --duration 5s --fault 'at 0s partition n1 | n2,n3'";
-    let run = Run::of(&mut bench(&format!("stores {options}")));
+    let run = Ended::with_report(&mut bench(&format!("stores {options}")));
     if !is_possible && run.code == Some(1) {
         let causes = ["need root", "package iproute2", "Not measured: ip "];
         assert!(causes.iter().any(|cause| run.output.contains(cause)), "{}", run.output);
         return;
     }
-    let store = &run.passed()["stores"][0];
+    let store = &run.results::<Value>(0)["stores"][0];
     let [minority, majority] = [0, 1].map(|side| &store["sides"][side]);
     assert!(minority["hosts"] == "n1" && majority["hosts"] == "n2,n3", "{store}");
     let writes = &minority["writes"]["in_fault"];
@@ -90,8 +54,8 @@ fn clients_are_cut_off_with_their_host() {
 #[test]
 #[ignore = "needs root, redis-server and etcd: make test-stores"]
 fn the_default_partition_shows_the_writes_that_redis_loses() {
-    let run = Run::of(&mut bench("stores --rate 60"));
-    let results = run.passed();
+    let run = Ended::with_report(&mut bench("stores --rate 60"));
+    let results = run.results::<Value>(0);
     let available = ["tidewater-fallback", "tidewater-sloppy"];
     let names = [&["tidewater"], &available[..], &["tidewater-serial", "redis", "redis-wait", "etcd"]].concat();
     for (at, name) in names.into_iter().enumerate() {
@@ -108,8 +72,8 @@ fn the_default_partition_shows_the_writes_that_redis_loses() {
 fn contended_workloads_are_serial_under_random_faults_that_replay() {
     let run = |(port, workload): (u16, &str)| {
         let options = "--serial --random-faults 7 --rate 100 --warm-up 1s --duration 2s";
-        let run = Run::of(&mut bench(&format!("run --port {port} --workload {workload} {options}")));
-        let (results, schedule) = (run.passed(), run.file("schedule.txt"));
+        let run = Ended::with_report(&mut bench(&format!("run --port {port} --workload {workload} {options}")));
+        let (results, schedule) = (run.results::<Value>(0), run.file("schedule.txt"));
         assert!(
             results["check"]["keys_read_at_end"] == 8 && number(&results["check"]["verified"]) > 8.0,
             "{}",

@@ -32,8 +32,7 @@ impl<T: Default> Chunks<T> {
 
     fn at(&self, at: usize) -> MutexGuard<'_, T> {
         let chunk = self.chunks[at / CHUNK].get_or_init(|| (0..CHUNK).map(|_| Mutex::default()).collect());
-        // Ignore poisoning: a panic while holding the lock has already ended the run.
-        chunk[at % CHUNK].lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        crate::lock(&chunk[at % CHUNK])
     }
 }
 

@@ -323,24 +323,18 @@ impl Injector for NodeInjector {
                     self.send_to_all(nodes, || FaultOrder::Pause { for_ms }).await?;
                 }
             },
-            Action::Kill { nodes } => match &mut self.local {
-                Some(local) => {
+            action @ (Action::Kill { nodes } | Action::Wipe { nodes }) => match (&mut self.local, action) {
+                (Some(local), _) => {
                     for node in nodes {
                         let at = index_of(local, node)?;
                         local.kill(at)?;
+                        if let Action::Wipe { .. } = action {
+                            fs::remove_dir_all(&local.nodes[at].store)?;
+                        }
                     }
                 }
-                None => self.send_to_all(nodes, || FaultOrder::Kill).await?,
-            },
-            Action::Wipe { nodes } => match &mut self.local {
-                Some(local) => {
-                    for node in nodes {
-                        let at = index_of(local, node)?;
-                        local.kill(at)?;
-                        fs::remove_dir_all(&local.nodes[at].store)?;
-                    }
-                }
-                None => self.send_to_all(nodes, || FaultOrder::Wipe).await?,
+                (None, Action::Wipe { .. }) => self.send_to_all(nodes, || FaultOrder::Wipe).await?,
+                (None, _) => self.send_to_all(nodes, || FaultOrder::Kill).await?,
             },
             Action::Restart { nodes } => {
                 let local =

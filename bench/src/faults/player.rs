@@ -53,12 +53,12 @@ impl StatusSample {
 /// Polls the nodes' status and publishes each result until all receivers are dropped.
 pub async fn look(client: Client, world: Arc<World>, publish: watch::Sender<Option<StatusSample>>) {
     while !publish.is_closed() {
-        let census = ClusterStatus::take(&client, POLL_TIMEOUT).await;
-        let statuses = || census.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
+        let status = ClusterStatus::take(&client, POLL_TIMEOUT).await;
+        let statuses = || status.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
         let hints = statuses().map(|status| status.hints).sum();
         let backlogs = statuses().map(|status| status.hints + status.behind + status.peer_lag.values().sum::<u64>());
         world.health.note_backlog(backlogs.reduce(u64::saturating_add));
-        let look = StatusSample { at_us: world.now_us(), level: census.is_in_sync(), behind: census.behind(), hints };
+        let look = StatusSample { at_us: world.now_us(), level: status.is_in_sync(), behind: status.behind(), hints };
         publish.send_replace(Some(look));
         sleep(POLL_INTERVAL).await;
         while world.now_us() < look.at_us + poll_interval(&world).as_micros() as u64 {
@@ -228,7 +228,7 @@ impl<S: Injector> Player<S> {
     fn publish(&self) {
         let texts: Vec<&str> = self.active.iter().map(|(at, _)| self.schedule.faults[*at].text.as_str()).collect();
         self.world.health.note_faults(self.world.now_us(), &texts.join("; "));
-        *self.world.faults_text.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = texts.join("; ");
+        *crate::lock(&self.world.faults_text) = texts.join("; ");
         let health = if self.active.is_empty() { Health::Healing } else { Health::Hurt };
         self.world.health.note(self.world.now_us(), health);
     }

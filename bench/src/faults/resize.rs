@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -22,6 +22,7 @@ use crate::load::pool::Connector;
 use crate::load::values::Name;
 use crate::load::world::World;
 use crate::results::LayoutChange;
+use crate::wait::until;
 
 /// The number of keys whose rows are read to estimate the size of the data.
 const SAMPLE_KEYS: u32 = 256;
@@ -60,8 +61,7 @@ impl Resizes {
             (local.data(), local.options.clone(), self.world.clone(), fault.text.clone());
         self.running = Some(thread::Builder::new().name("resize".into()).spawn(move || {
             let (add, remove) = if is_add { (&numbers[..], &[][..]) } else { (&[][..], &numbers[..]) };
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            Ok(LayoutChange { text, ..runtime.block_on(measure(&data, options, &world, add, remove))? })
+            Ok(LayoutChange { text, ..crate::block_on(measure(&data, options, &world, add, remove))? })
         })?);
         Ok(())
     }
@@ -72,13 +72,7 @@ impl Resizes {
 
     /// Waits until the cluster is stable, and then stops the nodes of a `remove`.
     pub async fn end(&mut self, fault: &Fault, local: &mut Cluster) -> Outcome<()> {
-        let began = Instant::now();
-        while !self.is_over() {
-            if began.elapsed() > FINISH_TIMEOUT {
-                return Err(format!("'{}' did not finish within {FINISH_TIMEOUT:?}", fault.text).into());
-            }
-            sleep(Duration::from_millis(50)).await;
-        }
+        until(&format!("'{}' did not finish", fault.text), FINISH_TIMEOUT, 50, || async { Ok(self.is_over()) }).await?;
         let Some(running) = self.running.take() else { return Ok(()) };
         self.finished.push(running.join().map_err(|_| "the thread of the layout change panicked")??);
         let (layout, _) = local.client.refresh_layout().await?;

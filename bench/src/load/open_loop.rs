@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::pin::pin;
+use std::sync::Mutex;
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use rand::SeedableRng;
@@ -75,7 +75,7 @@ impl<'a> Slots<'a> {
             let [from_us, until_us] =
                 [&self.world.measured_from_us, &self.world.until_us].map(|time| time.load(Ordering::Relaxed));
             let count = self.pace.count(&numbers, &(from_us..until_us.saturating_sub(LATE_US)));
-            *counter(&mut self.recorder.lock().unwrap_or_else(PoisonError::into_inner).limits) += count;
+            *counter(&mut crate::lock(self.recorder).limits) += count;
         }
     }
 

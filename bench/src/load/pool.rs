@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tidewater::data::consistency::Consistency;
 use tidewater::{Client, ClientError, ClientOptions};
-use tokio::runtime::Builder;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::sleep;
@@ -154,7 +153,7 @@ impl Pool {
     }
 
     fn each(&self) -> impl Iterator<Item = MutexGuard<'_, Recorder>> {
-        self.recorders.iter().map(|recorder| recorder.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
+        self.recorders.iter().map(|recorder| crate::lock(recorder))
     }
 
     /// Number of successful replies during the warm-up so far.
@@ -202,19 +201,9 @@ struct LoadThread {
 
 impl LoadThread {
     fn work(self, door: Connector) {
-        let runtime = match Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) => runtime,
-            Err(error) => {
-                let _ =
-                    self.done_sender.blocking_send(Err(format!("cannot create a runtime for a load thread: {error}")));
-                return;
-            }
-        };
-        LocalSet::new().block_on(&runtime, async move {
-            if let Err(error) = self.connect_and_run(door).await {
-                let _ = self.done_sender.send(Err(error.to_string())).await;
-            }
-        });
+        if let Err(error) = crate::block_on(async { LocalSet::new().run_until(self.connect_and_run(door)).await }) {
+            let _ = self.done_sender.blocking_send(Err(error.to_string()));
+        }
     }
 
     async fn connect_and_run(&self, door: Connector) -> Outcome<()> {

@@ -81,7 +81,7 @@ impl Default for Second {
 struct PerKind {
     label: Label,
     histogram: Histogram<u64>,
-    errors: Vec<(&'static str, u64)>,
+    errors: BTreeMap<&'static str, u64>,
     receipts: [[u64; PARTS]; PARTS],
 }
 
@@ -135,7 +135,7 @@ impl Recorder {
             self.kinds.push(PerKind {
                 label,
                 histogram: histogram(),
-                errors: Vec::new(),
+                errors: BTreeMap::new(),
                 receipts: [[0; PARTS]; PARTS],
             });
             self.kinds.sort_by_key(|one| (one.kind() as usize, one.label.name));
@@ -157,11 +157,7 @@ impl Recorder {
     pub fn failed(&mut self, kind: impl Into<Label>, health: Health, why: &'static str, times: u64) {
         self.second.errors += times;
         self.by_health[health as usize].errors += times;
-        let errors = &mut self.kind(kind.into()).errors;
-        match errors.iter_mut().find(|(known, _)| *known == why) {
-            Some((_, count)) => *count += times,
-            None => errors.push((why, times)),
-        }
+        *self.kind(kind.into()).errors.entry(why).or_default() += times;
     }
 
     fn change(&mut self, change: usize) -> &mut Outcomes {
@@ -201,12 +197,7 @@ impl Recorder {
         for other in &other.kinds {
             let mine = self.kind(other.label);
             mine.histogram.add(&other.histogram).expect("the same bounds");
-            for (why, times) in &other.errors {
-                match mine.errors.iter_mut().find(|(known, _)| known == why) {
-                    Some((_, count)) => *count += times,
-                    None => mine.errors.push((why, *times)),
-                }
-            }
+            other.errors.iter().for_each(|(why, times)| *mine.errors.entry(why).or_default() += times);
             for (mine, other) in mine.receipts.iter_mut().flatten().zip(other.receipts.iter().flatten()) {
                 *mine += other;
             }

@@ -77,7 +77,7 @@ impl<T: Target> Worker<T> {
     }
 
     pub fn recorder(&self) -> MutexGuard<'_, Recorder> {
-        self.recorder.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        crate::lock(&self.recorder)
     }
 
     /// Sends one request at a time until the load ends. A [`Pool`](super::pool::Pool) adds workers to an open loop instead.

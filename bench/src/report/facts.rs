@@ -1,6 +1,6 @@
 //! Derives the summary figures that the HTML report, the terminal summary and comparisons show.
 
-use super::format;
+use super::format::{self, percent};
 use super::matching::distinct;
 use crate::results::{FaultSpan, Health, HealthFigures, Operation, Results, Setting, Slice, Staleness};
 
@@ -49,7 +49,7 @@ pub fn labels(results: &[Results]) -> Vec<String> {
 /// Returns a warning if the load generator's threads were busy enough to limit the result.
 pub fn load_warning(own_thread_share: f64) -> Option<String> {
     (own_thread_share >= BUSY_SHARE).then(|| {
-        let share = format::percent(own_thread_share);
+        let share = percent(own_thread_share);
         format!(
             "The load generator was busy for {share} of the time and may be the bottleneck: give it more --threads, or a machine of \
              its own."
@@ -75,12 +75,7 @@ pub fn offered(setting: &Setting) -> String {
         (None, _) => "closed loop".to_owned(),
         (Some(rate), None) => format::rate(rate),
         (Some(rate), Some(highest)) => {
-            format!(
-                "{}, {} of the peak rate of {}",
-                format::rate(rate),
-                format::percent(rate / highest),
-                format::rate(highest)
-            )
+            format!("{}, {} of the peak rate of {}", format::rate(rate), percent(rate / highest), format::rate(highest))
         }
     }
 }
@@ -215,10 +210,6 @@ pub fn receipt_pairs(results: &[Results]) -> Vec<(&str, &str)> {
 /// Formats "read at quorum", or just "read" if the level is empty.
 pub fn pair_name(pair: (&str, &str)) -> String {
     if pair.1.is_empty() { pair.0.to_owned() } else { format!("{} at {}", pair.0, pair.1) }
-}
-
-fn percent(share: f64) -> String {
-    format::percent(share)
 }
 
 fn whole(number: f64) -> String {

@@ -100,11 +100,7 @@ impl<W: Write> View<W> {
 
     /// Prints a permanent line above the redrawn area.
     pub fn say(&mut self, line: &str) -> io::Result<()> {
-        if let Look::Terminal { .. } = self.look {
-            let up = self.up();
-            write!(self.out, "{up}\x1b[J")?;
-            self.drawn = 0;
-        }
+        self.finish()?;
         writeln!(self.out, "{line}")?;
         self.out.flush()
     }

@@ -5,16 +5,17 @@ use maud::{Markup, html};
 /// Maximum rows of a table on a page.
 const ROWS_MOST: usize = 60;
 
-pub struct Table {
-    pub heads: Vec<&'static str>,
+pub struct Table<Head = &'static str> {
+    pub heads: Vec<Head>,
     /// This many columns hold text and are aligned left. The others hold numbers.
     pub names: usize,
     pub rows: Vec<Vec<String>>,
 }
 
-impl Table {
+impl<Head: AsRef<str>> Table<Head> {
     fn lines(&self) -> impl Iterator<Item = Vec<&str>> {
-        std::iter::once(self.heads.clone()).chain(self.rows.iter().map(|row| row.iter().map(String::as_str).collect()))
+        let heads = self.heads.iter().map(Head::as_ref).collect();
+        std::iter::once(heads).chain(self.rows.iter().map(|row| row.iter().map(String::as_str).collect()))
     }
 
     pub fn text(&self) -> String {
@@ -41,7 +42,7 @@ impl Table {
             div class="scroll" {
                 table {
                     thead {
-                        tr { @for (at, head) in heads.iter().enumerate() { th scope="col" class=(class(at)) { (head) } } }
+                        tr { @for (at, head) in heads.iter().enumerate() { th scope="col" class=(class(at)) { (head.as_ref()) } } }
                     }
                     tbody {
                         @for row in rows.iter().take(ROWS_MOST) {

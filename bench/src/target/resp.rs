@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::native::{number, seen, sum};
 use super::slots::{Map, Shared};
-use super::wire::{Wire, bulk, header};
+use super::wire::{self, Wire, bulk, header};
 use super::{Answer, Call, Commands, Refusal, Reply, Response, Target, Verb};
 use crate::load::values::{Name, write_number};
 
@@ -42,9 +42,9 @@ const NOT_DONE: [(&str, &str); 18] = [
     ("OPIDEXPIRED", "operation id expired"),
     ("ERR", "ERR"),
 ];
-const NO_ANSWER: Refusal = Refusal { why: "no answer in time", may_have_happened: true };
-const BROKEN: Refusal = Refusal { why: "disconnected", may_have_happened: true };
-const NOT_SENT: Refusal = Refusal { why: "cannot connect", may_have_happened: false };
+pub(crate) const NO_ANSWER: Refusal = Refusal { why: "no answer in time", may_have_happened: true };
+pub(crate) const BROKEN: Refusal = Refusal { why: "disconnected", may_have_happened: true };
+pub(crate) const NOT_SENT: Refusal = Refusal { why: "cannot connect", may_have_happened: false };
 
 /// Settings for every RESP connection.
 #[derive(Clone, Debug)]
@@ -263,7 +263,7 @@ impl Resp {
             to = self.connect(to).await?;
             let Some(wire) = &mut self.wires[to] else { return Err(NOT_SENT) };
             if asking {
-                bulk_command(wire.out(), &[b"ASKING"]);
+                wire::command(wire.out(), &[b"ASKING"]);
             }
             wire.out().extend_from_slice(command);
             let waits = self.options.wait > 0 && is_write;
@@ -325,7 +325,7 @@ impl Commands for Resp {
     async fn command(&mut self, key: &[u8], words: &[&[u8]]) -> Result<Reply, Refusal> {
         self.refresh();
         let mut command = Vec::new();
-        bulk_command(&mut command, words);
+        wire::command(&mut command, words);
         // The workloads' reads must not wait for replicas.
         let is_write = !matches!(words.first().copied(), Some(b"GET" | b"LRANGE"));
         self.follow(self.map.owner(slot(key)).unwrap_or(self.home), &command, is_write, reply).await
@@ -364,14 +364,10 @@ fn redirection(text: &str) -> Option<(bool, u16, String)> {
     Some((is_ask, words.next()?.parse().ok()?, words.next()?.to_owned()))
 }
 
-fn bulk_command(out: &mut Vec<u8>, words: &[&[u8]]) {
-    super::wire::command(out, words);
-}
-
 fn wait(out: &mut Vec<u8>, replicas: u32) {
     let mut digits = [0; 10];
     let length = write_number(&mut digits, replicas);
-    bulk_command(out, &[b"WAIT", &digits[..length], b"1000"]);
+    wire::command(out, &[b"WAIT", &digits[..length], b"1000"]);
 }
 
 /// Derives a starting `SCAN` cursor from a random number, so that workers scan different ranges.
@@ -406,14 +402,14 @@ fn encode(out: &mut Vec<u8>, call: &Call, cursor: Option<u64>) {
         Verb::IncrementField => &[b"HINCRBY", key, part, b"1"],
         Verb::Scan => {
             let cursor = cursor.unwrap_or_else(|| first(call.number)).to_string();
-            return bulk_command(out, &[b"SCAN", cursor.as_bytes(), b"COUNT", part]);
+            return wire::command(out, &[b"SCAN", cursor.as_bytes(), b"COUNT", part]);
         }
         Verb::Set => return with_value(out, call, &[b"SET", key]),
         Verb::SetField => return with_value(out, call, &[b"HSET", key, part]),
         // Unreachable in practice: the sibling workload is rejected for RESP before the run.
         Verb::Siblings | Verb::PutSibling => &[b"PING"],
     };
-    bulk_command(out, words);
+    wire::command(out, words);
 }
 
 /// Appends a command whose last argument is the call's value, generated directly into the buffer.
@@ -431,10 +427,7 @@ fn told(wire: &Wire, call: &Call, frame: RangeFrame) -> Result<Response, Refusal
     if let RangeFrame::Error(range) = frame {
         return Err(refusal(wire.bytes(range), !call.verb.is_read()));
     }
-    let bytes = match &frame {
-        RangeFrame::BulkString(range) | RangeFrame::SimpleString(range) => Some(wire.bytes(*range)),
-        _ => None,
-    };
+    let bytes = text(wire, &frame);
     Ok(match (call.verb, &frame) {
         (Verb::Get | Verb::GetField, _) => Response::Value(seen(call, bytes)),
         (Verb::GetCounter | Verb::GetFieldCounter, _) => Response::Sum(sum(bytes)),
@@ -489,14 +482,12 @@ pub use self::RespOptions as Manner;
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpListener;
-
+    use super::wire::tests::scripted;
     use super::*;
     use crate::load::values::Value;
 
     /// A `SCAN` reply with a cursor and one key.
-    const PAGE: &[u8] = b"*2\r\n$5\r\n12345\r\n*1\r\n$11\r\nb00000001:2\r\n";
+    const PAGE: &str = "*2\r\n$5\r\n12345\r\n*1\r\n$11\r\nb00000001:2\r\n";
 
     fn call(verb: Verb) -> Call {
         let value = Value { run: 1, item: 2, sequence: 3, length: 16 };
@@ -534,17 +525,8 @@ mod tests {
 
     #[tokio::test]
     async fn send_to_a_stalled_server_times_out() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let address = listener.local_addr().expect("an address").to_string();
-        let server = tokio::spawn(async move {
-            let (mut first, _) = listener.accept().await.expect("a connection");
-            assert!(first.read(&mut [0; 64]).await.expect("a command") > 0);
-            first.write_all(b"-ERR there is no cluster\r\n").await.expect("a reader");
-            // Accept the next connection but never read from it.
-            let second = listener.accept().await.expect("a connection");
-            std::future::pending::<()>().await;
-            drop(second);
-        });
+        // The handle keeps the listener, so the next connection opens but is never read.
+        let (address, _server) = scripted(&[&["-ERR there is no cluster\r\n"]]).await;
         let shared = Shared::open(&[address], false).await.expect("a server");
         let options = RespOptions { timeout: Duration::from_millis(200), wait: 0, greeting: None, greeting_all: None };
         let mut target = Resp::new(Arc::new(shared), Arc::new(options), 0);
@@ -554,27 +536,11 @@ mod tests {
         let mut answers = Vec::new();
         timeout(Duration::from_secs(20), target.call(&[large], &mut answers)).await.expect("it gives up");
         assert_eq!(answers[0].told, Err(BROKEN));
-        server.abort();
     }
 
     #[tokio::test]
     async fn a_scan_goes_on_where_the_one_before_ended() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let address = listener.local_addr().expect("an address").to_string();
-        let server = tokio::spawn(async move {
-            let mut asked = Vec::new();
-            let connections: [&[&[u8]]; 2] = [&[b"-ERR there is no cluster\r\n"], &[PAGE, PAGE]];
-            for replies in connections {
-                let (mut stream, _) = listener.accept().await.expect("a connection");
-                for reply in replies {
-                    let mut bytes = [0; 200];
-                    let length = stream.read(&mut bytes).await.expect("a command");
-                    asked.push(String::from_utf8_lossy(&bytes[..length]).into_owned());
-                    stream.write_all(reply).await.expect("a reader");
-                }
-            }
-            asked
-        });
+        let (address, server) = scripted(&[&["-ERR there is no cluster\r\n"], &[PAGE, PAGE]]).await;
         let shared = Shared::open(&[address], false).await.expect("a server");
         let options = RespOptions { timeout: Duration::from_secs(10), wait: 0, greeting: None, greeting_all: None };
         let mut target = Resp::new(Arc::new(shared), Arc::new(options), 0);
@@ -583,7 +549,7 @@ mod tests {
             target.call(&[call(Verb::Scan)], &mut answers).await;
         }
         assert!(answers.iter().all(|answer| answer.told == Ok(Response::Keys(vec![2]))), "{answers:?}");
-        let asked = server.await.expect("a server");
+        let (asked, _) = server.await.expect("a server");
         assert!(asked[1].contains("SCAN") && !asked[1].contains("\r\n$1\r\n0\r\n"), "{asked:?}");
         assert!(asked[2].contains("SCAN\r\n$5\r\n12345\r\n"), "{asked:?}");
     }

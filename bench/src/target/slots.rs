@@ -222,28 +222,14 @@ fn slots(wire: &Wire, entry: &RangeFrame, asked: &str) -> Option<(usize, usize, 
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpListener;
-
     use super::*;
-
-    async fn server(reply: &'static [u8]) -> String {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let address = listener.local_addr().expect("an address").to_string();
-        tokio::spawn(async move {
-            while let Ok((mut stream, _)) = listener.accept().await {
-                let mut asked = [0; 64];
-                let _ = stream.read(&mut asked).await;
-                let _ = stream.write_all(reply).await;
-            }
-        });
-        address
-    }
+    use crate::target::wire::tests::scripted;
 
     #[tokio::test]
     async fn slots_are_learned_and_moved() {
-        let reply = b"*2\r\n*3\r\n:0\r\n:99\r\n*2\r\n$3\r\n1.1\r\n:7\r\n*3\r\n:100\r\n:16383\r\n*2\r\n$-1\r\n:8\r\n";
-        let address = server(reply).await;
+        const REPLY: &str =
+            "*2\r\n*3\r\n:0\r\n:99\r\n*2\r\n$3\r\n1.1\r\n:7\r\n*3\r\n:100\r\n:16383\r\n*2\r\n$-1\r\n:8\r\n";
+        let address = scripted(&[&[REPLY]]).await.0;
         let shared = Shared::open(std::slice::from_ref(&address), false).await.expect("a server");
         let mut version = 0;
         let map = shared.newer(&mut version).expect("the first");
@@ -261,14 +247,15 @@ mod tests {
 
     #[tokio::test]
     async fn a_server_without_slots_answers_every_key() {
-        let address = server(b"-ERR This instance has cluster support disabled\r\n").await;
+        let address = scripted(&[&["-ERR This instance has cluster support disabled\r\n"]]).await.0;
         let shared = Shared::open(&[address], false).await.expect("a server");
         assert_eq!((shared.newer(&mut 0).expect("the first").owner(5), shared.owner_count()), (None, 1));
-        let two = [server(b"-ERR there is no cluster\r\n").await, server(b"*0\r\n").await];
+        const NO_CLUSTER: &[&str] = &["-ERR there is no cluster\r\n"];
+        let two = [scripted(&[NO_CLUSTER; 2]).await.0, scripted(&[&["*0\r\n"]]).await.0];
         let refused = Shared::open(&two, false).await.err().expect("they know nothing of each other").to_string();
         assert!(refused.contains("name one server"), "{refused}");
         assert!(Shared::open(&two, true).await.is_ok(), "any of Tidewater's nodes answers");
-        let nonsense = server(b"*1\r\n:5\r\n").await;
+        let nonsense = scripted(&[&["*1\r\n:5\r\n"]]).await.0;
         assert!(Shared::open(&[nonsense], false).await.is_err());
     }
 }

@@ -77,7 +77,8 @@ impl Wire {
         sent
     }
 
-    /// Reads the next reply. Its ranges are valid for [`bytes`](Self::bytes) until the next call.
+    /// Reads the next reply, and writes any unsent commands while it waits. Cancelling the call loses no data. The
+    /// reply's ranges are valid for [`bytes`](Self::bytes) until the next call.
     pub async fn reply(&mut self) -> io::Result<RangeFrame> {
         loop {
             if self.taken == self.input.len() {
@@ -97,8 +98,13 @@ impl Wire {
             if self.input.len() - self.taken > REPLY_BYTES_MAX {
                 return Err(io::Error::new(io::ErrorKind::InvalidData, "reply exceeds the size limit"));
             }
-            if self.stream.read_buf(&mut self.input).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
+            let (mut reader, mut writer) = self.stream.split();
+            tokio::select! {
+                biased;
+                written = writer.write(&self.out), if !self.out.is_empty() => drop(self.out.drain(..written?)),
+                read = reader.read_buf(&mut self.input) => if read? == 0 {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                },
             }
         }
     }
@@ -110,7 +116,6 @@ impl Wire {
     /// Sends one command and waits for its reply.
     pub async fn ask(&mut self, words: &[&[u8]]) -> io::Result<RangeFrame> {
         command(&mut self.out, words);
-        self.send().await?;
         self.reply().await
     }
 
@@ -165,10 +170,30 @@ pub fn bulk(out: &mut Vec<u8>, word: &[u8]) {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use tokio::net::TcpListener;
+    use tokio::task::JoinHandle;
 
     use super::*;
+
+    /// Starts a server that gives each connection its replies. Its task returns the commands, and the listener.
+    pub async fn scripted(connections: &'static [&[&str]]) -> (String, JoinHandle<(Vec<String>, TcpListener)>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("an address").to_string();
+        let server = tokio::spawn(async move {
+            let (mut asked, mut bytes) = (Vec::new(), [0; 200]);
+            for replies in connections {
+                let (mut stream, _) = listener.accept().await.expect("a connection");
+                for reply in *replies {
+                    let length = stream.read(&mut bytes).await.expect("a command");
+                    asked.push(String::from_utf8_lossy(&bytes[..length]).into_owned());
+                    stream.write_all(reply.as_bytes()).await.expect("a reader");
+                }
+            }
+            (asked, listener)
+        });
+        (address, server)
+    }
 
     #[test]
     fn commands_are_arrays_of_words() {
@@ -179,22 +204,13 @@ mod tests {
 
     #[tokio::test]
     async fn wrong_password_fails_and_unneeded_password_does_not() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let address = listener.local_addr().expect("an address").to_string();
-        let server = tokio::spawn(async move {
-            for reply in ["+OK\r\n", "-ERR AUTH without any password configured\r\n", "-WRONGPASS invalid\r\n"] {
-                let (mut stream, _) = listener.accept().await.expect("a connection");
-                let mut asked = [0; 64];
-                let length = stream.read(&mut asked).await.expect("a command");
-                assert_eq!(&asked[..length], b"*2\r\n$4\r\nAUTH\r\n$6\r\nsecret\r\n");
-                stream.write_all(reply.as_bytes()).await.expect("a reader");
-            }
-        });
+        const UNNEEDED: &str = "-ERR AUTH without any password configured\r\n";
+        let (address, server) = scripted(&[&["+OK\r\n"], &[UNNEEDED], &["-WRONGPASS invalid\r\n"]]).await;
         assert!(Wire::open_with(&address, Some("secret")).await.is_ok());
         assert!(Wire::open_with(&address, Some("secret")).await.is_ok());
         let error = Wire::open_with(&address, Some("secret")).await.err().expect("it is wrong").to_string();
         assert!(error.contains(PASSWORD) && error.contains("WRONGPASS"), "{error}");
-        server.await.expect("a server");
+        assert_eq!(server.await.expect("a server").0, ["*2\r\n$4\r\nAUTH\r\n$6\r\nsecret\r\n"; 3]);
     }
 
     #[tokio::test]

@@ -19,8 +19,9 @@ use super::redis_cluster::Redis;
 use crate::args::{self, Verb};
 use crate::cluster::Outcome;
 use crate::report::{State, Verdict};
+use crate::results::Results;
 use crate::run::run_with;
-use crate::{Arguments, median, report, stop_signal, unless};
+use crate::{Arguments, block_on, median, report, stop_signal, unless};
 
 const TIDEWATER_PORT: u16 = 24_100;
 /// The command line for both systems.
@@ -101,22 +102,9 @@ struct Row {
     cpu_ratio: f64,
 }
 
-/// The figures of one run.
-#[derive(Clone)]
-struct Run {
-    servers: String,
-    rate: f64,
-    cpu_us: f64,
-    p99_us: f64,
-    memory_bytes: f64,
-    errors: u64,
-    load_thread_share: f64,
-}
-
 pub(super) fn main(words: &[String]) -> Outcome<()> {
     let arguments = Arguments::parse(words, "Runs the same load on Tidewater and Redis Cluster, alternately.", 3);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(unless(stop_signal(), compare(&arguments)))
+    block_on(unless(stop_signal(), compare(&arguments)))
 }
 
 async fn compare(arguments: &Arguments) -> Outcome<()> {
@@ -130,7 +118,7 @@ async fn compare(arguments: &Arguments) -> Outcome<()> {
                 let folder = kept.join(format!("{}-{}-{round}", case.name, contender.name.replace([' ', ','], "")));
                 let run = measure(case, contender, &folder).await?;
                 if !arguments.json {
-                    let (name, rate, cpu_us) = (contender.name, run.rate, run.cpu_us);
+                    let (name, rate, cpu_us) = (contender.name, rate(&run), cpu_us(&run));
                     println!("{:4} round {}: {name:22} {rate:8.0}/s  {cpu_us:6.1} us", case.name, round + 1);
                 }
                 runs[at].push(run);
@@ -149,7 +137,7 @@ async fn compare(arguments: &Arguments) -> Outcome<()> {
     Ok(())
 }
 
-async fn measure(case: &Case, contender: &Contender, folder: &Path) -> Outcome<Run> {
+async fn measure(case: &Case, contender: &Contender, folder: &Path) -> Outcome<Results> {
     let redis = if contender.redis { Some(Redis::start().await?) } else { None };
     let target = match &redis {
         Some(redis) => {
@@ -167,37 +155,35 @@ async fn measure(case: &Case, contender: &Contender, folder: &Path) -> Outcome<R
     if verdict.state != State::Kept {
         return Err(format!("{}, {}: {} See {}", case.name, contender.name, verdict.headline, page.display()).into());
     }
-    let results = run.results;
-    let done: u64 = results.slices.iter().map(|slice| slice.done).sum();
-    Ok(Run {
-        servers: results.made.servers,
-        rate: done as f64 / results.setting.measured_s.max(1.0),
-        cpu_us: results.cost.server_cpu_us_per_operation.ok_or("the servers' CPU time could not be measured")?,
-        p99_us: results.operations.iter().map(|operation| operation.latency.p99_us).max().unwrap_or(0) as f64,
-        memory_bytes: results.cost.server_memory_bytes.unwrap_or(0) as f64,
-        // The per-second slices omit requests that failed after the end.
-        errors: results.operations.iter().flat_map(|operation| &operation.errors).map(|(_, times)| times).sum(),
-        load_thread_share: results.cost.own_thread_share,
-    })
+    run.results.cost.server_cpu_us_per_operation.ok_or("the servers' CPU time could not be measured")?;
+    Ok(run.results)
 }
 
-fn row(case: &Case, contender: &Contender, first: &[Run], runs: &[Run]) -> Row {
-    let of = |what: fn(&Run) -> f64| median(runs.iter().map(what).collect());
+fn rate(run: &Results) -> f64 {
+    run.slices.iter().map(|slice| slice.done).sum::<u64>() as f64 / run.setting.measured_s.max(1.0)
+}
+
+fn cpu_us(run: &Results) -> f64 {
+    run.cost.server_cpu_us_per_operation.unwrap_or(f64::NAN)
+}
+
+fn row(case: &Case, contender: &Contender, first: &[Results], runs: &[Results]) -> Row {
+    let of = |what: fn(&Results) -> f64| median(runs.iter().map(what).collect());
     let ratio =
-        |what: fn(&Run) -> f64| median(first.iter().zip(runs).map(|(one, two)| what(one) / what(two)).collect());
+        |what: fn(&Results) -> f64| median(first.iter().zip(runs).map(|(one, two)| what(one) / what(two)).collect());
     Row {
         case: case.name,
         system: contender.name,
-        servers: runs.last().map_or_else(String::new, |run| run.servers.clone()),
+        servers: runs.last().map_or_else(String::new, |run| run.made.servers.clone()),
         durability: contender.durability,
-        operations_per_second: of(|run| run.rate),
-        server_cpu_us_per_operation: of(|run| run.cpu_us),
-        p99_us: of(|run| run.p99_us),
-        server_memory_bytes: of(|run| run.memory_bytes),
-        errors: runs.iter().map(|run| run.errors).sum(),
-        load_thread_share: runs.iter().map(|run| run.load_thread_share).fold(0.0, f64::max),
-        throughput_ratio: ratio(|run| run.rate),
-        cpu_ratio: ratio(|run| run.cpu_us),
+        operations_per_second: of(rate),
+        server_cpu_us_per_operation: of(cpu_us),
+        p99_us: of(|run| run.operations.iter().map(|operation| operation.latency.p99_us).max().unwrap_or(0) as f64),
+        server_memory_bytes: of(|run| run.cost.server_memory_bytes.unwrap_or(0) as f64),
+        errors: runs.iter().map(report::facts::errors).sum(),
+        load_thread_share: runs.iter().map(|run| run.cost.own_thread_share).fold(0.0, f64::max),
+        throughput_ratio: ratio(rate),
+        cpu_ratio: ratio(cpu_us),
     }
 }
 

@@ -4,20 +4,18 @@
 //! time to converge, the number of resurrected values (read from all owners) and the time until no tombstone is left.
 //! It also reports disk use when full, after garbage collection and after compaction.
 
-use std::fs;
 use std::num::NonZeroUsize;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
-use tidewater::admin::ClusterStatus;
 use tidewater::data::consistency::{Consistency, Level};
 use tokio::task::yield_now;
-use tokio::time::sleep;
 
+use super::probe;
 use crate::cluster::{Cluster, NODES, Outcome};
 use crate::each::{Each, noise};
-use crate::{stop_signal, unless};
+use crate::{stop_signal, unless, wait};
 
 /// Index of the node that is killed.
 const VICTIM: usize = 2;
@@ -53,7 +51,7 @@ async fn run(keys: usize, value_bytes: usize) -> Outcome<()> {
     })
     .await?;
     cluster.until_level().await?;
-    println!("  filled          {}", sizes(&cluster)?);
+    println!("  filled          {}", sizes(&cluster));
 
     cluster.kill(VICTIM)?;
     let began = Instant::now();
@@ -65,30 +63,21 @@ async fn run(keys: usize, value_bytes: usize) -> Outcome<()> {
     cluster.until_open(VICTIM).await?;
     cluster.until_level().await?;
     println!("  converged after {:.1} s", began.elapsed().as_secs_f64());
-    let tombstones = async |cluster: &Cluster| -> Outcome<u64> {
-        let census = ClusterStatus::take(&cluster.client, Duration::from_secs(1)).await;
-        let counts: Result<Vec<_>, _> =
-            census.nodes.iter().map(|(_, status)| status.as_ref().map(|counts| counts.garbage)).collect();
-        Ok(counts.map_err(|error| error.clone())?.iter().sum())
-    };
-    println!("  tombstones      {} over all nodes", tombstones(&cluster).await?);
+    let tombstones = || probe::total(&cluster, Duration::from_secs(1), |status| status.garbage);
+    println!("  tombstones      {} over all nodes", tombstones().await?);
     let all = Consistency { read: Level::All, ..Consistency::default() };
     let read_all = Each { keys, client: cluster.client.with(all) };
     let count_values = || read_all.call(async |client, key| Ok(client.get(key).await?.value.is_some().into()));
     let back = count_values().await?;
     println!("  resurrected     {back} of {keys}, read from all owners");
     let mut returned = back;
-    while tombstones(&cluster).await? > 0 {
-        if began.elapsed() > GONE_WITHIN {
-            return Err(format!("{} tombstones are left after {GONE_WITHIN:?}", tombstones(&cluster).await?).into());
-        }
-        sleep(Duration::from_millis(200)).await;
-    }
+    let left = GONE_WITHIN.saturating_sub(began.elapsed());
+    wait::until("the tombstones were not collected", left, 200, || async { Ok(tombstones().await? == 0) }).await?;
     println!("  none left after {:.1} s", began.elapsed().as_secs_f64());
     let back = count_values().await?;
     println!("  resurrected     {back} of {keys}, read from all owners again");
     returned += back;
-    println!("  disk            {}", sizes(&cluster)?);
+    println!("  disk            {}", sizes(&cluster));
     for at in 0..cluster.nodes.len() {
         cluster.stop_gently(at).await?;
     }
@@ -97,27 +86,17 @@ async fn run(keys: usize, value_bytes: usize) -> Outcome<()> {
         yield_now().await;
         compact(&node.store.join(ENGINE))?;
     }
-    println!("  compacted       {}", sizes(&cluster)?);
+    println!("  compacted       {}", sizes(&cluster));
     if returned > 0 { Err(format!("{returned} deleted values returned").into()) } else { Ok(()) }
 }
 
 /// Describes the disk use of each node's store.
-fn sizes(cluster: &Cluster) -> Outcome<String> {
-    let mut text = Vec::new();
-    for node in &cluster.nodes {
-        let (mut tables, mut logs) = (0, 0);
-        for entry in fs::read_dir(node.store.join(ENGINE))? {
-            let entry = entry?;
-            let bytes = entry.metadata().map(|of| of.len()).unwrap_or(0);
-            match entry.path().extension().and_then(|extension| extension.to_str()) {
-                Some("sst") => tables += bytes,
-                Some("log") => logs += bytes,
-                _ => {}
-            }
-        }
-        text.push(format!("{:.1} + {:.1}", tables as f64 / 1e6, logs as f64 / 1e6));
-    }
-    Ok(format!("{} MB in tables and write-ahead logs", text.join(", ")))
+fn sizes(cluster: &Cluster) -> String {
+    let sizes = cluster.nodes.iter().map(|node| {
+        let megabytes = |is_wanted| probe::file_bytes(&node.store.join(ENGINE), is_wanted) as f64 / 1e6;
+        format!("{:.1} + {:.1}", megabytes(|kind| kind == "sst"), megabytes(|kind| kind == "log"))
+    });
+    format!("{} MB in tables and write-ahead logs", Vec::from_iter(sizes).join(", "))
 }
 
 /// Compacts a store completely, as RocksDB would do eventually.

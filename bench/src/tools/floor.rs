@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::cluster::Outcome;
-use crate::{Arguments, Cpu, Figure, Machine};
+use crate::{Arguments, Cpu, Figure, Machine, block_on, unless};
 
 /// Typical size of a replication message: key, 100-byte value, dot and header.
 const MESSAGE_BYTES: usize = 140;
@@ -61,29 +61,17 @@ struct Parts {
 
 impl Parts {
     fn sums(&self) -> Vec<Figure> {
-        let mut sums = Vec::new();
-        if let (Some(resp), Some(quic)) = (&self.resp, &self.quic) {
-            for (size, batch) in &self.batches {
-                let sum = |of: fn(&Figure) -> f64| of(resp) + 2.0 * of(quic) + 3.0 * of(batch);
-                sums.push(Figure {
-                    name: format!("SET at quorum, three nodes, batches of {size}"),
-                    unit: "us",
-                    least: sum(|figure| figure.least),
-                    median: sum(|figure| figure.median),
-                    note: "resp + 2 quic + 3 storage".to_owned(),
-                });
-            }
-        }
-        if let (Some(resp), Some(get)) = (&self.resp, &self.get) {
-            sums.push(Figure {
-                name: "GET at one".to_owned(),
-                unit: "us",
-                least: resp.least + get.least,
-                median: resp.median + get.median,
-                note: "resp + get".to_owned(),
-            });
-        }
-        sums
+        let figure = |name: &str, note: &str, terms: &[&Figure]| {
+            let sum = |of: fn(&&Figure) -> f64| terms.iter().map(of).sum();
+            let (least, median) = (sum(|term| term.least), sum(|term| term.median));
+            Figure { name: name.to_owned(), unit: "us", least, median, note: note.to_owned() }
+        };
+        let Some(resp) = &self.resp else { return Vec::new() };
+        let sets = self.batches.iter().filter_map(|(size, batch)| {
+            let (name, quic) = (format!("SET at quorum, three nodes, batches of {size}"), self.quic.as_ref()?);
+            Some(figure(&name, "resp + 2 quic + 3 storage", &[resp, quic, quic, batch, batch, batch]))
+        });
+        sets.chain(self.get.iter().map(|get| figure("GET at one", "resp + get", &[resp, get]))).collect()
     }
 }
 
@@ -117,31 +105,19 @@ struct Side {
 }
 
 impl Side {
-    fn start<F>(work: impl FnOnce() -> F + Send + 'static) -> Outcome<Self>
-    where
-        F: Future<Output = Outcome<()>> + 'static,
-    {
+    fn start(work: impl AsyncFnOnce() -> Outcome<()> + Send + 'static) -> Self {
         let (samples, mut asked) = mpsc::channel::<oneshot::Sender<Cpu>>(1);
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let answer_samples = async move {
+            while let Some(answer) = asked.recv().await {
+                // Keep running even if the requester has gone.
+                let _ = answer.send(Cpu::of_this_thread());
+            }
+        };
         let thread = std::thread::spawn(move || {
-            runtime.block_on(async move {
-                let answer_samples = async move {
-                    while let Some(answer) = asked.recv().await {
-                        // Keep running even if the requester has gone.
-                        let _ = answer.send(Cpu::of_this_thread());
-                    }
-                };
-                tokio::select! {
-                    () = answer_samples => {}
-                    outcome = work() => {
-                        if let Err(error) = outcome {
-                            eprintln!("a side ended early: {error}");
-                        }
-                    }
-                }
-            });
+            let work = async { work().await.inspect_err(|error| eprintln!("a side ended early: {error}")) };
+            let _ = block_on(unless(answer_samples, work));
         });
-        Ok(Self { samples: Some(samples), thread: Some(thread) })
+        Self { samples: Some(samples), thread: Some(thread) }
     }
 
     async fn cpu(&self) -> Outcome<Cpu> {
@@ -161,10 +137,19 @@ impl Drop for Side {
     }
 }
 
-/// Measures `count` rounds, sampling both sides' CPU and the operation counter `done` around each.
-fn rounds(count: usize, sides: [&Side; 2], done: &AtomicU64) -> Outcome<[Rounds; 2]> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
+/// Starts a server and a client that counts its operations. Returns the client's and the server's CPU in `count` rounds.
+fn rounds(
+    count: usize,
+    server: impl AsyncFnOnce(std::sync::mpsc::Sender<SocketAddr>) -> Outcome<()> + Send + 'static,
+    client: impl AsyncFnOnce(SocketAddr, Arc<AtomicU64>) -> Outcome<()> + Send + 'static,
+) -> Outcome<[Rounds; 2]> {
+    let (address_known, address) = std::sync::mpsc::channel();
+    let server = Side::start(move || server(address_known));
+    let done = Arc::new(AtomicU64::new(0));
+    let (address, counted) = (address.recv()?, done.clone());
+    // The client is dropped first, so that it does not report a lost connection.
+    let sides = [Side::start(move || client(address, counted)), server];
+    block_on(async {
         let mut measured = [Rounds::default(), Rounds::default()];
         tokio::time::sleep(WARM_UP).await;
         for _ in 0..count {
@@ -198,17 +183,8 @@ fn quic(count: usize, figures: &mut Vec<Figure>) -> Outcome<Figure> {
     roots.add(certificate)?;
     let client_config = quinn::ClientConfig::with_root_certificates(Arc::new(roots))?;
 
-    let (address_known, address) = std::sync::mpsc::channel();
-    let server = Side::start(move || quic_server(server_config, address_known))?;
-    let address = address.recv()?;
-    let done = Arc::new(AtomicU64::new(0));
-    let counted = done.clone();
-    let client = Side::start(move || quic_client(client_config, address, counted))?;
-
-    let sides = rounds(count, [&client, &server], &done)?;
-    // Stop the client first, so that it does not report a lost connection.
-    drop(client);
-    drop(server);
+    let server = move |address| quic_server(server_config, address);
+    let sides = rounds(count, server, move |address, done| quic_client(client_config, address, done))?;
     figures.push(sides[0].figure("quic: echo, the asking side"));
     figures.push(sides[1].figure("quic: echo, the answering side"));
     let both = together("quic: echo, both sides", &sides);
@@ -269,16 +245,8 @@ async fn read_frames(receive: &mut quinn::RecvStream, waiting: &mut Vec<u8>) -> 
 fn resp(count: usize, figures: &mut Vec<Figure>) -> Outcome<Figure> {
     let request = format!("*3\r\n$3\r\nSET\r\n$16\r\nkey:000000012345\r\n$100\r\n{}\r\n", "v".repeat(100)).into_bytes();
     let request_bytes = request.len();
-    let (address_known, address) = std::sync::mpsc::channel();
-    let server = Side::start(move || resp_server(request_bytes, address_known))?;
-    let address = address.recv()?;
-    let done = Arc::new(AtomicU64::new(0));
-    let counted = done.clone();
-    let client = Side::start(move || resp_clients(request, address, counted))?;
-
-    let sides = rounds(count, [&client, &server], &done)?;
-    drop(client);
-    drop(server);
+    let server = move |address| resp_server(request_bytes, address);
+    let sides = rounds(count, server, move |address, done| resp_clients(request, address, done))?;
     figures.push(sides[0].figure("resp: round trip, the client"));
     let answering = sides[1].figure("resp: round trip, the server");
     figures.push(answering.clone());

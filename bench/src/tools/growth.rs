@@ -9,19 +9,17 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, value_parser};
 use futures_util::future::try_join_all;
-use redis_protocol::resp2::types::RangeFrame;
-use tidewater::admin::ClusterStatus;
 use tidewater::data::id::hash64;
 use tidewater::data::path::PLACES;
-use tidewater::wire::status::NodeStatus;
 use tidewater::{Client, ClientError};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
+use super::pipeline;
+use super::probe::{self, TIMEOUT, total};
 use crate::cluster::{Cluster, ClusterOptions, NODES, Outcome};
-use crate::each::{Each, key, noise};
-use crate::machine::Meter;
-use crate::target::wire::{Wire, command};
-use crate::{median, stop_signal, unless};
+use crate::each::{self, Each, key, noise};
+use crate::target::wire::Wire;
+use crate::{block_on, median, stop_signal, unless, wait};
 
 const VALUE_BYTES: usize = 100;
 /// Keys or members written at once during the preload.
@@ -35,8 +33,6 @@ const PAGE: u32 = 100;
 const PAGED: usize = 1_000;
 /// Truncating this many log entries has a negligible cost.
 const LOG_ENTRIES_MAX: u64 = 10_000;
-/// Timeout for a request or a node start.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Measure how CPU per request, inter-node traffic, memory and start-up time depend on data size
 #[derive(Parser)]
@@ -64,7 +60,7 @@ pub(super) fn main(words: &[String]) -> Outcome<()> {
         members(&options).await?;
         keys(&options).await
     };
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(unless(stop_signal(), both))
+    block_on(unless(stop_signal(), both))
 }
 
 async fn start(first_port: u16) -> Outcome<Cluster> {
@@ -164,24 +160,17 @@ fn pick_key(name: &str, round: u32, among: usize) -> String {
 
 /// Writes the keys through one RESP pipeline per node.
 async fn fill(cluster: &Cluster, keys: usize) -> Outcome<()> {
-    let through = async |at: usize| -> Outcome<()> {
-        let mut wire = Wire::open(&cluster.nodes[at].resp).await?;
+    let mut wires = try_join_all(cluster.nodes.iter().map(|node| Wire::open(&node.resp))).await?;
+    for wire in &mut wires {
         wire.ask_text(&[b"TW.CONSISTENCY", b"TIMEOUT", b"10000"]).await??;
-        for from in (at * BATCH..keys).step_by(BATCH * cluster.nodes.len()) {
-            let batch = from..keys.min(from + BATCH);
-            for name in batch.clone().map(key) {
-                command(wire.out(), &[b"SET", name.as_bytes(), &noise(&name, VALUE_BYTES)]);
-            }
-            wire.send().await?;
-            for number in batch {
-                if let RangeFrame::Error(message) = timeout(TIMEOUT, wire.reply()).await?? {
-                    return Err(format!("writing {}: {}", key(number), wire.text(message)).into());
-                }
-            }
-        }
-        Ok(())
-    };
-    try_join_all((0..cluster.nodes.len()).map(through)).await?;
+    }
+    let set = |name: String| vec![b"SET".to_vec(), name.clone().into_bytes(), noise(&name, VALUE_BYTES)];
+    each::deal(&mut wires, (0..keys).step_by(BATCH), async |wire, from| {
+        let batch: Vec<_> = (from..keys.min(from + BATCH)).map(key).map(set).collect();
+        let reply = timeout(TIMEOUT, pipeline::send(wire, &batch, false)).await??;
+        reply.map(drop).map_err(|error| format!("writing the keys from {}: {error}", key(from)).into())
+    })
+    .await?;
     until_settled(cluster).await
 }
 
@@ -198,39 +187,25 @@ where
     F: Fn(Client, String) -> A + Clone + Send + Sync + 'static,
     A: Future<Output = Result<u64, ClientError>> + Send,
 {
-    let (before, mut meter) = (sent_bytes(cluster).await?, Meter::default());
-    meter.look(&cluster.pids());
-    let found = Each { keys: requests, client: cluster.client.within(TIMEOUT) }.call(call).await?;
-    meter.look(&cluster.pids());
+    let (before, load) = (sent_bytes(cluster).await?, Each { keys: requests, client: cluster.client.within(TIMEOUT) });
+    let (found, cpu_us) = probe::cpu_us(&cluster.pids(), load.call(call)).await?;
     if found < requests as u64 {
         return Err(format!("only {found} of {requests} requests found their data").into());
     }
-    let each = |all: u64| all as f64 / requests as f64;
-    Ok(Cost { cpu_us: each(meter.used_us()), sent_bytes: each(sent_bytes(cluster).await?.saturating_sub(before)) })
+    let sent = sent_bytes(cluster).await?.saturating_sub(before);
+    Ok(Cost { cpu_us: cpu_us / requests as f64, sent_bytes: sent as f64 / requests as f64 })
 }
 
 async fn sent_bytes(cluster: &Cluster) -> Outcome<u64> {
-    let of = |status: &NodeStatus, name| status.counters.get(name).copied().unwrap_or(0);
-    total(cluster, |status| of(status, "foreground_sent_bytes_total") + of(status, "background_sent_bytes_total")).await
-}
-
-/// Sums a status value over all nodes. Fails if any node does not reply.
-async fn total(cluster: &Cluster, of: impl Fn(&NodeStatus) -> u64) -> Outcome<u64> {
-    let census = ClusterStatus::take(&cluster.client, TIMEOUT).await;
-    census.nodes.into_iter().map(|(_, status)| Ok(of(&status?))).sum()
+    let names = ["foreground_sent_bytes_total", "background_sent_bytes_total"];
+    total(cluster, TIMEOUT, |status| names.iter().filter_map(|name| status.counters.get(*name)).sum()).await
 }
 
 /// Waits until the nodes have truncated the logs from the preload, so that this work is not measured.
 async fn until_settled(cluster: &Cluster) -> Outcome<()> {
     cluster.until_level().await?;
-    let began = Instant::now();
-    while total(cluster, |status| status.log_entries).await? > LOG_ENTRIES_MAX {
-        if began.elapsed() > 5 * TIMEOUT {
-            return Err(format!("the nodes have not dropped their logs after {:?}", 5 * TIMEOUT).into());
-        }
-        sleep(Duration::from_millis(500)).await;
-    }
-    Ok(())
+    let is_settled = || async { Ok(total(cluster, TIMEOUT, |status| status.log_entries).await? <= LOG_ENTRIES_MAX) };
+    wait::until("the nodes did not drop their logs", 5 * TIMEOUT, 500, is_settled).await
 }
 
 /// Prints the median small and large costs of `rounds`, and their median ratio.
@@ -258,13 +233,6 @@ fn peak_mib(cluster: &Cluster) -> Outcome<u64> {
 async fn restart(cluster: &mut Cluster, at: usize) -> Outcome<Duration> {
     let began = Instant::now();
     cluster.spawn(at)?;
-    let node = &cluster.nodes[at];
-    let ask = async || Wire::open(&node.resp).await?.ask(&[b"GET", key(0).as_bytes()]).await;
-    let answered = async {
-        while !matches!(ask().await, Ok(RangeFrame::BulkString(_))) {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(TIMEOUT, answered).await.map_err(|_| format!("{} does not answer:\n{}", node.name, node.last_words()))?;
+    probe::until_answered(&cluster.nodes[at], &format!("GET {}", key(0))).await?;
     Ok(began.elapsed())
 }

@@ -243,16 +243,19 @@ impl<S: Storage> Trio<S> {
             trio.turn(at, Vec::new());
         }
         while trio.number < KEYS {
-            let requests = trio.requests();
-            let outbox = trio.turn(0, requests);
-            for other in [1, 2] {
-                let inputs_for = trio.inputs_for(&outbox, 0, other);
-                let acks = trio.turn(other, inputs_for);
-                let inputs_for = trio.inputs_for(&acks, other, 0);
-                trio.turn(0, inputs_for);
-            }
+            trio.write_through(0);
         }
         trio
+    }
+
+    /// Coordinates one batch of `SET`s at the node `first`, and replicates it to the others.
+    fn write_through(&mut self, first: usize) {
+        let requests = self.requests();
+        let outbox = self.turn(first, requests);
+        for other in (0..3).filter(|other| *other != first) {
+            let acks = self.turn(other, self.inputs_for(&outbox, first, other));
+            self.turn(first, self.inputs_for(&acks, other, first));
+        }
     }
 
     fn turn(&mut self, at: usize, inputs: Vec<Input>) -> Outbox {
@@ -348,17 +351,7 @@ fn exchange(arguments: &Arguments, figures: &mut Vec<Figure>) {
     let mut trio = Trio::new(MemoryStore::new);
     let (mut rounds, mut bytes) = (Vec::new(), 0);
     for _ in 0..arguments.rounds.div_ceil(4) {
-        for first in 0..4_096 / TURN {
-            let first = first % 3;
-            let requests = trio.requests();
-            let outbox = trio.turn(first, requests);
-            for other in (0..3).filter(|other| *other != first) {
-                let inputs_for = trio.inputs_for(&outbox, first, other);
-                let acks = trio.turn(other, inputs_for);
-                let inputs_for = trio.inputs_for(&acks, other, first);
-                trio.turn(first, inputs_for);
-            }
-        }
+        (0..4_096 / TURN).for_each(|batch| trio.write_through(batch % 3));
         trio.now.mono_us += 1_000_000;
         // Keep the wall clock fixed, so that later operation IDs do not expire.
         let begun = Instant::now();

@@ -6,6 +6,7 @@ mod compare_commands;
 mod compare_redis;
 #[cfg(feature = "rocks")]
 mod deletes;
+pub(crate) mod files;
 mod floor;
 mod growth;
 mod help_files;
@@ -13,6 +14,8 @@ mod levels;
 mod micro;
 mod outage;
 mod overload;
+mod pipeline;
+mod probe;
 mod redis_cluster;
 mod scale;
 mod soak;

@@ -4,20 +4,18 @@
 //! connections then send a light load, the overload, and the light load again. Latency counts from the time a command
 //! was due to be sent, so a backlog in the client or in a socket is included.
 
-use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::io::ErrorKind;
 use std::time::Duration;
 
-use bytes::{Buf, BytesMut};
 use clap::{Parser, ValueEnum, value_parser};
-use futures_util::future::try_join_all;
+use redis_protocol::resp2::types::RangeFrame;
 use tidewater::data::id::mix64;
-use tokio::net::TcpStream;
-use tokio::time::{Instant, sleep_until};
+use tokio::task::coop::unconstrained;
+use tokio::time::{Instant, timeout_at};
 
-use crate::cluster::{Cluster, Outcome, Wanted};
-use crate::{told_to_stop, unless};
+use crate::cluster::{Cluster, ClusterOptions, Outcome};
+use crate::target::wire::{Wire, command};
+use crate::{block_on, each, stop_signal, unless};
 
 const KEYS: u64 = 100_000;
 const VALUE_BYTES: usize = 100;
@@ -99,13 +97,12 @@ pub(super) fn main(words: &[String]) -> Outcome<()> {
         }
         Ok(())
     };
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(unless(told_to_stop(), all))
+    block_on(unless(stop_signal(), all))
 }
 
 async fn measure(scenario: Scenario, options: &Options) -> Outcome<()> {
     let nodes = if scenario == Scenario::OpenLoop { 5 } else { 3 };
-    let wanted = Wanted { nodes, replicas: 3, first_port: options.port, apart: false, allow_faults: false, zones: 1 };
-    let cluster = Cluster::start_as(wanted).await?;
+    let cluster = Cluster::start_as(ClusterOptions { nodes, ..ClusterOptions::three_nodes(options.port) }).await?;
     let duration = Duration::from_secs(options.seconds.into());
     let capacity = capacity(&cluster, duration / 3).await?;
     cluster.until_level().await?;
@@ -176,120 +173,70 @@ fn percentile(latencies: impl Iterator<Item = Duration>, percent: usize) -> Dura
 }
 
 /// Runs the `phases`, each given by its end time and its load, on connections spread over all nodes.
-async fn run(cluster: &Cluster, connections: usize, phases: &[(Duration, Load)]) -> Outcome<Vec<Sample>> {
-    let mut streams = Vec::new();
-    for node in cluster.nodes.iter().cycle().take(connections) {
-        let stream = TcpStream::connect(&node.resp).await?;
-        stream.set_nodelay(true)?;
-        streams.push(stream);
+async fn run(cluster: &Cluster, count: usize, phases: &[(Duration, Load)]) -> Outcome<Vec<Sample>> {
+    let mut connections = Vec::new();
+    for (number, node) in (0..count as u64).zip(cluster.nodes.iter().cycle()) {
+        // Stagger the connections' fractional commands. Dealing the ticks staggers their times.
+        let (wire, owed) = (Wire::open(&node.resp).await?, (mix64(number) % 1_000) as f64 / 1_000.0);
+        connections.push(Connection { wire, owed, random: number << 32, due: VecDeque::new(), samples: Vec::new() });
     }
-    let run = Run { start: Instant::now(), phases, connections, samples: RefCell::default() };
-    try_join_all(streams.iter().enumerate().map(|(number, stream)| run.drive(number, stream))).await?;
-    Ok(run.samples.into_inner())
-}
-
-/// The schedule and results that the connections of one run share.
-struct Run<'a> {
-    start: Instant,
-    phases: &'a [(Duration, Load)],
-    connections: usize,
-    samples: RefCell<Vec<Sample>>,
-}
-
-impl Run<'_> {
-    fn load_at(&self, time: Duration) -> Option<Load> {
-        self.phases.iter().find(|(end, _)| time < *end).map(|(_, load)| *load)
-    }
-
-    /// Sends one connection's share of the load and records the replies.
-    async fn drive(&self, number: usize, stream: &TcpStream) -> Outcome<()> {
-        let end = self.phases.last().map_or(Duration::ZERO, |(end, _)| *end);
-        let mut commands = Commands::new(number);
-        let (mut input, mut is_line_start) = (vec![0; 4 << 10], true);
-        // Stagger the connections' ticks and their fractional commands.
-        let mut tick = TICK.mul_f64(number as f64 / self.connections as f64);
-        let mut owed = (mix64(number as u64) % 1_000) as f64 / 1_000.0;
-        let mut timer = std::pin::pin!(sleep_until(self.start + tick));
-        loop {
-            let now = self.start.elapsed();
-            while tick <= now {
-                if let Some(Load::Rate(rate)) = self.load_at(tick) {
-                    owed += rate * TICK.as_secs_f64() / self.connections as f64;
-                    commands.push(owed as usize, tick);
-                    owed = owed.fract();
-                }
-                tick += TICK;
-                timer.as_mut().reset(self.start + tick);
-            }
-            if let Some(Load::Depth(depth)) = self.load_at(now) {
-                commands.push(depth.saturating_sub(commands.due.len()), now);
-            }
-            if now >= end && commands.due.is_empty() || now >= end + DRAIN {
-                let unanswered = commands.due.iter().map(|due| Sample { due: *due, answered: now, is_ok: false });
-                self.samples.borrow_mut().extend(unanswered);
-                return Ok(());
-            }
-            if !commands.unsent.is_empty() {
-                let written = unless_blocked(stream.try_write(&commands.unsent))?;
-                commands.unsent.advance(written.unwrap_or(0));
-            }
-            tokio::select! {
-                biased;
-                ready = stream.readable() => ready?,
-                ready = stream.writable(), if !commands.unsent.is_empty() => ready?,
-                () = &mut timer => continue,
-            }
-            let Some(count) = unless_blocked(stream.try_read(&mut input))? else { continue };
-            if count == 0 {
-                return Err("a node closed its connection".into());
-            }
-            // Every reply to SET is one line: `+OK` or an error.
-            let (answered, mut rest) = (self.start.elapsed(), &input[..count]);
-            while let Some(first) = rest.first() {
-                if is_line_start {
-                    let due = commands.due.pop_front().ok_or("a reply without a command")?;
-                    self.samples.borrow_mut().push(Sample { due, answered, is_ok: *first == b'+' });
-                }
-                let line_bytes = std::io::BufRead::skip_until(&mut { rest }, b'\n')?;
-                is_line_start = rest[line_bytes - 1] == b'\n';
-                rest = &rest[line_bytes..];
-            }
+    let (start, end) = (Instant::now(), phases.last().map_or(Duration::ZERO, |(end, _)| *end) + DRAIN);
+    let ticks = (end.div_duration_f64(TICK) as usize + 1) * count;
+    let load = each::deal(&mut connections, 0..ticks, async |connection, number| {
+        let tick = TICK.mul_f64(number as f64 / count as f64);
+        timeout_at(start + tick, connection.receive(start, phases)).await.unwrap_or(Ok(()))?;
+        if let Some(Load::Rate(rate)) = load_at(phases, tick) {
+            let owed = connection.owed + rate * TICK.as_secs_f64() / count as f64;
+            connection.push(owed as usize, tick);
+            connection.owed = owed.fract();
         }
-    }
+        Ok(())
+    });
+    // All connections share one task, whose cooperative budget would cover only a part of them.
+    unconstrained(load).await?;
+    let unanswered = |due| Sample { due, answered: end, is_ok: false };
+    let samples = |one: Connection| one.samples.into_iter().chain(one.due.into_iter().map(unanswered));
+    Ok(connections.into_iter().flat_map(samples).collect())
 }
 
-/// Maps `WouldBlock` to `None`.
-fn unless_blocked(result: std::io::Result<usize>) -> std::io::Result<Option<usize>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(None),
-        other => other.map(Some),
-    }
+fn load_at(phases: &[(Duration, Load)], time: Duration) -> Option<Load> {
+    phases.iter().find(|(end, _)| time < *end).map(|(_, load)| *load)
 }
 
-/// The unanswered commands of one connection.
-struct Commands {
-    unsent: BytesMut,
+struct Connection {
+    wire: Wire,
+    /// The fraction of a command that is left over from the last tick.
+    owed: f64,
+    random: u64,
     /// When each unanswered command was due, oldest first.
     due: VecDeque<Duration>,
-    random: u64,
+    samples: Vec<Sample>,
 }
 
-impl Commands {
-    fn new(number: usize) -> Self {
-        Self { unsent: BytesMut::new(), due: VecDeque::new(), random: (number as u64) << 32 }
-    }
-
-    /// Encodes `count` `SET`s of random keys.
+impl Connection {
+    /// Queues `count` `SET`s of random keys.
     fn push(&mut self, count: usize, due: Duration) {
         for _ in 0..count {
             self.random += 1;
-            let key = mix64(self.random) % KEYS;
-            let head = format!("*3\r\n$3\r\nSET\r\n$10\r\nkey:{key:06}\r\n${VALUE_BYTES}\r\n");
-            for part in [head.as_bytes(), &[b'v'; VALUE_BYTES], b"\r\n"] {
-                self.unsent.extend_from_slice(part);
-            }
+            let key = format!("key:{:06}", mix64(self.random) % KEYS);
+            command(self.wire.out(), &[b"SET", key.as_bytes(), &[b'v'; VALUE_BYTES]]);
             self.due.push_back(due);
         }
+    }
+
+    /// Records replies until the last one of the run. In a closed loop, a new command replaces each answered one.
+    async fn receive(&mut self, start: Instant, phases: &[(Duration, Load)]) -> Outcome<()> {
+        let mut now = start.elapsed();
+        while load_at(phases, now).is_some() || !self.due.is_empty() {
+            if let Some(Load::Depth(depth)) = load_at(phases, now) {
+                self.push(depth.saturating_sub(self.due.len()), now);
+            }
+            let reply = self.wire.reply().await.map_err(|error| format!("the connection to a node failed: {error}"))?;
+            now = start.elapsed();
+            let due = self.due.pop_front().ok_or("a reply without a command")?;
+            self.samples.push(Sample { due, answered: now, is_ok: matches!(reply, RangeFrame::SimpleString(_)) });
+        }
+        Ok(())
     }
 }
 

@@ -1,17 +1,18 @@
-//! Starts a local Redis Cluster with three copies of the data, for the comparisons. Needs `redis-server` and `redis-cli`.
+//! Starts Redis Cluster or Kvrocks with three copies of the data, for the comparisons. Needs `redis-cli`.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
+use std::ops::Range;
+use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
-use tokio::time::{sleep, timeout};
 
+use super::probe::{TIMEOUT, command};
 use crate::cluster::Outcome;
 use crate::process::{Process, prepare};
-use crate::target::wire::Wire;
+use crate::wait;
 
 pub(super) const PRIMARIES: usize = 3;
 pub(super) const COPIES: usize = 3;
@@ -20,48 +21,81 @@ pub(super) const SETTINGS: &str = "--cluster-enabled yes --cluster-node-timeout 
 const SLOTS: usize = 16_384;
 /// First Redis port. The cluster bus uses ports 10,000 higher, which must stay below the ephemeral range (32,768).
 const REDIS_PORT: u16 = 21_000;
-/// Time allowed for the servers to start or to catch up.
-const WITHIN: Duration = Duration::from_secs(60);
+const KVROCKS_PORT: u16 = 21_100;
 
-/// A local Redis Cluster, killed on drop.
+/// Local Redis or Kvrocks servers, killed on drop.
 pub(super) struct Redis {
     servers: Vec<Process>,
-    _folder: TempDir,
+    /// The ports of the primaries. Those of the replicas follow them.
+    primaries: Range<u16>,
+    folder: TempDir,
 }
 
 impl Redis {
     pub(super) async fn start() -> Outcome<Self> {
-        let folder = tempfile::tempdir()?;
-        let mut redis = Self { servers: Vec::new(), _folder: folder };
-        for port in ports() {
-            let home = redis._folder.path().join(port.to_string());
-            fs::create_dir_all(&home)?;
-            let mut server = Command::new("redis-server");
-            server.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", ""]);
-            server.args(SETTINGS.split(' ')).arg("--dir").arg(&home);
-            let server = Process::spawn(prepare(&mut server, File::create(home.join("log"))?)?);
-            redis.servers.push(server.map_err(|error| format!("{error}; it is in the package redis-server"))?);
+        let mut redis = Self::new(REDIS_PORT..REDIS_PORT + PRIMARIES as u16)?;
+        for port in redis.ports() {
+            let started =
+                redis.spawn(Command::new("redis-server").args(["--save", ""]).args(SETTINGS.split(' ')), port);
+            started.map_err(|error| format!("{error}; it is in the package redis-server"))?;
         }
-        form(&ports().map(|port| SocketAddr::from(([127, 0, 0, 1], port))).collect::<Vec<_>>()).await?;
+        form(&redis.ports().map(|port| SocketAddr::from(([127, 0, 0, 1], port))).collect::<Vec<_>>()).await?;
         Ok(redis)
+    }
+
+    /// Starts a Kvrocks primary with two replicas, all with default settings.
+    pub(super) async fn start_kvrocks(program: &Path) -> Outcome<Self> {
+        let mut kvrocks = Self::new(KVROCKS_PORT..KVROCKS_PORT + 1)?;
+        for port in kvrocks.ports() {
+            // Kvrocks would share its port with another Kvrocks server instead of failing.
+            TcpListener::bind(("127.0.0.1", port)).map_err(|error| format!("port {port} for Kvrocks: {error}"))?;
+            let (flags, ready) = match port {
+                KVROCKS_PORT => (Vec::new(), "role:master"),
+                _ => (vec!["--slaveof".to_owned(), format!("127.0.0.1 {KVROCKS_PORT}")], "master_link_status:up"),
+            };
+            kvrocks.spawn(Command::new(program).args(flags), port)?;
+            let is_ready = || async { Ok(replication_info(port)?.contains(ready)) };
+            let started = wait::until(&format!("Kvrocks did not start on port {port}"), TIMEOUT, 100, is_ready).await;
+            let log = kvrocks.folder.path().join(format!("{port}/log"));
+            started.map_err(|error| format!("{error}\n{}", fs::read_to_string(log).unwrap_or_default()))?;
+        }
+        Ok(kvrocks)
+    }
+
+    fn new(primaries: Range<u16>) -> Outcome<Self> {
+        Ok(Self { servers: Vec::new(), primaries, folder: tempfile::tempdir()? })
+    }
+
+    fn ports(&self) -> Range<u16> {
+        self.primaries.start..self.primaries.start + (self.primaries.len() * COPIES) as u16
+    }
+
+    fn spawn(&mut self, server: &mut Command, port: u16) -> Outcome<()> {
+        let home = self.folder.path().join(port.to_string());
+        fs::create_dir_all(&home)?;
+        server.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--dir"]).arg(&home);
+        Process::spawn(prepare(server, File::create(home.join("log"))?)?).map(|server| self.servers.push(server))
     }
 
     /// Returns the addresses of the primaries.
     pub(super) fn addresses(&self) -> Vec<String> {
-        ports().take(PRIMARIES).map(|port| format!("127.0.0.1:{port}")).collect()
+        self.primaries.clone().map(|port| format!("127.0.0.1:{port}")).collect()
     }
 
+    /// Waits until the replicas have applied everything that their primaries hold.
     pub(super) async fn until_replicated(&self) -> Outcome<()> {
-        until_replicated(ports().skip(PRIMARIES)).await
+        for replica in self.ports().skip(self.primaries.len()) {
+            let primary = u16::try_from(replication_field(replica, "master_port")?)?;
+            let written = replication_field(primary, "master_repl_offset")?;
+            let caught_up = || async { Ok(replication_field(replica, "slave_repl_offset")? >= written) };
+            wait::until(&format!("the replica on port {replica} did not catch up"), TIMEOUT, 100, caught_up).await?;
+        }
+        Ok(())
     }
 
     pub(super) fn pids(&self) -> Vec<u32> {
         self.servers.iter().map(Process::id).collect()
     }
-}
-
-fn ports() -> impl Iterator<Item = u16> {
-    (0..PRIMARIES * COPIES).map(|at| REDIS_PORT + at as u16)
 }
 
 /// Joins empty servers into a cluster. The first [`PRIMARIES`] are the primaries, and server `n` replicates primary
@@ -103,61 +137,20 @@ pub(super) async fn check_whole(servers: &[SocketAddr]) -> Outcome<()> {
     Ok(())
 }
 
-/// Sends the words of `line` on a new connection.
-pub(super) async fn command(server: &SocketAddr, line: &str) -> Outcome<String> {
-    let words: Vec<_> = line.split(' ').map(str::as_bytes).collect();
-    let reply = async { Outcome::Ok(Wire::open(&server.to_string()).await?.ask_text(&words).await??) };
-    let reply = timeout(WITHIN, reply).await.unwrap_or_else(|_| Err("no answer".into()));
-    reply.map_err(|error| format!("{server}: {error}").into())
-}
-
 /// Repeats `attempt` until it succeeds or the time is up. The error then begins with `failure`.
-pub(super) async fn retry<T>(failure: &str, mut attempt: impl AsyncFnMut() -> Outcome<T>) -> Outcome<T> {
-    let began = Instant::now();
-    loop {
-        match attempt().await {
-            Ok(value) => return Ok(value),
-            Err(error) if began.elapsed() > WITHIN => {
-                return Err(format!("{failure} within {WITHIN:?}: {error}").into());
-            }
-            Err(_) => sleep(Duration::from_millis(100)).await,
-        }
-    }
-}
-
-/// Waits until the Redis or Kvrocks replicas on these ports have applied everything that their primaries hold.
-pub(super) async fn until_replicated(replicas: impl Iterator<Item = u16>) -> Outcome<()> {
-    for replica in replicas {
-        let primary = u16::try_from(replication_field(replica, "master_port")?)?;
-        let written = replication_field(primary, "master_repl_offset")?;
-        let what = format!("the replica on port {replica} has caught up");
-        until(&what, || Ok(replication_field(replica, "slave_repl_offset")? >= written)).await?;
-    }
-    Ok(())
+pub(super) async fn retry<T>(failure: &str, attempt: impl AsyncFn() -> Outcome<T>) -> Outcome<T> {
+    let ended = wait::retry(TIMEOUT, 100, || attempt()).await;
+    ended.map_err(|error| format!("{failure} within {TIMEOUT:?}: {error}").into())
 }
 
 fn replication_field(port: u16, name: &str) -> Outcome<u64> {
-    let info = ask(port, &["info", "replication"])?;
+    let info = replication_info(port)?;
     let number = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.trim().parse().ok());
     number.ok_or_else(|| format!("the server on port {port} reports no {name}").into())
 }
 
-pub(super) fn ask(port: u16, words: &[&str]) -> Outcome<String> {
-    let answer = Command::new("redis-cli")
-        .args(["-p", &port.to_string()])
-        .args(words)
-        .output()
-        .map_err(|error| format!("redis-cli: {error}; it is in the package redis-tools"))?;
+fn replication_info(port: u16) -> Outcome<String> {
+    let answer = Command::new("redis-cli").args(["-p", &port.to_string(), "info", "replication"]).output();
+    let answer = answer.map_err(|error| format!("redis-cli: {error}; it is in the package redis-tools"))?;
     Ok(String::from_utf8_lossy(&answer.stdout).into_owned())
-}
-
-pub(super) async fn until(what: &str, mut done: impl FnMut() -> Outcome<bool>) -> Outcome<()> {
-    let began = Instant::now();
-    while !done()? {
-        if began.elapsed() > WITHIN {
-            return Err(format!("timed out after {} s waiting until {what}", WITHIN.as_secs()).into());
-        }
-        sleep(Duration::from_millis(100)).await;
-    }
-    Ok(())
 }

@@ -10,8 +10,8 @@ mod queues;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use rand::RngExt;
@@ -20,12 +20,12 @@ use tokio::time::sleep;
 
 use super::workload::Label;
 use super::world::World;
-use crate::check;
 use crate::check::anomalies::{Finding, Promise, WriteOutcome};
 use crate::check::last::PATIENCE;
 use crate::check::tally::Tally;
 use crate::results::{Anomaly, Check};
 use crate::target::{Commands, Refusal, Reply};
+use crate::{check, lock};
 
 pub const NAMES: [&str; 3] = ["locks", "queues", "conflicts"];
 /// The load ends after this many operations, because the models keep up to 20 bytes for each.
@@ -190,8 +190,4 @@ impl Key<'_> {
             }
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -60,24 +60,10 @@ pub fn healing(results: &[Results], labels: &[String]) -> Option<Figure> {
     if legend.is_empty() {
         return None;
     }
-    let plot = Plot {
-        width: HALF_WIDTH,
-        about: "Replication backlog after the faults ended".to_owned(),
-        across: Axis {
-            name: "seconds since healed".to_owned(),
-            scale: Scale::Linear { from: 0.0, to: last_s * 1.02 },
-            say: format::short,
-        },
-        panels: vec![Panel {
-            name: "replication backlog, in mutations".to_owned(),
-            height: 190.0,
-            scale: Scale::from_zero(most),
-            say: format::rough,
-            series,
-        }],
-        spans: Vec::new(),
-        hints: Vec::new(),
-    };
+    let scale = Scale::Linear { from: 0.0, to: last_s * 1.02 };
+    let across = Axis { name: "seconds since healed".to_owned(), scale, say: format::short };
+    let panel = Panel::of_counts("replication backlog, in mutations", 190.0, most, series);
+    let plot = Plot::new(HALF_WIDTH, "Replication backlog after the faults ended", across, vec![panel]);
     // A single line has no legend, so name it in the note.
     let mut note = String::from("Dots: converged.");
     if let [(_, name)] = &legend[..] {

@@ -21,13 +21,10 @@ pub fn latency(results: &[Results], labels: &[String]) -> Option<Figure> {
     let across = Scale::log_around(
         curves().flat_map(|one| [one.latency.cdf.first(), one.latency.cdf.last()]).flatten().map(|(us, _)| *us as f64),
     );
-    let plot = |name: String, width: f64, series: Vec<Series>| Plot {
-        width,
-        about: format!("Cumulative latency distribution: {name}"),
-        across: Axis { name: "latency".to_owned(), scale: across, say: format::time },
-        panels: vec![Panel { name, height: 230.0, scale: Scale::Nines { most: nines }, say: format::percent, series }],
-        spans: Vec::new(),
-        hints: Vec::new(),
+    let plot = |name: String, width: f64, series: Vec<Series>| {
+        let about = format!("Cumulative latency distribution: {name}");
+        let panel = Panel { name, height: 230.0, scale: Scale::Nines { most: nines }, say: format::percent, series };
+        Plot::new(width, &about, Axis { name: "latency".to_owned(), scale: across, say: format::time }, vec![panel])
     };
     let mut drawings = Vec::new();
     let legend;

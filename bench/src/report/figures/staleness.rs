@@ -28,18 +28,10 @@ pub fn staleness(results: &[Results], labels: &[String]) -> Option<Figure> {
     let across = Scale::Log { from: from / 1.6, to: to * 1.6 };
     let up = Scale::LogAndZero { from: least_share(results), to: 1.0 };
     let draw = |name: String, series: Vec<Series>| {
-        Drawing::Half(Plot {
-            width: HALF_WIDTH,
-            about: format!("Share of reads that were stale: {name}"),
-            across: Axis {
-                name: "time since the newest acknowledged write".to_owned(),
-                scale: across,
-                say: format::time,
-            },
-            panels: vec![Panel { name, height: 190.0, scale: up, say: format::percent, series }],
-            spans: Vec::new(),
-            hints: Vec::new(),
-        })
+        let about = format!("Share of reads that were stale: {name}");
+        let across = Axis { name: "time since the newest acknowledged write".into(), scale: across, say: format::time };
+        let panel = Panel { name, height: 190.0, scale: up, say: format::percent, series };
+        Drawing::Half(Plot::new(HALF_WIDTH, &about, across, vec![panel]))
     };
     let matches = matching::staleness(results);
     let names = matching::names(labels, &matches);

@@ -74,14 +74,8 @@ fn plot(results: &[Results], labels: &[String], runs: &[Vec<Group>], width: f64)
 fn panels(runs: &[Vec<Group>], labels: &[String]) -> Vec<Panel> {
     let one = runs.len() == 1;
     let all = || runs.iter().flatten();
-    let rates = Panel {
-        name: "answers per second".to_owned(),
-        height: 130.0,
-        scale: Scale::from_zero(all().map(|group| group.most).fold(0.0, f64::max)),
-        say: format::rough,
-        series: rates(runs, labels),
-    };
-    let mut panels = vec![rates];
+    let most = all().map(|group| group.most).fold(0.0, f64::max);
+    let mut panels = vec![Panel::of_counts("answers per second", 130.0, most, rates(runs, labels))];
     let panel = |name: String, height: f64, series: Vec<Series>, values: Vec<f64>| Panel {
         name,
         height,
@@ -107,23 +101,12 @@ fn panels(runs: &[Vec<Group>], labels: &[String]) -> Vec<Panel> {
     }
     let errors = all().map(|group| group.errors).fold(0.0, f64::max);
     if errors > 0.0 {
-        panels.push(Panel {
-            name: "errors per second".to_owned(),
-            height: 70.0,
-            scale: Scale::from_zero(errors),
-            say: format::rough,
-            series: errors_of(runs, labels),
-        });
+        panels.push(Panel::of_counts("errors per second", 70.0, errors, errors_of(runs, labels)));
     }
     let behind = all().filter_map(|group| group.behind).fold(0.0, f64::max);
     if behind > 0.0 {
-        panels.push(Panel {
-            name: "replication backlog, in mutations".to_owned(),
-            height: 70.0,
-            scale: Scale::from_zero(behind),
-            say: format::rough,
-            series: lines(runs, labels, |group| group.behind.unwrap_or(f64::NAN)),
-        });
+        let series = lines(runs, labels, |group| group.behind.unwrap_or(f64::NAN));
+        panels.push(Panel::of_counts("replication backlog, in mutations", 70.0, behind, series));
     }
     panels
 }

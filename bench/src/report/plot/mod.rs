@@ -110,6 +110,13 @@ pub struct Hint {
     pub text: String,
 }
 
+impl Panel {
+    /// Returns a panel of counts from zero to `most`.
+    pub fn of_counts(name: &str, height: f64, most: f64, series: Vec<Series>) -> Self {
+        Self { name: name.to_owned(), height, scale: Scale::from_zero(most), say: format::rough, series }
+    }
+}
+
 impl Look {
     /// Returns the style of the series at index `at`, cycling through colours first and then dash patterns.
     pub fn of(at: usize) -> Self {
@@ -130,6 +137,11 @@ struct Layout<'a> {
 }
 
 impl Plot {
+    /// Returns a plot without spans or tooltips.
+    pub fn new(width: f64, about: &str, across: Axis, panels: Vec<Panel>) -> Self {
+        Self { width, about: about.to_owned(), across, panels, spans: Vec::new(), hints: Vec::new() }
+    }
+
     pub fn draw(&self) -> Markup {
         let lanes = lanes(self);
         let lanes_height = lanes.iter().flatten().max().map_or(0.0, |last| (*last + 1) as f64 * LANE_HEIGHT + 2.0);

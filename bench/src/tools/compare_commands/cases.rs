@@ -2,6 +2,8 @@
 
 use std::sync::LazyLock;
 
+use crate::tools::pipeline::words;
+
 const VALUE_BYTES: usize = 100;
 const LARGE_VALUE_BYTES: usize = 10 << 10;
 const PIPELINE: u64 = 16;
@@ -18,10 +20,6 @@ static NOISE: LazyLock<String> = LazyLock::new(|| {
 
 /// The words of one command.
 pub(super) type Words = Vec<String>;
-
-fn words(text: &str) -> Words {
-    text.split(' ').map(String::from).collect()
-}
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Verb {

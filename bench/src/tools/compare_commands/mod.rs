@@ -2,7 +2,6 @@
 //! `docs/design/benchmark.md` describes the method.
 
 mod cases;
-mod kvrocks;
 mod system;
 
 use std::path::{Path, PathBuf};
@@ -12,12 +11,11 @@ use clap::Parser;
 use serde::Serialize;
 
 use self::cases::Case;
-use self::kvrocks::Kvrocks;
 use self::system::{MASTERS, Servers, System};
 use super::redis_cluster::Redis;
 use crate::cluster::{Cluster, ClusterOptions, Outcome};
 use crate::report::format::NONE;
-use crate::{median, stop_signal, unless};
+use crate::{block_on, median, stop_signal, unless};
 
 const TIDEWATER_PORT: u16 = 24_200;
 const GET_KVROCKS: &str = "run `micromamba create -p DIR -c conda-forge kvrocks` and pass --kvrocks DIR/bin/kvrocks";
@@ -83,8 +81,7 @@ fn line(name: &str, cells: [String; 6]) -> String {
 
 pub(super) fn main(words: &[String]) -> Outcome<()> {
     let options = Options::parse_from(words);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(unless(stop_signal(), compare(&options)))
+    block_on(unless(stop_signal(), compare(&options)))
 }
 
 async fn compare(options: &Options) -> Outcome<()> {
@@ -141,12 +138,11 @@ struct Systems {
 impl Systems {
     async fn start(kvrocks: Option<&Path>) -> Outcome<Self> {
         let kvrocks = match kvrocks {
-            Some(program) => Some(System::new(Servers::Kvrocks(Kvrocks::start(program).await?)).await?),
+            Some(program) => Some(System::new(Servers::Redis(Redis::start_kvrocks(program).await?)).await?),
             None => None,
         };
         let redis = System::new(Servers::Redis(Redis::start().await?)).await?;
-        let (nodes, first_port) = (MASTERS as u16, TIDEWATER_PORT);
-        let layout = ClusterOptions { nodes, replicas: 3, first_port, apart: false, allow_faults: false, zones: 1 };
+        let layout = ClusterOptions::three_nodes(TIDEWATER_PORT);
         let tidewater = System::new(Servers::Tidewater(Box::new(Cluster::start_as(layout).await?))).await?;
         Ok(Self { tidewater, redis, kvrocks })
     }
@@ -164,7 +160,7 @@ impl Systems {
             }
             redis.push(self.redis.measure(case, requests, None).await?);
             if !case.verb.is_read() {
-                waiting.push(self.redis.measure(case, requests, Some(&[b"WAIT", b"1", b"0"])).await?);
+                waiting.push(self.redis.measure(case, requests, Some("WAIT 1 0")).await?);
             }
         }
         let ratio = |other: &[f64]| median(tidewater.iter().zip(other).map(|(ours, theirs)| ours / theirs).collect());

@@ -3,19 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
-use redis_protocol::resp2::types::RangeFrame;
+use futures_util::future::{TryFutureExt, try_join_all};
 use tidewater::data::id::mix64;
 use tidewater::ring::slot::slot;
 use tokio::time::{sleep, timeout};
 
 use super::cases::{Call, Case, Verb};
-use super::kvrocks::Kvrocks;
 use crate::cluster::{Cluster, Outcome};
-use crate::machine::Meter;
+use crate::each;
 use crate::target::slots::{Map, Shared};
-use crate::target::wire::{Wire, command};
+use crate::target::wire::Wire;
 use crate::tools::redis_cluster::Redis;
+use crate::tools::{pipeline, probe};
 
 /// The number of masters in each of the two clusters.
 pub(super) const MASTERS: u64 = 3;
@@ -26,8 +25,8 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 pub(super) enum Servers {
     Tidewater(Box<Cluster>),
+    /// Redis Cluster or Kvrocks.
     Redis(Redis),
-    Kvrocks(Kvrocks),
 }
 
 impl Servers {
@@ -35,7 +34,6 @@ impl Servers {
         match self {
             Self::Tidewater(cluster) => cluster.nodes.iter().map(|node| node.resp.clone()).collect(),
             Self::Redis(redis) => redis.addresses(),
-            Self::Kvrocks(kvrocks) => vec![kvrocks.address()],
         }
     }
 
@@ -43,7 +41,6 @@ impl Servers {
         match self {
             Self::Tidewater(cluster) => cluster.pids(),
             Self::Redis(redis) => redis.pids(),
-            Self::Kvrocks(kvrocks) => kvrocks.pids(),
         }
     }
 
@@ -51,53 +48,22 @@ impl Servers {
         match self {
             Self::Tidewater(cluster) => cluster.until_level().await?,
             Self::Redis(redis) => redis.until_replicated().await?,
-            Self::Kvrocks(kvrocks) => kvrocks.until_replicated().await?,
         }
         sleep(SETTLE_FOR).await;
         Ok(())
     }
-
-    /// Returns the CPU microseconds that all servers use for `work`, including its replication.
-    async fn cpu_us(&self, work: impl Future<Output = Outcome<()>>) -> Outcome<f64> {
-        let mut meter = Meter::default();
-        meter.look(&self.pids());
-        work.await?;
-        self.settle().await?;
-        meter.look(&self.pids());
-        Ok(meter.used_us() as f64)
-    }
 }
 
-/// Returns the first error in a reply, or the complaint that it has no data.
-fn fault_in(wire: &Wire, reply: &RangeFrame) -> Option<String> {
-    match reply {
-        RangeFrame::Error(error) => Some(wire.text(*error)),
-        RangeFrame::Null => Some("the key is missing".into()),
-        RangeFrame::Array(items) if items.is_empty() => Some("the key is empty".into()),
-        RangeFrame::Array(items) => items.iter().find_map(|item| fault_in(wire, item)),
-        _ => None,
-    }
-}
-
-/// Sends `calls` on one connection, in pipelines of `depth` that each end with the command `then`. Fails at an error reply or
-/// a missing key.
-async fn send(address: &str, calls: Vec<Call>, depth: u64, then: Option<&[&[u8]]>) -> Outcome<()> {
-    let mut wire = Wire::open(address).await?;
-    for calls in calls.chunks(depth as usize) {
-        let commands = || calls.iter().flat_map(|call| &call.commands);
-        for words in commands() {
-            command(wire.out(), &Vec::from_iter(words.iter().map(String::as_bytes)));
-        }
-        then.inspect(|words| command(wire.out(), words));
-        wire.send().await?;
-        for name in commands().map(|words| &words[0][..]).chain(then.map(|_| "WAIT")) {
-            let reply = wire.reply().await?;
-            if let Some(fault) = fault_in(&wire, &reply) {
-                return Err(format!("{address}: {name}: {fault}").into());
-            }
-        }
-    }
-    Ok(())
+/// Sends `calls` on `count` connections, in pipelines of `depth` that each end with the command `then`. Fails at an error
+/// reply or a missing key.
+async fn send(address: &str, count: usize, calls: Vec<Call>, depth: u64, then: Option<&str>) -> Outcome<()> {
+    let (batches, then) = (calls.chunks(depth as usize), then.map(pipeline::words));
+    let mut wires = try_join_all((0..count.min(batches.len())).map(|_| Wire::open(address))).await?;
+    each::deal(&mut wires, batches, async |wire, calls| {
+        let reply = pipeline::send(wire, calls.iter().flat_map(|call| &call.commands).chain(&then), true).await?;
+        reply.map(drop).map_err(|error| format!("{address}: {}: {error}", calls[0].commands[0][0]).into())
+    })
+    .await
 }
 
 pub(super) struct System {
@@ -111,8 +77,8 @@ pub(super) struct System {
 
 impl System {
     pub(super) async fn new(servers: Servers) -> Outcome<Self> {
-        let slots = match &servers {
-            Servers::Kvrocks(_) => None,
+        let slots = match servers.masters().len() {
+            1 => None,
             _ => {
                 let shared = Shared::open(&servers.masters(), matches!(servers, Servers::Tidewater(_))).await?;
                 Some(shared.newer(&mut 0).ok_or("the servers reported no slot map")?)
@@ -122,7 +88,7 @@ impl System {
     }
 
     /// Sends each call to the master of its key. The masters share the connections equally.
-    async fn load(&self, calls: impl Iterator<Item = Call>, depth: u64, then: Option<&[&[u8]]>) -> Outcome<()> {
+    async fn load(&self, calls: impl Iterator<Item = Call>, depth: u64, then: Option<&str>) -> Outcome<()> {
         let masters = self.slots.as_ref().map_or_else(|| self.servers.masters(), |map| map.nodes.clone());
         let mut shares: Vec<Vec<Call>> = masters.iter().map(|_| Vec::new()).collect();
         for call in calls {
@@ -130,14 +96,8 @@ impl System {
             shares[master.ok_or("a slot has no master")?].push(call);
         }
         let count = CONNECTIONS / shares.iter().filter(|share| !share.is_empty()).count().max(1);
-        let mut connections = Vec::new();
-        for (address, mut share) in masters.iter().zip(shares) {
-            let length = share.len().div_ceil(count);
-            while !share.is_empty() {
-                connections.push(send(address, share.split_off(share.len().saturating_sub(length)), depth, then));
-            }
-        }
-        let ended = timeout(RUN_TIMEOUT, try_join_all(connections)).await;
+        let loads = masters.iter().zip(shares).map(|(address, share)| send(address, count, share, depth, then));
+        let ended = timeout(RUN_TIMEOUT, try_join_all(loads)).await;
         ended.map_err(|_| format!("a run did not end within {RUN_TIMEOUT:?}"))?.map(drop)
     }
 
@@ -158,7 +118,7 @@ impl System {
     }
 
     /// Returns the server CPU per call in microseconds. The command `then` follows each call or pipeline.
-    pub(super) async fn measure(&mut self, case: Case, requests: u64, then: Option<&[&[u8]]>) -> Outcome<f64> {
+    pub(super) async fn measure(&mut self, case: Case, requests: u64, then: Option<&str>) -> Outcome<f64> {
         self.runs += 1;
         let run = self.runs;
         let numbers = (0..requests).map(|at| mix64((run << 32) | at) % case.entries);
@@ -168,6 +128,7 @@ impl System {
             self.servers.settle().await?;
         }
         let load = self.load(numbers.map(|number| case.call(run, number)), case.depth, then);
-        Ok(self.servers.cpu_us(load).await? / requests as f64)
+        let replicated = load.and_then(|()| self.servers.settle());
+        Ok(probe::cpu_us(&self.servers.pids(), replicated).await?.1 / requests as f64)
     }
 }

@@ -152,7 +152,7 @@ fn peak(scenario: &Options, clients: u32, duration: Duration) -> Options {
 
 pub(super) fn main(words: &[String]) -> Outcome<()> {
     let (own, options) = parse(words)?;
-    let folder = crate::output_folder(&options)?;
+    let folder = super::files::create_folder(options.args.out.clone())?;
     let mut plans: Vec<_> = own.levels.iter().map(|level| (*level, None)).collect();
     for clients in own.peak_clients.iter().filter(|_| !own.peak_duration.is_zero()) {
         plans.extend([Level::Durable, Level::Serial].map(|level| (level, Some(*clients))));

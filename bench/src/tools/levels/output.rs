@@ -1,6 +1,5 @@
 //! Presents the runs of all levels as tables, one picture and one page.
 
-use std::fs;
 use std::path::Path;
 
 use maud::html;
@@ -14,6 +13,7 @@ use crate::report::summary::asked;
 use crate::report::table::Table;
 use crate::report::{Verdict, facts, format, limits, sides};
 use crate::results::{Health, Requests, Run, SideFigures};
+use crate::tools::files::{provenance, save};
 
 #[derive(Default, Serialize)]
 pub(super) struct Comparison {
@@ -206,7 +206,6 @@ impl Comparison {
 
     fn page(&self) -> String {
         let results = &self.levels[0].run.results;
-        let made = &results.made;
         let body = html! {
             h1 { (self.title) }
             p class="lead" { (results.setting.target) }
@@ -220,11 +219,7 @@ impl Comparison {
             }
             section {
                 h2 { "Setup" }
-                p { code { (made.command) } }
-                p class="quiet" {
-                    (made.servers) " " (made.commit) " · " (made.started) " · "
-                    (made.machine.processor) ", " (made.machine.cores) " cores"
-                }
+                (provenance(&results.made))
                 p {
                     "The report of each run"
                     @for trial in self.trials() { " · " a href={ (trial.name) "/report.html" } { (trial.name) } }
@@ -236,15 +231,9 @@ impl Comparison {
 
     pub fn write(&self, folder: &Path) -> Outcome<()> {
         let section = |(heading, table): (&str, Table)| format!("### {heading}\n\n{}", table.markdown());
-        for (name, content) in [
-            ("report.html", self.page()),
-            ("levels.svg", self.picture().svg().into_string()),
-            ("levels.md", self.tables().into_iter().map(section).collect::<Vec<_>>().join("\n")),
-            ("results.json", serde_json::to_string(self)?),
-        ] {
-            let path = folder.join(name);
-            fs::write(&path, content).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
-        }
-        Ok(())
+        save(folder, "report.html", self.page())?;
+        save(folder, "levels.svg", self.picture().svg().into_string())?;
+        save(folder, "levels.md", self.tables().into_iter().map(section).collect::<Vec<_>>().join("\n"))?;
+        save(folder, "results.json", serde_json::to_string(self)?)
     }
 }

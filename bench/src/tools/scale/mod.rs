@@ -13,14 +13,13 @@ use std::time::Duration;
 use clap::Parser;
 use futures_util::future::try_join_all;
 use serde::Serialize;
-use tidewater::admin::ClusterStatus;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::{files, pipeline, probe};
 use crate::cluster::{Cluster, ClusterOptions, Outcome};
-use crate::machine::{Meter, made};
-use crate::run::default_folder;
+use crate::machine::made;
 use crate::target::wire::Wire;
-use crate::{stop_signal, unless};
+use crate::{block_on, each, stop_signal, unless, wait};
 
 /// The measured commands, in order. A `#` stands for the request's number.
 const COMMANDS: [&str; 4] = ["SET key:# value", "GET key:#", "PUBLISH news #", "DEL key:#"];
@@ -77,9 +76,7 @@ pub(super) fn main(words: &[String]) -> Outcome<()> {
     let mut options = Options::parse_from(words);
     options.nodes.sort_unstable();
     options.nodes.dedup();
-    let folder = options.out.clone().unwrap_or_else(default_folder);
-    fs::create_dir_all(&folder)
-        .map_err(|error| format!("cannot create the directory {}: {error}", folder.display()))?;
+    let folder = files::create_folder(options.out.clone())?;
     let (made, mut sizes) = (made(&std::env::args().collect::<Vec<_>>()), Vec::new());
     let measure_all = async {
         for nodes in &options.nodes {
@@ -88,8 +85,7 @@ pub(super) fn main(words: &[String]) -> Outcome<()> {
         }
         Ok(())
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let ended = runtime.block_on(unless(stop_signal(), measure_all));
+    let ended = block_on(unless(stop_signal(), measure_all));
     if !sizes.is_empty() {
         output::write(&made, &sizes, &folder)?;
     }
@@ -97,8 +93,8 @@ pub(super) fn main(words: &[String]) -> Outcome<()> {
 }
 
 async fn measure(options: &Options, nodes: u16) -> Outcome<Size> {
-    let (began, first_port) = (Instant::now(), options.port);
-    let layout = ClusterOptions { nodes, replicas: 3, first_port, apart: false, allow_faults: false, zones: 3 };
+    let began = Instant::now();
+    let layout = ClusterOptions { nodes, zones: 3, ..ClusterOptions::three_nodes(options.port) };
     let cluster = Cluster::start_with(layout, SETTINGS.map(String::from).to_vec()).await?;
     let start_s = began.elapsed().as_secs_f64();
     set_fallbacks(&cluster, options)?;
@@ -140,11 +136,9 @@ fn set_fallbacks(cluster: &Cluster, options: &Options) -> Outcome<()> {
 
 /// Returns the cluster's CPU time and packets during `work`, and the duration of `work` in seconds.
 async fn cost_of(cluster: &Cluster, work: impl Future<Output = Outcome<()>>) -> Outcome<(Cost, f64)> {
-    let (mut meter, packets, began) = (Meter::default(), packets_sent()?, Instant::now());
-    meter.look(&cluster.pids());
-    work.await?;
-    meter.look(&cluster.pids());
-    Ok((Cost { cpu_us: meter.used_us() as f64, packets: packets_sent()? - packets }, began.elapsed().as_secs_f64()))
+    let (packets, began) = (packets_sent()?, Instant::now());
+    let ((), cpu_us) = probe::cpu_us(&cluster.pids(), work).await?;
+    Ok((Cost { cpu_us, packets: packets_sent()? - packets }, began.elapsed().as_secs_f64()))
 }
 
 /// Returns the number of UDP packets that all programs on this machine have sent.
@@ -161,28 +155,21 @@ fn packets_sent() -> Outcome<f64> {
 }
 
 async fn send(wires: &mut [Wire], command: &str, options: &Options) -> Outcome<()> {
-    let (began, count) = (Instant::now(), wires.len());
-    let through = async |(first, wire): (u32, &mut Wire)| {
-        for number in (first..options.requests).step_by(count) {
-            sleep_until(began + Duration::from_secs(number.into()) / options.rate).await;
-            let line = command.replace('#', &number.to_string());
-            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-            wire.ask_text(&words).await?.map_err(|error| format!("{line}: {error}"))?;
-        }
-        Outcome::Ok(())
-    };
-    try_join_all((0..).zip(wires).map(through)).await.map(drop)
+    let began = Instant::now();
+    each::deal(wires, 0..options.requests, async |wire, number| {
+        sleep_until(began + Duration::from_secs(number.into()) / options.rate).await;
+        let line = command.replace('#', &number.to_string());
+        let reply = pipeline::send(wire, &[pipeline::words(&line)], false).await?;
+        reply.map(drop).map_err(|error| format!("{line}: {error}").into())
+    })
+    .await
 }
 
 /// Waits until no tombstone is left, so that the cost of a delete includes its garbage collection.
 async fn until_collected(cluster: &Cluster) -> Outcome<()> {
-    let began = Instant::now();
-    while began.elapsed() < COLLECTED_WITHIN {
+    let is_collected = || async {
         sleep(Duration::from_secs(4)).await;
-        let statuses = ClusterStatus::poll(&cluster.client, Duration::from_secs(2)).await.nodes;
-        if statuses.iter().all(|(_, status)| status.as_ref().is_ok_and(|status| status.garbage == 0)) {
-            return Ok(());
-        }
-    }
-    Err(format!("tombstones are left after {COLLECTED_WITHIN:?}").into())
+        Ok(matches!(probe::total(cluster, Duration::from_secs(2), |status| status.garbage).await, Ok(0)))
+    };
+    wait::until("the tombstones were not collected", COLLECTED_WITHIN, 0, is_collected).await
 }

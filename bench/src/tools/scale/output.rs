@@ -1,6 +1,5 @@
 //! Presents the costs of growing clusters: a table on the terminal, and the report's files.
 
-use std::fs;
 use std::path::Path;
 
 use maud::{Markup, html};
@@ -13,6 +12,7 @@ use crate::report::format;
 use crate::report::page::frame;
 use crate::report::plot::{Axis, Look, Marks, Panel, Plot, Scale, Series};
 use crate::results::Made;
+use crate::tools::files::{provenance, save};
 
 /// The unit and the value of each part of a cost.
 type Measure = (&'static str, fn(Cost) -> f64);
@@ -34,23 +34,15 @@ pub(super) fn write(made: &Made, sizes: &[Size], folder: &Path) -> Outcome<()> {
     }
     let page = html! {
         h1 { "Cost by cluster size" }
-        p { code { (made.command) } }
-        p class="quiet" {
-            "Tidewater " (made.version) " " (made.commit) " · " (made.started) " · "
-            (made.machine.processor) ", " (made.machine.cores) " cores"
-        }
+        (provenance(made))
         section { h2 { "One idle node, per second" } (figure(sizes, &idle, "A flat line means that the cost does not depend on the size.")) }
         section {
             h2 { "One request, over all nodes" }
             (figure(sizes, &commands, "The idle cost is subtracted. PUBLISH has one subscriber, and DEL includes its garbage collection."))
         }
     };
-    let json = json!({ "made": made, "sizes": sizes });
-    for (name, content) in [("results.json", format!("{json:#}")), ("report.html", frame("Cost by cluster size", page))]
-    {
-        let path = folder.join(name);
-        fs::write(&path, content).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
-    }
+    save(folder, "results.json", format!("{:#}", json!({ "made": made, "sizes": sizes })))?;
+    save(folder, "report.html", frame("Cost by cluster size", page))?;
     println!("\nreport      {}", folder.join("report.html").display());
     Ok(())
 }
@@ -71,15 +63,10 @@ fn figure(sizes: &[Size], lines: &[Line], note: &str) -> Markup {
             series.extend(marks.map(|marks| Series { name: name.clone(), look: Look::of(at), marks }));
         }
         let scale = Scale::from_zero(lines.iter().flat_map(|(_, costs)| costs).copied().map(of).fold(0.0, f64::max));
-        let across = Scale::from_zero(nodes().fold(0.0, f64::max));
-        Drawing::Half(Plot {
-            width: HALF_WIDTH,
-            about: format!("{unit} by the number of nodes"),
-            across: Axis { name: "Nodes".into(), scale: across, say: format::short },
-            panels: vec![Panel { name: unit.into(), height: 200.0, scale, say: format::short, series }],
-            spans: Vec::new(),
-            hints: Vec::new(),
-        })
+        let panel = Panel { name: unit.into(), height: 200.0, scale, say: format::short, series };
+        let scale = Scale::from_zero(nodes().fold(0.0, f64::max));
+        let across = Axis { name: "Nodes".into(), scale, say: format::short };
+        Drawing::Half(Plot::new(HALF_WIDTH, &format!("{unit} by the number of nodes"), across, vec![panel]))
     };
     let legend = lines.iter().enumerate().map(|(at, (name, _))| (Look::of(at), name.clone())).collect();
     Figure { legend, note: note.into(), drawings: MEASURES.map(plot).into() }.draw(None)

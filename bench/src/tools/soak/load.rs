@@ -2,18 +2,19 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
-use std::io;
+use std::iter;
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join_all};
-use redis_protocol::resp2::types::RangeFrame;
+use futures_util::stream;
 use tidewater::data::id::mix64;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::patterns::{Key, Pattern, SHORT_TTL};
 use super::results::LiveData;
 use crate::cluster::Outcome;
-use crate::target::wire::{Wire, command};
+use crate::each;
+use crate::target::wire::Wire;
+use crate::tools::pipeline::{self, words};
 
 const WORKERS: usize = 8;
 /// A node that takes longer than this to answer a new connection is still starting.
@@ -47,13 +48,13 @@ impl Load {
         let mut workers: Vec<Worker> = (0..WORKERS).map(worker).collect();
         let keys_of = |pattern: &Pattern| (0..pattern.key_count()).map(|number| Key::new(*pattern, number)).collect();
         let keys: Vec<VecDeque<Key>> = patterns.iter().map(keys_of).collect();
-        let fill = async |(at, worker): (usize, &mut Worker)| {
-            for command in keys.iter().flatten().skip(at).step_by(WORKERS).flat_map(Key::refill) {
-                worker.ask_all_owners(&command).await.map_err(|error| format!("cannot fill the keys: {error}"))?;
+        let fill = each::deal(&mut workers, keys.iter().flatten(), async |worker, key| {
+            for command in key.refill() {
+                worker.ask_all_owners(&command).await?;
             }
-            Outcome::Ok(())
-        };
-        try_join_all(workers.iter_mut().enumerate().map(fill)).await?;
+            Ok(())
+        });
+        fill.await.map_err(|error| format!("cannot fill the keys: {error}"))?;
         Ok(Self { workers, keys: keys.into_iter().map(RefCell::new).collect(), began: Instant::now(), rate, sent: 0 })
     }
 
@@ -64,35 +65,31 @@ impl Load {
 
     /// Sends all commands that are due before `until`, using the pattern at index `pattern`. Late steps are not
     /// skipped, because that would give a slow pattern less weight.
-    pub(super) async fn turn(&mut self, pattern: usize, until: Duration) -> Turn {
+    pub(super) async fn turn(&mut self, pattern: usize, until: Duration) -> Outcome<Turn> {
         let (turn, keys) = (RefCell::new(Turn::default()), &self.keys[pattern]);
-        let (began, rate, sent) = (self.began, self.rate, self.sent);
-        let work = async |worker: &mut Worker| loop {
-            let number = sent + turn.borrow().commands;
-            let due = Duration::from_secs_f64(number as f64 / rate);
-            if due >= until {
-                break;
-            }
-            let Some(mut key) = keys.borrow_mut().pop_front() else { break };
+        let steps = iter::from_fn(|| {
+            let (number, due) = (self.sent, Duration::from_secs_f64(self.sent as f64 / self.rate));
+            let mut key = if due < until { keys.borrow_mut().pop_front()? } else { return None };
             let commands = key.step();
-            turn.borrow_mut().commands += commands.len() as u64;
-            sleep_until(began + due).await;
+            self.sent += commands.len() as u64;
+            Some(Ok((number, self.began + due, key, commands)))
+        });
+        each::drive(&mut self.workers, stream::iter(steps), async |worker, (number, due, mut key, commands)| {
+            sleep_until(due).await;
             let sent_at = Instant::now();
             let outcome = worker.send(usize::from(mix64(number) as u16), &commands).await;
             key.uncertain = outcome.is_err();
             keys.borrow_mut().push_back(key);
+            let mut turn = turn.borrow_mut();
+            turn.commands += commands.len() as u64;
             match outcome {
-                Ok(_) => turn.borrow_mut().latencies_us.push(sent_at.elapsed().as_micros() as f64),
-                Err(error) => {
-                    let code = error.split(' ').next().unwrap_or_default();
-                    *turn.borrow_mut().errors.entry(code.to_owned()).or_default() += 1;
-                }
+                Ok(_) => turn.latencies_us.push(sent_at.elapsed().as_micros() as f64),
+                Err(error) => *turn.errors.entry(words(&error).remove(0)).or_default() += 1,
             }
-        };
-        join_all(self.workers.iter_mut().map(work)).await;
-        let turn = turn.into_inner();
-        self.sent += turn.commands;
-        turn
+            Ok(())
+        })
+        .await?;
+        Ok(turn.into_inner())
     }
 
     /// Closes the connections to the node at index `node`.
@@ -136,7 +133,7 @@ impl Worker {
     /// Pipelines `commands` to the node that `choice` selects, or to the next node that is up. Returns the last reply
     /// or the first error.
     async fn send(&mut self, choice: usize, commands: &[String]) -> Result<String, String> {
-        let count = self.nodes.len();
+        let (count, commands) = (self.nodes.len(), Vec::from_iter(commands.iter().map(|line| words(line))));
         let attempts = async {
             let mut at = choice % count;
             loop {
@@ -145,9 +142,9 @@ impl Worker {
                     *idle = connect(address).await;
                 }
                 if let Some(mut wire) = idle.take() {
-                    let reply = exchange(&mut wire, commands).await.map_err(|error| format!("DISCONNECTED {error}"))?;
-                    *idle = Some(wire);
-                    return reply;
+                    let reply = pipeline::send(&mut wire, &commands, false).await;
+                    *idle = reply.is_ok().then_some(wire);
+                    return reply.map_err(|error| format!("DISCONNECTED {error}"))?;
                 }
                 at = (at + 1) % count;
                 sleep(Duration::from_millis(1)).await;
@@ -158,35 +155,11 @@ impl Worker {
 }
 
 /// Returns a connection if the node at `address` answers.
-pub(super) async fn connect(address: &str) -> Option<Wire> {
+async fn connect(address: &str) -> Option<Wire> {
     let open = async {
         let mut wire = Wire::open(address).await.ok()?;
         wire.ask_text(&[b"PING"]).await.ok()?.ok()?;
         Some(wire)
     };
     timeout(CONNECT_TIMEOUT, open).await.ok()?
-}
-
-async fn exchange(wire: &mut Wire, commands: &[String]) -> io::Result<Result<String, String>> {
-    for text in commands {
-        command(wire.out(), &text.split(' ').map(str::as_bytes).collect::<Vec<_>>());
-    }
-    wire.send().await?;
-    let mut outcome = Ok(String::new());
-    for _ in commands {
-        let reply = wire.reply().await?;
-        outcome = outcome.and(last_value(wire, &reply));
-    }
-    Ok(outcome)
-}
-
-/// Returns the last value of a reply as text, or its first error. The errors of a transaction are inside an array.
-fn last_value(wire: &Wire, reply: &RangeFrame) -> Result<String, String> {
-    match reply {
-        RangeFrame::Error(range) => Err(wire.text(*range)),
-        RangeFrame::SimpleString(range) | RangeFrame::BulkString(range) => Ok(wire.text(*range)),
-        RangeFrame::Integer(number) => Ok(number.to_string()),
-        RangeFrame::Null => Ok("nil".to_owned()),
-        RangeFrame::Array(replies) => replies.iter().try_fold(String::new(), |_, reply| last_value(wire, reply)),
-    }
 }

@@ -8,21 +8,20 @@ mod output;
 mod patterns;
 mod results;
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Parser;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use self::load::Load;
 use self::patterns::{Pattern, STEP_COMMANDS_MAX};
 use self::results::{PatternCost, Results, Sample};
+use super::{files, probe};
 use crate::cluster::{Cluster, ClusterOptions, NODES, Outcome};
 use crate::machine::{Meter, made};
 use crate::report::State;
-use crate::run::default_folder;
-use crate::{median, stop_signal, unless};
+use crate::{block_on, median, stop_signal, unless};
 
 const DURATION_MAX: Duration = Duration::from_secs(86_400);
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -30,7 +29,6 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const INTERVALS_MIN: u32 = 20;
 /// The run ends when the load is this far behind its schedule.
 const LAG_MAX: Duration = Duration::from_secs(60);
-const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Check that CPU per command, memory and disk stay constant while keys are emptied and refilled and nodes restart
 #[derive(Parser)]
@@ -110,9 +108,7 @@ fn pattern_name(word: &str) -> Result<String, String> {
 pub(super) fn main(words: &[String]) -> Outcome<()> {
     let options = Options::parse_from(words);
     options.validate()?;
-    let folder = options.out.clone().unwrap_or_else(default_folder);
-    fs::create_dir_all(&folder)
-        .map_err(|error| format!("cannot create the directory {}: {error}", folder.display()))?;
+    let folder = files::create_folder(options.out.clone())?;
     let mut results = Results {
         made: made(&std::env::args().collect::<Vec<_>>()),
         rate: options.rate,
@@ -120,8 +116,7 @@ pub(super) fn main(words: &[String]) -> Outcome<()> {
         patterns: options.patterns().into_iter().map(Pattern::name).collect(),
         ..Results::default()
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    match runtime.block_on(unless(stop_signal(), run(&options, &mut results))) {
+    match block_on(unless(stop_signal(), run(&options, &mut results))) {
         Err(error) if results.samples.is_empty() => return Err(error),
         ended => results.cut_short = ended.err().map(|error| error.to_string()),
     }
@@ -133,9 +128,7 @@ pub(super) fn main(words: &[String]) -> Outcome<()> {
 
 /// Adds each sample to `results` at once, so that a run that ends early keeps its measurements.
 async fn run(options: &Options, results: &mut Results) -> Outcome<()> {
-    let first_port = options.port;
-    let layout = ClusterOptions::three_nodes(first_port);
-    let cluster = Cluster::start_as(layout).await?;
+    let cluster = Cluster::start_as(ClusterOptions::three_nodes(options.port)).await?;
     let addresses: Vec<_> = cluster.nodes.iter().map(|node| node.resp.clone()).collect();
     let load = Load::start(&addresses, &options.patterns(), options.rate.into()).await?;
     eprintln!("{NODES} nodes, {} commands/s for {}", options.rate, humantime::format_duration(options.duration));
@@ -177,7 +170,7 @@ impl Soak {
             let allowed = (options.turn() + LAG_MAX).saturating_sub(self.load.lag());
             let turn = timeout(allowed, self.load.turn(at, now + options.turn()))
                 .await
-                .map_err(|_| format!("the load fell {LAG_MAX:?} behind, because the nodes cannot sustain --rate"))?;
+                .map_err(|_| format!("the load fell {LAG_MAX:?} behind, because the nodes cannot sustain --rate"))??;
             let cpu_us_per_command = (self.cpu_us() - cpu_before) / turn.commands.max(1) as f64;
             sample.patterns.push(PatternCost { cpu_us_per_command, step_p50_us: median(turn.latencies_us) });
             sample.commands += turn.commands;
@@ -189,7 +182,8 @@ impl Soak {
         sample.cpu_us_per_command = (self.cpu_us() - cpu_at_start) / sample.commands as f64;
         sample.memory_bytes = std::mem::take(&mut self.meter.memory_bytes);
         sample.lag_s = self.load.lag().as_secs_f64();
-        self.cluster.nodes.iter().for_each(|node| add_file_sizes(&node.store, &mut sample));
+        let bytes = |is_wanted| self.cluster.nodes.iter().map(|node| probe::file_bytes(&node.store, is_wanted)).sum();
+        (sample.disk_bytes, sample.table_bytes) = (bytes(|_| true), bytes(|kind| matches!(kind, "sst" | "blob")));
         Ok(sample)
     }
 
@@ -208,29 +202,8 @@ impl Soak {
 
     async fn until_all_answer(&self) -> Outcome<()> {
         for node in &self.cluster.nodes {
-            let answers = async {
-                while load::connect(&node.resp).await.is_none() {
-                    sleep(Duration::from_millis(50)).await;
-                }
-            };
-            let is_down = |_| format!("{} does not answer:\n{}", node.name, node.last_words());
-            timeout(START_TIMEOUT, answers).await.map_err(is_down)?;
+            probe::until_answered(node, "PING").await?;
         }
         Ok(())
-    }
-}
-
-/// Adds the files below `folder` to the sample's disk use. A running node can delete a file at any time.
-fn add_file_sizes(folder: &Path, sample: &mut Sample) {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-        let (path, Ok(metadata)) = (entry.path(), entry.metadata()) else { continue };
-        if metadata.is_dir() {
-            add_file_sizes(&path, sample);
-            continue;
-        }
-        sample.disk_bytes += metadata.len();
-        if path.extension().is_some_and(|extension| extension == "sst" || extension == "blob") {
-            sample.table_bytes += metadata.len();
-        }
     }
 }

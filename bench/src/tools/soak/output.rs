@@ -1,6 +1,5 @@
 //! Presents a soak run: progress lines, the summary and the report's files.
 
-use std::fs;
 use std::path::Path;
 
 use maud::{Markup, html};
@@ -11,11 +10,10 @@ use crate::report::figures::{Drawing, Figure, HALF_WIDTH, NARROW_WIDTH, WIDE_WID
 use crate::report::format;
 use crate::report::page::{frame, verdict_box};
 use crate::report::plot::{Axis, Look, Marks, Panel, Plot, Scale, Series, Span};
+use crate::report::table::Table;
+use crate::tools::files::{provenance, save};
 
 const MIB: f64 = (1 << 20) as f64;
-
-/// Rows of cells. The first row holds the headings.
-type Table = Vec<Vec<String>>;
 
 pub(super) fn progress(sample: &Sample, patterns: &[&str]) -> String {
     let mut parts = vec![format!("{:>6.1} s", sample.at_s)];
@@ -30,13 +28,7 @@ pub(super) fn progress(sample: &Sample, patterns: &[&str]) -> String {
 }
 
 pub(super) fn print_summary(results: &Results) {
-    for table in [resource_table(results), pattern_table(results)] {
-        println!();
-        for row in table {
-            let cells: Vec<_> = row[1..].iter().map(|cell| format!("{cell:>13}")).collect();
-            println!("{:16}{}", row[0], cells.join(" "));
-        }
-    }
+    print!("\n{}\n{}", resource_table(results).text(), pattern_table(results).text());
     let verdict = results.verdict();
     println!("\n{}", [vec![verdict.headline], verdict.details, verdict.examples].concat().join("\n"));
 }
@@ -44,11 +36,8 @@ pub(super) fn print_summary(results: &Results) {
 pub(super) fn write(results: &Results, folder: &Path) -> Outcome<()> {
     let mut json = serde_json::to_value(results)?;
     json["verdict"] = results.verdict().headline.into();
-    for (name, content) in [("results.json", format!("{json:#}")), ("report.html", frame("Soak run", page(results)))] {
-        let path = folder.join(name);
-        fs::write(&path, content).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
-    }
-    Ok(())
+    save(folder, "results.json", format!("{json:#}"))?;
+    save(folder, "report.html", frame("Soak run", page(results)))
 }
 
 /// The start and the end of each window, in minutes.
@@ -61,53 +50,33 @@ fn growth_cells([early, late]: [f64; 2], text: fn(f64) -> String) -> Vec<String>
     vec![cell(early), cell(late), format::ratio(early, late)]
 }
 
-fn resource_table(results: &Results) -> Table {
+fn resource_table(results: &Results) -> Table<String> {
     let [early, late] = window_minutes(results).map(|ends| format!("{} min", ends.map(format::short).join("–")));
-    let mut rows = vec![vec!["All nodes".to_owned(), early, late, "Ratio".to_owned()]];
-    for resource in &RESOURCES {
-        rows.push([vec![resource.name.to_owned()], growth_cells(results.means(resource), resource.text)].concat());
-    }
-    rows
+    let cells = |resource| growth_cells(results.means(resource), resource.text);
+    let rows = RESOURCES.iter().map(|resource| [vec![resource.name.to_owned()], cells(resource)].concat());
+    Table { heads: vec!["All nodes".to_owned(), early, late, "Ratio".to_owned()], names: 1, rows: rows.collect() }
 }
 
 fn pattern_table(results: &Results) -> Table {
-    let headings = ["Pattern", "Early CPU", "Late CPU", "Ratio", "Early latency", "Late latency", "Ratio"];
-    let mut rows = vec![headings.map(String::from).to_vec()];
+    let heads = vec!["Pattern", "Early CPU", "Late CPU", "Ratio", "Early latency", "Late latency", "Ratio"];
+    let mut rows = Vec::new();
     for (at, name) in results.patterns.iter().enumerate() {
         let cpu = growth_cells(results.medians(at, |cost| cost.cpu_us_per_command), format::time);
         let latency = growth_cells(results.medians(at, |cost| cost.step_p50_us), format::time);
         rows.push([vec![(*name).to_owned()], cpu, latency].concat());
     }
-    rows
+    Table { heads, names: 1, rows }
 }
 
 fn page(results: &Results) -> Markup {
-    let made = &results.made;
     html! {
         h1 { "Soak run" }
-        p { code { (made.command) } }
-        p class="quiet" {
-            "Tidewater " (made.version) " " (made.commit) " · " (made.started) " · "
-            (made.machine.processor) ", " (made.machine.cores) " cores"
-        }
-        section { h2 { "Verdict" } (verdict_box(&results.verdict(), None)) (table(&resource_table(results))) }
+        (provenance(&results.made))
+        section { h2 { "Verdict" } (verdict_box(&results.verdict(), None)) (resource_table(results).html()) }
         @if !results.samples.is_empty() {
             section { h2 { "Over time" } (resource_figure(results).draw(None)) }
-            section { h2 { "Patterns" } (table(&pattern_table(results))) }
+            section { h2 { "Patterns" } (pattern_table(results).html()) }
             section { h2 { "CPU per command of each pattern" } (pattern_figure(results).draw(None)) }
-        }
-    }
-}
-
-fn table(rows: &Table) -> Markup {
-    html! {
-        div class="scroll" {
-            table {
-                thead { tr { th { (rows[0][0]) } @for cell in &rows[0][1..] { th class="number" { (cell) } } } }
-                tbody {
-                    @for row in &rows[1..] { tr { th { (row[0]) } @for cell in &row[1..] { td class="number" { (cell) } } } }
-                }
-            }
         }
     }
 }
@@ -144,14 +113,9 @@ fn pattern_figure(results: &Results) -> Figure {
 fn plot(results: &Results, width: f64, panels: Vec<Panel>) -> Plot {
     let scale = Scale::Linear { from: 0.0, to: results.samples.len() as f64 * results.interval_s / 60.0 };
     let windows = window_minutes(results).into_iter().zip(["early window", "late window"]);
-    Plot {
-        width,
-        about: panels.iter().map(|panel| panel.name.as_str()).collect::<Vec<_>>().join("; "),
-        across: Axis { name: "Minutes".into(), scale, say: format::short },
-        panels,
-        spans: windows.map(|([from, to], name)| Span { from, to, name: name.into(), color: None }).collect(),
-        hints: Vec::new(),
-    }
+    let spans = windows.map(|([from, to], name)| Span { from, to, name: name.into(), color: None }).collect();
+    let about = panels.iter().map(|panel| panel.name.as_str()).collect::<Vec<_>>().join("; ");
+    Plot { spans, ..Plot::new(width, &about, Axis { name: "Minutes".into(), scale, say: format::short }, panels) }
 }
 
 fn panel(results: &Results, name: &str, value: impl Fn(&Sample) -> f64) -> Panel {

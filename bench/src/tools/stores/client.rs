@@ -11,13 +11,12 @@ use super::etcd::Etcd;
 use super::store::{Product, Store};
 use crate::cluster::Outcome;
 use crate::network::HOSTS;
-use crate::target::resp::{Resp, RespOptions};
+use crate::target::resp::{NO_ANSWER, Resp, RespOptions};
 use crate::target::slots::Shared;
 use crate::target::{Call, Refusal, Response, Target};
 
 /// This exceeds a Tidewater node's own deadline of two seconds, so that the node's error reply arrives.
 pub(super) const CLIENT_TIMEOUT: Duration = Duration::from_millis(2_500);
-pub(super) const NO_ANSWER: Refusal = Refusal { why: "no answer in time", may_have_happened: true };
 const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) enum Client {

@@ -15,7 +15,8 @@ use super::store::{Product, Store};
 use super::testbed::Testbed;
 use crate::cluster::{Outcome, move_nodes};
 use crate::network::{HOSTS, address};
-use crate::tools::redis_cluster::{self, COPIES, PRIMARIES, command, retry};
+use crate::tools::probe::command;
+use crate::tools::redis_cluster::{self, COPIES, PRIMARIES, retry};
 
 /// The address of the Tidewater node with this number. The first three are also those of each host's first Redis server.
 pub(super) fn resp_address(number: usize) -> SocketAddr {

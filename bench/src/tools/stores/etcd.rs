@@ -4,12 +4,13 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use super::client::{CLIENT_TIMEOUT, NO_ANSWER};
+use super::client::CLIENT_TIMEOUT;
 use super::programs::ETCD;
 use super::testbed::Testbed;
 use crate::cluster::Outcome;
 use crate::load::values::{self, Seen};
 use crate::network::{HOSTS, address};
+use crate::target::resp::{BROKEN, NO_ANSWER, NOT_SENT};
 use crate::target::{Call, Refusal, Response};
 
 /// Without a pre-vote, a member that returns from a partition forces an election on the others.
@@ -80,9 +81,9 @@ impl Etcd {
 
     async fn post(&self, path: &str, body: Value) -> Result<Value, Refusal> {
         let failed = |error: reqwest::Error| match error {
-            _ if error.is_connect() => Refusal { why: "cannot connect", may_have_happened: false },
+            _ if error.is_connect() => NOT_SENT,
             _ if error.is_timeout() => NO_ANSWER,
-            _ => Refusal { why: "disconnected", may_have_happened: true },
+            _ => BROKEN,
         };
         let reply = self.http.post(format!("{}/v3/{path}", self.url)).body(body.to_string()).send().await;
         let reply = reply.map_err(failed)?;

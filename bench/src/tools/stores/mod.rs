@@ -13,7 +13,6 @@ mod testbed;
 mod trial;
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -24,14 +23,14 @@ use self::client::CLIENT_TIMEOUT;
 use self::results::Results;
 use self::store::{Product, Store};
 use self::trial::Plan;
+use super::files;
 use crate::cluster::Outcome;
 use crate::faults::random::{self, Kind};
 use crate::faults::{scenarios, schedule};
 use crate::machine::made;
 use crate::network::{HOSTS, Namespace};
 use crate::report::State;
-use crate::run::default_folder;
-use crate::{stop_signal, unless};
+use crate::{block_on, stop_signal, unless};
 
 /// This limit and that of the rate bound the journal.
 const DURATION_MAX: Duration = Duration::from_secs(600);
@@ -154,13 +153,8 @@ pub(super) fn main(words: &[String]) -> Outcome<()> {
     let schedule = options.fault_lines()?;
     let plan = options.plan(&schedule)?;
     options.check_machine()?;
-    let folder = options.out.clone().unwrap_or_else(default_folder);
-    fs::create_dir_all(&folder)
-        .map_err(|error| format!("cannot create the directory {}: {error}", folder.display()))?;
-    let save = |name: &str, text: String| {
-        let path = folder.join(name);
-        fs::write(&path, text + "\n").map_err(|error| format!("cannot write {}: {error}", path.display()))
-    };
+    let folder = files::create_folder(options.out.clone())?;
+    let save = |name: &str, text: String| files::save(&folder, name, text + "\n");
     eprintln!("{}", schedule.join("\n"));
     save("schedule.txt", schedule.join("\n"))?;
 
@@ -177,8 +171,7 @@ pub(super) fn main(words: &[String]) -> Outcome<()> {
         }
         Ok(())
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    if let Err(error) = runtime.block_on(unless(stop_signal(), trials)) {
+    if let Err(error) = block_on(unless(stop_signal(), trials)) {
         let rest = &options.stores[results.stores.len() + results.unmeasured.len()..];
         results.unmeasured.extend(rest.iter().map(|store| (store.name(), error.to_string())));
     }

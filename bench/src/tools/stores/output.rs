@@ -173,14 +173,10 @@ fn timelines(results: &Results, first: &Trial) -> Figure {
             name: fault.text.clone(),
             color: None,
         });
-        Drawing::Half(Plot {
-            width: HALF_WIDTH,
-            about: format!("The share of the requests from {} that each store answered, over time", side.hosts),
-            across: Axis { name: "seconds".into(), scale: Scale::Linear { from: 0.0, to: end }, say: format::short },
-            panels: results.stores.iter().map(|trial| panel(trial, &trial.sides[at])).collect(),
-            spans: spans.collect(),
-            hints: Vec::new(),
-        })
+        let about = format!("The share of the requests from {} that each store answered, over time", side.hosts);
+        let across = Axis { name: "seconds".into(), scale: Scale::Linear { from: 0.0, to: end }, say: format::short };
+        let panels = results.stores.iter().map(|trial| panel(trial, &trial.sides[at])).collect();
+        Drawing::Half(Plot { spans: spans.collect(), ..Plot::new(HALF_WIDTH, &about, across, panels) })
     };
     let note = "A request counts for the second in which it was due, so one that waits for the end of a fault shows as \
         answered within it. Shaded: a fault was active.";

@@ -1,12 +1,13 @@
 //! Runs the scenario on one store: start, warm up, measure with faults, wait for recovery and read every key back.
 
+use std::iter::{repeat, repeat_n};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use futures_util::{TryStreamExt, stream};
+use futures_util::stream;
 use tokio::sync::{oneshot, watch};
 
 use super::client::Client;
@@ -26,6 +27,7 @@ use crate::load::world::World;
 use crate::network::{HOSTS, Namespace};
 use crate::target::{Refusal, Response, Verb};
 use crate::tools::redis_cluster::retry;
+use crate::{block_on, each, lock};
 
 const READERS: usize = 32;
 const HOST_DOWN: Refusal = Refusal { why: "the client's host is down", may_have_happened: false };
@@ -81,7 +83,7 @@ impl Plan {
             load.read_back().await
         };
         let cut_short = player.surgeon.supervise(read_back).await.err().map(|error| error.to_string());
-        let Journal { entries, tally, .. } = &*load.journal();
+        let Journal { entries, tally, .. } = &*lock(&load.journal);
         let mut check = tally.check.clone();
         check.unread = check.keys - check.keys_read_at_end;
         let late = entries.iter().filter(|entry| entry.due_s >= 0.0 && entry.sent_s > entry.due_s + LATE_S);
@@ -92,8 +94,7 @@ impl Plan {
             settings: deployment::settings(store, &self.redis_flags),
             sides: self.sides.iter().map(|hosts| Side::of(hosts, entries, &player.played.spans, duration_s)).collect(),
             faults: player.played.spans.clone(),
-            late_requests: late.count() as u64
-                + load.recorder.lock().map_or(0, |recorder| recorder.limits.schedule.unsent),
+            late_requests: late.count() as u64 + lock(&load.recorder).limits.schedule.unsent,
             check,
             cut_short: cut_short.unwrap_or_default(),
         })
@@ -101,16 +102,12 @@ impl Plan {
 }
 
 impl Load {
-    fn journal(&self) -> MutexGuard<'_, Journal> {
-        self.journal.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Runs a host's clients on a thread in its namespace, so that the kernel cuts them off together with its servers.
     async fn run_in(self: Arc<Self>, host: usize, namespace: Namespace) -> Outcome<()> {
         let (sender, done) = oneshot::channel();
         let work = move || {
             namespace.enter()?;
-            tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(self.open_loop(host))
+            block_on(self.open_loop(host))
         };
         std::thread::Builder::new().name(format!("load-{host}")).spawn(move || drop(sender.send(work())))?;
         done.await?
@@ -122,11 +119,11 @@ impl Load {
         let pace = &Pace::new((host as f64 * 1e6 / self.rate) as u64, self.rate / HOSTS.len() as f64);
         let slots = &Slots::new(&self.world, pace, &self.recorder)?;
         let due = stream::try_unfold((), |()| async { Outcome::Ok(slots.next().await?.map(|number| (number, ()))) });
-        let requests = due.try_for_each_concurrent(None, |number| async move {
-            let request = self.journal().begin(host, number as usize, pace.due_us(number));
+        let requests = each::drive(repeat(client), due, async |client, number| {
+            let request = lock(&self.journal).begin(host, number as usize, pace.due_us(number));
             let is_down = self.down[host].load(Ordering::Relaxed);
             let reply = if is_down { Err(HOST_DOWN) } else { client.send(&request.call).await };
-            self.journal().end(request, reply);
+            lock(&self.journal).end(request, reply);
             Ok(())
         });
         tokio::select! {
@@ -137,13 +134,13 @@ impl Load {
 
     async fn read_back(&self) -> Outcome<()> {
         let client = &Client::new(self.store, 0).await?;
-        let entries = self.journal().entries.clone();
+        let entries = lock(&self.journal).entries.clone();
         let writes = stream::iter(entries.into_iter().enumerate().filter(|(_, entry)| entry.is_write).map(Ok));
-        let reads = writes.try_for_each_concurrent(READERS, |(at, entry)| async move {
-            let call = self.journal().call(Verb::Get, entry.key);
+        let reads = each::drive(repeat_n(client, READERS), writes, async |client, (at, entry)| {
+            let call = lock(&self.journal).call(Verb::Get, entry.key);
             let read = async || Ok(client.send(&call).await.map_err(|refusal| refusal.why)?);
             if let Response::Value(seen) = retry("a key could not be read back", read).await? {
-                self.journal().check_final(at, seen);
+                lock(&self.journal).check_final(at, seen);
             }
             Ok(())
         });
