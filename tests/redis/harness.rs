@@ -14,8 +14,9 @@ use crate::common;
 pub use crate::common::encode;
 pub use crate::resp::{Resp, assert_starts, op_id};
 
-/// Timeout for operations that take well under a second on an idle machine.
-pub const TIMEOUT: Duration = Duration::from_secs(30);
+/// The time after which an operation counts as hung. The longest, an `LTRIM` of 100,000 elements, can take half a minute
+/// on a slow and busy machine.
+pub const TIMEOUT: Duration = Duration::from_secs(90);
 pub const NODES: u16 = 3;
 
 /// Runs a future on a runtime that outlives every test, as the shared cluster may.
@@ -83,6 +84,7 @@ impl Cluster {
             let mut resp = self.resp(number);
             until("the node has the new version", || resp.ask(&["EVAL", "return 1", "1", "started"]) == ":1");
         }
+        assert_starts(&self.patient(1).line("TW.WITH WRITE all -- DEL started"), ":");
     }
 
     fn ready(self) -> Self {
