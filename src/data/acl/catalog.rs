@@ -26,8 +26,9 @@ pub(crate) enum Base {
 pub(crate) struct CommandInfo {
     pub name: &'static str,
     pub base: Base,
-    /// The command's [`GROUPS`], separated by spaces.
-    groups: &'static str,
+    /// The command's [`GROUPS`].
+    pub(super) groups: Vec<&'static str>,
+    is_added: bool,
 }
 
 /// Redis's categories that are not a [`Category`]. A rule for a group is short for a rule for each of its commands.
@@ -155,10 +156,15 @@ const UNSUPPORTED: &str = "\
      xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup xrevrange xsetid xtrim";
 
 static COMMANDS: LazyLock<BTreeMap<&str, CommandInfo>> = LazyLock::new(|| {
-    let each = ROWS
-        .iter()
-        .chain(ADDED_ROWS)
-        .flat_map(|&(base, groups, names)| names.split(' ').map(move |name| CommandInfo { name, base, groups }));
+    let rows = ROWS.iter().map(|row| (row, false)).chain(ADDED_ROWS.iter().map(|row| (row, true)));
+    let each = rows.flat_map(|(&(base, groups, names), is_added)| {
+        names.split(' ').map(move |name| CommandInfo {
+            name,
+            base,
+            groups: groups.split_whitespace().collect(),
+            is_added,
+        })
+    });
     each.map(|command| (command.name, command)).collect_tree()
 });
 
@@ -169,7 +175,7 @@ impl CommandInfo {
     }
 
     pub(crate) fn is_in(&self, group: &str) -> bool {
-        self.groups.split(' ').any(|own| own == group)
+        self.groups.contains(&group)
     }
 
     /// Returns true if a rule for `category` overrides an earlier rule for this command. A flush needs `@admin` too, but
@@ -180,7 +186,7 @@ impl CommandInfo {
 
     /// Returns true if the first edition of the catalog lacks this command.
     pub(super) fn is_added(&self) -> bool {
-        ADDED_ROWS.iter().any(|(_, _, names)| names.split(' ').any(|name| name == self.name))
+        self.is_added
     }
 
     pub(super) fn uses_keys(&self) -> bool {

@@ -54,16 +54,18 @@ impl CommandRules {
             return self;
         }
         let first = self.clone();
+        let denied = Vec::from_iter(entries(&first.denied));
         for command in catalog::all().filter(|command| command.is_added()) {
             // A later rule for a category may have removed a group's other commands.
             let is_peer = |other: &&CommandInfo| other.base == command.base && !other.is_added();
-            let is_in_denied_group = GROUPS.into_iter().filter(|group| command.is_in(group)).any(|group| {
-                let mut peers = Selection::Group(group).commands().filter(is_peer).peekable();
-                peers.peek().is_some() && peers.all(|other| first.denied.contains(other.name))
+            let is_in_denied_group = command.groups.iter().any(|group| {
+                let mut peers = Selection::Group(group).commands().filter(is_peer);
+                denied.iter().any(|other| is_peer(other) && other.is_in(group))
+                    && peers.all(|other| first.denied.contains(other.name))
             });
             // A group with exceptions, as in `-@sortedset +zadd`, must not open another way to the same data.
             let is_alike = |other: &CommandInfo| other.base == command.base && other.is_in("sortedset");
-            if is_in_denied_group || is_alike(command) && entries(&first.denied).any(is_alike) {
+            if is_in_denied_group || is_alike(command) && denied.iter().copied().any(is_alike) {
                 self.denied.insert(command.name.to_owned());
             }
         }
