@@ -16,7 +16,7 @@ use tidewater::devcluster::process::Signal;
 
 use crate::bad_input::SmallDisk;
 use crate::common::{
-    Cluster, Dev, Load, WAIT_MAX, Workload, command, free_ports, output_of, run_test, told, until, within,
+    Cluster, Collection, Dev, Load, WAIT_MAX, Workload, command, free_ports, output_of, run_test, told, until, within,
 };
 
 const LONGEST: Duration = Duration::from_secs(400);
@@ -156,7 +156,9 @@ async fn survives_the_loss_of_every_node(settings: &str) -> Cluster {
     assert_eq!(cluster.resp(1).await.line("ACL SETUSER ada on >lovelace ~* +@read").await, "+OK");
 
     let (timeout, deletes) = (Some(WAIT_MAX), Some(Consistency::default()));
-    let load = Load::start(&cluster, Workload { clients: CLIENTS, timeout, deletes, ..Workload::default() }).await;
+    let collection = Some(Collection::Set);
+    let workload = Workload { clients: CLIENTS, timeout, deletes, collection, ..Workload::default() };
+    let load = Load::start(&cluster, workload).await;
     load.clients.until_served(ROUNDS).await;
     let began = Instant::now();
     let backup = create(&cluster).await;

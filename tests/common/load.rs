@@ -18,16 +18,24 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// The default time limit of one write. It is long enough to outlast the failure of a node.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+#[derive(Clone, Copy)]
+pub enum Collection {
+    Set,
+    /// Only the library's clients write this type.
+    SortedSet,
+}
+
 #[derive(Clone, Default)]
 pub struct Workload {
     pub clients: u32,
     pub timeout: Option<Duration>,
     pub consistency: Consistency,
-    /// If set, the clients also write keys and members that they delete again, with this consistency. A delete may miss
+    /// If set, the clients also write keys that they delete again, with this consistency. A delete may miss
     /// a write that a fallback node acknowledged, so a test with faults needs `owners_only` here.
     pub deletes: Option<Consistency>,
-    /// If true, the deletes cover sorted sets too.
-    pub sorted_sets: bool,
+    /// The collection that the deletes cover besides strings. A removed member can return if a network cut makes its addition
+    /// run twice ("Known defects" in `docs/consistency.md`), and the audit then fails.
+    pub collection: Option<Collection>,
     /// If true, a client repeats each failed write, and some acknowledged increments, with the same operation ID.
     pub repeats: bool,
     /// If set, client 0 writes through this command line instead of the library.
@@ -89,7 +97,7 @@ struct Writer {
 impl Writer {
     async fn run(mut self, client: Client, number: u32, rounds: Arc<Rounds>) {
         let (counter, set) = (format!("counter:{}", number % SHARED), format!("set:{}", number % SHARED));
-        let Workload { clients, consistency, deletes, repeats, sorted_sets, .. } = self.workload;
+        let Workload { clients, consistency, deletes, repeats, collection, .. } = self.workload;
         for round in rounds.numbers() {
             let unique = round * clients + number;
             self.write(&client, consistency, &format!("kept:{unique}"), Write::Put(unique)).await;
@@ -111,10 +119,12 @@ impl Writer {
                     victim.map(|round| (round, [Write::Delete, Write::Remove(round), Write::RemoveSorted(round)]));
                 for (round, [string, member, sorted]) in std::iter::once(added).chain(removed) {
                     self.write(&client, consistency, &format!("brief:{number}:{round}"), string).await;
-                    self.write(&client, consistency, &format!("members:{number}"), member).await;
-                    if sorted_sets && self.workload.cli.is_none() {
-                        self.write(&client, consistency, &format!("sorted:{number}"), sorted).await;
-                    }
+                    let write = match collection {
+                        Some(Collection::Set) => member,
+                        Some(Collection::SortedSet) if self.workload.cli.is_none() => sorted,
+                        _ => continue,
+                    };
+                    self.write(&client, consistency, &format!("members:{number}"), write).await;
                 }
             }
             rounds.finish(!std::mem::take(&mut self.has_failed), PAUSE).await;

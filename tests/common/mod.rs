@@ -22,7 +22,7 @@ pub use cli::{Cli, Output, PROGRAM, command, output_of, output_within, told};
 pub use clients::{Resp, encode, http_get};
 pub use cluster::{Cluster, send_signal};
 pub use dev::Dev;
-pub use load::{Load, Workload};
+pub use load::{Collection, Load, Workload};
 pub use observe::{LATEST_VERSION, until_page};
 pub use setup::free_ports;
 pub use wait::{WAIT_MAX, run_test, until, until_some, within};

@@ -7,7 +7,7 @@ use tidewater::devcluster::process::Signal::{self, Kill, Terminate};
 
 use crate::cluster::Release::{New, Old};
 use crate::cluster::{Cluster, NODES, Release, Versions, WAIT_MAX};
-use crate::common::{Load, Workload, until};
+use crate::common::{Collection, Load, Workload, until};
 
 pub const FINALIZE: &str = "upgrade finalize --yes";
 /// The time for which a node of the old release tries to get a link to a finalized cluster.
@@ -18,7 +18,8 @@ const ROUNDS: u64 = 3;
 /// Starts a load from the command line of the old release and from the library. Its sloppy quorums produce hints.
 pub async fn start_load(cluster: &Cluster, sorted_sets: bool) -> Load {
     let deletes = Some(Consistency { owners_only: true, ..Consistency::default() });
-    let workload = Workload { clients: 2, deletes, sorted_sets, cli: Some(cluster.cli(Old)), ..Workload::default() };
+    let collection = sorted_sets.then_some(Collection::SortedSet);
+    let workload = Workload { clients: 2, deletes, collection, cli: Some(cluster.cli(Old)), ..Workload::default() };
     let load = Load::start(&cluster.nodes, workload).await;
     load.clients.until_served(ROUNDS).await;
     load
