@@ -80,7 +80,7 @@ fn databases_are_separate_in_commands_scans_and_flushes() {
 #[test]
 fn a_client_that_asks_each_master_for_its_nodes_counts_each_key_once() {
     let cluster = Cluster::start("");
-    fill(&mut cluster.resp(1), "k", 99);
+    fill(&mut cluster.resp(1), "k", 100);
     let report = cluster.run("redis-cli", ["--cluster", "info", cluster.address(1)], "");
     assert!(report.contains("100 keys in 3 masters"), "{report}");
     assert_eq!(cluster.resp(2).line("DBSIZE"), ":100");
