@@ -40,15 +40,19 @@ pub(super) async fn total(cluster: &Cluster, limit: Duration, of: impl Fn(&NodeS
     ClusterStatus::poll(&cluster.client, limit).await.nodes.into_iter().map(|(_, status)| Ok(of(&status?))).sum()
 }
 
-/// Sends the words of `line` on a new connection. Fails unless the reply has data.
+/// Sends the words of `line` on a new connection, and returns the reply as text.
 pub(super) async fn command(server: &impl ToString, line: &str) -> Outcome<String> {
-    let server = server.to_string();
-    let reply = async { Outcome::Ok(pipeline::send(&mut Wire::open(&server).await?, &[words(line)], true).await??) };
+    ask(&server.to_string(), line, false).await
+}
+
+async fn ask(server: &str, line: &str, needs_data: bool) -> Outcome<String> {
+    let reply =
+        async { Outcome::Ok(pipeline::send(&mut Wire::open(server).await?, &[words(line)], needs_data).await??) };
     let reply = timeout(TIMEOUT, reply).await.unwrap_or_else(|_| Err("no answer".into()));
     reply.map_err(|error| format!("{server}: {error}").into())
 }
 
 /// Waits until a starting node answers the command `line` with data.
 pub(super) async fn until_answered(node: &Node, line: &str) -> Outcome<()> {
-    retry(TIMEOUT, 10, || command(&node.resp, line)).await.map(drop).map_err(|_| node.failure("does not answer"))
+    retry(TIMEOUT, 10, || ask(&node.resp, line, true)).await.map(drop).map_err(|_| node.failure("does not answer"))
 }
