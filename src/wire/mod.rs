@@ -36,3 +36,4 @@ pub(crate) mod trace;
 pub(crate) mod transit;
 pub(crate) mod unit;
 pub(crate) mod users;
+pub(crate) mod validity;
