@@ -175,6 +175,12 @@ pub(in crate::cli) struct MembersArgs {
     /// Also move each present member to the zone in its own settings
     #[arg(long)]
     pub adopt_zones: bool,
+    /// Change nothing until every node has a zone other than `default` in its own settings
+    #[arg(long, requires = "adopt_zones")]
+    pub wait_for_zones: bool,
+    /// Add no node, and only remove the members that have another address in the layout
+    #[arg(long, conflicts_with_all = ["adopt_zones", "replicas"])]
+    pub remove_only: bool,
     /// Do not ask before removing a member or lowering the replica count
     #[arg(long, short)]
     pub yes: bool,
