@@ -59,8 +59,8 @@ spec:
             - {name: quic, containerPort: 9001, protocol: UDP}
           startupProbe: {httpGet: {path: /live, port: http}, periodSeconds: 2, timeoutSeconds: 5, failureThreshold: 900}
           livenessProbe: {httpGet: {path: /live, port: http}, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
-          # Rollouts and the disruption budget follow this probe.
-          readinessProbe: {httpGet: {path: /caught-up, port: http}, periodSeconds: 2, timeoutSeconds: 5}
+          # The Service follows this probe as rollouts do, so it must not wait for a dead member.
+          readinessProbe: {httpGet: {path: "/caught-up?members=up", port: http}, periodSeconds: 2, timeoutSeconds: 5}
       volumes: {{- include "tidewater.nodeVolumes" . | nindent 8 }}
   volumeClaimTemplates:
     - metadata: {name: data}
