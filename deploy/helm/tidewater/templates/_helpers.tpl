@@ -139,9 +139,11 @@ volumeMounts:
   value: "{{ include "tidewater.name" . }}-0.{{ include "tidewater.domain" . }}:9001,{{ include "tidewater.domain" . }}:9001"
 {{- end -}}
 
+{{/* A hook can run before the ConfigMap and the Secret exist. */}}
 {{- define "tidewater.adminVolumes" -}}
-- {name: config, configMap: {name: {{ include "tidewater.name" . }}}}
-- {name: authority, secret: {secretName: {{ include "tidewater.authoritySecret" . }}, defaultMode: 288}}
+{{- $optional := ternary ", optional: true" "" (hasKey . "isHook") -}}
+- {name: config, configMap: {name: {{ include "tidewater.name" . }}{{ $optional }}}}
+- {name: authority, secret: {secretName: {{ include "tidewater.authoritySecret" . }}, defaultMode: 288{{ $optional }}}}
 - {name: tls, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
 - {name: admin, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
 {{- end -}}
@@ -203,13 +205,17 @@ topologySpreadConstraints:
   {{- end }}
 {{- end -}}
 
-{{/* The spec of a Job that makes the first `replicas` pods the members. */}}
-{{- define "tidewater.membersJob" -}}
-{{- $words := concat (list "layout" "members") (include "tidewater.addresses" . | fromJsonArray) .flags -}}
-{{- include "tidewater.commandJob" (set . "words" (append $words (print "--wait-timeout=" .Values.membersTimeout))) -}}
+{{/* The arguments of `layout members` for the first `replicas` pods, as a JSON array. */}}
+{{- define "tidewater.membersWords" -}}
+{{- $addresses := include "tidewater.addresses" . | fromJsonArray -}}
+{{- concat (list "layout" "members") $addresses (list (print "--wait-timeout=" .Values.membersTimeout)) | toJson -}}
 {{- end -}}
 
-{{/* The spec of a Job that runs `tidewater` with the arguments `words`. */}}
+{{- define "tidewater.placement" -}}
+copies={{ int .Values.copies }} partitions={{ int .Values.partitions }}
+{{- end -}}
+
+{{/* The spec of a Job that runs the shell text `script`, and then `tidewater` with the arguments `words`. */}}
 {{- define "tidewater.commandJob" -}}
 backoffLimit: 2
 template:
@@ -222,7 +228,13 @@ template:
       - name: command
         {{- include "tidewater.adminContainer" . | nindent 8 }}
         env: {{- include "tidewater.adminEnv" . | nindent 10 }}
-        command: [sh, -c, 'sh /etc/tidewater/issue.sh && exec tidewater "$@"', sh]
+        command:
+          - sh
+          - -euc
+          - |
+            {{- .script | nindent 12 }}
+            exec tidewater "$@"
+          - sh
         args: {{ toJson .words }}
     volumes: {{- include "tidewater.adminVolumes" . | nindent 6 }}
 {{- end -}}

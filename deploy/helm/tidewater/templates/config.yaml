@@ -2,7 +2,7 @@
 {{- if or (lt (int .Values.replicas) (int .Values.copies)) (gt (int .Values.replicas) 64) }}
 {{- fail "replicas must be at least `copies` and at most 64" }}
 {{- end }}
-{{- $placement := printf "copies=%d partitions=%d" (int .Values.copies) (int .Values.partitions) }}
+{{- $placement := include "tidewater.placement" . }}
 {{- $installed := dig "data" "placement" $placement (lookup "v1" "ConfigMap" .Release.Namespace $name) }}
 {{- if ne $installed $placement }}
 {{- fail (printf "the cluster was installed with %s, and these values cannot change" $installed) }}
