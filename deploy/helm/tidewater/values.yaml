@@ -19,7 +19,8 @@ storage:
   size: 10Gi
   className: ""
 
-# The resources of a node. Its `memory` setting is a third of the memory limit, which must be given in Mi or Gi.
+# The resources of a node. Its `memory` setting is a third of the memory limit, which must be given in Mi or Gi. Its
+# `threads` setting is the CPU limit, or else the CPU request but at least 2.
 resources:
   requests: {cpu: 250m, memory: 2Gi}
   limits: {memory: 2Gi}

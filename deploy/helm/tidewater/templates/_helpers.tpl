@@ -45,6 +45,21 @@ app.kubernetes.io/component: node
 {{- div (mul (regexFind "[0-9]+" $limit | atoi) (ternary 1024 1 (hasSuffix "Gi" $limit))) 3 }}MiB
 {{- end -}}
 
+{{/* The number that a Kubernetes quantity such as 250m or 1.5Gi stands for. */}}
+{{- define "tidewater.quantity" -}}
+{{- $units := dict "" 1 "m" 0.001 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 0x400 "Mi" 0x100000 "Gi" 0x40000000 "Ti" 0x10000000000 -}}
+{{- $unit := regexFind "[A-Za-z]*$" (toString .) -}}
+{{- if not (hasKey $units $unit) }}{{ fail (printf "the quantity %v has an unknown unit" .) }}{{ end -}}
+{{- mulf (trimSuffix $unit (toString .)) (get $units $unit) -}}
+{{- end -}}
+
+{{/* The CPU limit, or else the request but at least 2. A node cannot see its request, and would size itself for the machine. */}}
+{{- define "tidewater.threads" -}}
+{{- $limit := include "tidewater.quantity" (dig "limits" "cpu" 0 .Values.resources | default 0) | ceil | int -}}
+{{- $request := include "tidewater.quantity" (dig "requests" "cpu" 0 .Values.resources | default 0) | ceil | int -}}
+{{- $limit | default (max 2 $request) -}}
+{{- end -}}
+
 {{/* The first layout. It does not depend on `replicas`, so it stays the same for the cluster's whole life. */}}
 {{- define "tidewater.layout" -}}
 [layout]
@@ -76,6 +91,7 @@ members = [
   "cluster" (include "tidewater.name" .)
   "data" "/var/lib/tidewater/data"
   "memory" (include "tidewater.memory" .)
+  "threads" (include "tidewater.threads" . | int)
   "shutdown_delay" (printf "%ds" (int .Values.shutdownDelay))
   "tls.authority" "/tls/ca.crt"
   "resp.tls" true
