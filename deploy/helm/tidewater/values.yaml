@@ -14,7 +14,8 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# The volume claim of each node. An empty class means the cluster's default.
+# The volume claim of each node. An empty class means the cluster's default. To change either value later, follow
+# "A full volume" in docs/kubernetes.md.
 storage:
   size: 10Gi
   className: ""

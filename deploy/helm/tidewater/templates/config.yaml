@@ -1,19 +1,11 @@
 {{- $name := include "tidewater.name" . }}
-{{- if or (lt (int .Values.replicas) (int .Values.copies)) (gt (int .Values.replicas) 64) }}
-{{- fail "replicas must be at least `copies` and at most 64" }}
-{{- end }}
-{{- $placement := include "tidewater.placement" . }}
-{{- $installed := dig "data" "placement" $placement (lookup "v1" "ConfigMap" .Release.Namespace $name) }}
-{{- if ne $installed $placement }}
-{{- fail (printf "the cluster was installed with %s, and these values cannot change" $installed) }}
-{{- end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}
   labels: {{- include "tidewater.labels" . | nindent 4 }}
 data:
-  placement: {{ $placement }}
+  placement: {{ include "tidewater.placement" . }}
   node.toml: |
     join = {{ include "tidewater.addresses" . }}
     {{- include "tidewater.settings" . | nindent 4 }}
