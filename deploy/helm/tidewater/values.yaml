@@ -30,8 +30,21 @@ resources:
 # topology.kubernetes.io/zone from machines to pods (the feature gate PodTopologyLabelsAdmission).
 zones: false
 
+# true: each node needs a machine of its own. With false, the loss of one machine can take a quorum with it.
+distinctMachines: true
+
 nodeSelector: {}
 tolerations: []
+# The affinity of the pods that mount a data volume. `distinctMachines` adds its rule to these.
+affinity: {}
+
+# Annotations of the nodes' pods, of the Jobs' pods and of the Service for clients.
+podAnnotations: {}
+jobAnnotations: {}
+serviceAnnotations: {}
+
+# The user and group of all containers and volumes. Set "" if the platform assigns them, as OpenShift does.
+userId: 10001
 
 # A Secret whose key `password` has one password on each line. Empty: the chart generates one.
 passwordSecret: ""

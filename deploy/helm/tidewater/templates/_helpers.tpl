@@ -116,9 +116,12 @@ automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
-  runAsUser: 10001
-  runAsGroup: 10001
-  fsGroup: 10001
+  {{- /* --reuse-values leaves out the values that the previous chart lacked. */}}
+  {{- with ternary .Values.userId 10001 (hasKey .Values "userId") }}
+  runAsUser: {{ int . }}
+  runAsGroup: {{ int . }}
+  fsGroup: {{ int . }}
+  {{- end }}
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
 imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
@@ -208,12 +211,20 @@ storageClassName: {{ quote . }}
 
 {{/* Spreads the pods that have the labels `labels` over machines and zones. */}}
 {{- define "tidewater.spread" -}}
+{{- $affinity := deepCopy (.Values.affinity | default dict) -}}
+{{- if .Values.distinctMachines -}}
+{{- $required := "requiredDuringSchedulingIgnoredDuringExecution" -}}
+{{- $apart := $affinity.podAntiAffinity | default dict -}}
+{{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (fromYaml .labels)) -}}
+{{- $_ := set $affinity "podAntiAffinity" (set $apart $required (append (get $apart $required | default list) $term)) -}}
+{{- end -}}
+affinity: {{ toJson $affinity }}
 topologySpreadConstraints:
   - maxSkew: 1
     topologyKey: kubernetes.io/hostname
     whenUnsatisfiable: ScheduleAnyway
     labelSelector: {matchLabels: {{ fromYaml .labels | toJson }}}
-  {{- if .zones }}
+  {{- if .Values.zones }}
   - maxSkew: 1
     topologyKey: topology.kubernetes.io/zone
     whenUnsatisfiable: DoNotSchedule
@@ -237,6 +248,7 @@ backoffLimit: 2
 template:
   metadata:
     labels: {{- include "tidewater.labels" . | nindent 6 }}
+    annotations: {{ toJson (.Values.jobAnnotations | default dict) }}
   spec:
     {{- include "tidewater.pod" . | nindent 4 }}
     restartPolicy: Never

@@ -18,9 +18,10 @@ spec:
       annotations:
         checksum/settings: {{ include "tidewater.settings" . | sha256sum }}
         kubectl.kubernetes.io/default-container: node
+        {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       {{- include "tidewater.pod" . | nindent 6 }}
-      {{- include "tidewater.spread" (dict "labels" (include "tidewater.selector" .) "zones" .Values.zones) | nindent 6 }}
+      {{- include "tidewater.spread" (dict "labels" (include "tidewater.selector" .) "Values" .Values) | nindent 6 }}
       terminationGracePeriodSeconds: {{ add (int .Values.shutdownDelay) 60 }}
       initContainers:
         # A sidecar that renews the pod's certificates, and in which operators run commands.

@@ -26,9 +26,10 @@ spec:
   template:
     metadata:
       labels: {{- $labels | nindent 8 }}
+      annotations: {{ toJson ($.Values.jobAnnotations | default dict) }}
     spec:
       {{- include "tidewater.pod" $ | nindent 6 }}
-      {{- include "tidewater.spread" (dict "labels" $labels "zones" $.Values.zones) | nindent 6 }}
+      {{- include "tidewater.spread" (dict "labels" $labels "Values" $.Values) | nindent 6 }}
       restartPolicy: Never
       initContainers:
         - name: admin

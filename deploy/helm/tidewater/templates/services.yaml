@@ -19,6 +19,7 @@ kind: Service
 metadata:
   name: {{ include "tidewater.name" . }}
   labels: {{- include "tidewater.labels" . | nindent 4 }}
+  annotations: {{ toJson (.Values.serviceAnnotations | default dict) }}
 spec:
   selector: {{- include "tidewater.selector" . | nindent 4 }}
   ports:
