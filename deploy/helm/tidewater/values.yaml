@@ -52,7 +52,7 @@ passwordSecret: ""
 tls:
   # A Secret with the ca.crt and ca.key from `tidewater tls init`. Empty: the chart generates an authority.
   authoritySecret: ""
-  # The validity of the certificates, which each pod renews daily.
+  # The validity of the certificates, which each pod renews at least daily.
   days: 90
 
 # The seconds for which a stopping pod is not ready but still serves requests.

@@ -12,10 +12,35 @@ data:
   issue.sh: |
     # Issues this pod's certificates: those for commands and, if NODE is set, that node's.
     set -eu
-    issue() { tidewater tls issue --dir /authority --days {{ int .Values.tls.days }} --force "$@"; }
-    issue --out /admin --name client --role admin
+    # Takes a directory and the options of `tls issue`. The old files, ca.crt included, are replaced only after a success.
+    issue() (
+      out=$1
+      shift
+      new=$(mktemp -d "$out/.new.XXXXXX")
+      trap 'rm -rf "$new"' EXIT
+      cat /authority/ca.crt >"$new/ca.crt"
+      tidewater tls issue --dir /authority --days {{ int .Values.tls.days }} --out "$new" "$@"
+      mv -f "$new"/* "$out"
+    )
+    issue /admin --name client --role admin
     [ -n "${NODE:-}" ] || exit 0
     {{- $service := printf "%s.%s.svc" $name .Release.Namespace }}
-    issue --out /tls --name "$NODE" --role node --host "$NODE.{{ include "tidewater.domain" . }}" \
+    issue /tls --name "$NODE" --role node --host "$NODE.{{ include "tidewater.domain" . }}" \
       --host {{ include "tidewater.domain" . }} --host {{ $service }} --host {{ $service }}.{{ .Values.clusterDomain }} \
       --host localhost
+  renew.sh: |
+    # Issues the certificates at the start, periodically, and when the authority or their validity changes. A failure does not
+    # end this script, because that would take a working node out of the Service.
+    trap 'exit 0' TERM
+    issued=
+    while true; do
+      hours=$(cat /etc/tidewater/renewal-hours)
+      wanted="$(($(date +%s) / 3600 / ${hours:-24})) $(cat /authority/ca.crt /etc/tidewater/issue.sh | cksum)"
+      if [ "$wanted" != "$issued" ] && sh /etc/tidewater/issue.sh; then
+        issued=$wanted
+        touch /admin/issued
+      fi
+      sleep 10 &
+      wait
+    done
+  renewal-hours: {{ min 24 (mul 4 (int .Values.tls.days)) | quote }}

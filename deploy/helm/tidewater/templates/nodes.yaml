@@ -31,15 +31,9 @@ spec:
           env:
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             {{- include "tidewater.adminEnv" . | nindent 12 }}
-          command:
-            - sh
-            - -c
-            - |
-              trap 'exit 0' TERM
-              while sh /etc/tidewater/issue.sh; do sleep 86400 & wait; done
-              exit 1
+          command: [sh, /etc/tidewater/renew.sh]
           startupProbe:
-            exec: {command: [test, -s, /tls/ca.crt]}
+            exec: {command: [test, -e, /admin/issued]}
             periodSeconds: 1
             timeoutSeconds: 5
             failureThreshold: 60

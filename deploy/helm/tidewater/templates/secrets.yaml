@@ -10,8 +10,10 @@ metadata:
 data:
   password: {{ dig "data" "password" (randAlphaNum 32 | b64enc) (lookup "v1" "Secret" .Release.Namespace $name) | quote }}
 {{- end }}
-{{- if not .Values.tls.authoritySecret }}
 {{- $name := include "tidewater.authoritySecret" . }}
+{{- $installed := (lookup "v1" "Secret" .Release.Namespace $name).data | default dict }}
+{{- $certificate := get $installed "ca.crt" | b64dec }}
+{{- if not .Values.tls.authoritySecret }}
 ---
 apiVersion: v1
 kind: Secret
@@ -19,10 +21,11 @@ metadata:
   name: {{ $name }}
   labels: {{- include "tidewater.labels" . | nindent 4 }}
   annotations: {helm.sh/resource-policy: keep}
-{{- with (lookup "v1" "Secret" .Release.Namespace $name).data }}
+{{- with $installed }}
 data: {{ toJson . }}
 {{- else }}
 {{- $authority := genCAWithKey (include "tidewater.name" .) 3650 (genPrivateKey "ecdsa") }}
+{{- $certificate = $authority.Cert }}
 {{- /* Helm writes a P-256 key in the SEC1 form. This fixed header turns it into PKCS #8, which `tls issue` reads. */}}
 {{- $header := b64dec "MIGTAgEAMBMGByqGSM49AgEGCCqGSM49AwEHBHk=" }}
 {{- $key := regexReplaceAll "-----[A-Z ]+-----|\\s" $authority.Key "" | b64dec | print $header | b64enc }}
@@ -30,4 +33,15 @@ data:
   ca.crt: {{ b64enc $authority.Cert }}
   ca.key: {{ printf "-----BEGIN PRIVATE KEY-----\n%s\n-----END PRIVATE KEY-----\n" (wrapWith 64 "\n" $key) | b64enc }}
 {{- end }}
+{{- end }}
+{{- with $certificate }}
+---
+# Clients mount this copy, because the Secret also holds the authority's key.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "tidewater.name" $ }}-ca
+  labels: {{- include "tidewater.labels" $ | nindent 4 }}
+data:
+  ca.crt: {{ quote . }}
 {{- end }}
