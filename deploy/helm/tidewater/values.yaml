@@ -88,3 +88,7 @@ monitoring:
 settings: {}
 
 clusterDomain: cluster.local
+
+# The longest time for which the cluster's DNS and your clients cache a pod's address. A new pod waits that long before it
+# starts its node, so that cluster clients are never sent to the previous pod's address.
+dnsCacheSeconds: 30

@@ -34,6 +34,11 @@ spec:
           command: [sh, /etc/tidewater/renew.sh]
           startupProbe:
             exec: {command: [test, -e, /admin/issued]}
+            {{- with ternary .Values.dnsCacheSeconds 30 (hasKey .Values "dnsCacheSeconds") | int }}
+            # The slot map offers a node by its name, so the node starts only when no cache has the previous pod's address.
+            # Kubernetes gets five seconds to publish the new one.
+            initialDelaySeconds: {{ add . 5 }}
+            {{- end }}
             periodSeconds: 1
             timeoutSeconds: 5
             failureThreshold: 60
