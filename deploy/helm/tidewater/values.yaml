@@ -27,7 +27,7 @@ resources:
   limits: {memory: 2Gi}
 
 # true: spread the pods evenly over zones, and a key's owners over the zones of their pods. Kubernetes must copy the label
-# topology.kubernetes.io/zone from machines to pods (the feature gate PodTopologyLabelsAdmission).
+# topology.kubernetes.io/zone from machines to pods (the feature gate PodTopologyLabelsAdmission). A dot in a zone becomes `_`.
 zones: false
 
 # true: each node needs a machine of its own. With false, the loss of one machine can take a quorum with it.
@@ -92,3 +92,6 @@ clusterDomain: cluster.local
 # The longest time for which the cluster's DNS and your clients cache a pod's address. A new pod waits that long before it
 # starts its node, so that cluster clients are never sent to the previous pod's address.
 dnsCacheSeconds: 30
+
+# IPv4 or IPv6: the family of the Services and of the pods' names. Empty: the cluster's first. It cannot change later.
+ipFamily: ""

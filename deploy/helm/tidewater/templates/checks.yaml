@@ -4,6 +4,7 @@
 {{- fail "replicas must be at least `copies` and at most 64" }}
 {{- end }}
 {{- if lt (int .Values.tls.days) 1 }}{{ fail "tls.days must be at least 1" }}{{ end }}
+{{- if not (has (.Values.ipFamily | default "") (list "" "IPv4" "IPv6")) }}{{ fail "ipFamily must be IPv4, IPv6 or empty" }}{{ end }}
 
 {{- $placement := include "tidewater.placement" . }}
 {{- $installed := dig "data" "placement" $placement (lookup "v1" "ConfigMap" .Release.Namespace $name) }}

@@ -45,12 +45,26 @@ spec:
       containers:
         - name: node
           {{- include "tidewater.nodeContainer" . | nindent 10 }}
-          args: [node]
+          command:
+            - sh
+            - -euc
+            - |
+              case $POD_IPS in *:*)
+                export TIDEWATER_RESP__LISTEN='[::]:7001' TIDEWATER_HTTP__LISTEN='[::]:8001' TIDEWATER_QUIC__LISTEN='[::]:9001'
+              esac
+              {{- if .Values.zones }}
+              [ -n "$ZONE" ] || echo "this pod lacks the label topology.kubernetes.io/zone, so its node has no zone" >&2
+              # A label may have dots, but the setting may not.
+              TIDEWATER_MEMBER__ZONE=$(echo "${ZONE:-default}" | tr . _)
+              export TIDEWATER_MEMBER__ZONE
+              {{- end }}
+              exec tidewater node
           env:
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             {{- include "tidewater.nodeEnv" . | nindent 12 }}
+            - {name: POD_IPS, valueFrom: {fieldRef: {fieldPath: status.podIPs}}}
             {{- if .Values.zones }}
-            - name: TIDEWATER_MEMBER__ZONE
+            - name: ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             {{- end }}
           ports:

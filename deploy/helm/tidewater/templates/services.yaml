@@ -5,6 +5,9 @@ metadata:
   name: {{ include "tidewater.name" . }}-nodes
   labels: {{- include "tidewater.selector" . | nindent 4 }}
 spec:
+  {{- with .Values.ipFamily }}
+  ipFamilies: [{{ . }}]
+  {{- end }}
   clusterIP: None
   publishNotReadyAddresses: true
   selector: {{- include "tidewater.selector" . | nindent 4 }}
@@ -21,6 +24,9 @@ metadata:
   labels: {{- include "tidewater.labels" . | nindent 4 }}
   annotations: {{ toJson (.Values.serviceAnnotations | default dict) }}
 spec:
+  {{- with .Values.ipFamily }}
+  ipFamilies: [{{ . }}]
+  {{- end }}
   selector: {{- include "tidewater.selector" . | nindent 4 }}
   ports:
     - {name: resp, port: 7001}
