@@ -12,10 +12,12 @@ pub fn load(file: &Path, environment: &[(String, String)], flags: &[String]) -> 
     crate::config::load(file, environment, flags).map(crate::config::without_extra).map_err(usage_error)
 }
 
-/// Returns the process's environment variables, except those that are not UTF-8.
+/// Returns the process's environment variables, except those that are not UTF-8. Such passwords are kept for the reader to
+/// refuse, because the node might otherwise start without any.
 pub(super) fn environment() -> Vec<(String, String)> {
     std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .filter(|(name, value)| value.to_str().is_some() || name.eq_ignore_ascii_case("TIDEWATER_RESP__PASSWORDS"))
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())))
         .collect()
 }
 

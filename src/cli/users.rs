@@ -1,6 +1,6 @@
 //! `tidewater user`: lists and changes users through one member, with an admin certificate.
 
-use std::io::{self, BufRead, Read};
+use std::io;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -13,14 +13,13 @@ use super::{CliError, EXIT_ABSENT, EXIT_DONE, EXIT_UNKNOWN, connect, emit, rende
 use crate::admin::certificates::admin_identity;
 use crate::data::acl::rules::Rule;
 use crate::net::admin::{AdminClient, AdminError};
+use crate::net::secret;
 use crate::ring::record::RECORD_VERSION;
 use crate::wire::admin::{AdminReply, AdminRequest};
 use crate::wire::users::{UsersReply, UsersRequest};
 
 /// The time beyond `--timeout` that a node gets to hash passwords and to wait for the other members.
 const CHANGE_TIME: Duration = Duration::from_secs(10);
-/// The most bytes that are read for a password. This is more than a valid password has.
-const LINE_BYTES_MAX: u64 = 1 << 10;
 
 pub(super) async fn run(action: UserAction) -> Result<ExitCode, CliError> {
     let (connect, change, name) = match action {
@@ -54,13 +53,16 @@ fn check_rules(rules: &[Bytes]) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Returns the rule that adds the first line of standard input as a password.
+/// Returns the rule that adds the first secret of standard input as a password.
 fn read_password() -> Result<Bytes, CliError> {
-    let mut rule = b">".to_vec();
-    io::stdin().lock().take(LINE_BYTES_MAX).read_until(b'\n', &mut rule).map_err(CliError::io("the standard input"))?;
-    for ending in *b"\n\r" {
-        rule.pop_if(|last| *last == ending);
+    let password = secret::read_first(io::stdin().lock()).map_err(|error| match error.kind() {
+        io::ErrorKind::InvalidData => CliError::usage(format!("--password-stdin: {error}")),
+        _ => CliError::io("the standard input")(error),
+    })?;
+    if let Some(why) = secret::suspicion(&String::from_utf8_lossy(password.expose())) {
+        eprintln!("warning: the password {why}");
     }
+    let rule = [b">".as_slice(), password.expose().as_slice()].concat();
     Rule::parse(&rule).map_err(|error| CliError::usage(format!("--password-stdin: {error}")))?;
     Ok(rule.into())
 }

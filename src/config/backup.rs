@@ -6,7 +6,7 @@ use super::kinds::{Kind, Raw, size, switch, time_ms, whole};
 use super::reader::{Reader, Section};
 use super::{DAY_MS, secrets};
 use crate::host::backup::{BackupSettings, S3Settings, TargetUrl};
-use crate::host::options::Password;
+use crate::net::secret::SecretValue;
 
 pub(super) fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path) -> BackupSettings {
     let (section, default) = (reader.section(root, "backup"), BackupSettings::default());
@@ -36,7 +36,8 @@ fn read_s3<'a>(reader: &mut Reader<'a>, backup: &Section<'a>, base: &Path) -> S3
         optional(move |text: &str, _| is_fine(text).then(|| text.to_owned()), String::clone, allowed)
     };
     let secret = || {
-        let parse = |text: &str, _| text.bytes().all(|byte| byte.is_ascii_graphic()).then(|| Password(text.to_owned()));
+        let parse =
+            |text: &str, _| text.bytes().all(|byte| byte.is_ascii_graphic()).then(|| SecretValue::new(text.to_owned()));
         optional(parse, |_| "(given)".to_owned(), "printable ASCII characters without spaces")
     };
     let is_region = |text: &str| text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
@@ -100,7 +101,7 @@ mod tests {
     #[test]
     fn credentials_appear_in_no_listing_and_no_error() {
         let (shown, settings) = parsed("s3 = { access_key_id = 'hush1', secret_access_key = 'hush2' }").unwrap();
-        assert!(!shown.contains("hush") && settings.s3.secret_access_key == Some(Password("hush2".into())));
+        assert!(!shown.contains("hush") && settings.s3.secret_access_key == Some(SecretValue::new("hush2".into())));
         for text in ["target = 's3://a:hush@b'", "s3.endpoint = 'http://a:hush@b'", "s3.secret_access_key = 'hush '"] {
             assert!(!parsed(text).unwrap_err().contains("hush"), "{text}");
         }

@@ -18,14 +18,14 @@ use crate::api::http::ApiSettings;
 use crate::api::resp::UnitSettings;
 use crate::data::consistency::Consistency;
 use crate::data::id::NodeId;
-use crate::host::options::{HostSettings, LogConfig, NodeConfig, Password, TlsConfig};
+use crate::host::options::{HostSettings, LogConfig, NodeConfig, TlsConfig};
 use crate::node::membership::SwimOptions;
 use crate::ring::layout::{Layout, Member, REPLICAS_MAX};
 use crate::wire::codec::MESSAGE_BYTES_MAX;
 
 use kinds::{
-    address, addresses, advertised, fallback_level, fingerprints, level, level_or_none, listen, name, passwords, path,
-    size, switch, text_kind, time_ms, whole,
+    address, addresses, advertised, fallback_level, fingerprints, level, level_or_none, listen, name, path, size,
+    switch, text_kind, time_ms, whole,
 };
 use reader::{ConfigError, Meaning, Place, Problem, Reader, Section, place_in};
 pub use syntax::{duration, host_port};
@@ -223,6 +223,7 @@ fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path, extra: &mu
     let filter = text_kind(is_filter, "a level or levels by module, as \"info\" or \"info,tidewater::node=debug\"");
     config.log = LogConfig { filter: reader.or(&log, "filter", filter, config.log.filter) };
     telemetry::read(reader, root, &log, base, extra);
+    extra.host.suspect_secrets = reader.suspect_secret_count();
     is_complete.then_some(config)
 }
 
@@ -321,8 +322,7 @@ fn read_listeners<'a>(
     let defaults = config.resp.clone();
     config.resp.listen = reader.or(&resp, "listen", listen(), defaults.listen);
     config.resp.tls = reader.or(&resp, "tls", switch(), defaults.tls);
-    let given = secrets::read(reader, &resp, "passwords", passwords, base);
-    config.resp.passwords = given.into_iter().map(Password).collect();
+    config.resp.passwords = secrets::read_passwords(reader, &resp, base);
     config.resp.open = reader.or(&resp, "open", switch(), defaults.open);
     config.resp.connections_max = reader.or(&resp, "connections_max", whole(1, 1_000_000), defaults.connections_max);
     config.resp.pipeline_max = reader.or(&resp, "pipeline_max", whole(1, 1_000_000), defaults.pipeline_max);

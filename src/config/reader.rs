@@ -11,6 +11,7 @@ use std::ops::Range;
 use toml::de::{DeTable, DeValue};
 
 use super::kinds::{Kind, Raw};
+use crate::net::secret::has_private_key;
 
 const ENVIRONMENT_PREFIX: &str = "TIDEWATER_";
 /// `TIDEWATER_*` variables that are command-line options rather than node settings, and so cause no warning.
@@ -111,6 +112,8 @@ pub struct Reader<'a> {
     known: Vec<String>,
     places: HashMap<String, Place>,
     meanings: Vec<Meaning>,
+    /// Warnings about secrets that are accepted, but probably not as their author meant.
+    suspect_secrets: Vec<String>,
 }
 
 impl<'a> Reader<'a> {
@@ -125,6 +128,7 @@ impl<'a> Reader<'a> {
             known: Vec::new(),
             places: HashMap::new(),
             meanings: Vec::new(),
+            suspect_secrets: Vec::new(),
         };
         for (variable, text) in environment {
             let Some(name) = variable.strip_prefix(ENVIRONMENT_PREFIX) else { continue };
@@ -132,13 +136,18 @@ impl<'a> Reader<'a> {
             let place = Place::Environment(variable.clone());
             reader.overrides.insert(field, Override { place, text: text.clone() });
         }
+        let ends_name = |letter: char| !letter.is_alphanumeric() && !"._-[]".contains(letter);
         for flag in flags {
-            match flag.split_once('=') {
+            match flag.split_once('=').filter(|(field, _)| !field.trim().contains(ends_name)) {
                 Some((field, text)) => {
                     let given = Override { place: Place::Flag, text: text.to_owned() };
                     reader.overrides.insert(field.trim().to_owned(), given);
                 }
-                None => reader.problem(Place::Flag, "", format!("'{flag}' is not an assignment: use name=value")),
+                None => {
+                    // The text after the name may be a secret.
+                    let start = flag.split_once(ends_name).map_or_else(|| flag.clone(), |(name, _)| format!("{name}…"));
+                    reader.problem(Place::Flag, "", format!("'{start}' is not an assignment: use name=value"));
+                }
             }
         }
         reader
@@ -212,9 +221,17 @@ impl<'a> Reader<'a> {
         let Section { name: field, schema, .. } = self.child(section, name);
         // Settings inside an array of tables cannot be overridden from outside the file.
         let given = if field == schema { self.overrides.remove(&field) } else { None };
+        let parse = |raw: Raw, quoted: String| match raw.text() {
+            Some(text) if !kind.secret && has_private_key(text) => {
+                Err("the given value is a private key, which".to_owned())
+            }
+            _ => (kind.read)(raw).ok_or(quoted),
+        };
         let (value, place) = match (given, self.find(section, name)) {
-            (Some(Override { place, text }), _) => ((kind.read)(Raw::Typed(&text)).ok_or(format!("'{text}'")), place),
-            (None, Some((value, place))) => ((kind.read)(Raw::Toml(value)).ok_or(shown(value)), place),
+            (Some(Override { place, text }), _) => {
+                (parse(Raw::Typed(&text), format!("'{}'", text.escape_debug())), place)
+            }
+            (None, Some((value, place))) => (parse(Raw::Toml(value), shown(value)), place),
             (None, None) => {
                 if let Some(default) = &default {
                     self.meanings.push(Meaning { field, value: (kind.show)(default), place: Place::Nowhere });
@@ -234,6 +251,20 @@ impl<'a> Reader<'a> {
                 default
             }
         }
+    }
+
+    /// Returns the text that a variable or flag gives for `field`, until the setting is read.
+    pub(super) fn override_mut(&mut self, field: &str) -> Option<&mut String> {
+        self.overrides.get_mut(field).map(|given| &mut given.text)
+    }
+
+    /// Records a warning about a secret, which must not quote the secret.
+    pub(super) fn suspect_secret(&mut self, warning: String) {
+        self.suspect_secrets.push(warning);
+    }
+
+    pub(super) fn suspect_secret_count(&self) -> usize {
+        self.suspect_secrets.len()
     }
 
     /// Records a problem if the file has the section `name`, which the other settings rule out.
@@ -285,7 +316,7 @@ impl<'a> Reader<'a> {
         if let Some(table) = root.table {
             self.unknown(table, "", "");
         }
-        let mut warnings = Vec::new();
+        let mut warnings = std::mem::take(&mut self.suspect_secrets);
         for (field, given) in std::mem::take(&mut self.overrides) {
             let hint = self.suggest(&field, "").map(|hint| format!("; did you mean {hint}?")).unwrap_or_default();
             match given.place {

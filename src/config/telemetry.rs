@@ -7,9 +7,9 @@ use url::Url;
 use super::kinds::{Kind, Raw, switch, text_kind, time_ms, whole};
 use super::reader::{Reader, Section};
 use super::{DAY_MS, ExtraSettings, secrets};
-use crate::host::options::Password;
 use crate::host::telemetry::{SLOW_ENTRIES_MAX, TelemetrySettings};
 use crate::net::http_post::is_header;
+use crate::net::secret::SecretValue;
 
 /// The path at which an OTLP/HTTP collector receives traces.
 const TRACES_PATH: &str = "/v1/traces";
@@ -105,15 +105,16 @@ fn share() -> Kind<u32> {
 }
 
 /// A list of HTTP headers, which usually hold credentials.
-fn headers() -> Kind<Vec<Password>> {
+fn headers() -> Kind<Vec<SecretValue>> {
     let read = |raw: Raw| {
         let texts = raw.texts().filter(|texts| texts.len() <= HEADERS_MAX)?;
-        let header = |text: String| (text.len() <= HEADER_BYTES_MAX && is_header(&text)).then_some(Password(text));
+        let header =
+            |text: String| (text.len() <= HEADER_BYTES_MAX && is_header(&text)).then_some(SecretValue::new(text));
         texts.into_iter().map(header).collect()
     };
     Kind {
         read: Box::new(read),
-        show: Box::new(|list: &Vec<Password>| format!("({} given)", list.len())),
+        show: Box::new(|list: &Vec<SecretValue>| format!("({} given)", list.len())),
         allowed: "a list of at most 16 HTTP headers of up to 8KiB, as [\"authorization=Bearer TOKEN\"]".into(),
         secret: true,
     }

@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::data::consistency::Level;
+use crate::host::options::Password;
+use crate::net::secret::SecretValue;
 
 const SMALL: &str = r#"cluster = "shop"
 name = "n1"
@@ -406,7 +408,7 @@ fn secrets_come_from_files_and_appear_in_no_error() {
     };
     let (loaded, extra) = load("hush, \"one\"\r\n\ntwo\n", "threads=1").expect("valid");
     assert_eq!(loaded.config.resp.passwords, [Password("hush, \"one\"".into()), Password("two".into())]);
-    assert_eq!(extra.host.backup.s3.secret_access_key, Some(Password("hush".into())));
+    assert_eq!(extra.host.backup.s3.secret_access_key, Some(SecretValue::new("hush".into())));
     for (contents, flag, expected) in [
         ("\n", "threads=1", "secret is empty"),
         (&"hush".repeat(200), "threads=1", "has a value that is not allowed"),

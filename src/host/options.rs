@@ -101,6 +101,8 @@ pub(crate) struct HostSettings {
     pub backup: BackupSettings,
     /// `acl.restore_default`: this node ignores the stored changes to the user `default`.
     pub restores_default_user: bool,
+    /// The number of warnings about the secrets in the settings.
+    pub suspect_secrets: usize,
     /// True if [`NEW_CLUSTER_VARIABLE`] is set.
     pub is_new_cluster: bool,
     /// `consistency.fallback`: the level that a Redis or HTTP request settles for, unless it names a level itself.
@@ -111,6 +113,7 @@ impl Default for HostSettings {
     fn default() -> Self {
         Self {
             restores_default_user: false,
+            suspect_secrets: 0,
             is_new_cluster: false,
             fallback: None,
             join: Vec::new(),

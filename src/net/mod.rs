@@ -38,6 +38,7 @@ pub mod link;
 pub mod options;
 pub(crate) mod resolve;
 #[doc(hidden)]
+pub(crate) mod secret;
 pub mod socket;
 #[doc(hidden)]
 pub mod stats;

@@ -17,6 +17,7 @@ pub(crate) const LOG_BYTES: &str = "log_bytes";
 pub(crate) const SERIAL_STOPPED: &str = "serial_partitions_stopped";
 pub(crate) const SERIAL_VOTES_WAITING: &str = "serial_votes_waiting";
 pub(crate) const DEFAULT_USER_OPEN: &str = "default_user_open";
+pub(crate) const SUSPECT_SECRETS: &str = "suspect_secrets";
 pub(crate) const CAUGHT_UP: &str = "caught_up";
 pub(crate) const PARTITIONS_CAUGHT_UP: &str = "partitions_caught_up";
 pub(crate) const COPIES_MISSING: &str = "copies_missing";
@@ -116,6 +117,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("counts_reset_total", "overwrites that needed a second write to remove increments held by other owners"),
     ("deadlines_dropped_total", "expiry rows garbage-collected"),
     (DEFAULT_USER_OPEN, "1 if other users exist while the user `default` has every right and needs no password"),
+    (SUSPECT_SECRETS, "warnings at start-up about passwords and other secrets that may not be read as intended"),
     ("delete_rows_dropped_total", "tombstones garbage-collected"),
     (DISK_FREE, "free disk space in bytes"),
     (DISK_LOW, "1 while low disk space makes the node reject writes other than removals"),

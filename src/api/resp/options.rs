@@ -1,14 +1,16 @@
 //! The settings of the RESP server.
 
+use std::fmt;
 use std::time::Duration;
 
 use crate::data::consistency::Consistency;
+use crate::net::secret::SecretValue;
 
 /// The version of Redis whose commands the server follows.
 pub(super) const REDIS_VERSION: &str = "7.2.4";
 
 /// Settings of the RESP server.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct RespOptions {
     /// Passwords accepted for the user `default`. If empty, clients need not authenticate.
     pub passwords: Vec<String>,
@@ -33,6 +35,23 @@ pub struct RespOptions {
     /// Time allowed for the TLS handshake, and again for authentication if passwords are set. Slower clients are
     /// disconnected; otherwise unauthenticated clients could occupy every connection.
     pub stranger_wait: Duration,
+}
+
+impl fmt::Debug for RespOptions {
+    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
+        out.debug_struct("RespOptions")
+            .field("passwords", &SecretValue::new(&self.passwords))
+            .field("max_connections", &self.max_connections)
+            .field("value_size_max", &self.value_size_max)
+            .field("key_size_max", &self.key_size_max)
+            .field("message_size_max", &self.message_size_max)
+            .field("command_size_max", &self.command_size_max)
+            .field("timeout_ms", &self.timeout_ms)
+            .field("pipeline_max", &self.pipeline_max)
+            .field("consistency", &self.consistency)
+            .field("stranger_wait", &self.stranger_wait)
+            .finish()
+    }
 }
 
 impl Default for RespOptions {

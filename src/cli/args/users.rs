@@ -37,7 +37,7 @@ pub(in crate::cli) enum UserAction {
         /// Rules such as on, ~pattern, +@read and -del, applied in order
         #[arg(value_name = "RULE", value_parser = bytes(), allow_hyphen_values = true)]
         rules: Vec<Bytes>,
-        /// After the rules, add the first line of standard input as a password
+        /// After the rules, add the first line of standard input as a password, skipping blank lines and comments
         #[arg(long)]
         password_stdin: bool,
         #[command(flatten)]

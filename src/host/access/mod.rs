@@ -37,6 +37,7 @@ use crate::data::acl::user::User;
 use crate::data::collect::CollectTree;
 use crate::data::id::NodeId;
 use crate::host::locks::lock_anyway as lock;
+use crate::host::options::HostSettings;
 use crate::node::users::UsersState;
 use crate::wire::users::UsersMessage;
 
@@ -92,6 +93,7 @@ struct Shared {
     version: AtomicU64,
     /// The setting `acl.restore_default`.
     restores_default: bool,
+    suspect_secrets: usize,
     /// The queue of the task that replicates the users. `None` without a cluster.
     inputs: Option<mpsc::Sender<task::Input>>,
     /// The members that have not confirmed a change made on this node, and have not reported equal users since. It
@@ -119,11 +121,12 @@ impl Access {
         self.current().is_complete
     }
 
-    fn new(restores_default: bool, inputs: Option<mpsc::Sender<task::Input>>, audit: audit::AuditLog) -> Self {
+    fn new(settings: &HostSettings, inputs: Option<mpsc::Sender<task::Input>>, audit: audit::AuditLog) -> Self {
         let shared = Shared {
             users: Mutex::new(Arc::new(Users { by_name: BTreeMap::new(), is_complete: false })),
             version: AtomicU64::new(0),
-            restores_default,
+            restores_default: settings.restores_default_user,
+            suspect_secrets: settings.suspect_secrets,
             inputs,
             pending: Mutex::default(),
             admin_requests: Arc::new(Semaphore::new(admin::REQUESTS_MAX)),
@@ -135,9 +138,14 @@ impl Access {
         Self { shared: Arc::new(shared), configured: Vec::new().into() }
     }
 
+    /// Returns the number of warnings about the secrets in this node's settings.
+    pub(super) fn suspect_secrets(&self) -> u64 {
+        self.shared.suspect_secrets as u64
+    }
+
     /// Returns fixed access rules for a backend that is not a cluster node: only the user `default`, with `passwords`.
     pub(crate) fn standalone(passwords: &[String]) -> Self {
-        let access = Self::new(false, None, audit::AuditLog::default());
+        let access = Self::new(&HostSettings::default(), None, audit::AuditLog::default());
         access.publish(&UsersState { is_complete: true, ..UsersState::default() });
         access.with_passwords(passwords)
     }

@@ -99,7 +99,7 @@ impl UsersTask {
         let (sender, inputs) = mpsc::channel(INPUTS_MAX);
         let audit = AuditLog::start(config.data.clone()).map_err(HostError::Thread)?;
         let passwords: Vec<String> = config.resp.passwords.iter().map(|password| password.0.clone()).collect();
-        let access = Access::new(settings.restores_default_user, Some(sender), audit).with_passwords(&passwords);
+        let access = Access::new(settings, Some(sender), audit).with_passwords(&passwords);
         access.publish(&state);
         let (cluster, sync) = (config.cluster.clone(), UserSync::new(state, clock::random_u64()));
         Ok((access.clone(), Self { access, cluster, sync, inputs, waiting: HashMap::new() }))

@@ -8,6 +8,7 @@ use object_store::{BackoffConfig, ClientOptions, RetryConfig};
 use super::settings::is_plain_name;
 use super::target::describe;
 use super::{BackupError, S3Settings};
+use crate::net::secret::from_variable;
 
 /// The time limit of one request, which moves at most one chunk of a file.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -43,10 +44,17 @@ impl Credentials {
     /// Takes the credentials from the settings, or else from the environment. Without any, the library would silently
     /// contact the instance metadata address, so that needs a setting of its own.
     pub(super) fn find(settings: &S3Settings, variable: impl Fn(&str) -> Option<String>) -> Result<Self, BackupError> {
+        let variable = |name: &str| {
+            let value = variable(name).map(|text| from_variable(&text)).transpose();
+            value
+                .map(|value| value.map(|value| value.expose().clone()))
+                .map_err(|why| BackupError(format!("{name} {why}")))
+        };
         let configured = [&settings.access_key_id, &settings.secret_access_key];
-        let ([key_id, secret], token) = match configured.map(|value| value.as_ref().map(|value| value.0.clone())) {
+        let ([key_id, secret], token) = match configured.map(|value| value.as_ref().map(|value| value.expose().clone()))
+        {
             [None, None] => {
-                ([variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY")], variable("AWS_SESSION_TOKEN"))
+                ([variable("AWS_ACCESS_KEY_ID")?, variable("AWS_SECRET_ACCESS_KEY")?], variable("AWS_SESSION_TOKEN")?)
             }
             configured => (configured, None),
         };

@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 
 use super::target::Folder;
 use super::{BackupError, BackupSettings, S3Settings, Target, TargetUrl};
-use crate::host::options::Password;
+use crate::net::secret::SecretValue;
 
 /// In place of a status: the server closes the connection without an answer.
 const NO_ANSWER: u16 = 0;
@@ -29,8 +29,8 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let s3 = S3Settings {
             endpoint: Some(format!("http://{}", listener.local_addr().unwrap())),
-            access_key_id: Some(Password("test-key-id".into())),
-            secret_access_key: Some(Password("test-secret".into())),
+            access_key_id: Some(SecretValue::new("test-key-id".into())),
+            secret_access_key: Some(SecretValue::new("test-secret".into())),
             ..S3Settings::default()
         };
         let target = Some(TargetUrl::S3 { bucket: "bucket".into(), prefix: String::new() });

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use crate::host::options::Password;
+use crate::net::secret::SecretValue;
 use crate::wire::backup::Location;
 
 /// The `[backup]` section of a node's settings.
@@ -41,8 +41,8 @@ impl Default for BackupSettings {
 pub(crate) struct S3Settings {
     pub endpoint: Option<String>,
     pub region: Option<String>,
-    pub access_key_id: Option<Password>,
-    pub secret_access_key: Option<Password>,
+    pub access_key_id: Option<SecretValue>,
+    pub secret_access_key: Option<SecretValue>,
     /// Allows asking the machine's or container's metadata service for credentials if none are given.
     pub instance_credentials: bool,
 }

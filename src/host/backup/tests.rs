@@ -16,8 +16,8 @@ use super::s3::Credentials;
 use super::target::{Folder, redacted};
 use super::*;
 use crate::data::id::Incarnation;
-use crate::host::options::Password;
 use crate::host::scheduler::Scheduler;
+use crate::net::secret::SecretValue;
 use crate::ring::record::tests::layout;
 use crate::storage::DataFolder;
 use crate::storage::folder::RestoreFolder;
@@ -320,7 +320,8 @@ fn s3_credentials_come_from_the_settings_or_the_environment_and_are_required() {
     assert!(find(&empty, &[]).is_err_and(|error| error.0.contains("there are no S3 credentials")));
     assert!(find(&empty, &environment[..1]).is_err_and(|error| error.0.contains("need both")));
     assert!(find(&empty, &environment) == keys("k", "s"));
-    let [access_key_id, secret_access_key] = ["a", "b"].map(|text| Some(Password(text.into())));
+    assert!(find(&empty, &[environment[0], ("AWS_SECRET_ACCESS_KEY", "s\r\n")]) == keys("k", "s"));
+    let [access_key_id, secret_access_key] = ["a", "b"].map(|text| Some(SecretValue::new(text.into())));
     assert!(find(&S3Settings { access_key_id, secret_access_key, ..empty }, &environment) == keys("a", "b"));
 }
 

@@ -19,8 +19,8 @@ use url::Url;
 
 use super::span::{Span, SpanKind, Value};
 use crate::host::clock;
-use crate::host::options::Password;
 use crate::net::http_post::{HttpPoster, PostError};
+use crate::net::secret::SecretValue;
 use crate::net::task;
 
 /// The most spans that wait to be sent, and the most in one post.
@@ -57,8 +57,8 @@ pub(super) struct Exporter {
 }
 
 impl Exporter {
-    pub(super) fn start(url: Url, headers: &[Password], cluster: &str, node: &str) -> Result<Self, String> {
-        let headers = headers.iter().map(|header| header.0.as_str());
+    pub(super) fn start(url: Url, headers: &[SecretValue], cluster: &str, node: &str) -> Result<Self, String> {
+        let headers = headers.iter().map(|header| header.expose().as_str());
         let poster = HttpPoster::new(url, "application/x-protobuf", headers, POST_TIMEOUT)?;
         let identity = [
             ("service.name", "tidewater"),

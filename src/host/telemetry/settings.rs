@@ -2,7 +2,7 @@
 
 use url::Url;
 
-use crate::host::options::Password;
+use crate::net::secret::SecretValue;
 
 /// The most entries that the slow log can be set to keep.
 pub(crate) const SLOW_ENTRIES_MAX: usize = 10_000;
@@ -18,7 +18,7 @@ pub(crate) struct TelemetrySettings {
     /// `trace.endpoint`: the collector's OTLP/HTTP URL. `None` turns tracing off.
     pub trace_endpoint: Option<Url>,
     /// `trace.headers`: HTTP headers for the collector, as `name=value`.
-    pub trace_headers: Vec<Password>,
+    pub trace_headers: Vec<SecretValue>,
     /// `trace.sample`: the share of commands without a `traceparent` that are traced, in millionths.
     pub trace_per_million: u32,
     /// `trace.key_names`: spans name their key.
