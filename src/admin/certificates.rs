@@ -70,7 +70,10 @@ pub fn create_authority(dir: &Path, cluster: &str, days: u32) -> Result<ClusterA
 /// Loads the certificate authority from `dir/ca.crt` and `dir/ca.key`.
 pub fn open_authority(dir: &Path) -> Result<ClusterAuthority, CliError> {
     ClusterAuthority::load(&dir.join("ca.crt"), &dir.join("ca.key")).map_err(|error| {
-        CliError::failed(format!("{error}\nCreate one with: tidewater tls init --dir {}", dir.display()))
+        match dir.join("ca.key").exists() {
+            true => failed(error),
+            false => CliError::failed(format!("{error}\nCreate one with: tidewater tls init --dir {}", dir.display())),
+        }
     })
 }
 
@@ -141,7 +144,7 @@ fn write_issued(
     }
     let root = out.join("ca.crt");
     let has_root = root.exists();
-    if has_root && !fs::read_to_string(&root).is_ok_and(|text| text.contains(authority.certificate_pem().trim())) {
+    if has_root && !authority.is_in(&root).map_err(failed)? {
         return Err(CliError::failed(format!(
             "{} belongs to a different authority and would not validate the new certificate. Use another --out, or \
              remove the file first",

@@ -1,6 +1,7 @@
 //! `tidewater import --from`: copies a running Redis, and prints a summary.
 
-use std::path::{Path, PathBuf};
+use std::io::ErrorKind;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Arg, ArgMatches, Command};
@@ -9,6 +10,8 @@ use serde_json::json;
 use super::args::ImportArgs;
 use super::{CliError, connect, emit, exit_code, render};
 use crate::data::id::{Namespace, hash64};
+use crate::net::secret::suspicion;
+use crate::net::tls::{TlsError, read_strict_pem};
 use crate::transfer::from_redis::{self, CopyOptions, CopyReport, RedisUrl};
 use crate::transfer::import::sources::JOURNAL_NAME;
 
@@ -52,11 +55,20 @@ pub(super) struct SourceUrl<'a> {
 
 impl SourceUrl<'_> {
     fn load(&self) -> Result<RedisUrl, CliError> {
-        let url = RedisUrl::parse(self.text, std::env::var(PASSWORD_VARIABLE).ok().as_deref())?;
-        match self.certificate_and_key {
-            Some((certificate, key)) => url.with_certificate(read(certificate)?, read(key)?),
-            None => Ok(url),
+        // The password is sent unchanged, as by `redis-cli`, because only the source knows whether a line end belongs to it.
+        let password = std::env::var(PASSWORD_VARIABLE).ok();
+        if let Some(why) = password.as_deref().and_then(suspicion) {
+            eprintln!("warning: {PASSWORD_VARIABLE} {why}");
         }
+        let url = RedisUrl::parse(self.text, password.as_deref())?;
+        let Some((certificate, key)) = self.certificate_and_key else { return Ok(url) };
+        let (certificate, key) = read_strict_pem(certificate, key).map_err(|error| match &error {
+            TlsError::Unreadable { source, .. } if source.kind() != ErrorKind::InvalidData => {
+                CliError::failed(error.to_string())
+            }
+            _ => CliError::usage(format!("--from-cert and --from-key need PEM files: {error}")),
+        })?;
+        url.with_certificate(certificate.into_bytes(), key.expose().as_bytes().to_vec())
     }
 }
 
@@ -65,10 +77,6 @@ pub(super) fn url_of(matches: &ArgMatches) -> Option<SourceUrl<'_>> {
     let import = matches.subcommand_matches("import")?;
     let file = |name: &str| import.get_one::<PathBuf>(name);
     Some(SourceUrl { text: import.get_one("from")?, certificate_and_key: file("from-cert").zip(file("from-key")) })
-}
-
-fn read(path: &Path) -> Result<Vec<u8>, CliError> {
-    std::fs::read(path).map_err(CliError::io(format!("reading {}", path.display())))
 }
 
 /// Copies the Redis at `url`, into `namespace` if that is given. The exit code is 0 only if no key was rejected.

@@ -7,9 +7,9 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, SanType,
 };
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{PrivateKeyDer, ServerName};
 
-use super::pem::{certificates, certified, private_key, read};
+use super::pem::{certificates, certified, encode_certificates, private_key, read};
 use super::subject::{check_name, cluster_of_authority, subject_name};
 use super::{ADMIN_UNIT, BACKDATE_SECONDS, DOMAIN, Role, SECONDS_A_DAY, TlsError, USER_UNIT, VALID_DAYS_MAX};
 
@@ -51,18 +51,37 @@ impl ClusterAuthority {
     pub fn load(certificate: &Path, key: &Path) -> Result<Self, TlsError> {
         let certificate_pem = read("the authority's certificate", certificate)?;
         let key_pem = read("the authority's key", key)?;
-        Self::parse(&certificate_pem, &key_pem, certificate.display().to_string(), key.display().to_string())
+        Self::parse(
+            certificate_pem.expose(),
+            key_pem.expose(),
+            certificate.display().to_string(),
+            key.display().to_string(),
+        )
     }
 
     fn parse(certificate_pem: &str, key_pem: &str, certificate: String, key: String) -> Result<Self, TlsError> {
         let chain = certificates(certificate_pem, &certificate)?;
         let cluster = cluster_of_authority(&chain[0], &certificate)?;
-        certified(chain, private_key(key_pem, &key)?, &certificate, &key)?;
-        let unusable = |error: rcgen::Error| TlsError::BadKey { origin: key.clone(), why: error.to_string() };
-        let key_pair = KeyPair::from_pem(key_pem).map_err(unusable)?;
-        let issuer = Issuer::from_ca_cert_pem(certificate_pem, key_pair)
+        let (own, certificate_pem, key_der) =
+            (chain[0].clone(), encode_certificates(&chain), private_key(key_pem, &key)?);
+        certified(chain, key_der.clone_key(), &certificate, &key)?;
+        let unusable = |why: String| TlsError::BadKey { origin: key.clone(), why };
+        let PrivateKeyDer::Pkcs8(key_der) = key_der else {
+            return Err(unusable(
+                "an authority's key must be in PKCS #8 form; convert it with `openssl pkey`".to_owned(),
+            ));
+        };
+        let key_pair = KeyPair::try_from(&key_der).map_err(|error| unusable(error.to_string()))?;
+        let issuer = Issuer::from_ca_cert_der(&own, key_pair)
             .map_err(|error| TlsError::BadCertificate { origin: certificate, why: error.to_string() })?;
-        Ok(Self { cluster, certificate_pem: certificate_pem.to_owned(), issuer })
+        Ok(Self { cluster, certificate_pem, issuer })
+    }
+
+    /// Returns true if the PEM file `bundle` contains this authority's certificate, however the file is formatted.
+    pub(crate) fn is_in(&self, bundle: &Path) -> Result<bool, TlsError> {
+        let trusted =
+            certificates(read("the authority's certificate", bundle)?.expose(), &bundle.display().to_string())?;
+        Ok(trusted.contains(&certificates(&self.certificate_pem, "the authority")?[0]))
     }
 
     pub fn cluster(&self) -> &str {

@@ -75,7 +75,7 @@ impl Identity {
             certificate: certificate.display().to_string(),
             key: key.display().to_string(),
         };
-        Self::parse(&authority_pem, &certificate_pem, &key_pem, origins, wall_ms)
+        Self::parse(authority_pem.expose(), certificate_pem.expose(), key_pem.expose(), origins, wall_ms)
     }
 
     fn parse(

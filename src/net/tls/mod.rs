@@ -38,6 +38,7 @@ pub use authority::{ClusterAuthority, IssuedCertificate};
 pub use config::{TlsAcceptor, TlsStream, resp_server_config};
 pub use error::TlsError;
 pub use identity::Identity;
+pub(crate) use pem::read_strict_pem;
 pub use pem::{write_certificate, write_key};
 pub(crate) use subject::user_in;
 pub use subject::{PeerIdentity, Role, hosts_of};

@@ -57,7 +57,7 @@ impl std::fmt::Display for PeerIdentity {
 /// takes.
 pub fn hosts_of(path: &Path) -> Result<Vec<String>, TlsError> {
     let origin = path.display().to_string();
-    let chain = certificates(&read("the certificate", path)?, &origin)?;
+    let chain = certificates(read("the certificate", path)?.expose(), &origin)?;
     let certificate = parsed(&chain[0], &origin)?;
     let names = certificate
         .subject_alternative_name()
@@ -134,7 +134,7 @@ pub(in crate::net) fn user_of(certificate: &CertificateDer<'_>) -> Option<String
 
 /// Returns the user that the certificate at `path` names.
 pub(crate) fn user_in(path: &Path) -> Result<Option<String>, TlsError> {
-    let chain = certificates(&read("the certificate", path)?, &path.display().to_string())?;
+    let chain = certificates(read("the certificate", path)?.expose(), &path.display().to_string())?;
     Ok(user_of(&chain[0]))
 }
 
