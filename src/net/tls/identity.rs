@@ -1,5 +1,6 @@
 //! Loads and validates the TLS credentials of a node or client.
 
+use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::AtomicU16;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
@@ -43,8 +44,8 @@ pub(super) struct Credentials {
     pub roots: Arc<RootCertStore>,
     /// Expiry of the certificate, in Unix seconds.
     not_after_s: i64,
-    /// Expiry of the authority that issued the certificate, in Unix seconds.
-    authority_not_after_s: i64,
+    /// Validity of the certificate that expires first in the chain, in Unix seconds.
+    validity_s: Range<i64>,
 }
 
 impl std::fmt::Debug for Identity {
@@ -100,20 +101,30 @@ impl Identity {
         let certified = certified(chain, key, &origins.certificate, &origins.key)?;
         let end_entity = &certified.cert[0];
         let (cluster, bearer) = subject_of(end_entity, &origins.certificate)?;
-        let not_after_s = parsed(end_entity, &origins.certificate)?.validity().not_after.timestamp();
-        check_issued(&certified, &roots, &provider, not_after_s, &origins, wall_ms)?;
-        // While an authority is being replaced, the file holds two. Only the issuer's expiry matters.
-        let mut authority_not_after_s = None;
+        let own = validity_of(end_entity, &origins.certificate)?;
+        let not_after_s = own.end;
+        let check = |roots: &Arc<RootCertStore>, at_ms| {
+            check_issued(&certified, roots, &provider, not_after_s, &origins, at_ms)
+        };
+        check(&roots, wall_ms)?;
+        // The files may hold certificates that the chain does not need, such as a second authority during a replacement.
+        let mut paths = Vec::new();
         for root in &authorities {
             let mut only = RootCertStore::empty();
             only.add_parsable_certificates([root.clone()]);
-            if check_issued(&certified, &Arc::new(only), &provider, not_after_s, &origins, wall_ms).is_ok() {
-                let expiry_s = parsed(root, &origins.authority)?.validity().not_after.timestamp();
-                authority_not_after_s = authority_not_after_s.max(Some(expiry_s));
+            let only = Arc::new(only);
+            if check(&only, wall_ms).is_ok() {
+                let breaks_chain = |validity: &Range<i64>| {
+                    let after_ms = u64::try_from(validity.end + 1).unwrap_or(0) * 1000;
+                    check(&only, after_ms.max(wall_ms)).is_err()
+                };
+                let chain = certified.cert.iter().filter_map(|link| validity_of(link, &origins.certificate).ok());
+                let needed = chain.filter(breaks_chain).chain([validity_of(root, &origins.authority)?]);
+                paths.extend(needed.min_by_key(|validity| validity.end));
             }
         }
-        let authority_not_after_s = authority_not_after_s.unwrap_or(not_after_s);
-        let credentials = Credentials { certified: Arc::new(certified), roots, not_after_s, authority_not_after_s };
+        let validity_s = paths.into_iter().max_by_key(|validity| validity.end).unwrap_or(own);
+        let credentials = Credentials { certified: Arc::new(certified), roots, not_after_s, validity_s };
         let credentials = Arc::new(RwLock::new(credentials));
         let (cluster, peer_version_min, refused) = (cluster.into(), Arc::default(), Arc::default());
         let (layout, cluster_id) = (None, Arc::default());
@@ -183,17 +194,21 @@ impl Identity {
         &self.cluster
     }
 
-    /// Returns the whole days from `wall_ms` until the certificate or the authority that issued it expires, whichever
+    /// Returns the whole days from `wall_ms` until the certificate or any authority in its chain expires, whichever
     /// comes first; negative after expiry.
     pub fn days_left(&self, wall_ms: u64) -> i64 {
-        let credentials = self.credentials();
-        days_until(credentials.not_after_s.min(credentials.authority_not_after_s), wall_ms)
+        days_until(self.validity_s().end, wall_ms)
     }
 
-    /// Returns true if the issuing authority expires at least a day before the certificate does.
+    /// Returns the validity, in Unix seconds, of the certificate that expires first in the chain, root included.
+    pub(crate) fn validity_s(&self) -> Range<i64> {
+        self.credentials().validity_s
+    }
+
+    /// Returns true if an authority in the chain expires at least a day before the certificate does.
     pub(crate) fn outlives_authority(&self) -> bool {
         let credentials = self.credentials();
-        credentials.not_after_s - credentials.authority_not_after_s >= SECONDS_A_DAY as i64
+        credentials.not_after_s - credentials.validity_s.end >= SECONDS_A_DAY as i64
     }
 
     /// Returns the TLS server name to request when dialling the node `name`.
@@ -260,6 +275,13 @@ fn check_issued(
     };
     let origin = origins.certificate.clone();
     Err(match error {
+        rustls::Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })
+            if not_after.as_secs() as i64 != not_after_s =>
+        {
+            let days = now.as_secs().saturating_sub(not_after.as_secs()) / SECONDS_A_DAY;
+            let why = format!("an intermediate authority in its chain expired {days} days ago");
+            TlsError::BadCertificate { origin, why }
+        }
         rustls::Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => {
             let days = ((wall_ms / 1000) as i64 - not_after_s) / SECONDS_A_DAY as i64;
             TlsError::Expired { origin, days }
@@ -273,6 +295,11 @@ fn check_issued(
         }
         error => bad_certificate(&origin, error),
     })
+}
+
+fn validity_of(certificate: &CertificateDer<'_>, origin: &str) -> Result<Range<i64>, TlsError> {
+    let certificate = parsed(certificate, origin)?;
+    Ok(certificate.validity().not_before.timestamp()..certificate.validity().not_after.timestamp())
 }
 
 fn days_until(expiry_s: i64, wall_ms: u64) -> i64 {

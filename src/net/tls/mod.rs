@@ -60,4 +60,6 @@ const BACKDATE_SECONDS: u64 = 2 * SECONDS_A_DAY;
 const VALID_DAYS_MAX: u32 = 36_525;
 
 #[cfg(test)]
+mod file_tests;
+#[cfg(test)]
 mod tests;
