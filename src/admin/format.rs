@@ -7,6 +7,21 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
+use crate::net::secret::is_invisible;
+
+/// Escapes the control and invisible characters of a message, except newline and tab.
+pub(crate) fn message(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for letter in text.chars() {
+        match letter {
+            '\n' | '\t' => out.push(letter),
+            _ if letter.is_control() || is_invisible(letter) => out.extend(letter.escape_default()),
+            _ => out.push(letter),
+        }
+    }
+    out
+}
+
 /// Formats bytes for a terminal. UTF-8 is kept, with control characters other than newline and tab escaped. Other data
 /// is quoted and escaped as in `redis-cli`.
 pub fn text(bytes: &[u8]) -> String {

@@ -93,7 +93,7 @@ impl Progress {
 
     /// Prints a line to standard error without corrupting the bar.
     pub fn say(&self, line: &str) {
-        self.suspend(|| eprintln!("{line}"));
+        self.suspend(|| eprintln!("{}", super::format::message(line)));
     }
 
     /// Hides the bar while `print` runs.
@@ -174,7 +174,7 @@ impl ShareProgress {
             }
             None if self.last_line.is_none_or(|at| at.elapsed() >= LINE_EVERY) => {
                 self.last_line = Some(entropy::instant());
-                eprintln!("{}: {description}", self.label);
+                eprintln!("{}: {}", self.label, super::format::message(&description));
             }
             None => {}
         }

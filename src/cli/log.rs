@@ -16,6 +16,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, fmt, reload};
 
 use super::CliError;
+use crate::admin::format::message;
 use crate::config::LogFormat;
 use crate::host::clock;
 use crate::host::telemetry::log_filter;
@@ -116,6 +117,17 @@ fn queue(out: impl Write + Send + 'static, format: LogFormat) -> (NonBlocking, W
     (lines, writer)
 }
 
+/// Escapes the control characters in a line of the text log, except for the sequences that set its colours.
+fn escaped(line: &str) -> String {
+    let mut parts = line.split("\x1b[");
+    let first = message(parts.next().unwrap_or_default());
+    parts.fold(first, |text, part| {
+        let is_colour =
+            part.trim_start_matches(|letter: char| letter.is_ascii_digit() || letter == ';').starts_with('m');
+        text + if is_colour { "\x1b[" } else { "\\u{1b}[" } + &message(part)
+    })
+}
+
 /// The log's writer. It also reports in the log how many lines were dropped because the queue was full.
 struct Counted<W> {
     out: W,
@@ -126,7 +138,12 @@ struct Counted<W> {
 
 impl<W: Write> Write for Counted<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.out.write(bytes)
+        match self.format {
+            LogFormat::Json => self.out.write(bytes),
+            LogFormat::Text => {
+                self.out.write_all(escaped(&String::from_utf8_lossy(bytes)).as_bytes()).map(|()| bytes.len())
+            }
+        }
     }
 
     /// Called when the queue is empty. Reports the lines dropped since the last call.
@@ -145,6 +162,14 @@ impl<W: Write> Write for Counted<W> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_text_line_keeps_its_colours_and_no_other_control_character() {
+        assert_eq!(
+            escaped("\x1b[33mWARN\x1b[0m a\r\x1b[2J\u{feff}é\n"),
+            "\x1b[33mWARN\x1b[0m a\\r\\u{1b}[2J\\u{feff}é\n"
+        );
+    }
 
     #[test]
     fn a_panic_message_is_one_json_line() {

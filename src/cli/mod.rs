@@ -7,6 +7,9 @@
 //! A subcommand calls the lower layers and prints the result; it makes no decisions about data. Results go to standard
 //! output. Progress, receipts and errors go to standard error.
 
+#[macro_use]
+mod messages;
+
 mod aliases;
 pub mod args;
 mod backup;
@@ -83,7 +86,7 @@ fn exit_code(is_success: bool) -> ExitCode {
 
 /// Parses the command line, runs the subcommand, prints any error and returns the exit code.
 pub fn main() -> ExitCode {
-    let matches = args::command().get_matches();
+    let matches = args::command().try_get_matches().unwrap_or_else(|error| messages::exit_with(error));
     let database = || args::database::of(&matches).unwrap_or_default();
     let result = match matches.subcommand() {
         Some((name, _)) if ClusterVerb::has_subcommand(name) => wait(layout::run(parsed(&matches))),
@@ -115,7 +118,7 @@ pub fn main() -> ExitCode {
 
 /// Converts a parsed command line, or exits with a usage error.
 fn parsed<T: FromArgMatches>(matches: &ArgMatches) -> T {
-    T::from_arg_matches(matches).unwrap_or_else(|error| error.format(&mut args::command()).exit())
+    T::from_arg_matches(matches).unwrap_or_else(|error| messages::exit_with(error.format(&mut args::command())))
 }
 
 /// Builds a Tokio runtime with `threads` workers (0 means one per CPU). One thread uses the current-thread scheduler,

@@ -16,6 +16,7 @@ use serde_json::json;
 pub use crate::admin::certificates::CertSubject as Bearer;
 use crate::admin::certificates::{CertSubject, issue_admin_certificate, issue_user_certificate};
 pub use crate::admin::certificates::{create_authority, issue_certificate, open_authority};
+use crate::admin::format::message;
 use crate::host::clock;
 use crate::net::tls::{Identity, Role, hosts_of, user_in};
 
@@ -177,7 +178,7 @@ fn show(args: &TlsShowArgs) -> Result<ExitCode, CliError> {
             text.extend(
                 shown.iter().filter_map(|(_, identity)| Some(authority_warning(identity.as_ref().ok()?, wall_ms))),
             );
-            print(&text)?;
+            print(&message(&text))?;
         }
     }
     Ok(exit_code(all_valid))

@@ -11,6 +11,7 @@ use std::ops::Range;
 use toml::de::{DeTable, DeValue};
 
 use super::kinds::{Kind, Raw};
+use crate::admin::format;
 use crate::net::secret::has_private_key;
 
 const ENVIRONMENT_PREFIX: &str = "TIDEWATER_";
@@ -242,7 +243,7 @@ impl<'a> Reader<'a> {
         self.places.insert(field.clone(), place.clone());
         match value {
             Ok(value) => {
-                self.meanings.push(Meaning { field, value: (kind.show)(&value), place });
+                self.meanings.push(Meaning { field, value: format::message(&(kind.show)(&value)), place });
                 Some(value)
             }
             Err(given) => {
