@@ -1,7 +1,7 @@
 //! The commands of a transaction or script run on a confirmed copy, and share their round trips.
 
 use super::{Cluster, ROUND_TRIP_US, put, text};
-use crate::data::consistency::Consistency;
+use crate::data::consistency::{Consistency, Level};
 use crate::data::op::{DeadlineCondition, Op, Reply, RequestError};
 use crate::data::terms::Terms;
 use crate::node::coordinator::is_declined;
@@ -221,4 +221,24 @@ fn a_write_without_effect_reads_the_others_if_they_lack_too_much() {
     let op = Envelope { action: Action::Run(cluster.lock_and_confirm(0)), op }.into_op();
     let response = cluster.run_with(0, "k", op, Terms::default()).0;
     assert!(response.result.is_ok() && !response.receipt.disagreed.is_empty(), "{response:?}");
+}
+
+/// A lane holds a reply back for its fsync only if the receipt lists one.
+#[test]
+fn a_settlement_lists_the_fsync_of_its_owner_if_any_of_its_writes_is_durable() {
+    let plain = Consistency::default();
+    let durable = Consistency { durable: Some(Level::Quorum), ..plain };
+    for levels in [[plain; 3], [durable, plain, plain], [plain, durable, plain], [plain, plain, durable]] {
+        let mut cluster = Cluster::distant();
+        let lock_id = cluster.lock_and_confirm(0);
+        for consistency in levels {
+            let op = Envelope { action: Action::Defer(lock_id), op: append("a") }.into_op();
+            let request = cluster.request("k", op, consistency);
+            assert!(cluster.call(0, request, Terms::default()).0.receipt.acks.is_empty(), "the write is deferred");
+        }
+        let settlement = cluster.submit_action(Action::Settle { lock_id, writes: 3 }, Op::Exists);
+        let response = cluster.answer(settlement).0;
+        let own = response.receipt.acks.iter().find(|ack| ack.node == lock_id.node).map(|ack| ack.fsynced);
+        assert_eq!((response.result, own), (Ok(Reply::Bool(true)), Some(levels.contains(&durable))), "{levels:?}");
+    }
 }

@@ -4,6 +4,9 @@
 //! stored it. The owner sends that reply at once, and keeps the outcome of the replication. The node that runs the
 //! script (its *driver*) collects the outcomes with `Settle` before it answers its client. The key's next unit need not
 //! wait for them.
+//!
+//! A reply waits for this node's fsync only if its receipt lists one (`lane::parked`). If any of the writes is durable, the
+//! owner therefore fsyncs them all, and says so in the receipt of `Settle`.
 
 use std::collections::BTreeMap;
 
@@ -39,6 +42,8 @@ struct Deferred {
     open: u32,
     failure: Option<RequestError>,
     weakest: Option<Receipt>,
+    /// True from the first durable write on. Its fsync also covers the earlier writes.
+    is_durable: bool,
     /// The `Settle` request that waits for the open writes, and the number of writes that it expects.
     settling: Option<(Ticket, u32)>,
     active_us: u64,
@@ -67,6 +72,8 @@ impl Coordinator {
         }
         let deferred = units.entry(lock_id.unit).or_default();
         (deferred.started, deferred.open, deferred.active_us) = (deferred.started + 1, deferred.open + 1, now_us);
+        deferred.is_durable |= running.request.consistency.durable.is_some();
+        cx.out.sync_if(deferred.is_durable);
         running.unit.deferral = Deferral::Answered;
         cx.stats.add("deferred_writes_total", 1);
         let receipt = Receipt { acks: Vec::new(), needed: 0, ..running.receipt.clone() };
@@ -104,8 +111,12 @@ impl Coordinator {
             self.park(ticket, running);
             return Ok(());
         }
-        let Deferred { started, failure, weakest, .. } = self.deferred.0.remove(&unit).unwrap_or_default();
+        let Deferred { started, failure, weakest, is_durable, .. } = self.deferred.0.remove(&unit).unwrap_or_default();
         running.receipt = weakest.unwrap_or(running.receipt);
+        if is_durable {
+            // The owner of a confirmed copy counts toward the quorum of each write.
+            running.receipt.acks.iter_mut().for_each(|ack| ack.fsynced |= ack.node == cx.options.me);
+        }
         // This node has restarted, or a reply has not reached the driver.
         let node = || cx.view.name_of(cx.options.me).to_string();
         let unknown = (started != writes).then(|| RequestError::Disconnected { node: node(), mutation: true });
