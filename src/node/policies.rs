@@ -11,7 +11,6 @@ use crate::data::op::Request;
 use crate::data::terms::Terms;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::view::View;
-use crate::wire::unit::Envelope;
 
 /// The sources of a request's options, apart from its key's policy.
 #[derive(Clone, Copy, Debug, Default)]
@@ -52,13 +51,8 @@ pub(crate) fn apply(view: &View, request: &mut Request, terms: &mut Terms, sourc
     }
     let takes_age =
         request.op.is_read() && terms.max_age_ms.is_none() && own.read.is_none() && own.owners_only.is_none();
-    match own.max_age_ms.or(chosen.max_age_ms).value().filter(|_| takes_age) {
-        // A transaction or script must see its own writes, so it meets the bound with a strict quorum.
-        Some(_) if Envelope::is_in(&request.op) => {
-            request.consistency = Consistency { owners_only: true, ..Consistency::default() }
-        }
-        Some(age_ms) => terms.max_age_ms = Some(age_ms.into()),
-        None => {}
+    if takes_age {
+        terms.max_age_ms = own.max_age_ms.or(chosen.max_age_ms).value().map(u64::from);
     }
 }
 

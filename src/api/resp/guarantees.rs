@@ -96,6 +96,8 @@ pub(super) struct Guarantees {
     pub if_equal: Option<Bytes>,
     /// The options that the connection or the command has named, which override a key's policy.
     pub own: Choices,
+    /// True for a part of a transaction or script, whose reads must see the writes of its earlier parts.
+    pub is_in_unit: bool,
 }
 
 impl Guarantees {

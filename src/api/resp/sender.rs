@@ -10,6 +10,7 @@ use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::guarantees::{Evidence, Guarantees};
 use crate::api::resp::protocol::outcome::ErrorReply;
 use crate::data::collect::CollectTree;
+use crate::data::consistency::{Consistency, Level};
 use crate::data::op::{Key, Request, RequestError, Response};
 use crate::data::terms::{Proof, Terms, TermsError};
 use crate::host::locks::lock_anyway as lock;
@@ -44,7 +45,7 @@ pub(super) struct Sender {
 impl Sender {
     /// Submits a request that is not part of a serial unit. Also returns the request's position, if it has one.
     pub async fn send(&self, mut request: Request, hung_up: &Arc<HungUp>) -> (Response, Option<u64>) {
-        let Guarantees { serial, max_age_ms, ref session, ref if_equal, own } = self.guarantees;
+        let Guarantees { serial, max_age_ms, ref session, ref if_equal, own, is_in_unit } = self.guarantees;
         // The token is read only now, so that it includes the earlier commands of the pipeline on this key.
         let sent = session.as_ref().map(|token| token.get());
         let mut terms =
@@ -52,10 +53,18 @@ impl Sender {
         let (mut response, proof) = match self.backend.member() {
             Some(node) => {
                 node.complete(&mut request, &mut terms, own);
+                // A copy within the age of the command or of its policy may still lack the unit's own writes.
+                let is_strict = terms.max_age_ms.take_if(|_| is_in_unit).is_some();
+                if is_strict {
+                    request.consistency = strict_read(own.read, node.view().layout.replicas);
+                }
                 let has_fallback = terms.fallback.is_some();
                 let (response, proof) = node.submit_terms(request, terms, hung_up).await;
                 if has_fallback && response.result.is_ok() && response.receipt.is_degraded() {
                     lock(&self.findings).has_settled = true;
+                }
+                if is_strict && response.result.is_ok() && !response.receipt.is_degraded() {
+                    lock(&self.findings).evidence.age_ms = Some(0);
                 }
                 (response, proof)
             }
@@ -79,6 +88,12 @@ impl Sender {
         }
         (response, position)
     }
+}
+
+/// Returns the consistency of a read of age 0: a strict quorum, or the level that the client has `named` if that is higher.
+fn strict_read(named: Option<Level>, replicas: u8) -> Consistency {
+    let is_enough = |level: &Level| *level != Level::LocalQuorum && level.needed(replicas) > replicas / 2;
+    Consistency { read: named.filter(is_enough).unwrap_or(Level::Quorum), owners_only: true, ..Consistency::default() }
 }
 
 /// Returns the response to a request that was not sent.

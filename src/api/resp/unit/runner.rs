@@ -19,8 +19,7 @@ use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{self, Answer, ErrorReply, Outcome, cluster_failure};
 use crate::api::resp::pubsub;
 use crate::api::resp::sender::{Findings, Sender};
-use crate::data::choices::Choices;
-use crate::data::consistency::{Level, Receipt};
+use crate::data::consistency::Receipt;
 use crate::data::op::{Key, RequestError, Response};
 use crate::host::locks::lock_anyway as lock;
 
@@ -115,6 +114,7 @@ impl Runner {
             (None, Some(locks)) => Route::Locks(locks.route.clone()),
             (None, None) => Route::Direct,
         };
+        let guarantees = Guarantees { is_in_unit: !self.is_one_command, ..guarantees };
         let sender = Sender { backend: self.backend.clone(), guarantees, findings: self.findings.clone() };
         Routed { sender, route, pops: self.server.pops.clone() }
     }
@@ -128,24 +128,9 @@ impl Runner {
     }
 
     /// Runs a plan under the current isolation. Returns its reply, and true if it submitted a write.
-    pub(super) async fn plan(
-        &mut self,
-        plan: Plan,
-        mut terms: RequestOptions,
-        mut guarantees: Guarantees,
-    ) -> (Answer, bool) {
-        // A read in a transaction or script must see the unit's own writes, so it meets its bound with a strict quorum.
-        let is_strict = (!self.is_one_command || self.is_serial()) && guarantees.max_age_ms.take().is_some();
-        if is_strict {
-            let majority = self.backend.layout().0.replicas / 2 + 1;
-            terms.consistency.read = match terms.consistency.read {
-                Level::Count(count) if count < majority => Level::Quorum,
-                Level::LocalQuorum => Level::Quorum,
-                level => level,
-            };
-            terms.consistency.owners_only = true;
-            guarantees.own = Choices { read: Some(terms.consistency.read), owners_only: Some(true), ..guarantees.own };
-        }
+    pub(super) async fn plan(&mut self, plan: Plan, terms: RequestOptions, guarantees: Guarantees) -> (Answer, bool) {
+        // A serial read is never stale.
+        let reports_age = self.is_serial() && guarantees.max_age_ms.is_some();
         let mut routed = self.routed(guarantees);
         match (&mut routed.route, &plan) {
             // A scan asks for the types of the keys that it finds, and needs none of their locks.
@@ -157,10 +142,7 @@ impl Runner {
         let Outcome { answer, receipt, mutation } =
             Box::pin(execute::run(routed, plan, terms, self.command_budget())).await;
         let answer = self.explain(answer);
-        if is_strict
-            && receipt.as_ref().is_some_and(|(receipt, _)| !receipt.is_degraded())
-            && cluster_failure(&answer).is_none()
-        {
+        if reports_age && cluster_failure(&answer).is_none() {
             lock(&self.findings).evidence.age_ms = Some(0);
         }
         // A serial unit reports the receipt of its commit.
