@@ -79,6 +79,7 @@ impl Shard {
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let undecided = self.undecided_for(now, &request.key);
+        self.coordinator.set_room(self.has_room);
         let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
         coordinator.start(&mut cx, origin, request, attachment, undecided)
     }

@@ -183,3 +183,33 @@ fn a_transaction_does_not_inherit_a_deleted_ttl_through_a_write_in_flight() {
         assert!(matches!(&members, Reply::Members(members) if members.len() == survivors), "{bug:?}: {members:?}");
     }
 }
+
+#[test]
+fn every_driver_gets_its_lock_from_the_first_owner_with_room_or_else_from_the_last() {
+    for (full, down, grantor) in
+        [(&[0][..], None, 1), (&[1], None, 0), (&[0, 1], None, 2), (&[0, 1, 2], None, 2), (&[0, 1], Some(2), 1)]
+    {
+        let mut cluster = Cluster::of(&["z"; 4], 1);
+        cluster.isolate(down);
+        cluster.full.extend(full);
+        let (unit, claim, node) = (7, Claim::Firm, cluster.nodes[grantor].0);
+        for driver in (0..4).filter(|driver| Some(*driver) != down) {
+            for action in [
+                Action::Prepare { unit },
+                Action::Begin { unit },
+                Action::Lock { unit, claim, waited_us: 0, wait_us: 0 },
+                Action::LockAndConfirm { unit, claim, waited_us: 0, wait_us: 0 },
+            ] {
+                let case = format!("{action:?} from {driver} while {full:?} are full");
+                let ticket = cluster.act(driver, "k", action, Op::Exists);
+                let response = cluster.answer(ticket).0;
+                assert_eq!(
+                    (response.result, response.receipt.coordinator),
+                    (Ok(Reply::Bool(true)), Some(node)),
+                    "{case}"
+                );
+                cluster.act(driver, "k", Action::End(LockId { unit, node }), Op::Exists);
+            }
+        }
+    }
+}

@@ -1,6 +1,7 @@
 //! Carries the messages between the node that has received a script and the owner that runs it.
 
 use std::collections::HashMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -107,6 +108,7 @@ impl Handle {
         let Some(link) = link else { return };
         if let ScriptMessage::Offer(id) = message
             && self.knows_record()
+            && !self.inner.shared.disk.low.load(Ordering::Relaxed)
             && self.outage().or_else(|| self.proxy_refusal(from, &link)).is_none()
             && let Some(host) = &*lock(&scripts.host)
             && let Some(channel) = scripts.open(link.clone(), ticket)

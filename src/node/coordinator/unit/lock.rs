@@ -16,6 +16,7 @@ use crate::data::id::{Dot, Partition};
 use crate::data::object::Object;
 use crate::data::op::{Key, Reply, RequestError};
 use crate::node::coordinator::confirm::confirmation::Confirmation;
+use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::node::coordinator::{Coordinator, Origin, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
@@ -99,6 +100,8 @@ pub(in crate::node::coordinator) struct UnitLocks {
     scripts: ScriptCache,
     /// The client requests that began in this batch to wait for a transaction or script, here or at another node.
     began_waiting: Vec<RequestTicket>,
+    /// True while this node's disk is nearly full.
+    pub(super) lacks_room: bool,
 }
 
 #[derive(Default)]
@@ -289,6 +292,13 @@ impl Coordinator {
             {
                 running.unit.has_started = true;
                 return Ok(Some(running));
+            }
+            // The sender asks the next owner.
+            Some(_) if running.is_forwarded() && self.other_grantor(cx, &running, &NodeSet::default()).is_some() => {
+                Err(RequestError::Overloaded(format!(
+                    "{} grants no locks while its disk is nearly full",
+                    view.name_of(me)
+                )))
             }
             // The holder itself may be waiting for the scan.
             None if matches!(running.origin, Origin::Scan { .. }) => {

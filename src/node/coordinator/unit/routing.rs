@@ -3,9 +3,15 @@
 //! The request that takes the lock changes no data, so it moves on to the next owner if an owner does not reply. All
 //! later requests go to the node that granted the lock and to no other, and each is sent once. A command whose outcome
 //! is unknown is therefore never run again.
+//!
+//! An owner whose disk is nearly full could not store the unit's writes, so it leaves its locks to the next owner. The last
+//! reachable owner never does, so units that only read or remove stay isolated even if all disks are full.
 
 use super::lock::{is_still_waiting, waited_too_long};
+use crate::data::id::NodeId;
 use crate::data::op::{RequestError, Response};
+use crate::node::coordinator::forward::UNRESPONSIVE_US;
+use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::storage::StoreError;
@@ -27,6 +33,36 @@ impl InFlightRequest {
 }
 
 impl Coordinator {
+    /// Records whether this node's disk has room for further data.
+    #[inline]
+    pub(crate) fn set_room(&mut self, has_room: bool) {
+        self.units.lacks_room = !has_room;
+    }
+
+    /// Returns the first other owner outside `tried`, if the request asks for a lock that this node must not grant for lack
+    /// of room.
+    #[inline]
+    pub(in crate::node::coordinator) fn other_grantor(
+        &self,
+        cx: &RequestContext,
+        running: &InFlightRequest,
+        tried: &NodeSet,
+    ) -> Option<NodeId> {
+        let action = running.unit.action.as_deref().filter(|_| self.units.lacks_room)?;
+        if !matches!(action, Action::Begin { .. } | Action::Lock { .. } | Action::Prepare { .. }) {
+            return None;
+        }
+        let (me, now_us) = (cx.options.me, cx.now.mono_us);
+        let is_usable = |node: NodeId| {
+            node != me
+                && !tried.contains(node)
+                && cx.view.is_up(node)
+                && !self.peers.is_silent_for(node, now_us, UNRESPONSIVE_US)
+        };
+        let has_successor = cx.view.owners(running.partition).skip_while(|node| *node != me).any(is_usable);
+        cx.view.owners(running.partition).find(|node| has_successor && is_usable(*node))
+    }
+
     /// If `response` reports that a forwarded request still waits for its key, sends the request to the same owner again,
     /// or fails it if it was cancelled or is out of time. Another owner would run it in the middle of the transaction, script
     /// or long write that has the key. For any other `response`, returns the request.
