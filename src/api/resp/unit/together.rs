@@ -67,6 +67,8 @@ pub(super) struct Member {
     /// True if the owner releases the group's keys after this command.
     is_last: bool,
     is_timed: bool,
+    /// True if the command goes on in pages after it has found its collection too large. `request` may not show that.
+    may_page: bool,
 }
 
 impl Member {
@@ -85,8 +87,7 @@ impl Member {
     }
 
     fn needs_pages(&self, response: &Response) -> bool {
-        paged_read::is_whole(&self.request.op)
-            && matches!(response.result, Err(RequestError::CollectionTooLarge { .. }))
+        self.may_page && matches!(response.result, Err(RequestError::CollectionTooLarge { .. }))
     }
 }
 
@@ -163,7 +164,7 @@ impl Runner {
             let request = paged_removal::first_attempt(&self.backend, request);
             let is_timed =
                 matches!(step.work, Work::Timed(..)) && !has_bug(&self.backend, InjectedBug::TtlsCountFromQueueing);
-            group.push(Member { request, lock_id, is_last: false, is_timed });
+            group.push(Member { request, lock_id, is_last: false, is_timed, may_page: paged_read::is_whole(op) });
         }
         let mut later = together.steps.iter().skip(group.len());
         if let Some(last) = group.last_mut() {
@@ -198,9 +199,13 @@ impl Runner {
             if failed.is_none() && response.result.is_err() && locks.is_dispensable(key) {
                 let own = Choices::exactly(member.request.consistency);
                 let routed = self.routed(Guarantees { own, ..Guarantees::default() });
-                response = routed.repeat(&locks, member.request.clone(), response, sent_us, &Arc::default()).await;
-                (together.is_disturbed, is_redone) = (true, response.result.is_ok() && !response.receipt.duplicate);
-                if member.needs_pages(&response) && !group.iter().any(|(later, its)| later.may_have_written(its)) {
+                let second =
+                    routed.repeat(&locks, member.request.clone(), response.clone(), sent_us, &Arc::default()).await;
+                (together.is_disturbed, is_redone) = (true, second.result.is_ok() && !second.receipt.duplicate);
+                // Pages must not follow the later writes of the group, so the command then keeps its first error.
+                if !member.needs_pages(&second) {
+                    response = second;
+                } else if !group.iter().any(|(later, its)| later.may_have_written(its)) {
                     return;
                 }
             }
