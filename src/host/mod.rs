@@ -200,9 +200,9 @@ impl Host {
         let resources = resources::of(config);
         resources.excesses().for_each(|excess| tracing::warn!("this node {}. {}", excess.problem, excess.advice));
         let scheduler = Scheduler::new(resources.usable_millicores());
-        let store_bytes = memory_shares(config).store_bytes;
+        let (store_bytes, pacer) = (memory_shares(config).store_bytes, scheduler.compaction_pacer());
         let engine =
-            open_paced_store(&folder.store_path(), store_bytes, spare_files(config), scheduler.compaction_pacer())?;
+            open_paced_store(&folder.store_path(), store_bytes, config.thread_count(), spare_files(config), pacer)?;
         let store = Arc::new(FailStop::new(engine).recording_damage(DamageMarker::new(&folder.store_path())));
         let store_id = store_id(&*store)?;
         // After an unclean or a long stop, the store may lack writes of other nodes that this node has acknowledged.
@@ -562,23 +562,24 @@ fn spare_files(config: &NodeConfig) -> u64 {
 
 /// Opens a store that no node is running on.
 fn open_store(path: &Path, memory_bytes: u64) -> Result<SharedStorage, StoreError> {
-    open_paced_store(path, memory_bytes, 0, Arc::new(|_| ()))
+    open_paced_store(path, memory_bytes, 1, 0, Arc::new(|_| ()))
 }
 
 #[cfg(feature = "rocks")]
 fn open_paced_store(
     path: &Path,
     memory_bytes: u64,
+    threads: u16,
     spare_files: u64,
     pacer: CompactionPacer,
 ) -> Result<SharedStorage, StoreError> {
     let options = crate::storage::RocksOptions { memory_bytes: memory_bytes as usize };
-    Ok(Arc::new(crate::storage::RocksStore::open_for_node(path, options, spare_files, pacer)?))
+    Ok(Arc::new(crate::storage::RocksStore::open_for_node(path, options, threads, spare_files, pacer)?))
 }
 
 /// Without the `rocks` feature a node keeps its data in memory, which is only useful for trying out the frontends.
 #[cfg(not(feature = "rocks"))]
-fn open_paced_store(_: &Path, _: u64, _: u64, _: CompactionPacer) -> Result<SharedStorage, StoreError> {
+fn open_paced_store(_: &Path, _: u64, _: u16, _: u64, _: CompactionPacer) -> Result<SharedStorage, StoreError> {
     tracing::warn!("built without RocksDB: data is kept in memory and lost when the process exits");
     Ok(Arc::new(crate::storage::MemoryStore::default()))
 }

@@ -48,6 +48,13 @@ pub(super) fn check_blobs(db: &DB) -> Result<(), StoreError> {
     Ok(())
 }
 
+/// Returns the size to which the store in `folder` can grow: its tables and blob files, and the free space. The folder
+/// need not exist yet.
+pub(super) fn capacity_bytes(folder: &Path) -> u64 {
+    let stored: u64 = ["sst", "blob"].into_iter().flat_map(|extension| sizes(folder, extension)).sum();
+    folder.ancestors().find_map(free_bytes).map_or(u64::MAX, |free| free.saturating_add(stored))
+}
+
 /// Returns the free space of the file system that holds `path`.
 pub(super) fn free_bytes(path: &Path) -> Option<u64> {
     let path = CString::new(path.as_os_str().as_bytes()).ok()?;

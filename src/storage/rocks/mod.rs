@@ -13,6 +13,7 @@ mod checkpoint;
 mod files;
 mod pacing;
 mod reclaim;
+mod reserve;
 pub(super) mod snapshot;
 mod staging;
 mod tuning;
@@ -26,7 +27,7 @@ use std::sync::{Arc, Mutex, RwLock};
 
 use bytes::Bytes;
 use rocksdb::properties::{
-    ACTUAL_DELAYED_WRITE_RATE, BACKGROUND_ERRORS, ESTIMATE_PENDING_COMPACTION_BYTES, IS_WRITE_STOPPED, LEVELSTATS,
+    ACTUAL_DELAYED_WRITE_RATE, BACKGROUND_ERRORS, ESTIMATE_PENDING_COMPACTION_BYTES, IS_WRITE_STOPPED,
     LIVE_SST_FILES_SIZE, PropName, num_files_at_level,
 };
 use rocksdb::{
@@ -44,14 +45,11 @@ use super::torn_log::cut_torn_logs;
 use files::{BLOB_BYTES, BLOB_GARBAGE_BYTES, space_property};
 use pacing::Pacing;
 use reclaim::Reclaimer;
+use reserve::{CompactionLimits, Levels};
 use tuning::{block_cache, buffer_share, db_options, level0_tables_max, space_options};
 
 /// The length of the row-key prefix that identifies an object: `partition u16 | key hash u64`.
 const ROW_PREFIX_BYTES: usize = 2 + 8;
-
-/// The input limit of one compaction; RocksDB may double it if that saves another compaction. Input and output are both
-/// on disk until the compaction ends, so this bounds the free space needed. RocksDB's default is 1.6 GB.
-const COMPACTION_BYTES_MAX: u64 = 256 << 20;
 
 /// The amount of pending compaction that counts as a backlog, in bytes.
 const PENDING_COMPACTION_BYTES_MAX: u64 = 1 << 30;
@@ -91,6 +89,7 @@ pub struct RocksStore {
     /// Locked during a checkpoint and during an ingestion. A checkpoint lists the tables before it copies the log, so
     /// without the lock it could miss ingested tables and yet contain a batch that was committed after them.
     table_list: Mutex<()>,
+    limits: CompactionLimits,
     sparse: SparseCache,
     staging_room: Arc<staging::MemoryRoom>,
     path: PathBuf,
@@ -120,14 +119,16 @@ impl RocksStore {
     /// - [`StoreError::Corrupt`] if the data is damaged in a way that a power cut does not explain.
     /// - [`StoreError::Full`] if the disk is full.
     pub fn open(path: &Path, options: RocksOptions) -> Result<Self, StoreError> {
-        Self::open_for_node(path, options, 0, Arc::new(|_| ()))
+        let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(256) as u16);
+        Self::open_for_node(path, options, cores, 0, Arc::new(|_| ()))
     }
 
-    /// Like [`RocksStore::open`]. `spare_files` is the number of file descriptors available to the store. Compactions
-    /// call `pacer` at intervals, and `pacer` may sleep to slow them down.
+    /// Like [`RocksStore::open`]. `threads` counts the node's worker threads, and `spare_files` the file descriptors
+    /// available to the store. Compactions call `pacer` at intervals, and `pacer` may sleep to slow them down.
     pub(crate) fn open_for_node(
         path: &Path,
         options: RocksOptions,
+        threads: u16,
         spare_files: u64,
         pacer: CompactionPacer,
     ) -> Result<Self, StoreError> {
@@ -146,14 +147,15 @@ impl RocksStore {
         // the limit.
         let buffers = WriteBufferManager::new_write_buffer_manager_with_cache(memory_bytes / 4, false, cache.clone());
         let pacing = Pacing::new(pacer);
-        let buffer_share = buffer_share();
-        let space_options = Space::ALL.map(|space| space_options(space, memory_bytes, buffer_share, &cache, &buffers));
+        let (buffer_share, limits) = (buffer_share(), CompactionLimits::new(threads, files::capacity_bytes(path)));
+        let space_options =
+            Space::ALL.map(|space| space_options(space, memory_bytes, buffer_share, limits, &cache, &buffers));
         let spaces = Space::ALL.map(|space| {
             let mut options = space_options[space.index()].clone();
             pacing.install(space, &mut options);
             ColumnFamilyDescriptor::new(space.name(), options)
         });
-        let mut db_options = db_options(memory_bytes, &buffers);
+        let mut db_options = db_options(memory_bytes, limits, &buffers);
         db_options.create_if_missing(is_new);
         db_options.set_max_open_files(spare_files.clamp(OPEN_TABLES_MIN, OPEN_TABLES_MAX) as i32);
         let db =
@@ -164,10 +166,11 @@ impl RocksStore {
         tuning::lower_compaction_priority();
         let db = Arc::new(db);
         Ok(Self {
-            reclaimer: Reclaimer::start(db.clone()).map_err(|error| unreadable(path, &error))?,
+            reclaimer: Reclaimer::start(db.clone(), limits).map_err(|error| unreadable(path, &error))?,
             db,
             space_options: Arc::new(space_options),
             table_list: Mutex::new(()),
+            limits,
             sparse: SparseCache::new(sparse_bytes),
             staging_room: staging::MemoryRoom::new(memory_bytes),
             path: path.to_owned(),
@@ -234,13 +237,6 @@ impl RocksStore {
             (entries, bytes) = (entries + 1, bytes + key.len() + value.len());
             entries < extent.entries_max && has_room
         })
-    }
-
-    /// Returns the total size of the store's files whose names match `which`.
-    fn files_bytes(&self, which: impl Fn(&Path) -> bool) -> u64 {
-        let Ok(files) = fs::read_dir(&self.path) else { return 0 };
-        let files = files.filter_map(Result::ok).filter(|file| which(Path::new(&file.file_name())));
-        files.filter_map(|file| file.metadata().ok()).filter(|file| file.is_file()).map(|file| file.len()).sum()
     }
 
     /// Reads an integer property of the database.
@@ -351,7 +347,7 @@ impl Storage for RocksStore {
     }
 
     fn staging(&self) -> Box<dyn Staging> {
-        Box::new(staging::FileStaging::new(self.db.clone(), self.space_options.clone(), self.staging_room.clone()))
+        Box::new(staging::FileStaging::new(self, self.staging_room.clone()))
     }
 
     fn ingest(&self, tables: Tables) -> Result<(), StoreError> {
@@ -389,7 +385,8 @@ impl Storage for RocksStore {
 
     /// Returns the total size of the store's files, including the write-ahead log.
     fn size_bytes(&self) -> u64 {
-        self.files_bytes(|_| true)
+        let files = fs::read_dir(&self.path).into_iter().flatten().flatten();
+        files.filter_map(|file| file.metadata().ok()).filter(|file| file.is_file()).map(|file| file.len()).sum()
     }
 
     fn range_bytes(&self, space: Space, ranges: &[(Vec<u8>, Vec<u8>)]) -> Result<Vec<u64>, StoreError> {
@@ -423,20 +420,15 @@ impl Storage for RocksStore {
     }
 
     fn spare_bytes(&self) -> u64 {
-        let levels = Space::ALL.map(|space| {
-            let value = self.db.property_value_cf(self.family(space), LEVELSTATS);
-            levels_mib(&value.ok().flatten().unwrap_or_default())
-        });
+        let (levels, tables) = (Space::ALL.map(|space| Levels::of(&self.db, space)), files::sizes(&self.path, "sst"));
         // Output that a running compaction has already written needs no more space. Those tables are on disk but not
         // live yet.
         let in_use = Space::ALL.map(|space| {
             let value = self.db.property_int_value_cf(self.family(space), LIVE_SST_FILES_SIZE);
             value.ok().flatten().unwrap_or_default()
         });
-        let written_bytes = self
-            .files_bytes(|name| name.extension().is_some_and(|kind| kind == "sst"))
-            .saturating_sub(in_use.iter().sum());
-        (compacting_mib(&levels, tuning::background_jobs()) << 20).saturating_sub(written_bytes)
+        let written_bytes = tables.iter().sum::<u64>().saturating_sub(in_use.iter().sum());
+        self.limits.reserve_bytes(&levels, &tables).saturating_sub(written_bytes)
     }
 }
 
@@ -495,26 +487,6 @@ fn has_backlog(db: &DB) -> Result<bool, StoreError> {
         }
     }
     Ok(false)
-}
-
-/// Parses the size of each level in MiB from RocksDB's level statistics: two header lines, then `level files size(MB)`
-/// per level.
-fn levels_mib(value: &str) -> Vec<u64> {
-    value.lines().skip(2).filter_map(|line| line.split_whitespace().nth(2)?.parse().ok()).collect()
-}
-
-/// Estimates how many MiB compactions may write before their input can be deleted, given each space's level sizes. The
-/// result never exceeds the total size.
-///
-/// A space's level-0 tables are merged all at once with its first non-empty sorted level. Under heavy writes both grow
-/// far beyond their targets; 1.8 GB has been observed. Each job but the flushing one and that one may run an ordinary compaction at the same time.
-fn compacting_mib(spaces: &[Vec<u64>], jobs: u64) -> u64 {
-    let newest = |levels: &Vec<u64>| {
-        let sorted = levels.iter().skip(1).find(|mib| **mib > 0);
-        levels.first().into_iter().chain(sorted).sum::<u64>()
-    };
-    let all = spaces.iter().flatten().sum::<u64>();
-    all.min(spaces.iter().map(newest).sum::<u64>() + (jobs - 2) * 2 * (COMPACTION_BYTES_MAX >> 20))
 }
 
 /// Returns true if every key in `from <= key < to` starts with the first [`ROW_PREFIX_BYTES`] bytes of `from`.
@@ -581,7 +553,7 @@ mod tests {
         for (spare_files, tables) in [(0, 512), (5_000, 5_000), (u64::MAX, 16_384)] {
             let folder = tempfile::tempdir().unwrap();
             drop(
-                RocksStore::open_for_node(folder.path(), RocksOptions::default(), spare_files, Arc::new(|_| ()))
+                RocksStore::open_for_node(folder.path(), RocksOptions::default(), 1, spare_files, Arc::new(|_| ()))
                     .unwrap(),
             );
             let files = fs::read_dir(folder.path()).unwrap().map(|file| file.unwrap().path());
@@ -599,7 +571,7 @@ mod tests {
         let (folder, calls) = (tempfile::tempdir().unwrap(), Arc::new(Mutex::new(Vec::new())));
         let recorded = calls.clone();
         let pacer = Arc::new(move |has_backlog| recorded.lock().unwrap().push(has_backlog));
-        let store = RocksStore::open_for_node(folder.path(), RocksOptions::default(), 0, pacer).unwrap();
+        let store = RocksStore::open_for_node(folder.path(), RocksOptions::default(), 1, 0, pacer).unwrap();
         let rows = store.family(Space::Rows);
         let has_backlog = || {
             store.check().unwrap();
@@ -625,12 +597,6 @@ mod tests {
 
     #[test]
     fn estimates_the_space_needed_for_compaction() {
-        let value = "Level Files Size(MB)\n--------------------\n  0        2       12\n  1        0        0\n";
-        assert_eq!(levels_mib(value), [12, 0]);
-        assert_eq!(compacting_mib(&[vec![], vec![0, 0]], 3), 0);
-        assert_eq!(compacting_mib(&[vec![20, 0, 280], vec![7, 0, 0]], 3), 307, "capped at the total size");
-        assert_eq!(compacting_mib(&[vec![20, 0, 250, 100_000], vec![30, 0, 0, 5_000]], 3), 270 + 5_030 + 512);
-
         let folder = tempfile::tempdir().unwrap();
         let store = RocksStore::open(folder.path(), RocksOptions::default()).unwrap();
         assert_eq!(store.spare_bytes(), 0);

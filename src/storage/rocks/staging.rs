@@ -15,7 +15,7 @@ use bytes::Bytes;
 use rocksdb::{DB, IngestExternalFileOptions, Options, SstFileWriter};
 use tempfile::{NamedTempFile, TempPath};
 
-use super::{failed, family, has_backlog};
+use super::{RocksStore, failed, family, has_backlog};
 use crate::storage::bulk::{Pairs, Staging, Tables};
 use crate::storage::contract::{Batch, Op, Space, StoreError};
 
@@ -24,8 +24,6 @@ const FOLDER: &str = "staging";
 const MEMORY_DIVISOR: usize = 4;
 /// The minimum data for a table; less is committed as a batch. Each table costs an fsync and can cause write stalls.
 const TABLE_BYTES_MIN: usize = 256 << 10;
-/// A table ends at this size, like those that RocksDB writes.
-const TABLE_BYTES_MAX: u64 = 64 << 20;
 /// Before it starts, a table build waits for a compaction backlog to clear, because more tables would stall writes. It
 /// sleeps for `BACKLOG_PAUSE` at most this many times.
 const BACKLOG_PAUSES_MAX: u32 = 200;
@@ -92,14 +90,17 @@ pub(super) struct FileStaging {
     db: Arc<DB>,
     /// The options of each space, so that the tables have the same filters and format as the store's own.
     options: Arc<[Options; Space::ALL.len()]>,
+    /// A table ends at this size, like those that RocksDB writes.
+    table_bytes: u64,
     folder: PathBuf,
     room: Arc<MemoryRoom>,
     streams: BTreeMap<u64, Stream>,
 }
 
 impl FileStaging {
-    pub(super) fn new(db: Arc<DB>, options: Arc<[Options; Space::ALL.len()]>, room: Arc<MemoryRoom>) -> Self {
-        Self { folder: db.path().join(FOLDER), db, options, room, streams: BTreeMap::new() }
+    pub(super) fn new(store: &RocksStore, room: Arc<MemoryRoom>) -> Self {
+        let (db, options, table_bytes) = (store.db.clone(), store.space_options.clone(), store.limits.table_bytes());
+        Self { folder: db.path().join(FOLDER), db, options, table_bytes, room, streams: BTreeMap::new() }
     }
 }
 
@@ -152,7 +153,7 @@ impl Staging for FileStaging {
                 };
                 Pairs::visit(pairs, &mut |space, key, value| {
                     let index = key.first().copied().filter(|_| space != Space::Rows);
-                    let new = || Section::new(space, &self.options[space.index()], &self.folder);
+                    let new = || Section::new(space, &self.options[space.index()], self.table_bytes, &self.folder);
                     sections.entry((space, index)).or_insert_with(new).put(key, value, &mut tables)
                 })?;
                 if !rest() {
@@ -169,6 +170,7 @@ impl Staging for FileStaging {
 struct Section<'a> {
     space: Space,
     options: &'a Options,
+    table_bytes: u64,
     folder: &'a Path,
     /// The keys and values added since the last table ended, buffered until they reach `TABLE_BYTES_MIN`.
     few: Batch,
@@ -176,14 +178,14 @@ struct Section<'a> {
 }
 
 impl<'a> Section<'a> {
-    fn new(space: Space, options: &'a Options, folder: &'a Path) -> Self {
-        Self { space, options, folder, few: Batch::new(), table: None }
+    fn new(space: Space, options: &'a Options, table_bytes: u64, folder: &'a Path) -> Self {
+        Self { space, options, table_bytes, folder, few: Batch::new(), table: None }
     }
 
     fn put(&mut self, key: &[u8], value: &[u8], tables: &mut Tables) -> Result<(), StoreError> {
         if let Some((writer, _)) = &mut self.table {
             writer.put(key, value).map_err(unwritable)?;
-            return if writer.file_size() < TABLE_BYTES_MAX { Ok(()) } else { self.finish(tables) };
+            return if writer.file_size() < self.table_bytes { Ok(()) } else { self.finish(tables) };
         }
         self.few.put(self.space, key.to_vec(), value.to_vec());
         if self.few.bytes() >= TABLE_BYTES_MIN {
@@ -225,14 +227,14 @@ fn unwritable(error: rocksdb::Error) -> StoreError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::storage::{RocksOptions, RocksStore, Storage};
+    use crate::storage::{RocksOptions, Storage};
 
     #[test]
     fn a_stream_may_alternate_between_memory_and_its_file() {
         let folder = tempfile::tempdir().unwrap();
         let store = RocksStore::open(folder.path(), RocksOptions::default()).unwrap();
         let room = Arc::new(MemoryRoom(AtomicUsize::new(100)));
-        let mut staging = FileStaging::new(store.db.clone(), store.space_options.clone(), room.clone());
+        let mut staging = FileStaging::new(&store, room.clone());
         let rows =
             [(b"a", 10), (b"b", 300_000), (b"c", 10), (b"d", 200)].map(|(key, bytes)| (key, vec![key[0]; bytes]));
         for (key, value) in &rows {

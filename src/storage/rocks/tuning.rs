@@ -1,14 +1,14 @@
 //! The options with which RocksDB is opened.
 
 use std::hash::{BuildHasher, RandomState};
-use std::sync::LazyLock;
 
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, DBCompressionType, DBRecoveryMode, LogLevel, LruCacheOptions,
     Options, SliceTransform, WriteBufferManager,
 };
 
-use super::{COMPACTION_BYTES_MAX, ROW_PREFIX_BYTES};
+use super::ROW_PREFIX_BYTES;
+use super::reserve::CompactionLimits;
 use crate::storage::contract::Space;
 
 /// A RocksDB option that speeds up appends to the replication log. The memtable remembers its last insert position for
@@ -61,17 +61,6 @@ pub(super) fn block_cache(memory_bytes: usize) -> Cache {
     Cache::new_lru_cache_opts(&options)
 }
 
-/// Returns the number of threads that flush and compact. It follows the cores that this process may use.
-pub(super) fn background_jobs() -> u64 {
-    static JOBS: LazyLock<u64> =
-        LazyLock::new(|| jobs_for(std::thread::available_parallelism().map_or(1, usize::from)));
-    *JOBS
-}
-
-fn jobs_for(cores: usize) -> u64 {
-    (cores as u64 / 2).clamp(3, 16)
-}
-
 /// Returns the size of a space's write buffer. Beyond 64 MiB it grows at a quarter of the rate, because a larger memtable
 /// makes each insert slower.
 fn write_buffer_bytes(space: Space, memory_bytes: usize) -> usize {
@@ -83,7 +72,7 @@ fn write_buffer_bytes(space: Space, memory_bytes: usize) -> usize {
     share.clamp(1 << 20, (share / 4).clamp(64 << 20, 256 << 20))
 }
 
-pub(super) fn db_options(memory_bytes: usize, buffers: &WriteBufferManager) -> Options {
+pub(super) fn db_options(memory_bytes: usize, limits: CompactionLimits, buffers: &WriteBufferManager) -> Options {
     let mut options = Options::default();
     options.create_missing_column_families(true);
     options.set_write_buffer_manager(buffers);
@@ -98,7 +87,7 @@ pub(super) fn db_options(memory_bytes: usize, buffers: &WriteBufferManager) -> O
 
     // RocksDB gives a quarter of the jobs to flushes. It runs one compaction at a time until level-0 tables pile up, because
     // that one may be busy with deeper levels until writes stall.
-    options.set_max_background_jobs(background_jobs() as i32);
+    options.set_max_background_jobs(limits.jobs as i32);
     // Have the kernel write steadily, because bursts make an fsync wait. Durability does not depend on this.
     options.set_bytes_per_sync(1 << 20);
     options.set_wal_bytes_per_sync(1 << 20);
@@ -125,6 +114,7 @@ pub(super) fn space_options(
     space: Space,
     memory_bytes: usize,
     buffer_share: usize,
+    limits: CompactionLimits,
     cache: &Cache,
     buffers: &WriteBufferManager,
 ) -> Options {
@@ -160,7 +150,8 @@ pub(super) fn space_options(
     // six, so a briefly busy machine causes no stall.
     options.set_max_write_buffer_number(6);
     options.set_level_compaction_dynamic_level_bytes(true);
-    options.set_max_compaction_bytes(COMPACTION_BYTES_MAX);
+    options.set_max_compaction_bytes(limits.input_bytes);
+    options.set_target_file_size_base(limits.table_bytes());
     // Any compaction filter, even the pacer, would otherwise make RocksDB rewrite every table each 30 days.
     options.set_periodic_compaction_seconds(0);
     // Compact a table early if half of any 10,000 consecutive entries are tombstones, so that scans need not skip them.
@@ -170,9 +161,8 @@ pub(super) fn space_options(
     options.set_write_buffer_size(write_buffer_bytes / 256 * buffer_share);
     // Keys are hashed, so every four flushed tables are merged with the whole first sorted level. That level must
     // therefore be no larger than they are. RocksDB's default of 256 MiB suits only the largest write buffers.
-    if space != Space::Log {
-        options.set_max_bytes_for_level_base(4 * write_buffer_bytes as u64);
-    }
+    let base_level_bytes = if space == Space::Log { 256 << 20 } else { 4 * write_buffer_bytes as u64 };
+    options.set_max_bytes_for_level_base(base_level_bytes.min(limits.base_level_bytes));
 
     match space {
         Space::Rows => {
@@ -214,8 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn jobs_and_write_buffers_follow_the_machine() {
-        assert_eq!([1, 2, 8, 32, 128].map(jobs_for), [3, 3, 4, 16, 16]);
+    fn write_buffers_follow_the_memory() {
         let rows_mib = |memory_mib: usize| write_buffer_bytes(Space::Rows, memory_mib << 20) >> 20;
         assert_eq!([32, 256, 2_048, 4_096, 8_192, 65_536].map(rows_mib), [4, 32, 64, 128, 256, 256]);
     }

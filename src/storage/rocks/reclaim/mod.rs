@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rocksdb::properties::{
-    AGGREGATED_TABLE_PROPERTIES, LEVELSTATS, NUM_ENTRIES_ACTIVE_MEM_TABLE, NUM_ENTRIES_IMM_MEM_TABLES, NUM_SNAPSHOTS,
+    AGGREGATED_TABLE_PROPERTIES, NUM_ENTRIES_ACTIVE_MEM_TABLE, NUM_ENTRIES_IMM_MEM_TABLES, NUM_SNAPSHOTS,
 };
 use rocksdb::{BottommostLevelCompaction, CompactOptions, DB, Range};
 
 use super::files::{self, BLOB_BYTES, BLOB_FILES, BLOB_GARBAGE_BYTES, space_property};
-use super::tuning::background_jobs;
-use super::{compacting_mib, family, flush_all, has_backlog, levels_mib};
+use super::reserve::{CompactionLimits, Levels};
+use super::{family, flush_all, has_backlog};
 use crate::storage::contract::{Batch, Op, Space};
 use policy::{Changes, REVIEW_SECONDS, Usage};
 
@@ -40,9 +40,9 @@ pub(super) struct Reclaimer {
 }
 
 impl Reclaimer {
-    pub(super) fn start(db: Arc<DB>) -> std::io::Result<Self> {
+    pub(super) fn start(db: Arc<DB>, limits: CompactionLimits) -> std::io::Result<Self> {
         let (deleted, (stop, stopped)) = (DeletedRanges::default(), mpsc::channel());
-        let mut reviewer = Reviewer::new(db.clone(), deleted.clone());
+        let mut reviewer = Reviewer::new(db.clone(), limits, deleted.clone());
         let thread = std::thread::Builder::new().name("reclaim".into()).spawn(move || {
             while stopped.recv_timeout(Duration::from_secs(REVIEW_SECONDS)) == Err(RecvTimeoutError::Timeout) {
                 // `Storage::check` reports a failed flush or compaction.
@@ -84,6 +84,7 @@ impl Drop for Reclaimer {
 /// The state of the thread.
 struct Reviewer {
     db: Arc<DB>,
+    limits: CompactionLimits,
     deleted: DeletedRanges,
     changes: [Changes; Space::ALL.len()],
     /// The database's count of written entries at the previous review.
@@ -92,8 +93,8 @@ struct Reviewer {
 }
 
 impl Reviewer {
-    fn new(db: Arc<DB>, deleted: DeletedRanges) -> Self {
-        Self { sequence: db.latest_sequence_number(), db, deleted, changes: Default::default(), is_first: true }
+    fn new(db: Arc<DB>, limits: CompactionLimits, deleted: DeletedRanges) -> Self {
+        Self { sequence: db.latest_sequence_number(), db, limits, deleted, changes: Default::default(), is_first: true }
     }
 
     fn review(&mut self) -> Result<(), rocksdb::Error> {
@@ -170,9 +171,9 @@ impl Reviewer {
 
     /// Returns the disk space that stays free while the tables of `space` are compacted.
     fn headroom(&self, space: Space) -> Result<u64, rocksdb::Error> {
-        let levels = self.db.property_value_cf(family(&self.db, space), LEVELSTATS)?.unwrap_or_default();
         let buffered_bytes = space_property(&self.db, space, rocksdb::properties::CUR_SIZE_ALL_MEM_TABLES);
-        let step_bytes = compacting_mib(&[levels_mib(&levels)], background_jobs()) << 20;
+        let step_bytes =
+            self.limits.reserve_bytes(&[Levels::of(&self.db, space)], &files::sizes(self.db.path(), "sst"));
         let needed_bytes = self.changes[space.index()].needed_bytes(&self.usage(space)?, step_bytes);
         Ok(self.free_bytes().saturating_sub(needed_bytes + buffered_bytes))
     }

@@ -13,7 +13,7 @@ use crate::storage::{Extent, ReadOnlyStore, RocksOptions, RocksStore, Storage, S
 fn open(path: &Path) -> (RocksStore, Reviewer) {
     let mut store = RocksStore::open(path, RocksOptions::default()).unwrap();
     store.reclaimer.stop();
-    let reviewer = Reviewer::new(store.db.clone(), store.reclaimer.deleted.clone());
+    let reviewer = Reviewer::new(store.db.clone(), store.limits, store.reclaimer.deleted.clone());
     (store, reviewer)
 }
 
