@@ -615,6 +615,21 @@ mod tests {
     }
 
     #[test]
+    fn a_large_write_buffer_holds_a_bounded_number_of_range_deletions() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = RocksStore::open(folder.path(), RocksOptions { memory_bytes: 16 << 30 }).unwrap();
+        for space in Space::ALL {
+            for number in 0..u128::from(tuning::RANGE_DELETIONS_MAX) + 100 {
+                let mut batch = Batch::new();
+                batch.delete_range(space, number.to_be_bytes().to_vec(), (number + 1).to_be_bytes().to_vec());
+                store.commit(&batch, false).unwrap();
+            }
+            let buffered = space_property(&store.db, space, rocksdb::properties::NUM_ENTRIES_ACTIVE_MEM_TABLE);
+            assert!(buffered <= u64::from(tuning::RANGE_DELETIONS_MAX), "{space:?}: {buffered}");
+        }
+    }
+
+    #[test]
     fn corruption_found_by_a_compaction_is_reported_as_damage() {
         let folder = tempfile::tempdir().unwrap();
         let store = RocksStore::open(folder.path(), RocksOptions::default()).unwrap();

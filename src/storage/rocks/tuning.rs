@@ -15,6 +15,10 @@ use crate::storage::contract::Space;
 /// each 10-byte key prefix, `partition u16 | incarnation u64`.
 const LOG_HINTS: &str = "memtable_insert_with_hint_prefix_extractor=fixed:10";
 
+/// A write buffer is flushed once it holds this many range deletions. RocksDB sorts all of them again at the first read
+/// after each new one, and the replication log is trimmed with range deletions.
+pub(super) const RANGE_DELETIONS_MAX: u32 = 4_096;
+
 /// A row of at least this size is stored in a blob file, so that compactions move only a reference to it.
 const BLOB_BYTES_MIN: u64 = 4 << 10;
 /// A blob file ends at this size. Collecting a file's garbage needs that much free space.
@@ -143,6 +147,8 @@ pub(super) fn space_options(
         Space::Log => Options::default().get_options_from_string(LOG_HINTS).expect("a valid RocksDB option"),
         _ => Options::default(),
     };
+    let range_deletions = format!("memtable_max_range_deletions={RANGE_DELETIONS_MAX}");
+    options = options.get_options_from_string(range_deletions.as_str()).expect("a valid RocksDB option");
     options.set_write_buffer_manager(buffers);
     // Log entries are trimmed within seconds, usually unread, so compressing them is wasted work.
     options.set_compression_type(if space == Space::Log { DBCompressionType::None } else { DBCompressionType::Lz4 });
