@@ -6,6 +6,7 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::layout::Layout;
 use super::record::{CommandError, OUTCOMES_VERSION, Record, SNAPSHOTS_VERSION};
 use crate::data::choices::{Choices, KeyPolicy, Rule, check_fallback};
 use crate::data::consistency::Consistency;
@@ -88,7 +89,7 @@ impl Record {
             None => drop(next.policies.remove(policy)),
             Some(Rule::Serial) => drop(next.policies.insert(policy.clone())),
             Some(Rule::Levels(choices)) => {
-                self.check_levels(choices).map_err(CommandError::BadPolicy)?;
+                check_levels(&self.layout, choices).map_err(CommandError::BadPolicy)?;
                 next.levels.insert(policy.clone(), choices);
             }
         }
@@ -97,12 +98,35 @@ impl Record {
         if self.is_stable() { Ok(next) } else { Err(CommandError::InProgress) }
     }
 
-    fn check_levels(&self, choices: Choices) -> Result<(), String> {
-        let (consistency, replicas) = (choices.consistency(Consistency::default()), self.layout.replicas);
-        consistency.check_zones(self.layout.zones().len())?;
-        consistency.check(replicas)?;
-        choices.fallback.value().map_or(Ok(()), |level| check_fallback(level, replicas))
+    /// Returns the policies that `layout` cannot meet without the evicted members.
+    pub(crate) fn unmet_policies(&self, layout: &Layout) -> Vec<UnmetPolicy> {
+        let mut layout = layout.clone();
+        layout.members.retain(|member| !self.evicted.contains(&member.id));
+        let unmet = |(policy, choices): (&Policy, &Choices)| {
+            Some(UnmetPolicy { policy: policy.clone(), cause: check_levels(&layout, *choices).err()? })
+        };
+        self.levels.iter().filter_map(unmet).collect()
     }
+}
+
+/// A policy that asks for more replicas or zones than a layout has.
+#[derive(Clone, Debug)]
+pub(crate) struct UnmetPolicy {
+    pub policy: Policy,
+    cause: String,
+}
+
+impl fmt::Display for UnmetPolicy {
+    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
+        write!(out, "commands fail under the policy for {} ({})", self.policy, self.cause)
+    }
+}
+
+fn check_levels(layout: &Layout, choices: Choices) -> Result<(), String> {
+    let consistency = choices.consistency(Consistency::default());
+    consistency.check_zones(layout.zones().len())?;
+    consistency.check(layout.replicas)?;
+    choices.fallback.value().map_or(Ok(()), |level| check_fallback(level, layout.replicas))
 }
 
 #[cfg(test)]

@@ -98,6 +98,27 @@ fn a_change_needs_a_finalized_cluster_an_admin_certificate_and_a_new_name() {
 }
 
 #[test]
+fn a_change_that_breaks_a_policy_needs_consent_and_fails_doctor() {
+    run_test(LONGEST, async {
+        let mut cluster = start(3).await;
+        let apply = async |cluster: &Cluster, change: &str, flags: &str| {
+            cluster.operate(&format!("layout apply {} --wait{flags}", cluster.plan(change).await)).await
+        };
+        apply(&cluster, "set n3 --zone east", "").await.expect(0);
+        cluster.operate("policy add --prefix apart: --zones 2").await.expect(0);
+        cluster.operate("policy add --prefix order: --write three").await.expect(0);
+        apply(&cluster, "set n3 --zone z1", "").await.fails(2, &["apart:", "ZONES 2", "--yes"]);
+        apply(&cluster, "set --replicas 2", "").await.fails(2, &["order:", "WRITE 3", "--yes"]);
+        apply(&cluster, "set --replicas 2", " --yes").await.expect(0);
+        told(&cluster.operate("doctor").await.expect(1).out, &["fail  policies", "order:"]);
+        cluster.operate("policy add --prefix order: --write all").await.expect(0);
+        told(&cluster.operate("doctor").await.expect(0).out, &["ok    policies"]);
+        cluster.stop(3).await;
+        cluster.run("layout evict n3").await.fails(2, &["apart:", "--yes"]);
+    });
+}
+
+#[test]
 fn of_two_operators_one_wins_and_the_other_plan_is_stale() {
     run_test(LONGEST, async {
         let cluster = start(3).await;

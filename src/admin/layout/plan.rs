@@ -10,6 +10,7 @@ use crate::admin::format::counted;
 use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, Partition, hash64};
 use crate::ring::layout::{Layout, Member};
+use crate::ring::policy::UnmetPolicy;
 use crate::ring::record::Record;
 use crate::ring::view::View;
 use crate::wire::codec;
@@ -53,8 +54,10 @@ pub(crate) struct LayoutPlan {
     pub partitions_moved: u32,
     /// The members of both layouts, sorted by name.
     pub nodes: Vec<NodePlan>,
-    /// The consistency levels and zone failures that the new layout cannot meet or survive, one sentence each.
+    /// The policies, levels and zone failures that the new layout cannot meet or survive, one sentence each.
     pub warnings: Vec<String>,
+    /// True if the new layout cannot meet a policy that the old one meets.
+    breaks_policy: bool,
 }
 
 /// One node's part in a [`LayoutPlan`]. Sizes are estimates of bytes on disk.
@@ -122,11 +125,14 @@ impl LayoutPlan {
         let mut nodes: Vec<NodePlan> = after.members.iter().chain(leaving).map(node).collect();
         nodes.sort_by(|a, b| a.member.name.cmp(&b.member.name));
         let moves = |partition: &Partition| new.owners(*partition).any(|owner| !old.is_owner(*partition, owner));
+        let (unmet, unmet_before) = (record.unmet_policies(&after), record.unmet_policies(&before));
+        let policy_warnings: Vec<String> = unmet.iter().map(UnmetPolicy::to_string).collect();
         Self {
             hash: PlanHash::of(record.origin, &after),
             partitions_moved: partitions(&new).filter(moves).count() as u32,
             nodes,
-            warnings: [level_warnings(&old, &new), zone_warnings(&old, &new)].concat(),
+            breaks_policy: unmet.iter().any(|now| unmet_before.iter().all(|known| known.policy != now.policy)),
+            warnings: [policy_warnings, level_warnings(&old, &new), zone_warnings(&old, &new)].concat(),
             before,
             after,
         }
@@ -164,9 +170,11 @@ impl LayoutPlan {
         staying().map(ratio).fold(1.0, f64::max)
     }
 
-    /// Returns true if the change removes a member or lowers the replica count.
+    /// Returns true if the change removes a member, lowers the replica count or breaks a policy.
     pub(crate) fn is_destructive(&self) -> bool {
-        self.after.replicas < self.before.replicas || self.nodes.iter().any(|node| node.is_leaving)
+        self.breaks_policy
+            || self.after.replicas < self.before.replicas
+            || self.nodes.iter().any(|node| node.is_leaving)
     }
 
     /// Returns an error for each node that lacks the disk space for its new partitions.
@@ -236,6 +244,10 @@ fn zone_warnings(old: &View, new: &View) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data::choices::{Choice, Choices};
+    use crate::data::consistency::Level;
+    use crate::data::id::Namespace;
+    use crate::ring::policy::Policy;
     use crate::ring::record::tests::layout;
 
     /// Builds a layout from words such as `a1`, which is a member in zone 1.
@@ -285,6 +297,30 @@ mod tests {
         assert!(lowered.is_destructive());
         for expected in ["a consistency level above 1", "one copy", "without any owner", "`local-quorum`"] {
             assert!(lowered.warnings.iter().any(|line| line.contains(expected)), "{:?}", lowered.warnings);
+        }
+    }
+
+    #[test]
+    fn a_plan_names_each_kind_of_unmet_policy_and_needs_consent_to_break_it() {
+        let (spread, none, three) = (zoned(3, &["a1", "b2", "c2"]), Choices::default(), Level::Count(3));
+        let (fewer_replicas, mut one_zone) = (Layout { replicas: 2, ..spread.clone() }, spread.clone());
+        one_zone.members[0].zone = "2".into();
+        for (choices, weaker) in [
+            (Choices { read: Some(three), ..none }, &fewer_replicas),
+            (Choices { write: Some(three), ..none }, &fewer_replicas),
+            (Choices { write: Some(Level::All), durable: Choice::On(three), ..none }, &fewer_replicas),
+            (Choices { fallback: Choice::On(three), ..none }, &fewer_replicas),
+            (Choices { zones: Some(2), ..none }, &one_zone),
+        ] {
+            let outcome = |before: &Layout, after: &Layout| {
+                let mut record = Record::first(before.clone());
+                record.levels.insert(Policy::new(Namespace(0), "order:"), choices);
+                let plan = LayoutPlan::new(&record, after.clone(), &BTreeMap::new(), &BTreeMap::new());
+                (plan.warnings.iter().any(|warning| warning.contains("order:")), plan.is_destructive())
+            };
+            assert_eq!(outcome(&spread, weaker), (true, true), "{choices:?}");
+            assert_eq!(outcome(weaker, weaker), (true, false), "{choices:?}");
+            assert_eq!(outcome(weaker, &spread), (false, false), "{choices:?}");
         }
     }
 

@@ -51,6 +51,7 @@ pub(super) fn all(probed: &Probed, own_certificate_days: i64) -> Vec<Check> {
         requests(probed),
         serial(probed),
         layout(probed),
+        policies(probed),
         fallbacks(cluster),
         security(cluster),
         commands(cluster),
@@ -414,6 +415,23 @@ fn layout(probed: &Probed) -> Check {
         )),
     };
     Check { name: "layout", passed: "no layout change is in progress".into(), findings: finding.into_iter().collect() }
+}
+
+fn policies(probed: &Probed) -> Check {
+    const ADVICE: &str =
+        "Add replicas or zones with `tidewater layout`, or lower the policy with `tidewater policy add`.";
+    let findings = match &probed.survey {
+        Ok(survey) => {
+            let unmet = survey.record.unmet_policies(&survey.record.layout);
+            unmet.iter().map(|unmet| Finding::failure(unmet.to_string(), ADVICE)).collect()
+        }
+        Err(ChangeError::FirstRelease) => Vec::new(),
+        Err(_) => {
+            let problem = "no node reported the cluster record, so the policies and the number of copies are unchecked";
+            vec![Finding::failure(problem.into(), "Run `tidewater layout show` for the reason.")]
+        }
+    };
+    Check { name: "policies", passed: "the layout can meet every policy".into(), findings }
 }
 
 fn fallbacks(cluster: &ClusterStatus) -> Check {

@@ -101,10 +101,14 @@ impl Session {
             }
             LayoutVerb::Evict { name, accept_data_loss, step } => {
                 let command = Operator::evict_command(&survey, &name, accept_data_loss)?;
-                let consequence = format!(
+                let mut consequence = format!(
                     "Evicting {name} loses any write that only {name} holds, and {name} can return only with an empty data \
                      directory."
                 );
+                if let Ok(after) = survey.record.after(&command, |_| false) {
+                    consequence
+                        .extend(after.unmet_policies(after.target()).iter().map(|unmet| format!("\nWarning: {unmet}")));
+                }
                 confirm(&consequence, step.yes)?;
                 self.operator.run(&survey, command).await?;
                 self.note(&format!("{name} is evicted. The cluster removes it from the layout."))?;

@@ -71,6 +71,7 @@ fn warnings(plan: &RecoveryPlan) -> Vec<String> {
         let replicas = counted(members, "replica");
         warnings.push(format!("Each key has {replicas} instead of {} until you add nodes.", target.replicas));
     }
+    warnings.extend(plan.after.unmet_policies(target).iter().map(|unmet| format!("Afterwards, {unmet}.")));
     warnings
 }
 
