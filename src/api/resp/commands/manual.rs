@@ -45,7 +45,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("lpop rpop lmpop", "Removes a [limited number](errors-and-limits.md#limits) of elements."),
     ("lrem ltrim", "[Not atomic](data-types.md#lists) on a long list, unless serial."),
     ("blpop brpop blmpop blmove brpoplpush bzpopmin bzpopmax bzmpop", "See [Blocking commands](blocking-commands.md)."),
-    ("setbit bitfield setrange", "Rewrites the whole string. In a partition, one side's changes are lost."),
+    ("setbit bitfield setrange", "Rewrites the whole string. In a network partition, one side's changes are lost."),
     (
         "zunionstore zinterstore zdiffstore zrangestore",
         "Not atomic unless serial: adds the result, then removes the destination's other members. No `TW.ID`.",
