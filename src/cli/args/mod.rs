@@ -246,7 +246,8 @@ PROTOCOL    the newest cluster version that the node supports; see `tidewater up
 The cluster is in sync when HINTS, LAG and BEHIND are 0 on every node. A fenced node was unreachable
 for longer than the `horizon` setting and is excluded until it rejoins with an empty data directory.
 
-Exit code 1: a node is down, has a failed store or has a different layout from the others.")]
+Exit code 1: a node is down, has a failed store or has a different layout from the others; or the
+cluster has fewer members than replicas, or does not report their number. This also applies after --wait.")]
 pub struct StatusArgs {
     #[command(flatten)]
     pub connect: ConnectArgs,

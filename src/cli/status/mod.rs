@@ -1,7 +1,7 @@
 //! `tidewater status`: shows each node's status in one table.
 //!
 //! The exit code is 1 if a node does not reply, has a failed store, or has a different layout from the majority, or if
-//! the cluster has fewer members than replicas. Scripts therefore need not parse the table.
+//! the cluster has fewer members than replicas or does not report their number. Scripts need not parse the table.
 
 mod json;
 mod partition;
@@ -49,14 +49,17 @@ pub async fn run(args: StatusArgs) -> Result<ExitCode, CliError> {
             let until = entropy::instant() + args.connect.timeout;
             let client = connect_until(until, &args.connect).await?;
             let cluster = wait(&client, state, until, args.connect.timeout).await?;
-            let versions = Versions::ask(&client, &args.connect, POLL_TIMEOUT).await?;
+            let mut versions = Versions::ask(&client, &args.connect, POLL_TIMEOUT).await?;
+            while versions.copies_missing().is_none() && entropy::instant() < until {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                versions = Versions::ask(&client, &args.connect, POLL_TIMEOUT).await?;
+            }
             (client, cluster, versions)
         }
     };
     emit(args.connect.output, || cluster.text_with(Some(&versions)), || versions.added_to(cluster.json(), &cluster))?;
     client.close();
-    // A wait that has reached its state succeeds, because a recovery waits before it adds nodes.
-    Ok(exit_code(cluster.is_healthy() && (args.wait.is_some() || versions.copies_missing() == 0)))
+    Ok(exit_code(versions.is_well(&cluster)))
 }
 
 /// Connects, retrying until the deadline `until` while no node replies, since the cluster may still be starting.

@@ -39,14 +39,25 @@ impl Versions {
         self.0.as_ref().map_or(self.of_cluster(), |survey| survey.version_max(member))
     }
 
-    pub(super) fn copies_missing(&self) -> usize {
-        self.0.as_ref().map_or(0, |survey| survey.record.copies_missing())
+    /// Returns the number of copies that every key lacks, or `None` if no node reported it.
+    pub(super) fn copies_missing(&self) -> Option<usize> {
+        match &self.0 {
+            Ok(survey) => Some(survey.record.copies_missing()),
+            Err(error) => (*error == ChangeError::FirstRelease).then_some(0),
+        }
+    }
+
+    pub(super) fn is_well(&self, cluster: &ClusterStatus) -> bool {
+        cluster.is_healthy() && self.copies_missing() == Some(0)
     }
 
     /// Returns the lines that follow the table of nodes.
     pub(super) fn notes(&self, cluster: &ClusterStatus) -> String {
-        let Some(version) = self.of_cluster() else { return String::new() };
-        let Ok(survey) = &self.0 else { return format!("cluster version {version}\n") };
+        let (survey, version) = match &self.0 {
+            Ok(survey) => (survey, survey.record.version),
+            Err(ChangeError::FirstRelease) => return format!("cluster version {FIRST_VERSION}\n"),
+            Err(error) => return format!("cannot check whether copies are missing: {error}\n"),
+        };
         let mut notes = match cluster.founding_note() {
             Some(note) => format!("cluster version {version}; {note}\n"),
             None if version < LATEST_VERSION && survey.check_upgraded().is_ok() => {
@@ -78,7 +89,7 @@ impl Versions {
         let survey = self.0.as_ref().ok();
         object["cluster_version"] = json!(self.of_cluster());
         object["copies_missing"] = json!(self.copies_missing());
-        object["well"] = json!(cluster.is_healthy() && self.copies_missing() == 0);
+        object["well"] = json!(self.is_well(cluster));
         object["change"] = survey.map_or(Value::Null, change_json);
         for (at, (member, _)) in cluster.nodes.iter().enumerate().filter(|(_, (_, status))| status.is_ok()) {
             let status = survey.and_then(|survey| survey.status(member));
