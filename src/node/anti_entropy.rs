@@ -8,12 +8,14 @@
 //! The shard does the reading, writing and sending. See `docs/design/anti-entropy.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::once;
 
 use bytes::Bytes;
 
 use crate::data::collect::CollectTree;
 use crate::data::context::{Context, Interval};
 use crate::data::id::{Dot, NodeId, Partition};
+use crate::node::backup::HintLease;
 use crate::wire::status::SyncStatus;
 
 /// Maximum number of log pulls and full syncs in flight in one shard.
@@ -32,6 +34,8 @@ const REFRESH_ROUNDS: u64 = 60;
 /// One shard's anti-entropy state: the causal contexts that peers reported, and the queued and in-flight pulls.
 #[derive(Default)]
 pub struct AntiEntropy {
+    /// While a backup holds this lease, no repair brings serial writes.
+    pub(crate) backup_lease: HintLease,
     /// The causal context that each peer last reported for each partition.
     seen: BTreeMap<NodeId, BTreeMap<Partition, Context>>,
     /// Reported contexts that may be out of date because the peer may have lost its disk. Used only for status output.
@@ -462,6 +466,24 @@ impl AntiEntropy {
     pub fn is_to_bring(&self, partition: Partition, seen: &Context, mut dots: impl Iterator<Item = Dot>) -> bool {
         self.promised(partition).is_some_and(|sync| {
             dots.any(|dot| (sync.seen.contains(dot) || sync.dead.contains(&dot)) && !seen.contains(dot))
+        })
+    }
+
+    /// Returns true if a replica with the causal context `seen` must not apply `dots` now, because of a
+    /// [full sync](Self::is_to_bring) or a backup.
+    pub(crate) fn defers(
+        &self,
+        now_us: u64,
+        partition: Partition,
+        seen: &Context,
+        mut dots: impl Iterator<Item = Dot>,
+    ) -> bool {
+        if !self.backup_lease.is_held(now_us) {
+            return self.is_to_bring(partition, seen, dots);
+        }
+        dots.any(|dot| {
+            self.is_to_bring(partition, seen, once(dot))
+                || !seen.contains(dot) && self.backup_lease.defers(now_us, once(dot))
         })
     }
 

@@ -5,7 +5,7 @@
 //!
 //! | Submodule | Decides |
 //! |---|---|
-//! | `lease` | when a member must keep its hints, so that no write falls between two checkpoints |
+//! | `lease` | what waits for a member's checkpoint, so that the backup misses no hint and splits no serial transaction |
 //! | `inventory` | what one checkpoint contains |
 //! | `coverage` | which checkpoints form the backup, and what a restored cluster must contain |
 //! | `restore` | how a checkpoint becomes the store of a member of a new cluster |

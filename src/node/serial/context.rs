@@ -39,6 +39,11 @@ impl SerialContext<'_, '_> {
         self.options.planted == bug
     }
 
+    /// Returns true from the start of a backup until this node has created its checkpoint.
+    pub(super) fn awaits_checkpoint(&self) -> bool {
+        self.exchange.backup_lease.is_held(self.now.mono_us)
+    }
+
     pub(super) fn seen(&mut self, partition: Partition) -> Result<&Context, StoreError> {
         Ok(&self.replica.state(self.overlay, partition)?.seen)
     }

@@ -62,6 +62,12 @@ impl Inquiry {
         vote: Vote,
         applied: u64,
     ) -> Result<(), StoreError> {
+        // A checkpoint must not have a proposal without the earlier ones. The inquiry asks again.
+        if cx.awaits_checkpoint()
+            && vote.accepted.as_ref().map_or(0, |theirs| theirs.base) > cx.applied(voter.partition)?
+        {
+            return Ok(());
+        }
         // The own proposal may be one of only two copies of a chosen write. It stays until the replica has the write.
         if let Some((own, theirs)) = voter.vote.accepted.as_ref().zip(vote.accepted.as_ref())
             && own.round < theirs.round

@@ -259,6 +259,8 @@ impl Voter {
     pub fn apply(&mut self, cx: &mut SerialContext, round: Round) -> Result<(), StoreError> {
         let offered = self.offered.take_if(|(proposal, _)| proposal.round == round).map(|(proposal, _)| proposal);
         let before = cx.applied(self.partition)?;
+        // A checkpoint must not have a proposal without the earlier ones.
+        let offered = offered.filter(|_| !cx.awaits_checkpoint());
         let chosen = offered.iter().chain(&self.vote.accepted).find(|proposal| proposal.round == round);
         for delta in chosen.iter().flat_map(|proposal| proposal.deltas.iter()) {
             let seen = &cx.replica.state(cx.overlay, self.partition)?.seen;

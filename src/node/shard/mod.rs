@@ -373,8 +373,9 @@ impl Shard {
         self.replica.reincarnate(incarnation);
     }
 
-    /// Sets the lease that a backup takes on hints. While it is held, the shard neither sends nor deletes hints.
+    /// Sets the lease that a backup takes. While it is held, the shard keeps its hints and defers repairs of serial writes.
     pub(crate) fn obey_hint_lease(&mut self, lease: HintLease) {
+        self.background.repair.anti_entropy.backup_lease = lease.clone();
         self.background.handoff.hint_lease = lease;
     }
 
