@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 use tidewater::data::consistency::Consistency;
 
-use crate::common::{Cluster, LATEST_VERSION, Load, WAIT_MAX, Workload, run_test, told, until};
+use crate::common::{Cluster, Collection, LATEST_VERSION, Load, WAIT_MAX, Workload, run_test, told, until};
 use crate::layout::{members, show};
 
 const LONGEST: Duration = Duration::from_secs(300);
@@ -14,7 +14,14 @@ const CLIENTS: u32 = 4;
 async fn start_load(cluster: &Cluster, consistency: Consistency) -> Load {
     cluster.until_in_sync(&cluster.client().await).await;
     let deletes = Some(consistency);
-    let workload = Workload { clients: CLIENTS, consistency, deletes, repeats: true, ..Workload::default() };
+    let workload = Workload {
+        clients: CLIENTS,
+        consistency,
+        deletes,
+        collection: Some(Collection::Set),
+        repeats: true,
+        ..Workload::default()
+    };
     let load = Load::start(cluster, workload).await;
     load.goes_on().await;
     load
