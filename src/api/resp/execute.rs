@@ -10,8 +10,9 @@ use crate::api::resp::limits::budget::{self, Budget};
 use crate::api::resp::plan::{Many, Part, Plan, RequestOptions};
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{self, ErrorReply, Outcome};
+use crate::api::resp::retry;
 use crate::data::consistency::Receipt;
-use crate::data::failure::{Applied, Code, Failure, Invalid};
+use crate::data::failure::{Applied, Code, Failure};
 use crate::data::id::{OpId, hash64, mix64};
 use crate::data::op::{self, Key, Op, Reply, Request, RequestError, Response};
 use crate::host::submit;
@@ -44,10 +45,10 @@ pub(super) async fn run<B: Backend>(backend: B, mut plan: Plan, terms: RequestOp
     let (mut mutation, mut has_changed, mut number) = (false, false, 0);
     let is_computed = terms.op_id.is_some() && computes_writes(&plan);
     // The owners refuse an ID that another write has used, and a retry computes another write if its sources have changed.
-    let is_outdated = |response: &Response| {
-        is_computed
-            && response.result.as_ref().is_err_and(|error| Failure::of(error) == Failure::Invalid(Invalid::IdReused))
-    };
+    let is_overruled = |error: &RequestError| is_computed && retry::is_overruled(error);
+    // Before cluster version 8, the owners would mistake a placeholder for the write that it stands for.
+    let sends_placeholders = is_computed && backend.has_version_8();
+    let mut has_begun = false;
     let answer = loop {
         plan = match plan {
             Plan::Now(frame) => break Ok(frame),
@@ -55,34 +56,36 @@ pub(super) async fn run<B: Backend>(backend: B, mut plan: Plan, terms: RequestOp
                 mutation |= !op.is_read();
                 let mut response = submit(&backend, (key, op), &terms, number, &budget).await;
                 keep_weaker(&mut receipt, std::mem::take(&mut response.receipt));
-                if is_outdated(&response) {
+                if response.result.as_ref().is_err_and(is_overruled) {
                     break Err(outdated_retry());
                 }
                 break shape.answer(with_command_outcome(response.result, has_changed));
             }
             Plan::Many(many) => {
                 let Many { parts, join, .. } = *many;
-                let mutates: Vec<bool> = parts.iter().map(|(_, op)| !op.is_read()).collect();
-                mutation |= mutates.contains(&true);
-                let first = number;
-                // A skipped step still uses up a number, so that later steps derive the same operation IDs on a retry.
-                number += parts.len().max(1) as u64;
-                let mut results: Vec<Option<Part>> = Vec::new();
-                results.resize_with(parts.len(), || None);
-                let responses = submit_all(&backend, parts, &terms, first, &budget).await;
-                if responses.iter().any(|(_, response)| is_outdated(response)) {
-                    break Err(outdated_retry());
-                }
+                let mutates: Vec<bool> =
+                    parts.iter().map(|(_, op)| !op.is_read() && !retry::is_placeholder(op)).collect();
+                let writes = parts.iter().any(|(_, op)| !op.is_read());
+                // A placeholder that is not sent keeps this result.
+                let mut results: Vec<Part> = vec![Ok(Reply::Integer(0)); parts.len()];
+                let mut sent: Vec<_> = parts.into_iter().enumerate().collect();
+                sent.retain(|(_, (_, op))| sends_placeholders || !retry::is_placeholder(op));
+                mutation |= sent.iter().any(|(_, (_, op))| !op.is_read());
+                let responses = submit_all(&backend, sent, &terms, number, &budget).await;
                 for (at, mut response) in responses {
                     has_changed |= mutates[at] && may_have_changed(&response);
                     keep_weaker(&mut receipt, std::mem::take(&mut response.receipt));
-                    results[at] = Some(response.result);
+                    results[at] = response.result;
+                }
+                // The first write has the same ID in every attempt, whatever reads and overruled writes precede it.
+                has_begun |= writes && results.iter().any(Result::is_ok);
+                if has_begun || number == 0 {
+                    number += results.len().max(1) as u64;
                 }
                 if budget.is_spent() {
                     break budget.memory_error().map_or_else(|| Ok(budget::too_large()), |error| Err(error.into()));
                 }
-                let parts = results.into_iter().map(|part| part.expect("submit_all answers every part"));
-                match join_step(parts.collect(), has_changed, join) {
+                match join_step(results, has_changed, is_overruled, join) {
                     Ok(next) => next,
                     Err(error) => break Err(error),
                 }
@@ -101,17 +104,21 @@ pub(super) async fn run<B: Backend>(backend: B, mut plan: Plan, terms: RequestOp
 fn join_step(
     mut parts: Vec<Part>,
     has_changed: bool,
+    is_overruled: impl Fn(&RequestError) -> bool,
     join: impl FnOnce(Vec<Part>) -> Plan,
 ) -> Result<Plan, ErrorReply> {
     let errors = || parts.iter().filter_map(|part| part.as_ref().err());
     let failure = errors().find(|error| ErrorReply::from((*error).clone()).is_cluster_failure()).cloned();
-    let mut cause = None;
+    let mut cause: Option<RequestError> = None;
     for error in parts.iter_mut().filter_map(|part| part.as_mut().err()) {
         let own = failure.as_ref().unwrap_or(error).clone();
-        *error = if has_changed { own.in_part() } else { own };
-        cause.get_or_insert_with(|| error.clone());
+        *error = if has_changed && !is_overruled(&own) { own.in_part() } else { own };
+        if cause.as_ref().is_none_or(&is_overruled) {
+            cause = Some(error.clone());
+        }
     }
     match (join(parts), cause) {
+        (Plan::Now(Frame::Error(_)), Some(cause)) if is_overruled(&cause) => Err(outdated_retry()),
         (Plan::Now(Frame::Error(text)), Some(cause)) => Err(ErrorReply { text, ..cause.into() }),
         (next, _) => Ok(next),
     }
@@ -124,9 +131,7 @@ fn computes_writes(plan: &Plan) -> bool {
 
 /// Returns the error for a command whose operation ID has already served for other data.
 fn outdated_retry() -> ErrorReply {
-    let text = "ERR this operation ID was used for another write, or the command's sources have changed since an attempt \
-                that may be incomplete: send the command with a new ID";
-    ErrorReply { code: Code::Command, applied: Applied::InPart, text: text.into() }
+    ErrorReply { code: Code::Command, applied: Applied::InPart, text: retry::OUTDATED.into() }
 }
 
 /// Returns true if this write changed data or may have changed it.
@@ -192,18 +197,18 @@ pub(super) fn refusal(key: &Key, op: &Op, terms: &RequestOptions, budget: &Budge
 }
 
 /// Runs all requests in `parts`, as many concurrently as the reply size limit `budget` allows, and returns each
-/// response with its index in `parts`. `first` is the index of `parts[0]` among all the command's requests. Returns
+/// response with its index in the step. `first` is the step's own index among all the command's requests. Returns
 /// early if the budget is exceeded; only reads use the budget, so only reads are abandoned.
 async fn submit_all<B: Backend>(
     backend: &B,
-    parts: Vec<(Key, Op)>,
+    parts: Vec<(usize, (Key, Op))>,
     terms: &RequestOptions,
     first: u64,
     budget: &Budget,
 ) -> Vec<(usize, Response)> {
     let mut answers = Vec::with_capacity(parts.len());
     let mut running = FuturesUnordered::new();
-    for (at, part) in parts.into_iter().enumerate() {
+    for (at, part) in parts {
         while running.len() >= budget.room_for(&part.1).min(PARTS_AT_ONCE) {
             let Some(answer) = running.next().await else { break };
             answers.push(answer);
@@ -232,11 +237,12 @@ pub fn request<B: Backend>(backend: &B, key: Key, op: Op, terms: &RequestOptions
     };
     // A client that supplies an ID does not say whether this is its first attempt.
     let (consistency, timeout_us) = (terms.consistency, terms.timeout_us);
-    Request { key, op, consistency, timeout_us, op_id, fresh, remember, alike: !fresh, mixes: false }
+    let mixes = retry::is_placeholder(&op);
+    Request { key, op, consistency, timeout_us, op_id, fresh, remember, alike: !fresh, mixes }
 }
 
 /// Derives the operation ID of request `number` from the command's `id`, keeping its timestamp.
-fn derived(id: OpId, number: u64) -> OpId {
+pub(super) fn derived(id: OpId, number: u64) -> OpId {
     let mut seed = [0; 24];
     seed[..16].copy_from_slice(&id.0);
     seed[16..].copy_from_slice(&number.to_be_bytes());

@@ -43,6 +43,7 @@ pub(crate) mod protocol;
 mod pubsub;
 pub mod queue;
 mod recovery;
+mod retry;
 mod scripts;
 mod sender;
 pub mod session;

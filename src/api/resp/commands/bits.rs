@@ -8,7 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::prelude::*;
-use super::steps::{check_no_op_id, read_string, rewrite};
+use super::steps::{RETRY_READS_RESULT, check_no_op_id, read_string, rewrite};
 use crate::data::op::{Condition, Key, Op, Reply, SetExpiry};
 
 const GROUP: &str = "bitmap";
@@ -270,6 +270,9 @@ fn bitop(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         "NOT" => return Err("ERR BITOP NOT must be called with a single source key.".into()),
         _ => return Err(SYNTAX.into()),
     };
+    if sources.contains(&destination) && (is(&call.arguments[1], "XOR") || is(&call.arguments[1], "NOT")) {
+        check_no_op_id(call, RETRY_READS_RESULT)?;
+    }
     let reads = sources.iter().map(|key| (Key::new(key.clone()), Op::Get)).collect();
     Ok(Plan::with_results(reads, vec![destination.clone()], move |results| {
         let mut strings = Vec::new();

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use super::databases;
 use super::prelude::*;
 use super::steps::{Batches, STEP_ENTRIES_MAX, check_no_op_id, step, steps, try_step};
+use crate::api::resp::retry;
 use crate::data::hyperloglog::{Sketch, SketchOp};
 use crate::data::id::Namespace;
 use crate::data::list::{self, End, ListOp};
@@ -116,19 +117,26 @@ impl Transfer {
             [Err(error), _] | [_, Err(error)] => Plan::Now(error::frame(error)),
             [Ok(types), Ok(Reply::Bool(exists))] => match Type::of_reply(types).as_deref() {
                 None => Plan::Now(unexpected(types)),
-                Some([]) => Plan::Now(self.missing),
-                _ if *exists && !self.replaces => Plan::Now(Frame::Integer(0)),
+                Some([]) => self.without_source(),
+                Some(types) if *exists && !self.replaces => {
+                    let types = types.to_vec();
+                    retry::decline(self.to.clone(), Frame::Integer(0), move || self.read(&types))
+                }
                 _ if self.from == self.to => Plan::Now(self.done),
-                Some([kind]) => self.read(*kind),
-                _ => Plan::Now(Frame::error(MIXED)),
+                Some(types) => self.read(types),
             },
             _ => Plan::Now(Frame::error("ERR internal error: unexpected results for this command")),
         })
     }
 
+    fn without_source(self) -> Plan {
+        retry::decline(self.to, self.missing, retry::outdated)
+    }
+
     /// Reads the value and then its expiry. In the other order, a value could be copied without the expiry that it was
     /// written with.
-    fn read(self, kind: Type) -> Plan {
+    fn read(self, types: &[Type]) -> Plan {
+        let &[kind] = types else { return Plan::Now(Frame::error(MIXED)) };
         let op = match kind {
             Type::String => Op::Get,
             Type::Set => Op::SetMembers,
@@ -172,7 +180,7 @@ impl Transfer {
     fn read_expiry(self, kind: Type, value: Reply) -> Plan {
         step(self.from.clone(), Op::Deadline, move |expiry| match expiry {
             Reply::Deadline(Some(at_ms)) => self.write(kind, value, at_ms),
-            _ => Plan::Now(self.missing),
+            _ => self.without_source(),
         })
     }
 
@@ -194,7 +202,7 @@ impl Transfer {
             other => return Plan::Now(unexpected(other)),
         };
         if additions.is_empty() {
-            return Plan::Now(self.missing);
+            return self.without_source();
         }
         let mut ops = VecDeque::from(additions);
         if at_ms.is_some() {
@@ -205,16 +213,16 @@ impl Transfer {
             }
             ops.push_back(expire);
         }
-        if self.replaces {
-            ops.push_front(Op::Delete);
-        }
-        steps(self.to.clone(), ops, error::frame, Box::new(move || self.remove_source(kind, value)))
+        let first = if self.replaces { Op::Delete } else { ops.pop_front().expect("the value has an entry") };
+        retry::begin(self.to.clone(), first, move |_| {
+            steps(self.to.clone(), ops, error::frame, Box::new(move || self.remove_source(kind, value)))
+        })
     }
 
     fn write_string(self, value: Bytes, at_ms: Option<u64>) -> Plan {
         let expiry = at_ms.map_or(SetExpiry::Never, SetExpiry::At);
         let condition = if self.replaces { Condition::Always } else { Condition::Absent };
-        step(self.to.clone(), Op::Set { value: value.clone(), expiry, condition, old: false }, move |written| {
+        retry::begin(self.to.clone(), Op::Set { value: value.clone(), expiry, condition, old: false }, move |written| {
             if written == Reply::Bool(false) {
                 return Plan::Now(Frame::Integer(0));
             }
@@ -357,17 +365,20 @@ fn smove(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let members = vec![call.arguments[3].clone()];
     let contains = Op::SetContains { members: members.clone() };
     let parts = vec![(from.clone(), Op::Exists), (from.clone(), contains.clone()), (to.clone(), contains)];
-    Ok(Plan::with_results(parts, vec![from.bytes.clone(), to.bytes.clone()], move |results| match &results[..] {
-        // Redis checks the types only if the source exists.
-        [Ok(Reply::Bool(false)), ..] => Plan::Now(Frame::Integer(0)),
-        [Err(error), ..] | [_, Err(error), _] | [_, _, Err(error)] => Plan::Now(error::frame(error)),
-        [_, Ok(Reply::Bools(found)), _] if found.contains(&true) && from == to => Plan::Now(Frame::Integer(1)),
-        [_, Ok(Reply::Bools(found)), _] if found.contains(&true) => {
-            step(to, Op::SetAdd { members: members.clone() }, move |_| {
-                step(from, Op::SetRemove { members }, |removed| Plan::Now(shape::integer(removed)))
-            })
+    Ok(Plan::with_results(parts, vec![from.bytes.clone(), to.bytes.clone()], move |results| {
+        let is_member = match &results[..] {
+            // Redis checks the types only if the source exists.
+            [Ok(Reply::Bool(false)), ..] => false,
+            [Err(error), ..] | [_, Err(error), _] | [_, _, Err(error)] => return Plan::Now(error::frame(error)),
+            [_, Ok(Reply::Bools(found)), _] => found.contains(&true),
+            _ => false,
+        };
+        if from == to {
+            return Plan::Now(Frame::Integer(is_member.into()));
         }
-        _ => Plan::Now(Frame::Integer(0)),
+        retry::begin_if(is_member, to, Op::SetAdd { members: members.clone() }, move |_| {
+            step(from, Op::SetRemove { members }, |removed| Plan::Now(shape::integer(removed)))
+        })
     }))
 }
 

@@ -3,6 +3,7 @@
 use super::prelude::*;
 use crate::api::resp::flags::TIMED;
 use crate::api::resp::keys::scan_types::in_redis;
+use crate::api::resp::retry;
 use crate::data::op::{DeadlineCondition, Key, Kind, Op, Reply};
 use crate::data::types::Type;
 
@@ -108,10 +109,12 @@ fn expire(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         return Ok(Plan::one(key, op, shape::integer));
     }
     let (read, key) = (vec![(Key::new(key.clone()), Op::Deadline)], key.clone());
-    Ok(Plan::with_results(read, vec![key.clone()], move |parts| match parts.into_iter().next() {
-        Some(Ok(Reply::Deadline(Some(Some(_))))) => Plan::one(&key, op, shape::integer),
-        Some(Err(error)) => Plan::Now(error::frame(&error)),
-        _ => Plan::Now(Frame::Integer(0)),
+    Ok(Plan::with_results(read, vec![key.clone()], move |mut parts| match parts.remove(0) {
+        Ok(expiry) => {
+            let has_ttl = matches!(expiry, Reply::Deadline(Some(Some(_))));
+            retry::begin_if(has_ttl, Key::new(key), op, |changed| Plan::Now(shape::integer(changed)))
+        }
+        Err(error) => Plan::Now(error::frame(&error)),
     }))
 }
 

@@ -40,7 +40,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("rename renamenx copy move smove", "[Not atomic](redis-compatibility.md#renaming-and-copying) unless serial."),
     ("msetnx", "Only if [serial](consistency.md#serial)."),
     ("set", "Accepts `IFEQ value` if [serial](consistency.md#serial)."),
-    ("rename renamenx move msetnx lmove rpoplpush setbit bitfield", "No `TW.ID`."),
+    ("rename renamenx move msetnx lmove rpoplpush setbit bitfield setrange", "No `TW.ID`."),
     ("lmove rpoplpush", "Unless serial, a fault can leave the element in both lists."),
     ("lpop rpop lmpop", "Removes a [limited number](errors-and-limits.md#limits) of elements."),
     ("lrem ltrim", "[Not atomic](data-types.md#lists) on a long list, unless serial."),

@@ -6,7 +6,9 @@ use bytes::Bytes;
 
 use super::prelude::*;
 use super::scan::page;
+use super::steps::{RETRY_READS_RESULT, check_no_op_id};
 use crate::api::resp::limits::budget::{self, BYTES_MAX, ENTRIES_MAX};
+use crate::api::resp::retry;
 use crate::data::collect::CollectTree;
 use crate::data::id::mix64;
 use crate::data::mutation::members_bytes;
@@ -259,6 +261,9 @@ fn sintercard(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 fn store(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     let name = call.name;
     let destination = call.arguments[1].clone();
+    if name == "sdiffstore" && call.arguments[3..].contains(&destination) {
+        check_no_op_id(call, RETRY_READS_RESULT)?;
+    }
     // The coordinator applies the same limit, because it may have to resend a write together with the rows it replaces.
     let bytes_max = call.server.options.message_size_max / 2;
     let is_named = call.is_named;
@@ -308,7 +313,7 @@ fn replace(key: Bytes, held: Option<Vec<Bytes>>, members: Vec<Bytes>, bytes_max:
     if members.is_empty() {
         return Plan::one(&key, Op::Delete, |_| Frame::Integer(0));
     }
-    let emptying = held.is_none().then(|| (Key::new(key.clone()), Op::Delete));
+    let has_other_type = held.is_none();
     let held = held.unwrap_or_default();
     let count = members.len() as i64;
     let (kept, surplus): (Vec<Bytes>, Vec<Bytes>) =
@@ -318,19 +323,43 @@ fn replace(key: Bytes, held: Option<Vec<Bytes>>, members: Vec<Bytes>, bytes_max:
         return Plan::Now(error::frame(&RequestError::CollectionTooLarge { entries: 0, bytes: bytes_max as u64 }));
     }
     let adds_members = kept.len() < members.len();
-    // Always plan the same steps in the same order: with `TW.ID`, each step's ID is derived from its position.
+    let (key, done) = (Key::new(key), Plan::Now(Frame::Integer(count)));
     let remove_ttl = Op::SetDeadline { at_ms: None, condition: DeadlineCondition::Some };
-    Plan::then(&key.clone(), remove_ttl, move |_| {
-        Plan::many_then(emptying.into_iter().collect(), move |_| {
-            Plan::then(&key.clone(), Op::SetAdd { members }, move |added| {
+    write_before_removal(key.clone(), remove_ttl, has_other_type, move |_| {
+        remove(key.clone(), has_other_type.then_some(Op::Delete), move |_| {
+            write_before_removal(key.clone(), Op::SetAdd { members }, !surplus.is_empty(), move |added| {
                 // This result means that an earlier attempt with the same operation ID already added its members. The
                 // sources may have changed since, so those members must not be removed as surplus.
                 let done_before = is_named && added == Reply::Integer(0) && adds_members;
-                if surplus.is_empty() || done_before {
-                    return Plan::Now(Frame::Integer(count));
-                }
-                Plan::one_with(&key, Op::SetRemove { members: surplus }, move |_| Frame::Integer(count))
+                let removal = (!surplus.is_empty() && !done_before).then_some(Op::SetRemove { members: surplus });
+                // If members were missing, the earlier attempt may have chosen its surplus for another result.
+                remove(
+                    key,
+                    removal,
+                    move |is_overruled| if is_overruled && adds_members { retry::outdated() } else { done },
+                )
             })
         })
+    })
+}
+
+/// Plans `op`. Unless a removal `follows`, its placeholder goes along, and so costs no round trip.
+fn write_before_removal(key: Key, op: Op, follows: bool, next: impl FnOnce(Reply) -> Plan + Send + 'static) -> Plan {
+    let mut parts = vec![(key.clone(), op)];
+    parts.extend((!follows).then(|| (key, retry::placeholder())));
+    Plan::with_results(parts, Vec::new(), move |mut results| {
+        match (results.remove(0), results.into_iter().try_for_each(retry::either_way)) {
+            (Ok(reply), Ok(())) => next(reply),
+            (Err(error), _) | (_, Err(error)) => Plan::Now(error::frame(&error)),
+        }
+    })
+}
+
+/// Plans `removal`, if there is one. `next` receives true if an earlier attempt has already taken this step in another way.
+fn remove(key: Key, removal: Option<Op>, next: impl FnOnce(bool) -> Plan + Send + 'static) -> Plan {
+    let Some(op) = removal else { return next(false) };
+    Plan::with_results(vec![(key, op)], Vec::new(), move |mut results| match results.remove(0) {
+        Err(error) if !retry::is_overruled(&error) => Plan::Now(error::frame(&error)),
+        result => next(result.is_err()),
     })
 }

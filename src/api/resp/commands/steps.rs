@@ -16,7 +16,9 @@ const ENTRY_BYTES: usize = 64;
 /// The maximum number of restarts of a [`rewrite`] whose key was created or removed between its read and its write.
 const RESTARTS_MAX: u32 = 3;
 
-/// Refuses `TW.ID` for a command whose retry would plan other steps than its first attempt, with the given `effect`.
+pub(super) const RETRY_READS_RESULT: &str = "a retry would take the first attempt's result as its input";
+
+/// Refuses `TW.ID` for a command whose retry would write other data than its first attempt, with the given `effect`.
 pub(super) fn check_no_op_id(call: &Call<'_>, effect: &str) -> Result<(), Refusal> {
     if call.is_named {
         return Err(format!("ERR {} cannot have an operation ID: {effect}", call.name.to_ascii_uppercase()).into());
