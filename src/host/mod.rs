@@ -30,6 +30,7 @@ pub mod handle;
 pub mod inbox;
 mod incarnation;
 pub mod lane;
+pub(crate) mod launcher;
 pub(crate) mod locks;
 pub(crate) mod member;
 pub mod options;
@@ -116,6 +117,7 @@ use handle::Handle;
 use inbox::Arrival;
 use incarnation::Evidence;
 use lane::Lane;
+use launcher::{Embedded, Launcher};
 use options::{HostSettings, NodeConfig, TlsConfig};
 use peers::{Peers, PeersOptions};
 use quic_dispatch::QuicDispatcher;
@@ -171,7 +173,7 @@ impl Host {
     /// the lanes. An empty node whose layout lists no other member first waits four seconds for members of a former
     /// cluster. On error, no task is left running.
     pub async fn start(config: &NodeConfig) -> Result<Self, HostError> {
-        Self::start_with(config, &HostSettings::default(), std::future::pending()).await
+        Self::start_with(config, &HostSettings::default(), Arc::new(Embedded), std::future::pending()).await
     }
 
     /// Like [`Host::start`]. A node that joins a cluster waits for the cluster record, and fails if `stop` completes
@@ -179,6 +181,7 @@ impl Host {
     pub(crate) async fn start_with(
         config: &NodeConfig,
         settings: &HostSettings,
+        launcher: Arc<dyn Launcher>,
         stop: impl Future<Output = ()>,
     ) -> Result<Self, HostError> {
         if let Some(fault) = config.faults().first() {
@@ -209,7 +212,7 @@ impl Host {
         let tail_lost = quick.is_none() && !start.first;
         let is_founder = FounderMark::renew(&*store, start.starts)?;
         let was_superseded = SupersededMark::exists(&*store)?;
-        let state = control::initial_state(config, settings, &identity, &folder, &*store, stop).await?;
+        let state = control::initial_state(config, settings, &identity, &folder, &*store, &*launcher, stop).await?;
         let evidence =
             Evidence { me, start, folder: &folder, store: &*store, record: &state.record, identity: &identity };
         let incarnation = evidence.choose(quick).await?;
@@ -301,8 +304,15 @@ impl Host {
         let folder = Arc::new(folder);
         let is_new_cluster = settings.is_new_cluster && start.first;
         let age = StoreAge { is_first_start: start.first, is_founder, was_superseded, is_new_cluster };
-        let control =
-            ControlTasks::start((config, settings), state, control_inputs, &handle, &shared, folder.clone(), age);
+        let control = ControlTasks::start(
+            (config, settings, launcher),
+            state,
+            control_inputs,
+            &handle,
+            &shared,
+            folder.clone(),
+            age,
+        );
         let users = users.start(handle.clone(), shared.clone()).await;
         // The start count orders membership generations; the random bits only break ties.
         let generation = (start.starts << 32) | (clock::random_u64() >> 32);

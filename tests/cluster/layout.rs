@@ -137,6 +137,11 @@ fn of_two_operators_one_wins_and_the_other_plan_is_stale() {
         let shown = show(&cluster).await;
         assert!(shown["nodes"][winner]["zone"] != "z1" && shown["nodes"][1 - winner]["zone"] == "z1", "{shown}");
         told(&cluster.operate("status").await.expect(0).out, &["configuration of n1, n2, n3 is outdated"]);
+        cluster.configure_join(2, &format!("'{}'", cluster.node(1).quic));
+        cluster.configure_join(3, "'not an address'");
+        let names_the_rest =
+            async || cluster.operate("status").await.out.contains("configuration of n1, n3 is outdated");
+        until("status sees the valid edit", WAIT_MAX, names_the_rest).await;
         assert_keys_are_kept(&cluster).await;
     });
 }

@@ -29,14 +29,18 @@ struct Supervised {
 impl Supervised {
     /// Starts the node with extra environment variables and waits until it is ready.
     async fn start(cluster: &Cluster, variables: &[(&str, &str)]) -> Self {
+        let node = Self::spawn(cluster, variables);
+        node.notified("READY=1").await;
+        node
+    }
+
+    fn spawn(cluster: &Cluster, variables: &[(&str, &str)]) -> Self {
         let (socket, log) = (cluster.path().join("notify"), cluster.path().join("supervised.log"));
         let notifications = UnixDatagram::bind(&socket).unwrap();
         let mut node = command(["node", "--config"]);
         node.arg(&cluster.node(1).config).env("NOTIFY_SOCKET", &socket).env_remove("WATCHDOG_PID");
         node.envs(variables.iter().copied()).stderr(fs::File::create(&log).unwrap());
-        let node = Self { process: node.spawn().unwrap(), notifications, log };
-        node.notified("READY=1").await;
-        node
+        Self { process: node.spawn().unwrap(), notifications, log }
     }
 
     /// Waits for a notification that starts with `prefix`, skipping others, and returns it.
@@ -288,4 +292,21 @@ fn the_unit_and_the_image_use_reload_restart_watchdog_and_probe() {
     assert!(value("WatchdogSec").unwrap().parse::<u32>().unwrap() > 30, "the node reports a hung disk after 30 s");
     let check = include_str!("../../deploy/Dockerfile").lines().find(|line| line.starts_with("HEALTHCHECK"));
     assert!(check.unwrap().ends_with(r#"["tidewater", "node", "--probe"]"#));
+}
+
+#[test]
+fn a_founder_extends_its_start_for_as_long_as_it_waits() {
+    run_test(LONGEST, async {
+        let cluster = Cluster::make(2).await;
+        let join = format!("join = {:?}", cluster.local.addresses());
+        let mut cluster = cluster.with("", &join);
+        let node = Supervised::spawn(&cluster, &[]);
+        for _ in 0..2 {
+            let message = node.notified("STATUS=starting: a new cluster waits for n2").await;
+            assert!(message.ends_with("\nEXTEND_TIMEOUT_USEC=300000000"), "{message}");
+        }
+        cluster.restart(2).await;
+        node.notified("STATUS=running").await;
+        node.notified("READY=1").await;
+    });
 }

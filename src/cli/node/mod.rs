@@ -1,6 +1,7 @@
 //! `tidewater node`: runs one node in the foreground until SIGTERM or SIGINT. SIGHUP reloads its certificates
 //! and its log filter.
 
+mod launcher;
 mod log_reload;
 mod probe;
 mod reload;
@@ -9,6 +10,7 @@ mod systemd;
 use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::{TcpSocket, TcpStream};
@@ -29,6 +31,7 @@ use super::log::Log;
 use super::process::ReadyFile;
 use super::{CliError, print};
 use crate::net::task;
+use launcher::Service;
 use log_reload::SettingsSource;
 
 /// Length of the TCP accept queue.
@@ -98,7 +101,7 @@ async fn serve(config: NodeConfig, extra: ExtraSettings, source: SettingsSource)
     // node is still waiting for the cluster record.
     let listen = |kind| signal(kind).map_err(CliError::io("cannot install signal handlers"));
     let hangup = listen(SignalKind::hangup())?;
-    task::spawn(log_reload::on_hangup(listen(SignalKind::hangup())?, source));
+    task::spawn(log_reload::on_hangup(listen(SignalKind::hangup())?, source.clone()));
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     let (data, tls_files) = (config.data.clone(), config.tls.clone());
     let (shutdown_delay, tls_contents) =
@@ -109,8 +112,9 @@ async fn serve(config: NodeConfig, extra: ExtraSettings, source: SettingsSource)
             _ = terminate.recv() => {}
         }
     };
-    let node = start(config, extra, stop()).await?;
+    let node = start(config, extra, Service::new(source), stop()).await?;
     let ready = ReadyFile::write(&data).map_err(CliError::io(format!("cannot write to {}", data.display())))?;
+    systemd::notify("STATUS=running");
     systemd::notify("READY=1");
     let stopping = async {
         stop().await;
@@ -153,7 +157,12 @@ impl Running {
     }
 }
 
-async fn start(config: NodeConfig, extra: ExtraSettings, stop: impl Future<Output = ()>) -> Result<Running, CliError> {
+async fn start(
+    config: NodeConfig,
+    extra: ExtraSettings,
+    service: Service,
+    stop: impl Future<Output = ()>,
+) -> Result<Running, CliError> {
     let name = config.name.clone();
     let failed = |error: &dyn std::fmt::Display| CliError::failed(format!("{name}: {error}"));
     let no_resp = |error: std::io::Error| {
@@ -171,7 +180,7 @@ async fn start(config: NodeConfig, extra: ExtraSettings, stop: impl Future<Outpu
         failed(&format_args!("cannot listen for cluster clients (setting resp.cluster_port_offset): {error}"))
     };
     let cluster_socket = cluster_address.map(bind).transpose().map_err(no_cluster)?;
-    let host = Host::start_with(&config, &extra.host, stop).await.map_err(|error| failed(&error))?;
+    let host = Host::start_with(&config, &extra.host, Arc::new(service), stop).await.map_err(|error| failed(&error))?;
     // Listen only now. A command queued during start-up could run long after its client had retried on another node.
     let listening = resp_socket.listen(BACKLOG).map_err(no_resp).and_then(|listener| {
         Ok((listener, cluster_socket.map(|socket| socket.listen(BACKLOG)).transpose().map_err(no_cluster)?))

@@ -10,6 +10,17 @@ use crate::host::handle::Handle;
 /// Liveness checks per watchdog timeout, so that a single late check does not get the node killed.
 const CHECKS_PER_TIMEOUT: u32 = 4;
 
+/// The time that a waiting node asks for after each attempt to reach other nodes. It covers the rest of the start too.
+const START_EXTENSION: Duration = Duration::from_secs(300);
+/// The most characters in a status. systemd ignores a notification of over 4,096 bytes.
+const STATUS_CHARS_MAX: usize = 500;
+
+/// Keeps systemd from ending a start that waits for other nodes, and shows the reason in `systemctl status`.
+pub(super) fn extend_start(why: &str) {
+    let status: String = why.replace('\n', " ").chars().take(STATUS_CHARS_MAX).collect();
+    notify(&format!("STATUS=starting: {status}\nEXTEND_TIMEOUT_USEC={}", START_EXTENSION.as_micros()));
+}
+
 /// Sends `state` to systemd if it set `NOTIFY_SOCKET` (`Type=notify`). The protocol is best effort.
 pub(super) fn notify(state: &str) {
     let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return };

@@ -3,15 +3,18 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
 
 use super::port::AdminCaller;
 use crate::data::id::Partition;
 use crate::host::clock;
 use crate::host::handle::Handle;
 use crate::host::incarnation::confirm_dots;
+use crate::host::launcher::Launcher;
 use crate::host::options::{HostSettings, NodeConfig};
 use crate::host::shared::LaneShared;
 use crate::net::link::Link;
@@ -28,6 +31,8 @@ use crate::wire::users::UsersReply;
 
 /// The most layouts that stay staged. A further one replaces the oldest.
 const STAGED_MAX: usize = 16;
+/// The longest time that a status request waits for the settings file.
+const SETTINGS_WAIT: Duration = Duration::from_millis(250);
 
 pub(super) struct AdminTask {
     handle: Handle,
@@ -37,6 +42,9 @@ pub(super) struct AdminTask {
     member: Member,
     /// The placement hash of the layout with which this node would start after losing its disk, unless it has `join`.
     configured_hash: Option<u64>,
+    launcher: Arc<dyn Launcher>,
+    /// The unfinished check for a new `join` setting. A hung file system blocks only this one thread.
+    join_check: Option<JoinHandle<bool>>,
     /// The staged layouts with their plan hashes, oldest first.
     staged: VecDeque<(u64, Layout)>,
 }
@@ -45,6 +53,7 @@ impl AdminTask {
     pub(super) fn new(
         config: &NodeConfig,
         settings: &HostSettings,
+        launcher: Arc<dyn Launcher>,
         handle: Handle,
         shared: Arc<LaneShared>,
         commands: mpsc::Sender<(AdminCaller, Command)>,
@@ -52,7 +61,7 @@ impl AdminTask {
         let member =
             settings.member.as_ref().or(config.member()).expect("a valid configuration lists its own node").clone();
         let configured_hash = config.first_layout().filter(|_| settings.join.is_empty()).map(Layout::hash);
-        Self { handle, shared, commands, member, configured_hash, staged: VecDeque::new() }
+        Self { handle, shared, commands, member, configured_hash, launcher, join_check: None, staged: VecDeque::new() }
     }
 
     pub(super) async fn run(
@@ -132,7 +141,26 @@ impl AdminTask {
         )
     }
 
-    async fn status(&self, link: &Link) -> ControlStatus {
+    /// Returns true if this node would start under an old layout after losing its disk. That start would read the
+    /// settings anew, so a `join` that was added since this start counts.
+    async fn has_outdated_layout(&mut self) -> bool {
+        if self.configured_hash.is_none_or(|hash| hash == self.handle.control().snapshot().record.layout.hash()) {
+            return false;
+        }
+        let launcher = self.launcher.clone();
+        let check =
+            self.join_check.get_or_insert_with(|| tokio::task::spawn_blocking(move || launcher.has_gained_join()));
+        if let Ok(has_join) = tokio::time::timeout(SETTINGS_WAIT, check).await {
+            self.join_check = None;
+            if matches!(has_join, Ok(true)) {
+                self.configured_hash = None;
+            }
+        }
+        self.configured_hash.is_some()
+    }
+
+    async fn status(&mut self, link: &Link) -> ControlStatus {
+        let has_outdated_layout = self.has_outdated_layout().await;
         let (port, snapshot) = (self.handle.control(), self.handle.control().snapshot());
         let progress = port.progress(snapshot.record.epoch);
         let is_copying = progress.partitions_left > 0;
@@ -162,7 +190,7 @@ impl AdminTask {
             record,
             is_done: snapshot.is_done,
             is_retired: snapshot.is_retired,
-            has_outdated_layout: self.configured_hash.is_some_and(|hash| hash != snapshot.record.layout.hash()),
+            has_outdated_layout,
             partitions: progress.partitions,
             partitions_left: progress.partitions_left,
             permille,

@@ -23,6 +23,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use super::handle::Handle;
+use super::launcher::Launcher;
 use super::options::{HostSettings, NodeConfig};
 use super::shared::LaneShared;
 use crate::net::task::spawn;
@@ -55,7 +56,7 @@ pub(super) struct ControlTasks {
 impl ControlTasks {
     /// Starts both tasks. `state` must be the state from which the port of `handle` was created.
     pub(super) fn start(
-        (config, settings): (&NodeConfig, &HostSettings),
+        (config, settings, launcher): (&NodeConfig, &HostSettings, Arc<dyn Launcher>),
         state: ControlState,
         inputs: ControlInputs,
         handle: &Handle,
@@ -68,7 +69,7 @@ impl ControlTasks {
         let (command_sender, commands) = mpsc::channel(1);
         let [(stop_control, control_stopped), (stop_admin, admin_stopped)] = [(); 2].map(|()| oneshot::channel());
         let control = task::ControlTask::new(config, state, handle.clone(), shared.clone(), folder, age);
-        let admin = admin::AdminTask::new(config, settings, handle.clone(), shared.clone(), command_sender);
+        let admin = admin::AdminTask::new(config, settings, launcher, handle.clone(), shared.clone(), command_sender);
         let tasks =
             [spawn(control.run(messages, commands, control_stopped)), spawn(admin.run(requests, admin_stopped))];
         Self { stop_signals: [stop_control, stop_admin], tasks }

@@ -11,6 +11,7 @@ use tokio::task::JoinSet;
 use super::waiting::{WaitingListener, is_waiting};
 use crate::data::collect::CollectTree;
 use crate::host::HostError;
+use crate::host::launcher::Launcher;
 use crate::host::options::{HostSettings, NodeConfig};
 use crate::net::admin::{AdminClient, AdminError};
 use crate::net::tls::Identity;
@@ -31,6 +32,7 @@ pub(super) async fn find_record(
     config: &NodeConfig,
     settings: &HostSettings,
     identity: &Identity,
+    launcher: &dyn Launcher,
 ) -> Result<Record, HostError> {
     let seeds = &settings.join;
     if seeds.is_empty() {
@@ -47,6 +49,7 @@ pub(super) async fn find_record(
                 logged = why;
             }
         }
+        launcher.on_waiting(&logged);
         // The members of a restored cluster would count the listener as a node with another layout, so it opens only
         // after a failed round.
         if let Some(origin) = settings.configured_origin.filter(|_| listener.is_none()) {

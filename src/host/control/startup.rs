@@ -10,6 +10,7 @@
 use super::seeds::find_record;
 use crate::data::id::hash64;
 use crate::host::HostError;
+use crate::host::launcher::Launcher;
 use crate::host::options::{HostSettings, NodeConfig};
 use crate::net::tls::Identity;
 use crate::node::control::{ControlState, FounderMark};
@@ -36,6 +37,7 @@ pub(in crate::host) async fn initial_state(
     identity: &Identity,
     folder: &DataFolder,
     store: &(dyn Storage + Sync),
+    launcher: &dyn Launcher,
     stop: impl Future<Output = ()>,
 ) -> Result<ControlState, HostError> {
     let layout = config.first_layout();
@@ -63,7 +65,7 @@ pub(in crate::host) async fn initial_state(
     let record = match layout {
         Some(layout) if settings.join.is_empty() || !is_store_empty(store)? => Record::first(layout.clone()),
         _ => tokio::select! {
-            record = find_record(config, settings, identity) => record?,
+            record = find_record(config, settings, identity, launcher) => record?,
             () = stop => return Err(HostError::Config("stopped before any node in `join` had answered".into())),
         },
     };

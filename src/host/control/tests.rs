@@ -106,7 +106,13 @@ fn address(node: &NodeConfig) -> &str {
 
 async fn join(node: &NodeConfig, seed: &NodeConfig) -> Result<Host, HostError> {
     let settings = HostSettings { join: vec![address(seed).to_owned()], ..HostSettings::default() };
-    Host::start_with(node, &settings, tokio::time::sleep(WAIT_MAX)).await
+    Host::start_with(
+        node,
+        &settings,
+        std::sync::Arc::new(crate::host::launcher::Embedded),
+        tokio::time::sleep(WAIT_MAX),
+    )
+    .await
 }
 
 async fn set(node: &Host) -> Result<(), RequestError> {
