@@ -95,7 +95,7 @@ impl std::fmt::Debug for Endpoint {
 impl Endpoint {
     /// Listens on `addr`, as a node does. Must be called inside a tokio runtime, on which all links will run.
     pub fn bind(addr: SocketAddr, identity: Identity, options: NetOptions) -> Result<Self, NetError> {
-        let socket = UdpSocket::bind(addr).map_err(|source| NetError::Bind { addr, source })?;
+        let socket = socket::bind_udp(addr).map_err(|source| NetError::Bind { addr, source })?;
         Self::bind_socket(socket, identity, options)
     }
 
@@ -112,7 +112,7 @@ impl Endpoint {
         options: NetOptions,
         control: Arc<FaultControl>,
     ) -> Result<Self, NetError> {
-        let socket = UdpSocket::bind(addr).map_err(|source| NetError::Bind { addr, source })?;
+        let socket = socket::bind_udp(addr).map_err(|source| NetError::Bind { addr, source })?;
         let socket = FaultSocket::wrap(socket, options.socket_buffer_bytes, control)
             .map_err(|source| NetError::Socket { source })?;
         Self::bind_with_socket(socket, identity, options)
@@ -136,8 +136,8 @@ impl Endpoint {
         let options = options.clamped();
         let any = SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0));
         let any_v4 = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
-        let socket = UdpSocket::bind(any)
-            .or_else(|_| UdpSocket::bind(any_v4))
+        let socket = socket::bind_udp(any)
+            .or_else(|_| socket::bind_udp(any_v4))
             .and_then(|socket| socket::wrap(socket, options.socket_buffer_bytes))
             .map_err(|source| NetError::Socket { source })?;
         Self::open(socket, None, identity, options, Resolver::system())
@@ -275,7 +275,10 @@ impl Endpoint {
         // IPv4 first: `localhost` often has both kinds of address, and nodes usually listen on 127.0.0.1.
         addresses.sort_by_key(SocketAddr::is_ipv6);
         let share_ms = self.0.options.dial_timeout_ms / (addresses.len().max(1) as u64);
-        let mut failed = resolve("it has no address that this socket can reach".to_owned());
+        let mut failed = resolve(match self.0.listens {
+            true => format!("it has only IPv6 addresses; set quic.listen to [::]:{}", own.port()),
+            false => "it has only IPv6 addresses, and this machine has no IPv6".to_owned(),
+        });
         for address in addresses {
             match timeout(Duration::from_millis(share_ms), self.try_address(addr, address, expect)).await {
                 Ok(Ok(link)) => return Ok(link),

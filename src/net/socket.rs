@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
-use socket2::TcpKeepalive;
+use socket2::{Domain, Socket, TcpKeepalive, Type};
 use tokio::net::TcpStream;
 
 use super::udp::Udp;
@@ -28,6 +28,16 @@ pub fn keep_alive(stream: &TcpStream) {
         TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE / 3).with_retries(KEEPALIVE_PROBES);
     // Best effort: the connection also works without keep-alive.
     let _ = socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive);
+}
+
+/// Binds a UDP socket. On `[::]` it serves IPv4 too, whatever the machine's `net.ipv6.bindv6only` says.
+pub(crate) fn bind_udp(address: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = Socket::new(Domain::for_address(address), Type::DGRAM, None)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(false)?;
+    }
+    socket.bind(&address.into())?;
+    Ok(socket.into())
 }
 
 /// Maximum bytes in one segmented (GSO or GRO) send or receive, set by UDP's length field.

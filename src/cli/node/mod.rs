@@ -2,6 +2,7 @@
 //! and its log filter.
 
 mod launcher;
+mod listen;
 mod log_reload;
 mod probe;
 mod reload;
@@ -81,7 +82,7 @@ fn run_to_the_end(loaded: Loaded, extra: ExtraSettings, source: SettingsSource) 
         tracing::warn!("{warning}");
     }
     // Any work that outlasts `serve` is a write stuck in the storage engine, and no task is waiting for it.
-    super::block_on(loaded.config.thread_count(), RUNTIME_SHUTDOWN_WAIT, Box::pin(serve(loaded.config, extra, source)))
+    super::block_on(loaded.config.thread_count(), RUNTIME_SHUTDOWN_WAIT, Box::pin(serve(loaded, extra, source)))
 }
 
 /// Returns true if a certificate issued for `hosts` is valid for the host in `address` (`host:port`).
@@ -96,13 +97,17 @@ fn covers(hosts: &[String], address: &str) -> bool {
 }
 
 /// Runs the node until a stop signal arrives. Readiness is announced (PID file, systemd) once the listeners are open.
-async fn serve(config: NodeConfig, extra: ExtraSettings, source: SettingsSource) -> Result<ExitCode, CliError> {
+async fn serve(mut loaded: Loaded, extra: ExtraSettings, source: SettingsSource) -> Result<ExitCode, CliError> {
     // Installed before start-up, which can be slow. A signal received meanwhile takes effect after start-up, unless the
     // node is still waiting for the cluster record.
     let listen = |kind| signal(kind).map_err(CliError::io("cannot install signal handlers"));
     let hangup = listen(SignalKind::hangup())?;
     task::spawn(log_reload::on_hangup(listen(SignalKind::hangup())?, source.clone()));
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    if let Some(member) = extra.host.member.as_ref().or(loaded.config.member()).cloned() {
+        listen::follow_names(&mut loaded, &member).await;
+    }
+    let config = loaded.config;
     let (data, tls_files) = (config.data.clone(), config.tls.clone());
     let (shutdown_delay, tls_contents) =
         (Duration::from_millis(extra.shutdown_delay_ms), reload::contents(&tls_files).await);
@@ -234,6 +239,9 @@ async fn start(
 fn bind(address: SocketAddr) -> std::io::Result<TcpSocket> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     socket.set_reuseaddr(true)?;
+    if address.is_ipv6() {
+        socket2::SockRef::from(&socket).set_only_v6(false)?;
+    }
     socket.bind(address)?;
     Ok(socket)
 }
