@@ -238,6 +238,11 @@ impl Endpoint {
         self.layout_mismatch().await
     }
 
+    /// Returns the addresses of `addr` (`host:port`), or none if the lookup fails.
+    pub(crate) async fn resolve(&self, addr: &str) -> Vec<SocketAddr> {
+        self.0.resolver.resolve(addr).await.unwrap_or_default()
+    }
+
     /// Returns the bound address, with the actual port if port 0 was requested.
     pub fn local_addr(&self) -> Result<SocketAddr, NetError> {
         self.0.quinn.local_addr().map_err(|source| NetError::Socket { source })

@@ -12,6 +12,7 @@
 mod admin;
 mod port;
 mod refused;
+mod replaced;
 mod seeds;
 mod startup;
 mod task;
@@ -20,13 +21,13 @@ mod waiting;
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
 
 use super::handle::Handle;
 use super::launcher::Launcher;
 use super::options::{HostSettings, NodeConfig};
 use super::shared::LaneShared;
-use crate::net::task::spawn;
+use crate::net::task::{boxed, spawn};
 use crate::node::control::ControlState;
 use crate::storage::DataFolder;
 
@@ -46,11 +47,17 @@ pub(crate) const SUPERSEDED: &str = "this node has served as a cluster of its ow
      `tidewater export`; then empty its data directory and start it with `join`. If the former \
      cluster is obsolete, stop its nodes and restart this one";
 
+/// The reason given to clients and in the log once this node has found another process at its address in the layout.
+pub(crate) const REPLACED: &str = "another node with this name runs at the address in the layout, so this machine has been \
+     replaced; stop this node for good, or empty its data directory and add it under a new name";
+
 /// The running control and admin tasks.
 pub(super) struct ControlTasks {
     /// Dropping these senders stops the tasks.
     stop_signals: [oneshot::Sender<()>; 2],
     tasks: [JoinHandle<()>; 2],
+    /// The task that looks for a successor of this node.
+    watcher: JoinSet<()>,
 }
 
 impl ControlTasks {
@@ -72,11 +79,14 @@ impl ControlTasks {
         let admin = admin::AdminTask::new(config, settings, launcher, handle.clone(), shared.clone(), command_sender);
         let tasks =
             [spawn(control.run(messages, commands, control_stopped)), spawn(admin.run(requests, admin_stopped))];
-        Self { stop_signals: [stop_control, stop_admin], tasks }
+        let mut watcher = JoinSet::new();
+        watcher.spawn(boxed(replaced::watch(handle.clone(), shared.clone())));
+        Self { stop_signals: [stop_control, stop_admin], tasks, watcher }
     }
 
     /// Stops both tasks after their current store calls, which must not outlive the store.
-    pub(super) async fn stop(self) {
+    pub(super) async fn stop(mut self) {
+        self.watcher.shutdown().await;
         drop(self.stop_signals);
         for task in self.tasks {
             drop(task.await);

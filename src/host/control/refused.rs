@@ -1,7 +1,6 @@
 //! Fetches the cluster record of a node whose link was refused. Every release with a record answers this question on a
 //! client link, which carries no data.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::data::id::NodeId;
@@ -14,9 +13,9 @@ use crate::wire::admin::{AdminReply, AdminRequest};
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the ID and the record of the node at `address`, unless that node does not answer or is retired.
-pub(super) async fn record_of(identity: Identity, address: SocketAddr) -> Option<(NodeId, Record)> {
+pub(super) async fn record_of(identity: Identity, address: String) -> Option<(NodeId, Record)> {
     let client = AdminClient::new(identity, CALL_TIMEOUT).ok()?;
-    match client.call(&address.to_string(), AdminRequest::Status, CALL_TIMEOUT).await {
+    match client.call(&address, AdminRequest::Status, CALL_TIMEOUT).await {
         Ok(AdminReply::Status(status)) if !status.is_retired => Some((status.member.id, status.record)),
         _ => None,
     }

@@ -118,7 +118,7 @@ impl ControlTask {
         if self.inquiry.is_empty()
             && let Some(address) = peers.take_refused_node().filter(|_| self.control.is_sole_member())
         {
-            self.inquiry.spawn(refused::record_of(peers.client_identity(), address));
+            self.inquiry.spawn(refused::record_of(peers.client_identity(), address.to_string()));
         }
         let (port, epoch) = (self.handle.control(), self.control.record().epoch);
         let up = self.handle.view().up_members().map(|member| member.id).collect_tree();

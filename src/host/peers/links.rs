@@ -5,13 +5,14 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 
-use super::peer::{Peer, count};
+use super::peer::{Peer, count, is_same_address};
 use super::{Inner, OTHER_CLUSTER, OUTDATED};
 use crate::data::id::NodeId;
 use crate::host::clock;
 use crate::host::locks::lock;
 use crate::net::endpoint::{Arrival, Endpoint};
 use crate::net::link::{CloseCode, Link, LinkEnd, Sink};
+use crate::net::task;
 use crate::net::tls::{PeerIdentity, Protocol};
 use crate::wire::frame::Class;
 
@@ -41,15 +42,14 @@ impl Inner {
             return link.close(CloseCode::NotMember, OUTDATED);
         }
         let now_us = clock::mono_us();
-        let mut lost = None;
-        let replaced = if link.dialled() {
+        // Links with different addresses may lead to different processes.
+        let leads_elsewhere = |other: &Link| !is_same_address(other.remote(), link.remote());
+        let (replaced, lost) = if link.dialled() {
             links.dialled_us = now_us;
-            links.dialled.replace(link.clone())
+            (links.dialled.replace(link.clone()), links.accepted.take_if(|other| leads_elsewhere(other)))
         } else {
-            if now_us.saturating_sub(links.dialled_us) >= self.options.settle_ms * 1000 {
-                lost = links.dialled.take();
-            }
-            links.accepted.replace(link.clone())
+            let is_old = now_us.saturating_sub(links.dialled_us) >= self.options.settle_ms * 1000;
+            (links.accepted.replace(link.clone()), links.dialled.take_if(|other| is_old || leads_elsewhere(other)))
         };
         // The link may have closed before it was registered, in which case no further close event follows.
         if link.end().is_some() {
@@ -129,10 +129,17 @@ impl Inner {
         if !arrival.protocol().is_peer() {
             return self.arrive_client(arrival);
         }
+        if arrival.peer() == self.endpoint.identity().bearer() {
+            return self.duplicates.refuse(arrival);
+        }
         // The lock keeps `set_members` from missing a non-member that it has just made a member.
         let mut non_members = lock(&self.non_members);
         if let Some(peer) = self.member(arrival.peer()) {
             drop(non_members);
+            if peer.current().is_some_and(|link| !is_same_address(link.remote(), arrival.remote())) {
+                task::spawn(self.clone().arbitrate(peer, arrival));
+                return;
+            }
             return self.join(&peer, arrival.welcome(self.clone()));
         }
         let name = arrival.peer().name();
@@ -146,7 +153,7 @@ impl Inner {
         self.refuse_stranger(arrival, &text);
     }
 
-    fn refuse_stranger(&self, arrival: Arrival, text: &str) {
+    pub(super) fn refuse_stranger(&self, arrival: Arrival, text: &str) {
         let refused = self.strangers_refused.fetch_add(1, Ordering::Relaxed) + 1;
         // The node keeps redialling, so log only at powers of two.
         if refused.is_power_of_two() {

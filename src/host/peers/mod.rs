@@ -15,6 +15,7 @@
 //! link fails at once; the frame is not queued, because it would be stale by the time a link exists.
 
 mod dial;
+mod duplicates;
 pub mod layouts;
 mod links;
 mod loss;
@@ -42,6 +43,7 @@ use crate::net::task;
 use crate::net::tls::{Identity, Protocol};
 use crate::wire::frame::Class;
 
+use duplicates::Duplicates;
 use layouts::Layouts;
 use non_members::NonMembers;
 use peer::Peer;
@@ -117,6 +119,7 @@ struct Inner {
     /// Locked before `peers` and a peer's `links`, if they are held together.
     non_members: Mutex<NonMembers>,
     layouts: Layouts,
+    duplicates: Duplicates,
     dial_turns: Arc<dial::Turns>,
     clients: AtomicUsize,
     clients_refused: AtomicU64,
@@ -138,6 +141,7 @@ impl Peers {
             peers: RwLock::default(),
             non_members: Mutex::default(),
             layouts: Layouts::default(),
+            duplicates: Duplicates::new(),
             dial_turns: Arc::default(),
             clients: AtomicUsize::new(0),
             clients_refused: AtomicU64::new(0),

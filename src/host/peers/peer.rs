@@ -1,5 +1,6 @@
 //! Sends frames to one member: chooses the link, applies the circuit breaker and counts the traffic.
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, RwLock};
 
@@ -289,6 +290,11 @@ impl Links {
             *place = None;
         }
     }
+}
+
+/// Compares two addresses, either of which may be an IPv4 address in the form that an IPv6 socket reports.
+pub(super) fn is_same_address(one: SocketAddr, other: SocketAddr) -> bool {
+    (one.ip().to_canonical(), one.port()) == (other.ip().to_canonical(), other.port())
 }
 
 pub(super) fn count(counter: &AtomicU64, more: u64) {

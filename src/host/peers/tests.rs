@@ -265,17 +265,52 @@ async fn failover_to_a_spare_link_is_reported() {
     introduce(&[&a, &b]);
     let b_id = b.member.id;
     a.sees(Seen::Up(b_id)).await;
-    // Dial as b's next process would, before a has noticed that the previous one is gone.
-    let next = Endpoint::client(identity(&authority, &b.member.name, Role::Node), NetOptions::default()).unwrap();
-    let link = next.dial(&a.member.addr, &a.member.name, b.peers.0.clone()).await.unwrap();
+    // Dial as b would have done at the same moment as a.
+    let link = b.peers.0.endpoint.dial(&a.member.addr, &a.member.name, b.peers.0.clone()).await.unwrap();
     link.send(Class::Foreground, &Bytes::from_static(b"hello")).unwrap();
     a.sees(Seen::Frames(b_id, Class::Foreground, vec![Bytes::from_static(b"hello")])).await;
     assert_eq!(a.peers.remotes(b_id).len(), 2);
     assert!(a.events_seen.try_recv().is_err(), "both links are open, so no event is due");
-    b.peers.shutdown(0).await;
+    b.peers.0.peer(a.member.id).unwrap().current().unwrap().close(CloseCode::Done, "the first link ends");
     a.sees(Seen::Down(b_id)).await;
     a.sees(Seen::Up(b_id)).await;
     assert_eq!(a.peers.remotes(b_id).len(), 1);
+}
+
+#[tokio::test]
+async fn the_process_at_the_layouts_address_gets_and_keeps_the_link() {
+    let authority = authority("shop");
+    for is_behind_nat in [false, true] {
+        let (mut a, old) = two(&authority);
+        let (control, name) = (FaultControl::new(0), old.member.name.as_str());
+        control.set_default_rule(Rule { cut_in: true, cut_out: true, ..Rule::default() });
+        let listed = Node::start_with(&authority, name, free_socket(), control.clone(), NetOptions::default());
+        a.peers.set_members([listed.member.clone()]);
+        old.peers.set_members([a.member.clone()]);
+        a.sees(Seen::Up(old.member.id)).await;
+
+        control.set_default_rule(Rule::default());
+        // NAT makes the dials of the listed process come from a third address.
+        let gateway = Node::start(&authority, name, free_socket());
+        if is_behind_nat {
+            listed.peers.set_members([PeerMember { addr: gateway.member.addr.clone(), ..a.member.clone() }]);
+            gateway.peers.set_members([a.member.clone()]);
+        } else {
+            listed.peers.set_members([a.member.clone()]);
+        }
+        for _ in 0..2 {
+            let running = timeout(Duration::from_secs(15), old.peers.until_name_is_disputed()).await.unwrap();
+            assert_eq!(running, [a.member.addr.as_str()]);
+        }
+        let remotes = a.peers.remotes(old.member.id);
+        assert!(!remotes.is_empty() && remotes.iter().all(|remote| remote.to_string() == listed.member.addr));
+
+        assert!(!listed.peers.dial_duplicate(&listed.member.addr).await, "it reaches itself");
+        assert!(!old.peers.dial_duplicate(&a.member.addr).await, "that node has another name");
+        assert_eq!(listed.peers.duplicate(), None);
+        assert!(old.peers.dial_duplicate(&listed.member.addr).await);
+        assert_eq!(listed.peers.duplicate(), old.member.addr.parse().ok());
+    }
 }
 
 #[tokio::test]
