@@ -39,7 +39,7 @@ pub mod receipts;
 pub mod registers;
 pub mod rows;
 pub mod scans;
-mod serial;
+pub(super) mod serial;
 pub mod sets;
 pub mod siblings;
 pub(crate) mod snapshots;

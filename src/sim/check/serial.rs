@@ -67,11 +67,27 @@ pub(crate) fn check(world: &World) -> Result<(), String> {
         }
     }
     partitions.values().try_for_each(|events| follows_real_time(events))?;
-    keys.retain(|key, _| !world.levels.votes.torn.contains(&world.partition_of(key)));
     keys.into_iter().try_for_each(|(key, events)| {
         replay(world, key, &events)
             .or_else(|error| replay(world, key, &without_lost_sets(world, key, &events)).or(Err(error)))
     })
+}
+
+/// Checks that a backup whose replicas reach the position `last` has all earlier ones, and the rest of that position's
+/// proposal. `is_held` is true for the positions in a restored replica or vote.
+pub(crate) fn is_restored_whole(
+    world: &World,
+    partition: Partition,
+    last: u64,
+    is_held: impl Fn(u64) -> bool,
+) -> Result<(), String> {
+    let votes = &world.levels.votes;
+    let round = votes.decided.get(&(partition, last)).and_then(|decided| decided.round);
+    let is_due = |(position, decided): &(u64, &Decided)| *position <= last || round.is_some() && decided.round == round;
+    match votes.after(partition, 0).take_while(is_due).find(|(position, _)| !is_held(*position)) {
+        Some(lacking) => Err(format!("the backup has position {last} of {partition:?}, but lacks {lacking:?}")),
+        None => Ok(()),
+    }
 }
 
 /// Omits the unanswered `SET`s that directly follow a plain write. Such a `SET` can be chosen with an older timestamp than

@@ -66,8 +66,6 @@ pub(crate) struct Votes {
     pub consented_us: BTreeMap<(Partition, NodeId), u64>,
     /// The highest GC watermark that an owner has used, and the time at which its round began.
     pub watermarks: BTreeMap<Partition, (Hlc, u64)>,
-    /// The partitions whose backup has a position without an earlier one. The leader fills such a gap with empty writes.
-    pub torn: BTreeSet<Partition>,
     /// The positions that a restore has discarded. A restored vote may still build on them, and the leader then fills them too.
     discarded: BTreeSet<(Partition, u64)>,
     polls: BTreeMap<(Partition, Round), Poll>,
@@ -114,22 +112,16 @@ impl Votes {
         first
     }
 
-    /// Records that a restore has discarded all rounds, and the positions of each partition after `last`. `is_held` is true
-    /// for the positions that a restored disk has.
-    pub fn rewind(&mut self, last: impl Fn(Partition) -> u64, is_held: impl Fn(Partition, u64) -> bool) {
+    /// Records that a restore has discarded all rounds, and the positions of each partition after `last`.
+    pub fn rewind(&mut self, last: impl Fn(Partition) -> u64) {
         let mut decided = std::mem::take(&mut self.decided);
         let discarded =
             decided.keys().copied().filter(|(partition, position)| *position > last(*partition)).collect_tree();
         decided.retain(|(partition, position), _| *position <= last(*partition));
         // The checkpoints may lack the votes, and with them the serial time. The new disks count their commits anew.
         decided.values_mut().for_each(|decided| (decided.round, decided.alone_in) = (None, None));
-        let torn = decided
-            .keys()
-            .filter(|(partition, position)| !is_held(*partition, *position))
-            .map(|it| it.0)
-            .collect_tree();
         let recovering = self.stored.keys().copied().collect_tree();
-        *self = Self { decided, recovering, torn, discarded, ..Self::default() };
+        *self = Self { decided, recovering, discarded, ..Self::default() };
     }
 
     /// Checks a message that node `at` has produced for node `to` in `epoch` (rules 1 and 4).
@@ -249,7 +241,7 @@ impl Votes {
         if let Some(decided) = self.decided.get(&place) {
             // A position that arrives as a row has no operation ID.
             let is_same = entry.key == decided.key && (entry.op_id.is_none() || entry.op_id == decided.op_id);
-            return if is_same || self.torn.contains(&partition) {
+            return if is_same {
                 Ok(())
             } else {
                 Err(format!("{place:?} is {decided:?}, but node {at} has {entry:?}"))

@@ -207,6 +207,8 @@ impl Plan {
             0 | 1 => self.of_hints(draw),
             2 => self.of_removals(draw),
             3 => self.of_absences(draw),
+            // An owner often learns of a serial write from a repair.
+            4 => Self { kinds: b"SLNCMMW", ..self.with_dense_faults(draw).with_lagging_replicas(draw) },
             _ => self.of_moves(draw),
         };
         Self { nodes: plan.nodes.max(4), ..plan }

@@ -105,7 +105,6 @@ impl Record {
                     .check_writes(has_all_writes)
                     .and(keys.check_jobs(has_all_writes.then_some(repeated_pops)))
                     .and(if world.is_healthy() { keys.check_units() } else { Ok(()) }),
-                Mode::Serial if !world.levels.votes.torn.is_empty() => keys.check_writes(false),
                 Mode::Serial if world.was_restored => keys.check_writes(false).and(keys.check_units()),
                 Mode::Serial => keys
                     .check_writes(true)

@@ -10,12 +10,14 @@ use super::World;
 use super::control::Decided;
 use super::events::Event;
 use crate::data::collect::CollectTree;
-use crate::data::id::{Dot, Incarnation, StoreId};
+use crate::data::id::{Dot, Incarnation, Partition, StoreId};
 use crate::node::backup::{Coverage, HintLease, Inventory, LEASE_US, restore_batch, restored_record};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::serial::inspect_vote;
 use crate::ring::record::{RECORD_VERSION, Record};
 use crate::ring::view::View;
 use crate::sim::check::backups::{self, RestoreChecker};
+use crate::sim::check::serial::is_restored_whole;
 use crate::sim::disk::SimDisk;
 use crate::sim::oracle::{GlobalDot, Knowledge};
 use crate::sim::plan::{Kind, Plan};
@@ -40,6 +42,20 @@ struct Backup {
 /// Returns true if the operator changes the layout of the restored cluster in this run.
 pub(crate) fn resizes(seed: u64, plan: &Plan) -> bool {
     plan.replicas == 3 && Random::new(seed).fork("resizes").chance(500_000)
+}
+
+/// Returns the positions of the proposals that a disk's votes hold.
+fn dots_in_votes(disk: &SimDisk) -> Vec<GlobalDot> {
+    let mut dots = Vec::new();
+    let scanned = disk.scan(Space::Meta, &[], &[u8::MAX], &mut |key, value| {
+        if let Some((partition, vote, _)) = inspect_vote(key, value) {
+            let deltas = vote.accepted.iter().flat_map(|proposal| proposal.deltas.iter());
+            dots.extend(deltas.flat_map(|delta| &delta.mutations).map(|mutation| (partition, mutation.dot)));
+        }
+        true
+    });
+    scanned.expect("the copy has no faults");
+    dots
 }
 
 impl World {
@@ -129,7 +145,7 @@ impl World {
             self.queue.retain(|_, event| !matches!(event, Event::Deliver(_) | Event::DeliverControl { .. }));
         }
         self.queue.retain(|_, event| !matches!(event, Event::Answer { .. }));
-        let (mut restored, mut in_rows) = (Vec::new(), BTreeSet::new());
+        let (mut restored, mut in_rows, mut in_votes) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
         for at in all.clone() {
             self.kill(at, false, random.between(1_000, 500_000));
             let disk = backup.checkpoints.remove(&at).unwrap_or_default();
@@ -140,6 +156,7 @@ impl World {
             disk.commit(&batch, true).expect("the copy has no faults");
             restored.push(Knowledge::read(&disk, self.plan.partitions).expect("the copy has no faults"));
             in_rows.extend(backups::dots_in_rows(&disk, self.plan.partitions));
+            in_votes.extend(dots_in_votes(&disk));
             if survivor != Some(at) {
                 self.replace_disk(at, disk);
             }
@@ -147,7 +164,7 @@ impl World {
         for (at, before) in all.zip(&before) {
             self.note_lost(at, before);
         }
-        self.rewind_serial_history(&restored, &in_rows);
+        self.rewind_serial_history(&restored, &in_rows, &in_votes);
         self.install_restored_record(record);
         // The procedure restarts the clients, because their causal contexts name writes that no longer exist.
         self.clients.iter_mut().for_each(|client| client.read = Default::default());
@@ -159,13 +176,26 @@ impl World {
 
     /// Ends the serial history of each partition at the last position that a restored disk has. The restored cluster fills
     /// the later positions anew, so the commands that had them now have an unknown outcome.
-    fn rewind_serial_history(&mut self, restored: &[Knowledge], in_rows: &BTreeSet<GlobalDot>) {
+    fn rewind_serial_history(
+        &mut self,
+        restored: &[Knowledge],
+        in_rows: &BTreeSet<GlobalDot>,
+        in_votes: &BTreeSet<GlobalDot>,
+    ) {
         let dot = |counter| Dot { incarnation: Incarnation::SERIAL, counter };
         let last = |partition| {
             let rows = in_rows.range((partition, dot(0))..=(partition, dot(u64::MAX))).map(|(_, dot)| dot.counter);
             restored.iter().map(|disk| disk.serial_position(partition)).chain(rows).max().unwrap_or(0)
         };
-        self.levels.votes.rewind(last, |partition, at| restored.iter().any(|disk| disk.has((partition, dot(at)))));
+        let is_held = |dot| in_votes.contains(&dot) || restored.iter().any(|disk| disk.has(dot));
+        for partition in (0..self.plan.partitions).map(Partition) {
+            if let Err(message) =
+                is_restored_whole(self, partition, last(partition), |at| is_held((partition, dot(at))))
+            {
+                self.violate("backups", message);
+            }
+        }
+        self.levels.votes.rewind(last);
         self.ghost.rewind_serial_dots(last);
         let base = &self.base;
         for (number, level) in self.levels.calls.iter_mut().filter(|(_, level)| level.is_serial) {
