@@ -15,6 +15,7 @@
 //!  traces     spans as a collector receives them; `observability` has logs and metrics, and `doctor` that subcommand
 //!  transfer   import and export
 //!  faults     `tidewater faults`, with fault injection enabled and disabled
+//!  guarantees no lost write and no revived value through network cuts, as Redis clients see it
 //! ```
 
 #![cfg(feature = "rocks")]
@@ -33,6 +34,7 @@ mod databases;
 mod doctor;
 mod error_kinds;
 mod faults;
+mod guarantees;
 mod http_api;
 mod import_formats;
 mod import_redis;
