@@ -8,6 +8,7 @@ use super::status::{
     HINT_BYTES_MAX, HINTS_FULLEST, IS_MEMBER, LANES_SILENT, LAYOUT_HASH, OUTVOTED, PARTITIONS_LEFT, PHASE, TIME,
     WALL_CLOCK,
 };
+use super::validity::{CERTIFICATE_LEFT, CERTIFICATE_LIFETIME};
 
 pub(crate) const BACKUP_AGE: &str = "backup_last_success_age_seconds";
 pub(crate) const BACKUP_INTERVAL: &str = "backup_interval_seconds";
@@ -19,6 +20,7 @@ pub(crate) const SERIAL_VOTES_WAITING: &str = "serial_votes_waiting";
 pub(crate) const DEFAULT_USER_OPEN: &str = "default_user_open";
 pub(crate) const SUSPECT_SECRETS: &str = "suspect_secrets";
 pub(crate) const CAUGHT_UP: &str = "caught_up";
+pub(crate) const PARTITIONS_CURRENT: &str = "partitions_current";
 pub(crate) const PARTITIONS_CAUGHT_UP: &str = "partitions_caught_up";
 pub(crate) const COPIES_MISSING: &str = "copies_missing";
 pub(crate) const FOUNDING: &str = "cluster_founding";
@@ -99,6 +101,8 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("blocking_polls_total", "reads with which the node checked keys that clients wait for"),
     ("blocking_restored_total", "pops that were put back because their reply had not reached the client"),
     (CAUGHT_UP, "1 once this node has caught up with all other owners since it started"),
+    (CERTIFICATE_LEFT, "time until the first certificate of the node's chain expires"),
+    (CERTIFICATE_LIFETIME, "total validity of the certificate of the node's chain that expires first"),
     (CERTIFICATE_DAYS, "days until the node's certificate expires"),
     ("clients_refused_total", "client connections rejected"),
     ("clock_ahead_refused_total", "writes rejected because their timestamp was too far ahead"),
@@ -177,6 +181,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("prefetches_total", "requests and peer messages that waited while another thread loaded their rows"),
     ("op_ids_forgotten_total", "operation IDs dropped after their deduplication window"),
     ("page_bytes_received_total", "bytes received in pages of full syncs, replication logs and operation IDs"),
+    (PARTITIONS_CURRENT, "owned partitions that are not bootstrapping, and have caught up with the owners that are up"),
     (PARTITIONS_CAUGHT_UP, "owned partitions whose owners are all up, and in which this node has caught up with them"),
     ("partitions_released_total", "copies of partitions deleted after their new owners had stored them"),
     ("pulls_total", "anti-entropy pulls requested"),
