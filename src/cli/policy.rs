@@ -29,7 +29,7 @@ pub(super) async fn run(action: PolicyAction) -> Result<ExitCode, CliError> {
             (&rule.connect, admin_identity(&rule.connect.tls_dir)?)
         }
     };
-    let mut operator = Operator::new(Nodes::new(identity, connect::seeds(args), args.timeout)?);
+    let mut operator = Operator::new(Nodes::new(identity, args.connect.clone(), args.timeout)?);
     let code = match &action {
         PolicyAction::List { .. } => list(&mut operator, args.output).await,
         PolicyAction::Add { rule, levels } => change(&mut operator, rule, Some(levels.rule())).await,

@@ -52,7 +52,7 @@ pub(super) struct Served {
 /// Probes all members. Fails if the certificate's user may not read their status, because no check is possible then.
 pub(super) async fn cluster(client: &Client, args: &DoctorArgs) -> Result<Probed, CliError> {
     let wait = args.connect.timeout;
-    let given = Nodes::new(connect::identity(&args.connect.tls_dir)?, connect::seeds(&args.connect), wait)?;
+    let given = Nodes::new(connect::identity(&args.connect.tls_dir)?, args.connect.connect.clone(), wait)?;
     let (cluster, versions, seeds) =
         tokio::join!(ClusterStatus::poll(client, wait), Versions::ask(client, &args.connect, wait), given.ask_seeds());
     given.close().await;

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use self::confirm::confirm;
 use super::args::layout::{ClusterVerb, FallbackNodes, LayoutVerb, PlanArgs, StepArgs, UpgradeVerb, WaitArgs};
-use super::args::{ConnectArgs, DEFAULT_SEEDS, Output};
+use super::args::{ConnectArgs, Output};
 use super::{CliError, connect, emit, print};
 use crate::admin::certificates::{admin_identity, identity};
 use crate::admin::layout::{
@@ -40,7 +40,7 @@ pub(super) async fn run(verb: ClusterVerb) -> Result<ExitCode, CliError> {
         }
         _ => admin_identity(&args.tls_dir)?,
     };
-    let operator = Operator::new(Nodes::new(identity, connect::seeds(&args), args.timeout)?);
+    let operator = Operator::new(Nodes::new(identity, args.connect.clone(), args.timeout)?);
     let mut session = Session { operator, args };
     let result = session.run(verb).await;
     session.operator.close().await;
@@ -225,8 +225,9 @@ impl Session {
 
     /// Returns the flags that another command in this shell needs to reach the same cluster.
     fn connection_flags(&self) -> String {
+        let seeds = connect::default_seeds(&self.args.tls_dir);
         let flags = [
-            ("--connect", self.args.connect.join(","), "TIDEWATER_CONNECT", DEFAULT_SEEDS),
+            ("--connect", self.args.connect.join(","), "TIDEWATER_CONNECT", seeds.as_str()),
             ("--tls-dir", self.args.tls_dir.display().to_string(), "TIDEWATER_TLS", "./tidewater-data/tls"),
         ];
         let needed = flags.into_iter().filter(|(_, value, variable, default)| {
