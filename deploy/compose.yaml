@@ -29,7 +29,7 @@ x-node: &node
     nofile: 65536
 
 x-environment: &environment
-  TIDEWATER_RESP__PASSWORDS: ${TIDEWATER_PASSWORD:?choose a password for Redis clients}
+  TIDEWATER_RESP__PASSWORDS: ${TIDEWATER_PASSWORD:?choose a password without commas for Redis clients}
 
 services:
   # Creates the authority and the certificates once. The authority's key stays in a volume that no node mounts.
