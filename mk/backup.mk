@@ -7,6 +7,7 @@ WEED ?= $(SEAWEEDFS)/bin/weed
 
 test-backup: setup-build ## back up and restore with a directory and with a real S3 server (needs micromamba)
 	@missing=""; \
+	command -v age >/dev/null || missing="$$missing age"; \
 	command -v curl >/dev/null || missing="$$missing curl"; \
 	command -v python3 >/dev/null || missing="$$missing python3"; \
 	$(call install,$$missing)

@@ -19,9 +19,9 @@ use crate::common::{
     Cluster, Collection, Dev, Load, WAIT_MAX, Workload, command, free_ports, output_of, run_test, told, until, within,
 };
 
-const LONGEST: Duration = Duration::from_secs(400);
+pub const LONGEST: Duration = Duration::from_secs(400);
 /// The `[backup]` section of a local cluster.
-const DIRECTORY: &str = "target = \"../backups\"\n";
+pub const DIRECTORY: &str = "target = \"../backups\"\n";
 /// A rate at which a backup of [`fill`]'s data takes several seconds.
 const SLOW: &str = "target = \"../backups\"\nrate = \"64KiB\"\n";
 const AGE: &str = "backup_last_success_age_seconds";
@@ -44,7 +44,7 @@ async fn finalize(cluster: &Cluster) {
     cluster.until_in_sync(&cluster.client().await).await;
 }
 
-async fn start(nodes: u16, backup: &str) -> Cluster {
+pub async fn start(nodes: u16, backup: &str) -> Cluster {
     let cluster = start_unfinalized(nodes, backup).await;
     finalize(&cluster).await;
     cluster
@@ -72,7 +72,7 @@ async fn fill(cluster: &Cluster) {
     cluster.until_in_sync(&client).await;
 }
 
-async fn create(cluster: &Cluster) -> Value {
+pub async fn create(cluster: &Cluster) -> Value {
     cluster.operate("backup create --output json").await.expect(0).json()
 }
 
@@ -81,7 +81,7 @@ async fn listed(cluster: &Cluster) -> Vec<Value> {
     listing["backups"].as_array().expect("a list").clone()
 }
 
-fn id(backup: &Value) -> &str {
+pub fn id(backup: &Value) -> &str {
     backup["id"].as_str().expect("an ID")
 }
 
@@ -89,7 +89,7 @@ fn target(cluster: &Cluster) -> PathBuf {
     cluster.local.data.join("backups")
 }
 
-fn files_in(folder: &Path) -> Vec<PathBuf> {
+pub fn files_in(folder: &Path) -> Vec<PathBuf> {
     fs::read_dir(folder).into_iter().flatten().map(|file| file.expect("readable").path()).collect()
 }
 
@@ -117,17 +117,17 @@ async fn until_uploading(cluster: &Cluster, number: u16) {
 }
 
 /// Kills the nodes that are running, and deletes every data directory.
-async fn destroy(cluster: &mut Cluster) {
+pub async fn destroy(cluster: &mut Cluster) {
     for number in 1..=cluster.local.nodes().len() as u16 {
         cluster.destroy(number).await;
     }
 }
 
-fn restore_line(number: u16, restore_id: &str) -> String {
+pub fn restore_line(number: u16, restore_id: &str) -> String {
     format!("restore --config data/n{number}/node.toml --restore-id {restore_id}")
 }
 
-async fn restore(cluster: &mut Cluster) -> Client {
+pub async fn restore(cluster: &mut Cluster) -> Client {
     for number in 1..=cluster.local.nodes().len() as u16 {
         cluster.operate(&restore_line(number, "test")).await.expect(0);
     }
@@ -207,7 +207,7 @@ fn a_directory_backup_survives_the_loss_of_every_node() {
 }
 
 /// Returns the settings for the loopback server that `tests/backup/with-s3.sh` has started.
-fn s3_settings(prefix: &str, key_id: &str, secret: &str) -> String {
+pub fn s3_settings(prefix: &str, key_id: &str, secret: &str) -> String {
     let endpoint = std::env::var("S3_TEST_ENDPOINT").expect("`make test-backup` starts the S3 server");
     assert!(endpoint.starts_with("http://127.0.0.1:"), "{endpoint} is not on loopback");
     format!(
