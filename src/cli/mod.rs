@@ -86,7 +86,7 @@ fn exit_code(is_success: bool) -> ExitCode {
 
 /// Parses the command line, runs the subcommand, prints any error and returns the exit code.
 pub fn main() -> ExitCode {
-    let matches = args::command().try_get_matches().unwrap_or_else(|error| messages::exit_with(error));
+    let matches = connect::parse(args::command(), std::env::args_os().collect());
     let database = || args::database::of(&matches).unwrap_or_default();
     let result = match matches.subcommand() {
         Some((name, _)) if ClusterVerb::has_subcommand(name) => wait(layout::run(parsed(&matches))),

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::args::users::UserAction;
 use super::args::{ConnectArgs, Output};
-use super::{CliError, EXIT_ABSENT, EXIT_DONE, EXIT_UNKNOWN, connect, emit, render};
+use super::{CliError, EXIT_ABSENT, EXIT_DONE, EXIT_UNKNOWN, emit, render};
 use crate::admin::certificates::admin_identity;
 use crate::data::acl::rules::Rule;
 use crate::net::admin::{AdminClient, AdminError};
@@ -79,7 +79,7 @@ impl Member {
     async fn find(args: &ConnectArgs) -> Result<Self, CliError> {
         let client = AdminClient::new(admin_identity(&args.tls_dir)?, args.timeout);
         let (client, mut causes) = (client.map_err(|error| CliError::failed(error.to_string()))?, String::new());
-        for address in connect::seeds(args) {
+        for address in args.connect.clone() {
             let cause = match client.call(&address, AdminRequest::Status, args.timeout).await {
                 Ok(AdminReply::Status(status)) if status.version_max <= RECORD_VERSION => {
                     "its release manages users only with the Redis command ACL".to_owned()

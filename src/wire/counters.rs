@@ -48,7 +48,18 @@ const REQUESTS_BY_LEVEL: Labelled = Labelled {
     label: "level",
     meaning: "requests received from clients, by consistency level",
 };
-pub(crate) const LABELLED: [Labelled; 3] = [PACKET_LOSS, UNSUPPORTED_COMMANDS, REQUESTS_BY_LEVEL];
+pub(crate) const DUPLICATE_NODE: Labelled = Labelled {
+    name: "duplicate_node",
+    label: "address",
+    meaning: "1 while another process with this node's name runs at the address",
+};
+pub(crate) const DATA_ENCRYPTION: Labelled = Labelled {
+    name: "data_encryption",
+    label: "method",
+    meaning: "1 for the encryption of the data directory that the node detected: dm-crypt, fscrypt or none",
+};
+pub(crate) const LABELLED: [Labelled; 5] =
+    [DUPLICATE_NODE, DATA_ENCRYPTION, PACKET_LOSS, UNSUPPORTED_COMMANDS, REQUESTS_BY_LEVEL];
 
 /// The label in [`UNSUPPORTED_COMMANDS`] for all names that the program does not know. Such a name may be a password.
 pub(crate) const UNKNOWN_COMMAND: &str = "unknown";

@@ -7,7 +7,7 @@ use super::{emit, show, show_bytes};
 use crate::admin::certificates::admin_identity;
 use crate::admin::progress::ShareProgress;
 use crate::cli::args::{ConnectArgs, Output};
-use crate::cli::{CliError, EXIT_UNKNOWN, connect};
+use crate::cli::{CliError, EXIT_UNKNOWN};
 use crate::net::admin::{AdminClient, AdminError};
 use crate::net::entropy;
 use crate::wire::admin::{AdminReply, AdminRequest};
@@ -32,7 +32,7 @@ impl Node {
         let client = AdminClient::new(admin_identity(&args.tls_dir)?, args.timeout);
         let client = client.map_err(|error| CliError::failed(error.to_string()))?;
         let (mut causes, mut refusal) = (String::new(), None);
-        for address in connect::seeds(args) {
+        for address in args.connect.clone() {
             match ask(&client, &address, BackupRequest::Locate, args.timeout).await {
                 Ok(Ok(BackupReply::Located(location))) => return Ok(Self { client, address, location }),
                 Ok(reply) => refusal = Some(failure(reply)),
