@@ -4,9 +4,10 @@
 //!
 //! | String | Offered by | If it is selected |
 //! |---|---|---|
-//! | `tidewater/8 node ORIGIN cluster ID` | nodes that know their cluster's ID | a peer link of version 8 |
-//! | `tidewater/8 node ORIGIN cluster` | nodes that know their cluster's ID | the link is refused: the IDs differ |
-//! | `tidewater/8 node ORIGIN` | nodes | a peer link of version 8; at least one node has no ID yet |
+//! | `tidewater/9 node ORIGIN cluster ID` | nodes that know their cluster's ID | a peer link of version 9 |
+//! | `tidewater/9 node ORIGIN cluster` | nodes that know their cluster's ID | the link is refused: the IDs differ |
+//! | `tidewater/9 node ORIGIN` | nodes | a peer link of version 9; at least one node has no ID yet |
+//! | the same three with `tidewater/8` | nodes, up to cluster version 8 | the same, for version 8 |
 //! | `tidewater/7 node ORIGIN` | nodes, up to cluster version 7 | a peer link of version 7 |
 //! | `tidewater/6 node ORIGIN` | nodes, up to cluster version 6 | a peer link of version 6 |
 //! | `tidewater/5 layout HASH` | nodes, at cluster version 5 | a peer link of version 5 |
@@ -31,6 +32,7 @@ pub(crate) enum Protocol {
     PeerV6,
     PeerV7,
     PeerV8,
+    PeerV9,
     /// A connection between nodes of two clusters with the same first layout. The accepting node must refuse it.
     OtherCluster,
     ClientV5,
@@ -43,11 +45,12 @@ pub(crate) enum Protocol {
 }
 
 /// The protocols of links between members, most preferred first.
-const PEER_PROTOCOLS: [Protocol; 4] = [Protocol::PeerV8, Protocol::PeerV7, Protocol::PeerV6, Protocol::PeerV5];
+const PEER_PROTOCOLS: [Protocol; 5] =
+    [Protocol::PeerV9, Protocol::PeerV8, Protocol::PeerV7, Protocol::PeerV6, Protocol::PeerV5];
 
 impl Protocol {
     pub(crate) fn is_peer(self) -> bool {
-        matches!(self, Self::PeerV5 | Self::PeerV6 | Self::PeerV7 | Self::PeerV8)
+        PEER_PROTOCOLS.contains(&self)
     }
 
     pub(crate) fn version(self) -> u16 {
@@ -55,7 +58,8 @@ impl Protocol {
             Self::PeerV5 | Self::ClientV5 => 5,
             Self::PeerV6 | Self::ClientV6 => 6,
             Self::PeerV7 | Self::ClientV7 => 7,
-            Self::PeerV8 | Self::ClientV8 | Self::OtherCluster => 8,
+            Self::PeerV8 | Self::ClientV8 => 8,
+            Self::PeerV9 | Self::OtherCluster => 9,
         }
     }
 
@@ -87,9 +91,8 @@ impl Identity {
         let strings = match self.layout {
             Some(origin) => {
                 let peers = PEER_PROTOCOLS.into_iter().filter(|protocol| !self.refuses(*protocol));
-                let peers = peers.map(|protocol| peer_string(protocol, origin));
-                let clusters = self.cluster_strings().into_iter().flatten();
-                clusters.chain(peers).chain([mismatch(), client_v8(), client_v7(), client_v6(), client_v5()]).collect()
+                let peers = peers.flat_map(|protocol| self.peer_strings(protocol, origin)).map(|(string, _)| string);
+                peers.chain([mismatch(), client_v8(), client_v7(), client_v6(), client_v5()]).collect()
             }
             // A listener without a layout has no cluster record, on which all of version 6 depends.
             None if listens => vec![client_v5()],
@@ -112,22 +115,27 @@ impl Identity {
             Err(self.other_layout(peer))
         } else if !are_nodes {
             Ok(Protocol::ClientV5)
-        } else if let Some([own, _]) = self.cluster_strings().filter(|strings| strings.iter().cloned().any(is)) {
-            Ok(if is(own) { Protocol::PeerV8 } else { Protocol::OtherCluster })
         } else {
-            let is_selected =
-                |protocol: &Protocol| self.layout.is_some_and(|origin| is(peer_string(*protocol, origin)));
+            let meaning = |protocol| {
+                self.peer_strings(protocol, self.layout?).into_iter().find(|(string, _)| selected == string.as_bytes())
+            };
             // A node of version 5 without a layout offers only the client string.
-            let protocol = PEER_PROTOCOLS.into_iter().find(is_selected).unwrap_or(Protocol::PeerV5);
+            let protocol = PEER_PROTOCOLS.into_iter().find_map(meaning).map_or(Protocol::PeerV5, |(_, meant)| meant);
             if self.refuses(protocol) { Err(self.other_layout(peer)) } else { Ok(protocol) }
         }
     }
 
-    /// Returns the string that only this cluster's nodes offer, and the string that every node with an ID offers.
-    fn cluster_strings(&self) -> Option<[String; 2]> {
-        let (origin, id) = self.layout.zip(self.cluster_id.get())?;
-        let any = format!("{} cluster", peer_string(Protocol::PeerV8, origin));
-        Some([format!("{any} {id:016x}"), any])
+    /// Returns this node's strings for one peer protocol, most preferred first, each with what its selection means.
+    fn peer_strings(&self, protocol: Protocol, origin: u64) -> Vec<(String, Protocol)> {
+        let plain = peer_string(protocol, origin);
+        match self.cluster_id.get().filter(|_| protocol.version() >= Protocol::PeerV8.version()) {
+            Some(id) => vec![
+                (format!("{plain} cluster {id:016x}"), protocol),
+                (format!("{plain} cluster"), Protocol::OtherCluster),
+                (plain, protocol),
+            ],
+            None => vec![(plain, protocol)],
+        }
     }
 
     fn other_layout(&self, peer: &PeerIdentity) -> TlsError {

@@ -41,7 +41,7 @@ use thiserror::Error;
 use super::wipe::WIPE;
 use crate::data::collect::CollectTree;
 use crate::data::id::{Incarnation, hash64};
-use crate::ring::record::{OUTCOMES_VERSION, RECORD_VERSION, SNAPSHOTS_VERSION};
+use crate::ring::record::{OUTCOMES_VERSION, PROVENANCE_VERSION, RECORD_VERSION, SNAPSHOTS_VERSION};
 pub(crate) use restore::RestoreFolder;
 
 /// The on-disk format of a new data directory, which the first release reads too.
@@ -53,7 +53,9 @@ pub(crate) const FORMAT_WITH_RECORD: u64 = 7;
 /// intervals, and it may hold a partly installed snapshot.
 pub(crate) const FORMAT_WITH_INTERVALS: u64 = 8;
 /// The format of a directory whose cluster has finalized version 8. Its stored replies identify their commands.
-pub(crate) const LATEST_FORMAT: u64 = 9;
+const FORMAT_WITH_OUTCOMES: u64 = 9;
+/// The format of a directory whose cluster has finalized version 9. Its entries have a provenance.
+pub(crate) const LATEST_FORMAT: u64 = 10;
 
 /// Returns the format of a data directory whose cluster runs at this version.
 pub(crate) fn format_at(cluster_version: u16) -> u64 {
@@ -61,7 +63,8 @@ pub(crate) fn format_at(cluster_version: u16) -> u64 {
         ..RECORD_VERSION => FORMAT,
         RECORD_VERSION => FORMAT_WITH_RECORD,
         SNAPSHOTS_VERSION => FORMAT_WITH_INTERVALS,
-        OUTCOMES_VERSION.. => LATEST_FORMAT,
+        OUTCOMES_VERSION => FORMAT_WITH_OUTCOMES,
+        PROVENANCE_VERSION.. => LATEST_FORMAT,
     }
 }
 
