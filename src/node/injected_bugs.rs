@@ -249,6 +249,8 @@ injected_bugs! {
     FallbacksUnmarked = 215, "fallbacks_unmarked": "the receipt of a request that has settled for a lower level is degraded";
     FallbacksTooLate = 216, "fallbacks_too_late": "a request settles for its fallback level before its deadline";
     FallbacksWriteAgain = 217, "fallbacks_write_again": "a write that falls back is the same operation, applied once";
+    GroupsNotPaged = 101, "groups_not_paged": "a command on a large collection runs in pages inside a transaction too";
+    OptionsOfMultiIgnored = 102, "options_of_multi_ignored": "the options before MULTI apply to its commands";
     TurnsUnordered = 210, "turns_unordered": "a unit waits for its declared keys in one fixed order";
     CyclesKept = 211, "cycles_kept": "units that wait for each other's computed keys break the cycle";
     WatchedWritesMissed = 212, "watched_writes_missed": "a write to a watched key aborts a default transaction";

@@ -35,6 +35,8 @@ impl Coordinator {
         let place = cx.view.owners(running.partition).position(|owner| owner == me);
         let node = if let Some(lock_id) = running.lock_id() {
             Some(lock_id.node)
+        } else if let Some(grantor) = self.other_grantor(cx, running, tried) {
+            Some(grantor)
         } else if cx.replica.is_replaying(running.partition)
             && running.unit.action.is_none()
             && !running.needs.prefers_first_owner(running.request.alike)
