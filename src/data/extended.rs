@@ -31,6 +31,8 @@ impl Tag {
     pub const FINISH_DELETE: Self = Self(3);
     /// The count of a set or hash within one request. The payload is `s` or `h`.
     pub const QUICK_LENGTH: Self = Self(4);
+    /// The removal of the entries that precede a flush (`data::flush`).
+    pub const FLUSH: Self = Self(5);
 }
 
 /// What an extended operation may do to its key.

@@ -28,6 +28,7 @@ pub mod context;
 pub mod decimal;
 pub(crate) mod extended;
 pub(crate) mod failure;
+pub(crate) mod flush;
 pub(crate) mod glob;
 pub mod hyperloglog;
 pub mod id;

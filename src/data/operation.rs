@@ -7,6 +7,7 @@
 use bytes::Bytes;
 
 use super::decimal::Decimal;
+use super::flush::FlushOp;
 use super::hyperloglog::SketchOp;
 use super::list::ListOp;
 use super::op::{Condition, DeadlineCondition, SetExpiry};
@@ -26,6 +27,7 @@ pub(crate) enum Operation<'a> {
     List(&'a ListOp),
     Siblings(SiblingsOp<'a>),
     Flag(FlagOp),
+    Flush(&'a FlushOp),
 }
 
 /// An operation on a key of any data type.

@@ -10,6 +10,7 @@
 mod counter;
 pub(crate) mod facts;
 mod flag;
+mod flush;
 pub(crate) mod generation;
 pub(crate) mod generation_pool;
 mod hash;
@@ -115,6 +116,7 @@ impl<'a> Deref for Operation<'a> {
             Operation::List(op) => *op,
             Operation::Siblings(op) => op,
             Operation::Flag(op) => op,
+            Operation::Flush(op) => *op,
         }
     }
 }

@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 
 use crate::data::extended::{Access, Extended, Tag};
 use crate::data::failure::{Failure, Feature, Invalid};
+use crate::data::flush::FlushOp;
 use crate::data::hyperloglog::SketchOp;
 use crate::data::list::ListOp;
 use crate::data::op::{Op, RequestError};
@@ -36,6 +37,7 @@ enum Carried {
     HyperLogLog(SketchOp),
     List(ListOp),
     FinishDelete,
+    Flush(FlushOp),
     QuickLength(Collection),
     /// An `Op` whose inner operation cannot be decoded, or does not have the access (read, remove, write) it declares.
     Malformed(Op),
@@ -49,6 +51,10 @@ impl Decoded {
             Some(FINISH_DELETE) => Some(Carried::FinishDelete),
             Some(SET_LENGTH) => Some(Carried::QuickLength(Collection::Members)),
             Some(HASH_LENGTH) => Some(Carried::QuickLength(Collection::Fields)),
+            Some(Extended { tag: Tag::FLUSH, access: Access::Remove, payload }) => {
+                let flush = codec::decode_v6(payload, MESSAGE_BYTES_MAX);
+                Some(flush.map_or_else(|_| Carried::Malformed(op.clone()), Carried::Flush))
+            }
             Some(_) => carried_type(op).map(|of| decode(op, of).unwrap_or_else(|| Carried::Malformed(op.clone()))),
         };
         Self(carried.map(Box::new))
@@ -70,6 +76,7 @@ impl Decoded {
             Some(Carried::Sorted(op)) => Operation::Sorted(op),
             Some(Carried::HyperLogLog(op)) => Operation::HyperLogLog(op),
             Some(Carried::List(op)) => Operation::List(op),
+            Some(Carried::Flush(op)) => Operation::Flush(op),
             Some(Carried::FinishDelete) => Operation::Key(KeyOp::FinishDelete),
             Some(Carried::QuickLength(Collection::Members)) => Operation::Set(SetOp::QuickLength),
             Some(Carried::QuickLength(Collection::Fields)) => Operation::Hash(HashOp::QuickLength),
@@ -91,7 +98,7 @@ impl Decoded {
             Operation::Sorted(_) | Operation::HyperLogLog(_) => Some((RECORD_VERSION, Feature::NewTypes)),
             Operation::Siblings(_) if is_malformed => Some((RECORD_VERSION, Feature::NewTypes)),
             Operation::Key(_) | Operation::String(_) | Operation::Counter(_) | Operation::Flag(_) => None,
-            Operation::Set(_) | Operation::Hash(_) | Operation::Siblings(_) => None,
+            Operation::Set(_) | Operation::Hash(_) | Operation::Siblings(_) | Operation::Flush(_) => None,
         };
         if let Some((_, feature)) = needed.filter(|(version, _)| cluster_version < *version) {
             return Err(Failure::NotFinalized(feature).into());
@@ -196,6 +203,17 @@ pub(crate) fn is_finish_delete(op: &Op) -> bool {
 fn carry(of: Type, access: Access, op: &impl Serialize) -> Op {
     let payload = [&[of.code()][..], &codec::encode_v6(op)[..]].concat();
     Extended { tag: Tag::TYPED, access, payload: &payload }.into_op()
+}
+
+impl FlushOp {
+    /// Encodes this operation inside an [`Op`], which has no variant for it.
+    pub(crate) fn into_op(self) -> Op {
+        Extended { tag: Tag::FLUSH, access: Access::Remove, payload: &codec::encode_v6(&self) }.into_op()
+    }
+}
+
+pub(crate) fn is_flush(op: &Op) -> bool {
+    Extended::of(op).is_some_and(|extended| extended.tag == Tag::FLUSH)
 }
 
 impl SortedOp {
