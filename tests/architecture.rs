@@ -29,6 +29,7 @@ const PURE: &[&str] = &["data", "ring", "wire", "node", "sim"];
 
 /// Each third-party library, with the only files or folders below `src` that may import it.
 const WRAPPERS: &[(&str, &[&str])] = &[
+    ("age", &["host/backup/cipher.rs", "host/backup/encryption_tests.rs"]),
     ("axum", &["api/http"]),
     ("bincode", &["wire/codec.rs"]),
     ("clap", &["cli"]),

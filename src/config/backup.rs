@@ -5,7 +5,7 @@ use std::path::Path;
 use super::kinds::{Kind, Raw, size, switch, time_ms, whole};
 use super::reader::{Reader, Section};
 use super::{DAY_MS, secrets};
-use crate::host::backup::{BackupSettings, S3Settings, TargetUrl};
+use crate::host::backup::{BackupSettings, Cipher, KEYS_MAX, S3Settings, TargetUrl};
 use crate::net::secret::SecretValue;
 
 pub(super) fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path) -> BackupSettings {
@@ -22,12 +22,36 @@ pub(super) fn read<'a>(reader: &mut Reader<'a>, root: &Section<'a>, base: &Path)
         keep_for_ms: reader.or(&section, "keep_for", time_ms(0, 3_650 * DAY_MS), default.keep_for_ms),
         bytes_per_second: reader.or(&section, "rate", size(0, 1 << 40), default.bytes_per_second),
         recheck: reader.or(&section, "recheck", switch(), default.recheck),
+        cipher: read_cipher(reader, &section, base),
         s3: read_s3(reader, &section, base),
     };
     if settings.interval_ms > 0 && settings.target.is_none() && reader.is_fine() {
         reader.fault("backup.interval", "needs a place for the backups: set backup.target".to_owned());
     }
     settings
+}
+
+fn read_cipher<'a>(reader: &mut Reader<'a>, backup: &Section<'a>, base: &Path) -> Option<Cipher> {
+    let key_file = reader.or(backup, "key_file", secrets::optional_path(base), None);
+    let further = reader.or(backup, "recipients", recipients(), Vec::new());
+    if key_file.is_none() && !further.is_empty() {
+        reader.fault("backup.recipients", "needs backup.key_file, because a node reads back its uploads".to_owned());
+    }
+    Cipher::load(&key_file?, &further).map_err(|error| reader.fault("backup.key_file", error.0)).ok()
+}
+
+fn recipients() -> Kind<Vec<String>> {
+    let read = |raw: Raw| {
+        let list: Vec<String> = raw.texts()?.iter().map(|text| text.trim().to_owned()).collect();
+        (list.len() <= KEYS_MAX && list.iter().all(|text| Cipher::is_recipient(text))).then_some(list)
+    };
+    Kind {
+        read: Box::new(read),
+        show: Box::new(|list: &Vec<String>| format!("({} given)", list.len())),
+        allowed: format!("a list of at most {KEYS_MAX} public age keys, which start with age1"),
+        // A rejected value may be the private key.
+        secret: true,
+    }
 }
 
 fn read_s3<'a>(reader: &mut Reader<'a>, backup: &Section<'a>, base: &Path) -> S3Settings {
@@ -96,6 +120,16 @@ mod tests {
             assert!(target(text).unwrap_err().contains("use a directory, or s3://BUCKET/PREFIX"), "{text}");
         }
         assert!(parsed("interval = '1h'").unwrap_err().contains("set backup.target"));
+    }
+
+    #[test]
+    fn incomplete_encryption_settings_never_mean_plain_backups() {
+        let recipient = age::pq::Identity::generate().to_public();
+        assert!(parsed(&format!("recipients = ['{recipient}']")).unwrap_err().contains("needs backup.key_file"));
+        assert!(parsed("key_file = '/nowhere/key'").unwrap_err().contains("cannot read the backup key /nowhere/key"));
+        for text in ["recipients = ['AGE-SECRET-KEY-1hush']", "key_file = 'AGE-SECRET-KEY-1hush'"] {
+            assert!(!parsed(text).unwrap_err().contains("hush"), "{text}");
+        }
     }
 
     #[test]

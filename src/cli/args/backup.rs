@@ -7,6 +7,7 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, Subcommand};
 
 use super::{ConnectArgs, duration};
 use crate::host::backup::TargetUrl;
+use crate::net::secret::has_private_key;
 
 const BACKUP_HELP: &str = "\
 Examples:
@@ -34,6 +35,8 @@ Stop all nodes of the old cluster. Run this command for every node, with the sam
 the same --restore-id, and then start the nodes. The data directory must be empty. If the file
 has a [layout], the members get its addresses; otherwise they keep their old ones. Repeat the
 command to resume an interrupted restore.";
+
+const KEY_FILE_HELP: &str = "Decrypt the backup with the age keys in this file [default: backup.key_file of --config]";
 
 const FROM_REPLICAS_HELP: &str =
     "Check the whole backup, and let a node with damaged files copy its data from the other replicas";
@@ -112,6 +115,8 @@ pub(in crate::cli) struct VerifyArgs {
     /// How long the scratch cluster may take to start, and again to get in sync
     #[arg(long, value_name = "TIME", default_value = "30m", value_parser = duration, requires = "restore")]
     pub wait: Duration,
+    #[arg(long, value_name = "FILE", value_parser = key_file, help = KEY_FILE_HELP)]
+    pub key_file: Option<PathBuf>,
     /// Do not show progress
     #[arg(long)]
     pub quiet: bool,
@@ -136,6 +141,8 @@ pub(in crate::cli) struct RestoreArgs {
     /// Read from this directory or s3://BUCKET/PREFIX [default: the setting backup.target]
     #[arg(long, value_name = "TARGET", value_parser = target)]
     pub from: Option<TargetUrl>,
+    #[arg(long, value_name = "FILE", value_parser = key_file, help = KEY_FILE_HELP)]
+    pub key_file: Option<PathBuf>,
     #[arg(long, help = FROM_REPLICAS_HELP)]
     pub from_replicas: bool,
     /// Fail unless the backup has this many members, for scripts that restore a fixed number of nodes
@@ -152,6 +159,7 @@ pub(in crate::cli) struct DevRestore {
     pub from: TargetUrl,
     pub backup: Option<String>,
     pub from_replicas: bool,
+    pub key_file: Option<PathBuf>,
 }
 
 impl DevRestore {
@@ -169,7 +177,13 @@ impl DevRestore {
             .help("The backup for --restore [default: the latest]");
         let from_replicas =
             Arg::new("from_replicas").long("from-replicas").action(ArgAction::SetTrue).requires("restore");
-        dev.arg(restore).arg(backup).arg(from_replicas.help(FROM_REPLICAS_HELP))
+        let key = Arg::new("key_file")
+            .long("key-file")
+            .value_name("FILE")
+            .value_parser(key_file)
+            .requires("restore")
+            .help("Decrypt the backup of --restore with the age keys in this file");
+        dev.arg(restore).arg(backup).arg(key).arg(from_replicas.help(FROM_REPLICAS_HELP))
     }
 
     /// Extracts the flags from a parsed command line.
@@ -179,8 +193,13 @@ impl DevRestore {
             from: dev.get_one::<TargetUrl>("restore")?.clone(),
             backup: dev.get_one("backup").cloned(),
             from_replicas: dev.get_flag("from_replicas"),
+            key_file: dev.get_one("key_file").cloned(),
         })
     }
+}
+
+fn key_file(text: &str) -> Result<PathBuf, &'static str> {
+    if has_private_key(text) { Err("give the path of the key's file, not the key") } else { Ok(text.into()) }
 }
 
 fn target(text: &str) -> Result<TargetUrl, String> {

@@ -19,7 +19,7 @@ use super::config::{environment, usage_error};
 use super::{CliError, emit, exit_code, render};
 use crate::admin::progress::ShareProgress;
 use crate::config::{self, ExtraSettings, Loaded};
-use crate::host::backup::{BackupSettings, Catalog, Target, prune};
+use crate::host::backup::{BackupSettings, Catalog, Cipher, Target, prune};
 use crate::wire::backup::PruneOptions;
 
 pub(super) use restore::dev;
@@ -38,7 +38,7 @@ pub(super) async fn run(verb: BackupVerb) -> Result<ExitCode, CliError> {
 }
 
 async fn list(source: &SourceArgs) -> Result<ExitCode, CliError> {
-    let listing = match local_settings(source)? {
+    let listing = match local_settings(source, &without_keys())? {
         Some(settings) => Catalog::load(&Target::open(&settings).await?.without_waiting()).await?.listing(),
         None => Node::find(&source.connect).await?.list().await?,
     };
@@ -52,7 +52,7 @@ async fn list(source: &SourceArgs) -> Result<ExitCode, CliError> {
 async fn run_prune(source: &SourceArgs, options: PruneOptions) -> Result<ExitCode, CliError> {
     let is_dry_run = options.is_dry_run;
     let has_no_rule = options.keep.is_none() && options.delete.is_empty() && source.config.is_none();
-    let report = match local_settings(source)? {
+    let report = match local_settings(source, &without_keys())? {
         Some(_) if has_no_rule => {
             return Err(CliError::usage(
                 "with --from the cluster's retention is unknown: add --keep, --delete or --config",
@@ -66,13 +66,24 @@ async fn run_prune(source: &SourceArgs, options: PruneOptions) -> Result<ExitCod
 }
 
 /// Returns the settings that `--from` and `--config` give, or `None` if the command has neither.
-fn local_settings(source: &SourceArgs) -> Result<Option<BackupSettings>, CliError> {
+fn local_settings(source: &SourceArgs, overrides: &[String]) -> Result<Option<BackupSettings>, CliError> {
     let settings = match &source.config {
-        Some(file) => load_config(file, &[])?.1.host.backup,
+        Some(file) => load_config(file, overrides)?.1.host.backup,
         None if source.from.is_none() => return Ok(None),
         None => BackupSettings::default(),
     };
     Ok(Some(BackupSettings { target: source.from.clone().or(settings.target), ..settings }))
+}
+
+/// Returns the overrides with which a node's settings load on a machine that lacks the node's backup key.
+fn without_keys() -> Vec<String> {
+    vec!["backup.key_file=".to_owned(), "backup.recipients=".to_owned()]
+}
+
+/// Returns the keys of `--key-file`, if given, and the overrides that make them replace the configured ones.
+fn given_keys(key_file: Option<&Path>) -> Result<(Option<Cipher>, Vec<String>), CliError> {
+    let Some(key_file) = key_file else { return Ok((None, Vec::new())) };
+    Ok((Some(Cipher::load(key_file, &[]).map_err(|error| CliError::usage(error.0))?), without_keys()))
 }
 
 fn load_config(file: &Path, overrides: &[String]) -> Result<(Loaded, ExtraSettings), CliError> {

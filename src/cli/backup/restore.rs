@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use super::{download_progress, load_config, show};
+use super::{download_progress, given_keys, load_config, show};
 use crate::cli::args::backup::{DevRestore, RestoreArgs};
 use crate::cli::args::start::DevArgs;
 use crate::cli::{CliError, print, render};
@@ -15,10 +15,13 @@ use crate::host::options::NodeConfig;
 use crate::ring::layout::Layout;
 
 pub(super) async fn run(args: RestoreArgs) -> Result<ExitCode, CliError> {
-    let (loaded, extra) = load_config(&args.config, &args.overrides)?;
+    let (cipher, overrides) = given_keys(args.key_file.as_deref())?;
+    let (loaded, extra) = load_config(&args.config, &[args.overrides, overrides].concat())?;
     let (config, settings, has_join) = (loaded.config, extra.host.backup, !extra.host.join.is_empty());
-    let target = Target::open(&BackupSettings { target: args.from.or(settings.target), ..settings }).await?;
+    let (target, cipher) = (args.from.or(settings.target), cipher.or(settings.cipher));
+    let target = Target::open(&BackupSettings { target, cipher, ..settings }).await?;
     let manifest = Catalog::select(&target, args.backup.as_deref()).await?;
+    let target = target.for_reading(&manifest)?;
     let count = manifest.layout.members.len();
     if let Some(expected) = args.members.filter(|expected| *expected != count) {
         return Err(CliError::usage(format!(
@@ -67,8 +70,11 @@ pub(in crate::cli) async fn dev(
     restore: DevRestore,
     overrides: Vec<String>,
 ) -> Result<ExitCode, CliError> {
-    let target = Target::open(&BackupSettings { target: Some(restore.from), ..BackupSettings::default() }).await?;
+    let (cipher, _) = given_keys(restore.key_file.as_deref())?;
+    let target =
+        Target::open(&BackupSettings { target: Some(restore.from), cipher, ..BackupSettings::default() }).await?;
     let manifest = Catalog::select(&target, restore.backup.as_deref()).await?;
+    let target = target.for_reading(&manifest)?;
     let manifest = if restore.from_replicas { intact_part(&target, &manifest, false).await? } else { manifest };
     let DevArgs { resp_port, quic_port, http_port, .. } = args;
     let spec = ClusterSpec { resp_port, quic_port, http_port, ..ClusterSpec::default() };

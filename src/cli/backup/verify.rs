@@ -6,17 +6,17 @@ use serde_json::{Value, json};
 
 use super::drill::{self, DrillReport};
 use super::remote::Node;
-use super::{download_progress, emit, local_settings, show};
+use super::{download_progress, emit, given_keys, local_settings, show};
 use crate::cli::args::Output;
-use crate::cli::args::backup::{SourceArgs, VerifyArgs};
+use crate::cli::args::backup::VerifyArgs;
 use crate::cli::{CliError, render};
 use crate::devcluster::StopSignals;
 use crate::host::backup::{BackupSettings, Catalog, Manifest, Target, check_files, load_inventories, verify_deep};
 
 pub(super) async fn run(args: VerifyArgs) -> Result<ExitCode, CliError> {
-    let target = open_target(&args.source).await?;
+    let target = open_target(&args).await?;
     let manifest = Catalog::select(&target, args.id.as_deref()).await?;
-    let checked = check(&target, &manifest, &args).await;
+    let checked = check(&target.for_reading(&manifest)?, &manifest, &args).await;
     let drill = checked.map_err(|error| CliError::failed(format!("cannot verify backup {}: {error}", manifest.id)))?;
     let summary = manifest.summary();
     let (depth, how) = match drill {
@@ -28,6 +28,8 @@ pub(super) async fn run(args: VerifyArgs) -> Result<ExitCode, CliError> {
     let mut json = json!({ "backup": show::summary_json(&summary), "depth": depth, "restore": Value::Null });
     let mut rows =
         vec![("Age of the data", render::duration(show::age(&summary))), ("Size", render::bytes(summary.bytes))];
+    json["recipients"] = json!(manifest.encryption.as_ref().map(|encryption| &encryption.recipients));
+    rows.extend(manifest.encryption.as_ref().map(|encryption| ("Encrypted for", encryption.to_string())));
     if let Some(DrillReport { download, catch_up, keys }) = drill {
         let [all, first, second] = [download + catch_up, download, catch_up].map(render::duration);
         rows.push((
@@ -45,12 +47,13 @@ pub(super) async fn run(args: VerifyArgs) -> Result<ExitCode, CliError> {
 }
 
 /// Opens the backup target (the place where backups are stored) that the flags name, or else the cluster's own.
-async fn open_target(source: &SourceArgs) -> Result<Target, CliError> {
-    if let Some(settings) = local_settings(source)? {
-        return Ok(Target::open(&settings).await?);
+async fn open_target(args: &VerifyArgs) -> Result<Target, CliError> {
+    let (source, (cipher, overrides)) = (&args.source, given_keys(args.key_file.as_deref())?);
+    if let Some(settings) = local_settings(source, &overrides)? {
+        return Ok(Target::open(&BackupSettings { cipher: cipher.or(settings.cipher), ..settings }).await?);
     }
     let settings = BackupSettings::at(Node::find(&source.connect).await?.into_location().await);
-    Target::open(&settings).await.map_err(|error| {
+    Target::open(&BackupSettings { cipher, ..settings }).await.map_err(|error| {
         CliError::failed(format!(
             "{error}\nThis command reads the target from this machine. Run it on a node with --config FILE, or name the \
              target with --from."

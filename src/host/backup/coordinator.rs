@@ -12,7 +12,7 @@ use super::prune::prune_locked;
 use super::service::Service;
 use super::target::Folder;
 use super::verify::{check_listing, load_inventory};
-use super::{BackupError, Catalog, Manifest, Target};
+use super::{BackupError, Catalog, Cipher, Manifest, Target};
 use crate::data::collect::CollectTree;
 use crate::data::id::{Incarnation, NodeId};
 use crate::host::clock;
@@ -20,7 +20,7 @@ use crate::host::locks::lock;
 use crate::net::admin::AdminClient;
 use crate::node::backup::{Coverage, Inventory, check_record};
 use crate::ring::layout::Member;
-use crate::ring::record::Record;
+use crate::ring::record::{PROVENANCE_VERSION, Record};
 use crate::ring::view::View;
 use crate::storage::folder::format_at;
 use crate::wire::admin::{AdminReply, AdminRequest};
@@ -136,7 +136,16 @@ impl Job<'_> {
         let (began_ms, began_us) = (clock::wall_ms(), clock::mono_us());
         let (origin, epoch, layout) = (self.record.origin, self.record.epoch, &self.record.layout);
         self.show("pausing hinted handoff", 0, 0);
-        let begin = |member: &Member| BackupStep::Begin { member: member.name.clone(), origin, epoch };
+        let cipher = self.target.cipher.as_ref();
+        if cipher.is_some() && self.record.version < PROVENANCE_VERSION {
+            return Err(BackupError::new(
+                "encrypted backups need a finalized upgrade: run `tidewater upgrade finalize`",
+            ));
+        }
+        let begin = |member: &Member| match cipher.map(Cipher::key_id) {
+            Some(key_id) => BackupStep::BeginEncrypted { member: member.name.clone(), origin, epoch, key_id },
+            None => BackupStep::Begin { member: member.name.clone(), origin, epoch },
+        };
         let (mut missing, mut failure) = (BTreeMap::new(), None);
         for (member, answer) in layout.members.iter().zip(self.ask_all(&layout.members, begin).await) {
             match answer {
@@ -188,6 +197,7 @@ impl Job<'_> {
             writers,
             members,
             missing,
+            encryption: cipher.map(Cipher::encryption).transpose()?,
             policies: self.record.policies.clone(),
             levels: self.record.levels.clone().into_iter().collect(),
             // During a change, nodes outside a circle may hold its writes. The restored cluster must then ask every member.

@@ -9,6 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::cipher::Encryption;
 use super::objects::{is_sha256, sha256};
 use super::settings::is_plain_name;
 use crate::data::choices::Choices;
@@ -25,6 +26,8 @@ use crate::wire::codec::MESSAGE_BYTES_MAX;
 
 /// The version of the manifest and inventory formats.
 pub(super) const FORMAT: u64 = 1;
+/// The format of an encrypted backup, which a release without encryption must refuse rather than call damaged.
+const ENCRYPTED_FORMAT: u64 = 2;
 /// The last millisecond of the year 9999.
 const TIME_MS_MAX: u64 = 253_402_300_799_999;
 
@@ -59,6 +62,8 @@ pub(crate) struct Manifest {
     pub fallbacks: Fallbacks,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub levels: Vec<(Policy, Choices)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encryption: Option<Encryption>,
 }
 
 /// The size limits set on the backup's coordinator. A restored node needs them to serve the largest keys and values.
@@ -89,7 +94,8 @@ impl Manifest {
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        let envelope = Envelope { format: FORMAT, sha256: self.checksum(), backup: self };
+        let format = if self.encryption.is_some() { ENCRYPTED_FORMAT } else { FORMAT };
+        let envelope = Envelope { format, sha256: self.checksum(), backup: self };
         serde_json::to_vec_pretty(&envelope).expect("a manifest has only text keys").into()
     }
 
@@ -98,8 +104,8 @@ impl Manifest {
         let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
         let damaged = |error: serde_json::Error| format!("it is damaged: {}", error.to_string().escape_debug());
         let format = serde_json::from_slice::<Envelope<serde::de::IgnoredAny>>(bytes).map_err(damaged)?.format;
-        if format != FORMAT {
-            return Err(format!("it has format {format}, but this program reads only format {FORMAT}"));
+        if ![FORMAT, ENCRYPTED_FORMAT].contains(&format) {
+            return Err(format!("it has format {format}, but this program reads only {FORMAT} and {ENCRYPTED_FORMAT}"));
         }
         let Envelope { sha256, backup, .. } = serde_json::from_slice::<Envelope<Self>>(bytes).map_err(damaged)?;
         backup.validate()?;

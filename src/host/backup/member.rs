@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use super::objects::Uploader;
 use super::service::Service;
 use super::target::Folder;
-use super::{BackupError, Target, blocking, read_inventory};
+use super::{BackupError, Cipher, Target, blocking, read_inventory};
 use crate::host::clock;
 use crate::host::locks::lock;
 use crate::net::task;
@@ -56,7 +56,10 @@ impl Service {
     /// Carries out one step of the backup `id`. Repeating a step does no harm.
     pub(super) async fn step(self: &Arc<Self>, id: String, step: BackupStep) -> Result<MemberStatus, BackupError> {
         match step {
-            BackupStep::Begin { member, origin, epoch } => self.begin(id, &member, origin, epoch).await,
+            BackupStep::Begin { member, origin, epoch } => self.begin(id, &member, origin, epoch, None).await,
+            BackupStep::BeginEncrypted { member, origin, epoch, key_id } => {
+                self.begin(id, &member, origin, epoch, Some(key_id)).await
+            }
             BackupStep::End { began_ms } => {
                 let session = lock(&self.session).take_if(|session| session.id == id);
                 let objects = session.map(|session| lock(&session.progress.stored).clone()).unwrap_or_default();
@@ -81,7 +84,14 @@ impl Service {
         }
     }
 
-    async fn begin(&self, id: String, member: &str, origin: u64, epoch: u64) -> Result<MemberStatus, BackupError> {
+    async fn begin(
+        &self,
+        id: String,
+        member: &str,
+        origin: u64,
+        epoch: u64,
+        key_id: Option<String>,
+    ) -> Result<MemberStatus, BackupError> {
         if self.handle.name() != member || self.record().origin != origin {
             return Ok(MemberStatus::Unavailable("another node answers at its address".to_owned()));
         }
@@ -90,6 +100,9 @@ impl Service {
         }
         self.check_epoch(epoch)?;
         self.check_disk()?;
+        if key_id != self.settings.cipher.as_ref().map(Cipher::key_id) {
+            return Err(BackupError::new("backup.key_file or backup.recipients differs from the coordinator's"));
+        }
         let not_shared = |why: &dyn std::fmt::Display| {
             BackupError(format!(
                 "{why}. All nodes need the same backup.target, and a directory must be on a file system that they share"

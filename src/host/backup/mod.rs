@@ -8,13 +8,15 @@
 //! ```
 //!
 //! 1. An object is named by the hash of its contents, so backups share unchanged files and no backup changes another.
+//!    The name of an encrypted object also depends on its recipients.
 //! 2. A backup exists once its manifest does. The coordinator writes the manifest last.
 //! 3. Backups and pruning hold the target's lock. Pruning deletes nothing unless it has read every manifest.
-//! 4. The target and its credentials come from the node's settings, never from a request.
+//! 4. The target, its credentials and the keys come from the node's settings, never from a request.
 //!
 //! `node::backup` makes the decisions. See `docs/backup.md`.
 
 mod catalog;
+mod cipher;
 mod coordinator;
 mod lock;
 mod manifest;
@@ -33,6 +35,7 @@ mod verify;
 use std::path::Path;
 
 pub(crate) use catalog::Catalog;
+pub(crate) use cipher::{Cipher, KEYS_MAX};
 pub(crate) use manifest::{Manifest, SizeLimits};
 pub(crate) use prune::prune;
 pub(crate) use restore::{refuse_other_clusters, restore_member};
@@ -111,6 +114,8 @@ fn open_read_only(_: &Path) -> Result<Box<dyn Storage>, BackupError> {
     Err(BackupError::new("this program was built without RocksDB, so it cannot read backups"))
 }
 
+#[cfg(test)]
+mod encryption_tests;
 #[cfg(test)]
 mod s3_tests;
 #[cfg(test)]

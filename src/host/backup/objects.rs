@@ -8,14 +8,15 @@ use ring::digest::{Context, SHA256};
 use tokio::fs::{File, OpenOptions};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
+use super::cipher::{Decrypter, Encrypter, HEADER_BYTES, header_bytes, payload_bytes};
 use super::target::{Folder, Upload};
-use super::{BackupError, BackupSettings, Target};
+use super::{BackupError, BackupSettings, Cipher, Target};
 use crate::host::clock;
 use crate::host::scheduler::Scheduler;
 use crate::node::scheduler::Work;
 use crate::wire::backup::BackupFile;
 
-/// The size of one request, and so the memory that a transfer needs. S3 requires parts of at least 5 MiB.
+/// The size of one request, which bounds the memory of a transfer. S3 requires parts of at least 5 MiB.
 const CHUNK_BYTES: u64 = 8 << 20;
 
 pub(super) fn sha256(bytes: &[u8]) -> String {
@@ -27,14 +28,40 @@ pub(super) fn is_sha256(text: &str) -> bool {
     text.len() == 64 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// Describes the problem with the object of `file`, given its size in the target. Returns `None` if the size is right.
-pub(super) fn size_problem(file: &BackupFile, found_bytes: Option<u64>) -> Option<String> {
+/// Returns the name of the object whose plaintext has `hash`.
+fn object_name(target: &Target, hash: Context) -> String {
+    let hash = hash.finish();
+    target.cipher.as_ref().map_or_else(|| hex::encode(hash), |cipher| cipher.object_name(hash.as_ref()))
+}
+
+/// Describes the problem with the object of `file`, given its size in the target. Returns `None` if the size is
+/// possible. For an encrypted object, only [`encrypted_size_problem`] is exact.
+pub(super) fn size_problem(file: &BackupFile, is_encrypted: bool, found_bytes: Option<u64>) -> Option<String> {
     let BackupFile { name, bytes, sha256 } = file;
     match found_bytes {
         None => Some(format!("objects/{sha256} ({name}) is missing")),
-        Some(found) if found == *bytes => None,
-        Some(found) => Some(format!("objects/{sha256} ({name}) is damaged: it has {found} bytes instead of {bytes}")),
+        Some(found) if is_encrypted => {
+            let is_possible = HEADER_BYTES.contains(&found.saturating_sub(payload_bytes(*bytes)));
+            (!is_possible).then(|| damaged(file, &format!("its {found} bytes cannot be the encryption of {bytes}")))
+        }
+        Some(found) => (found != *bytes).then(|| damaged(file, &format!("it has {found} bytes instead of {bytes}"))),
     }
+}
+
+/// Like [`size_problem`], but reads the header of an encrypted object to learn its exact size. This needs no key.
+pub(super) async fn encrypted_size_problem(
+    target: &Target,
+    file: &BackupFile,
+    found_bytes: u64,
+) -> Result<Option<String>, BackupError> {
+    let start = target.read(Folder::Objects, &file.sha256, 0..found_bytes.min(*HEADER_BYTES.end())).await?;
+    let Some(header) = header_bytes(&start) else { return Ok(Some(damaged(file, "it has no age header"))) };
+    let bytes = payload_bytes(file.bytes).saturating_add(header);
+    Ok((found_bytes != bytes).then(|| damaged(file, &format!("it has {found_bytes} bytes instead of {bytes}"))))
+}
+
+fn damaged(file: &BackupFile, why: &str) -> String {
+    format!("objects/{} ({}) is damaged: {why}", file.sha256, file.name)
 }
 
 /// The reason why objects could not be read.
@@ -53,32 +80,40 @@ impl From<ReadError> for BackupError {
     }
 }
 
-/// Reads the object of a file in chunks, and fails after the last one unless the hash is right.
+/// Reads the plaintext of a file's object in chunks, and fails after the last one unless the hash is right.
 struct ObjectReader<'a> {
     target: &'a Target,
     file: &'a BackupFile,
     offset: u64,
+    stored_bytes: u64,
+    decrypter: Option<Decrypter>,
     hash: Context,
 }
 
 impl<'a> ObjectReader<'a> {
     async fn open(target: &'a Target, file: &'a BackupFile) -> Result<Self, ReadError> {
-        match size_problem(file, target.find(Folder::Objects, &file.sha256).await?.map(|entry| entry.bytes)) {
-            Some(problem) => Err(ReadError::Damaged(problem)),
-            None => Ok(Self { target, file, offset: 0, hash: Context::new(&SHA256) }),
+        let found_bytes = target.find(Folder::Objects, &file.sha256).await?.map(|entry| entry.bytes);
+        if let Some(problem) = size_problem(file, target.cipher.is_some(), found_bytes) {
+            return Err(ReadError::Damaged(problem));
         }
+        let (stored_bytes, decrypter) = (found_bytes.unwrap_or(0), target.cipher.as_ref().map(Cipher::decrypter));
+        Ok(Self { target, file, offset: 0, stored_bytes, decrypter, hash: Context::new(&SHA256) })
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>, ReadError> {
-        let BackupFile { name, bytes, sha256 } = self.file;
-        if self.offset == *bytes {
-            return match hex::encode(self.hash.clone().finish()) == *sha256 {
+        let file = self.file;
+        if self.offset == self.stored_bytes {
+            return match object_name(self.target, self.hash.clone()) == file.sha256 {
                 true => Ok(None),
-                false => Err(ReadError::Damaged(format!("objects/{sha256} ({name}) is damaged: its hash is wrong"))),
+                false => Err(ReadError::Damaged(damaged(file, "its hash is wrong"))),
             };
         }
-        let end = (self.offset + CHUNK_BYTES).min(*bytes);
-        let chunk = self.target.read(Folder::Objects, sha256, self.offset..end).await?;
+        let end = (self.offset + CHUNK_BYTES).min(self.stored_bytes);
+        let mut chunk = self.target.read(Folder::Objects, &file.sha256, self.offset..end).await?;
+        if let Some(decrypter) = &mut self.decrypter {
+            let plain = decrypter.decrypt(&chunk, end == self.stored_bytes);
+            chunk = plain.map_err(|_| ReadError::Damaged(damaged(file, "it cannot be decrypted")))?.into();
+        }
         self.hash.update(&chunk);
         self.offset = end;
         Ok(Some(chunk))
@@ -116,7 +151,7 @@ pub(super) async fn download(
     let path = folder.join(&file.name);
     let failed = || BackupError::io("write", &path);
     if let Ok(existing) = tokio::fs::metadata(&path).await {
-        if existing.len() == file.bytes && has_hash(&path, &file.sha256).await? {
+        if existing.len() == file.bytes && object_name(target, hash_of(&path).await?) == file.sha256 {
             advance(file.bytes);
             return Ok(File::open(&path).await.map_err(failed())?.sync_all().await.map_err(failed())?);
         }
@@ -133,12 +168,12 @@ pub(super) async fn download(
     Ok(out.sync_all().await.map_err(failed())?)
 }
 
-async fn has_hash(path: &Path, sha256: &str) -> Result<bool, BackupError> {
+async fn hash_of(path: &Path) -> Result<Context, BackupError> {
     let (mut source, mut hash) = (Source::open(path).await?, Context::new(&SHA256));
     while let Some(chunk) = source.next().await? {
         hash.update(&chunk);
     }
-    Ok(hex::encode(hash.finish()) == sha256)
+    Ok(hash)
 }
 
 /// Stores one member's files in the target, at a limited rate and within the budget for background work.
@@ -167,7 +202,7 @@ impl<'a> Uploader<'a> {
             bytes += chunk.len() as u64;
             self.pace(0).await;
         }
-        let file = BackupFile { name: name.to_owned(), bytes, sha256: hex::encode(hash.finish()) };
+        let file = BackupFile { name: name.to_owned(), bytes, sha256: object_name(self.target, hash) };
         if let Some(entry) = self.target.find(Folder::Objects, &file.sha256).await? {
             match self.check(&file, entry.bytes).await {
                 Ok(()) => return Ok(file),
@@ -185,7 +220,11 @@ impl<'a> Uploader<'a> {
         if !self.recheck {
             // Hashing the local file has used the disk, so it counts too.
             self.pace(file.bytes).await;
-            return size_problem(file, Some(found_bytes)).map_or(Ok(()), |problem| Err(BackupError(problem)));
+            let problem = match self.target.cipher {
+                Some(_) => encrypted_size_problem(self.target, file, found_bytes).await?,
+                None => size_problem(file, false, Some(found_bytes)),
+            };
+            return problem.map_or(Ok(()), |problem| Err(BackupError(problem)));
         }
         let mut reader = ObjectReader::open(self.target, file).await?;
         while let Some(chunk) = reader.next().await? {
@@ -194,24 +233,32 @@ impl<'a> Uploader<'a> {
         Ok(())
     }
 
-    async fn upload(&mut self, file: &BackupFile, mut source: Source<'_>) -> Result<(), BackupError> {
+    async fn upload(&mut self, file: &BackupFile, source: Source<'_>) -> Result<(), BackupError> {
         let target = self.target;
-        if file.bytes <= CHUNK_BYTES {
-            self.pace(file.bytes).await;
-            return target.write(Folder::Objects, &file.sha256, source.next().await?.unwrap_or_default()).await;
+        let mut parts = Parts { source, encrypter: target.cipher.as_ref().map(Cipher::encrypter).transpose()? };
+        let first = parts.next().await?;
+        if (first.len() as u64) < CHUNK_BYTES {
+            self.pace(first.len() as u64).await;
+            return target.write(Folder::Objects, &file.sha256, first).await;
         }
         let mut upload = target.begin_upload(&file.sha256).await?;
-        let result = self.upload_parts(&mut upload, source).await;
+        let result = self.upload_parts(&mut upload, first, parts).await;
         if result.is_err() {
             upload.abort().await;
         }
         result
     }
 
-    async fn upload_parts(&mut self, upload: &mut Upload<'_>, mut source: Source<'_>) -> Result<(), BackupError> {
-        while let Some(chunk) = source.next().await? {
-            self.pace(chunk.len() as u64).await;
-            upload.write(chunk).await?;
+    async fn upload_parts(
+        &mut self,
+        upload: &mut Upload<'_>,
+        mut part: Bytes,
+        mut rest: Parts<'_>,
+    ) -> Result<(), BackupError> {
+        while !part.is_empty() {
+            self.pace(part.len() as u64).await;
+            upload.write(part).await?;
+            part = rest.next().await?;
         }
         upload.finish().await
     }
@@ -224,6 +271,26 @@ impl<'a> Uploader<'a> {
         let now_us = clock::mono_us();
         self.paid_until_us = self.paid_until_us.saturating_add(cost_us).max(now_us);
         tokio::time::sleep(Duration::from_micros(self.paid_until_us - now_us)).await;
+    }
+}
+
+/// The stored form of a local file. All parts but the last have [`CHUNK_BYTES`], as some S3 servers require.
+struct Parts<'a> {
+    source: Source<'a>,
+    encrypter: Option<Encrypter>,
+}
+
+impl Parts<'_> {
+    /// Returns the next part, which is empty after the last one.
+    async fn next(&mut self) -> Result<Bytes, BackupError> {
+        let Some(encrypter) = &mut self.encrypter else { return Ok(self.source.next().await?.unwrap_or_default()) };
+        while encrypter.lacks(CHUNK_BYTES as usize) {
+            match self.source.next().await? {
+                Some(chunk) => encrypter.write(&chunk)?,
+                None => encrypter.finish()?,
+            }
+        }
+        Ok(encrypter.take(CHUNK_BYTES as usize).into())
     }
 }
 

@@ -60,7 +60,7 @@ pub(super) async fn prune_locked(
         // An old backup is worth keeping while the one that replaces it is broken.
         let best = series.iter().rfind(|manifest| manifest.is_complete()).or(series.last());
         if let Some(best) = best.filter(|_| !expired.is_empty())
-            && let Some(problem) = size_problems(best, &objects).first()
+            && let Some(problem) = size_problems(target, best, &objects).await?.first()
         {
             return Err(BackupError(format!(
                 "in backup {}, {problem}. Nothing was deleted; create a new backup first",

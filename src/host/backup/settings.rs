@@ -3,6 +3,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use super::Cipher;
 use crate::net::secret::SecretValue;
 use crate::wire::backup::Location;
 
@@ -19,6 +20,8 @@ pub(crate) struct BackupSettings {
     pub bytes_per_second: u64,
     /// True if a backup reads and hashes each object that it reuses. Otherwise it checks only the size.
     pub recheck: bool,
+    /// The keys of `backup.key_file` and `backup.recipients`. Without them, backups are not encrypted.
+    pub cipher: Option<Cipher>,
     pub s3: S3Settings,
 }
 
@@ -31,6 +34,7 @@ impl Default for BackupSettings {
             keep_for_ms: 0,
             bytes_per_second: 64 << 20,
             recheck: true,
+            cipher: None,
             s3: S3Settings::default(),
         }
     }

@@ -22,7 +22,7 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path as ObjectPath;
 use object_store::{MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt as _};
 
-use super::{BackupError, BackupSettings, TargetUrl, blocking, s3};
+use super::{BackupError, BackupSettings, Cipher, Manifest, TargetUrl, blocking, s3};
 use crate::host::clock;
 
 /// The most characters of a server's error that are passed on.
@@ -79,6 +79,8 @@ pub(crate) struct Target {
     url: TargetUrl,
     prefix: String,
     secrets: Arc<[String]>,
+    /// The keys of the objects, or `None` for plain objects.
+    pub(super) cipher: Option<Cipher>,
 }
 
 impl fmt::Display for Target {
@@ -107,11 +109,26 @@ impl Target {
             }
         })
         .await
+        .map(|target| Self { cipher: settings.cipher.clone(), ..target })
+    }
+
+    /// Returns this target with the keys that read the objects of `manifest`. Fails if no configured key can.
+    pub(crate) fn for_reading(&self, manifest: &Manifest) -> Result<Self, BackupError> {
+        let Some(encryption) = &manifest.encryption else { return Ok(Self { cipher: None, ..self.clone() }) };
+        let cause = match self.cipher.as_ref().map(|cipher| cipher.for_reading(encryption)) {
+            Some(Some(cipher)) => return Ok(Self { cipher: Some(cipher), ..self.clone() }),
+            Some(None) => "is encrypted with another key",
+            None => "is encrypted, and no key was given",
+        };
+        Err(BackupError(format!(
+            "backup {} {cause}; use --key-file with the private key of one of its recipients: {encryption}",
+            manifest.id
+        )))
     }
 
     fn new(store: Store, url: TargetUrl) -> Self {
         let (has_answered, secrets) = (Arc::default(), Vec::<String>::new().into());
-        Self { store, quick: None, has_answered, waits: true, url, prefix: String::new(), secrets }
+        Self { store, quick: None, has_answered, waits: true, url, prefix: String::new(), secrets, cipher: None }
     }
 
     /// Makes requests fail within seconds during an outage, for a command that has no work to lose.

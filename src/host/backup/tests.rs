@@ -23,45 +23,46 @@ use crate::storage::DataFolder;
 use crate::storage::folder::RestoreFolder;
 use crate::wire::backup::{BackupFile, MemberFiles, PruneOptions, PruneReport};
 
-struct Fixture {
+pub(super) struct Fixture {
     folder: TempDir,
-    settings: BackupSettings,
-    target: Target,
+    pub settings: BackupSettings,
+    pub target: Target,
 }
 
 impl Fixture {
-    async fn new() -> Self {
+    pub(super) async fn new() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let target = Some(TargetUrl::Directory(folder.path().join("target")));
         let settings = BackupSettings { target, keep: 1, ..BackupSettings::default() };
         Self { target: Target::open_or_create(&settings).await.unwrap(), folder, settings }
     }
 
-    fn path(&self, below: &str) -> PathBuf {
+    pub(super) fn path(&self, below: &str) -> PathBuf {
         self.folder.path().join("target").join(below)
     }
 
     /// Stores `contents` as a file, and returns it with the number of uploaded bytes.
-    async fn store(&self, contents: &[u8]) -> (BackupFile, u64) {
+    pub(super) async fn store(&self, contents: &[u8]) -> (BackupFile, u64) {
         fs::write(self.folder.path().join("f"), contents).unwrap();
         let mut uploader = Uploader::new(&self.target, &self.settings, Scheduler::new(1_000));
         (uploader.store(self.folder.path(), "f").await.unwrap(), uploader.uploaded_bytes)
     }
 
     /// Adds a backup that began at `second`, and has one file of its own and one that all backups share.
-    async fn back_up(&self, second: u64, series: &str, origin: u64) -> Manifest {
+    pub(super) async fn back_up(&self, second: u64, series: &str, origin: u64) -> Manifest {
         let (own, shared) = (self.store(&second.to_be_bytes()).await.0, self.store(b"shared").await.0);
-        let manifest = Manifest { series: series.into(), origin, ..manifest(second, own, shared) };
+        let encryption = self.settings.cipher.as_ref().map(|cipher| cipher.encryption().unwrap());
+        let manifest = Manifest { series: series.into(), origin, encryption, ..manifest(second, own, shared) };
         self.target.write(Folder::Manifests, &file_name(&manifest.id), manifest.encode()).await.unwrap();
         manifest
     }
 
-    async fn prune(&self, origin: u64, delete: &[&String]) -> Result<PruneReport, BackupError> {
+    pub(super) async fn prune(&self, origin: u64, delete: &[&String]) -> Result<PruneReport, BackupError> {
         let options = PruneOptions { delete: delete.iter().copied().cloned().collect(), ..PruneOptions::default() };
         prune(&self.target, &self.settings, Some(origin), &options).await
     }
 
-    fn count(&self, below: &str) -> usize {
+    pub(super) fn count(&self, below: &str) -> usize {
         fs::read_dir(self.path(below)).unwrap().count()
     }
 }
@@ -79,6 +80,7 @@ fn manifest(second: u64, file: BackupFile, inventory: BackupFile) -> Manifest {
         duration_ms: 1,
         policies: [].into(),
         levels: [].into(),
+        encryption: None,
         fallbacks: Default::default(),
         layout: layout(1, &["a"]),
         limits: SizeLimits { key_bytes_max: 1, value_bytes_max: 1, frame_bytes_max: 1 },
@@ -112,7 +114,7 @@ fn a_manifest_survives_reformatting_but_no_change_of_its_contents() {
     let decode = |text: String| Manifest::decode(&manifest.id, text.as_bytes());
     assert_eq!(decode(format!("\u{feff}{}", text.replace('\n', "\r\n"))), Ok(manifest.clone()));
     assert!(decode(text.replace("e3b0", "e3b1")).unwrap_err().contains("checksum"));
-    assert!(decode(text.replace("\"format\": 1", "\"format\": 2")).unwrap_err().contains("format 2"));
+    assert!(decode(text.replace("\"format\": 1", "\"format\": 3")).unwrap_err().contains("format 3"));
     assert!(decode(text[..100].to_owned()).unwrap_err().contains("damaged"));
     assert!(Manifest::decode("other", text.as_bytes()).unwrap_err().contains("describes"));
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
-use super::objects::{self, size_problem};
+use super::objects::{self, encrypted_size_problem, size_problem};
 use super::restore::download_member;
 use super::target::{Entry, Folder};
 use super::{BackupError, Manifest, Target, read_inventory};
@@ -12,26 +12,45 @@ use crate::data::id::NodeId;
 use crate::node::backup::{Coverage, Expected, Inventory};
 use crate::ring::view::View;
 use crate::storage::DataFolder;
-use crate::wire::backup::MemberFiles;
+use crate::wire::backup::{BackupFile, MemberFiles};
 use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
 
 /// The most problems that an error lists.
 const PROBLEMS_LISTED_MAX: usize = 10;
 
 /// Describes each file of a backup whose object is missing from `objects` or has the wrong size.
-pub(super) fn size_problems(manifest: &Manifest, objects: &[Entry]) -> Vec<String> {
+pub(super) async fn size_problems(
+    target: &Target,
+    manifest: &Manifest,
+    objects: &[Entry],
+) -> Result<Vec<String>, BackupError> {
+    let mut problems = Vec::new();
+    for (file, found_bytes) in stored_sizes(manifest, objects) {
+        problems.extend(match found_bytes {
+            Some(bytes) if manifest.encryption.is_some() => encrypted_size_problem(target, file, bytes).await?,
+            _ => size_problem(file, false, found_bytes),
+        });
+    }
+    Ok(problems)
+}
+
+fn stored_sizes<'a>(manifest: &'a Manifest, objects: &[Entry]) -> Vec<(&'a BackupFile, Option<u64>)> {
     let sizes: HashMap<&String, u64> = objects.iter().map(|entry| (&entry.name, entry.bytes)).collect();
-    manifest.files().filter_map(|file| size_problem(file, sizes.get(&file.sha256).copied())).collect()
+    manifest.files().map(|file| (file, sizes.get(&file.sha256).copied())).collect()
 }
 
 /// Checks that the target has an object of the right size for every file of a backup.
 pub(crate) async fn check_files(target: &Target, manifest: &Manifest) -> Result<(), BackupError> {
-    check_listing(manifest, &target.list(Folder::Objects).await?)
+    report(size_problems(target, manifest, &target.list(Folder::Objects).await?).await?)
 }
 
-/// Like [`check_files`], for a caller that has listed the target's `objects`.
+/// Like [`check_files`], as far as a listing of the target's `objects` can show.
 pub(super) fn check_listing(manifest: &Manifest, objects: &[Entry]) -> Result<(), BackupError> {
-    let mut problems = size_problems(manifest, objects);
+    let sizes = stored_sizes(manifest, objects).into_iter();
+    report(sizes.filter_map(|(file, bytes)| size_problem(file, manifest.encryption.is_some(), bytes)).collect())
+}
+
+fn report(mut problems: Vec<String>) -> Result<(), BackupError> {
     if problems.len() > PROBLEMS_LISTED_MAX {
         let more = problems.split_off(PROBLEMS_LISTED_MAX).len();
         problems.push(format!("{more} more objects are missing or damaged"));

@@ -36,6 +36,8 @@ pub(crate) enum BackupStep {
     Poll,
     /// Ends the member's part. If the backup is complete, `began_ms` is its start in Unix milliseconds.
     End { began_ms: Option<u64> },
+    /// Like `Begin`, and fails unless the member's keys have the ID `key_id`. This needs cluster version 9.
+    BeginEncrypted { member: String, origin: u64, epoch: u64, key_id: String },
 }
 
 /// The answer to a [`BackupRequest`].
@@ -104,7 +106,7 @@ pub(crate) struct MemberFiles {
 pub(crate) struct BackupFile {
     pub name: String,
     pub bytes: u64,
-    /// The SHA-256 of the contents, in lower-case hexadecimal.
+    /// The SHA-256 of the contents, in lower-case hexadecimal. In an encrypted backup, an HMAC of that hash.
     pub sha256: String,
 }
 
