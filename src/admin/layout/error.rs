@@ -30,6 +30,8 @@ pub(crate) enum ChangeError {
         .0.join(", ")
     )]
     LeaversDown(Vec<String>),
+    #[error("{0} reports no zone; start it with `member.zone`. Nothing was changed")]
+    NoZone(String),
     #[error("the node did not accept this certificate as an admin certificate; see `tidewater tls issue --help`")]
     NotAdmin,
     /// The request describes a layout that no cluster can have, or no change at all.

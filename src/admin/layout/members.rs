@@ -6,13 +6,21 @@ use crate::admin::format::counted;
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::CommandError;
 
+/// The zone of a node whose settings name none.
+pub(crate) const DEFAULT_ZONE: &str = "default";
+
 /// The members that a cluster should have.
+#[derive(Default)]
 pub(crate) struct MemberList {
     /// The QUIC address of each member.
     pub addresses: Vec<String>,
     pub replicas: Option<u8>,
     /// True if present members take the zones in their own settings. New members always do.
     pub adopts_zones: bool,
+    /// True if nothing may change until every node has a zone in its own settings.
+    pub waits_for_zones: bool,
+    /// True if the addresses at which the layout has no member are ignored.
+    pub removes_only: bool,
 }
 
 impl MemberList {
@@ -43,8 +51,16 @@ impl Operator {
         list: &MemberList,
     ) -> Result<Option<LayoutPlan>, ChangeError> {
         let (record, mut wanted) = (&survey.record, Vec::new());
-        for address in &list.addresses {
+        if list.removes_only && record.active().all(|member| list.addresses.contains(&member.quic)) {
+            return Ok(None);
+        }
+        let is_member = |address: &str| record.active().any(|member| member.quic == address);
+        for address in list.addresses.iter().filter(|address| !list.removes_only || is_member(address)) {
             wanted.push(self.member_at(survey, address, list.adopts_zones).await?);
+        }
+        // The first member to leave the default zone would receive a copy of every partition.
+        if let Some(member) = wanted.iter().find(|member| list.waits_for_zones && member.zone == DEFAULT_ZONE) {
+            return Err(ChangeError::NoZone(member.name.clone()));
         }
         let leavers = record.active().filter(|member| wanted.iter().all(|kept| kept.id != member.id));
         let down: Vec<String> =
@@ -83,7 +99,7 @@ impl ChangeError {
         match self {
             Self::Refused(refusal) => may_pass(refusal) || matches!(refusal, InProgress | Stale { .. } | Undecided),
             Self::NoAnswer(_) | Self::NoReply { .. } | Self::AwaitsMembers(_) | Self::CannotVote { .. } => true,
-            Self::JoinerSilent { .. } => true,
+            Self::JoinerSilent { .. } | Self::NoZone(_) => true,
             _ => false,
         }
     }
@@ -99,7 +115,7 @@ mod tests {
         let current = layout(3, &["a", "b", "c"]);
         let next = |names: &[&str], replicas| {
             let members = names.iter().flat_map(|name| layout(1, &[name]).members).collect();
-            MemberList { addresses: Vec::new(), replicas, adopts_zones: false }.next_layout(&current, members)
+            MemberList { replicas, ..MemberList::default() }.next_layout(&current, members)
         };
         assert_eq!(next(&["c", "a", "b"], None), Ok(None));
         let replaced = Layout { members: layout(3, &["a", "b", "d"]).members, ..current.successor() };

@@ -28,7 +28,7 @@ mod survey;
 
 pub(crate) use edit::{Edit, MemberEdit};
 pub(crate) use error::ChangeError;
-pub(crate) use members::MemberList;
+pub(crate) use members::{DEFAULT_ZONE, MemberList};
 pub(crate) use nodes::{AskError, Nodes};
 pub(crate) use operator::Operator;
 pub(crate) use plan::{LayoutPlan, NodePlan, PlanHash};

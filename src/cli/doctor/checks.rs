@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::probe::Probed;
 use super::{Check, Finding};
 use crate::admin::ClusterStatus;
-use crate::admin::layout::{ChangeError, ChangeProgress, Survey};
+use crate::admin::layout::{ChangeError, ChangeProgress, DEFAULT_ZONE, Survey};
 use crate::cli::faults::format;
 use crate::cli::render::{bytes, count, counted, duration};
 use crate::cli::status::{SerialObstacle, held_by};
@@ -52,6 +52,7 @@ pub(super) fn all(probed: &Probed, own_certificate_days: i64) -> Vec<Check> {
         serial(probed),
         layout(probed),
         policies(probed),
+        zones(probed),
         fallbacks(cluster),
         security(cluster),
         commands(cluster),
@@ -432,6 +433,21 @@ fn policies(probed: &Probed) -> Check {
         }
     };
     Check { name: "policies", passed: "the layout can meet every policy".into(), findings }
+}
+
+fn zones(probed: &Probed) -> Check {
+    let advice = "Run `tidewater layout members` with --adopt-zones, or correct the node's `member.zone`.";
+    let Ok(survey) = &probed.survey else {
+        let unchecked =
+            Finding::skipped("no node reported its zone".into(), "Run `tidewater layout show` for the reason.");
+        return Check { name: "zones", passed: String::new(), findings: vec![unchecked] };
+    };
+    let findings = survey.record.target().members.iter().filter_map(|member| {
+        let own = &survey.status(member)?.member.zone;
+        let problem = format!("{} runs in zone {own}, but the layout has it in {}", member.name, member.zone);
+        (own != DEFAULT_ZONE && *own != member.zone).then(|| Finding::warning(problem, advice))
+    });
+    Check { name: "zones", passed: "no node's zone differs from the layout's".into(), findings: findings.collect() }
 }
 
 fn fallbacks(cluster: &ClusterStatus) -> Check {

@@ -19,7 +19,7 @@ use crate::net::entropy;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Severity {
-    /// The certificate's user lacks a right that part of the check needs.
+    /// Part of the check could not run, for example because the certificate's user lacks a right.
     Skipped,
     /// The cluster works, but something needs attention.
     Warning,

@@ -172,3 +172,10 @@ fn seeds_of_different_clusters_are_a_failure_but_a_removed_seed_is_not() {
         assert_eq!(text.contains("fail  identity      the addresses lead to 2 separate clusters"), is_split, "{text}");
     }
 }
+
+#[test]
+fn a_zone_that_differs_from_the_layout_gets_a_warning() {
+    let survey = Ok(Survey::sample(&finalized(1, &["a", "b"]), |status| status.member.zone = "moon".into()));
+    let text = text(&checks::all(&Probed { survey, ..probed(|_| {}) }, 400));
+    assert!(text.contains("a runs in zone moon") && text.ends_with("\n0 failures, 2 warnings\n"), "{text}");
+}

@@ -14,8 +14,13 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 impl Session {
     pub(super) async fn set_members(&mut self, args: &MembersArgs) -> Result<(), Failure> {
-        let list =
-            MemberList { addresses: args.addresses.clone(), replicas: args.replicas, adopts_zones: args.adopt_zones };
+        let list = MemberList {
+            addresses: args.addresses.clone(),
+            replicas: args.replicas,
+            adopts_zones: args.adopt_zones,
+            waits_for_zones: args.wait_for_zones,
+            removes_only: args.remove_only,
+        };
         let (began, mut logged) = (entropy::instant(), String::new());
         let time_left = || args.wait_timeout.map(|longest| longest.saturating_sub(began.elapsed()));
         loop {
@@ -45,6 +50,8 @@ impl Session {
             let mut bar = ShareProgress::new("layout");
             let watch = |_: &Survey, progress: &ChangeProgress| bar.show(progress.permille, progress.to_string());
             survey = self.operator.until_applied(&plan.after, longest, watch).await?;
+        } else if list.removes_only {
+            self.note("The cluster has no other members.")?;
         } else {
             self.note("The cluster has these members already.")?;
         }
