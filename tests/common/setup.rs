@@ -112,9 +112,13 @@ impl Cluster {
         cluster.with_faults().with("layout", "partitions = 32").unfinalized().started().await
     }
 
-    /// Starts a cluster whose nodes are assigned to zones round-robin.
+    /// Creates a cluster whose nodes are assigned to zones round-robin.
+    pub async fn make_in_zones(nodes: u16, zones: u16) -> Self {
+        Self::create(nodes, nodes, zones, shared_test_lock().await)
+    }
+
     pub async fn start_in_zones(nodes: u16, zones: u16) -> Self {
-        Self::create(nodes, nodes, zones, shared_test_lock().await).started().await
+        Self::make_in_zones(nodes, zones).await.started().await
     }
 
     /// Starts a second cluster for the same test. It does not take the test lock again, which would deadlock with a

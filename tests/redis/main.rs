@@ -14,10 +14,11 @@
 //!  copy         RENAME, COPY, MOVE, SMOVE and SETRANGE
 //!  databases    SELECT, flushes and key counts
 //!  pubsub       publish/subscribe
-//!  units        transactions and scripts
+//!  units        transactions and scripts; unit_options has every option with every command
 //!  serial       serial commands, transactions and scripts; policies
 //!  sessions     session tokens and bounded staleness
 //!  replies      replies that say what happened: scripts' errors, refused watches, reused IDs, pops in doubt
+//!  retried_commands  commands of several steps that are repeated with their ID
 //!  pipelines    ordering within a connection, inline commands
 //!  clients      redis-py and redis-benchmark
 //!  failover     cluster clients and a node that is cut off
@@ -51,6 +52,7 @@ mod pubsub;
 mod replies;
 mod resize;
 mod resp;
+mod retried_commands;
 mod serial;
 mod server;
 mod sessions;
@@ -59,4 +61,5 @@ mod sorted_sets;
 mod strings;
 mod tables;
 mod tidewater;
+mod unit_options;
 mod units;

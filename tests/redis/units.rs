@@ -39,9 +39,12 @@ fn a_transaction_with_a_refused_command_runs_nothing() {
         assert_starts(&resp.transaction(&["SET tx:none 1", refused, "SET tx:none 2"]), "-EXECABORT");
     }
     assert_eq!(["MULTI", "SET tx:none 1", "DISCARD"].map(|line| resp.line(line)), ["+OK", "+QUEUED", "+OK"]);
-    for exec in ["TW.WITH WRITE all -- EXEC", "TW.ID 0190163d-8694-739b-aea5-966c26f8ad91 -- EXEC"] {
-        assert_eq!(["MULTI", "SET tx:none 1"].map(|line| resp.line(line)), ["+OK", "+QUEUED"]);
-        assert_starts(&resp.line(exec), "-EXECABORT Transaction discarded: put TW.");
+    for (refused, exec) in [
+        ("TW.WITH WRITE one -- SET tx:none 2", "TW.WITH DURABLE quorum -- EXEC"),
+        ("RENAME tx:none tx:other", "TW.ID 0190163d-8694-739b-aea5-966c26f8ad91 -- EXEC"),
+    ] {
+        assert_eq!(["MULTI", "SET tx:none 1", refused].map(|line| resp.line(line)), ["+OK", "+QUEUED", "+QUEUED"]);
+        assert_starts(&resp.line(exec), "-EXECABORT Transaction discarded because of: ERR");
     }
     assert_eq!(resp.transaction(&["GET tx:none"]), "[(nil)]");
     cluster.check_table(&[

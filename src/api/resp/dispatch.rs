@@ -13,11 +13,12 @@ use crate::api::resp::flags::{BLOCKING, MOVABLE, READ, SERIAL_ONLY, WRITE};
 use crate::api::resp::guarantees::{Guarantees, Overrides};
 use crate::api::resp::namespace;
 use crate::api::resp::plan::{Plan, RequestOptions};
+use crate::api::resp::protocol::arguments::is;
 use crate::api::resp::protocol::error::{self, Refusal};
 use crate::api::resp::protocol::outcome::ErrorReply;
 use crate::api::resp::protocol::parser::{self, Oversize};
 use crate::api::resp::task::Task;
-use crate::data::choices::Choices;
+use crate::data::choices::{Choice, Choices};
 use crate::data::consistency::Consistency;
 use crate::data::op::RequestError;
 
@@ -61,6 +62,48 @@ impl Resolved {
     /// Returns the command's own arguments, starting with its name.
     pub(super) fn arguments(&self) -> &[Bytes] {
         &self.arguments[self.offset..]
+    }
+
+    /// Returns the arguments of the command's `TW.WITH` and `TW.ID` prefixes.
+    pub(super) fn prefixes(&self) -> &[Bytes] {
+        &self.arguments[..self.offset]
+    }
+
+    /// Returns the timeout that the command's prefixes name.
+    pub(super) fn own_timeout_us(&self) -> Option<u64> {
+        self.prefixes().iter().any(|word| is(word, "TIMEOUT")).then_some(self.terms.timeout_us)
+    }
+
+    /// Gives a queued command those options of its transaction that it does not name itself.
+    pub(super) fn inherit(&mut self, outer: RequestOptions, facts: &dyn NodeInfo) -> Result<(), Refusal> {
+        let consistency = self.own.consistency(outer.consistency);
+        if consistency != self.terms.consistency {
+            consistency.check(facts.layout().0.replicas).map_err(|error| format!("ERR {error}"))?;
+        }
+        let timeout_us = self.own_timeout_us().unwrap_or(outer.timeout_us);
+        self.terms = RequestOptions { consistency, timeout_us, op_id: self.terms.op_id.or(outer.op_id) };
+        self.check_write_options()
+    }
+
+    /// Refuses the options for writes if the command changes something other than keys, which no owner stores.
+    fn check_write_options(&self) -> Result<(), Refusal> {
+        let has_subcommand =
+            |names: [&str; 2]| self.arguments().get(1).is_some_and(|word| names.iter().any(|name| is(word, name)));
+        let has_other_effect = match self.name() {
+            "publish" | "spublish" => true,
+            "script" => has_subcommand(["LOAD", "FLUSH"]),
+            "acl" => has_subcommand(["SETUSER", "DELUSER"]),
+            _ => false,
+        };
+        let option = match self.own {
+            _ if !has_other_effect => return Ok(()),
+            _ if self.terms.op_id.is_some() => "TW.ID",
+            Choices { write: Some(_), .. } => "WRITE",
+            Choices { durable: Choice::On(_), .. } => "DURABLE",
+            Choices { zones: Some(2..), .. } => "ZONES",
+            _ => return Ok(()),
+        };
+        Err(format!("ERR {option} does not apply to {}, which writes no key", self.name().to_ascii_uppercase()).into())
     }
 
     /// Returns true if the command gives an option that its requests carry in their terms.
@@ -140,12 +183,27 @@ impl Resolved {
 
 /// Looks up a command and checks its arity and authentication. `TW.WITH` and `TW.ID` prefixes become request options.
 pub fn resolve(command: parser::Command, session: &Session, facts: &dyn NodeInfo) -> Result<Resolved, Refusal> {
-    let parser::Command { arguments, oversize } = command;
-    let mut terms = RequestOptions {
+    resolve_with(command, terms_of(session), session, facts)
+}
+
+/// Returns the options of a command without prefixes.
+#[inline]
+pub(super) fn terms_of(session: &Session) -> RequestOptions {
+    RequestOptions {
         consistency: session.consistency,
         timeout_us: session.timeout_ms.saturating_mul(1_000),
         op_id: None,
-    };
+    }
+}
+
+/// Like [`resolve`], for a command whose options default to `terms`.
+pub(super) fn resolve_with(
+    command: parser::Command,
+    mut terms: RequestOptions,
+    session: &Session,
+    facts: &dyn NodeInfo,
+) -> Result<Resolved, Refusal> {
+    let parser::Command { arguments, oversize } = command;
     let (mut offset, mut own, mut overrides) = (0, Choices::default(), None);
     loop {
         let rest = &arguments[offset..];
@@ -166,11 +224,14 @@ pub fn resolve(command: parser::Command, session: &Session, facts: &dyn NodeInfo
         {
             overrides.get_or_insert_default().if_equal = Some(expected.clone());
         }
-        if overrides.is_none() && !found.barrier {
+        if offset == 0 && overrides.is_none() && !found.barrier {
             return Ok(Resolved { command: found, place, arguments, offset, terms, own, overrides, oversize });
         }
         let resolved = Resolved { command: found, place, arguments, offset, terms, own, overrides, oversize };
-        return resolved.check_guarantees(session).map(|()| resolved);
+        if resolved.overrides.is_some() || found.barrier {
+            resolved.check_guarantees(session)?;
+        }
+        return resolved.check_write_options().map(|()| resolved);
     }
 }
 

@@ -33,9 +33,6 @@ fn multi(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 /// Closes the transaction. The plan's empty array is a placeholder: the connection runs the queued commands instead.
 fn exec(call: &mut Call<'_>) -> Result<Plan, Refusal> {
     end(call, "ERR EXEC without MULTI")?;
-    if call.is_named {
-        return Err("EXECABORT Transaction discarded: put TW.ID before each queued command, not before EXEC".into());
-    }
     Ok(Plan::Now(Frame::Array(Vec::new())))
 }
 

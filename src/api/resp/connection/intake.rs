@@ -12,7 +12,7 @@ use super::state::{Connection, IN_FLIGHT_BYTES_MAX, Job, ReplyStyle, Run, Work};
 use crate::api::backend::Backend;
 use crate::api::resp::client_state::ReplyMode;
 use crate::api::resp::cluster::{failover, redirect};
-use crate::api::resp::dispatch::{self, Resolved};
+use crate::api::resp::dispatch::Resolved;
 use crate::api::resp::keys::paged_read;
 use crate::api::resp::limits::memory;
 use crate::api::resp::plan::{Plan, RequestOptions};
@@ -62,7 +62,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     }
                     let resolved = match command.is_discarded() {
                         true => Err(memory::exhausted().into()),
-                        false => dispatch::resolve(command, &self.session, backend).map_err(ErrorReply::from),
+                        false => self.transaction.resolve(command, &self.session, backend).map_err(ErrorReply::from),
                     };
                     if resolved.as_ref().is_ok_and(|resolved| self.runs_write(resolved)) {
                         style.role = Role::Write;

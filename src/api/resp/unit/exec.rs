@@ -40,7 +40,7 @@ pub(super) struct Exec {
     /// The other commands, which run afterwards.
     steps: Vec<(usize, ReadyCommand)>,
     terms: RequestOptions,
-    own: Choices,
+    pub own: Choices,
     /// The database to return to if a watch aborts a transaction that selects another.
     pub left_namespace: Option<Namespace>,
 }

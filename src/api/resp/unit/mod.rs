@@ -106,7 +106,10 @@ impl Unit {
 
     /// Returns the consistency that the policy of the unit's first key gives a request that has `asked` for one by default.
     pub fn consistency(&self, backend: &DynBackend, asked: Consistency) -> Consistency {
-        let own = if let Body::Single(step) = &self.body { step.guarantees.own } else { Default::default() };
+        let own = match &self.body {
+            Body::Single(step) => step.guarantees.own,
+            Body::Transaction(exec) => exec.own,
+        };
         let covered = backend.member().filter(|node| node.has_policies()).zip(self.keys.first());
         covered.map_or(asked, |(node, key)| node.levels_of(key, asked, own).0)
     }

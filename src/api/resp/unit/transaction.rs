@@ -1,4 +1,6 @@
 //! Queues the commands between `MULTI` and `EXEC`, and turns transactions and single commands into units.
+//!
+//! A queued command takes each option from its own prefixes, or else from those of `EXEC`, of `MULTI`, or from its connection.
 
 use super::confinement::may_compute_keys;
 use super::exec::Exec;
@@ -8,22 +10,21 @@ use super::{Body, Unit};
 use crate::api::backend::Backend;
 use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::dispatch::{self, Resolved};
+use crate::api::resp::execute::derived;
 use crate::api::resp::flags::{ENDS_MULTI, ISOLATED, POPS, SERIAL_ONLY};
 use crate::api::resp::guarantees::{Guarantees, Overrides};
-use crate::api::resp::plan::Plan;
+use crate::api::resp::plan::{Plan, RequestOptions};
+use crate::api::resp::protocol::error::Refusal;
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{Code, ErrorReply};
+use crate::api::resp::protocol::parser;
 use crate::api::resp::session::{Server, Session};
 use crate::api::resp::watches::Watched;
-use crate::data::choices::{Choice, Choices};
-use crate::data::consistency::Level;
 
 const EARLIER_ERRORS: &str = "EXECABORT Transaction discarded because of previous errors.";
 const EXPIRED: &str = "EXECABORT Transaction discarded: it stayed open too long while other clients needed its memory";
 const SEVERAL_KEYS: &str = "EXECABORT Transaction discarded: it names several keys, which would not change atomically \
     (setting resp.multi_key_transactions)";
-const CONSISTENCY_OF_EXEC: &str =
-    "EXECABORT Transaction discarded: put TW.WITH before each queued command, not before EXEC";
 const LATE_SELECT: &str = "EXECABORT Transaction discarded: it uses the selected database and ends in another, so it \
     could not be retried safely; send SELECT first, or after EXEC";
 const QUEUED_SESSION: &str = "ERR a transaction has one session: put TW.WITH SESSION before EXEC";
@@ -41,9 +42,8 @@ pub(in crate::api::resp) struct Transaction {
     bytes: usize,
     /// The error with which `EXEC` must fail, because a command could not be queued or the queue was freed.
     abort_error: Option<&'static str>,
-    /// The options that were given with `MULTI`.
-    overrides: Option<Box<Overrides>>,
-    fallback: Choice<Level>,
+    /// The `MULTI`, if it has prefixes.
+    multi: Option<Box<Resolved>>,
 }
 
 impl Transaction {
@@ -59,9 +59,27 @@ impl Transaction {
 
     /// Frees the queued commands, if there are any, and aborts the transaction.
     pub fn expire(&mut self) {
-        if !self.queued.is_empty() {
+        if self.bytes > 0 {
             *self = Self { abort_error: Some(EXPIRED), ..Self::default() };
         }
+    }
+
+    /// Looks up the connection's next command. `EXEC` gets the prefixes of its `MULTI` before its own.
+    #[inline]
+    pub fn resolve<B: Backend>(
+        &self,
+        command: parser::Command,
+        session: &Session,
+        backend: &B,
+    ) -> Result<Resolved, Refusal> {
+        let Some(multi) = &self.multi else { return dispatch::resolve(command, session, backend) };
+        let (terms, oversize) = (RequestOptions { op_id: None, ..multi.terms }, command.oversize);
+        let resolved = dispatch::resolve_with(command, terms, session, backend)?;
+        if resolved.name() != "exec" {
+            return Ok(resolved);
+        }
+        let arguments = [multi.prefixes(), resolved.prefixes(), resolved.arguments()].concat();
+        dispatch::resolve(parser::Command { arguments, oversize }, session, backend)
     }
 
     /// Returns true if [`Self::dispatch`] must handle the command.
@@ -90,7 +108,9 @@ impl Transaction {
         match resolved.command.name {
             "multi" => {
                 dispatch::task(&resolved, session, server, backend)?;
-                (self.overrides, self.fallback) = (resolved.overrides, resolved.own.fallback);
+                if !resolved.prefixes().is_empty() {
+                    (self.bytes, self.multi) = (bytes, Some(Box::new(resolved)));
+                }
                 Ok(Dispatched::Reply(Frame::OK))
             }
             "exec" => {
@@ -141,28 +161,19 @@ impl Transaction {
 
     /// Plans the transaction that `exec` ends, and decides its isolation.
     fn into_unit(
-        self,
+        mut self,
         exec: &Resolved,
         watches: Watched,
         session: &mut Session,
         server: &Server,
         backend: &DynBackend,
     ) -> Result<Box<Unit>, ErrorReply> {
-        // Each queued command already has its own consistency.
-        if exec.terms.consistency != session.consistency {
-            return Err(CONSISTENCY_OF_EXEC.into());
-        }
-        let connection = &session.client.state.guarantees;
-        let mut guarantees = connection.chosen();
-        guarantees.serial = guarantees.serial.filter(|is_serial| *is_serial);
-        guarantees.own = exec.own.or(Choices { fallback: self.fallback, ..Choices::default() }).or(guarantees.own);
-        let options = [self.overrides.as_deref(), exec.overrides.as_deref()];
-        let guarantees = options.into_iter().try_fold(guarantees, |before, given| before.with(given, connection));
-        let guarantees = guarantees.map_err(discarded)?;
+        let mut guarantees = guarantees_of_exec(exec, session).map_err(discarded)?;
         let returned_token =
-            guarantees.session.clone().filter(|_| options.into_iter().flatten().any(Overrides::has_token));
+            guarantees.session.clone().filter(|_| exec.overrides.as_deref().is_some_and(Overrides::has_token));
         let selected = session.client.namespace();
-        let steps = self.plan_steps(&guarantees, session, server, backend)?;
+        let steps = self.plan_steps(exec, guarantees.clone(), session, server, backend)?;
+        guarantees.session = steps.iter().rev().find_map(|step| step.guarantees.session.clone()).or(guarantees.session);
         let (mut exec, keys, order) = Exec::new(steps, watches, guarantees, exec.terms, backend).map_err(discarded)?;
         if keys.len() > 1 && order != Order::Serial && !server.settings.units.multi_key_transactions {
             return Err(SEVERAL_KEYS.into());
@@ -176,8 +187,9 @@ impl Transaction {
 
     /// Plans the queued commands. Their effects on the session, such as that of `SELECT`, take place now.
     fn plan_steps(
-        &self,
-        inherited: &Guarantees,
+        &mut self,
+        exec: &Resolved,
+        mut inherited: Guarantees,
         session: &mut Session,
         server: &Server,
         backend: &DynBackend,
@@ -185,7 +197,14 @@ impl Transaction {
         let selected = session.client.namespace();
         let mut steps = Vec::with_capacity(self.queued.len());
         let (mut uses_selected, mut has_switched) = (false, false);
-        for resolved in &self.queued {
+        let timeout_us = exec.own_timeout_us();
+        for (resolved, number) in self.queued.iter_mut().zip(1..) {
+            let outer = RequestOptions {
+                consistency: exec.own.consistency(session.consistency),
+                timeout_us: timeout_us.unwrap_or(dispatch::terms_of(session).timeout_us),
+                op_id: exec.terms.op_id.map(|id| derived(id, number)),
+            };
+            resolved.inherit(outer, backend).map_err(discarded)?;
             let guarantees = guarantees_of(resolved, inherited.clone(), &session.client).map_err(discarded)?;
             let step = match ReadyCommand::prepare(resolved, guarantees, session, server, backend) {
                 Ok(step) => step,
@@ -194,8 +213,15 @@ impl Transaction {
                 Err(error) if error.code == Code::Denied || resolved.overrides.is_some() => {
                     return Err(discarded(error));
                 }
+                // The command may be one that takes no operation ID.
+                Err(error) if outer.op_id.is_some() => return Err(discarded(error)),
                 Err(error) => ReadyCommand::refused(error.text, resolved.terms),
             };
+            if resolved.name() == "tw.consistency" {
+                let chosen = guarantees_of_exec(exec, session).map_err(discarded)?;
+                let has_token = exec.overrides.as_deref().is_some_and(Overrides::has_token);
+                inherited = if has_token { Guarantees { session: inherited.session, ..chosen } } else { chosen };
+            }
             uses_selected |= !step.keys.is_empty() && !has_switched;
             has_switched |= session.client.namespace() != selected;
             steps.push(step);
@@ -206,6 +232,15 @@ impl Transaction {
         }
         Ok(steps)
     }
+}
+
+/// Returns the guarantees that the commands of a transaction inherit from `exec` and from their connection.
+fn guarantees_of_exec(exec: &Resolved, session: &Session) -> Result<Guarantees, Refusal> {
+    let connection = &session.client.state.guarantees;
+    let mut guarantees = connection.chosen();
+    guarantees.serial = guarantees.serial.filter(|is_serial| *is_serial);
+    guarantees.own = exec.own.or(guarantees.own);
+    guarantees.with(exec.overrides.as_deref(), connection)
 }
 
 /// Returns the reply to an `EXEC` that runs nothing because of `cause`.
