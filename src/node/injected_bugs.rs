@@ -143,6 +143,8 @@ injected_bugs! {
     ExpiryInsideUnits = 75, "expiry_inside_units": "a transaction or script lets an imminent expiry pass first";
     HintLeaseIgnored = 76, "hint_lease_ignored":
         "a member deletes no hint between the start of a backup and its checkpoint";
+    RepairsAmidBackup = 150, "repairs_amid_backup":
+        "between the start of a backup and its checkpoint, a member gets serial writes only by voting for them";
     RestoreResumesIncarnation = 77, "restore_resumes_incarnation": "a restored node uses a new incarnation";
     RestoreOmitsContexts = 78, "restore_omits_contexts": "causal contexts are restored together with the rows";
     RestoreKeepsOrigin = 79, "restore_keeps_origin": "a restored cluster refuses the nodes of the old one";

@@ -24,13 +24,15 @@ const ROW_PAGE_DIVISOR: usize = 8;
 const SNAPSHOT_DOTS_MIN: u64 = 256;
 /// The approximate bytes of a log entry in a page, without its key and its rows.
 const ENTRY_BYTES: usize = 48;
+/// The pause before a full-sync page that a backup has deferred is requested again.
+const DEFERRED_PAGE_US: u64 = 200_000;
 
 impl Repair {
     pub fn row_page_bytes(&self, cx: &ShardContext) -> usize {
         cx.options.page_bytes / ROW_PAGE_DIVISOR
     }
 
-    /// Returns true if a running full sync will deliver one of these dots, in which case the write must be refused.
+    /// Returns true if a running full sync will deliver one of these dots, or a backup defers it. The write must be refused.
     /// [`AntiEntropy::is_to_bring`](crate::node::anti_entropy::AntiEntropy::is_to_bring) explains the race.
     pub fn conflicts_with_full_sync(
         &mut self,
@@ -39,7 +41,8 @@ impl Repair {
         dots: impl Iterator<Item = Dot>,
     ) -> Result<bool, StoreError> {
         let seen = &cx.replica.state(cx.overlay, partition)?.seen;
-        Ok(cx.options.planted != InjectedBug::WritesAmidSync && self.anti_entropy.is_to_bring(partition, seen, dots))
+        Ok(cx.options.planted != InjectedBug::WritesAmidSync
+            && self.anti_entropy.defers(cx.now.mono_us, partition, seen, dots))
     }
 
     /// Finds partitions with rows left by an unfinished full sync, and schedules adding those rows' dots to the causal
@@ -120,6 +123,14 @@ impl Repair {
             return self.pull_next(cx);
         }
         let (taken, entries) = (entries.len() as u64, entries.unpack());
+        // Removals count too, because a peer's full sync logs a serial removal under a dot of that peer.
+        let dots = entries.iter().flat_map(|entry| entry.dots().into_iter().chain(entry.removes.iter().copied()));
+        if self.anti_entropy.promised(partition).is_none()
+            && self.anti_entropy.backup_lease.defers(cx.now.mono_us, dots)
+        {
+            self.anti_entropy.end_pull(partition);
+            return self.pull_next(cx);
+        }
         cx.stats.add("exchange_rows_taken_total", taken);
         if cx.options.sync_bytes_per_second > 0 {
             self.limit_rate(cx, log_page_bytes(&entries));
@@ -170,6 +181,11 @@ impl Repair {
             });
             context
         };
+        let (lease, now_us) = (&self.anti_entropy.backup_lease, cx.now.mono_us);
+        if lease.defers_copy(now_us, &context) || lease.defers(now_us, rows.iter().flat_map(|(_, row)| row.dots())) {
+            self.anti_entropy.ask_page(partition, after, now_us + DEFERRED_PAGE_US);
+            return Ok(());
+        }
         if first {
             // The new sync may write rows before the position that the scan for leftover rows has reached.
             self.adopting.remove(&partition);

@@ -375,7 +375,9 @@ impl Shard {
 
     /// Sets the lease that a backup takes. While it is held, the shard keeps its hints and defers repairs of serial writes.
     pub(crate) fn obey_hint_lease(&mut self, lease: HintLease) {
-        self.background.repair.anti_entropy.backup_lease = lease.clone();
+        if self.options.planted != InjectedBug::RepairsAmidBackup {
+            self.background.repair.anti_entropy.backup_lease = lease.clone();
+        }
         self.background.handoff.hint_lease = lease;
     }
 

@@ -17,6 +17,7 @@ mod read_one;
 mod replacements;
 mod retries;
 mod serial;
+mod serial_backups;
 mod serial_reads;
 mod serial_restarts;
 mod serial_then_plain;

@@ -417,14 +417,14 @@ fn repeat_missed_removals(delta: &mut Delta, surplus: Vec<Effect>) {
     delta.mutations.extend(mutations.map(|(effects, counter)| Mutation { dot: Dot { counter, ..last }, effects }));
 }
 
-/// Returns true if a full sync in progress will deliver one of `dots`, so this owner must not apply them now.
+/// Returns true if a full sync in progress or a backup forbids this owner to apply `dots` now.
 pub(in crate::node::coordinator) fn is_syncing(
     cx: &mut RequestContext,
     partition: Partition,
     dots: impl Iterator<Item = Dot>,
 ) -> Result<bool, StoreError> {
     let seen = &cx.replica.state(cx.overlay, partition)?.seen;
-    Ok(cx.options.planted != InjectedBug::WritesAmidSync && cx.exchange.is_to_bring(partition, seen, dots))
+    Ok(cx.options.planted != InjectedBug::WritesAmidSync && cx.exchange.defers(cx.now.mono_us, partition, seen, dots))
 }
 
 /// Refuses a delta that exceeds a limit. `others` holds the rows of other types that it replaces.

@@ -168,11 +168,16 @@ impl Repair {
         ticket: Ticket,
         chunk: Chunk,
     ) {
+        let lease = self.anti_entropy.backup_lease.clone();
         let Some(incoming) = self.awaited(from, partition, ticket).filter(|one| one.cursor == chunk.from) else {
             return;
         };
         if chunk.from.is_none() {
             incoming.head = chunk.head.and_then(|head| Head::decode(&head));
+            if incoming.head.take_if(|head| lease.defers_copy(cx.now.mono_us, &head.seen)).is_some() {
+                incoming.stage = Stage::Asking { at_us: cx.now.mono_us + ANSWER_US, tries: 0 };
+                return self.schedule_snapshots(cx);
+            }
         }
         if incoming.head.is_none() {
             return self.fail_transfer(cx, partition);
