@@ -104,7 +104,7 @@ use crate::storage::{
     Batch, CompactionPacer, DamageMarker, DataFolder, FailStop, FolderError, SharedStorage, Space, Start, Storage,
     StoreError,
 };
-use crate::wire::status::CERTIFICATE_DAYS_TOLD;
+use crate::wire::validity::Validity;
 
 use access::{RunningUsersTask, UsersTask};
 use backup::Backups;
@@ -484,7 +484,7 @@ pub(crate) fn foreign_certificate(config: &NodeConfig, subject: &PeerIdentity, c
 async fn watch_certificate(identity: Identity) {
     loop {
         let days = identity.days_left(clock::wall_ms());
-        if days < CERTIFICATE_DAYS_TOLD.cast_signed() {
+        if Validity::at(identity.validity_s(), clock::wall_ms()).is_expiring() {
             tracing::warn!(days, "this node's certificate expires soon: issue a new one and install it");
         }
         tokio::time::sleep(Duration::from_secs(86_400)).await;

@@ -17,9 +17,9 @@ use crate::wire::admin::ControlStatus;
 use crate::wire::counters::{DEFAULT_USER_OPEN, PACKET_LOSS, UNKNOWN_COMMAND, UNSUPPORTED_COMMANDS};
 use crate::wire::resources::Resources;
 use crate::wire::status::{
-    CERTIFICATE_DAYS, CERTIFICATE_DAYS_TOLD, CIRCLES, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW,
-    DISK_NEEDED, LANES_SILENT, NodeStatus,
+    CIRCLES, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED, LANES_SILENT, NodeStatus,
 };
+use crate::wire::validity::Validity;
 
 /// A disk gets a warning when its free space is below this multiple of the required minimum.
 const DISK_WARNING_FACTOR: u64 = 4;
@@ -34,15 +34,15 @@ const MEMBERS_WITHOUT_CIRCLES: usize = 16;
 /// The most unsupported commands that a finding names.
 const COMMANDS_SHOWN: usize = 10;
 
-/// Runs every check. `own_certificate_days` is the validity of the certificate with which the command connects.
-pub(super) fn all(probed: &Probed, own_certificate_days: i64) -> Vec<Check> {
+/// Runs every check. `own_certificate` is the validity of the certificate with which the command connects.
+pub(super) fn all(probed: &Probed, own_certificate: Validity) -> Vec<Check> {
     let cluster = &probed.cluster;
     vec![
         reachability(probed),
         identity(&probed.seeds),
         links(cluster),
         clocks(cluster),
-        certificates(cluster, own_certificate_days),
+        certificates(cluster, own_certificate),
         disks(probed),
         resources(cluster),
         udp_buffers(cluster),
@@ -187,22 +187,20 @@ fn clocks(cluster: &ClusterStatus) -> Check {
     Check { name: "clocks", passed: "the clocks agree".into(), findings }
 }
 
-fn certificates(cluster: &ClusterStatus, own_days: i64) -> Check {
+fn certificates(cluster: &ClusterStatus, own: Validity) -> Check {
     const RENEW_NODE: &str = "Renew it with `tidewater tls issue --force` and install it; the node reloads it.";
     let of_nodes = statuses(cluster).filter_map(|status| {
-        Some((format!("{}'s certificate", status.name), counter(status, CERTIFICATE_DAYS)?, RENEW_NODE))
+        Some((format!("{}'s certificate", status.name), Validity::reported(&status.counters)?, RENEW_NODE))
     });
     let renew_own = "Renew it with `tidewater tls issue --force`.";
-    let own = ("the certificate in --tls-dir".to_owned(), u64::try_from(own_days).unwrap_or(0), renew_own);
+    let own = ("the certificate in --tls-dir".to_owned(), own, renew_own);
     let all: Vec<_> = of_nodes.chain([own]).collect();
-    let finding = |(whose, days, advice): &(String, u64, &str)| match *days {
+    let finding = |(whose, validity, advice): &(String, Validity, &str)| match validity.days_left() {
+        _ if !validity.is_expiring() => None,
         0 => Some(Finding::failure(format!("{whose} has expired or expires today"), *advice)),
-        1..CERTIFICATE_DAYS_TOLD => {
-            Some(Finding::warning(format!("{whose} expires in {}", counted(*days, "day")), *advice))
-        }
-        _ => None,
+        days => Some(Finding::warning(format!("{whose} expires in {}", counted(days, "day")), *advice)),
     };
-    let least = all.iter().map(|(_, days, _)| *days).min().unwrap_or(0);
+    let least = all.iter().map(|(_, validity, _)| validity.days_left()).min().unwrap_or(0);
     let passed = format!("all are valid for at least {}", counted(least, "day"));
     Check { name: "certificates", passed, findings: all.iter().filter_map(finding).collect() }
 }

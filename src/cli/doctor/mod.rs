@@ -16,6 +16,7 @@ use super::args::doctor::DoctorArgs;
 use super::{CliError, connect, emit, exit_code, render};
 use crate::data::consistency::Consistency;
 use crate::net::entropy;
+use crate::wire::validity::Validity;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Severity {
@@ -65,12 +66,12 @@ impl Check {
 }
 
 pub(super) async fn run(args: DoctorArgs) -> Result<ExitCode, CliError> {
-    let own_certificate_days = connect::identity(&args.connect.tls_dir)?.days_left(entropy::wall_ms());
+    let own_certificate = Validity::at(connect::identity(&args.connect.tls_dir)?.validity_s(), entropy::wall_ms());
     let checks = match connect::connect(&args.connect, Consistency::default()).await {
         Ok(client) => {
             let probed = probe::cluster(&client, &args).await;
             client.close();
-            checks::all(&probed?, own_certificate_days)
+            checks::all(&probed?, own_certificate)
         }
         Err(CliError::Client { error }) => vec![checks::no_connection(&error.to_string())],
         Err(error) => return Err(error),

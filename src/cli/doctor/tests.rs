@@ -13,6 +13,7 @@ use crate::wire::counters::{
 use crate::wire::status::{
     CERTIFICATE_DAYS, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED, NodeStatus, PeerStatus,
 };
+use crate::wire::validity::Validity;
 
 /// Returns a healthy cluster of the nodes `a` and `b`, after `change` has been applied to the status of `a`.
 fn probed(change: impl Fn(&mut NodeStatus)) -> Probed {
@@ -61,7 +62,7 @@ fn with_counter(name: &str, value: u64) -> Probed {
 
 #[test]
 fn a_healthy_cluster_has_no_findings() {
-    let checks = checks::all(&probed(|_| {}), 400);
+    let checks = checks::all(&probed(|_| {}), Validity::of_days(400));
     assert!(text(&checks).ends_with("\n\n0 failures, 0 warnings\n"), "{}", text(&checks));
     assert_eq!(to_json(&checks)["checks"][0], json!({ "check": "reachability", "status": "ok", "findings": [] }));
 }
@@ -98,7 +99,7 @@ fn each_problem_gets_one_finding_with_its_remedy() {
         (probed(|a| a.faults = Some(Default::default())), "warn  security      `allow_faults` is set on a,", "remove"),
         (with_counter(&UNSUPPORTED_COMMANDS.key("lpush"), 7), "warn  commands      since they started", "phpredis"),
     ] {
-        let checks = checks::all(&probed, 400);
+        let checks = checks::all(&probed, Validity::of_days(400));
         let text = text(&checks);
         assert_eq!(checks.iter().map(|check| check.findings.len()).sum::<usize>(), 1, "{text}");
         let mut lines = text.lines().skip_while(|printed| !printed.starts_with(line));
@@ -112,7 +113,7 @@ fn requests_that_the_user_may_not_send_are_skipped() {
     for node in &mut probed.nodes {
         node.requests = Ok(Served { denied: vec!["a read"], ..Served::default() });
     }
-    let text = text(&checks::all(&probed, 400));
+    let text = text(&checks::all(&probed, Validity::of_days(400)));
     assert_eq!(text.matches("  requests  ").count(), 1, "{text}");
     assert!(text.contains("skip  requests") && text.ends_with("\n0 failures, 0 warnings\n"), "{text}");
 }
@@ -127,7 +128,7 @@ fn a_joiner_with_a_full_disk_is_a_failure() {
             (status.is_done, status.disk_free_bytes) = (false, Some(0));
         }
     });
-    let text = text(&checks::all(&Probed { survey: Ok(survey), ..probed(|_| {}) }, 400));
+    let text = text(&checks::all(&Probed { survey: Ok(survey), ..probed(|_| {}) }, Validity::of_days(400)));
     for expected in ["fail  disks         c takes part", "warn  layout ", "waiting for c (disk full)"] {
         assert!(text.contains(expected), "{text}");
     }
@@ -141,7 +142,7 @@ fn eviction_is_advised_only_if_a_majority_can_vote() {
         let record = finalized(3, &["a", "b", "c"]);
         probed.survey =
             Ok(Survey::sample(&record, |status| status.is_done = !without_vote.contains(&&*status.member.name)));
-        text(&checks::all(&probed, 400))
+        text(&checks::all(&probed, Validity::of_days(400)))
     };
     assert!(advice(&["b"]).contains("layout evict"));
     let stuck = advice(&["b", "c"]);
@@ -168,7 +169,10 @@ fn seeds_of_different_clusters_are_a_failure_but_a_removed_seed_is_not() {
         (both.clone(), Record { salt: both.salt + 1, ..both.clone() }, true),
         (both.clone(), Record { origin: both.origin + 1, ..both.clone() }, true),
     ] {
-        let text = text(&checks::all(&Probed { seeds: vec![seed(&of_a, 0), seed(&of_b, 1)], ..probed(|_| {}) }, 400));
+        let text = text(&checks::all(
+            &Probed { seeds: vec![seed(&of_a, 0), seed(&of_b, 1)], ..probed(|_| {}) },
+            Validity::of_days(400),
+        ));
         assert_eq!(text.contains("fail  identity      the addresses lead to 2 separate clusters"), is_split, "{text}");
     }
 }
@@ -176,6 +180,6 @@ fn seeds_of_different_clusters_are_a_failure_but_a_removed_seed_is_not() {
 #[test]
 fn a_zone_that_differs_from_the_layout_gets_a_warning() {
     let survey = Ok(Survey::sample(&finalized(1, &["a", "b"]), |status| status.member.zone = "moon".into()));
-    let text = text(&checks::all(&Probed { survey, ..probed(|_| {}) }, 400));
+    let text = text(&checks::all(&Probed { survey, ..probed(|_| {}) }, Validity::of_days(400)));
     assert!(text.contains("a runs in zone moon") && text.ends_with("\n0 failures, 2 warnings\n"), "{text}");
 }

@@ -12,9 +12,9 @@ use crate::cli::render::{self, columns};
 use crate::ring::layout::Member;
 use crate::wire::counters::{BACKGROUND_BUDGET, BACKGROUND_TIME};
 use crate::wire::status::{
-    AbsenceStatus, CERTIFICATE_DAYS, CERTIFICATE_DAYS_TOLD, DISK_FREE, DISK_LOW, DISK_NEEDED, HeldStatus, LANES_SILENT,
-    NodeStatus, SyncStatus, TIME, WALL_CLOCK,
+    AbsenceStatus, DISK_FREE, DISK_LOW, DISK_NEEDED, HeldStatus, LANES_SILENT, NodeStatus, SyncStatus, TIME, WALL_CLOCK,
 };
+use crate::wire::validity::Validity;
 
 /// A node's disk gets a warning when its free space is below this multiple of the required minimum.
 const DISK_WARNING_FACTOR: u64 = 4;
@@ -173,8 +173,8 @@ fn node_notes(status: &NodeStatus) -> Vec<String> {
         notes.push(format!(" has {lanes} (shard tasks) not responding: its figures may be stale"));
     }
     notes.extend(disk_note(&status.counters).map(|note| format!("'s disk {note}")));
-    if let Some(days) = status.counters.get(CERTIFICATE_DAYS).filter(|days| **days < CERTIFICATE_DAYS_TOLD) {
-        let days = render::counted(*days, "day");
+    if let Some(validity) = Validity::reported(&status.counters).filter(|validity| validity.is_expiring()) {
+        let days = render::counted(validity.days_left(), "day");
         notes.push(format!("'s certificate expires in {days}: issue a new one and install it"));
     }
     notes.extend(status.faults.iter().flat_map(format::lines).map(|line| format!(" {line}: injected fault")));

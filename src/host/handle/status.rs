@@ -108,6 +108,7 @@ impl Handle {
         counters.extend(self.scheduler().counters());
         counters.extend(self.telemetry().status_counters().into_iter().map(|(name, value)| (name.to_owned(), value)));
         counters.insert(CERTIFICATE_DAYS.into(), shared.peers.certificate_days());
+        counters.extend(shared.peers.certificate_validity().counters());
         counters.insert(CAUGHT_UP.into(), self.catching_up().is_none().into());
         counters.insert(DEFAULT_USER_OPEN.into(), self.is_default_user_open().into());
         counters.extend(shared.peers.losses().into_iter().map(|(peer, permille)| (PACKET_LOSS.key(&peer), permille)));

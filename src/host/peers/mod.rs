@@ -42,6 +42,7 @@ use crate::net::stats::NetCounts;
 use crate::net::task;
 use crate::net::tls::{Identity, Protocol};
 use crate::wire::frame::Class;
+use crate::wire::validity::Validity;
 
 use duplicates::Duplicates;
 use layouts::Layouts;
@@ -336,6 +337,10 @@ impl Peers {
     /// Returns the number of clients refused at the connection limit and the number of nodes refused as non-members.
     pub fn refused(&self) -> (u64, u64) {
         (self.0.clients_refused.load(Ordering::Relaxed), self.0.strangers_refused.load(Ordering::Relaxed))
+    }
+
+    pub(crate) fn certificate_validity(&self) -> Validity {
+        Validity::at(self.0.endpoint.identity().validity_s(), clock::wall_ms())
     }
 
     /// Whole days until this node's certificate expires; 0 on its last day and afterwards.
