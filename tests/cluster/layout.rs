@@ -114,6 +114,8 @@ fn a_change_that_breaks_a_policy_needs_consent_and_fails_doctor() {
         cluster.operate("policy add --prefix order: --write all").await.expect(0);
         told(&cluster.operate("doctor").await.expect(0).out, &["ok    policies"]);
         cluster.stop(3).await;
+        let same_members = format!("layout members {} --wait-timeout 1s", cluster.local.addresses().join(" "));
+        cluster.run(&same_members).await.fails(1, &["down: n3"]);
         cluster.run("layout evict n3").await.fails(2, &["apart:", "--yes"]);
     });
 }

@@ -71,7 +71,10 @@ impl Operator {
         } else if !record.is_stable() {
             return Err(CommandError::InProgress.into());
         }
-        let Some(next) = next else { return Ok(None) };
+        let Some(next) = next else {
+            let down = survey.down();
+            return if down.is_empty() { Ok(None) } else { Err(CommandError::MembersDown(down).into()) };
+        };
         let plan = self.plan(survey, next).await?;
         Self::check(survey, &plan)?;
         Ok(Some(plan))
