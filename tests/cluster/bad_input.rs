@@ -394,8 +394,12 @@ impl SmallDisk {
 
     /// Returns `None` if this machine does not permit mounting.
     pub fn mount() -> Option<Self> {
+        Self::mount_mib(Self::MIB)
+    }
+
+    pub fn mount_mib(mib: u64) -> Option<Self> {
         let folder = tempfile::tempdir().expect("a folder");
-        let size = format!("size={}m", Self::MIB);
+        let size = format!("size={mib}m");
         let mounted =
             Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tidewater-test"]).arg(folder.path()).output();
         match mounted {
