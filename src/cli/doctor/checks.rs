@@ -14,7 +14,7 @@ use crate::data::collect::CollectTree;
 use crate::net::options::NetOptions;
 use crate::ring::record::FIRST_VERSION;
 use crate::wire::admin::ControlStatus;
-use crate::wire::counters::{DEFAULT_USER_OPEN, PACKET_LOSS, UNKNOWN_COMMAND, UNSUPPORTED_COMMANDS};
+use crate::wire::counters::{DEFAULT_USER_OPEN, PACKET_LOSS, SUSPECT_SECRETS, UNKNOWN_COMMAND, UNSUPPORTED_COMMANDS};
 use crate::wire::resources::Resources;
 use crate::wire::status::{
     CIRCLES, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED, LANES_SILENT, NodeStatus,
@@ -476,6 +476,11 @@ fn security(cluster: &ClusterStatus) -> Check {
         let problem =
             format!("on {names} the user `default` has every right and no password, so other users restrict nothing");
         let advice = "Set `resp.passwords`, or create an administrator and run `ACL SETUSER default off`.";
+        findings.push(Finding::warning(problem, advice));
+    }
+    if let Some(names) = names(|status| counter(status, SUSPECT_SECRETS) > Some(0)) {
+        let problem = format!("on {names} a password or another secret may not be read as intended");
+        let advice = "Correct the setting that the node's log and `tidewater node --check` name, and restart the node.";
         findings.push(Finding::warning(problem, advice));
     }
     if let Some(names) = names(|status| status.faults.is_some()) {

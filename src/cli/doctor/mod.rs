@@ -96,7 +96,7 @@ fn status_word(severity: Option<Severity>) -> &'static str {
 fn text(checks: &[Check]) -> String {
     let mut text = String::new();
     let mut line = |status: &str, name: &str, what: &str| {
-        let _ = writeln!(text, "{status:<4}  {name:<12}  {what}");
+        let _ = writeln!(text, "{status:<4}  {name:<12}  {}", crate::admin::format::message(what));
     };
     for check in checks {
         if check.findings.is_empty() {

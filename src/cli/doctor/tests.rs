@@ -8,7 +8,7 @@ use crate::ring::layout::Layout;
 use crate::ring::record::Command;
 use crate::ring::record::tests::{finalized, layout};
 use crate::wire::counters::{
-    DEFAULT_USER_OPEN, PACKET_LOSS, SERIAL_STOPPED, SERIAL_VOTES_WAITING, UNSUPPORTED_COMMANDS,
+    DEFAULT_USER_OPEN, PACKET_LOSS, SERIAL_STOPPED, SERIAL_VOTES_WAITING, SUSPECT_SECRETS, UNSUPPORTED_COMMANDS,
 };
 use crate::wire::status::{
     CERTIFICATE_DAYS, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED, NodeStatus, PeerStatus,
@@ -95,6 +95,7 @@ fn each_problem_gets_one_finding_with_its_remedy() {
         (with_counter(&PACKET_LOSS.key("b"), 304), "warn  links         a lost 30 % of its latest packets to b", "UDP"),
         (with_counter(SERIAL_STOPPED, 3), "fail  serial        a cannot run serial commands in 3 of", "evict"),
         (with_counter(SERIAL_VOTES_WAITING, 3), "warn  serial        a takes no part in the serial", "Bring back"),
+        (with_counter(SUSPECT_SECRETS, 2), "warn  security      on a a password", "node --check"),
         (with_counter(DEFAULT_USER_OPEN, 1), "warn  security      on a the user `default`", "default off"),
         (probed(|a| a.faults = Some(Default::default())), "warn  security      `allow_faults` is set on a,", "remove"),
         (with_counter(&UNSUPPORTED_COMMANDS.key("lpush"), 7), "warn  commands      since they started", "phpredis"),

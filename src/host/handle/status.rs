@@ -17,7 +17,8 @@ use crate::node::control::with_founding_advice;
 use crate::node::shard::ShardStatus;
 use crate::ring::record::{LATEST_VERSION, Phase};
 use crate::wire::counters::{
-    CAUGHT_UP, COPIES_MISSING, COUNTERS, DEFAULT_USER_OPEN, FOUNDING, PACKET_LOSS, UNSUPPORTED_COMMANDS,
+    CAUGHT_UP, COPIES_MISSING, COUNTERS, DEFAULT_USER_OPEN, FOUNDING, PACKET_LOSS, SUSPECT_SECRETS,
+    UNSUPPORTED_COMMANDS,
 };
 use crate::wire::status::{
     AbsenceStatus, CERTIFICATE_DAYS, CIRCLES, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED,
@@ -110,6 +111,7 @@ impl Handle {
         counters.insert(CERTIFICATE_DAYS.into(), shared.peers.certificate_days());
         counters.extend(shared.peers.certificate_validity().counters());
         counters.insert(CAUGHT_UP.into(), self.catching_up().is_none().into());
+        counters.insert(SUSPECT_SECRETS.into(), self.access().suspect_secrets());
         counters.insert(DEFAULT_USER_OPEN.into(), self.is_default_user_open().into());
         counters.extend(shared.peers.losses().into_iter().map(|(peer, permille)| (PACKET_LOSS.key(&peer), permille)));
         let unsupported = self.telemetry().unsupported_commands().counts();
