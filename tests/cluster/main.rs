@@ -21,6 +21,7 @@
 #![cfg(feature = "rocks")]
 
 mod access;
+mod addresses;
 mod backup;
 mod bad_input;
 mod cold_reads;
@@ -57,6 +58,7 @@ mod recovery;
 mod resize;
 mod secrets;
 mod serial_restarts;
+mod small_disks;
 mod sole_member;
 mod sorted_sets;
 mod traces;
