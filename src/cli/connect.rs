@@ -41,11 +41,14 @@ pub(super) async fn connect_as_admin(args: &ConnectArgs) -> Result<Client, CliEr
     Ok(Client::connect(options(args, admin_identity(&args.tls_dir)?, Consistency::default())).await?)
 }
 
-/// Parses the command line `words`. The default of `--connect` depends on other arguments,
+/// Parses the command line `words`, or exits with a usage error. The default of `--connect` depends on other arguments,
 /// so it is computed from a first pass. It never replaces the flag or its environment variable.
-pub(super) fn parse(command: Command, words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
-    let first = command.clone().try_get_matches_from(&words)?;
-    with_default_seeds(command, &first).try_get_matches_from(&words)
+pub(super) fn parse(command: Command, words: Vec<OsString>) -> ArgMatches {
+    let pass = |command: Command| {
+        command.try_get_matches_from(&words).unwrap_or_else(|error| super::messages::exit_with(error))
+    };
+    let first = pass(command.clone());
+    pass(with_default_seeds(command, &first))
 }
 
 fn with_default_seeds(command: Command, matches: &ArgMatches) -> Command {
@@ -104,7 +107,7 @@ mod tests {
         let seeds = |line: &str| {
             let line = format!("tidewater {line} --tls-dir");
             let words = line.split(' ').map(OsString::from).chain([local.tls_dir().into()]).collect();
-            let matches = parse(crate::cli::args::command(), words).unwrap();
+            let matches = parse(crate::cli::args::command(), words);
             let leaf = std::iter::successors(Some(&matches), |matches| Some(matches.subcommand()?.1)).last().unwrap();
             leaf.get_many::<String>("connect").unwrap().cloned().collect::<Vec<_>>()
         };

@@ -17,7 +17,8 @@ fn a_replaced_machine_that_wakes_up_or_restarts_serves_nothing_and_its_successor
     run_test(LONGEST, async {
         let mut cluster = start(3).await;
         cluster.pause(3);
-        let (old, port) = (cluster.node(3).clone(), free_ports(1));
+        let (old, port) = (cluster.node(3), free_ports(1));
+        let former = old.quic.clone();
         let [address, http] = [port, port + 1].map(|port| format!("127.0.0.1:{port}"));
         let plan = cluster.plan(&format!("set n3 --quic {address} --resp {address} --http {http} --timeout 2s")).await;
         cluster.run(&format!("layout apply {plan}")).await.expect(0);
@@ -43,10 +44,9 @@ fn a_replaced_machine_that_wakes_up_or_restarts_serves_nothing_and_its_successor
             .await;
             assert_ne!(cluster.resp(3).await.line("TW.WITH WRITE one -- SET old value").await, "+OK");
             assert_eq!(cluster.page(3, "/live").await.0, 200, "a restart does not help");
-            until_page(&http, "/metrics", 200, &format!("duplicate_node{{address=\"{}\"}} 1", old.quic), WAIT_MAX)
-                .await;
+            until_page(&http, "/metrics", 200, &format!("duplicate_node{{address=\"{former}\"}} 1"), WAIT_MAX).await;
             let report = cluster.operate(&format!("doctor --connect {address}")).await.expect(1).out;
-            told(&report, &[&format!("a second node called n3 runs at {}", old.quic), "ok    links"]);
+            told(&report, &[&format!("a second node called n3 runs at {former}"), "ok    links"]);
             cluster.kill(3).await;
         }
         assert_keys_are_kept(&cluster).await;
