@@ -23,6 +23,7 @@ pub mod breaker;
 pub mod clock;
 pub(crate) mod control;
 pub mod disk_monitor;
+mod encryption;
 mod fast_hash;
 pub mod faults;
 pub mod gossip;

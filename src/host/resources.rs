@@ -25,6 +25,7 @@ pub(super) fn of(config: &NodeConfig) -> Resources {
         memory_limit_bytes: kernel.memory_bytes(),
         threads: config.thread_count().into(),
         cpu_limit_millicores: kernel.millicores(),
+        encryption: Some(super::encryption::of(&config.data)),
     }
 }
 

@@ -16,6 +16,29 @@ pub(crate) struct Resources {
     pub threads: u64,
     /// The container's CPU quota, in thousandths of a core.
     pub cpu_limit_millicores: Option<u64>,
+    /// `None` for a node of a release that does not look for it.
+    pub encryption: Option<Encryption>,
+}
+
+/// The way in which the kernel encrypts a node's data directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Encryption {
+    DmCrypt,
+    Fscrypt,
+    NotDetected,
+}
+
+impl Encryption {
+    const ALL: [Self; 3] = [Self::DmCrypt, Self::Fscrypt, Self::NotDetected];
+
+    /// Returns the name under which a status lists this sample of the metric `data_encryption`.
+    fn key(self) -> &'static str {
+        match self {
+            Self::DmCrypt => "data_encryption/dm-crypt",
+            Self::Fscrypt => "data_encryption/fscrypt",
+            Self::NotDetected => "data_encryption/none",
+        }
+    }
 }
 
 /// A setting that exceeds a limit.
@@ -29,7 +52,8 @@ impl Resources {
     pub(crate) fn counters(self) -> impl Iterator<Item = (&'static str, u64)> {
         let limits = [(MEMORY_LIMIT, self.memory_limit_bytes), (CPU_LIMIT, self.cpu_limit_millicores)];
         let limits = limits.into_iter().filter_map(|(name, limit)| Some((name, limit?)));
-        limits.chain([(MEMORY_ALLOWED, self.memory_allowed_bytes), (THREADS, self.threads)])
+        let encryption = self.encryption.map(|method| (method.key(), 1));
+        limits.chain(encryption).chain([(MEMORY_ALLOWED, self.memory_allowed_bytes), (THREADS, self.threads)])
     }
 
     /// Returns `None` for a node of a release that does not report its resources.
@@ -40,6 +64,7 @@ impl Resources {
             memory_limit_bytes: read(MEMORY_LIMIT),
             threads: read(THREADS)?,
             cpu_limit_millicores: read(CPU_LIMIT),
+            encryption: Encryption::ALL.into_iter().find(|method| read(method.key()) == Some(1)),
         })
     }
 

@@ -6,9 +6,10 @@ use super::ConnectArgs;
 
 const HELP: &str = "\
 The checks cover each node's ports as seen from this machine, the links between all nodes, clocks,
-certificates, disks, UDP buffers, versions, replication, layout changes, risky settings and refused
-Redis commands. Unless --read-only is given, a key that starts with `tidewater:doctor:` is written,
-read and deleted through every node. Requests that the certificate's user may not send are skipped.
+certificates, disks and their encryption, UDP buffers, versions, replication, layout changes, policies,
+risky settings and refused Redis commands. Unless --read-only is given, a key that starts with
+`tidewater:doctor:` is written, read and deleted through every node. Requests that the certificate's
+user may not send are skipped.
 
 Examples:
   tidewater doctor

@@ -15,7 +15,7 @@ use crate::net::options::NetOptions;
 use crate::ring::record::FIRST_VERSION;
 use crate::wire::admin::ControlStatus;
 use crate::wire::counters::{DEFAULT_USER_OPEN, PACKET_LOSS, SUSPECT_SECRETS, UNKNOWN_COMMAND, UNSUPPORTED_COMMANDS};
-use crate::wire::resources::Resources;
+use crate::wire::resources::{Encryption, Resources};
 use crate::wire::status::{
     CIRCLES, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED, LANES_SILENT, NodeStatus,
 };
@@ -44,6 +44,7 @@ pub(super) fn all(probed: &Probed, own_certificate: Validity) -> Vec<Check> {
         clocks(cluster),
         certificates(cluster, own_certificate),
         disks(probed),
+        encryption(cluster),
         resources(cluster),
         udp_buffers(cluster),
         versions(probed),
@@ -237,6 +238,22 @@ fn disks(probed: &Probed) -> Check {
     }
     let least = statuses(cluster).filter_map(|status| counter(status, DISK_FREE)).min().unwrap_or(0);
     Check { name: "disks", passed: format!("every store works and has at least {} free", bytes(least)), findings }
+}
+
+/// Reports the encryption of the data directories. It has no findings, because a node cannot see every kind.
+fn encryption(cluster: &ClusterStatus) -> Check {
+    let mut methods: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for status in statuses(cluster) {
+        let method = match Resources::of_counters(&status.counters).and_then(|resources| resources.encryption) {
+            Some(Encryption::DmCrypt) => "dm-crypt on",
+            Some(Encryption::Fscrypt) => "fscrypt on",
+            Some(Encryption::NotDetected) => "neither dm-crypt nor fscrypt detected on",
+            None => "not reported by",
+        };
+        methods.entry(method).or_default().push(&status.name);
+    }
+    let described: Vec<_> = methods.iter().map(|(method, names)| format!("{method} {}", names.join(", "))).collect();
+    Check { name: "encryption", passed: described.join("; "), findings: Vec::new() }
 }
 
 fn resources(cluster: &ClusterStatus) -> Check {

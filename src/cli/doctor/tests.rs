@@ -8,7 +8,8 @@ use crate::ring::layout::Layout;
 use crate::ring::record::Command;
 use crate::ring::record::tests::{finalized, layout};
 use crate::wire::counters::{
-    DEFAULT_USER_OPEN, PACKET_LOSS, SERIAL_STOPPED, SERIAL_VOTES_WAITING, SUSPECT_SECRETS, UNSUPPORTED_COMMANDS,
+    DATA_ENCRYPTION, DEFAULT_USER_OPEN, PACKET_LOSS, SERIAL_STOPPED, SERIAL_VOTES_WAITING, SUSPECT_SECRETS,
+    UNSUPPORTED_COMMANDS,
 };
 use crate::wire::status::{
     CERTIFICATE_DAYS, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED, NodeStatus, PeerStatus,
@@ -183,4 +184,14 @@ fn a_zone_that_differs_from_the_layout_gets_a_warning() {
     let survey = Ok(Survey::sample(&finalized(1, &["a", "b"]), |status| status.member.zone = "moon".into()));
     let text = text(&checks::all(&Probed { survey, ..probed(|_| {}) }, Validity::of_days(400)));
     assert!(text.contains("a runs in zone moon") && text.ends_with("\n0 failures, 2 warnings\n"), "{text}");
+}
+
+#[test]
+fn encryption_is_reported_without_a_finding() {
+    for (method, line) in
+        [("dm-crypt", "dm-crypt on a; not reported by b"), ("fscrypt", "fscrypt on a"), ("none", "neither")]
+    {
+        let text = text(&checks::all(&with_counter(&DATA_ENCRYPTION.key(method), 1), Validity::of_days(400)));
+        assert!(text.contains(&format!("ok    encryption    {line}")), "{text}");
+    }
 }
