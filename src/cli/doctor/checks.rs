@@ -14,7 +14,9 @@ use crate::data::collect::CollectTree;
 use crate::net::options::NetOptions;
 use crate::ring::record::FIRST_VERSION;
 use crate::wire::admin::ControlStatus;
-use crate::wire::counters::{DEFAULT_USER_OPEN, PACKET_LOSS, SUSPECT_SECRETS, UNKNOWN_COMMAND, UNSUPPORTED_COMMANDS};
+use crate::wire::counters::{
+    DEFAULT_USER_OPEN, DUPLICATE_NODE, PACKET_LOSS, SUSPECT_SECRETS, UNKNOWN_COMMAND, UNSUPPORTED_COMMANDS,
+};
 use crate::wire::resources::{Encryption, Resources};
 use crate::wire::status::{
     CIRCLES, CLUSTER_VERSION, CLUSTER_VERSION_MAX, DISK_FREE, DISK_LOW, DISK_NEEDED, LANES_SILENT, NodeStatus,
@@ -39,7 +41,7 @@ pub(super) fn all(probed: &Probed, own_certificate: Validity) -> Vec<Check> {
     let cluster = &probed.cluster;
     vec![
         reachability(probed),
-        identity(&probed.seeds),
+        identity(&probed.seeds, cluster),
         links(cluster),
         clocks(cluster),
         certificates(cluster, own_certificate),
@@ -85,8 +87,8 @@ fn remedy_for_loss(probed: &Probed) -> &'static str {
     }
 }
 
-/// Fails if the given addresses lead to more than one cluster.
-fn identity(seeds: &[(String, ControlStatus)]) -> Check {
+/// Fails if the given addresses lead to more than one cluster, or if two nodes have one name.
+fn identity(seeds: &[(String, ControlStatus)], cluster: &ClusterStatus) -> Check {
     let is_member = |status: &ControlStatus| !status.is_retired && status.record.is_active(status.member.id);
     let lists = |one: &ControlStatus, other: &ControlStatus| one.record.is_active(other.member.id);
     // Two recoveries without a common survivor keep the cluster's ID, but each drops the other's members. They may later
@@ -116,11 +118,15 @@ fn identity(seeds: &[(String, ControlStatus)]) -> Check {
                       data directories.";
         Finding::failure(problem, advice)
     });
-    Check {
-        name: "identity",
-        passed: "the addresses lead to one cluster".into(),
-        findings: finding.into_iter().collect(),
+    let mut findings = Vec::from_iter(finding);
+    for status in statuses(cluster) {
+        for (address, _) in DUPLICATE_NODE.samples(&status.counters) {
+            let problem = format!("a second node called {} runs at {address}, and serves nothing", status.name);
+            let advice = "That machine has been replaced. Stop its node for good, and move its clients to a member.";
+            findings.push(Finding::failure(problem, advice));
+        }
     }
+    Check { name: "identity", passed: "the addresses lead to one cluster".into(), findings }
 }
 
 fn reachability(probed: &Probed) -> Check {

@@ -17,7 +17,7 @@ use crate::node::control::with_founding_advice;
 use crate::node::shard::ShardStatus;
 use crate::ring::record::{LATEST_VERSION, Phase};
 use crate::wire::counters::{
-    CAUGHT_UP, COPIES_MISSING, COUNTERS, DEFAULT_USER_OPEN, FOUNDING, PACKET_LOSS, SUSPECT_SECRETS,
+    CAUGHT_UP, COPIES_MISSING, COUNTERS, DEFAULT_USER_OPEN, DUPLICATE_NODE, FOUNDING, PACKET_LOSS, SUSPECT_SECRETS,
     UNSUPPORTED_COMMANDS,
 };
 use crate::wire::status::{
@@ -114,6 +114,7 @@ impl Handle {
         counters.insert(SUSPECT_SECRETS.into(), self.access().suspect_secrets());
         counters.insert(DEFAULT_USER_OPEN.into(), self.is_default_user_open().into());
         counters.extend(shared.peers.losses().into_iter().map(|(peer, permille)| (PACKET_LOSS.key(&peer), permille)));
+        counters.extend(shared.peers.duplicate().map(|address| (DUPLICATE_NODE.key(&address.to_string()), 1)));
         let unsupported = self.telemetry().unsupported_commands().counts();
         counters.extend(unsupported.into_iter().map(|(name, count)| (UNSUPPORTED_COMMANDS.key(&name), count)));
         let (net, (clients, strangers)) = (shared.peers.net_counts(), shared.peers.refused());
