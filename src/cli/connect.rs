@@ -78,10 +78,6 @@ pub(super) fn default_seeds(tls_dir: &Path) -> String {
     if local.is_empty() { DEFAULT_SEEDS.to_owned() } else { local.join(",") }
 }
 
-pub(super) fn seeds(args: &ConnectArgs) -> Vec<String> {
-    args.connect.clone()
-}
-
 fn options(args: &ConnectArgs, identity: Identity, consistency: Consistency) -> ClientOptions {
     let defaults = ClientOptions::new(args.connect.clone(), identity);
     ClientOptions {
