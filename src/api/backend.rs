@@ -15,7 +15,7 @@ use crate::host::stall_detector::Absence;
 use crate::node::availability::PartitionNodes;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::layout::Layout;
-use crate::ring::record::{OUTCOMES_VERSION, SNAPSHOTS_VERSION};
+use crate::ring::record::{OUTCOMES_VERSION, PROVENANCE_VERSION, SNAPSHOTS_VERSION};
 use crate::ring::view::View;
 use crate::wire::status::NodeStatus;
 
@@ -106,6 +106,12 @@ pub trait Backend: Clone + Send + Sync + 'static {
     #[doc(hidden)]
     fn has_version_8(&self) -> bool {
         self.member().is_some_and(|node| node.view().version() >= OUTCOMES_VERSION)
+    }
+
+    /// Returns true if every member knows the operations and scans of cluster version 9.
+    #[doc(hidden)]
+    fn has_version_9(&self) -> bool {
+        self.member().is_some_and(|node| node.view().version() >= PROVENANCE_VERSION)
     }
 
     /// Returns true if this backend runs the writes to `key` as serial commands.

@@ -97,6 +97,7 @@ erase! {
     fn access(&self) -> Access;
     fn stores_replies(&self) -> bool;
     fn has_version_8(&self) -> bool;
+    fn has_version_9(&self) -> bool;
     fn is_serial(&self, key: &Key) -> bool;
     fn me(&self) -> NodeId;
     fn wall_ms(&self) -> u64;

@@ -43,6 +43,11 @@ impl PageCollector {
         Self { needed: owners / 2 + 1, spare: 0, unasked: up, awaited: Vec::new(), pages: Vec::new(), refused: None }
     }
 
+    /// Waits for the pages of `owners` owners if those are more than a majority.
+    pub(crate) fn at_least(self, owners: usize) -> Self {
+        Self { needed: self.needed.max(owners), ..self }
+    }
+
     fn votes(&self) -> usize {
         self.pages.iter().filter(|reply| !reply.novice).count()
     }

@@ -73,8 +73,56 @@ fn databases_are_separate_in_commands_scans_and_flushes() {
     assert_eq!([zero.line("DBSIZE"), one.line("DBSIZE"), last.line("DBSIZE")], [":1", ":2", ":0"]);
     assert_eq!([one.line("RESET"), one.line("GET k")], ["+RESET", "zero"]);
     assert_eq!(last.line("FLUSHALL"), "+OK");
+    assert_eq!(zero.line("SCAN 0"), "[0, []]", "one call covers all partitions");
     assert_eq!(zero.line("INFO keyspace"), "# Keyspace\r\n");
     assert_eq!(last.line("FLUSHALL now"), "-ERR syntax error");
+}
+
+#[test]
+fn a_flush_outlasts_its_client_and_an_outage_and_spares_later_writes() {
+    let cluster = Cluster::start_with_faults("");
+    cluster.operate("policy add --prefix serial: --serial");
+    let mut resp = cluster.patient(2);
+    // These keys share a partition, so the flush needs several rounds.
+    fill(&mut resp, "{tag}", 1_500);
+    let many: String = (0..2_500).map(|at| format!(" {at}")).collect();
+    let writes = ["SET %t @", "SADD %s @", "HSET %h @ 1", "ZADD %z 1 @", "RPUSH %l @", "PFADD %p @"];
+    let write = |resp: &mut Resp, prefixes: [&str; 2], value: &str| {
+        for line in writes.iter().flat_map(|line| prefixes.map(|prefix| line.replace('%', prefix))) {
+            let reply = resp.line(&line.replace('@', value));
+            assert!(!reply.starts_with('-'), "{line}: {reply}");
+        }
+    };
+    let kept = ["{tag}", "serial:{tag}"];
+    write(&mut resp, kept, "old");
+    write(&mut resp, ["gone", "serial:{tag}gone"], "old");
+    resp.check(&[(&format!("SADD {{tag}}s{many}"), ":2500"), (&format!("RPUSH {{tag}}l{many}"), ":2501")]);
+    resp.check(&[("INCR count", ":1"), ("HINCRBY counts f 1", ":1"), ("SET brief v EX 900", "+OK")]);
+
+    // The delay keeps the flush running until the cut.
+    cluster.operate("faults delay n1 n2,n3 100ms --for 120s");
+    assert_eq!(cluster.patient(1).line("FLUSHDB ASYNC"), "+OK");
+    cluster.operate("faults cut n1 n2,n3 --for 120s");
+    until("n1 is alone", || cluster.resp(1).line("GET a").starts_with("-NOREPLICAS"));
+    until("the others have a leader", || resp.line("EXISTS serial:{tag}t").starts_with(':'));
+    write(&mut resp, kept, "new");
+    assert!(resp.line("DBSIZE")[1..].parse::<u32>().expect("a count") > 12, "the reply has preceded the end");
+    cluster.operate("faults heal");
+
+    until("only the new keys remain", || resp.line("DBSIZE") == ":12");
+    let reads = [
+        ("GET %t", "new"),
+        ("SMEMBERS %s", "[new]"),
+        ("HKEYS %h", "[new]"),
+        ("ZRANGE %z 0 -1", "[new]"),
+        ("LRANGE %l 0 -1", "[new]"),
+        ("PFCOUNT %p", ":1"),
+    ];
+    for (read, expected) in reads {
+        for read in kept.map(|prefix| read.replace('%', prefix)) {
+            until(&read, || resp.line(&read) == expected);
+        }
+    }
 }
 
 #[test]

@@ -165,6 +165,8 @@ pub struct Server {
     pub(super) awaited_keys: Arc<Semaphore>,
     /// Each pop holds a permit until its elements have been delivered or put back.
     pub(super) pops: Arc<Semaphore>,
+    /// Each flush holds a permit until its end, which may come after its reply.
+    pub(super) flushes: Arc<Semaphore>,
     /// The key counts of the whole cluster and of this node's own slots.
     key_counters: [Arc<KeyCounter>; 2],
     node: OnceLock<WeakHandle>,
@@ -175,6 +177,8 @@ pub struct Server {
 /// The maximum number of connections, rejected at the connection limit, that stay open until the client has read the
 /// error.
 const TURNED_AWAY_MAX: usize = 64;
+/// The most flushes that one node runs at once.
+const FLUSHES_MAX: usize = 32;
 /// The most keys that the blocked clients of one node wait for. A key counts once for each of its waiters.
 pub(super) const AWAITED_KEYS_MAX: u32 = 100_000;
 
@@ -200,6 +204,7 @@ impl Server {
             broker: Arc::default(),
             awaited_keys: Arc::new(Semaphore::new(AWAITED_KEYS_MAX as usize)),
             pops: Arc::new(Semaphore::new(POPS_MAX as usize)),
+            flushes: Arc::new(Semaphore::new(FLUSHES_MAX)),
             key_counters: Default::default(),
             node: OnceLock::new(),
             access: OnceLock::new(),

@@ -40,9 +40,16 @@ pub(super) enum Task {
         is_fresh: bool,
     },
     /// Deletes the keys of a database, or of all databases.
-    Flush(Option<Namespace>),
+    Flush((Option<Namespace>, FlushMode)),
     /// A login, or a change to users.
     Deferred(Deferred),
+}
+
+/// Whether the client waits for the end of a long flush.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum FlushMode {
+    Sync,
+    Async,
 }
 
 /// Turns the plan that a command's handler has returned into the command's task.

@@ -214,8 +214,11 @@ fn encoded_size(message: &Message) -> usize {
         Body::Repair { .. } => 1024,
         Body::AskTallied { op_ids, .. } => 64 + 17 * op_ids.len(),
         Body::Tallied { dots: Some(dots), .. } => 64 + 36 * dots.len(),
+        Body::ScanReply { page: Ok(told), .. } => {
+            told.page.keys.iter().fold(64, |sum, (key, _)| sum + 16 + key.bytes.len())
+        }
         // Each page gets a frame of its own.
-        Body::PullReply { .. } | Body::SyncPage { .. } | Body::ScanReply { .. } => FRAME_MESSAGES_BYTES,
+        Body::PullReply { .. } | Body::SyncPage { .. } => FRAME_MESSAGES_BYTES,
         _ => 128,
     }
 }

@@ -8,7 +8,7 @@ use crate::data::id::NodeId;
 use crate::data::op::Op;
 use crate::data::types::Type;
 use crate::ring::view::View;
-use crate::wire::carriers::op::{carried_type, is_carrier, is_finish_delete};
+use crate::wire::carriers::op::{carried_type, is_carrier, is_finish_delete, is_flush};
 
 /// Keys are shortened to this many bytes.
 pub(super) const KEY_BYTES_MAX: usize = 128;
@@ -70,6 +70,7 @@ macro_rules! operations {
                     Some(Type::HyperLogLog) => OpIndex::HyperLogLog,
                     Some(Type::List) => OpIndex::List,
                     _ if is_finish_delete(op) => OpIndex::DeleteRest,
+                    _ if is_flush(op) => OpIndex::Delete,
                     _ => OpIndex::Transaction,
                 },
                 $(Op::$variant { .. } => OpIndex::$variant),+

@@ -15,6 +15,7 @@ use crate::node::coordinator::plan;
 use crate::node::replica::{Overlay, corrupt, decode, try_scan, upper_bound};
 use crate::node::replies::REPLIES;
 use crate::storage::{Extent, Space, StoreError};
+use crate::wire::carriers::scan::{FULL_PAGE_KEYS, ScanMode};
 use crate::wire::message::PAGE_BYTES;
 
 /// A page ends after this many rows or bytes have been examined, even if it contains no live key yet.
@@ -139,10 +140,12 @@ fn entry_bytes(prefix: &[u8]) -> usize {
 impl Page<'_> {
     /// Ends the page if it is full, unless the next key has the same `hash` as the last. Returns true if it has ended.
     fn ends_before(&mut self, hash: u64) -> bool {
-        let is_full = self.page.keys.len() >= self.scan.page_keys() as usize
-            || self.rows >= SCAN_ROWS_MAX
-            || self.read_bytes > SCAN_BYTES_MAX
-            || self.key_bytes > PAGE_BYTES;
+        let keys = self.scan.page_keys();
+        let divisor = if self.scan.mode() == ScanMode::Short { FULL_PAGE_KEYS.div_ceil(keys) as usize } else { 1 };
+        let is_full = self.page.keys.len() >= keys as usize
+            || self.rows * divisor >= SCAN_ROWS_MAX
+            || self.read_bytes * divisor > SCAN_BYTES_MAX
+            || self.key_bytes * divisor > PAGE_BYTES;
         self.page.next = self.page.next.or(self.last_hash.filter(|last| is_full && *last != hash));
         self.page.next.is_some()
     }

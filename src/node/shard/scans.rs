@@ -4,6 +4,7 @@
 use crate::data::clock::Now;
 use crate::data::consistency::{Consistency, Level};
 use crate::data::context::Context;
+use crate::data::flush::Cutoff;
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Op, Request, RequestError, ScanPage, ScanRequest};
 use crate::data::types::Type;
@@ -14,6 +15,7 @@ use crate::node::io::RequestTicket;
 use crate::node::replica::Overlay;
 use crate::node::scan::{Merged, PageCollector, merge};
 use crate::storage::{Extent, StoreError};
+use crate::wire::carriers::scan::{ScanMode, cutoff_page};
 use crate::wire::message::{Body, Ticket, ToldPage};
 
 use super::{Shard, reply};
@@ -82,6 +84,7 @@ impl Shard {
             _ => self.view.owners(partition).count(),
         };
         let deadline_us = now.mono_us.saturating_add(scan.timeout_us.min(self.options.settle_us));
+        let collector = PageCollector::new(owners, up).at_least(scan.owners_min().min(owners));
         let scanning = PendingScan {
             ticket,
             scan,
@@ -89,7 +92,7 @@ impl Shard {
             asked_us: now.mono_us,
             deadline_us,
             due_us: deadline_us.min(now.mono_us + self.options.stand_in_after_us),
-            stage: Stage::Collecting(PageCollector::new(owners, up)),
+            stage: Stage::Collecting(collector),
         };
         let asked = self.tickets.issue();
         self.advance_scan(now, asked, scanning, false, overlay, out)
@@ -141,6 +144,11 @@ impl Shard {
                 return Ok(());
             }
         };
+        if scanning.scan.mode() == ScanMode::Cutoff {
+            let keys = pages.into_iter().flat_map(|page| page.keys).collect();
+            out.pages.push((scanning.ticket, Ok(ScanPage { keys, next: None })));
+            return Ok(());
+        }
         let owners = pages.len() as u8;
         let merged = merge(pages);
         let disputed: Vec<(usize, Key)> = merged
@@ -270,7 +278,7 @@ impl Shard {
 
     /// Predicts the parts of the store that this replica's page for a scan reads.
     pub(crate) fn scan_extents(&self, scan: &ScanRequest) -> Vec<Extent> {
-        vec![self.key_lister.extent(scan)]
+        if scan.mode() == ScanMode::Cutoff { Vec::new() } else { vec![self.key_lister.extent(scan)] }
     }
 
     /// Returns this replica's page for a scan. Returns an `Unavailable` error while a full sync is filling the
@@ -288,7 +296,11 @@ impl Shard {
         if !is_filling && self.view.is_holder(scan.partition, self.options.me) {
             let is_bootstrapping = self.replica.is_bootstrapping(overlay, scan.partition)?;
             let as_of = self.replica.as_of(overlay, now, scan.partition)?;
-            return Ok(Ok(ToldPage { page: self.key_lister.page(overlay, scan, as_of)?, novice: is_bootstrapping }));
+            let page = match scan.mode() {
+                ScanMode::Cutoff => cutoff_page(&Cutoff::of(&self.replica.state(overlay, scan.partition)?.seen)),
+                ScanMode::Full | ScanMode::Short => self.key_lister.page(overlay, scan, as_of)?,
+            };
+            return Ok(Ok(ToldPage { page, novice: is_bootstrapping }));
         }
         let missing = vec![self.view.name_of(self.options.me).to_string()];
         Ok(Err(RequestError::Unavailable { needed: 1, reachable: 0, missing }))

@@ -1,11 +1,14 @@
 //! Carries the options that the released scan requests have no field for.
 //!
 //! A scan selects a non-zero namespace, or all, in the upper 16 bits of [`ScanRequest::limit`], which real page sizes
-//! never reach. Every other scan, including all that released clients send, lists namespace 0 only.
+//! never reach. Every other scan, including all that released clients send, lists namespace 0 only. From cluster version
+//! 9, the top byte can also hold a [`ScanMode`] and the number of owners to read.
 
+use crate::data::flush::Cutoff;
 use crate::data::id::Namespace;
-use crate::data::op::{Key, ScanRequest};
+use crate::data::op::{Key, Kind, RequestError, ScanPage, ScanRequest};
 use crate::data::types::Type;
+use crate::wire::codec;
 
 /// The top byte of a `limit` whose next byte selects namespaces.
 const SELECTS: u8 = 0xdb;
@@ -15,6 +18,34 @@ const EVERY: u8 = 0xff;
 const PAGE_KEYS_MAX: u32 = 10_000;
 /// The bits in the count of a Redis `SCAN` that restrict the scan to a type which has no `Kind`.
 const TYPE_BITS: [(Type, u32); 2] = [(Type::SortedSet, 1 << 31), (Type::List, 1 << 30)];
+
+/// The size at which a short page may examine as much of the store as a full one.
+pub(crate) const FULL_PAGE_KEYS: u32 = 1_000;
+
+/// What a scan asks each owner for. The number is the upper half of the top byte of `limit`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ScanMode {
+    Full = 0x9,
+    /// A page for which an owner examines rows only in proportion to the page's size.
+    Short = 0xa,
+    /// The partition's [`Cutoff`] in place of its keys.
+    Cutoff = 0xb,
+}
+
+/// Returns an owner's reply to [`ScanMode::Cutoff`]: a page whose only key is the encoded cutoff.
+pub(crate) fn cutoff_page(cutoff: &Cutoff) -> ScanPage {
+    ScanPage { keys: vec![(Key::new(codec::encode_v6(cutoff)), Kind::String)], next: None }
+}
+
+/// Joins the cutoffs in a page that has the key of each owner's [`cutoff_page`].
+pub(crate) fn cutoff_in(page: &ScanPage) -> Result<Cutoff, RequestError> {
+    page.keys.iter().try_fold(Cutoff::default(), |all, (key, _)| {
+        match codec::decode_v6(&key.bytes, codec::MESSAGE_BYTES_MAX) {
+            Ok(cutoff) => Ok(all.join(cutoff)),
+            Err(error) => Err(RequestError::Protocol(format!("expected the cutoff of a flush: {error}"))),
+        }
+    })
+}
 
 /// Packs the page size `keys` of a Redis `SCAN` and its filter (`TYPE zset` or `TYPE list`) into one number.
 pub(crate) fn pack_count(keys: u32, only: Option<Type>) -> u32 {
@@ -44,13 +75,34 @@ impl ScanRequest {
         Self { limit: u32::from_be_bytes([SELECTS, selection, 0, 0]) | self.page_keys(), ..self }
     }
 
+    /// Returns this scan with a mode, and with the least number of `owners` to read. Select the namespaces first.
+    pub(crate) fn in_mode(self, mode: ScanMode, owners: u8) -> Self {
+        let top = (mode as u8) << 4 | owners.min(0xf);
+        Self { limit: u32::from_be_bytes([top, self.selection().unwrap_or(0), 0, 0]) | self.page_keys(), ..self }
+    }
+
+    /// Returns the mode, the number of owners and the selection of namespaces, if `limit` carries them.
+    fn options(&self) -> Option<(ScanMode, u8, u8)> {
+        let [top, selection, ..] = self.limit.to_be_bytes();
+        let mut modes = [ScanMode::Full, ScanMode::Short, ScanMode::Cutoff].into_iter();
+        let (mode, owners) = match top {
+            SELECTS => (ScanMode::Full, 0),
+            _ => (modes.find(|mode| *mode as u8 == top >> 4)?, top & 0xf),
+        };
+        (selection == EVERY || u16::from(selection) <= Namespace::COUNT).then_some((mode, owners, selection))
+    }
+
+    pub(crate) fn mode(&self) -> ScanMode {
+        self.options().map_or(ScanMode::Full, |(mode, ..)| mode)
+    }
+
+    /// Returns the number of owners that the scan's level needs. Every scan asks at least a majority.
+    pub(crate) fn owners_min(&self) -> usize {
+        self.options().map_or(0, |(_, owners, _)| owners.into())
+    }
+
     fn selection(&self) -> Option<u8> {
-        match self.limit.to_be_bytes() {
-            [SELECTS, selection, ..] if selection == EVERY || u16::from(selection) <= Namespace::COUNT => {
-                Some(selection)
-            }
-            _ => None,
-        }
+        self.options().map(|(.., selection)| selection)
     }
 
     /// Returns the number of keys after which a page of this scan ends.
@@ -106,5 +158,12 @@ mod tests {
         assert_eq!(scan(512).in_namespace(Namespace(0)).limit, 512);
         assert_eq!(scan(512).in_namespace(Namespace(3)).limit, 0xdb03_0200);
         assert_eq!(scan(512).in_every_namespace().limit, 0xdbff_0200);
+        for (mode, limit) in
+            [(ScanMode::Full, 0x9203_0200), (ScanMode::Short, 0xa203_0200), (ScanMode::Cutoff, 0xb203_0200)]
+        {
+            let scan = scan(512).in_namespace(Namespace(3)).in_mode(mode, 2);
+            assert_eq!((scan.limit, scan.mode(), scan.owners_min()), (limit, mode, 2));
+            assert_eq!((selected(&scan), scan.page_keys()), (vec![3], 512));
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::prelude::*;
 use crate::api::resp::context::Server;
+use crate::api::resp::task::FlushMode;
 use crate::data::id::Namespace;
 
 pub const COMMANDS: &[Command] = &[
@@ -31,7 +32,9 @@ fn select(call: &mut Call<'_>) -> Result<Plan, Refusal> {
 }
 
 fn flush_task(call: &Call<'_>, _: Plan) -> Result<Task, ErrorReply> {
-    Ok(Task::Flush((call.name == "flushdb").then(|| call.session.client.namespace())))
+    let is_async = call.arguments.get(1).is_some_and(|mode| is(mode, "ASYNC"));
+    let namespace = (call.name == "flushdb").then(|| call.session.client.namespace());
+    Ok(Task::Flush((namespace, if is_async { FlushMode::Async } else { FlushMode::Sync })))
 }
 
 fn flush(call: &mut Call<'_>) -> Result<Plan, Refusal> {

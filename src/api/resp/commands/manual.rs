@@ -73,7 +73,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("select", "A cluster has [16 databases](redis-compatibility.md#databases)."),
     (
         "flushdb flushall",
-        "Needs `resp.allow_flush`. [Deletes key by key](redis-compatibility.md#databases), also with `ASYNC`.",
+        "Needs `resp.allow_flush`. [Deletes key by key](redis-compatibility.md#databases), so keys can outlast the reply to `ASYNC`.",
     ),
     ("flushdb flushall subscribe psubscribe ssubscribe", "Not in a transaction."),
     ("unsubscribe punsubscribe sunsubscribe", "Not in a transaction."),

@@ -19,7 +19,7 @@ use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{ErrorReply, Outcome};
 use crate::api::resp::pubsub::{self, pace, publishes};
-use crate::api::resp::task::Task;
+use crate::api::resp::task::{FlushMode, Task};
 use crate::api::resp::unit::Unit;
 use crate::api::resp::unit::transaction::Dispatched;
 use crate::api::resp::wait::Wait;
@@ -129,7 +129,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             Task::Wait { known, wanted, timeout } => self.wait_action(known, wanted, timeout, terms),
             Task::Info { plan, is_fresh } => self.info_action(plan, is_fresh, terms),
-            Task::Flush(namespace) => Action::Run(Runnable::Job(self.flush_job(namespace, terms))),
+            Task::Flush(flush) => Action::Run(Runnable::Job(self.flush_job(flush, terms))),
             Task::Deferred(work) => Action::Await(work),
             Task::Script | Task::Cache(_) | Task::Watch(_) => {
                 unreachable!("`Transaction::handles` takes these commands")
@@ -186,12 +186,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         })
     }
 
-    fn flush_job(&mut self, namespace: Option<Namespace>, terms: RequestOptions) -> Job {
-        let backend = self.backend.clone();
+    fn flush_job(&mut self, flush: (Option<Namespace>, FlushMode), terms: RequestOptions) -> Job {
+        let (backend, permits) = (self.backend.clone(), self.server.flushes.clone());
         self.watches_eof = true;
         Box::new(move |_, budget| {
             Box::pin(async move {
-                Outcome { answer: flush::run(&backend, namespace, terms, &budget).await, receipt: None, mutation: true }
+                let answer = flush::run(backend, flush, terms, budget, permits).await;
+                Outcome { answer, receipt: None, mutation: true }
             })
         })
     }

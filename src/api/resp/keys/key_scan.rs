@@ -1,100 +1,27 @@
 //! Key scans for `SCAN`, `KEYS`, `DBSIZE` and `RANDOMKEY`.
 
-use std::ops::Range;
-
 use bytes::Bytes;
-use futures_util::future::try_join_all;
 
 use crate::api::backend::Backend;
-use crate::api::resp::cluster::failover;
-use crate::api::resp::cluster::placement::Placement;
 use crate::api::resp::keys::scan_types::TypeFilter;
+use crate::api::resp::keys::scanner::{NARROW_ROUND, Scanner};
 use crate::api::resp::limits::budget::{self, Budget};
-use crate::api::resp::plan::{Goal, KeyScan, RequestOptions, Scope};
+use crate::api::resp::plan::{Goal, KeyScan, RequestOptions};
 use crate::api::resp::protocol::error::Refusal;
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::glob::Matcher;
 use crate::api::resp::protocol::outcome::Answer;
-use crate::data::id::{Namespace, Partition, mix64};
-use crate::data::op::{Key, Kind, RequestError, ScanPage, ScanRequest};
+use crate::data::id::mix64;
+use crate::data::op::{Key, Kind, ScanPage};
 use crate::data::path::key_hash;
-use crate::host::access::Caller;
-use crate::host::submit;
 use crate::wire::carriers::scan::unpack_count;
 
-/// Maximum number of partitions that a scan queries concurrently.
-const PARTITIONS_AT_ONCE: usize = 32;
-/// Maximum number of partitions that one `SCAN` call visits, so that it returns promptly even if it finds no keys.
+/// A `SCAN` call starts no further round after this many partitions, so that it returns promptly even if it finds no keys.
 const PARTITIONS_PER_PAGE: usize = 256;
 /// Maximum number of keys that `KEYS` returns; more matches are an error.
 const KEYS_MAX: usize = 1_000_000;
-/// The number of keys requested per page when `KEYS`, `DBSIZE` or `RANDOMKEY` scans a partition.
-const PAGE_KEYS: u32 = 1_000;
 /// The number of high bits of a key's hash that a `SCAN` cursor stores.
 const CURSOR_HASH_BITS: u32 = 39;
-
-/// Reads pages of the keys within one [`Scope`].
-pub(in crate::api::resp) struct Scanner<'a, B> {
-    backend: &'a B,
-    namespace: Option<Namespace>,
-    /// For each partition, whether the scope includes it. `None` if it includes all.
-    included: Option<Vec<bool>>,
-    /// If set, pages contain only the keys that this user may read.
-    caller: Option<&'a Caller>,
-    timeout_us: u64,
-    pub partitions: u16,
-    /// See [`ScanRequest::majority`].
-    needs_majority: bool,
-}
-
-impl<'a, B: Backend> Scanner<'a, B> {
-    pub fn new(backend: &'a B, scope: Scope, terms: &RequestOptions) -> Self {
-        let included = scope.has_own_slots_only.then(|| {
-            let placement = Placement::of(backend);
-            let up = failover::advertised_liveness(&placement, &terms.consistency);
-            placement.with_masters_only(&up).own_partitions()
-        });
-        Self {
-            backend,
-            namespace: scope.namespace,
-            included,
-            caller: None,
-            timeout_us: terms.timeout_us,
-            partitions: backend.layout().0.partitions,
-            needs_majority: scope.needs_majority,
-        }
-    }
-
-    /// Returns about `limit` keys of `partition` whose hashes are greater than `after`.
-    pub async fn page(&self, partition: u16, after: Option<u64>, limit: u32) -> Result<ScanPage, RequestError> {
-        if self.included.as_ref().is_some_and(|included| included.get(usize::from(partition)) != Some(&true)) {
-            return Ok(ScanPage { keys: Vec::new(), next: None });
-        }
-        let (timeout_us, majority) = (self.timeout_us, self.needs_majority);
-        let scan = ScanRequest { partition: Partition(partition), after, limit, timeout_us, majority };
-        let scan = match self.namespace {
-            Some(namespace) => scan.in_namespace(namespace),
-            None => scan.in_every_namespace(),
-        };
-        let page = self.backend.scan(scan).await?;
-        match self.caller {
-            Some(caller) => submit::check_page(caller, Ok(page)),
-            None => Ok(page),
-        }
-    }
-
-    /// Returns one page from each of `partitions`, in partition order. `after` applies only to the first partition.
-    async fn pages(
-        &self,
-        partitions: Range<u16>,
-        after: Option<u64>,
-        limit: u32,
-    ) -> Result<Vec<ScanPage>, RequestError> {
-        let first = partitions.start;
-        let reads: Vec<_> = partitions.map(|at| self.page(at, after.filter(|_| at == first), limit)).collect();
-        try_join_all(reads).await
-    }
-}
 
 /// Runs a key scan within the scope of the command's `budget`.
 pub(in crate::api::resp) async fn run<B: Backend>(
@@ -104,7 +31,8 @@ pub(in crate::api::resp) async fn run<B: Backend>(
     budget: &Budget,
 ) -> Answer {
     let scope = budget.key_scope.read_at(terms.consistency.read);
-    let scanner = Scanner { caller: budget.caller(), ..Scanner::new(backend, scope, terms) };
+    let mut scanner = Scanner::new(backend, scope, terms);
+    scanner.caller = budget.caller();
     match key_scan.goal {
         Goal::Page { cursor, count } => {
             let types = TypeFilter::new(backend, key_scan, terms, budget);
@@ -149,7 +77,7 @@ async fn page<B: Backend>(
             next = cursor_of(partition, 0);
             break;
         }
-        // Only the first partition of a round can be partly scanned. Each round queries more partitions than the last.
+        // Only the first partition of a round can be partly scanned.
         let until = partitions.min(partition.saturating_add(width));
         // The extra key is the one that is left to the next page.
         let limit = count - (seen as u32).min(count - 1) + 1;
@@ -176,9 +104,15 @@ async fn page<B: Backend>(
                 break 'partitions;
             }
         }
-        width = (width * 2).min(PARTITIONS_AT_ONCE as u16);
+        width = next_width(visited, seen, count as usize).min(scanner.width_max().into()) as u16;
     }
     Ok(Frame::Array(vec![Frame::text(next.to_string()), Frame::Array(Frame::bulks(types.select(found).await?))]))
+}
+
+/// Returns the number of further partitions that probably fill a page of `wanted` keys, if `visited` partitions had `seen` keys.
+fn next_width(visited: usize, seen: usize, wanted: usize) -> usize {
+    let estimate = ((wanted - seen) * visited).checked_div(seen).unwrap_or(usize::MAX);
+    estimate.saturating_add(1).min(visited * usize::from(NARROW_ROUND))
 }
 
 /// Returns the keys that match the scan's pattern.
@@ -188,41 +122,27 @@ fn matching(key_scan: &KeyScan, keys: Vec<(Key, Kind)>, matcher: &mut Matcher) -
 
 /// Implements `KEYS` and `DBSIZE` by scanning every key of every partition.
 async fn scan_everything<B: Backend>(scanner: &Scanner<'_, B>, key_scan: &KeyScan, budget: &Budget) -> Answer {
-    let partitions = scanner.partitions;
-    let mut found = Vec::new();
-    let mut total = 0_i64;
-    let mut from = 0;
-    while from < partitions {
-        let until = partitions.min(from + PARTITIONS_AT_ONCE as u16);
-        let pages = scanner.pages(from..until, None, PAGE_KEYS).await?;
-        // The matching limit applies per round, because other tasks can run between rounds.
-        let mut matcher = Matcher::default();
-        for (partition, mut page) in (from..until).zip(pages) {
-            loop {
-                total += page.keys.len() as i64;
-                if matches!(key_scan.goal, Goal::All) {
-                    let keys = matching(key_scan, page.keys, &mut matcher)?.into_iter();
-                    let of_kind = keys.filter(|(_, kind)| key_scan.kind.is_none_or(|wanted| wanted == *kind));
-                    let names: Vec<Bytes> = of_kind.map(|(key, _)| key.bytes).collect();
-                    let fits = budget.take(names.len(), names.iter().map(Bytes::len).sum());
-                    found.extend(names);
-                    if let Some(error) = budget.memory_error() {
-                        return Err(error.into());
-                    }
-                    if found.len() > KEYS_MAX || !fits {
-                        let bytes = budget::BYTES_MAX;
-                        return Err(
-                            format!("ERR the matching keys exceed {KEYS_MAX} keys or {bytes} bytes: use SCAN").into()
-                        );
-                    }
-                }
-                match page.next {
-                    None => break,
-                    next => page = scanner.page(partition, next, PAGE_KEYS).await?,
-                }
+    let (mut sweep, mut found, mut total) = (scanner.sweep(0..scanner.partitions), Vec::new(), 0_i64);
+    while let Some(round) = sweep.next_round() {
+        let pages = scanner.round(&round).await?;
+        sweep.advance(&round, &pages);
+        let keys: Vec<(Key, Kind)> = pages.into_iter().flat_map(|page| page.keys).collect();
+        total += keys.len() as i64;
+        if matches!(key_scan.goal, Goal::All) {
+            // The matching limit applies per round, because other tasks can run between rounds.
+            let keys = matching(key_scan, keys, &mut Matcher::default())?.into_iter();
+            let of_kind = keys.filter(|(_, kind)| key_scan.kind.is_none_or(|wanted| wanted == *kind));
+            let names: Vec<Bytes> = of_kind.map(|(key, _)| key.bytes).collect();
+            let fits = budget.take(names.len(), names.iter().map(Bytes::len).sum());
+            found.extend(names);
+            if let Some(error) = budget.memory_error() {
+                return Err(error.into());
+            }
+            if found.len() > KEYS_MAX || !fits {
+                let bytes = budget::BYTES_MAX;
+                return Err(format!("ERR the matching keys exceed {KEYS_MAX} keys or {bytes} bytes: use SCAN").into());
             }
         }
-        from = until;
     }
     Ok(if matches!(key_scan.goal, Goal::All) { Frame::Array(Frame::bulks(found)) } else { Frame::Integer(total) })
 }
@@ -232,34 +152,25 @@ async fn scan_everything<B: Backend>(scanner: &Scanner<'_, B>, key_scan: &KeySca
 async fn any<B: Backend>(scanner: &Scanner<'_, B>, seed: u64) -> Answer {
     let (backend, partitions) = (scanner.backend, scanner.partitions);
     let start = (seed % u64::from(partitions.max(1))) as u16;
-    let after = Some(mix64(seed));
     let late_ms = backend.wall_ms().saturating_add(scanner.timeout_us / 1_000);
-    let mut width = 1;
-    let mut offset = 0;
+    if let Some((key, _)) = scanner.page(start, Some(mix64(seed)), 1).await?.keys.into_iter().next() {
+        return Ok(Frame::Bulk(key.bytes));
+    }
     // Visit the first partition again at the end, for its keys below the random hash.
-    while offset <= u32::from(partitions) {
-        let from = ((u32::from(start) + offset) % u32::from(partitions.max(1))) as u16;
-        let until = partitions.min(from.saturating_add(width));
-        let pages = scanner.pages(from..until, after.filter(|_| offset == 0), 1).await?;
-        let rests: Vec<_> = (from..until).zip(pages.iter().map(|page| page.next)).collect();
-        if let Some((key, _)) = pages.into_iter().flat_map(|page| page.keys).next() {
-            return Ok(Frame::Bulk(key.bytes));
-        }
-        // A page that covers only deleted keys is empty, but live keys may follow it.
-        for (partition, mut next) in rests {
-            while next.is_some() {
-                if backend.wall_ms() > late_ms {
-                    return Err("TIMEOUT only deleted keys were found before the deadline: retry".into());
-                }
-                let page = scanner.page(partition, next, PAGE_KEYS).await?;
-                if let Some((key, _)) = page.keys.into_iter().next() {
-                    return Ok(Frame::Bulk(key.bytes));
-                }
-                next = page.next;
+    let others = (start + 1..partitions).chain(0..=start);
+    let near = usize::from(NARROW_ROUND);
+    for mut sweep in [scanner.sweep(others.clone().take(near)), scanner.sweep(others.skip(near))] {
+        while let Some(round) = sweep.next_round() {
+            // A page that covers only deleted keys is empty, but live keys may follow it.
+            if round[0].after.is_some() && backend.wall_ms() > late_ms {
+                return Err("TIMEOUT only deleted keys were found before the deadline: retry".into());
+            }
+            let pages = scanner.round(&round).await?;
+            sweep.advance(&round, &pages);
+            if let Some((key, _)) = pages.into_iter().flat_map(|page| page.keys).next() {
+                return Ok(Frame::Bulk(key.bytes));
             }
         }
-        offset += u32::from(until - from).max(1);
-        width = (width * 2).min(PARTITIONS_AT_ONCE as u16);
     }
     Ok(Frame::Null)
 }
@@ -267,6 +178,12 @@ async fn any<B: Backend>(scanner: &Scanner<'_, B>, seed: u64) -> Answer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_scan_widens_quickly_only_if_keys_are_rare() {
+        assert_eq!([next_width(1, 0, 10), next_width(33, 0, 10)], [32, 1_056]);
+        assert_eq!([next_width(1, 6, 10), next_width(1, 50, 1_000)], [1, 20]);
+    }
 
     #[test]
     fn cursors_fit_a_double_and_leave_nothing_out() {

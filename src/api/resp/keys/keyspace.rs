@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
 use crate::api::resp::execute::request;
-use crate::api::resp::keys::key_scan::Scanner;
+use crate::api::resp::keys::scanner::Scanner;
 use crate::api::resp::plan::{RequestOptions, Scope};
 use crate::data::id::Namespace;
 use crate::data::op::{Key, Op, Reply, RequestError, ScanPage};

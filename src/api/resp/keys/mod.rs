@@ -1,6 +1,7 @@
 //! The commands that work page by page, because they cover all keys or all entries of a large key.
 //!
-//! `key_scan` lists keys, and `scan_types` filters them by type. `flush` deletes the keys that a scan finds, and `keyspace`
+//! `scanner` reads pages of keys from many partitions at once.
+//! `key_scan` lists the keys, and `scan_types` filters them by type. `flush` deletes the keys that a scan finds, and `keyspace`
 //! counts them for `INFO`. Within one key, `paged_read` reads or deletes a whole collection, and `paged_removal` shortens a
 //! long list.
 
@@ -10,3 +11,4 @@ pub(super) mod keyspace;
 pub mod paged_read;
 pub(super) mod paged_removal;
 pub(super) mod scan_types;
+mod scanner;

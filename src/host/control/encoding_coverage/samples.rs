@@ -19,6 +19,7 @@ use crate::data::clock::Hlc;
 use crate::data::consistency::{Level, Receipt};
 use crate::data::context::Context;
 use crate::data::failure::{Code, Failure, Feature, Invalid};
+use crate::data::flush::{Cutoff, FlushOp, KeyPart};
 use crate::data::hyperloglog::{Sketch, SketchOp};
 use crate::data::id::{Dot, Incarnation, Namespace, NodeId, Partition};
 use crate::data::list::{End, ListOp};
@@ -32,8 +33,9 @@ use crate::ring::policy::Policy;
 use crate::ring::record::tests::layout;
 use crate::ring::record::{Change, Command, CommandError, Phase, Record};
 use crate::wire::admin::{AdminReply, AdminRequest};
-use crate::wire::backup::{BackupReply, BackupSummary, JobStatus};
+use crate::wire::backup::{BackupReply, BackupRequest, BackupStep, BackupSummary, JobStatus};
 use crate::wire::carriers::op::finish_delete;
+use crate::wire::carriers::scan::ScanMode;
 use crate::wire::carriers::scope::{Summary, Window};
 use crate::wire::carriers::stretch::{Outline, Stretch};
 use crate::wire::client::{ServerMessage, ServerMessageV7};
@@ -315,5 +317,27 @@ fn the_samples_of_version_8_keep_their_encodings() {
         failures(),
     ];
     let (actual, golden) = (groups.concat(), super::read(Path::new("tests/compat/version-8/messages.txt")));
+    assert!(actual == golden, "an encoding has changed; this build writes:\n{actual}");
+}
+
+fn flushes() -> String {
+    let flush = |part| FlushOp { cutoff: Cutoff::of(&context(3)), part, from: 5, limit: 6 }.into_op();
+    let scan = ScanRequest { partition: Partition(2), after: Some(3), limit: 4, timeout_us: 5, majority: true };
+    pin("Op", [KeyPart::Members, KeyPart::Fields, KeyPart::Rest].map(flush))
+        + &pin(
+            "ScanRequest",
+            [ScanMode::Full, ScanMode::Short, ScanMode::Cutoff].map(|mode| scan.clone().in_mode(mode, 2)),
+        )
+}
+
+fn encrypted_backup() -> String {
+    let step = BackupStep::BeginEncrypted { member: "n".into(), origin: 1, epoch: 2, key_id: "k".into() };
+    pin("AdminRequest", [AdminRequest::Backup(BackupRequest::Step { id: "i".into(), step })])
+}
+
+#[test]
+fn the_samples_of_version_9_keep_their_encodings() {
+    let groups = [encrypted_backup(), flushes()];
+    let (actual, golden) = (groups.concat(), super::read(Path::new("tests/compat/version-9/messages.txt")));
     assert!(actual == golden, "an encoding has changed; this build writes:\n{actual}");
 }

@@ -1,0 +1,197 @@
+//! Reads the pages of a key scan in rounds.
+//!
+//! A round asks for the pages of many partitions at once, and the requests to one node share frames. The wider a round is,
+//! the shorter are its pages, so that the work of one round has the same bound in a small and in a large store.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use futures_util::future::try_join_all;
+
+use crate::api::backend::Backend;
+use crate::api::resp::cluster::failover;
+use crate::api::resp::cluster::placement::Placement;
+use crate::api::resp::plan::{RequestOptions, Scope};
+use crate::data::flush::Cutoff;
+use crate::data::id::{Namespace, Partition};
+use crate::data::op::{RequestError, ScanPage, ScanRequest};
+use crate::host::access::Caller;
+use crate::host::submit;
+use crate::wire::carriers::scan::{FULL_PAGE_KEYS, ScanMode, cutoff_in};
+
+/// The most partitions in a round of full pages, and in a round of short pages.
+pub(super) const NARROW_ROUND: u16 = 32;
+const WIDE_ROUND: u16 = 1_024;
+/// The most keys that a round of short pages asks for.
+const ROUND_KEYS: u32 = NARROW_ROUND as u32 * FULL_PAGE_KEYS;
+/// The size of a partition's first page in a [`Sweep`], and the factor by which the following pages grow.
+const FIRST_PAGE_KEYS: u32 = 4;
+const GROWTH: u32 = 16;
+
+/// Reads pages of the keys within one [`Scope`].
+pub(super) struct Scanner<'a, B> {
+    pub backend: &'a B,
+    namespace: Option<Namespace>,
+    /// For each partition, whether the scope includes it. `None` if it includes all.
+    included: Option<Vec<bool>>,
+    /// If set, pages contain only the keys that this user may read.
+    pub caller: Option<&'a Caller>,
+    pub timeout_us: u64,
+    pub partitions: u16,
+    /// See [`ScanRequest::majority`].
+    needs_majority: bool,
+    /// The number of owners that the read level needs.
+    owners: u8,
+    /// True if every member knows [`ScanMode`].
+    has_modes: bool,
+}
+
+impl<'a, B: Backend> Scanner<'a, B> {
+    pub fn new(backend: &'a B, scope: Scope, terms: &RequestOptions) -> Self {
+        let included = scope.has_own_slots_only.then(|| {
+            let placement = Placement::of(backend);
+            let up = failover::advertised_liveness(&placement, &terms.consistency);
+            placement.with_masters_only(&up).own_partitions()
+        });
+        let layout = backend.layout().0;
+        Self {
+            backend,
+            namespace: scope.namespace,
+            included,
+            caller: None,
+            timeout_us: terms.timeout_us,
+            partitions: layout.partitions,
+            needs_majority: scope.needs_majority,
+            owners: terms.consistency.read.needed(layout.replicas),
+            has_modes: backend.has_version_9(),
+        }
+    }
+
+    /// Returns the most partitions that one round may cover.
+    pub fn width_max(&self) -> u16 {
+        if self.has_modes { WIDE_ROUND } else { NARROW_ROUND }
+    }
+
+    /// Returns about `limit` keys of `partition` whose hashes are greater than `after`.
+    pub async fn page(&self, partition: u16, after: Option<u64>, limit: u32) -> Result<ScanPage, RequestError> {
+        self.ask(NextPage { partition, after, limit }, ScanMode::Full).await
+    }
+
+    /// Returns one page from each of `partitions`, in partition order. `after` applies only to the first partition.
+    pub async fn pages(
+        &self,
+        partitions: Range<u16>,
+        after: Option<u64>,
+        limit: u32,
+    ) -> Result<Vec<ScanPage>, RequestError> {
+        let (first, width) = (partitions.start, partitions.end - partitions.start);
+        let limit = if width > NARROW_ROUND { limit.min(ROUND_KEYS / u32::from(width)) } else { limit };
+        let page = |partition| NextPage { partition, after: after.filter(|_| partition == first), limit };
+        let pages: Vec<NextPage> = partitions.map(page).collect();
+        self.round(&pages).await
+    }
+
+    /// Reads `pages` concurrently, and returns them in the same order.
+    pub async fn round(&self, pages: &[NextPage]) -> Result<Vec<ScanPage>, RequestError> {
+        let mode = if pages.len() > usize::from(NARROW_ROUND) { ScanMode::Short } else { ScanMode::Full };
+        let reads: Vec<_> = pages.iter().map(|page| self.ask(*page, mode)).collect();
+        try_join_all(reads).await
+    }
+
+    /// Returns the current cutoff of each partition. Needs cluster version 9.
+    pub async fn cutoffs(&self) -> Result<Vec<Cutoff>, RequestError> {
+        let mut cutoffs = Vec::new();
+        for first in (0..self.partitions).step_by(WIDE_ROUND.into()) {
+            let ask = |partition| self.ask(NextPage { partition, after: None, limit: 1 }, ScanMode::Cutoff);
+            let reads: Vec<_> = (first..self.partitions).take(WIDE_ROUND.into()).map(ask).collect();
+            for page in try_join_all(reads).await? {
+                cutoffs.push(cutoff_in(&page)?);
+            }
+        }
+        Ok(cutoffs)
+    }
+
+    /// Starts a scan of all keys of `partitions`.
+    pub fn sweep(&self, partitions: impl IntoIterator<Item = u16>) -> Sweep {
+        Sweep::new(partitions, if self.has_modes { FIRST_PAGE_KEYS } else { FULL_PAGE_KEYS })
+    }
+
+    async fn ask(
+        &self,
+        NextPage { partition, after, limit }: NextPage,
+        mode: ScanMode,
+    ) -> Result<ScanPage, RequestError> {
+        if self.included.as_ref().is_some_and(|included| included.get(usize::from(partition)) != Some(&true)) {
+            return Ok(ScanPage { keys: Vec::new(), next: None });
+        }
+        let (timeout_us, majority) = (self.timeout_us, self.needs_majority);
+        let scan = ScanRequest { partition: Partition(partition), after, limit, timeout_us, majority };
+        let scan = match self.namespace {
+            Some(namespace) => scan.in_namespace(namespace),
+            None => scan.in_every_namespace(),
+        };
+        let page = self.backend.scan(if self.has_modes { scan.in_mode(mode, self.owners) } else { scan }).await?;
+        match self.caller {
+            Some(caller) => submit::check_page(caller, Ok(page)),
+            None => Ok(page),
+        }
+    }
+}
+
+/// The position and size of a page that has yet to be read.
+#[derive(Clone, Copy)]
+pub(super) struct NextPage {
+    pub partition: u16,
+    pub after: Option<u64>,
+    limit: u32,
+}
+
+/// The unread rest of a scan of whole partitions.
+pub(super) struct Sweep(VecDeque<NextPage>);
+
+impl Sweep {
+    fn new(partitions: impl IntoIterator<Item = u16>, limit: u32) -> Self {
+        Self(partitions.into_iter().map(|partition| NextPage { partition, after: None, limit }).collect())
+    }
+
+    /// Takes the pages of the next round, or returns `None` if the scan is complete.
+    pub fn next_round(&mut self) -> Option<Vec<NextPage>> {
+        let mut keys = 0;
+        let fits = |page: &&NextPage| {
+            keys += page.limit;
+            keys <= ROUND_KEYS
+        };
+        let width = self.0.iter().take(WIDE_ROUND.into()).take_while(fits).count();
+        (width > 0).then(|| self.0.drain(..width).collect())
+    }
+
+    /// Queues the pages that follow the `results` of a `round`.
+    pub fn advance(&mut self, round: &[NextPage], results: &[ScanPage]) {
+        for (page, result) in round.iter().zip(results).filter(|(_, result)| result.next.is_some()) {
+            self.0.push_back(NextPage { after: result.next, limit: FULL_PAGE_KEYS.min(page.limit * GROWTH), ..*page });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rounds_of_a_sweep_depend_on_the_keys_and_not_on_the_partitions() {
+        for (keys_each, expected) in [(0, 1), (4, 1), (50, 4), (2_000, 68)] {
+            let (mut sweep, mut rounds, mut listed) = (Sweep::new(0..1_024, FIRST_PAGE_KEYS), 0, 0);
+            while let Some(round) = sweep.next_round() {
+                assert!(round.iter().map(|page| page.limit).sum::<u32>() <= ROUND_KEYS);
+                let read = |page: &NextPage| {
+                    let (from, limit) = (page.after.unwrap_or(0), u64::from(page.limit));
+                    listed += limit.min(keys_each - from);
+                    ScanPage { keys: Vec::new(), next: Some(from + limit).filter(|next| *next < keys_each) }
+                };
+                sweep.advance(&round, &round.iter().map(read).collect::<Vec<_>>());
+                rounds += 1;
+            }
+            assert_eq!((rounds, listed), (expected, keys_each * 1_024));
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! The cutoff of a flush, and the modes of key scans.
+
+use super::{Cluster, put, text};
+use crate::data::decimal::Decimal;
+use crate::data::flush::{Cutoff, FlushOp, KeyPart};
+use crate::data::id::Partition;
+use crate::data::op::{Op, Reply, ScanPage, ScanRequest};
+use crate::node::event::Event;
+use crate::wire::carriers::scan::{ScanMode, cutoff_in};
+
+fn scan(cluster: &mut Cluster, mode: ScanMode, owners: u8) -> ScanPage {
+    let scan = ScanRequest { partition: Partition(0), after: None, limit: 1, timeout_us: 1_000_000, majority: true };
+    cluster.deliver(0, Event::Scan { ticket: 0, scan: scan.in_mode(mode, owners) });
+    cluster.pages.pop().unwrap()
+}
+
+fn cutoff(cluster: &mut Cluster) -> Cutoff {
+    cutoff_in(&scan(cluster, ScanMode::Cutoff, 2)).unwrap()
+}
+
+fn flush(cluster: &mut Cluster, key: &str, cutoff: &Cutoff) {
+    for part in [KeyPart::Members, KeyPart::Fields, KeyPart::Rest] {
+        cluster.run(0, key, FlushOp { cutoff: cutoff.clone(), part, from: 0, limit: 10 }.into_op());
+    }
+}
+
+#[test]
+fn a_flush_removes_the_writes_before_its_cutoff_whatever_the_clocks_show() {
+    let add = |member: &'static str| Op::SetAdd { members: vec![member.into()] };
+    let set = |field: &'static str| Op::HashSet { fields: vec![(field.into(), "v".into())], absent_only: false };
+    let increment = || Op::Increment { by: Decimal::parse(b"1").unwrap(), integer: true };
+    for (old, new, read, expected) in [
+        (put("old"), put("new"), Op::Get, text("new")),
+        (put("10"), increment(), Op::Get, text("1")),
+        (increment(), increment(), Op::Get, text("1")),
+        (add("old"), add("new"), Op::SetMembers, Reply::Members(vec!["new".into()])),
+        (add("same"), add("same"), Op::SetLength, Reply::Integer(1)),
+        (set("old"), set("new"), Op::HashAll, Reply::Pairs(vec![("new".into(), "v".into())])),
+        (Op::FlagSet { on: true }, Op::FlagSet { on: true }, Op::FlagGet, Reply::Bool(true)),
+    ] {
+        let mut cluster = Cluster { ahead_ms: Some((1, 300)), ..Cluster::new() };
+        cluster.run(1, "gone", old.clone());
+        cluster.run(1, "k", old);
+        let cutoff = cutoff(&mut cluster);
+        cluster.run(2, "k", new);
+        ["gone", "k"].into_iter().for_each(|key| flush(&mut cluster, key, &cutoff));
+        assert_eq!([cluster.run(1, "gone", Op::Exists), cluster.run(1, "k", read)], [Reply::Bool(false), expected]);
+    }
+}
+
+#[test]
+fn a_flush_spares_a_later_string_that_it_has_not_seen() {
+    let mut cluster = Cluster::new();
+    for key in ["k", "gone"] {
+        cluster.run(0, key, put("old"));
+    }
+    let cutoff = cutoff(&mut cluster);
+    cluster.isolate(Some(2));
+    cluster.run(2, "k", put("new"));
+    // The second removal of `k` finds no value.
+    ["gone", "k", "k"].into_iter().for_each(|key| flush(&mut cluster, key, &cutoff));
+    cluster.isolate(None);
+    cluster.wait(90);
+    for node in 0..3 {
+        assert_eq!(["k", "gone"].map(|key| cluster.run(node, key, Op::Get)), [text("new"), Reply::Value(None)]);
+        assert_eq!(cluster.rows(node), 1, "the tombstone is garbage-collected");
+    }
+}
+
+#[test]
+fn a_short_page_examines_few_tombstones() {
+    let mut cluster = Cluster::new();
+    for key in (0..30).map(|number| format!("k{number}")) {
+        cluster.run(0, &key, put("v"));
+        cluster.run(0, &key, Op::Delete);
+    }
+    assert_eq!([ScanMode::Short, ScanMode::Full].map(|mode| scan(&mut cluster, mode, 2).next.is_some()), [true, false]);
+}
+
+#[test]
+fn a_scan_reads_as_many_owners_as_its_level_needs() {
+    let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+    cluster.isolate(Some(2));
+    cluster.run(2, "k", put("v"));
+    cluster.isolate(None);
+    assert_eq!([2, 3].map(|owners| scan(&mut cluster, ScanMode::Full, owners).keys.len()), [0, 1]);
+}
