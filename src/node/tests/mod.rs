@@ -7,6 +7,7 @@ mod copies;
 mod counts;
 mod fences;
 mod first_owner;
+mod flushes;
 mod freshness;
 mod groups;
 mod limits;
