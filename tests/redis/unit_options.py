@@ -94,7 +94,8 @@ WRITES = {
 }
 READS, WRITES = ([f"{name} {rest}" for names, rest in of.items() for name in names.split()] for of in (READS, WRITES))
 SERIAL_ONLY = ["MSETNX @new 1", "SET @text 2 IFEQ 1"]
-WITHOUT_ID = r"B[LRZ]|BITFIELD|SETBIT|SETRANGE|L?MOVE|RPOPLPUSH|RENAME|Z\w+STORE"
+BLOCKING = "B[LRZ]"
+WITHOUT_ID = rf"{BLOCKING}|BITFIELD|SETBIT|SETRANGE|L?MOVE|RPOPLPUSH|RENAME|Z\w+STORE"
 SCANS = ["SCAN 0", "KEYS none", "DBSIZE", "RANDOMKEY", "FLUSHDB", "FLUSHALL"]
 OTHER_EFFECTS = ["PUBLISH a b", "SPUBLISH a b", "SCRIPT LOAD return", "SCRIPT FLUSH", "ACL SETUSER a", "ACL DELUSER a"]
 SCRIPT = "EVAL return(redis.call(unpack(ARGV))) 1 @new"
@@ -269,7 +270,7 @@ def own_writes():
 
 def timeouts():
     """Every command would succeed within the timeout of its connection. A blocking command has its own."""
-    groups = prepare([command for command in READS + WRITES if not re.match("B[LRZ]", command)])
+    groups = prepare([command for command in READS + WRITES if not re.match(BLOCKING, command)])
     operate("faults delay n2,n3,n4 n1 200ms --one-way --for 120s")
     check(groups, "TW.WITH TIMEOUT 5", lambda run: run.has_failed("TIMEOUT|NOREPLICAS|INCOMPLETE|OVERLOADED"))
     operate("faults heal")
@@ -282,8 +283,14 @@ def cut():
     until(lambda: [node["node"] for node in client.nodes(TAG) if not node["up"]] == ["n3"])
     succeeds(["GET @text", "DEL @text"], "READ all WRITE all", lambda run: run.receipt["needed"] == 3)
     fails(READS, "READ all OWNERS yes", "NOREPLICAS")
-    fails(WRITES, "WRITE all OWNERS yes", "NOREPLICAS")
-    fails(WRITES, "WRITE all ZONES 3", "NOREPLICAS")
+
+    def is_refused(run):
+        # A blocking command waits for its level, and then reports that it has taken nothing.
+        has_waited = run.place == "alone" and re.match(BLOCKING, run.command) and run.reply is None
+        return has_waited or run.has_failed("NOREPLICAS")
+
+    for option in ["OWNERS yes", "ZONES 3"]:
+        check(prepare(WRITES), f"TW.WITH WRITE all {option}", is_refused)
     fails(SCANS[:4], "READ all OWNERS yes", "NOREPLICAS", PLACES.keys() - {"eval"})
     succeeds(READS + WRITES, "READ all WRITE all OWNERS yes FALLBACK one", lambda run: run.receipt["degraded"])
     operate("faults heal")

@@ -148,6 +148,10 @@ impl Backend for Routed {
         self.sender.backend.has_version_8()
     }
 
+    fn has_version_9(&self) -> bool {
+        self.sender.backend.has_version_9()
+    }
+
     fn is_serial(&self, key: &Key) -> bool {
         matches!(self.route, Route::Serial(_))
             || self.sender.guarantees.serial == Some(true)

@@ -164,7 +164,8 @@ impl Runner {
             let request = paged_removal::first_attempt(&self.backend, request);
             let is_timed =
                 matches!(step.work, Work::Timed(..)) && !has_bug(&self.backend, InjectedBug::TtlsCountFromQueueing);
-            group.push(Member { request, lock_id, is_last: false, is_timed, may_page: paged_read::is_whole(op) });
+            let may_page = paged_read::is_whole(op) && !has_bug(&self.backend, InjectedBug::GroupsNotPaged);
+            group.push(Member { request, lock_id, is_last: false, is_timed, may_page });
         }
         let mut later = together.steps.iter().skip(group.len());
         if let Some(last) = group.last_mut() {

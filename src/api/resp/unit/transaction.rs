@@ -7,7 +7,7 @@ use super::exec::Exec;
 use super::order::Order;
 use super::step::{ReadyCommand, Work, guarantees_of, may_have_guarantees};
 use super::{Body, Unit};
-use crate::api::backend::Backend;
+use crate::api::backend::{Backend, has_bug};
 use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::dispatch::{self, Resolved};
 use crate::api::resp::execute::derived;
@@ -20,6 +20,7 @@ use crate::api::resp::protocol::outcome::{Code, ErrorReply};
 use crate::api::resp::protocol::parser;
 use crate::api::resp::session::{Server, Session};
 use crate::api::resp::watches::Watched;
+use crate::node::injected_bugs::InjectedBug;
 
 const EARLIER_ERRORS: &str = "EXECABORT Transaction discarded because of previous errors.";
 const EXPIRED: &str = "EXECABORT Transaction discarded: it stayed open too long while other clients needed its memory";
@@ -108,7 +109,7 @@ impl Transaction {
         match resolved.command.name {
             "multi" => {
                 dispatch::task(&resolved, session, server, backend)?;
-                if !resolved.prefixes().is_empty() {
+                if !resolved.prefixes().is_empty() && !has_bug(backend, InjectedBug::OptionsOfMultiIgnored) {
                     (self.bytes, self.multi) = (bytes, Some(Box::new(resolved)));
                 }
                 Ok(Dispatched::Reply(Frame::OK))
