@@ -42,6 +42,15 @@ fn a_rollout_that_replaces_every_disk_and_waits_for_the_probe_keeps_every_key() 
         cluster.restart(1).await;
         until_page(&cluster.node(1).http, "/caught-up", 503, "n1 waits for n3", WAIT_MAX).await;
         assert_eq!(cluster.page(1, "/ready").await.0, 200);
+
+        // A probe that also routes clients passes without that member, unless the node has lost its store.
+        cluster.stop(2).await;
+        fs::remove_dir_all(&cluster.node(2).store).unwrap();
+        cluster.restart(2).await;
+        until_page(&cluster.node(1).http, "/caught-up?members=up", 200, "", CATCH_UP_MAX).await;
+        until_page(&cluster.node(2).http, "/caught-up?members=up", 503, "caught up on 0 of", CATCH_UP_MAX).await;
+        assert_eq!(cluster.page(1, "/caught-up").await.0, 503);
+        assert_eq!(cluster.page(1, "/caught-up?members=some").await.0, 400);
     });
 }
 
@@ -84,12 +93,14 @@ struct Fleet {
     home: Cluster,
     config: PathBuf,
     nodes: [Option<Child>; 3],
+    zones: [&'static str; 3],
 }
 
 impl Fleet {
     async fn new() -> Self {
         let home = Cluster::make(3).await;
-        let fleet = Self { config: home.path().join("node.toml"), home, nodes: [None, None, None] };
+        let fleet =
+            Self { config: home.path().join("node.toml"), home, nodes: [None, None, None], zones: ["z1", "z2", "z3"] };
         let entry = |number| {
             let (address, http) = (fleet.address(number), &fleet.home.node(number).http);
             format!("{{ name = 'n{number}', quic = '{address}', resp = '{address}', http = '{http}' }}")
@@ -113,8 +124,9 @@ impl Fleet {
     /// Returns the command line `line` with the settings of one node.
     fn command(&self, number: u16, line: &str) -> tokio::process::Command {
         let (address, http) = (self.address(number), &self.home.node(number).http);
+        let zone = self.zones[usize::from(number) - 1];
         let settings = format!(
-            "name=n{number} data=n{number} member.zone=z{number} \
+            "name=n{number} data=n{number} member.zone={zone} \
              tls.certificate=data/n{number}/n{number}.crt tls.key=data/n{number}/n{number}.key \
              quic.listen={address} resp.listen={address} http.listen={http}"
         );
@@ -157,12 +169,21 @@ impl Fleet {
 fn one_file_founds_grows_restores_repairs_and_shrinks_a_cluster() {
     run_test(LONGEST, async {
         let mut fleet = Fleet::new().await;
+        fleet.zones[1] = "default";
         fleet.start(1);
         fleet.start(2);
         // The third address may belong to the only member of an existing cluster.
         fleet.home.until_logged(1, &format!("a new cluster waits for {}:", fleet.address(3))).await;
         fleet.start(3);
-        let grown = fleet.set_members(&[1, 2, 3], " --adopt-zones").await.expect(0).json();
+        assert_eq!(members(&fleet.set_members(&[1, 2, 3], " --remove-only").await.expect(0).json()), ["n1", "n2"]);
+        // A rollout has given n1 its zone, and reaches n2 later.
+        until_caught_up(&fleet.home.node(2).http).await;
+        let early = fleet.set_members(&[1, 2], " --adopt-zones --wait-for-zones --wait-timeout 1s").await;
+        early.fails(1, &["waiting: n2 reports no zone"]);
+        fleet.kill(2).await;
+        fleet.zones[1] = "z2";
+        fleet.start(2);
+        let grown = fleet.set_members(&[1, 2, 3], " --adopt-zones --wait-for-zones").await.expect(0).json();
         assert!(members(&grown) == ["n1", "n2", "n3"] && grown["changed"] == true, "{grown}");
         assert_eq!([&grown["nodes"][0]["zone"], &grown["nodes"][2]["zone"]], ["z1", "z3"]);
         assert_eq!(fleet.set_members(&[3, 2, 1], "").await.expect(0).json()["changed"], false);
@@ -193,6 +214,8 @@ fn one_file_founds_grows_restores_repairs_and_shrinks_a_cluster() {
         fleet.set_members(&[1, 2], "").await.fails(2, &["remove n3", "--yes"]);
         fleet.kill(3).await;
         fleet.set_members(&[1, 2], " --yes").await.fails(1, &["n3 cannot hand over data"]);
+        fleet.set_members(&[1, 2], " --yes --remove-only").await.fails(1, &["n3 cannot hand over data"]);
+        assert_eq!(fleet.set_members(&[1, 2, 3], " --remove-only").await.expect(0).json()["changed"], false);
         fleet.start(3);
         until_caught_up(&fleet.home.node(3).http).await;
         assert_eq!(members(&fleet.set_members(&[1, 2], " --yes").await.expect(0).json()), ["n1", "n2"]);

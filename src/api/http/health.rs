@@ -7,6 +7,7 @@
 //! | `/ready` | Does the node accept requests? | load balancer |
 //! | `/ready?level=L` | Can it also meet consistency level L now? | load balancer |
 //! | `/caught-up` | Is it ready, and has it caught up with all other owners since it started? | rollouts |
+//! | `/caught-up?members=up` | The same, apart from a minority that is down | one probe for rollouts and routing |
 //!
 //! Plain `/ready` ignores the peers. A cut-off node still serves weak levels, and an orchestrator that publishes only
 //! ready nodes could otherwise never start a cluster.
@@ -19,9 +20,10 @@ use serde::Serialize;
 use super::{AppState, response, url};
 use crate::api::backend::{Backend, nodes_of};
 use crate::data::consistency::{Consistency, Level};
-use crate::host::control::{RETIRED, SUPERSEDED};
+use crate::host::control::{REPLACED, RETIRED, SUPERSEDED};
 use crate::host::handle::Handle;
 use crate::node::availability::coverage;
+use crate::node::rollout::Members;
 use crate::node::shard::FENCED_OUT;
 use crate::storage::survives_restart;
 
@@ -83,9 +85,15 @@ pub async fn ready<B: Backend>(State(state): State<AppState<B>>, RawQuery(query)
 
 /// Responds with 200 if the node is ready and has caught up with all other owners since it started, so that a rollout may
 /// stop the next node. A later outage of its peers does not change the response.
-pub async fn caught_up<B: Backend>(State(state): State<AppState<B>>) -> Response {
-    let obstacle =
-        state.node.as_handle().and_then(|node| Some(format!("node {} {}", node.name(), node.catching_up()?)));
+pub async fn caught_up<B: Backend>(State(state): State<AppState<B>>, RawQuery(query): RawQuery) -> Response {
+    let members = match awaited_members(query.as_deref().unwrap_or_default()) {
+        Ok(members) => members,
+        Err(reason) => return response::error(StatusCode::BAD_REQUEST, "bad request", &reason),
+    };
+    let obstacle = state
+        .node
+        .as_handle()
+        .and_then(|node| Some(format!("node {} {}", node.name(), node.catching_up_with(members)?)));
     let readiness = ready(State(state), RawQuery(None)).await;
     match obstacle {
         _ if readiness.status() != StatusCode::OK => readiness,
@@ -94,16 +102,26 @@ pub async fn caught_up<B: Backend>(State(state): State<AppState<B>>) -> Response
     }
 }
 
-/// Parses the parameters `level` and `owners`. Other parameters are ignored, because some probes add their own.
+/// Returns the value of the parameter `wanted`. Unknown parameters are ignored, because some probes add their own.
+fn parameter<'a>(query: &'a str, wanted: &str) -> Result<Option<&'a str>, String> {
+    let mut values = url::parameters(query).filter(|(name, _)| *name == wanted).map(|(_, value)| value);
+    match (values.next(), values.next()) {
+        (_, Some(_)) => Err(format!("'{wanted}' is given twice")),
+        (value, None) => Ok(value),
+    }
+}
+
+fn awaited_members(query: &str) -> Result<Members, String> {
+    match parameter(query, "members")? {
+        None | Some("all") => Ok(Members::All),
+        Some("up") => Ok(Members::Up),
+        Some(_) => Err("'members' must be all or up".to_owned()),
+    }
+}
+
+/// Parses the parameters `level` and `owners`.
 fn required_consistency(query: &str, replicas: u8) -> Result<Option<Consistency>, String> {
-    let parameter = |wanted: &str| {
-        let mut values = url::parameters(query).filter(|(name, _)| *name == wanted).map(|(_, value)| value);
-        match (values.next(), values.next()) {
-            (_, Some(_)) => Err(format!("'{wanted}' is given twice")),
-            (value, None) => Ok(value),
-        }
-    };
-    let (level, owners_only) = match (parameter("level")?, parameter("owners")?) {
+    let (level, owners_only) = match (parameter(query, "level")?, parameter(query, "owners")?) {
         (None, None) => return Ok(None),
         (None, Some(_)) => return Err("'owners' needs a level: use /ready?level=quorum&owners=yes".to_owned()),
         (Some(level), None | Some("no")) => (level, false),
@@ -120,7 +138,7 @@ fn required_consistency(query: &str, replicas: u8) -> Result<Option<Consistency>
 
 /// Returns false for the fail-stop causes that need an operator: damaged data, or exclusion by the other nodes.
 fn restart_helps(cause: &str) -> bool {
-    !survives_restart(cause) && ![FENCED_OUT, RETIRED, SUPERSEDED].contains(&cause)
+    !survives_restart(cause) && ![FENCED_OUT, REPLACED, RETIRED, SUPERSEDED].contains(&cause)
 }
 
 fn fenced(reason: &str) -> Response {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::{Handle, WeakHandle};
 use crate::host::locks::lock;
-use crate::node::rollout;
+use crate::node::rollout::{self, Members};
 
 /// The interval at which a node checks whether it has caught up.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -16,19 +16,35 @@ pub(super) struct Probes {
     /// The reason why the node has not caught up. Once it is `None` it stays so: an orchestrator takes a node that fails
     /// its probe out of service, and a node that is cut off must go on serving.
     catching_up: Mutex<Option<String>>,
+    /// The same for the members that are up.
+    catching_up_with_live: Mutex<Option<String>>,
     is_draining: AtomicBool,
 }
 
 impl Default for Probes {
     fn default() -> Self {
-        Self { catching_up: Mutex::new(Some("is starting".to_owned())), is_draining: AtomicBool::new(false) }
+        let starting = || Mutex::new(Some("is starting".to_owned()));
+        Self { catching_up: starting(), catching_up_with_live: starting(), is_draining: AtomicBool::new(false) }
+    }
+}
+
+impl Probes {
+    fn obstacle(&self, members: Members) -> &Mutex<Option<String>> {
+        match members {
+            Members::All => &self.catching_up,
+            Members::Up => &self.catching_up_with_live,
+        }
     }
 }
 
 impl Handle {
     /// Returns the reason why this node has not caught up with the other owners since it started, or `None` if it has.
     pub(crate) fn catching_up(&self) -> Option<String> {
-        lock(&self.inner.probes.catching_up).clone()
+        self.catching_up_with(Members::All)
+    }
+
+    pub(crate) fn catching_up_with(&self, members: Members) -> Option<String> {
+        lock(self.inner.probes.obstacle(members)).clone()
     }
 
     /// Makes the readiness probes fail. The node goes on serving requests.
@@ -41,13 +57,21 @@ impl Handle {
     }
 
     async fn check_caught_up(&self) -> bool {
+        // Checked first, so that the status counts the partitions of a layout that has this node.
+        let is_established = rollout::is_established(&self.control().snapshot().record, self.me());
         let (status, snapshot) = (self.status().await, self.control().snapshot());
         // A cluster that is not finalized has no votes.
         let has_vote = snapshot.record.epoch == 0 || snapshot.is_done;
-        let obstacle = rollout::obstacle(&status, has_vote && self.knows_record() && self.access().has_all_users());
-        let has_caught_up = obstacle.is_none();
-        *lock(&self.inner.probes.catching_up) = obstacle;
-        has_caught_up
+        let has_cluster_state = has_vote && self.knows_record() && self.access().has_all_users();
+        for members in [Members::Up, Members::All] {
+            let found = match is_established {
+                true => rollout::obstacle(&status, members, has_cluster_state),
+                false => Some("waits for a layout change to add or remove it".to_owned()),
+            };
+            let mut obstacle = lock(self.inner.probes.obstacle(members));
+            *obstacle = obstacle.take().and(found);
+        }
+        self.catching_up().is_none()
     }
 }
 

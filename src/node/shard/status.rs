@@ -15,7 +15,7 @@ use crate::node::io::Stats;
 use crate::node::replica::Overlay;
 use crate::ring::view::View;
 use crate::storage::StoreError;
-use crate::wire::counters::{LOG_BYTES, SERIAL_STOPPED, SERIAL_VOTES_WAITING};
+use crate::wire::counters::{LOG_BYTES, PARTITIONS_CURRENT, SERIAL_STOPPED, SERIAL_VOTES_WAITING};
 use crate::wire::message::{Scope, Ticket};
 use crate::wire::status::{HeldStatus, KeyStatus, PROBE_PREFIX, ScrubStatus, SyncStatus};
 
@@ -102,16 +102,21 @@ impl Shard {
             status.due += u64::from(self.replica.has_due(partition, self.replica.clock.last().wall_ms()));
             let (mut behind, mut unheard) =
                 (0, repair.awaits_operations(&self.view, &self.fences, &self.replica, self.options.me, partition));
+            let mut is_current = !(unheard || state.novice || state.behind || self.serial.lacks_vote(partition));
             for peer in self.view.owners(partition).filter(|peer| *peer != self.options.me) {
                 behind = behind.max(repair.anti_entropy.known_missing(peer, partition, &state.seen));
                 let lag = status.peer_lag.entry(peer).or_insert(0);
                 match repair.anti_entropy.last_said(peer, partition) {
                     Some(theirs) => *lag += theirs.lacks(&state.seen),
                     // The peer has not reported yet, for example because this node just started. Its lag is unknown.
-                    None => unheard = true,
+                    None => {
+                        unheard = true;
+                        is_current &= !self.view.is_up(peer);
+                    }
                 }
             }
             status.behind += behind;
+            status.stats.add(PARTITIONS_CURRENT, is_current.into());
             // A replica that lacks nothing still counts toward no strict quorum until its next round has confirmed that.
             let is_unconfirmed = state.novice && behind == 0;
             status.unheard += u64::from(unheard || is_unconfirmed || self.serial.lacks_vote(partition));
