@@ -281,15 +281,24 @@ tests:
         eval_time: 9m
         exp_samples: [{labels: '{alertname="TidewaterClockSkew", severity="warning", instance="n1"}', value: 1}]
 
+  # A certificate for one day raises the alert only in its last six hours, and one for 825 days in its last 30 days.
   - name: TidewaterCertificateExpiring
     interval: 1m
     input_series:
-      - {series: 'tidewater_certificate_left_seconds{job="tidewater", instance="n1"}', values: 2592000x15 2505600x15}
+      - {series: 'tidewater_certificate_left_seconds{job="tidewater", instance="n1"}', values: 28800x15 21000x15}
+      - {series: 'tidewater_certificate_lifetime_seconds{job="tidewater", instance="n1"}', values: 86400x31}
+      - {series: 'tidewater_certificate_left_seconds{job="tidewater", instance="n2"}', values: 2592000x15 2505600x15}
+      - {series: 'tidewater_certificate_lifetime_seconds{job="tidewater", instance="n2"}', values: 71280000x31}
+      # Earlier releases report no lifetime.
+      - {series: 'tidewater_certificate_left_seconds{job="tidewater", instance="n3"}', values: 2592000x15 2505600x15}
     promql_expr_test:
       - {expr: *firing, eval_time: 15m, exp_samples: []}
       - expr: *firing
         eval_time: 27m
-        exp_samples: [{labels: '{alertname="TidewaterCertificateExpiring", severity="warning", instance="n1"}', value: 1}]
+        exp_samples:
+          - {labels: '{alertname="TidewaterCertificateExpiring", severity="warning", instance="n1"}', value: 1}
+          - {labels: '{alertname="TidewaterCertificateExpiring", severity="warning", instance="n2"}', value: 1}
+          - {labels: '{alertname="TidewaterCertificateExpiring", severity="warning", instance="n3"}', value: 1}
 
   - name: TidewaterFileDescriptorsLow
     interval: 1m

@@ -230,7 +230,9 @@ groups:
           runbook: docs/runbook.md#tidewaterclockskew
 
       - alert: TidewaterCertificateExpiring
-        expr: tidewater_certificate_left_seconds < 30 * 86400
+        expr: |
+          tidewater_certificate_left_seconds < 30 * 86400
+          unless tidewater_certificate_left_seconds >= tidewater_certificate_lifetime_seconds / 4
         for: 10m
         labels: {severity: warning}
         annotations:

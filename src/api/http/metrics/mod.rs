@@ -15,7 +15,7 @@ use axum::response::Response;
 use super::{AppState, response};
 use crate::api::backend::Backend;
 use crate::wire::counters::{LABELLED, meaning};
-use crate::wire::status::{CERTIFICATE_DAYS, NodeStatus, PeerStatus, RequestStatus, TIME, TOOK_US, WALL_CLOCK};
+use crate::wire::status::{NodeStatus, PeerStatus, RequestStatus, TIME, TOOK_US, WALL_CLOCK};
 
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -116,21 +116,14 @@ fn counters(page: &mut Page, status: &NodeStatus) {
     }
 }
 
-/// Repeats the gauges that count milliseconds or days as gauges in seconds, the unit that Prometheus recommends.
+/// Repeats the gauges that count milliseconds as gauges in seconds, the unit that Prometheus recommends.
 fn base_units(page: &mut Page, status: &NodeStatus) {
-    let from_ms: fn(f64) -> f64 = |ms| ms / 1e3;
-    for (released, name, help, convert) in [
-        (WALL_CLOCK, "wall_clock_seconds", "This machine's wall clock, as Unix time.", from_ms),
-        (TIME, "time_seconds", "Cluster time as agreed by a majority of members, as Unix time.", from_ms),
-        (
-            CERTIFICATE_DAYS,
-            "certificate_left_seconds",
-            "Time until the node's certificate expires, in whole days.",
-            |days| days * 86_400.0,
-        ),
+    for (released, name, help) in [
+        (WALL_CLOCK, "wall_clock_seconds", "This machine's wall clock, as Unix time."),
+        (TIME, "time_seconds", "Cluster time as agreed by a majority of members, as Unix time."),
     ] {
-        if let Some(value) = status.counters.get(released) {
-            page.gauge(name, help, convert(*value as f64));
+        if let Some(ms) = status.counters.get(released) {
+            page.gauge(name, help, *ms as f64 / 1e3);
         }
     }
 }
