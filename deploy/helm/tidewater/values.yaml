@@ -71,6 +71,10 @@ backup:
   # s3://BUCKET/PREFIX, and a Secret with the AWS_* variables for it.
   bucket: ""
   bucketSecret: ""
+  # A Secret whose key `backup.key` is a file from age-keygen. It encrypts backups, and a restore needs it. Nodes read it
+  # only when they start. `recipients` lists further public keys, such as that of an offline key.
+  keySecret: ""
+  recipients: []
   interval: 1h
   keep: 24
 

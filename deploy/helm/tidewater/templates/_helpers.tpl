@@ -98,6 +98,9 @@ members = [
   "resp.passwords_file" "/password/password" -}}
 {{- with .Values.backup -}}
 {{- if and .claim .bucket }}{{ fail "set only one of backup.claim and backup.bucket" }}{{ end -}}
+{{- if and .recipients (not .keySecret) }}{{ fail "backup.recipients needs backup.keySecret" }}{{ end -}}
+{{- if .keySecret }}{{ $_ := set $settings "backup.key_file" "/backup-key/backup.key" }}{{ end -}}
+{{- with .recipients }}{{ $_ := set $settings "backup.recipients" . }}{{ end -}}
 {{- if or .claim .bucket -}}
 {{- $target := .bucket | default (printf "/backups/%s" (include "tidewater.name" $)) -}}
 {{- $settings = merge $settings (dict "backup.target" $target "backup.interval" .interval "backup.keep" .keep) -}}
@@ -179,6 +182,9 @@ volumeMounts:
   - {name: tls, mountPath: /tls, readOnly: true}
   - {name: password, mountPath: /password}
   - {name: data, mountPath: /var/lib/tidewater}
+  {{- if .Values.backup.keySecret }}
+  - {name: backup-key, mountPath: /backup-key}
+  {{- end }}
   {{- if .Values.backup.claim }}
   - {name: backups, mountPath: /backups}
   {{- end }}
@@ -196,6 +202,9 @@ volumeMounts:
 {{- define "tidewater.nodeVolumes" -}}
 {{ include "tidewater.adminVolumes" . }}
 - {name: password, secret: {secretName: {{ include "tidewater.passwordSecret" . }}, defaultMode: 288}}
+{{- with .Values.backup.keySecret }}
+- {name: backup-key, secret: {secretName: {{ quote . }}, defaultMode: 288}}
+{{- end }}
 {{- with .Values.backup.claim }}
 - {name: backups, persistentVolumeClaim: {claimName: {{ quote . }}}}
 {{- end }}
