@@ -106,3 +106,27 @@ jobs:
           docker compose run --rm client get greeting | grep hello
       - if: failure()
         run: docker compose logs
+
+  kubernetes:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    # The test needs Debian 12, and creates namespaces and mounts.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+      - run: make test-kubernetes
+
+  audit:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          environment-name: audit
+          create-args: --channel conda-forge cargo-deny=0.19 actionlint
+      - run: micromamba run --name audit make audit lint-workflows
