@@ -274,11 +274,6 @@ impl ClusterVerb {
             Self::Layout(Members(args)) => &args.connect,
             Self::Layout(Show { connect, .. }) | Self::Upgrade(UpgradeVerb::Finalize { connect, .. }) => connect,
         };
-        // Without `--connect`, the listed members are the seeds.
-        let connect = match self {
-            Self::Layout(Members(args)) if connect.join(",") == super::DEFAULT_SEEDS => &args.addresses,
-            _ => connect,
-        };
         ConnectArgs {
             connect: connect.clone(),
             zone: None,
