@@ -2,7 +2,8 @@
 
 Each seed is one sequence, in one protocol version. Its subscriber, its waiting client and the writer of watched keys
 use another node than its other commands. A difference fails the test unless `KNOWN` allows it and the command's row in
-the manual's command table has a note. `make test-differential` runs this program.
+the manual's command table has a note. The commands of `large` follow the seeds.
+`make test-differential` runs this program.
 """
 
 import argparse
@@ -18,6 +19,7 @@ from pathlib import Path
 from random import Random
 
 import grammar
+import large
 import servers
 from resp import Connection, Reply
 
@@ -41,6 +43,9 @@ IDLE_WRITES = {"SADD", "SMOVE", "SETBIT", "BITFIELD", "LTRIM"}
 NEEDLESS_ABORTS_MAX = 0.01
 READERS = {"string": ["GET"], "set": ["SMEMBERS"], "hash": ["HGETALL"], "list": ["LRANGE", "0", "-1"]}
 READERS["zset"] = ["ZRANGE", "0", "-1", "WITHSCORES"]
+PLACES = ["alone", "transaction", "script"]
+# A development build needs more than the default limit for a script on a large collection.
+SETTINGS = ["--set", "resp.script_timeout=60s"]
 BAD_OPTION = "syntax error|value is not an integer|invalid expire time"
 # The allowed differences: the commands, and a pattern for the replies of Redis and of Tidewater on two lines.
 KNOWN = [
@@ -124,6 +129,18 @@ def replies_until_pong(connection: Connection, words: list[str]) -> Reply:
     return Reply("*", (*sorted(replies, key=repr), reply))
 
 
+def call_in(place: str, key: str, connection: Connection, words: list[str]) -> Reply:
+    """Returns the reply to a command. In a transaction, the command stands between two writes to `key`."""
+    if place == "alone":
+        return connection.call(*words)
+    if place == "script":
+        return connection.call("EVAL", "return redis.call(unpack(ARGV))", "1", key, *words)
+    for queued in (["MULTI"], ["SET", key, "1"], words, ["DEL", key]):
+        connection.call(*queued)
+    reply = connection.call("EXEC")
+    return reply.value[1] if reply.kind == "*" and reply.value[2] == Reply(":", 1) else reply
+
+
 class Sequence:
     """One seed's commands, sent to both servers."""
 
@@ -158,6 +175,19 @@ class Sequence:
             else:
                 self.step(self.command())
         self.compare_data()
+
+    def run_large(self, place: str) -> None:
+        """Sends the commands for large collections, each in the same one of the `PLACES`."""
+        self.tidewater.call("TW.CONSISTENCY", "TIMEOUT", "10000")
+        for number, collection in enumerate(large.COLLECTIONS):
+            tag = f"{{{place}{number}}}"
+            for words in collection.fill(f"{tag}a"):
+                self.both(words)
+            for line in collection.commands.split(";"):
+                words = line.replace("@", tag).split()
+                self.record(words)
+                self.check(words, *(call_in(place, tag, server, words) for server in (self.redis, self.tidewater)))
+                self.both(["EXISTS", f"{tag}a", f"{tag}b"])
 
     def command(self, always_valid: Container[str] = ()) -> list[str]:
         words = grammar.command(self.random, always_valid)
@@ -317,10 +347,11 @@ def main() -> int:
     parser.add_argument("--seeds", type=int, default=50, help="the number of seeds")
     parser.add_argument("--length", type=int, default=1000, help="the number of steps of each seed")
     parser.add_argument("--history", type=int, default=10, help="the number of commands to print before a difference")
+    parser.add_argument("--large", nargs="*", choices=PLACES, default=PLACES, help="where to use large collections")
     options = parser.parse_args()
     sent: Counter[str] = Counter()
     rounded = needless_aborts = 0
-    with servers.redis_server() as redis_port, servers.tidewater_dev(options.tidewater) as ports:
+    with servers.redis_server() as redis_port, servers.tidewater_dev(options.tidewater, *SETTINGS) as ports:
         failures = list(check_coverage(ports[0]))
         print(*failures, sep="\n", end="\n" if failures else "")
         for seed in range(options.first, options.first + options.seeds):
@@ -334,6 +365,13 @@ def main() -> int:
                     failures.append(f"seed {seed}:\n{before}  {difference}")
                     print(failures[-1], flush=True)
                 needless_aborts += sequence.needless_aborts
+        for place in options.large:
+            with contextlib.closing(Sequence(PLACES.index(place), redis_port, ports, sent)) as sequence:
+                try:
+                    sequence.run_large(place)
+                except Difference as difference:
+                    failures.append(f"large, {place}: " + "\n".join(line[:300] for line in str(difference).split("\n")))
+                    print(failures[-1], flush=True)
     print(f"{needless_aborts} of {sent['WATCH']} watches aborted their transaction needlessly")
     if needless_aborts > math.ceil(NEEDLESS_ABORTS_MAX * sent["WATCH"]):
         failures.append("too many needless aborts")
