@@ -10,6 +10,8 @@ dir=$1 box=$1/box
 shift
 rm -rf "$box"
 mkdir -p "$box"/{etc,usr}/{upper,work} "$box"/var/{lib,log,cache}
+# In a container these files are mounts, which an overlay would hide.
+cp -L /etc/resolv.conf /etc/hosts "$box/etc/upper"
 for top in etc usr; do
     mount -t overlay overlay -o "lowerdir=/$top:$dir/debian/$top,upperdir=$box/$top/upper,workdir=$box/$top/work" "/$top"
 done

@@ -4,8 +4,10 @@ dnsmasq stands in for CoreDNS, and local volumes for a storage provider. There i
 resolves to its endpoints. Control groups are read-only, so resource limits are not enforced.
 """
 
+import contextlib
 import json
 import os
+import queue
 import secrets
 import shutil
 import signal
@@ -13,14 +15,19 @@ import socket
 import subprocess
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 GATEWAY = "10.79.0.1"
+GATEWAY_V6 = "fd79::1"
+PODS, PODS_V6 = "10.79.0.0/24", "fd79::/64"
 MACHINE = "box"
-ZONE = "east"
-VOLUMES = 16
+ZONE = "east.1"
+VOLUMES = 32
+# The time for which CoreDNS caches an address in a cluster that kubeadm has set up.
+DNS_TTL = 30
+DNS_IS_STALE = threading.Event()
 GATES = "--feature-gates=PodTopologyLabelsAdmission=true"
 
 CONTAINERD = """version = 2
@@ -50,7 +57,8 @@ KUBELET = {
     "evictionHard": {"nodefs.available": "0%", "imagefs.available": "0%"},
     "localStorageCapacityIsolation": False,
     "featureGates": {"KubeletInUserNamespace": True},
-    "clusterDNS": [GATEWAY],
+    "syncFrequency": "10s",
+    "clusterDNS": [GATEWAY, GATEWAY_V6],
     "clusterDomain": "cluster.local",
     "resolvConf": "",
     "authentication": {"anonymous": {"enabled": True}, "webhook": {"enabled": False}},
@@ -104,8 +112,10 @@ def start(directory: Path) -> None:
     os.chdir(work)
     os.environ.update(KUBECONFIG=str(work / "config"), HOME=str(work))
     socket.sethostname(MACHINE)
-    for line in ["link set lo up", "link add cni0 type bridge", f"addr add {GATEWAY}/24 dev cni0", "link set cni0 up"]:
-        run(f"ip {line}")
+    run("ip link set lo up")
+    run("ip link add cni0 address 02:00:00:00:79:01 up type bridge")
+    run(f"ip addr add {GATEWAY}/24 dev cni0")
+    run(f"ip addr add {GATEWAY_V6}/64 dev cni0 nodad")
     start_api_server()
     start_runtime(directory / "image.tar")
     until("the API server is ready", lambda: attempt("kubectl get --raw /readyz").returncode == 0)
@@ -140,17 +150,23 @@ def start_api_server() -> None:
         f"kube-apiserver --etcd-servers {etcd} --bind-address 127.0.0.1 --advertise-address {GATEWAY} {GATES} "
         "--secure-port 31443 --cert-dir certs --token-auth-file tokens.csv --authorization-mode RBAC "
         "--service-account-key-file accounts.key --service-account-signing-key-file accounts.key "
-        "--service-account-issuer test --service-cluster-ip-range 10.80.0.0/24 "
+        "--service-account-issuer test --service-cluster-ip-range 10.80.0.0/24,fd80::/112 "
         "--kubelet-preferred-address-types InternalIP"
     )
+
+
+def use_subnet(subnet: str) -> None:
+    """Gives every later pod one address, which is in `subnet`."""
+    bridge = {"type": "bridge", "bridge": "cni0", "ipam": {"type": "host-local", "subnet": subnet}}
+    network = {"cniVersion": "0.4.0", "name": "pods", "plugins": [bridge]}
+    Path("/etc/cni/net.d/pods.conflist").write_text(json.dumps(network))
 
 
 def start_runtime(images: Path) -> None:
     networks = Path("/etc/cni/net.d")
     shutil.rmtree(networks, ignore_errors=True)
     networks.mkdir(parents=True)
-    bridge = {"type": "bridge", "bridge": "cni0", "ipam": {"type": "host-local", "subnet": "10.79.0.0/24"}}
-    (networks / "pods.conflist").write_text(json.dumps({"cniVersion": "0.4.0", "name": "pods", "plugins": [bridge]}))
+    use_subnet(PODS)
     crun = Path("/usr/bin/crun-without-cgroups")
     crun.write_text('#!/bin/sh\nexec crun --cgroup-manager=disabled "$@"\n')
     crun.chmod(0o755)
@@ -167,15 +183,38 @@ def start_dns() -> None:
     Path("/etc/resolv.conf").write_text(f"nameserver {GATEWAY}\nsearch cluster.local\n")
     server = spawn(
         f"dnsmasq --keep-in-foreground --user=root --conf-file=/dev/null --no-resolv --no-hosts --addn-hosts={hosts} "
-        f"--local=/#/ --listen-address={GATEWAY} --bind-interfaces --log-facility=-"
+        f"--local=/#/ --listen-address={GATEWAY},{GATEWAY_V6} --bind-interfaces --log-facility=-"
     )
-    threading.Thread(target=publish_endpoints, args=(hosts, server), daemon=True).start()
+    updates: queue.Queue[tuple[float, str]] = queue.Queue()
+    threading.Thread(target=watch_endpoints, args=(updates,), daemon=True).start()
+    threading.Thread(target=publish_names, args=(updates, hosts, server), daemon=True).start()
 
 
-def publish_endpoints(hosts: Path, server: subprocess.Popen[bytes]) -> None:
-    """Keeps the names of Services and their pods in the file `hosts`."""
+@contextlib.contextmanager
+def stale_dns() -> Iterator[None]:
+    """Delays every change of a name by `DNS_TTL`, as a cache does at worst."""
+    DNS_IS_STALE.set()
+    try:
+        yield
+    finally:
+        DNS_IS_STALE.clear()
+
+
+def publish_names(updates: queue.Queue[tuple[float, str]], hosts: Path, server: subprocess.Popen[bytes]) -> None:
+    while True:
+        changed_at, text = updates.get()
+        while DNS_IS_STALE.is_set() and time.monotonic() < changed_at + DNS_TTL:
+            time.sleep(0.1)
+        hosts.with_suffix(".new").write_text(text)
+        hosts.with_suffix(".new").replace(hosts)
+        server.send_signal(signal.SIGHUP)
+
+
+def watch_endpoints(updates: queue.Queue[tuple[float, str]]) -> None:
+    """Queues the time of each change, and a hosts file with the names of the Services and their pods."""
     lines_by_slice: dict[str, list[str]] = {}
-    watch = ["kubectl", "get", "--raw", "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices?watch=true"]
+    path = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
+    watch = ["kubectl", "get", "--raw", f"{path}?watch=true&timeoutSeconds=86400"]
     with subprocess.Popen(watch, stdout=subprocess.PIPE, text=True) as events:
         for event in map(json.loads, events.stdout or []):
             metadata, lines = event["object"]["metadata"], []
@@ -185,9 +224,7 @@ def publish_endpoints(hosts: Path, server: subprocess.Popen[bytes]) -> None:
                     own_name = f"{endpoint['hostname']}.{service}" if "hostname" in endpoint else ""
                     lines.append(f"{endpoint['addresses'][0]} {service} {own_name}\n")
             lines_by_slice[metadata["name"]] = lines
-            hosts.with_suffix(".new").write_text("".join(sum(lines_by_slice.values(), [])))
-            hosts.with_suffix(".new").replace(hosts)
-            server.send_signal(signal.SIGHUP)
+            updates.put((time.monotonic(), "".join(sum(lines_by_slice.values(), []))))
 
 
 def create_volumes() -> None:
@@ -198,6 +235,6 @@ def create_volumes() -> None:
         path = Path("/var/lib/volumes", name)
         path.mkdir(parents=True)
         place = {"local": {"path": str(path)}, "nodeAffinity": {"required": {"nodeSelectorTerms": [here]}}}
-        create("PersistentVolume", name, {"capacity": {"storage": "10Gi"}, "accessModes": [mode], **place})
+        create("PersistentVolume", name, {"capacity": {"storage": "20Gi"}, "accessModes": [mode], **place})
     claim = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
     create("PersistentVolumeClaim", "backups", claim)

@@ -3,6 +3,7 @@
 import threading
 import time
 from collections.abc import Callable
+from typing import ClassVar
 
 from redis.cluster import RedisCluster
 from redis.exceptions import RedisClusterException, RedisError
@@ -14,6 +15,8 @@ PAUSE_SECONDS = 0.05
 class Load:
     """Writes, deletes and increments keys in a thread, and remembers what the cluster has acknowledged."""
 
+    started: ClassVar[list["Load"]] = []
+
     def __init__(self, connect: Callable[[], RedisCluster]) -> None:
         self.connect = connect
         # `None` stands for a deleted key.
@@ -23,6 +26,13 @@ class Load:
         self.stopping = threading.Event()
         self.thread = threading.Thread(target=self.run, args=(connect(),), daemon=True)
         self.thread.start()
+        self.started.append(self)
+
+    @classmethod
+    def cancel_all(cls) -> None:
+        """Ends the loads that a failed scenario has left, so that they do not write to the next cluster."""
+        for load in cls.started:
+            load.stopping.set()
 
     def run(self, client: RedisCluster) -> None:
         number = 0

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Tests the Helm chart on a one-node Kubernetes. Needs root, Debian 12 and micromamba.
 #
-# usage: run.sh DIR TIDEWATER PYTHON
+# usage: run.sh DIR TIDEWATER PYTHON [SCENARIO]...
 # DIR keeps the programs and the base image between runs, and the logs of the last run. PYTHON must have redis-py.
 # Nothing is installed on the machine. Kubernetes runs in private namespaces that have no link to the outside, and all
 # its processes end with this script.
 set -euo pipefail
 
-[ $# = 3 ] || { echo "usage: run.sh DIR TIDEWATER PYTHON" >&2; exit 2; }
+[ $# -ge 3 ] || { echo "usage: run.sh DIR TIDEWATER PYTHON [SCENARIO]..." >&2; exit 2; }
 [ "$(id -u)" = 0 ] || { echo "private namespaces and containers need root" >&2; exit 1; }
 here=$(dirname "$(realpath "$0")")
 mkdir -p "$1"
@@ -20,14 +20,16 @@ if [ ! -x "$dir/conda/bin/helm" ]; then
 fi
 
 # The packages are unpacked instead of installed, because installing them starts servers.
-if [ ! -d "$dir/debian" ]; then
+wanted=(etcd-server containerd crun iproute2 containernetworking-plugins dnsmasq-base podman debootstrap openssl age)
+if [ "$(cat "$dir/debian/wanted" 2>/dev/null)" != "${wanted[*]}" ]; then
+    rm -rf "$dir/debian"
     apt-get update -qq
-    mapfile -t packages < <(apt-get install --simulate --no-install-recommends etcd-server containerd crun iproute2 \
-        containernetworking-plugins dnsmasq-base podman debootstrap openssl | awk '$1 == "Inst" { print $2 }')
+    mapfile -t packages < <(apt-get install --simulate --no-install-recommends "${wanted[@]}" | awk '$1 == "Inst" { print $2 }')
     mkdir -p "$dir/unpacking"/{etc,usr}
     for package in "${packages[@]}"; do
         (cd "$dir/unpacking" && apt-get download -qq "$package" 2>/dev/null && dpkg-deb -x ./*.deb . && rm ./*.deb)
     done
+    echo "${wanted[*]}" >"$dir/unpacking/wanted"
     mv "$dir/unpacking" "$dir/debian"
 fi
 
@@ -35,4 +37,4 @@ private=(unshare --mount --uts --ipc --pid --fork --kill-child --mount-proc --pr
 export PATH="$dir/conda/bin:$PATH"
 # Building the image needs the package mirror, so only this step has the machine's network.
 "${private[@]}" "$here/box.sh" "$dir" "$here/image.sh" "$dir" "$program"
-exec "${private[@]}" --net "$here/box.sh" "$dir" "$python" -B -u "$here/chart.py" "$dir"
+exec "${private[@]}" --net "$here/box.sh" "$dir" "$python" -B -u "$here/chart.py" "$dir" "${@:4}"

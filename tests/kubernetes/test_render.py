@@ -1,0 +1,55 @@
+"""Checks the chart as `helm template` and Argo CD render it, without a cluster."""
+
+import re
+import subprocess
+import unittest
+from pathlib import Path
+
+CHART = Path(__file__).resolve().parents[2] / "deploy/helm/tidewater"
+
+
+def render(template, values="replicas=3"):
+    """Returns the rendered template, or Helm's error."""
+    words = ["helm", "template", "tidewater", CHART, "--show-only", f"templates/{template}.yaml", "--set", values]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=60, check=False)
+    return done.stdout or done.stderr
+
+
+class Render(unittest.TestCase):
+    def test_the_job_is_renamed_exactly_when_its_spec_changes(self):
+        changes = ["replicas=3", "shutdownDelay=9", "replicas=4", "image.tag=next", "zones=true"]
+        names = [re.search(r"tidewater-members-\w+", render("members", values))[0] for values in changes]
+        self.assertEqual((names[0], len(set(names))), (names[1], 4))
+
+    def test_surplus_members_are_always_removed_first(self):
+        self.assertRegex(render("hooks", "waitBeforeUpgrade=false"), r"(?s)pre-upgrade,pre-rollback.*--remove-only")
+
+    def test_threads_follow_the_cpu_resources(self):
+        for values, threads in [
+            ("resources.requests.cpu=250m", 2),
+            ("resources.requests.cpu=3.5", 4),
+            ("resources.requests.cpu=3000m", 3),
+            ("resources.limits.cpu=1", 1),
+            ("settings.threads=7", 7),
+        ]:
+            self.assertIn(f"threads = {threads}\n", render("config", values))
+
+    def test_own_affinity_is_added_to_distinct_machines(self):
+        own = "affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution[0].topologyKey=rack"
+        for template, values in [("nodes", own), ("restore", f"{own},restore.backup=1,restore.id=1")]:
+            self.assertRegex(render(template, values), r'affinity: .*"rack".*"kubernetes.io/hostname"')
+        self.assertIn("affinity: {}", render("nodes", "distinctMachines=false"))
+
+    def test_the_user_can_be_chosen_or_left_to_the_platform(self):
+        for value, expected in [("1000680000", ["1000680000"]), ("", []), ("null", ["10001"])]:
+            text = render("nodes", f"userId={value}")
+            self.assertIn("runAsNonRoot", text)
+            self.assertEqual(re.findall(r"runAsUser: (.*)", text), expected)
+
+    def test_annotations_reach_their_objects(self):
+        for template, value in [("nodes", "pod"), ("hooks", "job"), ("services", "service")]:
+            self.assertRegex(render(template, f"{value}Annotations.team=shop"), r'team"?: ?"?shop')
+
+    def test_invalid_values_are_named(self):
+        for values, error in [("tls.days=0", "tls.days"), ("ipFamily=6", "ipFamily"), ("resources.limits.cpu=2x", "2x")]:
+            self.assertRegex(render("nodes", values), f"Error: .*{error}")
