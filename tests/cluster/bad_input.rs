@@ -451,6 +451,37 @@ impl Drop for SmallDisk {
     }
 }
 
+/// Runs each kind of transaction and script through n1 and n2, on keys whose first owner is n3.
+async fn check_units_of_n3(cluster: &Cluster) {
+    cluster.until_finalized().await;
+    let mut tag = 0;
+    for (number, serial) in [(1, "auto"), (2, "auto"), (1, "yes"), (2, "yes")] {
+        let mut resp = cluster.resp(number).await;
+        tag += 1;
+        while resp.flat(&format!("TW.WHERE {tag}")).await.iter().skip_while(|it| *it != "node").nth(1).unwrap() != "n3"
+        {
+            tag += 1;
+        }
+        assert_eq!(resp.line(&format!("TW.CONSISTENCY TIMEOUT 10000 SERIAL {serial}")).await, "+OK");
+        for (lines, wanted) in [
+            // A node offers a script to its owner from the second call on.
+            ("EVAL return(redis.call('INCR',KEYS[1])) 1 @n", ":1"),
+            ("EVAL return(redis.call('INCR',KEYS[1])) 1 @n", ":2"),
+            ("EVAL return(redis.call('INCR',ARGV[1])) 0 @n", ":3"),
+            ("WATCH @n;MULTI;INCR @n;EXEC", ":4"),
+            ("MULTI;SADD @s a;HSET @h a 1;ZADD @z 1 a;RPUSH @l a;INCR @n;EXEC", ":5"),
+            ("LMOVE @l @moved LEFT LEFT", "a"),
+            ("RENAME @s @renamed", "+OK"),
+        ] {
+            let mut reply = Vec::new();
+            for line in lines.replace('@', &format!("{{{tag}}}")).split(';') {
+                reply = resp.flat(line).await;
+            }
+            assert_eq!(reply.last().unwrap(), wanted, "{lines} through n{number}, SERIAL {serial}: {reply:?}");
+        }
+    }
+}
+
 #[test]
 fn full_disk_affects_only_its_own_node() {
     run_test(Duration::from_secs(90), async {
@@ -476,6 +507,7 @@ fn full_disk_affects_only_its_own_node() {
         client.set("while n3 is nearly full", "x").await.expect("n1 and n2 take it");
         assert_eq!(third.ask(&[b"GET", b"while n3 is nearly full"]).await, "x");
         assert_eq!(third.ask(&[b"DEL", b"to be removed"]).await, ":1");
+        check_units_of_n3(&cluster).await;
         disk.empty();
         until("n3 takes writes again", WAIT_MAX, async || third.line("SET a x").await == "+OK").await;
 
