@@ -19,8 +19,9 @@ use crate::client::Client;
 use crate::data::clock::Stamp;
 use crate::data::context::Context;
 use crate::data::id::Dot;
+use crate::data::object::Object;
 use crate::data::path::{Component, Path};
-use crate::data::row::{Generation, Row, tally_is_live, tally_value};
+use crate::data::row::{Generation, Row, Sibling, tally_is_live, tally_value};
 use crate::data::sorted;
 use crate::data::types::Type;
 use crate::ring::layout::Member;
@@ -116,8 +117,15 @@ fn rows(nodes: &[NodeReply]) -> String {
     let everywhere = if silent { "on all owners that answered" } else { "on all owners" };
     let mut holders: BTreeMap<(Path, String), Vec<&str>> = BTreeMap::new();
     for (name, known) in owners(nodes) {
+        let object = Object::new(known.rows.iter().cloned());
         for (path, row) in &known.rows {
+            let mut fates = row.entries(path).map(|entry| match object.generation_of_entry(entry) {
+                None => ", superseded by a retry",
+                Some(generation) if generation != entry.life => ", written after the expiry",
+                Some(_) => "",
+            });
             for entry in entries(path, row, wall_ms) {
+                let entry = entry + fates.next().unwrap_or_default();
                 holders.entry((path.clone(), entry)).or_default().push(name);
             }
         }
@@ -157,6 +165,11 @@ fn entries(path: &Path, row: &Row, wall_ms: u64) -> Vec<String> {
                 expiry(register.deadline_ms, wall_ms)
             )]
         }
+        Row::Sibling(_) | Row::Field(_) if path.component == Component::Sibling => {
+            let line =
+                |it: Sibling| format!("sibling {}{}{}", shortened(&it.payload), in_generation(it.life), by(it.dot));
+            Sibling::of(path, row).map(line).into_iter().collect()
+        }
         Row::Field(entries) => entries
             .iter()
             .map(|entry| {
@@ -175,9 +188,7 @@ fn entries(path: &Path, row: &Row, wall_ms: u64) -> Vec<String> {
                 format!("{what}{}{}", in_generation(birth.life), by(birth.dot))
             })
             .collect(),
-        Row::Sibling(sibling) => {
-            vec![format!("sibling {}{}{}", shortened(&sibling.payload), in_generation(sibling.life), by(sibling.dot))]
-        }
+        Row::Sibling(_) => Vec::new(),
         Row::Counter { tally, floor } => {
             let worth = tally_value(tally, floor);
             let generation = path.generation().map(in_generation).unwrap_or_default();
@@ -189,13 +200,16 @@ fn entries(path: &Path, row: &Row, wall_ms: u64) -> Vec<String> {
             let dots: Vec<String> = retried.dots.iter().map(Dot::to_string).collect();
             let removed = if retried.removed { ", removed" } else { "" };
             let op_id = path.op_id().map(|op_id| op_id.to_string()).unwrap_or_default();
-            let tallied = if retried.tallies.is_empty() { "" } else { ", counted already" };
+            let tallied = if retried.linked().next().is_none() { "" } else { ", counted already" };
             vec![format!(
                 "retried increment of {}{} {op_id} by {}{tallied}{removed}",
                 retried.amount,
                 field(path),
                 dots.join(", ")
             )]
+        }
+        Row::Deadline(marker) if path.marked_operation().is_some() => {
+            vec![format!("retry marker{}: the attempt of {:?} counts", by(marker.dot), marker.stamp.incarnation)]
         }
         Row::Deadline(deadline) => {
             let generation = path.generation().map(in_generation).unwrap_or_default();

@@ -136,7 +136,7 @@ pub(crate) fn field(number: u8) -> Bytes {
 /// Returns the registers of one stored block, or `None` if the block has no live entry.
 pub(crate) fn stored_block(object: &Object, number: u8, wall_ms: u64) -> Option<Block> {
     let Row::Field(entries) = object.rows.get(&Path::new(Component::Field, field(number)))? else { return None };
-    let live = entries.iter().filter(|entry| object.is_alive(entry.life, None, wall_ms));
+    let live = entries.iter().filter(|entry| object.shows(entry.written(), None, wall_ms));
     live.filter_map(|entry| entry.payload.as_deref()).map(decode_block).reduce(|one, two| maximum(one, &two))
 }
 

@@ -32,6 +32,7 @@ pub(crate) mod flush;
 pub(crate) mod glob;
 pub mod hyperloglog;
 pub mod id;
+pub(crate) mod lifetime;
 pub mod list;
 #[doc(hidden)]
 pub mod mutation;
@@ -42,6 +43,8 @@ pub mod op;
 pub(crate) mod operation;
 pub mod path;
 mod proofs;
+pub(crate) mod provenance;
+pub(crate) mod rerun;
 pub mod row;
 pub(crate) mod shared_bytes;
 pub mod sorted;

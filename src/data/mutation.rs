@@ -194,7 +194,7 @@ impl Delta {
         let effect = |effect: &Effect| {
             EFFECT_BYTES
                 + effect.path.member.len()
-                + effect.removes.len() * DOT_BYTES
+                + effect.removed().len() * DOT_BYTES
                 + match &effect.put {
                     Some(Put::Register { payload: Some(payload), .. } | Put::Field { payload, .. }) => payload.len(),
                     Some(Put::Sibling { payload, .. }) => payload.len(),
@@ -229,7 +229,7 @@ pub struct Applied {
 
 /// Applies one effect to one row. If `dead` is set, `dot` was superseded before it arrived, so only its removals apply.
 pub fn apply(effect: &Effect, dot: Dot, row: Option<Row>, dead: bool) -> Applied {
-    let kept = if effect.removes.is_empty() { row } else { row.and_then(|row| row.without(&effect.removes)) };
+    let kept = if effect.removed().is_empty() { row } else { row.and_then(|row| row.without(effect.removed())) };
     let Some(put) = effect.put.as_ref().filter(|_| !dead) else {
         return Applied { row: kept, newer: None };
     };

@@ -2,6 +2,7 @@
 //!
 //! An entry is live (visible) if its TTL generation (a part of the key's history that shares one expiry) has not
 //! expired. An expiry row overrides the expiry that its generation started with, because the row was written later.
+//! `lifetime` decides which generation an entry belongs to.
 //!
 //! Methods that take `field` evaluate that hash field, or the key's string if it is `None`. `wall_ms` is the current
 //! Unix time in milliseconds.
@@ -16,7 +17,7 @@ use super::id::{Dot, OpId};
 use super::mutation::Entry;
 use super::path::{Component, Path, field_prefix};
 use super::row::{
-    Generation, Holds, Register, ResetBaseline, Retried, Row, Tally, tally_holds, tally_is_live, tally_value,
+    Generation, Holds, Register, ResetBaseline, Retried, Row, Sibling, Tally, tally_holds, tally_is_live, tally_value,
 };
 use crate::data::collect::CollectTree;
 
@@ -124,7 +125,7 @@ impl Object {
     /// Returns the live last-writer-wins value in one of the key's rows.
     pub(crate) fn register_in<'a>(&self, row: &'a Row, wall_ms: u64) -> Option<&'a Register> {
         let shows = |register: &&Register| {
-            register.payload.is_some() && self.is_alive(register.life, register.deadline_ms, wall_ms)
+            register.payload.is_some() && self.shows(register.written(), register.deadline_ms, wall_ms)
         };
         match row {
             Row::Register(register) => Some(register).filter(shows),
@@ -163,9 +164,7 @@ impl Object {
         wall_ms: u64,
     ) -> impl Iterator<Item = (&Path, &Option<Tally>, &Option<ResetBaseline>)> {
         self.counters(field).filter_map(move |(path, row)| match row {
-            Row::Counter { tally, floor }
-                if tally_is_live(tally, floor) && self.is_alive(path.generation()?, None, wall_ms) =>
-            {
+            Row::Counter { tally, floor } if tally_is_live(tally, floor) && self.shows_count(path, row, wall_ms) => {
                 Some((path, tally, floor))
             }
             _ => None,
@@ -183,7 +182,7 @@ impl Object {
             .range(from..)
             .take_while(move |(path, _)| path.component == component && path.member.starts_with(&prefix))
             .filter_map(move |(path, row)| match row {
-                Row::Retried(retried) if self.is_alive(path.generation()?, None, wall_ms) => Some((path, retried)),
+                Row::Retried(retried) if self.shows_count(path, row, wall_ms) => Some((path, retried)),
                 _ => None,
             })
     }
@@ -197,7 +196,7 @@ impl Object {
 
     fn retry_state(&self, path: &Path, retried: &Retried) -> RetryState {
         let mut retry_state = RetryState { amount: retried.amount, is_live: !retried.removed, tallied: 0 };
-        for tally in &retried.tallies {
+        for tally in retried.linked() {
             let Some(generation) = path.generation() else { continue };
             let field = path.field();
             let row = self.rows.get(&Path::tally(field.as_deref(), generation, tally.incarnation));
@@ -357,12 +356,8 @@ impl Object {
     /// Returns the live siblings, sorted by dot.
     pub fn siblings(&self, wall_ms: u64) -> Vec<(Dot, Bytes)> {
         self.of(Component::Sibling)
-            .filter_map(|(_, row)| match row {
-                Row::Sibling(sibling) if self.is_alive(sibling.life, None, wall_ms) => {
-                    Some((sibling.dot, sibling.payload.clone()))
-                }
-                _ => None,
-            })
+            .filter(|(_, row)| self.row_is_visible(row, wall_ms))
+            .filter_map(|(path, row)| Sibling::of(path, row).map(|sibling| (sibling.dot, sibling.payload)))
             .collect()
     }
 
@@ -375,11 +370,11 @@ impl Object {
     /// through their path; use [`Object::path_is_visible`] for those.
     pub fn row_is_visible(&self, row: &Row, wall_ms: u64) -> bool {
         match row {
-            Row::Births(births) => births.iter().any(|birth| self.is_alive(birth.life, None, wall_ms)),
+            Row::Births(births) => births.iter().any(|birth| self.shows(birth.written(), None, wall_ms)),
             Row::Sibling(sibling) => self.is_alive(sibling.life, None, wall_ms),
-            Row::Field(entries) => entries.iter().any(|entry| self.is_alive(entry.life, entry.deadline_ms, wall_ms)),
+            Row::Field(entries) => entries.iter().any(|entry| self.shows(entry.written(), entry.deadline_ms, wall_ms)),
             Row::Register(register) => {
-                register.payload.is_some() && self.is_alive(register.life, register.deadline_ms, wall_ms)
+                register.payload.is_some() && self.shows(register.written(), register.deadline_ms, wall_ms)
             }
             _ => false,
         }
@@ -388,14 +383,8 @@ impl Object {
     /// Returns true if the row at `path` has a live entry. Works for every kind of row, counters included.
     pub fn path_is_visible(&self, path: &Path, row: &Row, wall_ms: u64) -> bool {
         match row {
-            Row::Counter { tally, floor } => {
-                tally_is_live(tally, floor)
-                    && path.generation().is_some_and(|generation| self.is_alive(generation, None, wall_ms))
-            }
-            Row::Retried(retried) => {
-                self.times(path, retried) > 0
-                    && path.generation().is_some_and(|generation| self.is_alive(generation, None, wall_ms))
-            }
+            Row::Counter { tally, floor } => tally_is_live(tally, floor) && self.shows_count(path, row, wall_ms),
+            Row::Retried(retried) => self.times(path, retried) > 0 && self.shows_count(path, row, wall_ms),
             Row::Deadline(_) => false,
             other => self.row_is_visible(other, wall_ms),
         }
@@ -405,25 +394,25 @@ impl Object {
     /// same result, however much each has garbage-collected. `self` must contain the key's string register, expiry rows
     /// and counter rows.
     pub fn essential(&self, path: &Path, row: &Row, wall_ms: u64) -> Option<Row> {
-        let is_alive = |generation, born_with| self.is_alive(generation, born_with, wall_ms);
-        if path.generation().is_some_and(|generation| !is_alive(generation, None)) {
+        let shows = |entry, born_with| self.shows(entry, born_with, wall_ms);
+        if path.marked_operation().is_some() || path.generation().is_some() && !self.shows_count(path, row, wall_ms) {
             return None;
         }
         match row {
             Row::Register(register) => {
-                (register.payload.is_some() && is_alive(register.life, register.deadline_ms)).then(|| row.clone())
+                (register.payload.is_some() && shows(register.written(), register.deadline_ms)).then(|| row.clone())
             }
             Row::Deadline(deadline) => deadline.at_ms.is_some().then(|| row.clone()),
             Row::Field(entries) => {
                 let kept: Vec<_> =
-                    entries.iter().filter(|entry| is_alive(entry.life, entry.deadline_ms)).cloned().collect();
+                    entries.iter().filter(|entry| shows(entry.written(), entry.deadline_ms)).cloned().collect();
                 (!kept.is_empty()).then_some(Row::Field(kept))
             }
             Row::Births(births) => {
-                let kept: Vec<_> = births.iter().filter(|birth| is_alive(birth.life, None)).cloned().collect();
+                let kept: Vec<_> = births.iter().filter(|birth| shows(birth.written(), None)).cloned().collect();
                 (!kept.is_empty()).then_some(Row::Births(kept))
             }
-            Row::Sibling(sibling) => is_alive(sibling.life, None).then(|| row.clone()),
+            Row::Sibling(sibling) => self.is_alive(sibling.life, None, wall_ms).then(|| row.clone()),
             Row::Counter { tally, floor } => tally_is_live(tally, floor).then(|| Row::Counter {
                 tally: *tally,
                 floor: floor.filter(|floor| tally.is_some_and(|tally| floor.upto > tally.run)),
@@ -441,18 +430,10 @@ impl Object {
     pub fn visible_entries(&self, wall_ms: u64) -> impl Iterator<Item = Entry> + '_ {
         let visible = self.rows.iter().filter(move |(path, row)| self.path_is_visible(path, row, wall_ms));
         visible.flat_map(move |(path, row)| {
-            let counted = |dot: Dot| path.generation().map(|generation| (generation, dot)).into_iter().collect();
-            let entries: Vec<(Generation, Dot)> = match row {
-                Row::Register(register) => vec![(register.life, register.dot)],
-                Row::Counter { tally, .. } => tally.map(|tally| tally.dot).map(counted).unwrap_or_default(),
-                Row::Retried(retried) => retried.dots.first().copied().map(counted).unwrap_or_default(),
-                Row::Births(births) => births.iter().map(|birth| (birth.life, birth.dot)).collect(),
-                Row::Field(entries) => entries.iter().map(|entry| (entry.life, entry.dot)).collect(),
-                Row::Sibling(sibling) => vec![(sibling.life, sibling.dot)],
-                Row::Deadline(_) => Vec::new(),
-            };
+            let entries =
+                row.entries(path).filter_map(move |entry| Some((self.generation_of_entry(entry)?, entry.dot)));
             // One row can hold entries of several TTL generations.
-            let alive = entries.into_iter().filter(move |(generation, _)| self.is_alive(*generation, None, wall_ms));
+            let alive = entries.filter(move |(generation, _)| self.is_alive(*generation, None, wall_ms));
             alive.map(|(generation, dot)| Entry { path: path.clone(), life: generation, dot })
         })
     }

@@ -10,6 +10,8 @@
 //! 3. A tally is one incarnation's running total of increments. Only that incarnation writes it, so a later tally
 //!    includes every earlier one. A removal does not delete the tally but records a reset baseline to subtract from it.
 //!
+//! An entry also records when it was written, in the encodings that `provenance` describes.
+//!
 //! The representation is canonical: equal states have equal bytes, whatever the order of the mutations that led to
 //! them.
 
@@ -21,6 +23,7 @@ use super::context::Context;
 use super::decimal::Decimal;
 use super::id::Dot;
 use super::path::Path;
+use super::provenance;
 
 /// A TTL generation: a part of a key's history whose entries all expire together. Keys that never had an expiry are in
 /// generation 0.
@@ -94,7 +97,8 @@ pub struct Tally {
     /// The sum of this writer's increments whose dot counters are above [`Tally::run`].
     pub total: Decimal,
     /// The dot counter of the last increment in the sum; any later mutations only retracted increments. A delete or
-    /// overwrite that covers this dot counter removes the whole sum.
+    /// overwrite that covers this dot counter removes the whole sum. From cluster version 9 this field also holds the
+    /// time of that increment, so read it with [`Tally::last_increment`].
     pub added: u64,
 }
 
@@ -284,13 +288,13 @@ impl Row {
     /// Lowers this row's expiry to the current time if it has passed by the GC watermark in `as_of` but not yet by the
     /// wall clock. See [`Object::end_by`](super::object::Object::end_by).
     pub fn end_by(&mut self, as_of: AsOf) {
-        let (stamp, at_ms) = match self {
-            Self::Register(register) => (register.stamp, &mut register.deadline_ms),
-            Self::Deadline(deadline) => (deadline.stamp, &mut deadline.at_ms),
-            _ => return,
-        };
-        if let Some(at_ms) = at_ms.as_mut().filter(|at_ms| as_of.has_ended(stamp, **at_ms)) {
-            *at_ms = as_of.wall_ms.min(*at_ms);
+        let has_ended = |stamp, at_ms: Option<u64>| at_ms.is_some_and(|at_ms| as_of.has_ended(stamp, at_ms));
+        match self {
+            Self::Register(register) if has_ended(register.stamp, register.deadline_ms) => {
+                register.deadline_ms = register.deadline_ms.min(Some(as_of.wall_ms));
+            }
+            Self::Deadline(deadline) if has_ended(deadline.stamp, deadline.at_ms) => deadline.end_at(as_of.wall_ms),
+            _ => {}
         }
     }
 
@@ -317,35 +321,38 @@ impl Row {
     /// Creates the row that `put` produces at an empty path. `removes` lists the dots that the same mutation removes
     /// there.
     pub fn born(put: Put, dot: Dot, removes: &[Dot]) -> Row {
-        let removes = removes.to_vec();
+        let retried = |amount, tallies, removed| {
+            Row::Retried(Retried { dots: vec![dot], amount, tallies, removed }.with_provenance(removes))
+        };
         match put {
-            Put::Register { stamp, life: generation, deadline_ms, payload } => {
-                Row::Register(Register { dot, stamp, life: generation, deadline_ms, payload, removes })
-            }
+            Put::Register { stamp, life: generation, deadline_ms, payload } => Row::Register(Register {
+                dot,
+                stamp,
+                life: generation,
+                deadline_ms,
+                payload,
+                removes: removes.to_vec(),
+            }),
             Put::Field { stamp, life: generation, payload } => Row::Field(vec![Register {
                 dot,
                 stamp,
                 life: generation,
                 deadline_ms: None,
                 payload: Some(payload),
-                removes,
+                removes: removes.to_vec(),
             }]),
-            Put::Birth { life: generation } => Row::Births(vec![AddTag { dot, life: generation, removes }]),
-            Put::Sibling { life: generation, payload } => Row::Sibling(Sibling { dot, life: generation, payload }),
+            Put::Birth { life: generation } => {
+                Row::Births(vec![AddTag { dot, life: generation, removes: removes.to_vec() }])
+            }
+            Put::Sibling { life: generation, payload } => Sibling { dot, life: generation, payload }.into_row(removes),
             Put::Tally { run, total, added } => {
-                let tally = Tally { dot, run, total, added: added.unwrap_or(dot.counter) };
+                let tally = Tally { dot, run, total, added: added.unwrap_or(dot.counter) }.with_provenance(removes);
                 Row::Counter { tally: Some(tally), floor: None }
             }
             Put::Floor { upto, total } => Row::Counter { tally: None, floor: Some(ResetBaseline { dot, upto, total }) },
-            Put::Retried { amount } => {
-                Row::Retried(Retried { dots: vec![dot], amount, tallies: Vec::new(), removed: false })
-            }
-            Put::RetriedRemoved { amount } => {
-                Row::Retried(Retried { dots: vec![dot], amount, tallies: Vec::new(), removed: true })
-            }
-            Put::RetriedTallied { amount, tally } => {
-                Row::Retried(Retried { dots: vec![dot], amount, tallies: vec![tally], removed: false })
-            }
+            Put::Retried { amount } => retried(amount, Vec::new(), false),
+            Put::RetriedRemoved { amount } => retried(amount, Vec::new(), true),
+            Put::RetriedTallied { amount, tally } => retried(amount, vec![tally], false),
             Put::Deadline { stamp, at_ms } => Row::Deadline(Deadline { dot, stamp, at_ms }),
         }
     }
@@ -472,12 +479,13 @@ impl Row {
 
     /// Returns the dots that the entry written by `dot` superseded in this row.
     pub fn removed_by(&self, dot: Dot) -> &[Dot] {
-        match self {
+        let removes: &[Dot] = match self {
             Row::Register(register) if register.dot == dot => &register.removes,
             Row::Field(entries) => entries.iter().find(|entry| entry.dot == dot).map_or(&[], |entry| &entry.removes),
             Row::Births(births) => births.iter().find(|birth| birth.dot == dot).map_or(&[], |birth| &birth.removes),
             _ => &[],
-        }
+        };
+        provenance::split(removes).0
     }
 
     /// Returns every dot in the row.
@@ -517,7 +525,7 @@ pub fn tally_value(tally: &Option<Tally>, floor: &Option<ResetBaseline>) -> Deci
 /// Returns true if the writer's sum of increments `tally` contains an increment beyond `floor`, the part that a delete
 /// or overwrite removed.
 pub fn tally_is_live(tally: &Option<Tally>, floor: &Option<ResetBaseline>) -> bool {
-    tally.is_some_and(|tally| floor.is_none_or(|floor| floor.upto < tally.added))
+    tally.is_some_and(|tally| floor.is_none_or(|floor| floor.upto < tally.last_increment()))
 }
 
 /// Returns the state of the increment with dot counter `counter`, given its writer's sum of increments `tally` and the
@@ -526,7 +534,7 @@ pub fn tally_is_live(tally: &Option<Tally>, floor: &Option<ResetBaseline>) -> bo
 pub fn tally_holds(tally: &Option<Tally>, floor: &Option<ResetBaseline>, counter: u64) -> Holds {
     if floor.is_some_and(|floor| floor.upto >= counter) {
         Holds::Removed
-    } else if tally.is_some_and(|tally| tally.run < counter && counter <= tally.added) {
+    } else if tally.is_some_and(|tally| tally.run < counter && counter <= tally.last_increment()) {
         Holds::Live
     } else {
         Holds::Nothing

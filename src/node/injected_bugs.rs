@@ -251,6 +251,12 @@ injected_bugs! {
     FallbacksUnmarked = 215, "fallbacks_unmarked": "the receipt of a request that has settled for a lower level is degraded";
     FallbacksTooLate = 216, "fallbacks_too_late": "a request settles for its fallback level before its deadline";
     FallbacksWriteAgain = 217, "fallbacks_write_again": "a write that falls back is the same operation, applied once";
+    AttemptsAllKept = 95, "attempts_all_kept": "a retry supersedes the entries of the attempts that it has not found";
+    PopsRepeatedBlindly = 96, "pops_repeated_blindly": "a pop runs again only if no owner has run it";
+    ExpiryTakesLaterWrites = 97, "expiry_takes_later_writes": "an expiry removes only what was written before it";
+    WeakDeletesLeaveNothing = 98, "weak_deletes_leave_nothing": "a DEL that may have missed a string writes a tombstone";
+    UnchangedWritesSkipLevel = 99, "unchanged_writes_skip_level": "a write that finds its work done still meets its level";
+    IndexesNotRegrouped = 100, "indexes_not_regrouped": "the indexes follow an expiry or a marker that arrives late";
     GroupsNotPaged = 101, "groups_not_paged": "a command on a large collection runs in pages inside a transaction too";
     OptionsOfMultiIgnored = 102, "options_of_multi_ignored": "the options before MULTI apply to its commands";
     TurnsUnordered = 210, "turns_unordered": "a unit waits for its declared keys in one fixed order";

@@ -59,7 +59,7 @@ impl OpenPop {
             Err(_) if has_bug(&self.sender.backend, InjectedBug::DoubtfulPopsAreEmpty) => {
                 return (Response { result: Ok(Reply::Members(Vec::new())), ..first }, None);
             }
-            Err(_) => self.request.fresh = false,
+            Err(_) => self.request.repeat_after_unknown(),
         }
         let repeated = tokio::select! {
             biased;
@@ -92,7 +92,7 @@ impl OpenPop {
         for op in writes {
             // Unlike a known retry, this request may settle for the fallback level at which the pop may have run.
             let op_id = Some(self.sender.backend.op_id());
-            let request = Request { op, op_id, fresh: false, alike: true, ..self.request.clone() };
+            let request = Request { op, op_id, fresh: false, alike: true, mixes: false, ..self.request.clone() };
             if let Err(error) = self.insist(&request).await.result {
                 return self.report(Err(error));
             }

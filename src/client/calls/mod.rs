@@ -30,6 +30,7 @@ use super::routing::RetryBudget;
 use crate::data::consistency::Receipt;
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Op, Outcome, Reply, Request, RequestError, Response, ScanPage, ScanRequest};
+use crate::data::rerun::Rerun;
 use crate::data::terms::Proof;
 use crate::net::{entropy, task};
 use crate::wire::client::{ClientMessage, ClientTerms, ServerMessage};
@@ -156,7 +157,8 @@ impl Calls {
                 }
             };
             if failure.sent {
-                request.fresh = false;
+                request.repeat_after_unknown();
+                tries.takes_late_replies = request.rerun() != Rerun::Supersedes;
             }
             tries.handle_failure(failure, op_id).await?;
         }

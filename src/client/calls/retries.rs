@@ -46,6 +46,8 @@ pub(super) struct Attempts<'a> {
     /// Earlier attempts that timed out. A large reply on a slow link may be almost complete, which the client cannot
     /// see, so their replies are still accepted while another node is tried.
     late: Vec<LateReply>,
+    /// False if the next attempt supersedes the earlier ones, so that only its own reply shows what counts.
+    pub takes_late_replies: bool,
     /// A late reply that arrived during the backoff, which makes the next attempt unnecessary.
     answered: Option<Received>,
     /// The node that received the last attempt.
@@ -74,6 +76,7 @@ impl<'a> Attempts<'a> {
             attempts: 0,
             payload_bytes: 0,
             late: Vec::new(),
+            takes_late_replies: true,
             answered: None,
             asked: None,
             perhaps_applied: false,
@@ -112,6 +115,7 @@ impl<'a> Attempts<'a> {
         self.asked = Some(member.id);
         self.calls.pool.handle_probe(member.id, self.mutation, entropy::instant(), longest);
         let mut late = std::mem::take(&mut self.late);
+        late.retain(|_| self.takes_late_replies);
         let asking = async {
             if self.mutation && hops[chosen].may_be_silent() {
                 self.probe_then_send(member, build_message, limits).await

@@ -7,7 +7,9 @@ use super::confirm::bounds::Bounded;
 use super::confirm::confirmation::Confirmation;
 use super::lower_level::LowerLevel;
 use super::node_set::NodeSet;
+use super::read::level::Breadth;
 use super::request::{CounterReset, InFlightRequest, Paging, Probe, Provisional, Stage, Timestamping};
+use super::retry::attempts::Earlier;
 use super::unit::lock::UnitRole;
 use super::{Coordinator, Origin, RequestContext, expiry, not_in_layout};
 use crate::data::consistency::{Level, Receipt};
@@ -72,7 +74,7 @@ impl Coordinator {
         &mut self,
         cx: &mut RequestContext,
         origin: Origin,
-        request: Request,
+        mut request: Request,
         attachment: Attachment,
         undecided: Option<u64>,
     ) -> Result<(), StoreError> {
@@ -101,6 +103,11 @@ impl Coordinator {
             Attachment::Fallback(level, bounds) => (bounds, Some(level), Confirmation::Unasked),
             Attachment::Voucher(seen) => (None, None, Confirmation::Vouched(Arc::new(seen))),
         };
+        let earlier = match request.take_unknown_attempt() {
+            true => Earlier::Unanswered,
+            false if request.fresh => Earlier::None,
+            false => Earlier::Possible,
+        };
         let bounded = bounds.map(|bounds| Bounded::new(bounds, undecided));
         let mut running = Box::new(InFlightRequest {
             origin,
@@ -119,6 +126,9 @@ impl Coordinator {
             skips_digests: false,
             skip_local_apply: false,
             unanswered_forward: None,
+            earlier,
+            breadth: Breadth::ReadLevel,
+            uncounted: Vec::new(),
             cancelled: false,
             timestamping: Timestamping::default(),
             paging: Paging::default(),

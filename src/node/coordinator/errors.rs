@@ -103,6 +103,12 @@ pub(super) fn refused_among(short: RequestError, refused: RequestError) -> Reque
     }
 }
 
+/// Returns the error for a write that is not repeated, because an earlier attempt may have run and cannot be undone.
+pub(crate) fn attempt_unknown() -> RequestError {
+    let missing = vec!["the outcome of an earlier attempt at an owner that does not answer".into()];
+    RequestError::Timeout { needed: 0, got: 0, missing, mutation: true }
+}
+
 /// Returns the error for a retry that cannot tell the other owners which entries its first attempt has removed.
 pub(crate) fn removals_lost() -> RequestError {
     let missing = vec!["the list of the entries that the first attempt removed".into()];

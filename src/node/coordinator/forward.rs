@@ -5,11 +5,13 @@ use super::confirm::bounds::holders;
 use super::errors::{in_doubt, removals_lost};
 use super::node_set::NodeSet;
 use super::request::{InFlightRequest, Stage};
+use super::retry::attempts::Earlier;
 use super::{Coordinator, RequestContext, expiry, push_answer};
 use crate::data::consistency::Level;
 use crate::data::id::{NodeId, Partition, mix64};
 use crate::data::op::{Outcome, Request, RequestError, Response};
 use crate::data::path::Component;
+use crate::data::rerun::Rerun;
 use crate::data::terms::Proof;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replies::reply_lost;
@@ -78,6 +80,9 @@ impl Coordinator {
         tried: NodeSet,
     ) -> Result<(), StoreError> {
         let mut request = running.request.clone();
+        if running.earlier == Earlier::Unanswered {
+            request.repeat_after_unknown();
+        }
         request.timeout_us = running.deadline_us.saturating_sub(cx.now.mono_us);
         // The command of a transaction or script goes to no other node, so its attempt may take all the time.
         let attempts = if running.lock_id().is_some() { 1 } else { 3 };
@@ -123,7 +128,7 @@ impl Coordinator {
         }
         tried.insert(to);
         if silent {
-            running.unanswered_forward = Some(to);
+            (running.unanswered_forward, running.earlier) = (Some(to), Earlier::Unanswered);
             if !running.needs.may_run_twice() {
                 running.forgo_lower_level();
             }
@@ -149,7 +154,13 @@ impl Coordinator {
     /// `LocalQuorum` removal must not wait for another zone, so it has one coordinator per key and zone.
     fn first_owner(&self, cx: &RequestContext, running: &InFlightRequest, tried: &NodeSet) -> Option<NodeId> {
         let me = cx.options.me;
-        let responds = |node| cx.view.is_up(node) && !self.peers.is_silent_for(node, cx.now.mono_us, UNRESPONSIVE_US);
+        // An unanswered pop fails, so it must not be the request that finds out whether an owner is still unreachable.
+        let is_unresponsive = |node| {
+            self.peers.is_silent_for(node, cx.now.mono_us, UNRESPONSIVE_US)
+                || self.peers.has_been_silent_for(node, UNRESPONSIVE_US)
+                    && running.operation().rerun() == Rerun::Irreversible
+        };
+        let responds = |node| cx.view.is_up(node) && !is_unresponsive(node);
         let stays_near = running.needs.is_plain_removal() && running.request.consistency.write == Level::LocalQuorum;
         let owners =
             cx.view.owners(running.partition).filter(|node| *node == me || !tried.contains(*node) && responds(*node));

@@ -75,8 +75,17 @@ impl PeerLatency {
 
     /// Returns true if the peer is unresponsive and has sent nothing for at least `for_us` since a request it missed.
     pub(super) fn is_silent_for(&self, node: NodeId, now_us: u64, for_us: u64) -> bool {
+        self.is_silent(node, now_us) && self.is_unheard_for(node, now_us, for_us)
+    }
+
+    /// Like [`Self::is_silent_for`], but stays true until the peer is heard, if the peer has missed replies for that long.
+    pub(super) fn has_been_silent_for(&self, node: NodeId, for_us: u64) -> bool {
+        self.peers.get(&node).is_some_and(|peer| self.is_unheard_for(node, peer.missed_us, for_us))
+    }
+
+    fn is_unheard_for(&self, node: NodeId, now_us: u64, for_us: u64) -> bool {
         let since_us = self.peers.get(&node).and_then(|peer| peer.missing_since_us);
-        self.is_silent(node, now_us) && since_us.is_some_and(|since_us| now_us - since_us >= for_us)
+        since_us.is_some_and(|since_us| now_us.saturating_sub(since_us) >= for_us)
     }
 
     /// Returns true if the peer is responsive, and usually replies within `limit_us`.

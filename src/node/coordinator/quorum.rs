@@ -23,7 +23,7 @@ pub struct Quorum {
     owners_only: bool,
     owners: Owners,
     my_zone: u16,
-    /// During a layout change, the quorum that a write also needs among the key's owners in the other layout.
+    /// A quorum that is needed too, such as that of the key's owners in the other layout of a layout change.
     joint: Option<Box<Quorum>>,
 }
 
@@ -57,6 +57,16 @@ impl Quorum {
     /// change. The required number of zones does not apply to them, because that layout may have fewer zones.
     pub(crate) fn jointly_with(self, co_owners: Owners) -> Self {
         Self { joint: Some(Box::new(Self { owners: co_owners, zones: 1, ..self.clone() })), ..self }
+    }
+
+    /// Returns the quorum that needs both this one and `other`. It reports the greater number as needed.
+    pub(crate) fn and(self, other: Self) -> Self {
+        let (mut first, second) = if other.needed() > self.needed() { (other, self) } else { (self, other) };
+        first.joint = Some(Box::new(match first.joint.take() {
+            Some(joint) => joint.and(second),
+            None => second,
+        }));
+        first
     }
 
     /// Returns, for the client's receipt, the number of acknowledgements needed and the `acks` that count. A layout

@@ -8,7 +8,9 @@ use super::lower_level::LowerLevel;
 use super::node_set::{NodeMap, NodeSet};
 use super::peer_latency::SILENT_US;
 use super::quorum::Quorum;
+use super::read::level::Breadth;
 use super::read::phase::ReadPhase;
+use super::retry::attempts::Earlier;
 use super::retry::counter_dedup::CounterDedup;
 use super::retry::first_reply::{FirstReply, Recall};
 use super::unit::lock::UnitRole;
@@ -22,6 +24,7 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::{Reply, Request, RequestError};
 use crate::data::operation::Operation;
+use crate::data::provenance::Provenance;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::types::facts::Reach;
 use crate::node::types::needs::{Handling, Needs};
@@ -60,6 +63,10 @@ pub struct InFlightRequest {
     pub skip_local_apply: bool,
     /// An owner that left this request unanswered after it was forwarded, and may still apply it.
     pub unanswered_forward: Option<NodeId>,
+    pub(super) earlier: Earlier,
+    pub(super) breadth: Breadth,
+    /// The owners that get the write, but whose acknowledgements do not count.
+    pub uncounted: Vec<NodeId>,
     /// True if the client has disconnected. The client may have repeated the command elsewhere under another operation
     /// ID, which cannot be detected, so a cancelled request creates no write.
     pub cancelled: bool,
@@ -148,6 +155,8 @@ pub struct Provisional {
     /// True if the entry whose expiry this write adopted may be stale, so the coordinator briefly waits for the owners
     /// beyond the quorum.
     pub await_all_owners: bool,
+    /// For an increment, the provenance that its tally had before. A relocation restores it.
+    pub tally_before: Option<Provenance>,
 }
 
 /// The removal of the increments that a new value replaces.

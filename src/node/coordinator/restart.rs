@@ -1,6 +1,7 @@
 //! Every reason for which a request repeats its read phase, and the state that each reason changes.
 
 use super::confirm::confirmation::Confirmation;
+use super::read::level::Breadth;
 use super::request::{InFlightRequest, ProbeState, Stage};
 use super::{Coordinator, RequestContext};
 use crate::data::clock::Hlc;
@@ -42,6 +43,8 @@ pub(super) enum Restart {
     /// The local rows do not suffice after all. They hold a retried increment, which another owner may know to be counted
     /// twice, or the other owners lack too many of the key's writes.
     Unconfirmed,
+    /// The result of the write holds only if more replicas agree.
+    Widen(Breadth),
 }
 
 impl Coordinator {
@@ -91,6 +94,7 @@ impl Coordinator {
                 running.timestamping.min = running.timestamping.min.max(timestamp);
             }
             Restart::DigestsInsufficient => running.skips_digests = true,
+            Restart::Widen(breadth) => (running.breadth, running.confirmation) = (breadth, Confirmation::Refused),
             Restart::SkipKeyLock => running.skips_key_lock = true,
             Restart::Unconfirmed => running.confirmation = Confirmation::Refused,
             Restart::TreatAsRetry => {

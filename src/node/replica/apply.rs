@@ -82,7 +82,7 @@ impl Replica {
             let entry = || LogEntry {
                 key: delta.key.clone(),
                 paths: mutation.effects.iter().map(|effect| effect.path.clone()).collect(),
-                removes: mutation.effects.iter().flat_map(|effect| effect.removes.iter().copied()).collect(),
+                removes: mutation.effects.iter().flat_map(|effect| effect.removed().iter().copied()).collect(),
                 puts: mutation.effects.iter().any(|effect| effect.put.is_some()),
                 op_id: delta.op_id,
                 remember: delta.remember,
@@ -107,7 +107,15 @@ impl Replica {
             let dead = state.dead.contains(&mutation.dot) && self.planted != InjectedBug::DeadForgotten;
             let mut stored = super::bulk_removal::stored_rows(overlay, &prefix, &mutation.effects)?.into_iter();
             for effect in &mutation.effects {
-                let stored = stored.next().flatten();
+                let mut stored = stored.next().flatten();
+                let is_marker = effect.path.marked_operation().is_some();
+                if effect.path.component == Component::Deadline
+                    && (!is_marker || self.may_hold_attempt(now, partition, delta.op_id))
+                {
+                    stored = self.fetch_row(overlay, &row_key(&prefix, &effect.path))?;
+                    let new = effect.put.clone().map(|put| Row::born(put, mutation.dot, &[]));
+                    self.note_rule(partition, &prefix, &effect.path, [stored.as_ref(), new.as_ref()]);
+                }
                 let newer = self.apply_effect(overlay, partition, &prefix, mutation.dot, effect, stored, dead)?;
                 outcome.newer = outcome.newer.max(newer.filter(|_| Some(effect.path.component) != except));
             }
@@ -126,6 +134,7 @@ impl Replica {
         }
         let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded above");
         state.newest = state.newest.max(delta.made);
+        self.regroup(overlay, now)?;
         Ok(outcome)
     }
 
@@ -211,14 +220,15 @@ impl Replica {
             && (self.planted == InjectedBug::BlindBelowNewest || written > state.newest)
             && matches!(effect.put, Some(Put::Register { .. } | Put::Deadline { .. }));
         // The invariant must hold between the effects of one delta too: a rebuilt hint can put an older value after a newer one.
-        state.newest = state.newest.max(written);
+        state.newest =
+            state.newest.max(written).max(Hlc::from_wall_ms(effect.provenance().map_or(0, |it| it.written_ms)));
         let before = if blind || stored.is_some() { stored } else { self.fetch_row(overlay, &at)? };
         if matches!(effect.put, Some(Put::Retried { .. })) {
             self.mark_retries(partition);
         }
         let mut wanted = Cow::Borrowed(effect);
         match self.planted {
-            InjectedBug::RemovesUnseen if !effect.removes.is_empty() => {
+            InjectedBug::RemovesUnseen if !effect.removed().is_empty() => {
                 wanted.to_mut().removes = before.as_ref().map(Row::removable).unwrap_or_default();
             }
             InjectedBug::FloorsRemoveAll => {
@@ -248,6 +258,9 @@ impl Replica {
         match applied.row {
             Some(row) => {
                 self.index_for_gc(overlay, partition, &at, &effect.path, &row)?;
+                if effect.put.is_some() {
+                    self.note_entries(overlay, partition, prefix, &effect.path, &row)?;
+                }
                 overlay.put(Space::Rows, at, codec::encode(&row));
                 if !had {
                     self.record_component(partition, prefix, effect.path.component);

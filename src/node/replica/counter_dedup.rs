@@ -42,8 +42,12 @@ impl Replica {
     /// of that increment may be stored here. Call it before the entry is logged.
     pub(super) fn may_be_retry(&self, now: Now, partition: Partition, entry: &LogEntry) -> bool {
         let retries = self.partitions[partition.0 as usize].as_ref().is_some_and(|state| state.retries);
-        let is_old = |op_id: OpId| op_id.wall_ms().saturating_add(RECENT_ATTEMPT_MS) < now.wall_ms;
-        entry.tally && retries && entry.op_id.is_some_and(|op_id| is_old(op_id) || self.knows_recent(op_id))
+        entry.tally && retries && entry.op_id.is_some_and(|op_id| self.may_have_applied(now, op_id))
+    }
+
+    /// Returns false if no mutation has arrived here with this operation ID.
+    pub(super) fn may_have_applied(&self, now: Now, op_id: OpId) -> bool {
+        op_id.wall_ms().saturating_add(RECENT_ATTEMPT_MS) < now.wall_ms || self.knows_recent(op_id)
     }
 
     /// Returns the increments that may count twice after `dot` wrote the row at `path`: once in a tally (one node's sum

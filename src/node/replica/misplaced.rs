@@ -153,6 +153,12 @@ impl Replica {
         {
             return Ok(EntryHeld::Floored);
         }
+        // The anchor may be a survivor, so its row may name another generation.
+        let stored = row
+            .iter()
+            .flat_map(|row| row.entries(&entry.path))
+            .find(|held| held.dot == entry.dot || entry.path.component.counts());
+        let entry = &Entry { life: stored.map_or(entry.life, |held| held.life), ..entry.clone() };
         let mut object = Object::new(row.map(|row| (entry.path.clone(), row)));
         object.end_by(as_of);
         let stands = object.visible_entries(as_of.wall_ms).any(|held| entry.is_in(&held));

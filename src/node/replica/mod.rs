@@ -21,8 +21,8 @@
 //! 1. A dot enters `seen` in the same batch as its effects and its log entry. After a restart, `seen` is rebuilt from
 //!    the checkpoint plus the log.
 //! 2. `seen` contains a dot only if *all* its effects were applied here, or a completed full sync proved it superseded.
-//! 3. `newest` is at least the timestamp of every row in the partition, so a register write with a later timestamp
-//!    needs no read.
+//! 3. `newest` is at least the timestamp and the time of writing of every entry in the partition, so a register write with
+//!    a later timestamp needs no read.
 //! 4. Every write of a new row calls `Replica::record_component` in the same batch, so `mixed` and the kind index
 //!    cover every key that may have a row other than a register.
 //! 5. Only this replica allocates dots of its incarnation, each as the successor of the greatest one used so far.
@@ -46,6 +46,7 @@ mod operations;
 pub(crate) mod ordered;
 pub(crate) mod probe;
 pub mod read;
+mod regroup;
 mod replaced;
 pub(crate) mod resume;
 mod state;
@@ -116,6 +117,7 @@ pub struct Replica {
     kinds: KindIndex,
     scores: ScoreIndex,
     bookmarks: Bookmarks,
+    regrouping: regroup::Regrouping,
     count_cache: cache::counts::CountCache,
     own_pages: sync::own_writes::OwnPages,
     pub recent: RecentOps,
@@ -165,6 +167,7 @@ impl Replica {
             context_digests: Default::default(),
             scores: ScoreIndex::default(),
             bookmarks: Bookmarks::default(),
+            regrouping: Default::default(),
             count_cache: Default::default(),
             own_pages: Default::default(),
             due: BTreeSet::new(),

@@ -153,5 +153,5 @@ pub(crate) fn linked_counters(path: &Path, row: &Row) -> Vec<Path> {
     let (Row::Retried(retried), Some(field), Some(generation)) = (row, path.field(), path.generation()) else {
         return Vec::new();
     };
-    retried.tallies.iter().map(|dot| Path::tally(Some(&field), generation, dot.incarnation)).collect()
+    retried.linked().map(|dot| Path::tally(Some(&field), generation, dot.incarnation)).collect()
 }

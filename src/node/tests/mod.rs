@@ -5,6 +5,7 @@ mod circles;
 mod confirmations;
 mod copies;
 mod counts;
+mod cuts;
 mod fences;
 mod first_owner;
 mod flushes;

@@ -72,11 +72,15 @@ fn reply(sum: Decimal, integer: bool) -> Option<Reply> {
 pub(super) fn add_increment(out: &mut Mutations, facts: &Facts, field: Option<&[u8]>, by: Decimal) {
     let Facts { object, wall_ms, .. } = *facts;
     // Choose the generation that expires last; the others may belong to a deleted value.
-    let generations = || object.tallies(field, wall_ms).filter_map(|(path, ..)| path.generation());
+    let generations =
+        || object.tallies(field, wall_ms).filter_map(|(path, ..)| object.generation_of_count(path, &object.rows[path]));
     let counted = || {
         generations().max_by_key(|generation| (object.deadline_of(*generation, None).unwrap_or(u64::MAX), *generation))
     };
-    let stands = object.register(field, wall_ms).map(|register| register.life).or_else(counted);
+    let stands = object
+        .register(field, wall_ms)
+        .and_then(|register| object.generation_of_entry(register.written()))
+        .or_else(counted);
     let generation = match stands.filter(|_| facts.joins.is_none()) {
         Some(generation) => generation,
         // Two attempts of one increment can be deduplicated only within one generation.

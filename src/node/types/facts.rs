@@ -60,7 +60,7 @@ pub struct Facts<'a> {
     pub joins: Option<TargetGeneration>,
     /// True if the coordinator is an owner of the key.
     pub owner: bool,
-    /// True if the coordinator may have missed a TTL on the value that a `SET` replaces.
+    /// True if the coordinator may have missed a TTL on the value that a `SET` replaces, or the value that a `DEL` deletes.
     pub lags: bool,
     /// True if only the key's first rows were read and the key may have more.
     pub is_short: bool,

@@ -54,9 +54,9 @@ impl DataType for FlushOp {
 /// keeps all of it.
 fn covered(row: &Row, cutoff: &Cutoff) -> Option<Row> {
     match row {
-        Row::Counter { tally, .. } => {
-            tally.is_some_and(|tally| cutoff.covers(Dot { counter: tally.added, ..tally.dot })).then(|| row.clone())
-        }
+        Row::Counter { tally, .. } => tally
+            .is_some_and(|tally| cutoff.covers(Dot { counter: tally.last_increment(), ..tally.dot }))
+            .then(|| row.clone()),
         Row::Retried(retried) => retried.dots.iter().any(|dot| cutoff.covers(*dot)).then(|| row.clone()),
         _ => {
             let later: Vec<Dot> = row.removable().into_iter().filter(|dot| !cutoff.covers(*dot)).collect();

@@ -151,7 +151,7 @@ pub fn basis(facts: &Facts, delta: &Delta) -> Basis {
     let beside = || beside(facts).filter(|entry| object.deadline_of(entry.life, None).is_some());
     let counted = || delta.mutations.iter().flat_map(|one| &one.effects).find(|effect| effect.put.is_some());
     let added = match counted().and_then(|effect| object.rows.get(&effect.path)) {
-        Some(Row::Counter { tally, .. }) if delta.counts() => tally.map(|tally| tally.added),
+        Some(Row::Counter { tally, .. }) if delta.counts() => tally.map(|tally| tally.last_increment()),
         _ => None,
     };
     let Some(generation) = delta.generation().filter(|_| object.deadlines().next().is_some()) else {

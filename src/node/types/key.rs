@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::generation::{deadline, set_deadline};
+use super::mutations::has_stored_string;
 use super::needs::{Handling, OwnRows, PreRead};
 use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces};
 use crate::data::collect::CollectTree;
@@ -66,7 +67,13 @@ impl DataType for KeyOp {
                 let exists = facts.object.is_visible(facts.wall_ms);
                 return Ok(Reply::Bool(exists && set_deadline(out, facts, at_ms, condition)));
             }
-            Self::Delete | Self::DeleteRest | Self::FinishDelete => out.remove_all(facts.object),
+            Self::Delete | Self::DeleteRest | Self::FinishDelete => {
+                out.remove_all(facts.object);
+                // A string that the pre-read has missed loses to the tombstone's timestamp.
+                if facts.lags && !has_stored_string(facts.object) {
+                    out.put_tombstone(facts.object);
+                }
+            }
             Self::Type | Self::Types | Self::Exists | Self::Expiry => {}
         }
         Ok(self.answer(&facts.found()))
@@ -95,7 +102,9 @@ pub(crate) fn may_be_reset(object: &Object, wall_ms: u64) -> bool {
     let mut live = object.rows.iter().filter(|(path, row)| object.path_is_visible(path, row, wall_ms)).peekable();
     live.peek().is_some()
         && live.all(|(path, row)| match row {
-            Row::Counter { tally: Some(tally), .. } => path.field().is_some() && tally.added < tally.dot.counter,
+            Row::Counter { tally: Some(tally), .. } => {
+                path.field().is_some() && tally.last_increment() < tally.dot.counter
+            }
             _ => linked_counters(path, row).iter().any(|linked| !object.rows.contains_key(linked)),
         })
 }

@@ -20,6 +20,11 @@ pub(crate) struct Mutations<'a> {
     pub pool: Option<GenerationPool<'a>>,
 }
 
+/// Returns true if `object` holds a string's value, expired or not.
+pub(super) fn has_stored_string(object: &Object) -> bool {
+    object.of(Component::Register).any(|(_, row)| matches!(row, Row::Register(held) if held.payload.is_some()))
+}
+
 impl<'a> Mutations<'a> {
     pub fn new(mint: &'a mut DotAllocator) -> Self {
         Self { mint, list: Vec::new(), pool: None }
@@ -84,11 +89,10 @@ impl<'a> Mutations<'a> {
     /// wait for garbage collection.
     pub fn remove_all(&mut self, object: &Object) {
         let (mut effects, mut floors) = (Vec::new(), Vec::new());
-        let mut register = false;
+
         for (path, row) in &object.rows {
             match row {
-                Row::Register(held) if path.component == Component::Register => register = held.payload.is_some(),
-                Row::Deadline(_) => {}
+                Row::Register(_) | Row::Deadline(_) => {}
                 Row::Counter { .. } | Row::Retried(_) => floors.extend(Effect::reset(path, row)),
                 named => {
                     effects.push(Effect { path: path.clone(), removes: named.removable(), put: None });
@@ -97,11 +101,15 @@ impl<'a> Mutations<'a> {
         }
         self.chunked(effects);
         self.floors(floors);
-        if register {
-            let stamp = self.mint.stamp;
-            let put = Put::Register { stamp, life: Generation(0), deadline_ms: None, payload: None };
-            self.put(Path::new(Component::Register, Bytes::new()), object, put);
+        if has_stored_string(object) {
+            self.put_tombstone(object);
         }
+    }
+
+    pub fn put_tombstone(&mut self, object: &Object) {
+        let stamp = self.mint.stamp;
+        let put = Put::Register { stamp, life: Generation(0), deadline_ms: None, payload: None };
+        self.put(Path::new(Component::Register, Bytes::new()), object, put);
     }
 
     /// Removes these hash fields and their counters. Each field is looked up directly, because the list may be very

@@ -109,9 +109,14 @@ impl DataType for StringOp<'_> {
 fn set(out: &mut Mutations, facts: &Facts, value: Bytes, expiry: SetExpiry) {
     let Facts { object, wall_ms, .. } = *facts;
     let register = object.register(None, wall_ms);
-    let counted = object.tallies(None, wall_ms).next().and_then(|(path, ..)| path.generation());
+    let counted = object
+        .tallies(None, wall_ms)
+        .next()
+        .and_then(|(path, ..)| object.generation_of_count(path, &object.rows[path]));
     let kept = match register {
-        Some(register) => Some((register.life, object.deadline_of(register.life, register.deadline_ms))),
+        Some(register) => object
+            .generation_of_entry(register.written())
+            .map(|generation| (generation, object.deadline_of(generation, None))),
         None => counted.map(|generation| {
             (generation, object.deadline_of(generation, None).filter(|_| generation != Generation(0)))
         }),

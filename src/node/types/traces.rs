@@ -39,7 +39,9 @@ impl Traces {
         let mut is_empty = true;
         for (path, put) in rows {
             is_empty = false;
-            *self.rows.entry(path.clone()).or_default() |= put;
+            if path.marked_operation().is_none() {
+                *self.rows.entry(path.clone()).or_default() |= put;
+            }
         }
         self.is_known = true;
         self.was_idle |= is_empty;

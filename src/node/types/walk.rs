@@ -12,7 +12,7 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::{Reply, RequestError};
 use crate::data::path::Path;
-use crate::data::row::{Generation, Row};
+use crate::data::row::Row;
 use crate::data::sorted::SortedOp;
 use crate::wire::message::Scope;
 
@@ -138,13 +138,4 @@ impl Walk {
             Self::List(walk) => walk.absorb(rows, evaluated, wall_ms),
         }
     }
-}
-
-/// Returns the TTL generations that have expired according to the expiry rows of `object`.
-pub(super) fn expired_generations(object: &Object, wall_ms: u64) -> Vec<Generation> {
-    object
-        .deadlines()
-        .map(|(generation, _)| generation)
-        .filter(|generation| !object.is_alive(*generation, None, wall_ms))
-        .collect()
 }

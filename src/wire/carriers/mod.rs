@@ -1,7 +1,8 @@
 //! Converts between the engine's own types and their *carriers*: the types of earlier releases in which they are sent.
 //!
 //! The released types cannot gain variants or fields, so newer features travel in values that no earlier release
-//! produces. Only this module knows those encodings, apart from the header in `data::extended`.
+//! produces. Only this module knows those encodings, apart from the header in `data::extended` and the stored rows
+//! in `data::provenance`.
 //!
 //! | Module | Meaning | Travels as |
 //! |---|---|---|
@@ -10,10 +11,14 @@
 //! | `reply` | the exact type of a key | `Reply::Siblings` with a reserved context |
 //! | `scope` | a range of a sorted set, and its summary | a reserved name in `Scope::Fields`, and a sibling row |
 //! | `stretch` | a part of a list, and its outline | the same |
+//! | `expired` | the expiry rows by which those two reads skip entries | further TTL generations in their lists |
+//! | `attempt` | an earlier attempt with an unknown outcome | `Request::alike` together with `Request::mixes` |
 //! | `scan` | the namespace of a key scan; `SCAN TYPE zset` | the top bytes of the limit; the top bit of the count |
 //! | `error` | a denial, a feature that is not finalized, or invalid input | the text of `RequestError::BadConsistency` |
 
+mod attempt;
 mod error;
+pub(crate) mod expired;
 pub(crate) mod op;
 mod reply;
 pub(crate) mod scan;

@@ -106,7 +106,7 @@ fn quorums(cx: &RequestContext, running: &InFlightRequest) -> [Quorum; 2] {
     let consistency = running.request.consistency;
     let at =
         |read| Quorum::read(&Consistency { read, ..consistency }, owners(cx.view, running.partition), running.zone(cx));
-    [consistency.read, consistency.write].map(at)
+    [at(consistency.read), running.widened(cx, at(consistency.write))]
 }
 
 /// Returns the acknowledgements of this node and of the owner `other`, if the write needs both and no further one.

@@ -2,6 +2,7 @@
 
 use smallvec::SmallVec;
 
+use super::level::Breadth;
 use super::merge::ReplicaRows;
 use super::phase::{LocalRead, OverdueTimes, ReadPhase, Reread, is_owner};
 use super::plan::{Counts, Purpose, ReadPlan};
@@ -62,6 +63,12 @@ impl Coordinator {
                 return Ok(());
             }
         };
+        running.widen_if_free(cx);
+        if running.breadth == Breadth::WriteLevel
+            && let Err(error) = self.check_reachable(cx, &running)
+        {
+            return self.finish(cx, running, Err(error));
+        }
         if running.may_be_confirmed() {
             let Some(passed) = self.pass_confirmation(cx, running, demand.is_some())? else { return Ok(()) };
             running = passed;
@@ -70,7 +77,7 @@ impl Coordinator {
         let partition = running.partition;
         let (request, needs) = (&running.request, running.needs);
         let owner = cx.view.is_owner(partition, me);
-        let mut quorum = self.quorum_read(cx, &running, &NodeSet::default());
+        let mut quorum = running.widened(cx, self.quorum_read(cx, &running, &NodeSet::default()));
         let mut strict = request.consistency.owners_only;
         let is_lagging = owner
             && needs.is_read()

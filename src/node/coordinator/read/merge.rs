@@ -56,7 +56,7 @@ pub fn join(held: &[(NodeId, ReplicaRows)], hinted: &[Delta], scope: &Scope) -> 
         if sum.context.contains(mutation.dot) {
             continue;
         }
-        for removed in mutation.effects.iter().flat_map(|effect| &effect.removes) {
+        for removed in mutation.effects.iter().flat_map(Effect::removed) {
             sum.context.insert(*removed);
         }
         for effect in mutation.effects.iter().filter(|effect| scope.covers(&effect.path)) {

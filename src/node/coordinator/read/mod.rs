@@ -10,6 +10,7 @@ mod count;
 mod decision;
 pub(super) mod finish;
 pub(super) mod gather;
+pub(super) mod level;
 pub mod merge;
 pub(super) mod phase;
 mod plan;

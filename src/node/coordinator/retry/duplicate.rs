@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use crate::data::clock::Hlc;
 use crate::data::consistency::Ack;
-use crate::data::id::NodeId;
+use crate::data::id::{Dot, NodeId};
 use crate::data::mutation::{Delta, Mutation};
 use crate::data::object::Object;
 use crate::data::op::Reply;
+use crate::data::provenance::OperationTag;
 use crate::data::row::Row;
 use crate::node::coordinator::errors::{hints_full, refused};
 use crate::node::coordinator::node_set::{NodeMap, NodeSet};
@@ -15,7 +16,7 @@ use crate::node::coordinator::read::finish::with_expiry;
 use crate::node::coordinator::read::merge::{MissedRemovals, ReplicaRows};
 use crate::node::coordinator::request::{ExistingState, InFlightRequest, Payload};
 use crate::node::coordinator::write::build::is_syncing;
-use crate::node::coordinator::{Coordinator, ROUNDS_MAX, RequestContext, ack, write_quorum};
+use crate::node::coordinator::{Coordinator, ROUNDS_MAX, RequestContext, ack, first_dot, write_quorum};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replies::{id_reused, reply_lost};
 use crate::node::types::facts::Found;
@@ -84,6 +85,13 @@ impl Coordinator {
         if known.iter().any(|entry| entry.op_id == request.op_id && entry.key != request.key) {
             return self.finish(cx, running, Err(id_reused()));
         }
+        // If a marker has superseded the attempt that was found, only the rows show the one that counts.
+        let winner = request.op_id.and_then(|op_id| object.winner(OperationTag::of(op_id)));
+        let counts = |dot: &Dot| winner.is_none_or(|winner| winner == dot.incarnation);
+        let logged = known.iter().filter(|entry| entry.op_id == request.op_id).map(|entry| entry.dot).find(counts);
+        let known = if logged.is_none() && winner.is_some() { Vec::new() } else { known };
+        let hinted = hinted.filter(|hint| first_dot(hint).is_none_or(|dot| counts(&dot)));
+        let found_attempt = logged.or(hinted.as_ref().and_then(first_dot));
         let known = if hinted.as_ref().is_some_and(|hint| extends(hint, &known)) { Vec::new() } else { known };
         let hinted = hinted.filter(|_| known.is_empty());
         let traces = Traces::new(request.op_id, &known, hinted.as_ref());
@@ -104,6 +112,9 @@ impl Coordinator {
         if late || is_lost {
             let error = refused(cx, cx.options.me, Refusal::Ended(Box::default()));
             return self.finish(cx, running, Err(error));
+        }
+        if let Some(dot) = found_attempt {
+            self.mark_found_attempt(cx, &mut running, &object, dot.incarnation)?;
         }
         let brought = hinted.iter().flat_map(|delta| &delta.mutations).map(|mutation| mutation.dot);
         let logged = known.iter().flat_map(LogRow::dots);

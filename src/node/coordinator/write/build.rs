@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::decision::{Situation, WriteDecision};
+use super::relocate::previous_tally;
 use crate::data::clock::Hlc;
 use crate::data::extended::Access;
 use crate::data::id::{Dot, Incarnation, Partition};
@@ -15,10 +16,12 @@ use crate::node::coordinator::admit::check_op_id;
 use crate::node::coordinator::confirm::unshared;
 use crate::node::coordinator::errors::{hints_full, too_many_entries};
 use crate::node::coordinator::read::finish::with_expiry;
+use crate::node::coordinator::read::level::Breadth;
 use crate::node::coordinator::read::merge;
 use crate::node::coordinator::read::merge::MissedRemovals;
 use crate::node::coordinator::request::{ExistingState, InFlightRequest, Payload, ProbeState};
 use crate::node::coordinator::restart::Restart;
+use crate::node::coordinator::retry::attempts::{Earlier, Marker};
 use crate::node::coordinator::{Coordinator, ROUNDS_MAX, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
@@ -55,7 +58,14 @@ impl Coordinator {
         if running.has_expired(cx) {
             return self.reject_expired(cx, running);
         }
-        let mut decision = self.plan_write(cx, &mut running, &object, &mut others, owner)?;
+        let marker = match self.marker(cx, &running, &object) {
+            Ok(marker) => marker,
+            Err(error) => return self.finish(cx, running, Err(error)),
+        };
+        let mut decision = self.plan_write(cx, &mut running, &object, &mut others, owner, marker)?;
+        if running.earlier == Earlier::Unanswered {
+            decision = self.guard_rerun(cx, &running, decision);
+        }
         if running.confirmed.is_some() {
             decision = unshared::revise(cx, &running, decision, (&mut object, &mut surplus.effects))?;
         }
@@ -100,11 +110,15 @@ impl Coordinator {
         object: &Object,
         others: &mut Object,
         owner: bool,
+        marker: Option<Marker>,
     ) -> Result<WriteDecision, StoreError> {
         let (request, needs) = (&running.request, running.needs);
         debug_assert!(!needs.is_read(), "a read must not build a delta");
         let (as_of, wall_ms) = (cx.as_of(running.partition)?, cx.now.wall_ms);
-        let with_expiry = with_expiry(object, as_of);
+        let mut with_expiry = with_expiry(object, as_of);
+        if let Some(marker) = marker {
+            marker.anticipate(with_expiry.to_mut());
+        }
         others.end_by(as_of);
         let counts_on = owner && cx.replica.holds_its_own(cx.overlay, running.partition)?;
         let promised = cx.replica.state(cx.overlay, running.partition)?.promised;
@@ -120,6 +134,11 @@ impl Coordinator {
         }
         let above = object.rows.values().filter_map(Row::stamp).map(|stamp| stamp.hlc).max();
         let mut above = above.unwrap_or(Hlc(0)).max(running.timestamping.min);
+        // No entry that an `EXPIRE` finds may survive it, whatever the clock of that entry's coordinator has shown.
+        let sets_expiry = matches!(needs.handling, Handling::SetsExpiry { .. });
+        if sets_expiry {
+            above = object.rows.iter().map(|(path, row)| row.latest(path)).fold(above, Hlc::max);
+        }
         if !owner {
             // This node's earlier hints may have been handed off, so their timestamps are not among the rows.
             above = above.max(cx.replica.state(cx.overlay, running.partition)?.newest);
@@ -130,6 +149,9 @@ impl Coordinator {
         let overtaken = running.timestamping.start.is_some_and(|began| began <= above.max(promised));
         if overtaken && running.timestamping.rereads < REREADS_MAX && running.client_may_have_moved_on(cx) {
             return Ok(WriteDecision::Restart(Restart::NewerWrite(above)));
+        }
+        if sets_expiry && running.paging.truncated {
+            above = above.max(cx.replica.state(cx.overlay, running.partition)?.newest);
         }
         let reads_first = needs.placement == Placement::FromPreRead;
         let mut beside = if owner && !reads_first { self.find_anchor(cx, request, &with_expiry)? } else { None };
@@ -154,11 +176,14 @@ impl Coordinator {
         // An owner that is or was unreachable may have put a TTL on the old value. The new value must not inherit that
         // TTL. Below a majority, no owner that knows of a TTL need answer before the write is acknowledged.
         let is_level = owner && !cx.replica.state(cx.overlay, running.partition)?.behind;
-        let hears = |owner| cx.view.is_up(owner) && !self.peers.is_silent(owner, cx.now.mono_us);
-        let knows_all = || is_level && cx.view.owners(running.partition).all(hears);
+        let knows_all = || is_level && cx.view.owners(running.partition).all(|owner| self.hears(cx, owner));
         let is_checked =
             cx.replica.incarnation == Incarnation::SERIAL || running.writes_to_majority(cx) && !running.may_fall_back();
-        let lags = needs.replaces() && !(knows_all() && is_checked);
+        let lags = match needs.handling {
+            Handling::Replaces { .. } => !(knows_all() && is_checked),
+            Handling::DeletesAll => self.may_miss_string(cx, running),
+            _ => false,
+        };
         let pool = (owner && with_expiry.will_end(wall_ms)).then(|| {
             let probed = if let ProbeState::Done(probed) = &running.probe.state { Some(probed) } else { None };
             // An owner is often unreachable before the view shows it, and each such outage gets its own pool of TTL
@@ -189,17 +214,24 @@ impl Coordinator {
         let mut planned = Ok(Reply::Bool(false));
         let make = |mint: &mut DotAllocator| {
             let mut out = Mutations { pool, ..Mutations::new(mint) };
+            out.list.extend(marker.map(|marker| marker.mutation(out.mint)));
             planned = match narrowed {
                 Some(narrowed) => narrowed.plan(&mut out, &facts),
                 None => operation.plan(&mut out, &facts),
             };
-            if planned.is_ok() { out.list } else { Vec::new() }
+            if planned.is_ok() && out.list.len() > usize::from(marker.is_some()) { out.list } else { Vec::new() }
         };
         // Use the timestamp from the start of the pre-read. Another attempt may have been answered since, and this
         // write must stay earlier than the client's next one.
         let (began, op_id, remember) = (running.timestamping.start.take(), request.op_id, request.remember);
         let mut delta =
             cx.replica.build_delta_at(cx.overlay, cx.now, began, &request.key, op_id, remember, above, make)?;
+        if let Some(provenance) = running.provenance(cx) {
+            provenance.record(&mut delta.mutations);
+        }
+        if needs.handling == Handling::Increments {
+            running.provisional.tally_before = previous_tally(&delta, object).and_then(|tally| tally.provenance());
+        }
         // A confirmation shows which writes exist, but not whether their coordinators will still relocate them.
         let needs_check = |basis: &Basis| {
             let is_doubtful = |anchor: &Entry| self.leaning.is_doubtful(running.partition, anchor.dot);
@@ -222,9 +254,16 @@ impl Coordinator {
             }
             delta.basis = Some(basis);
         }
+        let finds_nothing =
+            || delta.mutations.is_empty() || needs.is_plain_removal() && needs.finds_nothing(&with_expiry, wall_ms);
+        if planned.is_ok() && running.may_read_too_few(cx) && finds_nothing() {
+            return Ok(WriteDecision::Restart(Restart::Widen(Breadth::WriteLevel)));
+        }
+        let needs_fsync = running.request.consistency.durable.is_some()
+            && cx.options.planted != InjectedBug::UnchangedWritesSkipLevel;
         let situation = Situation {
             is_first_attempt: running.request.fresh,
-            replicas_agree: running.receipt.disagreed.is_empty(),
+            meets_level: running.receipt.disagreed.is_empty() && !needs_fsync,
             may_recheck: !needs.has_pre_read() && !running.probe.numeric_recheck,
         };
         Ok(WriteDecision::of(planned, delta, situation))
@@ -247,16 +286,23 @@ impl Coordinator {
         // this reply.
         let Request { ref key, op_id, remember, .. } = running.request;
         let surplus = running.removals_to_note(surplus, owner);
-        let note = cx.replica.build_delta(cx.overlay, cx.now, key, op_id, remember, Hlc(0), |mint| {
+        let marker = self.marker(cx, &running, &object).ok().flatten();
+        let above = object.markers().map(|(_, marker)| marker.stamp.hlc).max().unwrap_or_default();
+        let note = cx.replica.build_delta(cx.overlay, cx.now, key, op_id, remember, above, |mint| {
+            let marker = marker.map(|marker| marker.mutation(mint));
             // The last, empty mutation records that the operation had no effect. The removals before it only repair
             // replicas.
             let surplus = Some(surplus).filter(|surplus| !surplus.is_empty());
             let effects = surplus.into_iter().chain([Vec::new()]);
-            effects.map(|effects| Mutation { dot: mint.dot(), effects }).collect()
+            marker.into_iter().chain(effects.map(|effects| Mutation { dot: mint.dot(), effects })).collect()
         })?;
         let Some(payload) = self.existing(cx, &running, object, owner, Some(note))? else {
             return self.finish(cx, running, Err(hints_full()));
         };
+        // An owner that was not read may still hold an entry that the others have removed, so its fsync proves nothing.
+        if running.request.consistency.durable.is_some() && running.needs.access == Access::Remove {
+            running.uncounted = running.unheard_owners(cx);
+        }
         // A transaction that repeats its commands must know which of them have certainly run before.
         running.receipt.duplicate = !running.request.fresh && running.unit.action.is_none();
         self.release_key(cx, &mut running)?;

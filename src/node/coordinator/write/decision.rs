@@ -21,7 +21,8 @@ pub(in crate::node::coordinator) enum WriteDecision {
 #[derive(Clone, Copy)]
 pub(in crate::node::coordinator) struct Situation {
     pub is_first_attempt: bool,
-    pub replicas_agree: bool,
+    /// True if all replicas that were read hold these rows, and need no fsync.
+    pub meets_level: bool,
     /// True if the write has read only the local rows so far.
     pub may_recheck: bool,
 }
@@ -34,7 +35,7 @@ impl WriteDecision {
             Err(error) if is_numeric_error(&error) && situation.may_recheck => Self::Restart(Restart::RecheckNumber),
             Err(error) => Self::Refuse(error),
             Ok(reply) if !delta.mutations.is_empty() => Self::Replicate(delta, reply),
-            Ok(reply) if situation.is_first_attempt && situation.replicas_agree => Self::Unchanged(reply),
+            Ok(reply) if situation.is_first_attempt && situation.meets_level => Self::Unchanged(reply),
             Ok(reply) => Self::Confirm(reply),
         }
     }
@@ -64,7 +65,7 @@ mod tests {
     fn only_a_first_attempt_on_agreeing_replicas_is_answered_without_replication() {
         let (done, wrong) = (Ok(Reply::Bool(true)), Err(RequestError::NotInteger));
         // The planned reply, the number of mutations, and the situation's fields in order.
-        for (planned, count, [is_first_attempt, replicas_agree, may_recheck], expected) in [
+        for (planned, count, [is_first_attempt, meets_level, may_recheck], expected) in [
             (&done, 1, [true, true, true], "replicate"),
             (&done, 0, [true, true, true], "unchanged"),
             (&done, 0, [false, true, true], "confirm"),
@@ -76,7 +77,7 @@ mod tests {
             let mutation = Mutation { dot: Dot { incarnation: Incarnation(1), counter: 1 }, effects: Vec::new() };
             let (key, mutations) = (Key::new("k"), vec![mutation; count]);
             let delta = Delta { key, op_id: None, remember: false, made: Hlc(0), basis: None, mutations };
-            let situation = Situation { is_first_attempt, replicas_agree, may_recheck };
+            let situation = Situation { is_first_attempt, meets_level, may_recheck };
             let actual = match WriteDecision::of(planned.clone(), delta, situation) {
                 WriteDecision::Replicate(..) => "replicate",
                 WriteDecision::Unchanged(_) => "unchanged",
@@ -85,7 +86,7 @@ mod tests {
                 WriteDecision::Refuse(_) => "refuse",
                 WriteDecision::Restart(_) | WriteDecision::WrongType(_) => "other",
             };
-            assert_eq!(actual, expected, "{planned:?}, {count}, {is_first_attempt}, {replicas_agree}, {may_recheck}");
+            assert_eq!(actual, expected, "{planned:?}, {count}, {is_first_attempt}, {meets_level}, {may_recheck}");
         }
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! `key_lock` orders this coordinator's writes to a key. `build` has the data type plan the write, follows `decision`, and
 //! stores the delta. `replicate` sends the delta to the owners, and `fallback` to other nodes in place of unreachable
-//! owners. `rebuild` recovers a delta from stored state when a fallback node needs it later.
+//! owners. `rebuild` recovers a delta from stored state when a fallback node needs it later. `tombstone` decides whether a
+//! `DEL` guards against a string that it has not seen.
 //!
 //! An acknowledgement can report something that the coordinator did not know, which causes another round: a later value
 //! (`later_timestamp`), further entries to replace (`counter_reset`), or another TTL generation (`relocate`). `provisional`
@@ -18,3 +19,4 @@ pub mod provisional;
 mod rebuild;
 mod relocate;
 pub(super) mod replicate;
+mod tombstone;

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use crate::data::id::{Dot, Partition};
 use crate::data::mutation::{Delta, Entry};
+use crate::data::provenance::Provenance;
 use crate::wire::message::PlacementReport;
 
 /// Capacity of each cache of recently reported or relocated dots. A dot is needed only while a write that uses it as
@@ -30,6 +31,8 @@ pub struct ProvisionalWrites {
     /// The dots of other coordinators' writes that this node has reported as possibly having the wrong expiry. A dot
     /// maps to true if its write adopted the expiry of a deleted entry, and no other live local entry has that expiry.
     told: FifoCache<bool>,
+    /// The provenance of each increment that precedes a relocated one in its tally.
+    preceding: FifoCache<Option<Provenance>>,
 }
 
 impl ProvisionalWrites {
@@ -64,6 +67,20 @@ impl ProvisionalWrites {
         }
         delta.mutations.iter().for_each(|mutation| self.strayed.insert((partition, mutation.dot), added));
         added
+    }
+
+    /// Returns the provenance of the increment `remaining`, which [`Self::stray`] has returned for `delta`. `before` is the
+    /// provenance of the increment that directly precedes `delta`.
+    pub(super) fn provenance_of(
+        &mut self,
+        partition: Partition,
+        delta: &Delta,
+        before: Option<Provenance>,
+        remaining: Option<u64>,
+    ) -> Option<Provenance> {
+        let first = delta.mutations.first()?.dot;
+        self.preceding.insert((partition, Dot { counter: delta.basis.as_ref()?.added?, ..first }), before);
+        *self.preceding.known.get(&(partition, Dot { counter: remaining?, ..first }))?
     }
 
     pub fn holds(&self, partition: Partition, dot: Dot) -> bool {

@@ -28,9 +28,9 @@ pub(super) fn as_hint(key: &Key, op_id: Option<OpId>, state: &ExistingState) -> 
     let logged = state.entries.iter().flat_map(|entry| &entry.rows);
     let logged = logged.filter_map(|(path, row)| Some((path, row.as_ref()?)));
     for (path, row) in logged.chain(state.rows.iter().map(|one| (&one.path, &one.row))) {
-        made = made.max(row.stamp().map_or(Hlc(0), |stamp| stamp.hlc));
+        made = made.max(row.latest(path));
         for (dot, put) in puts(path, row)? {
-            let effect = Effect { path: path.clone(), removes: row.removed_by(dot).to_vec(), put: Some(put) };
+            let effect = Effect { path: path.clone(), removes: row.removes_to_rebuild(path, dot), put: Some(put) };
             mutations.insert(dot, vec![effect]);
         }
     }
@@ -72,6 +72,7 @@ fn removal(entry: &LogRow) -> Option<Vec<Effect>> {
 fn puts(path: &Path, row: &Row) -> Option<Vec<(Dot, Put)>> {
     let value = |Register { dot, stamp, life: generation, deadline_ms, payload, .. }: Register| match path.component {
         Component::Field => Some((dot, Put::Field { stamp, life: generation, payload: payload? })),
+        Component::Sibling => Some((dot, Put::Sibling { life: generation, payload: payload? })),
         _ => Some((dot, Put::Register { stamp, life: generation, deadline_ms, payload })),
     };
     Some(match row.clone() {
@@ -82,7 +83,7 @@ fn puts(path: &Path, row: &Row) -> Option<Vec<(Dot, Put)>> {
         Row::Deadline(expiry) => vec![(expiry.dot, Put::Deadline { stamp: expiry.stamp, at_ms: expiry.at_ms })],
         Row::Counter { tally, floor } => {
             let tally = tally.map(|tally| {
-                let added = Some(tally.added).filter(|added| *added != tally.dot.counter);
+                let added = Some(tally.last_increment()).filter(|added| *added != tally.dot.counter);
                 (tally.dot, Put::Tally { run: tally.run, total: tally.total, added })
             });
             let floor = floor.map(|floor| (floor.dot, Put::Floor { upto: floor.upto, total: floor.total }));
@@ -91,7 +92,7 @@ fn puts(path: &Path, row: &Row) -> Option<Vec<(Dot, Put)>> {
         // The receiver skips dots that it has already applied, so every dot must carry the whole row.
         Row::Retried(retried) => {
             let amount = retried.amount;
-            let put = match (&retried.tallies[..], retried.removed) {
+            let put = match (&retried.linked().collect::<Vec<_>>()[..], retried.removed) {
                 ([], false) => Put::Retried { amount },
                 ([], true) => Put::RetriedRemoved { amount },
                 (&[tally], false) => Put::RetriedTallied { amount, tally },

@@ -10,7 +10,8 @@ use crate::data::object::Object;
 use crate::data::op::Reply;
 use crate::data::operation::Operation;
 use crate::data::path::{Component, Path};
-use crate::data::row::{Deadline, Put, Row};
+use crate::data::provenance::Provenance;
+use crate::data::row::{Deadline, Put, Row, Tally};
 use crate::node::replica::DotAllocator;
 use crate::node::types::facts::Facts;
 use crate::node::types::generation::TargetGeneration;
@@ -53,7 +54,7 @@ pub fn decide(
     };
     let stands_beside = Object::new(delta.left_out(here.rows.clone()));
     let effects = || delta.mutations.iter().flat_map(|one| one.effects.iter().map(move |effect| (one.dot, effect)));
-    let replaced = || effects().flat_map(|(_, effect)| effect.removes.iter().copied());
+    let replaced = || effects().flat_map(|(_, effect)| effect.removed().iter().copied());
     let is_gone = |entry: &Entry| {
         let mut stand = stands_beside.visible_entries(wall_ms);
         let stands = stand.any(|held| entry.is_in(&held));
@@ -68,7 +69,11 @@ pub fn decide(
     let beside = delta.basis.as_ref().and_then(|basis| basis.beside.as_ref());
     let is_provisional = |dot: Dot| (strays.gone || unknown && beside.is_none()) && is_provisional(dot);
     let ends = ended || unknown || here.deadline_of(generation, None).is_some();
-    if let Some(entry) = strays.beside.iter().find(|entry| !is_gone(entry) && !is_provisional(entry.dot)) {
+    // Other writes that are misplaced like this one look like survivors until they are moved too.
+    let successor = generation.successor();
+    if let Some(entry) =
+        strays.beside.iter().find(|entry| !is_gone(entry) && entry.life != successor && !is_provisional(entry.dot))
+    {
         // An increment always expires with the string value that it adds to.
         let valued = delta.counts_a_string() && entry.path.component == Component::Register;
         let missed = ended || unknown || strays.gone || valued || !knows(entry.dot);
@@ -86,7 +91,7 @@ pub fn decide(
     // A recent relocation may have started a generation that the owner has not seen yet.
     let joins = || {
         let news = stands_beside.visible_entries(wall_ms).filter(|entry| !strays.seen.contains(entry.dot));
-        let generations = news.map(|entry| entry.life).filter(|other| *other != generation);
+        let generations = news.map(|entry| entry.life).filter(|other| ![generation, successor].contains(other));
         generations.max().map_or(TargetGeneration::New, TargetGeneration::Life)
     };
     if ended {
@@ -131,17 +136,18 @@ pub fn has_later_increments(delta: &Delta, here: &Object) -> bool {
             Some(Row::Counter { tally, .. }) => *tally,
             _ => None,
         };
-        matches!(effect.put, Some(Put::Tally { added: None, .. })) && held.is_some_and(|held| held.added > dot.counter)
+        matches!(effect.put, Some(Put::Tally { added: None, .. }))
+            && held.is_some_and(|held| held.last_increment() > dot.counter)
     })
 }
 
-/// If `delta` adds to a node's running total of its own increments, returns the dot counter of the previous increment
-/// in that total. `here` holds the key's rows before `delta`.
-pub fn previous_increment(delta: &Delta, here: &Object) -> Option<u64> {
+/// If `delta` adds to a node's running total of its own increments, returns that total as it was before.
+/// `here` holds the key's rows before `delta`.
+pub fn previous_tally(delta: &Delta, here: &Object) -> Option<Tally> {
     let mut effects = delta.mutations.iter().flat_map(|one| &one.effects);
     let counted = effects.find(|effect| matches!(effect.put, Some(Put::Tally { added: None, .. })))?;
     match here.rows.get(&counted.path) {
-        Some(Row::Counter { tally, .. }) => tally.map(|tally| tally.added),
+        Some(Row::Counter { tally, .. }) => *tally,
         _ => None,
     }
 }
@@ -152,12 +158,13 @@ pub fn previous_increment(delta: &Delta, here: &Object) -> Option<u64> {
 /// Entries are removed by dot, and an increment by subtracting its amount. Entries that were removed or replaced since
 /// are not repeated. The function strips the old generation's entries from `delta`, which keeps only its removals.
 /// `facts.object` includes the rows of `delta`. If `ended` is true, the old generation has expired and does not count
-/// toward the reply.
+/// toward the reply. `previous` is the provenance of the increment that precedes this one in its tally.
 pub fn rewrite(
     operation: Operation,
     facts: &Facts,
     delta: &mut Delta,
     ended: bool,
+    previous: Option<Provenance>,
     mint: &mut DotAllocator,
 ) -> Option<(Vec<Mutation>, Reply)> {
     let generation = delta.generation()?;
@@ -166,6 +173,7 @@ pub fn rewrite(
     for mutation in &mut delta.mutations {
         for effect in &mut mutation.effects {
             let Some(put) = effect.put.take_if(|put| put.joined(&effect.path) == Some(generation)) else { continue };
+            effect.removes.truncate(effect.removed().len());
             if rows.get(&effect.path).is_some_and(|row| row.holds(mutation.dot)) {
                 let path = effect.path.clone();
                 existing.push((mutation.dot, Effect { path, removes: Vec::new(), put: Some(put) }));
@@ -199,17 +207,26 @@ pub fn rewrite(
                 }
                 // The total's other increments have already been relocated.
                 (Some(row @ Row::Counter { tally: Some(held), .. }), _)
-                    if held.added == dot.counter && delta.basis.as_ref().is_some_and(|basis| basis.added.is_none()) =>
+                    if held.last_increment() == dot.counter
+                        && delta.basis.as_ref().is_some_and(|basis| basis.added.is_none()) =>
                 {
                     Effect::reset(&path, row)
                 }
                 (Some(Row::Counter { tally: Some(held), .. }), Some(by)) => {
                     let total = held.total.saturating_sub(by);
                     // If no increment has followed, the previous increment is again the last one.
-                    let before =
-                        delta.basis.as_ref().and_then(|basis| basis.added).filter(|_| held.added == dot.counter);
-                    let put = Put::Tally { run: held.run, total, added: Some(before.unwrap_or(held.added)) };
-                    Some(Effect { path, removes: Vec::new(), put: Some(put) })
+                    let before = delta
+                        .basis
+                        .as_ref()
+                        .and_then(|basis| basis.added)
+                        .filter(|_| held.last_increment() == dot.counter);
+                    let put = Put::Tally { run: held.run, total, added: Some(before.unwrap_or(held.last_increment())) };
+                    let provenance = if before.is_some() { previous } else { held.provenance() };
+                    Some(Effect {
+                        path,
+                        removes: provenance.map(Provenance::to_dot).into_iter().collect(),
+                        put: Some(put),
+                    })
                 }
                 _ => None,
             },

@@ -11,10 +11,11 @@ use super::relocate::Move;
 use crate::data::clock::Hlc;
 use crate::data::consistency::Level;
 use crate::data::id::{NodeId, Partition};
-use crate::data::mutation::{Basis, Delta, Entry, Mutation};
+use crate::data::mutation::{Basis, Delta, Effect, Entry, Mutation};
 use crate::data::object::Object;
 use crate::data::op::{Key, Reply, Request, RequestError};
 use crate::data::path::{Component, Path};
+use crate::data::provenance::Provenance;
 use crate::data::row::{Put, Row};
 use crate::node::coordinator::errors::{refused, refused_among, timeout};
 use crate::node::coordinator::node_set::{NodeMap, NodeSet};
@@ -106,7 +107,11 @@ impl Coordinator {
         away.extend((owner && !keeps).then_some(me));
         for node in others {
             self.send_payload(cx, ticket, partition, &running.request.key, &replicating, node);
-            replicating.pending.insert(node, None);
+            if running.uncounted.contains(&node) {
+                away.push(node);
+            } else {
+                replicating.pending.insert(node, None);
+            }
         }
         self.ask_fallbacks(cx, ticket, &running, &mut replicating, &away)?;
         if replicating.quorum.met(&replicating.acks) {
@@ -284,10 +289,15 @@ impl Coordinator {
         cx.stats.add("stamped_again_total", 1);
         running.receipt.stamped_again = true;
         let owner = cx.view.is_owner(running.partition, cx.options.me);
-        let again =
+        let mut again =
             cx.replica.build_delta(cx.overlay, cx.now, &delta.key, delta.op_id, delta.remember, above, |mint| {
                 retimestamped(running.needs, &delta, mint)
             })?;
+        // The entries keep their generation, which may have expired since, so they keep their time too.
+        let first = delta.mutations.iter().flat_map(|one| &one.effects).find_map(Effect::provenance);
+        if let Some((first, now)) = first.zip(running.provenance_again(cx, &delta)) {
+            Provenance { written_ms: first.written_ms, ..now }.record(&mut again.mutations);
+        }
         if !self.store_locally(cx, &running, &again, owner)? {
             // The first round was already sent, so the outcome is unknown.
             let error = timeout(cx, &running, replicating.quorum.needed(), &replicating.acks, true);
@@ -481,16 +491,21 @@ impl Coordinator {
         let (op_id, remember) = (request.op_id, request.remember);
         let (mut whole, mut reply) = (Delta::clone(delta), None);
         let added = self.leaning.stray(running.partition, delta);
+        let previous = self.leaning.provenance_of(running.partition, delta, running.provisional.tally_before, added);
         if let Some(basis) = &mut whole.basis {
             basis.added = added;
         }
-        let again = cx.replica.build_delta(cx.overlay, cx.now, &request.key, op_id, remember, above, |mint| {
-            let (mutations, told) = relocate::rewrite(running.operation(), &facts, &mut whole, ended, mint).unzip();
+        let mut again = cx.replica.build_delta(cx.overlay, cx.now, &request.key, op_id, remember, above, |mint| {
+            let (mutations, told) =
+                relocate::rewrite(running.operation(), &facts, &mut whole, ended, previous, mint).unzip();
             reply = told;
             mutations.unwrap_or_default()
         })?;
         if again.mutations.is_empty() {
             return Ok(Relocation::Nothing);
+        }
+        if let Some(provenance) = running.provenance_again(cx, delta) {
+            provenance.record(&mut again.mutations);
         }
         cx.stats.add("moved_over_total", 1);
         running.receipt.stamped_again = true;
@@ -498,7 +513,9 @@ impl Coordinator {
         // An owner reports the target's expiry row unless the write states it. If that owner has missed a deletion, its
         // report would send the write back to the deleted generation.
         let deadline = again.generation().and_then(|generation| object.rows.get(&Path::deadline(generation))?.stamp());
-        let added = relocate::previous_increment(&again, &object);
+        let tally = relocate::previous_tally(&again, &object);
+        running.provisional.tally_before = tally.and_then(|tally| tally.provenance());
+        let added = tally.map(|tally| tally.last_increment());
         whole.basis = Some(Basis { deadline, beside: anchor.map(Box::new), added });
         whole.mutations.extend(again.mutations);
         whole.made = again.made;
@@ -622,7 +639,7 @@ fn retimestamped(needs: Needs, delta: &Delta, mint: &mut DotAllocator) -> Vec<Mu
                 }
                 if effect.path.component == Component::Field {
                     // The new field entry removes the previous round's entry by dot.
-                    effect.removes.push(mutation.dot);
+                    effect.also_remove(mutation.dot);
                 }
             }
             Mutation { dot: mint.dot(), effects }

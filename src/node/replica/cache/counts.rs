@@ -18,6 +18,7 @@ use crate::data::types::Type;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::ordered::score_index::member_rows;
 use crate::node::replica::read::page;
+use crate::node::replica::regroup::Rules;
 use crate::node::replica::{Overlay, Replica, get_row};
 use crate::storage::{Space, StoreError};
 use crate::wire::message::{Collection, PAGE_BYTES, Scope};
@@ -90,7 +91,13 @@ impl CachedCount {
     }
 
     /// Counts the next page of committed entries.
-    fn advance(&mut self, committed: &Overlay, prefix: &[u8], of: Collection) -> Result<bool, StoreError> {
+    fn advance(
+        &mut self,
+        committed: &Overlay,
+        prefix: &[u8],
+        of: Collection,
+        rules: &Rules,
+    ) -> Result<bool, StoreError> {
         let Some(from) = self.cursor else { return Ok(true) };
         let (scope, mut rows) = (Scope::Page { of, from, upto: None, limit: STEP_ENTRIES }, Vec::new());
         for component in of.components() {
@@ -102,11 +109,11 @@ impl CachedCount {
         for (path, row) in rows {
             entries.entry(name_of(&path)).or_default().rows.insert(path, row);
         }
-        Ok(entries.iter().all(|(name, rows)| self.add(of, name, rows, 1)))
+        Ok(entries.into_iter().all(|(name, rows)| self.add(of, &name, &rules.committed().regrouped(rows), 1)))
     }
 
     /// Applies the changes of the current batch.
-    fn follow(&mut self, overlay: &Overlay, prefix: &[u8], of: Collection) -> Result<bool, StoreError> {
+    fn follow(&mut self, overlay: &Overlay, prefix: &[u8], of: Collection, rules: &Rules) -> Result<bool, StoreError> {
         let mut names = BTreeSet::new();
         for (_, component, member) in overlay.written_keys(Space::Rows, prefix).filter_map(split_row_key) {
             let path = Path::new(component, Bytes::copy_from_slice(member));
@@ -117,7 +124,7 @@ impl CachedCount {
         }
         let committed = Overlay::new(overlay.store());
         for name in names {
-            for (rows, change) in [(&committed, -1), (overlay, 1)] {
+            for (rows, rules, change) in [(&committed, rules.committed(), -1), (overlay, &rules.current, 1)] {
                 let rows = match of {
                     Collection::Fields => member_rows(rows, prefix, &name, self.has_counters)?,
                     Collection::Members => {
@@ -125,7 +132,7 @@ impl CachedCount {
                         Object::new(get_row(rows, &row_key(prefix, &path))?.map(|row| (path, row)))
                     }
                 };
-                if !self.add(of, &name, &rows, change) {
+                if !self.add(of, &name, &rules.regrouped(rows), change) {
                     return Ok(false);
                 }
             }
@@ -157,7 +164,7 @@ impl CountCache {
     }
 
     /// Adjusts the cached counts to the batch that is about to be committed. A cached count that cannot be adjusted is dropped.
-    pub fn follow(&mut self, overlay: &Overlay) {
+    fn follow(&mut self, overlay: &Overlay, replica: &Replica) {
         if self.bytes == 0 {
             return;
         }
@@ -165,8 +172,9 @@ impl CountCache {
             overlay.written_keys(Space::Rows, &[]).filter_map(split_row_key).map(|(prefix, ..)| prefix).collect();
         written.dedup();
         for (prefix, of) in written.into_iter().flat_map(|it| [(it, Collection::Members), (it, Collection::Fields)]) {
-            if self.by_prefix[of as usize].get_mut(prefix).is_some_and(|it| it.follow(overlay, prefix, of) != Ok(true))
-            {
+            if self.by_prefix[of as usize].get_mut(prefix).is_some_and(|it| {
+                replica.rules(overlay, prefix).and_then(|rules| it.follow(overlay, prefix, of, &rules)) != Ok(true)
+            }) {
                 self.take(prefix, of);
             }
         }
@@ -195,7 +203,8 @@ impl Replica {
             None if !self.has_more_entries(overlay, key, small, PAGE_BYTES)? => return Ok(Counted::Unknown),
             None => CachedCount { cursor: Some(0), groups: BTreeMap::new(), has_counters: false, last_use: 0 },
         };
-        if !count.advance(&Overlay::new(overlay.store()), &prefix, of)? {
+        let rules = self.rules(overlay, &prefix)?;
+        if !count.advance(&Overlay::new(overlay.store()), &prefix, of, &rules)? {
             return Ok(Counted::Unknown);
         }
         self.count_cache.uses += 1;
@@ -203,10 +212,10 @@ impl Replica {
         if count.cursor.is_some() {
             return Ok(Counted::Unfinished);
         }
-        if !count.follow(overlay, &prefix, of)? {
+        if !count.follow(overlay, &prefix, of, &rules)? {
             return Ok(Counted::Unknown);
         }
-        let mut expiries = Object::new(self.read(overlay, key, &Scope::Members(Vec::new()))?);
+        let mut expiries = rules.current;
         expiries.end_by(as_of);
         let is_live = |generations: &[Generation]| {
             generations.iter().any(|generation| expiries.is_alive(*generation, None, as_of.wall_ms))
@@ -220,7 +229,9 @@ impl Replica {
         if overlay.deleted_ranges(Space::Rows).next().is_some() {
             self.count_cache = CountCache::default();
         } else if self.planted != InjectedBug::CountsUnchanged {
-            self.count_cache.follow(overlay);
+            let mut counts = std::mem::take(&mut self.count_cache);
+            counts.follow(overlay, self);
+            self.count_cache = counts;
         }
     }
 }

@@ -15,6 +15,7 @@ use crate::data::row::{Generation, Put, Row};
 use crate::node::gc_watermark::GcBounds;
 use crate::node::replica::keys::{after_components, component_start};
 use crate::node::replica::log::log_entry;
+use crate::node::replica::regroup::stored_rules;
 use crate::node::replica::{Overlay, Replica, decode_row, get_row, try_scan};
 use crate::node::types::generation_pool::started_generation;
 use crate::storage::{Space, StoreError};
@@ -64,12 +65,19 @@ impl Sweep {
 
     /// Returns true if the entries `dots` of `row`, and all entries that they replaced, were written during the outage.
     /// Adds the number of log entries read to `read`.
-    fn is_new(&self, overlay: &Overlay, row: &Row, mut dots: Vec<Dot>, read: &mut usize) -> Result<bool, StoreError> {
+    fn is_new(
+        &self,
+        overlay: &Overlay,
+        path: &Path,
+        row: &Row,
+        mut dots: Vec<Dot>,
+        read: &mut usize,
+    ) -> Result<bool, StoreError> {
         if let Row::Counter { tally: Some(tally), .. } = row {
             return Ok(self.may_remove(Dot { counter: tally.run + 1, ..tally.dot }));
         }
         // Only the log records what a sibling replaced.
-        if !matches!(row, Row::Sibling(_)) && dots.iter().all(|dot| row.removed_by(*dot).is_empty()) {
+        if path.component != Component::Sibling && dots.iter().all(|dot| row.removed_by(*dot).is_empty()) {
             return Ok(dots.into_iter().all(|dot| self.may_remove(dot)));
         }
         for _ in 0..ANCESTORS_MAX {
@@ -203,6 +211,7 @@ impl Replica {
             Ok(next.is_none())
         })?;
         let (mut effects, mut traced) = (Vec::new(), 0);
+        let rules = stored_rules(overlay, &prefix)?;
         for (path, row) in rows {
             // Counter rows stay, so they matter only as evidence about the fields before them.
             if path.component.counts() && !has_entries {
@@ -215,11 +224,13 @@ impl Replica {
             }
             let mut dots = content_of(&path, &row, generation);
             if removes {
-                dots.retain(|dot| sweep.may_remove(*dot));
+                let survives =
+                    |dot: Dot| row.entries(&path).any(|entry| entry.dot == dot && rules.lineage(entry).count() > 1);
+                dots.retain(|dot| sweep.may_remove(*dot) && !survives(*dot));
                 effects.extend((!dots.is_empty()).then_some(Effect { path, removes: dots, put: None }));
             } else if !dots.is_empty() {
                 has_entries = true;
-                if !sweep.is_new(overlay, &row, dots, &mut traced)? {
+                if !sweep.is_new(overlay, &path, &row, dots, &mut traced)? {
                     return Ok(None);
                 }
             }

@@ -25,20 +25,23 @@
 //! Without these steps, an owner that still had the old expiry would hide and then collect new writes to generation 0.
 //!
 //! This file processes the notes. `stranded` ends the empty generations that no coordinator reuses, and `expired` frees the
-//! space of expired values while a member that is down holds the watermark back.
+//! space of expired values while a member that is down holds the watermark back. `superseded` collects the markers of retries.
 
 pub(crate) mod expired;
 mod stranded;
+mod superseded;
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
 use crate::data::clock::{AsOf, Hlc, Now};
-use crate::data::id::Partition;
+use crate::data::id::{Dot, Partition};
 use crate::data::mutation::{Effect, Mutation};
+use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, key_prefix, parse_row_key, row_key};
+use crate::data::provenance::Written;
 use crate::data::row::{Deadline, Generation, Put, Row, tally_holds, tally_is_live};
 use crate::node::gc_watermark::GcBounds;
 use crate::node::injected_bugs::InjectedBug;
@@ -48,7 +51,9 @@ use crate::wire::codec;
 use crate::wire::message::Scope;
 
 use super::keys::{tagged, upper_bound};
+use super::regroup::stored_rules;
 use super::{Overlay, PartitionState, Replica, decode, decode_row, get_row, try_scan};
+use superseded::MarkerScan;
 
 /// The maximum number of GC index notes (pointers to rows that may be collectable), or rows of one key, that one
 /// garbage-collection step examines.
@@ -73,6 +78,7 @@ pub struct Position {
     /// The storage key of the last GC index entry that this round examined.
     after: Option<Vec<u8>>,
     closing: Option<Closing>,
+    markers: Option<MarkerScan>,
     /// Keys from which this garbage-collection round removed expired entries by dot. Other owners have not seen those
     /// removals yet. So the round must not clear the expired TTL of these keys' generation 0 (the entries created
     /// without an expiry), even if it was found empty earlier: the removed entries would be live again on those owners.
@@ -92,6 +98,8 @@ struct Closing {
     after: Option<Vec<u8>>,
     /// True if some row cannot be dropped yet, because not all owners have seen it.
     has_unstable_rows: bool,
+    /// True if the scan found a survivor whose generation depends on this expiry row.
+    has_survivors: bool,
     /// True if the scan found an entry that would be live if its expiry were ignored.
     has_entries: bool,
 }
@@ -120,6 +128,8 @@ enum NoteAction {
     Later(u64),
     /// Scan the rows of this TTL generation of the key (entries that expire together), and treat them as the mode says.
     Close(Key, Generation, CloseMode),
+    /// Drop the markers of this key that are due. The next round deletes their notes.
+    DropMarkers(Key),
 }
 
 /// Counts of the items dropped by one garbage-collection step.
@@ -153,7 +163,9 @@ impl Replica {
         let born_with = matches!(row, Row::Register(register) if register.deadline_ms.is_some());
         // No client writes to a stored reply, so its expiry need not slow down the partition's other writes.
         let is_reply = || parse_row_key(at).is_some_and(|(_, _, key, _)| key.namespace == REPLIES);
-        if (born_with || path.component == Component::Deadline) && !self.state(overlay, partition)?.ends && !is_reply()
+        if (born_with || path.component == Component::Deadline && path.generation().is_some())
+            && !self.state(overlay, partition)?.ends
+            && !is_reply()
         {
             self.state(overlay, partition)?.ends = true;
             self.schedule_checkpoint(partition);
@@ -286,6 +298,10 @@ impl Replica {
             self.continue_closing(overlay, now, partition, cut, position, &mut collected)?;
             return Ok(collected);
         }
+        if let Some(scan) = position.markers.take() {
+            position.markers = scan.step(overlay, cut, &mut collected)?;
+            return Ok(collected);
+        }
         if position.notes_done {
             return self.collect_ops(overlay, partition, cut, collected);
         }
@@ -302,6 +318,11 @@ impl Replica {
             position.after = Some(note.clone());
             match action {
                 NoteAction::Keep => {}
+                NoteAction::DropMarkers(key) => {
+                    position.markers = Some(MarkerScan::new(overlay, &key_prefix(partition, &key), cut)?);
+                    position.notes_done = false;
+                    break;
+                }
                 NoteAction::Delete => self.delete_note(overlay, partition, note)?,
                 NoteAction::Later(due_ms) => self.reschedule_note(overlay, partition, note, due_ms)?,
                 NoteAction::Close(key, generation, mode) => {
@@ -314,6 +335,7 @@ impl Replica {
                         mode,
                         after: None,
                         has_unstable_rows: false,
+                        has_survivors: false,
                         has_entries: false,
                     };
                     position.closing = Some(closing);
@@ -424,6 +446,10 @@ impl Replica {
                     None => NoteAction::Delete,
                 }
             }
+            Row::Deadline(marker) if path.marked_operation().is_some() => match has_passed(marker, cut) {
+                true => NoteAction::DropMarkers(key),
+                false => NoteAction::Later(marker.at_ms.unwrap_or(floor_ms)),
+            },
             Row::Deadline(deadline) => {
                 let Some(generation) = path.generation() else { return Ok(NoteAction::Delete) };
                 match deadline.at_ms {
@@ -435,7 +461,7 @@ impl Replica {
                     // The watermark may have been promised while all clocks were ahead.
                     Some(at_ms) if at_ms >= floor_ms || deadline.stamp.hlc >= cut.floor => NoteAction::Later(at_ms),
                     // A serial command has replaced the time of the expiry, so the watermark must first pass the present.
-                    Some(0) if due_ms == 0 && mark.is_none() => NoteAction::Later(now.wall_ms),
+                    Some(_) if deadline.is_sealed() && due_ms == 0 && mark.is_none() => NoteAction::Later(now.wall_ms),
                     Some(_) if generation != Generation(0) => NoteAction::Close(key, generation, CloseMode::Drop),
                     // For generation 0, "never expires" is the same as having no expiry row.
                     None if generation == Generation(0) => {
@@ -482,7 +508,7 @@ impl Replica {
                 if retry_ms >= floor_ms {
                     return Ok(NoteAction::Later(retry_ms));
                 }
-                for dot in &retried.tallies {
+                for dot in retried.linked() {
                     let at = row_key(&prefix, &Path::tally(path.field().as_deref(), generation, dot.incarnation));
                     if let Some(Row::Counter { tally, floor }) = get_row(overlay, &at)?
                         && tally_holds(&tally, &floor, dot.counter) == crate::data::row::Holds::Live
@@ -531,7 +557,7 @@ impl Replica {
         let mut claimed = false;
         try_scan(overlay, Space::Rows, &from, &upper_bound(&from), |_, value| {
             if let Row::Retried(retried) = decode(value, "a row")? {
-                claimed = retried.tallies.iter().any(|dot| dot.incarnation.0 == incarnation);
+                claimed = retried.linked().any(|dot| dot.incarnation.0 == incarnation);
             }
             Ok(!claimed)
         })?;
@@ -565,8 +591,15 @@ impl Replica {
         closing.after = rows.last().map(|(at, ..)| at.clone()).or(closing.after);
         let mut effects = Vec::new();
         let mut floors = Vec::new();
+        let rules = stored_rules(overlay, &prefix)?;
         for (at, path, row) in rows {
-            let Some(part) = generation_part(&path, &row, closing.life) else { continue };
+            let spared = survivors(&rules, &path, &row, closing.life, cut);
+            closing.has_survivors |= !spared.is_empty();
+            let Some(mut part) = generation_part(&path, &row, closing.life) else { continue };
+            part.dots.retain(|dot| !spared.contains(dot));
+            if part.dots.is_empty() || part.counts && !spared.is_empty() {
+                continue;
+            }
             closing.has_entries |= part.has_entries;
             if matches!(closing.mode, CloseMode::Inspect | CloseMode::Retire) || part.stores_expiry {
                 continue;
@@ -623,12 +656,14 @@ impl Replica {
         closing: Closing,
         collected: &mut Collected,
     ) -> Result<(), StoreError> {
-        let Closing { note, mark, key, life: generation, mode, has_unstable_rows, has_entries, .. } = closing;
+        let Closing { note, mark, key, life: generation, mode, has_unstable_rows, has_survivors, has_entries, .. } =
+            closing;
         let prefix = key_prefix(partition, &key);
         let deadline_at = row_key(&prefix, &Path::deadline(generation));
         let clock_ms = self.clock.last().wall_ms().max(now.wall_ms);
         match mode {
             CloseMode::Drop if has_unstable_rows => Ok(()),
+            _ if has_survivors => self.reschedule_note(overlay, partition, note, clock_ms + RETRY_AFTER_MS),
             CloseMode::Drop => {
                 let register_at = row_key(&prefix, &Path::new(Component::Register, Bytes::new()));
                 if let Some(Row::Register(register)) = get_row(overlay, &register_at)?
@@ -732,6 +767,29 @@ impl Replica {
     }
 }
 
+/// Returns true if all owners have this expiry row or marker, and the watermark has passed its time.
+fn has_passed(row: &Deadline, cut: &GcBounds) -> bool {
+    cut.target.contains(row.dot)
+        && row.stamp.hlc < cut.floor
+        && row.at_ms.is_some_and(|at_ms| at_ms < cut.floor.wall_ms())
+}
+
+/// Returns the survivors in a row that still need the expiry row of `generation`. A survivor that has expired in turn is
+/// collected with the generation that it names, because generation 0 has its own steps.
+fn survivors(rules: &Object, path: &Path, row: &Row, generation: Generation, cut: &GcBounds) -> Vec<Dot> {
+    if path.component.counts() && Effect::reset(path, row).is_none() {
+        return Vec::new();
+    }
+    let depends = |entry: &Written| {
+        let successors = || rules.lineage(*entry).skip(1);
+        match entry.life == generation {
+            true => successors().last().is_some_and(|last| !rules.expiry(last).is_some_and(|row| has_passed(row, cut))),
+            false => successors().any(|successor| successor == generation),
+        }
+    };
+    row.entries(path).filter(depends).map(|entry| entry.dot).collect()
+}
+
 pub(super) fn parse_mark(note: &[u8]) -> Option<u64> {
     note.try_into().ok().map(u64::from_be_bytes)
 }
@@ -747,13 +805,13 @@ fn reset_mark(row: &Row) -> Option<u64> {
 
 /// Returns the dots of a row's entries that belong to a TTL generation (the part of the key's history that
 /// shares one expiry) and would be live if it had not expired.
-pub fn content_of(path: &Path, row: &Row, generation: Generation) -> Vec<crate::data::id::Dot> {
+pub fn content_of(path: &Path, row: &Row, generation: Generation) -> Vec<Dot> {
     generation_part(path, row, generation).filter(|part| part.has_entries).map(|part| part.dots).unwrap_or_default()
 }
 
 /// The part of a row that belongs to one TTL generation (the part of a key's history that shares one expiry).
 struct GenerationPart {
-    dots: Vec<crate::data::id::Dot>,
+    dots: Vec<Dot>,
     /// True if the row stores the expiry of the entries being collected, and so must be dropped last.
     stores_expiry: bool,
     /// True for a counter row, which has a single expiry and so is collected as a whole.

@@ -11,11 +11,11 @@ use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::id::Incarnation;
 use crate::data::mutation::{Effect, Mutation};
 use crate::data::op::Key;
-use crate::data::path::{Component, Path, key_prefix, row_key};
-use crate::data::row::{Deadline, Generation, Put, Row};
+use crate::data::path::{Path, key_prefix, row_key};
+use crate::data::row::{Generation, Put, Row};
 use crate::node::gc_watermark::GcBounds;
-use crate::node::replica::keys::component_start;
-use crate::node::replica::{Overlay, Replica, decode, get_row, try_scan};
+use crate::node::replica::regroup::stored_rules;
+use crate::node::replica::{Overlay, Replica, get_row};
 use crate::storage::{Space, StoreError};
 
 /// A key may keep this many unexpired expiry rows: that of generation 0, and the two between which a coordinator alternates.
@@ -31,13 +31,7 @@ pub(super) fn may_be(
     if generation == Generation(0) {
         return Ok(false);
     }
-    let ([from, to], mut count) = ([0, 1].map(|next| component_start(prefix, Component::Deadline as u8 + next)), 0);
-    try_scan(overlay, Space::Rows, &from, &to, |_, value| {
-        let row = decode(value, "a row")?;
-        count += usize::from(matches!(row, Row::Deadline(Deadline { at_ms: Some(at_ms), .. }) if at_ms >= floor_ms));
-        Ok(count <= KEPT_MAX)
-    })?;
-    Ok(count > KEPT_MAX)
+    Ok(stored_rules(overlay, prefix)?.deadlines().filter(|(_, at_ms)| *at_ms >= Some(floor_ms)).count() > KEPT_MAX)
 }
 
 impl Replica {

@@ -39,13 +39,18 @@ pub(in crate::node::replica) struct Indexed {
 }
 
 impl Indexed {
-    pub fn of(row: &Row) -> Self {
-        let entries = if let Row::Field(entries) = row { &entries[..] } else { &[] };
-        let mut generations: Vec<Generation> = entries.iter().map(|entry| entry.life).collect();
+    /// `rules` holds the key's expiry rows and markers. Returns `None` if all entries of the row are superseded.
+    pub fn of(row: &Row, rules: &Object) -> Option<Self> {
+        let Row::Field(entries) = row else { return None };
+        let (mut generations, mut hash) = (Vec::new(), 0);
+        for entry in entries {
+            let Some(generation) = rules.generation_of_entry(entry.written()) else { continue };
+            generations.push(generation);
+            hash ^= mix64(mix64(entry.dot.incarnation.0) ^ entry.dot.counter);
+        }
         generations.sort_unstable();
         generations.dedup();
-        let hash = entries.iter().fold(0, |hash, one| hash ^ mix64(mix64(one.dot.incarnation.0) ^ one.dot.counter));
-        Self { generations, hash }
+        (!generations.is_empty()).then_some(Self { generations, hash })
     }
 }
 
@@ -197,7 +202,13 @@ pub(super) fn chains(overlay: &Overlay, prefix: &[u8]) -> Result<Vec<Chain>, Sto
 }
 
 /// Re-indexes the elements `ids` of one list, which the current batch has changed. `ids` is sorted.
-pub(super) fn update(overlay: &mut Overlay, prefix: &[u8], ids: &[Bytes], bug: InjectedBug) -> Result<(), StoreError> {
+pub(super) fn update(
+    overlay: &mut Overlay,
+    prefix: &[u8],
+    ids: &[Bytes],
+    rules: &Object,
+    bug: InjectedBug,
+) -> Result<(), StoreError> {
     let mut chains = chains(overlay, prefix)?;
     let mut added: BTreeMap<Vec<Generation>, Vec<(&Bytes, u64)>> = BTreeMap::new();
     for id in ids {
@@ -206,7 +217,7 @@ pub(super) fn update(overlay: &mut Overlay, prefix: &[u8], ids: &[Bytes], bug: I
             let is_replaced = chain.remove(overlay, prefix, id)? && row.is_some();
             chain.length += u64::from(is_replaced && bug == InjectedBug::ListCountStale);
         }
-        if let Some(Indexed { generations, hash }) = row.as_ref().map(Indexed::of) {
+        if let Some(Indexed { generations, hash }) = row.and_then(|row| Indexed::of(&row, rules)) {
             added.entry(generations).or_default().push((id, hash));
         }
     }
@@ -231,7 +242,8 @@ pub(super) fn update(overlay: &mut Overlay, prefix: &[u8], ids: &[Bytes], bug: I
 /// Returns the index entries that the rows of one key imply, for the simulator to compare with the stored ones.
 pub(super) fn implied_by(prefix: &[u8], object: &Object) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut grouped: BTreeMap<Vec<Generation>, Vec<(Bytes, u64)>> = BTreeMap::new();
-    for (id, row) in object.rows.iter().filter_map(|(path, row)| Some((list::id_at(path)?, Indexed::of(row)))) {
+    for (id, row) in object.rows.iter().filter_map(|(path, row)| Some((list::id_at(path)?, Indexed::of(row, object)?)))
+    {
         grouped.entry(row.generations).or_default().push((id, row.hash));
     }
     let (mut chains, mut entries) = (Vec::new(), Vec::new());

@@ -9,6 +9,7 @@ use crate::data::collect::CollectTree;
 use crate::data::context::{Context, Interval};
 use crate::data::id::Dot;
 use crate::data::list::{self, End};
+use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, key_prefix, row_key, split_row_key};
 use crate::data::row::{Generation, Row};
@@ -36,11 +37,15 @@ impl Replica {
             return Err(failure.clone());
         }
         let (prefix, mask) = (key_prefix(self.partition_of(key), key), self.mask(overlay, key)?);
-        let (ids, mut outline) = self.first_ids(overlay, &prefix, stretch)?;
+        let mut reply = Vec::new();
+        self.deadlines(overlay, &prefix, mask, &mut reply)?;
+        let rules = &Object::new(reply.clone());
+        let stretch = &Stretch { expired: self.skipped(&stretch.expired, rules), ..stretch.clone() };
+        let (ids, mut outline) = self.first_ids(overlay, &prefix, stretch, rules)?;
         let (mut rows, mut bytes) = (BTreeMap::new(), 0);
         for (id, count) in ids.iter().zip(1..) {
             if !stretch.counts_only
-                && let Some((path, row)) = self.element(overlay, &prefix, id, stretch)?
+                && let Some((path, row)) = self.element(overlay, &prefix, id, stretch, rules)?
             {
                 bytes += row_bytes(&path, &row);
                 rows.insert(path, row);
@@ -57,7 +62,7 @@ impl Replica {
         }
         let mut changed_bytes = 0;
         for Change { id, .. } in outline.changes.iter().flatten() {
-            let element = self.element(overlay, &prefix, id, stretch)?;
+            let element = self.element(overlay, &prefix, id, stretch, rules)?;
             changed_bytes += id.len() + element.as_ref().map_or(0, |(path, row)| row_bytes(path, row));
             if changed_bytes > PAGE_BYTES {
                 break;
@@ -65,8 +70,6 @@ impl Replica {
             rows.extend(element);
         }
         outline.changes.take_if(|_| changed_bytes > PAGE_BYTES);
-        let mut reply = Vec::new();
-        self.deadlines(overlay, &prefix, mask, &mut reply)?;
         reply.push(outline.row());
         reply.extend(rows);
         Ok(reply)
@@ -79,6 +82,7 @@ impl Replica {
         overlay: &Overlay,
         prefix: &[u8],
         stretch: &Stretch,
+        rules: &Object,
     ) -> Result<(Vec<Bytes>, Outline), StoreError> {
         let fields = component_start(prefix, Component::Field as u8);
         let names = overlay.written_keys(Space::Rows, &fields).filter_map(split_row_key);
@@ -96,8 +100,8 @@ impl Replica {
             ids.extend(chain.ids(overlay, prefix, start, limit, |id| !changed.contains(id))?);
         }
         for id in changed {
-            if let Some((_, row)) = self.element(overlay, prefix, &id, stretch)? {
-                (length, digest) = (length + 1, digest ^ Indexed::of(&row).hash);
+            if let Some((_, row)) = self.element(overlay, prefix, &id, stretch, rules)? {
+                (length, digest) = (length + 1, digest ^ Indexed::of(&row, rules).map_or(0, |indexed| indexed.hash));
                 ids.extend(stretch.contains(&id, None).then_some(id));
             }
         }
@@ -108,18 +112,22 @@ impl Replica {
         Ok((ids, Outline { length, digest, count: 0, end: None, changes: None }))
     }
 
-    /// Returns the row of an element, unless the element is absent or has expired.
+    /// Returns the row of an element, unless the element is absent, superseded or expired.
     fn element(
         &self,
         overlay: &Overlay,
         prefix: &[u8],
         id: &[u8],
         stretch: &Stretch,
+        rules: &Object,
     ) -> Result<Option<(Path, Row)>, StoreError> {
         let path = list::path(id);
         let row = self.row(overlay, &row_key(prefix, &path))?;
         Ok(row
-            .filter(|row| stretch.expired.is_empty() || is_live(&Indexed::of(row).generations, stretch))
+            .filter(|row| {
+                stretch.expired.is_empty() && rules.rows.is_empty()
+                    || Indexed::of(row, rules).is_some_and(|it| is_live(&it.generations, stretch))
+            })
             .map(|row| (path, row)))
     }
 

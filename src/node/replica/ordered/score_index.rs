@@ -34,6 +34,7 @@ use crate::data::sorted::{self, Position};
 use crate::data::types::{FIELD_COMPONENTS, RESERVED, Type};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::keys::{tagged, upper_bound};
+use crate::node::replica::regroup::Rules;
 use crate::node::replica::{Overlay, Replica, corrupt, decode, get_row};
 use crate::storage::{Space, StoreError};
 
@@ -138,6 +139,7 @@ impl Replica {
             return;
         }
         let mut lists: BTreeMap<Vec<u8>, Vec<Bytes>> = BTreeMap::new();
+        let mut rules: (Vec<u8>, Rules) = Default::default();
         for ((prefix, field), paths) in changed {
             if let Some(partition) = prefix.first_chunk() {
                 self.scores.in_use.insert(Partition(u16::from_be_bytes(*partition)), true);
@@ -146,17 +148,25 @@ impl Replica {
                 lists.entry(prefix).or_default().push(id);
                 continue;
             }
+            if rules.0 != prefix {
+                rules = (prefix.clone(), self.rules_to_index(overlay, &prefix));
+            }
             // After an error of the engine, the store refuses the commit. A damaged row fails the next read of the
             // index, and must not keep the other members from being indexed.
-            if let Err(error) = self.index_field(overlay, &prefix, &field, paths) {
+            if let Err(error) = self.index_field(overlay, &prefix, &field, paths, &rules.1) {
                 self.scores.failure = Some(error);
             }
         }
         for (prefix, ids) in lists {
-            if let Err(error) = list_index::update(overlay, &prefix, &ids, self.planted) {
+            let rules = self.rules_to_index(overlay, &prefix);
+            if let Err(error) = list_index::update(overlay, &prefix, &ids, &rules.current, self.planted) {
                 self.scores.failure = Some(error);
             }
         }
+    }
+
+    fn rules_to_index(&mut self, overlay: &Overlay, prefix: &[u8]) -> Rules {
+        self.rules(overlay, prefix).map_err(|error| self.scores.failure = Some(error)).unwrap_or_default()
     }
 
     /// Re-indexes one sorted-set member or HyperLogLog block, whose rows at `paths` the current batch has changed.
@@ -166,18 +176,19 @@ impl Replica {
         prefix: &[u8],
         field: &Bytes,
         paths: Vec<Path>,
+        rules: &Rules,
     ) -> Result<(), StoreError> {
         let may_count = paths.iter().any(|path| path.component.counts())
             || self.objects.get(prefix).is_none_or(|known| known.mask.has_any(&FIELD_COMPONENTS[1..]));
         let mut object = member_rows(overlay, prefix, field, may_count)?;
-        let new = entries(prefix, field, &object);
+        let new = entries(prefix, field, &rules.current.regrouped(object.clone()));
         for path in paths {
             match overlay.store().get(Space::Rows, &row_key(prefix, &path))? {
                 Some(bytes) => object.rows.insert(path, decode(&bytes, "a row")?),
                 None => object.rows.remove(&path),
             };
         }
-        let old = entries(prefix, field, &object);
+        let old = entries(prefix, field, &rules.committed().regrouped(object));
         let keeps_old = self.planted == InjectedBug::OldScoresIndexed;
         for key in old.keys().filter(|key| !new.contains_key(*key) && !keeps_old) {
             overlay.delete(Space::Meta, key.clone());
@@ -257,7 +268,8 @@ pub(super) fn position_without(rows: &Object, field: &Bytes, expired: &[Generati
         return sorted::position(rows, field, 0);
     }
     let incarnation = Incarnation(0);
-    let (dot, stamp) = (Dot { incarnation, counter: 0 }, Stamp { hlc: Hlc(0), incarnation });
+    let (dot, stamp) = (Dot { incarnation, counter: 0 }, Stamp { hlc: Hlc(u64::MAX), incarnation });
+    // The rows are already regrouped, and no entry survives an expiry with this timestamp.
     let ended = Row::Deadline(Deadline { dot, stamp, at_ms: Some(0) });
     let mut object = rows.clone();
     object.rows.extend(expired.iter().map(|generation| (Path::deadline(*generation), ended.clone())));
@@ -308,7 +320,7 @@ pub(crate) fn implied_by(prefix: &[u8], object: &Object) -> Vec<(Vec<u8>, Vec<u8
             fields.entry(field).or_default().rows.insert(path.clone(), row.clone());
         }
     }
-    let all = fields.iter().flat_map(|(field, rows)| entries(prefix, field, rows));
+    let all = fields.into_iter().flat_map(|(field, rows)| entries(prefix, &field, &object.regrouped(rows)));
     all.map(|(key, value)| (key, value.to_vec())).chain(list_index::implied_by(prefix, object)).collect()
 }
 

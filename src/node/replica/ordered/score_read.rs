@@ -11,6 +11,7 @@ use super::score_index::{
 };
 use crate::data::collect::CollectTree;
 use crate::data::id::hash64;
+use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::path::{Path, key_prefix};
 use crate::data::row::{Generation, Row};
@@ -51,6 +52,8 @@ impl Replica {
             return Err(failure.clone());
         }
         let prefix = key_prefix(self.partition_of(key), key);
+        let rules = Object::new(self.read(overlay, key, &Scope::Fields(Vec::new()))?);
+        let expired = self.skipped(&window.expired, &rules);
         let changed: BTreeSet<Bytes> = pending(overlay, &prefix).into_keys().map(|(_, field)| field).collect_tree();
         // Members that the current batch has changed may have left the window, so the scan lists as many more.
         let wider = Window { limit: window.limit.saturating_add(changed.len() as u32), ..window.clone() };
@@ -60,7 +63,7 @@ impl Replica {
         while let Some(first) = self.scores.first_entry(overlay, &from, &to)? {
             let generation = first[section.len()..].first_chunk::<8>().ok_or_else(|| corrupt("a score index key"))?;
             let subsection = [&section[..], &generation[..]].concat();
-            if !window.expired.contains(&Generation(u64::from_be_bytes(*generation))) {
+            if !expired.contains(&Generation(u64::from_be_bytes(*generation))) {
                 found.scan(overlay, &subsection, first, &wider)?;
             }
             from = upper_bound(&subsection);
@@ -77,9 +80,9 @@ impl Replica {
         let may_count = self.mask(overlay, key)?.has_any(&FIELD_COMPONENTS[1..]);
         for field in &unsure {
             positions.extend(position_without(
-                &member_rows(overlay, &prefix, field, may_count)?,
+                &rules.regrouped(member_rows(overlay, &prefix, field, may_count)?),
                 field,
-                &window.expired,
+                &expired,
             ));
         }
         let mut end = window.earliest(ends.into_iter());

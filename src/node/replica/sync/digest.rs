@@ -9,7 +9,7 @@ use crate::data::collect::CollectTree;
 use crate::data::id::Partition;
 use crate::data::object::Object;
 use crate::data::path::{Component, Path, row_key, row_prefix};
-use crate::data::row::{Generation, Row};
+use crate::data::row::Row;
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 
@@ -154,14 +154,11 @@ impl StoredRow {
         row_prefix(&self.at)
     }
 
-    fn generations(&self) -> Vec<Generation> {
-        match &self.row {
-            Row::Register(register) => vec![register.life],
-            Row::Field(entries) => entries.iter().map(|entry| entry.life).collect(),
-            Row::Births(births) => births.iter().map(|birth| birth.life).collect(),
-            Row::Sibling(sibling) => vec![sibling.life],
-            Row::Counter { .. } | Row::Retried(_) | Row::Deadline(_) => self.path.generation().into_iter().collect(),
-        }
+    /// Returns the paths of the expiry rows and markers that this row's entries name.
+    fn rules(&self) -> impl Iterator<Item = Path> {
+        let entries = || self.row.entries(&self.path);
+        let markers = entries().filter_map(|entry| Some(entry.provenance?.operation?.marker()));
+        entries().map(|entry| entry.life).chain(self.path.generation()).map(Path::deadline).chain(markers)
     }
 
     /// If this row is a retried increment, returns the paths of the per-node counter totals that also contain the
@@ -169,7 +166,7 @@ impl StoredRow {
     fn tallies(&self) -> Vec<Path> {
         let (Row::Retried(retried), Some(generation)) = (&self.row, self.path.generation()) else { return Vec::new() };
         let field = self.path.field();
-        retried.tallies.iter().map(|tally| Path::tally(field.as_deref(), generation, tally.incarnation)).collect()
+        retried.linked().map(|tally| Path::tally(field.as_deref(), generation, tally.incarnation)).collect()
     }
 }
 
@@ -228,15 +225,19 @@ fn load_liveness_rows(
     rows: &[StoredRow],
     object: &mut Object,
 ) -> Result<(), StoreError> {
-    let generations: BTreeSet<Generation> = rows.iter().flat_map(StoredRow::generations).collect_tree();
     let register = Path::new(Component::Register, Bytes::new());
-    let liveness_rows =
-        generations.into_iter().map(Path::deadline).chain([register]).chain(rows.iter().flat_map(StoredRow::tallies));
-    for path in liveness_rows {
+    let named =
+        rows.iter().flat_map(StoredRow::rules).chain([register]).chain(rows.iter().flat_map(StoredRow::tallies));
+    let mut paths: BTreeSet<Path> = named.collect_tree();
+    while let Some(path) = paths.pop_first() {
         if !object.rows.contains_key(&path)
             && let Some(row) = get_row(overlay, &row_key(prefix, &path))?
         {
-            object.rows.insert(path, row);
+            object.rows.insert(path.clone(), row);
+        }
+        // Survivors depend on the expiry of the successor.
+        if let (Some(Row::Deadline(_)), Some(generation)) = (object.rows.get(&path), path.generation()) {
+            paths.insert(Path::deadline(generation.successor()));
         }
     }
     Ok(())

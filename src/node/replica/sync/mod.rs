@@ -122,7 +122,7 @@ impl Replica {
         for (key, path, row) in brought {
             self.adopt(overlay, now, partition, &key, &path, row)?;
         }
-        Ok(())
+        self.regroup(overlay, now)
     }
 
     /// Joins a received row into the stored one. Drops the dots in `removes` from the stored row, and the dots known to
@@ -163,19 +163,20 @@ impl Replica {
         if matches!(after, Some(Row::Retried(_))) {
             self.mark_retries(partition);
         }
-        if let Some(stamp) = after.as_ref().and_then(Row::stamp) {
-            let state = self.state(overlay, partition)?;
-            if stamp.hlc > state.newest {
-                state.newest = stamp.hlc;
-                self.schedule_checkpoint(partition);
-            }
+        let (latest, state) = (after.as_ref().map_or(Hlc(0), |row| row.latest(path)), self.state(overlay, partition)?);
+        if latest > state.newest {
+            state.newest = latest;
+            self.schedule_checkpoint(partition);
+        }
+        if let Some(prefix) = row_prefix(&at).filter(|_| path.component == Component::Deadline && after != before) {
+            self.note_rule(partition, prefix, path, [before.as_ref(), after.as_ref()]);
         }
         match after {
             after if after == before => {}
             Some(row) => {
                 self.index_for_gc(overlay, partition, &at, path, &row)?;
                 if let Some(prefix) = row_prefix(&at) {
-                    self.state(overlay, partition)?;
+                    self.note_entries(overlay, partition, prefix, path, &row)?;
                     self.record_component(partition, prefix, path.component);
                 }
                 overlay.put(Space::Rows, at, codec::encode(&row));
@@ -222,7 +223,7 @@ impl Replica {
         for RepairRow { path, row } in rows {
             self.adopt(overlay, now, partition, key, &path, row)?;
         }
-        Ok(())
+        self.regroup(overlay, now)
     }
 
     /// Returns the current rows of a key at `paths`, omitting those that do not exist.
@@ -437,11 +438,12 @@ impl Replica {
                 vec![Mutation { dot: mint.dot(), effects }]
             })?;
         }
+        self.regroup(overlay, now)?;
         Ok(next)
     }
 
     /// Returns true if the row at `at` is the expiry row of an expired TTL generation (the part of a key's history that
-    /// shares one expiry). A full sync must keep that row even if the peer has dropped it.
+    /// shares one expiry), or a marker. A full sync must keep that row even if the peer has dropped it.
     ///
     /// The generation's other rows may be in later pages and would become visible again without it, so garbage
     /// collection drops them together. Generation 0, which holds entries created without an expiry, is exempt, because
@@ -459,7 +461,8 @@ impl Replica {
         }
         let as_of = self.as_of(overlay, now, partition)?;
         let Some(Row::Deadline(deadline)) = get_row(overlay, at)? else { return Ok(false) };
-        Ok(deadline.at_ms.is_some_and(|at_ms| as_of.has_ended(deadline.stamp, at_ms)))
+        Ok(path.marked_operation().is_some()
+            || deadline.at_ms.is_some_and(|at_ms| as_of.has_ended(deadline.stamp, at_ms)))
     }
 
     /// Completes a full sync by adopting the peer's state from when the sync began: its causal context (`seen`) and the

@@ -84,7 +84,11 @@ fn extend(stretch: &Stretch, replies: &mut [OwnerReply], hinted: &[Delta]) -> Op
         changes.extend_from_slice(own);
     }
     changes.retain(|change| !known.contains(change.dot));
-    let is_exact = ends.len() == 1 && changes.is_empty();
+    // A base that lacks an expiry row or a marker may count elements that are not live.
+    let mut rules =
+        replies.iter().flat_map(|(rows, _)| rows.iter().take_while(|(path, _)| path.component <= Component::Deadline));
+    let has_rules = rules.all(|(_, row)| row.dots().into_iter().all(|dot| known.contains(dot)));
+    let is_exact = ends.len() == 1 && changes.is_empty() && has_rules;
     let ends = ends.into_iter().flatten();
     let end = if stretch.from == End::Left { ends.min() } else { ends.max() };
     // Several nodes may report one change, or may each have removed one element.
@@ -100,7 +104,7 @@ fn hinted_changes(hinted: &[Delta]) -> Vec<Change> {
     let mut changes = Vec::new();
     for mutation in hinted.iter().flat_map(|delta| &delta.mutations) {
         for effect in &mutation.effects {
-            let change = |id| Change::new(mutation.dot, id, effect.put.is_some(), &effect.removes);
+            let change = |id| Change::new(mutation.dot, id, effect.put.is_some(), effect.removed());
             changes.extend(list::id_at(&effect.path).map(change));
         }
     }

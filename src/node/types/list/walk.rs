@@ -11,7 +11,8 @@ use crate::data::object::Object;
 use crate::data::op::RequestError;
 use crate::data::path::{Component, Path};
 use crate::data::row::{Generation, Row};
-use crate::node::types::walk::{Narrowed, OwnerReply, Progress, WalkLimits, expired_generations};
+use crate::node::types::walk::{Narrowed, OwnerReply, Progress, WalkLimits};
+use crate::wire::carriers;
 use crate::wire::carriers::stretch::{Outline, Stretch};
 use crate::wire::message::Scope;
 
@@ -117,10 +118,9 @@ impl ListWalk {
             return Err(RequestError::Protocol("an owner answered a read of a list without an outline".into()));
         };
         // The merge drops a generation that one owner has garbage-collected, but another owner may still count it.
-        let mut expired = expired_generations(&std::mem::take(&mut self.reported), wall_ms);
-        expired
-            .retain(|generation| *generation != Generation(0) && !rows.rows.contains_key(&Path::deadline(*generation)));
-        expired.extend(expired_generations(evaluated, wall_ms));
+        let is_collected = |generation| generation != Generation(0) && rows.expiry(generation).is_none();
+        let mut expired = carriers::expired::encode(&std::mem::take(&mut self.reported), wall_ms, is_collected);
+        expired.extend(carriers::expired::encode(evaluated, wall_ms, |_| true));
         expired.sort_unstable();
         if expired != self.stretch.expired {
             // The owners have read the wrong generations.

@@ -26,7 +26,8 @@ use crate::data::op::RequestError;
 use crate::data::path::{Component, PLACES, Path};
 use crate::data::sorted::{self, Position, Range, Selection, SortedOp};
 use crate::data::types::Type;
-use crate::node::types::walk::{Narrowed, Progress, expired_generations};
+use crate::node::types::walk::{Narrowed, Progress};
+use crate::wire::carriers;
 use crate::wire::carriers::scope::{Summary, Window};
 use crate::wire::message::{Collection, PAGE_PLACES, Scope};
 
@@ -272,7 +273,7 @@ impl RangeWalk {
         next: Option<u64>,
         wall_ms: u64,
     ) -> Result<Progress, RequestError> {
-        let expired = expired_generations(evaluated, wall_ms);
+        let expired = carriers::expired::encode(evaluated, wall_ms, |_| true);
         let is_outdated = std::mem::replace(&mut self.window.expired, expired) != self.window.expired;
         self.rows.rows.extend(rows.of(Component::Deadline).map(|(path, row)| (path.clone(), row.clone())));
         let (summary, was_counting) = (Summary::of(rows), self.is_counting());

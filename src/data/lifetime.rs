@@ -1,0 +1,146 @@
+//! Decides which TTL generation an entry belongs to, and whether it counts at all. Both rules are functions of the merged
+//! rows, so all replicas agree, in whatever order the rows have arrived.
+//!
+//! 1. **An expiry removes only what was written before it.** A coordinator that has missed the expiry of generation `g` may
+//!    still add to `g` afterwards. Such an entry, a *survivor*, belongs to the successor of `g`.
+//! 2. **One attempt of an operation counts.** A retry writes a *marker* that names the coordinator of that attempt. The
+//!    entries of all other attempts are *superseded*.
+
+use std::iter::successors;
+
+use super::clock::{Hlc, Stamp};
+use super::id::{Incarnation, mix64};
+use super::object::Object;
+use super::path::{Component, Path};
+use super::provenance::{OperationTag, Written};
+use super::row::{Deadline, Generation, Row};
+
+impl Generation {
+    /// Returns the generation of this one's survivors. The result is part of the store format.
+    pub(crate) fn successor(self) -> Self {
+        Self(mix64(!self.0) | 1)
+    }
+}
+
+impl Deadline {
+    /// Returns the wall time from which an entry survives this expiry, because it follows both the command and the expiry.
+    pub(crate) fn cutoff_ms(&self) -> Option<u64> {
+        let (at_ms, set_ms) = (self.at_ms?, self.stamp.hlc.wall_ms());
+        Some(if self.is_sealed() { set_ms + at_ms.max(1) } else { at_ms.max(set_ms + 1) })
+    }
+
+    /// Returns true if a serial command has ended the generation for every clock. `at_ms` then counts from the timestamp,
+    /// which makes it a time in the distant past.
+    pub(crate) fn is_sealed(&self) -> bool {
+        self.at_ms.is_some_and(|at_ms| is_sealed(self.stamp, at_ms))
+    }
+
+    /// Moves the expiry to an earlier time, and keeps its survivors. The result must not be stored.
+    pub(super) fn end_at(&mut self, wall_ms: u64) {
+        if let Some(cutoff_ms) = self.cutoff_ms().filter(|_| self.at_ms > Some(wall_ms)) {
+            self.stamp.hlc = self.stamp.hlc.max(Hlc::from_wall_ms(cutoff_ms - 1));
+            self.at_ms = Some(wall_ms);
+        }
+    }
+}
+
+/// Like [`Deadline::is_sealed`], for an expiry with this timestamp.
+pub(crate) fn is_sealed(stamp: Stamp, at_ms: u64) -> bool {
+    at_ms == 0 || stamp.incarnation == Incarnation::SERIAL && at_ms < stamp.hlc.wall_ms() / 2
+}
+
+impl Object {
+    pub(crate) fn expiry(&self, generation: Generation) -> Option<&Deadline> {
+        if let Row::Deadline(deadline) = self.rows.get(&Path::deadline(generation))? { Some(deadline) } else { None }
+    }
+
+    fn has_expiry_rows(&self) -> bool {
+        self.of(Component::Deadline).next().is_some()
+    }
+
+    /// Returns the key's markers. A marker's `at_ms` is the time after which its operation is not attempted again.
+    pub(crate) fn markers(&self) -> impl Iterator<Item = (OperationTag, &Deadline)> {
+        self.of(Component::Deadline).filter_map(|(path, row)| match row {
+            Row::Deadline(marker) => Some((path.marked_operation()?, marker)),
+            _ => None,
+        })
+    }
+
+    /// Returns the coordinator whose attempt counts, if the operation has a marker. The latest marker wins a merge.
+    pub(crate) fn winner(&self, operation: OperationTag) -> Option<Incarnation> {
+        Some(self.rows.get(&operation.marker())?.stamp()?.incarnation)
+    }
+
+    pub(crate) fn is_superseded(&self, entry: Written) -> bool {
+        let operation = entry.provenance.and_then(|it| it.operation).filter(|_| self.has_expiry_rows());
+        operation.and_then(|operation| self.winner(operation)).is_some_and(|winner| winner != entry.dot.incarnation)
+    }
+
+    /// Returns the generations whose expiry the entry has survived, and then the one to which it belongs.
+    pub(crate) fn lineage(&self, entry: Written) -> impl Iterator<Item = Generation> {
+        let provenance = entry.provenance.filter(|_| self.has_expiry_rows());
+        successors(Some(entry.life), move |generation| {
+            (provenance?.written_ms >= self.expiry(*generation)?.cutoff_ms()?).then(|| generation.successor())
+        })
+    }
+
+    /// Returns the generation to which the entry belongs, or `None` if it is superseded.
+    pub(crate) fn generation_of_entry(&self, entry: Written) -> Option<Generation> {
+        if self.is_superseded(entry) { None } else { self.lineage(entry).last() }
+    }
+
+    /// Returns the generation to which the increments in the row at `path` belong.
+    pub(crate) fn generation_of_count(&self, path: &Path, row: &Row) -> Option<Generation> {
+        row.entries(path).next().map_or(path.generation(), |entry| self.generation_of_entry(entry))
+    }
+
+    /// Returns true if the entry is neither superseded nor expired. `born_with` is the expiry that it stores itself.
+    pub(crate) fn shows(&self, entry: Written, born_with: Option<u64>, wall_ms: u64) -> bool {
+        self.generation_of_entry(entry).is_some_and(|generation| {
+            self.is_alive(generation, born_with.filter(|_| generation == entry.life), wall_ms)
+        })
+    }
+
+    pub(super) fn shows_count(&self, path: &Path, row: &Row, wall_ms: u64) -> bool {
+        self.generation_of_count(path, row).is_some_and(|generation| self.is_alive(generation, None, wall_ms))
+    }
+
+    /// Applies this object's expiry rows and markers to the rows of some members or fields, for an index. In the result,
+    /// each entry names the generation to which it belongs, and none is superseded. The result must not be stored.
+    pub(crate) fn regrouped(&self, mut members: Object) -> Object {
+        if !self.has_expiry_rows() {
+            return members;
+        }
+        let regroup = |entry, life: &mut Generation| self.generation_of_entry(entry).map(|now| *life = now).is_some();
+        let mut moved = Vec::new();
+        members.rows.retain(|path, row| match row {
+            Row::Field(entries) => {
+                entries.retain_mut(|entry| regroup(entry.written(), &mut entry.life));
+                !entries.is_empty()
+            }
+            Row::Births(entries) => {
+                entries.retain_mut(|entry| regroup(entry.written(), &mut entry.life));
+                !entries.is_empty()
+            }
+            _ => {
+                let target = self.generation_of_count(path, row).filter(|now| Some(*now) != path.generation());
+                target
+                    .filter(|_| path.component.counts())
+                    .map(|now| moved.push((path.clone(), now, row.clone())))
+                    .is_none()
+            }
+        });
+        for (path, generation, row) in moved {
+            let field = path.field();
+            let mut writer = row.entries(&path).next().map_or(0, |entry| entry.dot.incarnation.0);
+            let tally = |writer| Path::tally(field.as_deref(), generation, Incarnation(writer));
+            // The same writer may also have a tally that began in the successor.
+            while members.rows.contains_key(&tally(writer)) {
+                writer = writer.wrapping_add(1);
+            }
+            let retry = path.op_id().map(|op_id| Path::retry(field.as_deref(), generation, op_id));
+            members.rows.insert(retry.unwrap_or_else(|| tally(writer)), row);
+        }
+        members
+    }
+}

@@ -1,0 +1,202 @@
+//! Gives a write the effect of one run when its coordinator cannot rule out another attempt.
+//!
+//! For example, n2 forwards `SADD k a` to n1, which stores it but is not heard. n2 then runs the command itself, and writes a
+//! marker that supersedes the entry of n1. A later `SREM k a` thus holds when that entry arrives. A pop cannot be undone that
+//! way, so it fails instead. `data::rerun` says which rule an operation follows.
+
+use std::sync::Arc;
+
+use crate::data::clock::{Hlc, Stamp};
+use crate::data::id::{Dot, Incarnation, NodeId, OpId};
+use crate::data::mutation::{Delta, Effect, Mutation};
+use crate::data::object::Object;
+use crate::data::op::RequestError;
+use crate::data::provenance::{OperationTag, Provenance};
+use crate::data::rerun::Rerun;
+use crate::data::row::{Put, Row};
+use crate::node::coordinator::errors::attempt_unknown;
+use crate::node::coordinator::read::level::Breadth;
+use crate::node::coordinator::request::InFlightRequest;
+use crate::node::coordinator::restart::Restart;
+use crate::node::coordinator::write::decision::WriteDecision;
+use crate::node::coordinator::{AWAITED_US, Coordinator, RequestContext};
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::DotAllocator;
+use crate::ring::record::PROVENANCE_VERSION;
+use crate::storage::StoreError;
+use crate::wire::message::{Body, Role};
+
+/// Every read of a key examines all its markers. A node does not repeat a write to a key that has this many.
+const MARKERS_MAX: usize = 1_024;
+/// A client's retry gets no marker if the key has this many. Most writes with a client's ID are first attempts.
+const CLIENT_MARKERS_MAX: usize = 256;
+
+/// What a coordinator knows about the earlier attempts of a write.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(in crate::node::coordinator) enum Earlier {
+    None,
+    /// The client may have sent the write before.
+    Possible,
+    /// An attempt has ended with an unknown outcome.
+    Unanswered,
+}
+
+/// A marker that a write is going to store.
+#[derive(Clone, Copy)]
+pub(in crate::node::coordinator) struct Marker {
+    operation: OperationTag,
+    winner: Incarnation,
+    last_attempt_ms: u64,
+}
+
+impl Marker {
+    fn put(self, hlc: Hlc) -> Put {
+        Put::Deadline { stamp: Stamp { hlc, incarnation: self.winner }, at_ms: Some(self.last_attempt_ms) }
+    }
+
+    pub fn mutation(self, mint: &mut DotAllocator) -> Mutation {
+        let effect = Effect { path: self.operation.marker(), removes: Vec::new(), put: Some(self.put(mint.stamp.hlc)) };
+        Mutation { dot: mint.dot(), effects: vec![effect] }
+    }
+
+    /// Hides the other attempts' entries from the plan. Read repair may have brought them without their operation ID, and
+    /// `HSETNX` must not take its own field for another client's.
+    pub fn anticipate(self, object: &mut Object) {
+        let dot = Dot { incarnation: self.winner, counter: 0 };
+        object.rows.insert(self.operation.marker(), Row::born(self.put(Hlc(0)), dot, &[]));
+    }
+}
+
+impl InFlightRequest {
+    /// Returns the operation ID if another coordinator may run the write too, and a marker then decides between them.
+    fn supersedable(&self, cx: &RequestContext) -> Option<OpId> {
+        let is_only_attempt =
+            self.is_sole() && self.request.fresh && !self.request.remember && self.unit.action.is_none();
+        let may_have_marker = !is_only_attempt
+            && cx.view.version() >= PROVENANCE_VERSION
+            && cx.options.planted != InjectedBug::AttemptsAllKept;
+        self.request.op_id.filter(|_| may_have_marker && self.operation().rerun() == Rerun::Supersedes)
+    }
+
+    /// Returns the provenance of the entries that the write adds now.
+    pub(in crate::node::coordinator) fn provenance(&self, cx: &RequestContext) -> Option<Provenance> {
+        let is_recorded = cx.view.version() >= PROVENANCE_VERSION && cx.replica.incarnation != Incarnation::SERIAL;
+        let written_ms = if cx.options.planted == InjectedBug::ExpiryTakesLaterWrites { 0 } else { cx.now.wall_ms };
+        is_recorded.then(|| Provenance { written_ms, operation: self.supersedable(cx).map(OperationTag::of) })
+    }
+
+    /// Like [`Self::provenance`], for a further round of `delta`. The write's marker names the incarnation of its first round,
+    /// and must not supersede the entries of a later one.
+    pub(in crate::node::coordinator) fn provenance_again(
+        &self,
+        cx: &RequestContext,
+        delta: &Delta,
+    ) -> Option<Provenance> {
+        let is_same_writer = delta.mutations.iter().all(|one| one.dot.incarnation == cx.replica.incarnation);
+        self.provenance(cx).map(|it| if is_same_writer { it } else { Provenance::at(it.written_ms) })
+    }
+
+    /// Returns the owners that have not answered the pre-read.
+    pub(in crate::node::coordinator) fn unheard_owners(&self, cx: &RequestContext) -> Vec<NodeId> {
+        cx.view.owners(self.partition).filter(|owner| self.receipt.acks.iter().all(|ack| ack.node != *owner)).collect()
+    }
+}
+
+impl Coordinator {
+    pub(in crate::node::coordinator) fn hears(&self, cx: &RequestContext, node: NodeId) -> bool {
+        cx.view.is_up(node) && !self.peers.is_silent(node, cx.now.mono_us)
+    }
+
+    /// Returns the marker that a write needs if it runs here. `object` holds the rows of its pre-read.
+    #[inline]
+    pub(in crate::node::coordinator) fn marker(
+        &self,
+        cx: &RequestContext,
+        running: &InFlightRequest,
+        object: &Object,
+    ) -> Result<Option<Marker>, RequestError> {
+        if running.earlier == Earlier::None {
+            return Ok(None);
+        }
+        let Some(op_id) = running.supersedable(cx) else { return Ok(None) };
+        let (request, operation, unheard) = (&running.request, OperationTag::of(op_id), running.unheard_owners(cx));
+        let is_clients = running.earlier == Earlier::Possible && request.remember;
+        // Any write with `TW.ID` may be a retry, but a healthy cluster must not pay a marker for each.
+        let is_alone = match op_id.wall_ms().abs_diff(cx.now.wall_ms) < AWAITED_US / 1_000 {
+            true => unheard.iter().all(|owner| self.hears(cx, *owner)),
+            false => unheard.is_empty() && cx.view.stand_ins(running.partition).next().is_none(),
+        };
+        // An existing marker would supersede this attempt, so it is replaced in any case.
+        if object.winner(operation).is_none() {
+            let count = object.markers().count();
+            if is_clients && (request.alike && is_alone || count >= CLIENT_MARKERS_MAX) {
+                return Ok(None);
+            } else if count >= MARKERS_MAX {
+                return Err(attempt_unknown());
+            }
+        }
+        let window_ms = if request.remember { cx.options.op_id_window_ms } else { cx.options.settle_us / 1_000 };
+        let last_attempt_ms = op_id.wall_ms().max(cx.now.wall_ms).saturating_add(window_ms);
+        Ok(Some(Marker { operation, winner: cx.replica.incarnation, last_attempt_ms }))
+    }
+
+    /// Stores and sends a marker for the attempt of `winner`, which a retry has found and is going to acknowledge. A retry
+    /// between the two may have run at an owner that does not answer.
+    pub(super) fn mark_found_attempt(
+        &mut self,
+        cx: &mut RequestContext,
+        running: &mut InFlightRequest,
+        object: &Object,
+        winner: Incarnation,
+    ) -> Result<(), StoreError> {
+        let Ok(Some(marker)) = self.marker(cx, running, object) else { return Ok(()) };
+        if object.winner(marker.operation).is_some() || running.unheard_owners(cx).is_empty() || running.has_expired(cx)
+        {
+            return Ok(());
+        }
+        let (began, me, view) = (running.timestamping.start.take(), cx.options.me, cx.view);
+        let plan = |mint: &mut DotAllocator| vec![Marker { winner, ..marker }.mutation(mint)];
+        let delta = Arc::new(cx.replica.build_delta_at(
+            cx.overlay,
+            cx.now,
+            began,
+            &running.request.key,
+            None,
+            false,
+            Hlc(0),
+            plan,
+        )?);
+        if self.store_locally(cx, running, &delta, view.is_owner(running.partition, me))? {
+            for node in view.holders(running.partition).filter(|node| *node != me && view.is_up(*node)) {
+                let body =
+                    Body::Replicate { ticket: self.ticket(), delta: delta.clone(), role: Role::Owner, sync: false };
+                self.send(cx, node, running.partition, body);
+            }
+        }
+        Ok(())
+    }
+
+    /// Keeps an irreversible write from running while an owner that has not answered may have run it.
+    pub(in crate::node::coordinator) fn guard_rerun(
+        &self,
+        cx: &RequestContext,
+        running: &InFlightRequest,
+        decision: WriteDecision,
+    ) -> WriteDecision {
+        let has_risk = match decision {
+            WriteDecision::Replicate(..) => true,
+            // A quorum would still hold every acknowledged entry that the earlier attempt has taken.
+            WriteDecision::Unchanged(_) | WriteDecision::Confirm(_) => !running.timestamping.retry_read_is_quorum,
+            WriteDecision::Refuse(_) | WriteDecision::WrongType(_) | WriteDecision::Restart(_) => false,
+        };
+        let unheard = running.unheard_owners(cx);
+        let is_safe = !has_risk || unheard.is_empty() || running.operation().rerun() != Rerun::Irreversible;
+        if is_safe || cx.options.planted == InjectedBug::PopsRepeatedBlindly {
+            decision
+        } else if running.breadth != Breadth::AllOwners && unheard.into_iter().all(|owner| self.hears(cx, owner)) {
+            WriteDecision::Restart(Restart::Widen(Breadth::AllOwners))
+        } else {
+            WriteDecision::Refuse(attempt_unknown())
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Keeps the indexes right when an expiry row or a marker changes the fate of entries that are already stored.
+//!
+//! The list index, the score index and the cached counts group a key's entries by the generation to which they belong
+//! (`data::lifetime`). An expiry that arrives after its time, or a marker that arrives after another attempt, changes those
+//! groups without changing the entries' rows. The replica then scans the key once, and writes the affected rows again. Rows
+//! that arrive in order cause no scan.
+//!
+//! A read of a key's first rows finds generations by their expiry rows, so a generation of survivors gets one too.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::keys::{after_components, component_start};
+use super::{Overlay, Replica, decode_row, try_scan};
+use crate::data::clock::{Hlc, Now, Stamp};
+use crate::data::id::{OpId, Partition};
+use crate::data::mutation::{Effect, Mutation};
+use crate::data::object::Object;
+use crate::data::path::{Component, Path, parse_row_key, row_key};
+use crate::data::provenance::Written;
+use crate::data::row::{Generation, Put, Row};
+use crate::node::injected_bugs::InjectedBug;
+use crate::ring::record::PROVENANCE_VERSION;
+use crate::storage::{Space, StoreError};
+use crate::wire::carriers;
+
+/// What the current delta or page leaves to do, by row-key prefix.
+#[derive(Default)]
+pub(super) struct Regrouping(BTreeMap<Vec<u8>, Pending>);
+
+#[derive(Default)]
+struct Pending {
+    needs_scan: bool,
+    survivors: Vec<Written>,
+}
+
+/// Reads the expiry rows and markers of the key with this row-key prefix from the store.
+pub(super) fn stored_rules(overlay: &Overlay, prefix: &[u8]) -> Result<Object, StoreError> {
+    let ([from, to], mut rules) =
+        ([0, 1].map(|next| component_start(prefix, Component::Deadline as u8 + next)), Object::default());
+    try_scan(overlay, Space::Rows, &from, &to, |at, value| {
+        rules.rows.extend([decode_row(at, value)?]);
+        Ok(true)
+    })?;
+    Ok(rules)
+}
+
+/// A key's expiry rows and markers before and after the current batch.
+#[derive(Default)]
+pub(super) struct Rules {
+    pub current: Object,
+    /// `None` if the batch has changed none of them.
+    former: Option<Object>,
+}
+
+impl Rules {
+    pub fn committed(&self) -> &Object {
+        self.former.as_ref().unwrap_or(&self.current)
+    }
+}
+
+impl Replica {
+    pub(super) fn rules(&self, overlay: &Overlay, prefix: &[u8]) -> Result<Rules, StoreError> {
+        let has_changed = overlay.touches(Space::Rows, &component_start(prefix, Component::Deadline as u8));
+        let former = has_changed.then(|| stored_rules(&Overlay::new(overlay.store()), prefix)).transpose()?;
+        let may_have = self.known_mask(overlay, prefix).is_none_or(|mask| mask.has_any(&[Component::Deadline]));
+        Ok(Rules { current: if may_have { stored_rules(overlay, prefix)? } else { Object::default() }, former })
+    }
+
+    /// Returns the generations that a read with the list `expired` skips, given the key's `rules`.
+    pub(super) fn skipped(&self, expired: &[Generation], rules: &Object) -> Vec<Generation> {
+        if self.cluster_version >= PROVENANCE_VERSION {
+            carriers::expired::decode(expired, rules)
+        } else {
+            expired.to_vec()
+        }
+    }
+
+    /// Notes that an expiry row or a marker changes. `versions` holds the row before and after.
+    pub(super) fn note_rule(&mut self, partition: Partition, prefix: &[u8], path: &Path, versions: [Option<&Row>; 2]) {
+        let newest_ms = self.loaded(partition).map_or(u64::MAX, |state| state.newest.wall_ms());
+        let may_have_survivors =
+            |row: &Row| matches!(row, Row::Deadline(expiry) if expiry.cutoff_ms().is_some_and(|ms| ms <= newest_ms));
+        if path.marked_operation().is_some() || versions.into_iter().flatten().any(may_have_survivors) {
+            self.regrouping.0.entry(prefix.to_vec()).or_default().needs_scan = true;
+        }
+    }
+
+    /// Returns false if this replica certainly stores no entry of the operation.
+    pub(super) fn may_hold_attempt(&self, now: Now, partition: Partition, op_id: Option<OpId>) -> bool {
+        op_id.is_none_or(|op_id| self.may_have_applied(now, op_id))
+            || self.id_gaps.contains_key(&partition)
+            || self.loaded(partition).is_none_or(|state| state.unsure)
+    }
+
+    /// Notes the survivors in a row of a collection that is being written.
+    pub(super) fn note_entries(
+        &mut self,
+        overlay: &Overlay,
+        partition: Partition,
+        prefix: &[u8],
+        path: &Path,
+        row: &Row,
+    ) -> Result<(), StoreError> {
+        if path.component < Component::Field || !self.state(overlay, partition)?.ends {
+            return Ok(());
+        }
+        for entry in row.entries(path) {
+            if let Some(provenance) = entry.provenance
+                && let Some(Row::Deadline(expiry)) =
+                    self.fetch_row(overlay, &row_key(prefix, &Path::deadline(entry.life)))?
+                && expiry.cutoff_ms().is_some_and(|cutoff_ms| cutoff_ms <= provenance.written_ms)
+            {
+                self.regrouping.0.entry(prefix.to_vec()).or_default().survivors.push(entry);
+            }
+        }
+        Ok(())
+    }
+
+    /// Does the work that has been noted. Call this at the end of each delta or page.
+    #[inline]
+    pub(super) fn regroup(&mut self, overlay: &mut Overlay, now: Now) -> Result<(), StoreError> {
+        if self.regrouping.0.is_empty() {
+            return Ok(());
+        }
+        let pending = std::mem::take(&mut self.regrouping.0);
+        pending.into_iter().try_for_each(|(prefix, pending)| self.regroup_key(overlay, now, &prefix, pending))
+    }
+
+    fn regroup_key(
+        &mut self,
+        overlay: &mut Overlay,
+        now: Now,
+        prefix: &[u8],
+        pending: Pending,
+    ) -> Result<(), StoreError> {
+        let rules = self.rules(overlay, prefix)?;
+        let successor_of = |entry: Written| rules.current.generation_of_entry(entry).filter(|now| *now != entry.life);
+        let (mut successors, mut moved) = (BTreeSet::new(), Vec::new());
+        successors.extend(pending.survivors.into_iter().filter_map(successor_of));
+        if pending.needs_scan && self.planted != InjectedBug::IndexesNotRegrouped {
+            let from = component_start(prefix, Component::Field as u8);
+            try_scan(overlay, Space::Rows, &from, &after_components(prefix), |at, value| {
+                let (path, row) = decode_row(at, value)?;
+                successors.extend(row.entries(&path).filter_map(successor_of));
+                if row.entries(&path).any(|entry| {
+                    rules.current.generation_of_entry(entry) != rules.committed().generation_of_entry(entry)
+                }) {
+                    moved.push((at.to_vec(), value.to_vec()));
+                }
+                Ok(true)
+            })?;
+        }
+        moved.into_iter().for_each(|(at, value)| overlay.put(Space::Rows, at, value));
+
+        // The fork of a serial leader may write only what its proposal holds.
+        successors.retain(|generation| rules.current.expiry(*generation).is_none() && self.journal.is_none());
+        for path in successors.into_iter().map(Path::deadline) {
+            let Some((.., key, _)) = parse_row_key(&row_key(prefix, &path)) else { continue };
+            self.build_and_apply(overlay, now, &key, None, false, Hlc(0), |mint| {
+                // Every `EXPIRE` of the survivors has a later timestamp.
+                let dot = mint.dot();
+                let put = Some(Put::Deadline { stamp: Stamp { hlc: Hlc(dot.counter), ..mint.stamp }, at_ms: None });
+                vec![Mutation { dot, effects: vec![Effect { path, removes: Vec::new(), put }] }]
+            })?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,233 @@
+//! One network cut neither loses an acknowledged write nor revives a removed one.
+
+use bytes::Bytes;
+
+use super::{Cluster, put, text};
+use crate::data::consistency::{Consistency, Level};
+use crate::data::decimal::Decimal;
+use crate::data::list::{End, ListOp};
+use crate::data::op::{DeadlineCondition, Op, Outcome, Reply, Response};
+use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
+use crate::data::terms::Terms;
+use crate::node::replica::ordered::score_index;
+use crate::ring::record::OUTCOMES_VERSION;
+use crate::storage::Space;
+
+type Add = fn(Vec<Bytes>) -> Op;
+
+fn zadd(names: Vec<Bytes>) -> Op {
+    let members = names.into_iter().map(|name| (name, 1.0)).collect();
+    SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op()
+}
+
+fn push(values: Vec<Bytes>) -> Op {
+    ListOp::Push { end: End::Right, values, if_exists: false }.into_op()
+}
+
+/// Returns, for each kind of collection, its addition and a count. The sorted set is counted in two ways.
+fn collections() -> [(Add, Op); 5] {
+    let scores = Range::Score(std::ops::Bound::Included(0.0), std::ops::Bound::Unbounded);
+    [
+        (|members| Op::SetAdd { members }, Op::SetLength),
+        (
+            |names| Op::HashSet {
+                fields: names.into_iter().map(|name| (name, "v".into())).collect(),
+                absent_only: false,
+            },
+            Op::HashLength,
+        ),
+        (zadd, SortedOp::Count { range: Range::ALL }.into_op()),
+        (zadd, SortedOp::Count { range: scores }.into_op()),
+        (push, ListOp::Length.into_op()),
+    ]
+}
+
+/// Returns one write of each data type that has no count.
+fn other_writes() -> [Op; 5] {
+    let by = Decimal::parse(b"5").unwrap();
+    [
+        put("new"),
+        Op::Increment { by, integer: true },
+        Op::HashIncrement { field: "f".into(), by, integer: true },
+        Op::FlagSet { on: true },
+        Op::SiblingsPut { value: "v".into(), context: None },
+    ]
+}
+
+fn names(prefix: &str, count: usize) -> Vec<Bytes> {
+    (0..count).map(|number| format!("{prefix}{number}").into()).collect()
+}
+
+impl Cluster {
+    fn at_level(&mut self, node: usize, op: Op, consistency: Consistency) -> Response {
+        let request = self.request("k", op, consistency);
+        self.call(node, request, Terms::default()).0
+    }
+
+    fn expire_after(&mut self, node: usize, ms: u64) {
+        let op = Op::SetDeadline { at_ms: Some(self.now.wall_ms + ms), condition: DeadlineCondition::Always };
+        assert_eq!(self.run(node, "k", op), Reply::Bool(true));
+    }
+
+    #[track_caller]
+    fn each_owner_answers(&mut self, op: &Op, reply: &Reply) {
+        for node in 0..3 {
+            assert_eq!(
+                self.at_level(node, op.clone(), Consistency::ONE).result.as_ref(),
+                Ok(reply),
+                "{op:?} at {node}"
+            );
+        }
+    }
+
+    #[track_caller]
+    fn collects_everything(&mut self) {
+        (0..1_000).for_each(|_| self.tick(1_000));
+        for node in 0..3 {
+            assert_eq!((self.rows(node), self.stored(node, Space::Meta, score_index::TAG).0), (0, 0), "node {node}");
+        }
+    }
+
+    /// Sends a write through the fourth node to the first owner, which stores it but is not heard.
+    fn run_twice(&mut self, op: Op) -> Response {
+        self.cut.extend((1..4).map(|to| (0, to)));
+        self.at_level(3, op, Consistency { read: Level::Count(1), ..Consistency::default() })
+    }
+
+    fn heal(&mut self) {
+        self.cut.clear();
+        self.isolate(None);
+        self.wait(8);
+    }
+}
+
+#[test]
+fn a_write_that_has_run_twice_stays_deleted() {
+    for write in collections().map(|(add, _)| add(names("a", 2))).into_iter().chain(other_writes()) {
+        let mut cluster = Cluster::of(&["z"; 4], 1);
+        cluster.run_twice(write.clone()).result.unwrap();
+        cluster.isolate(Some(0));
+        assert_eq!(cluster.run(1, "k", Op::Delete), Reply::Bool(true), "{write:?}");
+        cluster.heal();
+        cluster.each_owner_answers(&Op::Exists, &Reply::Bool(false));
+        cluster.collects_everything();
+    }
+}
+
+#[test]
+fn the_count_of_a_large_collection_leaves_out_a_superseded_attempt() {
+    for (add, count) in collections() {
+        let mut cluster = Cluster::of(&["z"; 4], 1);
+        cluster.run_twice(add(names("a", 600))).result.unwrap();
+        assert_eq!(cluster.at_level(0, count.clone(), Consistency::ONE).result, Ok(Reply::Integer(600)));
+        cluster.isolate(Some(0));
+        cluster.run(1, "k", Op::Delete);
+        cluster.run(1, "k", add(names("b", 500)));
+        cluster.heal();
+        cluster.each_owner_answers(&count, &Reply::Integer(500));
+        cluster.wait(90);
+        cluster.each_owner_answers(&count, &Reply::Integer(500));
+        assert_eq!([0, 1, 2].map(|node| cluster.rows(node)), [500; 3], "{count:?}");
+    }
+}
+
+#[test]
+fn a_pop_that_may_have_run_fails_and_the_next_ones_succeed() {
+    let queues: [(Add, Op); 3] = [
+        (push, ListOp::Pop { end: End::Left, count: 1 }.into_op()),
+        (zadd, SortedOp::RemoveRange { selection: Selection::new(Range::Rank(0, 0)), returns: true }.into_op()),
+        (|members| Op::SetAdd { members }, Op::SetPick { count: 1, repeat: false, remove: true, seed: 1 }),
+    ];
+    for (add, pop) in queues {
+        let mut cluster = Cluster::of(&["z"; 4], 1);
+        cluster.run(0, "k", add(names("job", 9)));
+        assert_eq!(cluster.run_twice(pop.clone()).result.unwrap_err().outcome(), Outcome::Unknown);
+        for _ in 0..3 {
+            cluster.run(3, "k", pop.clone());
+            cluster.wait(2);
+        }
+    }
+}
+
+#[test]
+fn an_expiry_spares_the_later_entries_of_a_collection_of_any_size() {
+    for ((add, count), size) in collections().into_iter().flat_map(|kind| [(kind.clone(), 1), (kind, 600)]) {
+        let mut cluster = Cluster::new();
+        cluster.run(0, "k", add(names("old", size)));
+        cluster.each_owner_answers(&count, &Reply::Integer(size as i64));
+        cluster.isolate(Some(2));
+        cluster.expire_after(2, 500);
+        cluster.run(0, "k", add(names("early", 1)));
+        cluster.wait(1);
+        cluster.run(0, "k", add(names("late", 2)));
+        cluster.heal();
+        for _ in 0..2 {
+            cluster.each_owner_answers(&count, &Reply::Integer(2));
+            cluster.each_owner_answers(&Op::Deadline, &Reply::Deadline(Some(None)));
+            cluster.wait(100);
+        }
+        cluster.run(1, "k", add(names("last", 1)));
+        cluster.expire_after(1, 500);
+        cluster.each_owner_answers(&count, &Reply::Integer(3));
+        cluster.wait(1);
+        cluster.each_owner_answers(&count, &Reply::Integer(0));
+        cluster.collects_everything();
+    }
+}
+
+#[test]
+fn an_expiry_spares_a_later_write_of_every_other_type_from_cluster_version_9() {
+    for (write, is_old) in other_writes().into_iter().flat_map(|write| [(write.clone(), false), (write, true)]) {
+        let mut cluster = Cluster::new();
+        if is_old {
+            cluster.set_version(OUTCOMES_VERSION);
+        }
+        cluster.run(0, "k", write.clone());
+        // No node notices this cut.
+        cluster.isolated = Some(2);
+        let op = Op::SetDeadline { at_ms: Some(cluster.now.wall_ms + 1_000), condition: DeadlineCondition::Always };
+        cluster.at_level(2, op, Consistency::ONE).result.unwrap();
+        cluster.wait(2);
+        cluster.run(0, "k", write);
+        cluster.heal();
+        cluster.wait(150);
+        cluster.each_owner_answers(&Op::Exists, &Reply::Bool(!is_old));
+        cluster.run(0, "k", Op::Delete);
+        cluster.collects_everything();
+    }
+}
+
+#[test]
+fn a_later_deletion_at_one_wins_against_a_string_that_it_has_not_seen() {
+    let mut cluster = Cluster::distant();
+    cluster.at_level(0, put("old"), Consistency::ONE).result.unwrap();
+    assert_eq!(cluster.at_level(1, Op::Delete, Consistency::ONE).result, Ok(Reply::Bool(false)));
+    cluster.wait(1);
+    cluster.each_owner_answers(&Op::Get, &Reply::Value(None));
+    cluster.at_level(2, put("new"), Consistency::ONE).result.unwrap();
+    cluster.wait(1);
+    cluster.each_owner_answers(&Op::Get, &text("new"));
+}
+
+#[test]
+fn a_removal_that_finds_its_work_done_meets_its_level() {
+    let remove = Op::SetRemove { members: names("a", 1) };
+    for (read, again) in
+        [Level::Count(1), Level::Quorum].into_iter().flat_map(|it| [(it, remove.clone()), (it, Op::Delete)])
+    {
+        let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+        cluster.run(0, "k", Op::SetAdd { members: names("a", 1) });
+        cluster.cut.insert((0, 2));
+        cluster.run(0, "k", remove.clone());
+        cluster.cut.clear();
+        cluster
+            .at_level(0, again.clone(), Consistency { read, write: Level::All, ..Consistency::default() })
+            .result
+            .unwrap();
+        assert_eq!(cluster.rows(2), 0, "{again:?} at {read:?}");
+
+        let durable = Consistency { read, durable: Some(Level::Quorum), ..Consistency::default() };
+        let acks = cluster.at_level(0, again, durable).receipt.acks;
+        assert!(acks.iter().filter(|ack| ack.fsynced).count() >= 2, "{acks:?}");
+    }
+}

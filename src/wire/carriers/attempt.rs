@@ -1,0 +1,31 @@
+//! Tells a coordinator that an earlier attempt of an irreversible write has ended with an unknown outcome.
+//!
+//! `fresh: false` cannot say that, because every write with a client's own ID has it. The request therefore has both `alike`
+//! and `mixes`, which no earlier release sets together.
+
+use super::op::Decoded;
+use crate::data::op::Request;
+use crate::data::rerun::Rerun;
+
+impl Request {
+    pub(crate) fn rerun(&self) -> Rerun {
+        Decoded::open(&self.op).map_or(Rerun::Merges, |(decoded, _)| decoded.operation(&self.op).rerun())
+    }
+
+    /// Prepares the request for another attempt, after one that may have been applied.
+    pub(crate) fn repeat_after_unknown(&mut self) {
+        self.fresh = false;
+        if !self.mixes && self.rerun() == Rerun::Irreversible {
+            (self.alike, self.mixes) = (true, true);
+        }
+    }
+
+    /// Restores the ordinary meaning of the fields. Returns true if they reported an attempt with an unknown outcome.
+    pub(crate) fn take_unknown_attempt(&mut self) -> bool {
+        let is_reported = self.alike && self.mixes && self.rerun() == Rerun::Irreversible;
+        if is_reported {
+            (self.alike, self.mixes) = (false, false);
+        }
+        is_reported
+    }
+}
