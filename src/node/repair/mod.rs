@@ -39,6 +39,8 @@ pub(super) struct Repair {
     /// value is the last row key processed.
     adopting: BTreeMap<Partition, Option<bytes::Bytes>>,
     pub adopt_at_us: u64,
+    /// The peers whose logs have turned out to start too late, since the partition's last useful page or full sync.
+    short_logs: BTreeMap<Partition, Vec<NodeId>>,
     /// Earliest monotonic time at which the next page of any transfer may be requested. Enforces the sync rate limit.
     pub transfer_at_us: u64,
     /// This shard's share of [`LOG_BYTES_MAX`].
@@ -71,6 +73,7 @@ impl Repair {
             operation_sync: OperationSync::default(),
             adopting: BTreeMap::new(),
             adopt_at_us: u64::MAX,
+            short_logs: BTreeMap::new(),
             transfer_at_us: 0,
             log_bytes_max: LOG_BYTES_MAX / u64::from(options.lanes),
             trim_frontiers: BTreeMap::new(),

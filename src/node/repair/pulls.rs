@@ -122,6 +122,15 @@ impl Repair {
             self.anti_entropy.end_pull(partition);
             return self.pull_next(cx);
         }
+        if begins_sync
+            && !merges_rows
+            && let Some(other) = self.other_log(cx, from, partition)?
+        {
+            self.anti_entropy.end_pull(partition);
+            self.anti_entropy.queue_pull(partition, other);
+            return self.pull_next(cx);
+        }
+        self.short_logs.remove(&partition);
         let (taken, entries) = (entries.len() as u64, entries.unpack());
         // Removals count too, because a peer's full sync logs a serial removal under a dot of that peer.
         let dots = entries.iter().flat_map(|entry| entry.dots().into_iter().chain(entry.removes.iter().copied()));
@@ -153,6 +162,28 @@ impl Repair {
             false => self.anti_entropy.end_pull(partition),
         }
         self.pull_next(cx)
+    }
+
+    /// Returns another owner whose log may have the oldest dots that the log of `from` lacks. The log of an owner that has just
+    /// installed a snapshot starts there, which is no reason for a full sync. No owner gets a second chance.
+    fn other_log(
+        &mut self,
+        cx: &mut ShardContext,
+        from: NodeId,
+        partition: Partition,
+    ) -> Result<Option<NodeId>, StoreError> {
+        let tried = self.short_logs.entry(partition).or_default();
+        let Some(theirs) = self.anti_entropy.last_said(from, partition).filter(|_| !tried.contains(&from)) else {
+            return Ok(None);
+        };
+        tried.push(from);
+        let mine = &cx.replica.state(cx.overlay, partition)?.seen;
+        let has_oldest = |other: &Context| {
+            mine.missing(theirs)
+                .all(|lacked| other.contains(Dot { incarnation: lacked.incarnation, counter: lacked.first }))
+        };
+        let mut others = cx.view.owners(partition).filter(|node| cx.view.is_up(*node) && !tried.contains(node));
+        Ok(others.find(|node| self.anti_entropy.seen_by(*node, partition).is_some_and(has_oldest)))
     }
 
     /// Merges one page of a full sync, then requests the next page or, after the last one, adopts the causal context
