@@ -10,6 +10,7 @@ use super::time::Clocks;
 use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::consistency::{Consistency, Receipt};
 use crate::data::id::{Incarnation, Partition};
+use crate::data::lifetime::is_sealed;
 use crate::data::mutation::{Delta, Effect, Mutation};
 use crate::data::object::Object;
 use crate::data::op::{DeadlineCondition, Key, Op, Reply, Request, RequestError, Response};
@@ -23,7 +24,7 @@ use crate::node::replica::gc::agreed;
 use crate::node::replica::{Overlay, Replica};
 use crate::node::replies::{ReplyRow, StoredReply, reply_lost};
 use crate::ring::layout::{Layout, Member};
-use crate::ring::record::Record;
+use crate::ring::record::{PROVENANCE_VERSION, Record};
 use crate::ring::view::View;
 use crate::storage::{Buffered, Space, StoreError};
 use crate::wire::message::PAGE_BYTES;
@@ -204,7 +205,8 @@ impl Draft {
         Ok(is_large)
     }
 
-    fn execute(&mut self, cx: &SerialContext, request: Request) -> Result<Result<Reply, RequestError>, StoreError> {
+    fn execute(&mut self, cx: &SerialContext, mut request: Request) -> Result<Result<Reply, RequestError>, StoreError> {
+        request.take_unknown_attempt();
         let request = Request { consistency: Consistency::ONE, fresh: true, alike: false, ..request };
         let mut out = Effects::default();
         self.with_fork(cx, |draft, overlay, now| {
@@ -242,7 +244,7 @@ impl Draft {
             for (generation, stamp, at_ms) in expiries(&object) {
                 let (at_ms, keeps_place) = match at_ms {
                     // A slower clock would revive the generation.
-                    Some(at_ms) if ENDED_MS < at_ms && at_ms <= now.wall_ms => {
+                    Some(at_ms) if !is_sealed(stamp, at_ms) && at_ms <= now.wall_ms => {
                         // The GC watermark keeps it expired too, and garbage collection may be reopening it.
                         let is_closing = generation == Generation(0) && {
                             let floor = agreed(overlay, draft.partition)?;
@@ -251,7 +253,9 @@ impl Draft {
                         if is_closing || cx.has_bug(InjectedBug::ExpiryByLocalClock) {
                             continue;
                         }
-                        (Some(ENDED_MS), true)
+                        // The length of the TTL still shows which plain writes have followed the expiry.
+                        let ttl_ms = at_ms.saturating_sub(stamp.hlc.wall_ms());
+                        (Some(if cx.view.version() >= PROVENANCE_VERSION { ttl_ms } else { ENDED_MS }), true)
                     }
                     // Garbage collection has reopened generation 0 by a plain write. A leader that lacked that write
                     // would take the new entries for expired, so the draft repeats it.
