@@ -90,7 +90,11 @@ impl Routed {
         }
         locks.forfeit(&self.sender.backend, &request.key);
         let timeout_us = request.timeout_us.min(RETRY_WITHIN_US);
-        let second = self.attempt(locks, Request { fresh: false, timeout_us, ..request }, hung_up).await;
+        let mut again = Request { fresh: false, timeout_us, ..request };
+        if is_in_doubt {
+            again.repeat_after_unknown();
+        }
+        let second = self.attempt(locks, again, hung_up).await;
         if is_in_doubt && second.result.is_err() { first } else { second }
     }
 
