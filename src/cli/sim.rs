@@ -19,6 +19,7 @@ use super::{CliError, emit, exit_code, print};
 use crate::admin::progress::Progress;
 use crate::net::entropy;
 use crate::sim::check::Violation;
+use crate::sim::exemption::{Basis, Exemption};
 use crate::sim::plan::{Aim, Plan};
 use crate::sim::random::Random;
 use crate::sim::shrink::{Shrunk, shrink_scenario};
@@ -320,11 +321,14 @@ fn summary_text(args: &Run, summary: &Summary, unmet: &[Unmet], took: Duration) 
         let count = summary.coverage.get(name).copied().unwrap_or(0);
         rows.push(vec![name.to_string(), render::count(count), what.to_string()]);
     }
-    let known = |name: &str| name.starts_with("fault_") || rare().any(|(rare, _)| rare == name);
+    let known = |name: &str| {
+        ["fault_", "exempt_"].iter().any(|prefix| name.starts_with(prefix)) || rare().any(|(rare, _)| rare == name)
+    };
     for (name, count) in summary.coverage.iter().filter(|(name, _)| !known(name)) {
         rows.push(vec![name.clone(), render::count(*count), meaning(name).unwrap_or_default().to_owned()]);
     }
     out.push_str(&columns(&rows));
+    let _ = write!(out, "\n{}", exemptions_text(summary));
     for (name, what) in unmet {
         let _ = writeln!(out, "\nNOT COVERED in {} seeds: {name} ({what})", render::count(summary.seeds));
     }
@@ -343,6 +347,19 @@ fn summary_text(args: &Run, summary: &Summary, unmet: &[Unmet], took: Duration) 
         out.push_str("\nall invariants held\n");
     }
     out
+}
+
+fn exemptions_text(summary: &Summary) -> String {
+    let mut rows = vec![["EXEMPTION", "TIMES", "BASIS"].map(str::to_owned).to_vec()];
+    for exemption in Exemption::ALL {
+        let basis = match exemption.basis() {
+            Basis::Manual(page, heading) => format!("docs/{page}, \"{heading}\""),
+            Basis::Unavoidable(reason) => reason.to_owned(),
+        };
+        let count = summary.coverage.get(&exemption.counter()).copied().unwrap_or(0);
+        rows.push(vec![exemption.name().to_owned(), render::count(count), basis]);
+    }
+    columns(&rows)
 }
 
 fn summary_json(summary: &Summary, unmet: &[Unmet], took: Duration) -> Value {

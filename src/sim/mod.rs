@@ -21,6 +21,7 @@
 
 pub mod check;
 pub mod disk;
+pub(crate) mod exemption;
 pub mod final_reads;
 pub mod history;
 mod level_load;

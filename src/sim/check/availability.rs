@@ -23,6 +23,7 @@ use crate::data::consistency::Level;
 use crate::data::op::RequestError;
 use crate::node::coordinator::{plan, removals_lost};
 use crate::node::replies::reply_lost;
+use crate::sim::exemption::Exemption;
 
 const DEFAULT_TIMEOUT_US: u64 = 2_000_000;
 /// The time that nodes need to learn that a partition has ended.
@@ -68,17 +69,21 @@ pub(crate) fn check(
     let is_owner = |node: usize| view.is_owner(partition, world.nodes[node].id);
     let misses_owner = (0..world.nodes.len()).any(|node| is_owner(node) && !reachable.contains(&node));
     let misses_coordinator = world.ghost.minted(call.op_id()).any(|(_, node)| !world.is_reachable(at, node));
-    if misses_coordinator && *error == reply_lost() {
+    if world.exempts(Exemption::FirstReplyMissing, call, misses_coordinator && *error == reply_lost()) {
         return Ok(());
     }
     let may_lack_log = run.log_entries_max != u64::MAX;
-    if misses_owner && (*error == reply_lost() || *error == removals_lost() && may_lack_log) {
+    let lacks_first_attempt = *error == reply_lost() || *error == removals_lost() && may_lack_log;
+    if world.exempts(Exemption::FirstReplyMissing, call, misses_owner && lacks_first_attempt) {
         return Ok(());
     }
     // An owner cannot store what its full sync will deliver, and only a fallback node could replace it.
     let is_syncing = |node: usize| world.nodes[node].shard(partition).is_some_and(|shard| shard.is_syncing(partition));
     let meets_sync = circle.iter().any(|node| is_syncing(*node)) || error.to_string().contains("full sync");
-    if meets_sync && !call.op().is_read() && circle.iter().all(|node| is_owner(*node)) {
+    if !call.op().is_read()
+        && circle.iter().all(|node| is_owner(*node))
+        && world.exempts(Exemption::FullSync, call, meets_sync)
+    {
         return Ok(());
     }
     let has_enough = |level: Level| reachable.len() >= usize::from(level.needed(run.replicas));

@@ -15,10 +15,11 @@ use std::collections::BTreeMap;
 use super::super::history::{Call, End};
 use super::super::world::World;
 use super::registers::is_ordered;
-use super::{Objects, meets, must_have_seen};
+use super::{Objects, doubted, is_lost, meets, must_have_seen, times_counted};
 use crate::data::decimal::Decimal;
 use crate::data::op::{Key, Op, Reply};
 use crate::node::coordinator::AWAITED_US;
+use crate::sim::exemption::Exemption;
 
 /// The largest absolute amount of one increment in the workload.
 const LARGEST: i64 = 9;
@@ -47,9 +48,9 @@ pub fn check(world: &World, objects: &Objects) -> Result<(), String> {
             };
             let by = by.to_integer().expect("the load counts in integers");
             let bounds = plain.entry((call.request.key.clone(), field)).or_default();
-            let sure = call.end == End::Acked && !world.ghost.is_lost(call.op_id());
+            let sure = call.end == End::Acked && !is_lost(world, call);
             // An increment whose operation ID was lost may count twice.
-            let times = 1 + i64::from(world.ghost.may_be_nameless(call.op_id()));
+            let times = times_counted(world, call);
             if sure || by < 0 && call.may_have_happened() {
                 bounds.low += by * if by < 0 { times } else { 1 };
             }
@@ -75,7 +76,7 @@ pub fn check(world: &World, objects: &Objects) -> Result<(), String> {
         if let Op::Increment { by, .. } = call.op()
             && call.may_have_happened()
         {
-            let times = 1 + i64::from(world.ghost.may_be_nameless(call.op_id()));
+            let times = times_counted(world, call);
             *deleted.entry(call.request.key.clone()).or_default() += by.to_integer().expect("integers") * times;
         }
     }
@@ -121,13 +122,13 @@ fn resets(world: &World, objects: &Objects) -> Result<(), String> {
             let is_reset = |reset: &&Call| {
                 let took_us = reset.receipt.as_ref().map_or(u64::MAX, |receipt| receipt.took_us);
                 must_have_seen(world, reset, add)
-                    && add.owner_acks() + reset.owner_acks() > replicas
+                    && !world.exempts(Exemption::WeakReset, reset, add.owner_acks() + reset.owner_acks() <= replicas)
                     && took_us < AWAITED_US.min(reset.request.timeout_us / 4)
             };
             if !resets.iter().any(is_reset) {
-                bounds.high += by * (1 + i64::from(world.ghost.may_be_nameless(add.op_id())));
+                bounds.high += by * times_counted(world, add);
             }
-            let survives = add.end == End::Acked && !world.ghost.is_lost(add.op_id());
+            let survives = add.end == End::Acked && !is_lost(world, add);
             // At levels that do not intersect, a second coordinator can repeat a reset after the client got its reply.
             let last_us = |reset: &Call| match is_ordered(world, reset) {
                 true => reset.ended_us,
@@ -178,7 +179,7 @@ pub fn reads(world: &World) -> Result<(), String> {
                     continue;
                 }
                 let by = by.to_integer().expect("the load counts in integers");
-                let times = 1 + i64::from(world.ghost.may_be_nameless(call.op_id()));
+                let times = times_counted(world, call);
                 let sure = meets(world, read, call);
                 if sure || by < 0 {
                     bounds.low += by * if by < 0 { times } else { 1 };
@@ -187,7 +188,7 @@ pub fn reads(world: &World) -> Result<(), String> {
                     bounds.high += by * if by > 0 { times } else { 1 };
                 }
             }
-            let doubted = read.receipt.as_ref().map_or(0, |receipt| i64::from(receipt.doubted)) * LARGEST;
+            let doubted = i64::from(doubted(world, read)) * LARGEST;
             if sum < bounds.low - doubted || sum > bounds.high + doubted {
                 return Err(format!(
                     "{:?} {field:?} was read as {sum}, and must have been from {} to {}: {read:?}",

@@ -15,6 +15,7 @@ use super::registers::overwrites;
 use super::{Look, Objects, must_have_seen};
 use crate::data::object::Object;
 use crate::data::op::{Key, Op, SetExpiry};
+use crate::sim::exemption::Exemption;
 
 /// A value that expires within this many milliseconds of a checked read may be reported as present or as absent.
 const SLACK_MS: u64 = 1_000;
@@ -67,7 +68,7 @@ pub(super) fn may_be_beside(look: &Look, story: &[&Call], member: &Bytes) -> Res
     // A `SET` that loses to a concurrent one removes no members, because they may have been added after the winner.
     let is_alone = |set: &Call| {
         let beside = |other: &&&Call| other.begun_us <= set.ended_us && set.begun_us <= other.ended_us;
-        met().filter(replaces).filter(beside).count() == 1
+        !look.world.exempts(Exemption::SeveralTypes, set, met().filter(replaces).filter(beside).count() != 1)
     };
     let took = |set: &Call, add: &Call| {
         let takers = met().copied().filter(|call| matches!(call.op(), Op::Delete | Op::Set { .. }));

@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 use crate::data::clock::Stamp;
 use crate::data::op::{Key, Op, Reply};
+use crate::sim::exemption::Exemption;
 use crate::sim::history::{Call, End};
 use crate::sim::level_load::has_clock_leap;
 use crate::sim::world::World;
@@ -126,11 +127,13 @@ impl<'a> Story<'a> {
         };
         let mut losers =
             world.ghost.losses.iter().filter(|(at_us, _)| (writer.begun_us..=call.ended_us).contains(at_us));
-        is_omitted
-            && losers.next().is_none_or(|(at_us, first)| {
+        let mut is_kept = || {
+            losers.next().is_none_or(|(at_us, first)| {
                 let layout = world.moves.as_ref().map_or(0, |moves| moves.at(*at_us).record.layout.version);
                 world.fewest_owners_around(layout) > 1 && losers.all(|(_, other)| other == first)
             })
+        };
+        is_omitted && !world.exempts(Exemption::CopyLost, writer, !is_kept())
     }
 
     fn check_ages(&self, world: &World) -> Result<(), String> {
@@ -156,7 +159,9 @@ impl<'a> Story<'a> {
             let Some((before, after)) = level.terms.session.as_ref().zip(answered) else { continue };
             let facts = sessions.entry((call.client, level.session)).or_default();
             for (fact, (source, time_ms)) in facts.iter().filter(|(fact, _)| self.contradicts(world, call, **fact)) {
-                if *time_ms > before.floor_ms() || self.survives_folding(world, *fact, &world.history.calls[*source]) {
+                let is_protected =
+                    *time_ms > before.floor_ms() || self.survives_folding(world, *fact, &world.history.calls[*source]);
+                if !world.exempts(Exemption::FoldedToken, call, !is_protected) {
                     return Err(format!(
                         "call {number} ignores {fact:?} of its session's call {source}: {call:?}, {before:?}"
                     ));

@@ -17,6 +17,7 @@ use crate::data::collect::CollectTree;
 use crate::data::list::{self, End as Side, ListOp};
 use crate::data::op::{Key, Reply};
 use crate::data::path::Path;
+use crate::sim::exemption::Exemption;
 use crate::sim::history::{Call, End};
 use crate::sim::list_load::list_op;
 use crate::sim::world::World;
@@ -155,7 +156,9 @@ fn is_plausible(world: &World, jobs: &BTreeMap<&Bytes, &Job>, call: &Call, op: &
         (ListOp::Length, Some(Reply::Integer(length))) => {
             let most: usize = begun().filter(|job| !job.must_be_gone(world, call)).map(|job| job.copies).sum();
             let (bounds, is_small) = (required().count()..=most, most < world.plan.entries_max.min(256));
-            return if is_small && !bounds.contains(&(*length as usize)) {
+            return if !bounds.contains(&(*length as usize))
+                && !world.exempts(Exemption::EstimatedLength, call, !is_small)
+            {
                 Err(format!("is outside {bounds:?}"))
             } else {
                 Ok(())

@@ -14,6 +14,7 @@ use crate::data::op::Key;
 use crate::data::path::parse_row_key;
 use crate::data::row::Row;
 use crate::node::replies::REPLIES;
+use crate::sim::exemption::Exemption;
 use crate::storage::{Space, Storage, StoreError};
 use crate::wire::codec;
 
@@ -106,7 +107,7 @@ impl<'a> Look<'a> {
     pub fn must_meet(&self, call: &Call) -> bool {
         match self.read {
             Some(read) => meets(self.world, read, call),
-            None => call.end == End::Acked && !self.world.ghost.is_lost(call.op_id()),
+            None => call.end == End::Acked && !is_lost(self.world, call),
         }
     }
 
@@ -138,6 +139,26 @@ impl<'a> Look<'a> {
             None => (self.world.wall_ms(0), self.world.wall_ms(0)),
         }
     }
+}
+
+fn is_lost(world: &World, write: &Call) -> bool {
+    world.exempts(Exemption::AllCopiesLost, write, world.ghost.is_lost(write.op_id()))
+}
+
+/// Returns how often an increment may count.
+fn times_counted(world: &World, increment: &Call) -> i64 {
+    1 + i64::from(world.exempts(
+        Exemption::IncrementCountedTwice,
+        increment,
+        world.ghost.may_be_nameless(increment.op_id()),
+    ))
+}
+
+/// Returns the number of increments that a read may have counted twice.
+fn doubted(world: &World, read: &Call) -> u32 {
+    let count = read.receipt.as_ref().map_or(0, |receipt| receipt.doubted);
+    world.exempts(Exemption::DoubtedIncrements, read, count > 0);
+    count
 }
 
 /// Returns true if `read` must reflect the write `call`, because an owner that answered the read had acknowledged it.

@@ -5,16 +5,19 @@
 //! whose coordinator, and every owner that acknowledged it, has lost data: a late hint may then give one owner the ID, after
 //! the others have got the row by read repair and have compared their IDs.
 
-use super::super::plan::Kind;
+use super::super::level_load::has_clock_leap;
 use super::super::world::World;
 use super::floors;
 use crate::data::id::OpId;
 use crate::node::replica::stores_operation;
 use crate::ring::record::RECORD_VERSION;
+use crate::sim::exemption::Exemption;
 
 pub(crate) fn replicated(world: &World) -> Result<(), String> {
     let view = world.placement();
-    if view.version() < RECORD_VERSION || world.plan.faults.iter().any(|fault| fault.kind == Kind::ClockLeap) {
+    if world.exempts_event(Exemption::OldVersion, 0, view.version() < RECORD_VERSION)
+        || world.exempts_event(Exemption::WrongClock, 0, has_clock_leap(&world.plan))
+    {
         return Ok(());
     }
     let latest_ms = world.true_ms() + world.plan.skew_ms + 1_000;
@@ -29,7 +32,11 @@ pub(crate) fn replicated(world: &World) -> Result<(), String> {
         let acks = call.receipt.iter().flat_map(|receipt| &receipt.acks).filter(|ack| ack.stand_in_for.is_none());
         let is_orphan = (call.owner_acks() < 2 || acks.filter_map(|ack| world.number_of(ack.node)).all(has_forgotten))
             && world.ghost.minted(op_id).any(|(_, coordinator)| has_forgotten(coordinator));
-        if !with.is_empty() && !without.is_empty() && !world.ghost.is_lost(op_id) && !is_orphan {
+        if !with.is_empty()
+            && !without.is_empty()
+            && !super::is_lost(world, call)
+            && !world.exempts(Exemption::IncrementCountedTwice, call, is_orphan)
+        {
             return Err(format!("the owners {without:?} lack the operation ID that {with:?} store for {call:?}"));
         }
     }

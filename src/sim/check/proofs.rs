@@ -14,6 +14,7 @@ use crate::data::op::{Op, Response};
 use crate::data::terms::Proof;
 use crate::data::token::KeyGroup;
 use crate::node::replies::reply_lost;
+use crate::sim::exemption::Exemption;
 use crate::sim::history::Call;
 use crate::sim::level_load::has_clock_leap;
 use crate::sim::plan::{Kind, NetworkConditions};
@@ -46,7 +47,10 @@ impl Sent<'_> {
         if self.must_succeed(world) && (answer.is_none() || world.now_us > self.admitted_us + ANSWER_US) {
             return fail("progress", "reaches a majority, but does not answer in time");
         }
-        if self.level.is_serial && self.response.result == Err(reply_lost()) && !has_clock_leap(&world.plan) {
+        if self.level.is_serial
+            && self.response.result == Err(reply_lost())
+            && !world.exempts(Exemption::WrongClock, self.call, has_clock_leap(&world.plan))
+        {
             return fail("retries", "has lost the reply to the first attempt");
         }
         if let Err(message) = self.meets_wish(world) {

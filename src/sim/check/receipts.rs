@@ -12,6 +12,7 @@ use crate::data::collect::CollectTree;
 use crate::data::consistency::{Ack, Level};
 use crate::data::id::NodeId;
 use crate::data::op::Response;
+use crate::sim::exemption::Exemption;
 
 /// Checks the receipt of a response that node `at` is sending to a client.
 pub fn check(world: &World, at: usize, call: &Call, response: &Response) -> Result<(), String> {
@@ -41,7 +42,7 @@ pub fn check(world: &World, at: usize, call: &Call, response: &Response) -> Resu
     if zones < usize::from(consistency.zones) && world.has_first_layout() {
         return Err(format!("{} zones were needed, got {:?} for {call:?}", consistency.zones, receipt.acks));
     }
-    if receipt.duplicate {
+    if world.exempts(Exemption::RetryWithFewCopies, call, receipt.duplicate) {
         return Ok(());
     }
     // For an operation without effect, a fallback node keeps the rows that the operation found, without its ID.

@@ -17,6 +17,7 @@ use super::super::world::World;
 use super::{Look, Objects, must_have_seen};
 use crate::data::consistency::Level;
 use crate::data::op::{Key, Op, Reply};
+use crate::sim::exemption::Exemption;
 
 /// Each write's timestamp is compared with those of this many preceding writes.
 const NEIGHBOURS: usize = 16;
@@ -158,5 +159,7 @@ pub(super) fn is_ordered(world: &World, call: &Call) -> bool {
     let replicas = world.plan.replicas;
     let is_local = asks.read == Level::LocalQuorum || asks.write == Level::LocalQuorum;
     let meets = asks.owners_only && !is_local && asks.read.needed(replicas) + asks.write.needed(replicas) > replicas;
-    world.ghost.is_plain(call.op_id()) || meets && world.plan.one_time && !world.ghost.is_lost(call.op_id())
+    world.ghost.is_plain(call.op_id())
+        || !super::is_lost(world, call)
+            && !world.exempts(Exemption::RepeatedWrite, call, !(meets && world.plan.one_time))
 }

@@ -19,6 +19,7 @@ use super::{Look, Objects, must_have_seen};
 use crate::data::collect::CollectTree;
 use crate::data::consistency::Level;
 use crate::data::op::{Key, Op};
+use crate::sim::exemption::Exemption;
 
 #[derive(Default)]
 pub(super) struct Story<'a> {
@@ -102,6 +103,6 @@ fn may_repeat(world: &World, remove: &Call, add: &Call) -> bool {
     let needed = |level: Level| usize::from(level.needed(world.plan.replicas));
     let meet = needed(consistency.read) + needed(consistency.write) > usize::from(world.plan.replicas);
     !(meet && consistency.owners_only)
-        && world.ghost.minted(remove.op_id()).count() > 1
         && world.ghost.last_minted_us(remove.op_id()) >= add.begun_us
+        && world.exempts(Exemption::RepeatedWrite, remove, world.ghost.minted(remove.op_id()).count() > 1)
 }

@@ -31,6 +31,7 @@ use crate::data::sorted::{self, Position, Range, Scored, Selection, SortedOp};
 use crate::data::types::Type;
 use crate::node::coordinator::plan;
 use crate::node::replica::ordered::score_index;
+use crate::sim::exemption::Exemption;
 use crate::storage::{Space, Storage};
 use crate::wire::carriers::op::Decoded;
 use crate::wire::codec;
@@ -82,7 +83,7 @@ fn may_show_sum(look: &Look, story: &Story, score: Option<f64>, doubted: u32) ->
     for (call, by) in story.iter().filter(|(call, _)| look.may_meet(call)) {
         let by = number(by).unwrap_or(0.0);
         low += if look.must_meet(call) { by } else { 0.0 };
-        high += if look.world.ghost.may_be_nameless(call.op_id()) { 2.0 * by } else { by };
+        high += super::times_counted(look.world, call) as f64 * by;
     }
     let is_allowed = (low..=high).contains(&score.unwrap_or(0.0));
     if is_allowed { Ok(()) } else { Err(format!("has the score {score:?}, which must be from {low} to {high}")) }
@@ -132,7 +133,7 @@ pub(crate) fn reads(world: &World) -> Result<(), String> {
 
 fn scores_read(world: &World, stories: &Stories, read: &Call, are_written: bool) -> Result<(), String> {
     let (key, look, nothing) = (&read.request.key, Look::of(world, read), Story::new());
-    let doubted = read.receipt.as_ref().map_or(0, |receipt| receipt.doubted);
+    let doubted = super::doubted(world, read);
     let judge = |member: &Bytes, score: Option<f64>| {
         let story = stories.get(&(key, member.clone())).unwrap_or(&nothing);
         let result = if are_written {
@@ -194,9 +195,9 @@ fn may_omit(look: &Look, selection: &Selection, listed: &[Position], member: &By
     });
     let mut outside =
         met().filter_map(|(_, score)| number(score)).filter(|score| !is_covered(Position::new(*score, member.clone())));
-    is_being_written
-        || may_show_written(look, story, None).is_ok()
+    may_show_written(look, story, None).is_ok()
         || outside.any(|score| may_show_written(look, story, Some(score)).is_ok())
+        || look.read.is_some_and(|read| look.world.exempts(Exemption::InexactRange, read, is_being_written))
 }
 
 fn queues(world: &World, objects: &Objects) -> Result<(), String> {

@@ -32,6 +32,7 @@ use super::check::full_syncs::FullSyncs;
 use super::check::snapshots::Snapshots;
 use super::check::{Violation, convergence};
 use super::disk::{Broken, SimDisk};
+use super::exemption::Uses;
 use super::history::History;
 use super::level_load;
 use super::load::SiblingsRead;
@@ -140,6 +141,7 @@ pub struct World {
     pub coverage: BTreeMap<String, u64>,
     pub trace: Trace,
     pub violation: Option<Violation>,
+    pub(super) exemptions: Uses,
     planted: InjectedBug,
     tickets: Tickets,
     snapshots: Snapshots,
@@ -256,6 +258,7 @@ impl World {
             coverage: BTreeMap::new(),
             trace,
             violation: None,
+            exemptions: Uses::default(),
             planted,
             tickets: Tickets::default(),
             snapshots: Snapshots::default(),
@@ -438,8 +441,9 @@ impl World {
         Arc::new(members.fold(node.placement.clone(), add))
     }
 
-    /// Adds every node's counters to the coverage. Call it once at the end of a run.
+    /// Adds every node's counters and the exemptions to the coverage. Call it once at the end of a run.
     pub fn finish(&mut self) {
+        self.exemptions.take().for_each(|exemption| self.count(&exemption.counter(), 1));
         for at in 0..self.nodes.len() {
             self.collect_counts(at);
         }

@@ -6,6 +6,7 @@ use crate::node::control::ControlState;
 use crate::ring::circle::Fallbacks;
 use crate::ring::layout::Layout;
 use crate::ring::record::{Command, FIRST_VERSION, LATEST_VERSION, Record};
+use crate::sim::exemption::Exemption;
 use crate::sim::level_load;
 use crate::sim::plan::Plan;
 use crate::sim::random::Random;
@@ -203,7 +204,9 @@ impl World {
     /// the layout never changes in this run. The serial votes must survive it too.
     pub(super) fn may_lose_disk(&self) -> bool {
         let is_current = |node: &usize| self.nodes[*node].placement.epoch() == self.placement().epoch();
-        self.may_lose_votes() && (self.moves.is_none() || self.members().into_iter().filter(is_current).count() > 1)
+        let is_safe = self.may_lose_votes()
+            && (self.moves.is_none() || self.members().into_iter().filter(is_current).count() > 1);
+        !self.exempts_event(Exemption::VotesAtRisk, self.now_us, !is_safe)
     }
 
     /// Returns true if a disk may be restored from a backup, which requires that no Paxos vote is in progress. An old
@@ -214,6 +217,7 @@ impl World {
             let has_voted = node.control.as_ref().is_some_and(|control| control.state().vote.promised.is_some());
             node.placement.epoch() == self.placement().epoch() && !has_voted
         };
-        self.may_lose_disk() && (self.moves.is_none() || self.nodes.iter().all(is_idle))
+        let is_voting = self.moves.is_some() && !self.nodes.iter().all(is_idle);
+        self.may_lose_disk() && !self.exempts_event(Exemption::VotesAtRisk, self.now_us, is_voting)
     }
 }
