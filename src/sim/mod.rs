@@ -24,6 +24,7 @@ pub mod disk;
 pub(crate) mod exemption;
 pub mod final_reads;
 pub mod history;
+mod ledger;
 mod level_load;
 mod list_load;
 pub mod load;

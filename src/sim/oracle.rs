@@ -5,17 +5,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::ledger::{Ledger, is_marker};
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::collect::CollectTree;
 use crate::data::context::Context;
 use crate::data::id::{Dot, Incarnation, NodeId, OpId, Partition};
-use crate::data::mutation::{Delta, Mutation};
+use crate::data::mutation::{Delta, Mutation, apply};
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, parse_row_key};
 use crate::data::row::{Put, Row, tally_is_live};
 use crate::node::hints::inspect_hint;
 use crate::node::replica::sync::snapshot::dots_in_marker;
 use crate::node::replica::{LogEntry, inspect, inspect_checkpoint, inspect_log};
+use crate::node::replies::REPLIES;
 use crate::storage::{Batch, Op, Space, Storage, StoreError};
 use crate::wire::codec;
 
@@ -49,6 +51,7 @@ type RowId = (Partition, Key, Path);
 /// Observes every commit of every simulated node, for use by the checkers.
 #[derive(Default)]
 pub struct Oracle {
+    pub(crate) ledger: Ledger,
     disks: BTreeMap<usize, Disk>,
     held: BTreeMap<(usize, OpId), Holding>,
     /// The (node, dot) pairs for which the node has ever stored a log entry, even one that lacks the operation ID.
@@ -112,9 +115,17 @@ impl Oracle {
                 Space::Log => {
                     let Some((partition, dot, entry)) = inspect_log(key, value) else { continue };
                     let op_id = entry.op_id;
-                    self.saw(node, incarnation, (partition, dot), op_id)?;
+                    self.saw(node, incarnation, (partition, dot), &entry)?;
+                    self.ledger.serial_keys.extend((dot.incarnation == Incarnation::SERIAL).then(|| entry.key.clone()));
                     if self.mints(node, incarnation, (partition, dot), entry.made)? {
                         self.changed_rows.insert((partition, dot), (entry.key.clone(), sorted(entry.paths.iter())));
+                        let (key, paths, removes) = (entry.key.clone(), entry.paths.clone(), entry.removes.clone());
+                        self.ledger.record(
+                            (partition, dot),
+                            node,
+                            self.now_us,
+                            LogEntry { key, paths, removes, ..entry },
+                        );
                         allocated.insert((partition, dot), entry);
                     }
                     self.logged.insert((node, (partition, dot)));
@@ -126,6 +137,7 @@ impl Oracle {
                 }
                 Space::Hints => {
                     let Some((partition, owner, delta)) = inspect_hint(key, value) else { continue };
+                    self.ledger.fallback_nodes.entry(delta.key.clone()).or_default().insert(node);
                     for mutation in &delta.mutations {
                         for effect in &mutation.effects {
                             // A reset that exists only in a hint counts too, because reads see hints.
@@ -133,15 +145,17 @@ impl Oracle {
                                 self.removed((partition, delta.key.clone(), effect.path.clone()), upto);
                             }
                         }
-                        self.saw(node, incarnation, (partition, mutation.dot), delta.op_id)?;
-                        let at = (partition, mutation.dot);
+                        let (at, entry) = ((partition, mutation.dot), log_entry(&delta, mutation));
+                        self.saw(node, incarnation, at, &entry)?;
                         if self.mints(node, incarnation, at, delta.made)? {
                             self.changed_rows.insert(at, (delta.key.clone(), paths_of(mutation)));
+                            self.ledger.record(at, node, self.now_us, entry);
                             for effect in &mutation.effects {
-                                if let Some(Put::Tally { run, added, .. }) = effect.put {
+                                let Some(row) = apply(effect, mutation.dot, None, false).row else { continue };
+                                self.ledger.note_row(partition, &row);
+                                if let Row::Counter { tally: Some(tally), .. } = row {
                                     let place = (partition, delta.key.clone(), effect.path.clone());
-                                    let last = mutation.dot.counter;
-                                    self.counts(place, run, (last, added.unwrap_or(last)))?;
+                                    self.counts(place, tally.run, (tally.dot.counter, tally.last_increment()))?;
                                 }
                             }
                         }
@@ -152,7 +166,7 @@ impl Oracle {
                         held.commit.get_or_insert(commit);
                     }
                 }
-                Space::Rows => self.saw_stamps(key, value),
+                Space::Rows => self.saw_row(key, value),
                 Space::Meta => {}
             }
         }
@@ -215,10 +229,10 @@ impl Oracle {
             };
             if let Some(tally) = tally.filter(|tally| allocated.contains_key(&(partition, tally.dot))) {
                 // Another owner may have garbage-collected the reset, and would count the whole total again.
-                if tally.added == tally.dot.counter && was_reset.is_some_and(|last| tally.run < last) {
+                if tally.last_increment() == tally.dot.counter && was_reset.is_some_and(|last| tally.run < last) {
                     return Err(format!("node {node} continues the total at {place:?}, which was completely reset"));
                 }
-                self.counts(place, tally.run, (tally.dot.counter, tally.added))?;
+                self.counts(place, tally.run, (tally.dot.counter, tally.last_increment()))?;
             }
         }
         Ok(())
@@ -333,14 +347,13 @@ impl Oracle {
         self.losses.iter().any(|(at_us, loser)| *loser == node && *at_us >= from_us)
     }
 
-    fn saw_stamps(&mut self, key: &[u8], value: &[u8]) {
-        let Some((partition, _, _, path)) = parse_row_key(key) else { return };
-        if !matches!(path.component, Component::Register | Component::Field) {
-            return;
-        }
-        let registers = match codec::decode::<Row>(value, 1 << 20) {
-            Ok(Row::Register(register)) => vec![register],
-            Ok(Row::Field(entries)) => entries,
+    fn saw_row(&mut self, key: &[u8], value: &[u8]) {
+        let Some((partition, ..)) = parse_row_key(key).filter(|(_, _, of, _)| of.namespace != REPLIES) else { return };
+        let Ok(row) = codec::decode::<Row>(value, 1 << 20) else { return };
+        self.ledger.note_row(partition, &row);
+        let registers = match row {
+            Row::Register(register) => vec![register],
+            Row::Field(entries) => entries,
             _ => Vec::new(),
         };
         self.stamps.extend(registers.into_iter().map(|register| ((partition, register.dot), register.stamp)));
@@ -363,7 +376,8 @@ impl Oracle {
         stamps().min()?.zip(stamps().max()?)
     }
 
-    fn saw(&mut self, node: usize, incarnation: Incarnation, at: GlobalDot, op_id: Option<OpId>) -> Result<(), String> {
+    fn saw(&mut self, node: usize, incarnation: Incarnation, at: GlobalDot, entry: &LogEntry) -> Result<(), String> {
+        let op_id = entry.op_id;
         match self.operation.get(&at) {
             Some(Some(known)) if op_id.is_some_and(|op_id| op_id != *known) => {
                 return Err(format!("dot {:?} of {:?} is bound to {known:?} and to {op_id:?}", at.1, at.0));
@@ -374,7 +388,9 @@ impl Oracle {
                 self.operation.insert(at, op_id);
             }
         }
+        // A retry that only writes a marker has not run the operation again.
         if at.1.incarnation == incarnation
+            && !is_marker(entry)
             && let Some(op_id) = op_id
         {
             self.minted.entry(op_id).or_default().entry(at).or_insert((node, self.now_us));
@@ -507,6 +523,20 @@ impl Oracle {
     /// Returns true if any node lost data in this time range.
     pub fn forgot_between(&self, from_us: u64, to_us: u64) -> bool {
         self.losses.iter().any(|(at_us, _)| (from_us..=to_us).contains(at_us))
+    }
+}
+
+/// Returns the log entry that an owner would store for a mutation.
+fn log_entry(delta: &Delta, mutation: &Mutation) -> LogEntry {
+    LogEntry {
+        key: delta.key.clone(),
+        paths: paths_of(mutation),
+        removes: mutation.effects.iter().flat_map(|effect| effect.removed().to_vec()).collect(),
+        puts: mutation.effects.iter().any(|effect| effect.put.is_some()),
+        op_id: delta.op_id,
+        remember: delta.remember,
+        tally: mutation.adds_to_a_tally(),
+        made: delta.made,
     }
 }
 

@@ -96,7 +96,9 @@ impl World {
     /// Tells a lane the time and the state of its disk, so that the checkers can ask it which inputs it will refuse.
     pub(super) fn begin_batch(&mut self, at: usize, lane: usize) {
         let (now, has_room) = (self.now_of(at), self.nodes[at].low_until <= self.now_us);
-        self.nodes[at].lanes[lane].core.begin(now, has_room);
+        let core = &mut self.nodes[at].lanes[lane].core;
+        core.begin(now, has_room);
+        (self.ghost.ledger.wall_ms, self.ghost.ledger.version) = (now.wall_ms, core.shard.view().version());
     }
 
     /// Calls `run` on a lane whose batch has begun, and returns its writes and output without committing or sending them.

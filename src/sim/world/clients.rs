@@ -35,6 +35,7 @@ impl World {
         let mut tickets = Vec::new();
         for input in inputs {
             let Input::Request(ClientRequest { ticket, request, sole, .. }) = input else { continue };
+            self.ghost.ledger.note_handled(request.op_id);
             if is_frontend_ticket(*ticket) {
                 self.excuse_if_stale(at, self.partition_of(&request.key));
                 continue;
@@ -190,6 +191,10 @@ impl World {
         let mut request = held.request.clone();
         request.alike &= !sole && !request.op.is_read();
         request.fresh &= !request.alike;
+        if held.maybe && !request.alike && !request.op.is_read() {
+            request.repeat_after_unknown();
+        }
+        self.ghost.ledger.sent_us.insert(held.op_id(), self.now_us);
         // Any later attempt is a retry of one that may have taken effect.
         held.request.fresh = false;
         request.timeout_us = held.request.timeout_us;

@@ -37,7 +37,7 @@ use super::history::History;
 use super::level_load;
 use super::load::SiblingsRead;
 use super::oracle::Oracle;
-use super::plan::{NetworkConditions, Plan};
+use super::plan::{Kind, NetworkConditions, Plan};
 use super::random::Random;
 use super::trace::Trace;
 use crate::data::collect::CollectTree;
@@ -51,7 +51,7 @@ use crate::node::scheduler::Budget;
 use crate::ring::circle::Fallbacks;
 use crate::ring::lanes::LaneMap;
 use crate::ring::layout::{Layout, Member};
-use crate::ring::record::{FIRST_VERSION, LATEST_VERSION, RECORD_VERSION, Record};
+use crate::ring::record::{FIRST_VERSION, LATEST_VERSION, OUTCOMES_VERSION, RECORD_VERSION, Record};
 use crate::ring::view::View;
 use crate::storage::Storage;
 use crate::wire::codec;
@@ -418,6 +418,18 @@ impl World {
         self.wall_at(self.now_us)
     }
 
+    /// Returns the most by which any clock has differed from the true time until `at_us`, in milliseconds.
+    pub(crate) fn clock_error_ms(&self, at_us: u64) -> u64 {
+        let has_leapt = self.plan.faults.iter().any(|fault| fault.kind == Kind::ClockLeap && fault.at_us <= at_us);
+        let drift_ms = if self.plan.one_time { 0 } else { at_us / 1_000 * DRIFT_MAX_PPM / 1_000_000 };
+        drift_ms + if has_leapt { HOUR_MS.unsigned_abs() } else { self.plan.skew_ms }
+    }
+
+    /// Returns true if every clock shows a later millisecond at `later_us` than any clock has shown until `earlier_us`.
+    pub(crate) fn is_later_by_all_clocks(&self, later_us: u64, earlier_us: u64) -> bool {
+        later_us > earlier_us && later_us - earlier_us > 2_000 * (self.clock_error_ms(later_us) + 1)
+    }
+
     /// Converts a simulated time to the true wall-clock time, in milliseconds.
     pub fn wall_at(&self, at_us: u64) -> u64 {
         WALL_START_MS + at_us / 1_000
@@ -580,6 +592,7 @@ fn first_record(layout: Layout, plan: &Plan, has_moves: bool, random: &mut Rando
         {
             LATEST_VERSION
         }
+        false if random.chance(400_000) => OUTCOMES_VERSION,
         false if needs_record => RECORD_VERSION,
         false => FIRST_VERSION,
     };
