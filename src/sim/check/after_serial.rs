@@ -5,8 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use super::attempts::has_one_effect;
 use super::model::Model;
 use crate::data::op::Key;
+use crate::sim::exemption::Exemption;
 use crate::sim::world::World;
 
 pub(crate) fn check(world: &World) -> Result<(), String> {
@@ -25,8 +27,13 @@ fn replay(world: &World, key: &Key, calls: &[usize]) -> Result<(), String> {
     for number in calls {
         let call = &world.history.calls[*number];
         let Some(answer) = &world.levels.calls[number].answer else { break };
-        let may_run_twice = !call.op().is_read() && call.tries > 1 && !world.ghost.is_single(call.op_id());
-        if may_run_twice || world.ghost.forgot_between(begun_us, call.ended_us) {
+        let may_run_twice = !call.op().is_read()
+            && call.tries > 1
+            && !world.levels.calls[number].is_serial
+            && !has_one_effect(world, call);
+        if may_run_twice
+            || world.exempts(Exemption::CopyLost, call, world.ghost.forgot_between(begun_us, call.ended_us))
+        {
             break;
         }
         let expected = model.run(call.op(), None);

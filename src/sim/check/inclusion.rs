@@ -11,6 +11,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::Look;
+use super::attempts::is_removed_whole;
 use crate::data::clock::Stamp;
 use crate::data::op::{Key, Op, Reply};
 use crate::sim::exemption::Exemption;
@@ -119,9 +121,11 @@ impl<'a> Story<'a> {
             (Fact::Added(member), Op::SetMembers) => {
                 !is_listed(member) && self.removers.get(member).is_none_or(|all| all[0].begun_us > call.ended_us)
             }
-            // A removal does not affect a second execution of the addition.
             (Fact::Removed(member), Op::SetMembers) => {
-                is_listed(member) && world.ghost.minted(writer.op_id()).count() <= 1
+                let is_whole = |removal: &&Call| is_removed_whole(&Look::last(world), writer, removal);
+                is_listed(member)
+                    && (world.ghost.minted(writer.op_id()).count() <= 1
+                        || self.removers.get(member).is_some_and(|all| all.iter().all(is_whole)))
             }
             _ => false,
         };

@@ -12,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{Look, Objects, meets, must_have_seen};
+use super::attempts::{has_one_effect, is_removed_whole};
+use super::{Look, Objects, has_lost_copy};
 use crate::data::collect::CollectTree;
 use crate::data::list::{self, End as Side, ListOp};
 use crate::data::op::{Key, Reply};
@@ -37,11 +38,15 @@ struct Job<'a> {
 }
 
 impl Job<'_> {
-    /// Returns true if this value must be nearer to the head than `other`.
-    fn precedes(&self, world: &World, other: &Job) -> bool {
+    /// Returns true if `call` must find this value nearer to the head than `other`.
+    fn precedes(&self, world: &World, call: &Call, other: &Job) -> bool {
+        let has_one_place = |push: &Call| {
+            world.ghost.is_single(push.op_id()) || has_one_effect(world, push) && has_seen(world, call, push)
+        };
         let is_same_push = std::ptr::eq(self.push, other.push);
         (if is_same_push { self.number < other.number } else { has_seen(world, other.push, self.push) })
-            && world.ghost.is_single(other.push.op_id())
+            && has_one_place(self.push)
+            && has_one_place(other.push)
     }
 
     fn must_be_present(&self, world: &World, call: &Call) -> bool {
@@ -49,12 +54,14 @@ impl Job<'_> {
     }
 
     fn must_be_gone(&self, world: &World, call: &Call) -> bool {
-        self.pops.iter().any(|pop| has_seen(world, call, pop)) && world.ghost.is_single(self.push.op_id())
+        self.pops
+            .iter()
+            .any(|pop| has_seen(world, call, pop) && is_removed_whole(&Look::of(world, call), self.push, pop))
     }
 }
 
 fn has_seen(world: &World, call: &Call, write: &Call) -> bool {
-    if call.op().is_read() { meets(world, call, write) } else { must_have_seen(world, call, write) }
+    Look::of(world, call).must_meet(write)
 }
 
 fn returned(call: &Call) -> &[Bytes] {
@@ -122,7 +129,7 @@ fn runs_once(world: &World, call: &Call) -> Result<(), String> {
     let mut runs = BTreeMap::new();
     for (_, writer, at_us) in world.ghost.rows_changed_by(call.op_id()) {
         let first_us = *runs.entry(writer).or_insert(at_us);
-        if first_us != at_us && !world.ghost.forgot_between(first_us, at_us) {
+        if first_us != at_us && !world.exempts(Exemption::CopyLost, call, world.ghost.forgot_between(first_us, at_us)) {
             return Err(format!("{writer:?} ran a call at {first_us} and again at {at_us}: {call:?}"));
         }
     }
@@ -131,8 +138,10 @@ fn runs_once(world: &World, call: &Call) -> Result<(), String> {
 
 /// Checks the parts of rule 3 that do not depend on quorums.
 fn is_handed_out_once(world: &World, job: &Job, present: &[Bytes]) -> Result<(), String> {
-    let kept: Vec<_> = job.pops.iter().filter(|pop| Look::last(world).must_meet(pop)).collect();
-    if kept.is_empty() || !world.ghost.is_single(job.push.op_id()) {
+    let look = Look::last(world);
+    let kept: Vec<_> =
+        job.pops.iter().filter(|pop| look.must_meet(pop) && is_removed_whole(&look, job.push, pop)).collect();
+    if kept.is_empty() {
         return Ok(());
     }
     if present.contains(&job.value) {
@@ -140,7 +149,10 @@ fn is_handed_out_once(world: &World, job: &Job, present: &[Bytes]) -> Result<(),
     }
     let changes = kept.iter().flat_map(|pop| world.ghost.rows_changed_by(pop.op_id()));
     let coordinators: BTreeSet<_> = changes.map(|(_, writer, _)| writer).collect_tree();
-    if coordinators.len() < kept.len() && !world.ghost.forgot_between(kept[0].begun_us, kept[kept.len() - 1].ended_us) {
+    if kept.len() > 1
+        && !world.exempts(Exemption::PoppedTwice, job.push, coordinators.len() >= kept.len())
+        && !has_lost_copy(world, kept[0], kept[kept.len() - 1].ended_us)
+    {
         return Err(format!("one coordinator handed out {:?} twice: {kept:?}", job.value));
     }
     Ok(())
@@ -172,11 +184,11 @@ fn is_plausible(world: &World, jobs: &BTreeMap<&Bytes, &Job>, call: &Call, op: &
         if job.must_be_gone(world, call) {
             return Err(format!("returns {value:?} after {:?}", job.pops));
         }
-        if last.replace(job).is_some_and(|previous| job.precedes(world, previous)) {
+        if last.replace(job).is_some_and(|previous| job.precedes(world, call, previous)) {
             return Err(format!("returns {value:?} too late"));
         }
     }
-    let is_due = |job: &Job| is_complete || last.is_some_and(|last| job.precedes(world, last));
+    let is_due = |job: &Job| is_complete || last.is_some_and(|last| job.precedes(world, call, last));
     match required().find(|job| !returned(call).contains(&job.value) && is_due(job)) {
         Some(job) => Err(format!("skips {:?} of {:?}", job.value, job.push)),
         None => Ok(()),

@@ -20,6 +20,7 @@ use crate::wire::codec;
 
 mod after_serial;
 pub mod answers;
+mod attempts;
 pub(crate) mod availability;
 pub(crate) mod backups;
 pub mod convergence;
@@ -106,7 +107,8 @@ impl<'a> Look<'a> {
     /// write that replaced it.
     pub fn must_meet(&self, call: &Call) -> bool {
         match self.read {
-            Some(read) => meets(self.world, read, call),
+            Some(read) if read.op().is_read() => meets(self.world, read, call),
+            Some(write) => must_have_seen(self.world, write, call),
             None => call.end == End::Acked && !is_lost(self.world, call),
         }
     }
@@ -124,7 +126,11 @@ impl<'a> Look<'a> {
     /// remove it, so a replica that missed the other operation still holds it.
     pub fn missed_none<'c>(&self, removal: &Call, victim: &Call, mut all: impl Iterator<Item = &'c Call>) -> bool {
         let may_have_taken = |other: &Call| other.ended_us >= victim.begun_us && other.begun_us <= removal.ended_us;
-        self.read.is_none() || all.all(|other| !may_have_taken(other) || self.must_meet(other))
+        let is_single = |call: &Call| self.world.ghost.is_single(call.op_id());
+        let has_all = self.read.is_none()
+            || (is_single(victim) || self.must_meet(victim))
+                && all.all(|other| !may_have_taken(other) || is_single(other) && self.must_meet(other));
+        !self.world.exempts(Exemption::LaggingOwner, victim, !has_all)
     }
 
     /// Returns true if this is the observation of the final, converged state.
@@ -143,6 +149,11 @@ impl<'a> Look<'a> {
 
 fn is_lost(world: &World, write: &Call) -> bool {
     world.exempts(Exemption::AllCopiesLost, write, world.ghost.is_lost(write.op_id()))
+}
+
+/// Returns true if a node that may have held the key of `write` lost data between the start of that write and `until_us`.
+fn has_lost_copy(world: &World, write: &Call, until_us: u64) -> bool {
+    world.exempts(Exemption::CopyLost, write, world.ghost.forgot_between(write.begun_us, until_us))
 }
 
 /// Returns how often an increment may count.
@@ -207,7 +218,7 @@ pub fn must_have_seen(world: &World, remove: &Call, add: &Call) -> bool {
         && add.end == End::Acked
         && add.ended_us < remove.begun_us
         && add.owner_acks() + reads > replicas
-        && world.ghost.is_single(add.op_id())
+        && attempts::has_one_effect(world, add)
         // A deduplicated retry observed the state at its first attempt, not at this one.
         && remove.receipt.as_ref().is_some_and(|receipt| !receipt.duplicate)
         && !world.ghost.is_lost(remove.op_id())

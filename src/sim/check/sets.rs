@@ -4,7 +4,7 @@
 //! A removal *may* have observed any addition that started before the removal ended. If its quorums need not intersect,
 //! the removal can be executed twice, and the second execution counts too.
 //!
-//! A removal *must* have observed an addition that was executed once and acknowledged, before the removal started, by
+//! A removal *must* have observed an addition that was acknowledged, before the removal started, by
 //! enough owners to intersect the removal's strict read quorum.
 //!
 //! Additions lost with a disk, and removals near such a loss, are not checked.

@@ -1,7 +1,5 @@
 //! Checks siblings: an acknowledged value stays until a write that had read it replaces it, and a replaced value never
 //! returns.
-//!
-//! A value that several coordinators wrote (after retries) may be replaced only in part, so only its loss is checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,6 +7,7 @@ use bytes::Bytes;
 
 use super::super::history::Call;
 use super::super::world::World;
+use super::attempts::is_removed_whole;
 use super::{Look, Objects};
 use crate::data::collect::CollectTree;
 use crate::data::op::{Key, Op};
@@ -59,8 +58,8 @@ pub(super) fn may_be(look: &Look, story: &[Written], values: &[Bytes]) -> Result
             if replacers.next().is_none() && look.must_meet(call) {
                 return Err(format!("lost the sibling {value:?} of {call:?}; it holds {values:?}"));
             }
-        } else if look.world.ghost.is_single(call.op_id())
-            && let Some(replacer) = replacers.find(|other| look.must_meet(other))
+        } else if let Some(replacer) =
+            replacers.find(|other| look.must_meet(other) && is_removed_whole(look, call, other))
         {
             return Err(format!("still holds {value:?}, which was replaced by {replacer:?}"));
         }

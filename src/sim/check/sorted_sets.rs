@@ -17,6 +17,7 @@ use bytes::Bytes;
 
 use super::super::history::{Call, End};
 use super::super::world::World;
+use super::attempts::is_removed_whole;
 use super::{Look, Objects, registers};
 use crate::data::collect::CollectTree;
 use crate::data::hyperloglog::{self, Sketch, SketchOp};
@@ -228,7 +229,7 @@ fn queues(world: &World, objects: &Objects) -> Result<(), String> {
             pop.request.key == **key && is_opaque(pop) && last_us >= add.begun_us
         };
         match popped.get(entry) {
-            Some(pop) if is_present && look.must_meet(pop) && world.ghost.is_single(add.op_id()) => {
+            Some(pop) if is_present && look.must_meet(pop) && is_removed_whole(&look, add, pop) => {
                 return Err(format!("{entry:?} is present although {pop:?} returned it"));
             }
             None if !is_present && look.must_meet(add) && !pops.iter().any(may_have_taken) => {
