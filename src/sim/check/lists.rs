@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::attempts::{has_one_effect, is_removed_whole};
+use super::attempts::{has_one_effect, is_removed_whole, may_drop_element};
 use super::{Look, Objects, has_lost_copy};
 use crate::data::collect::CollectTree;
 use crate::data::list::{self, End as Side, ListOp};
@@ -115,9 +115,7 @@ fn jobs<'a>(world: &World, calls: &[(&'a Call, ListOp)]) -> Vec<Job<'a>> {
 
 /// Checks rule 1 for a value that is not present.
 fn is_accounted_for(world: &World, job: &Job) -> Result<(), String> {
-    let has_lost_reply = |(call, _): &(&Call, u64)| {
-        call.end == End::Unknown || call.end == End::Acked && !world.ghost.is_single(call.op_id())
-    };
+    let has_lost_reply = |(call, _): &(&Call, u64)| may_drop_element(world, call);
     if Look::last(world).must_meet(job.push) && job.pops.is_empty() && !job.removals.iter().any(has_lost_reply) {
         return Err(format!("{:?} is lost: pushed by {:?}, removed by {:?}", job.value, job.push, job.removals));
     }

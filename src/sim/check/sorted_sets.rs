@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use super::super::history::{Call, End};
 use super::super::world::World;
-use super::attempts::is_removed_whole;
+use super::attempts::{is_removed_whole, may_drop_element};
 use super::{Look, Objects, registers};
 use crate::data::collect::CollectTree;
 use crate::data::hyperloglog::{self, Sketch, SketchOp};
@@ -216,17 +216,13 @@ fn queues(world: &World, objects: &Objects) -> Result<(), String> {
             popped.insert(entry, pop);
         }
     }
-    // The reply to such a pop does not list every member that it removed.
-    let is_opaque = |pop: &Call| {
-        let wrote = world.ghost.minted(pop.op_id()).next().is_some();
-        pop.end != End::Acked || wrote && !world.ghost.is_single(pop.op_id())
-    };
     for (entry, story) in &added {
         let ((key, member), add) = (entry, story[0].0);
         let is_present = stored_score(world, objects, key, member).is_some();
         let may_have_taken = |pop: &&Call| {
-            let last_us = pop.ended_us.max(world.ghost.last_minted_us(pop.op_id()));
-            pop.request.key == **key && is_opaque(pop) && last_us >= add.begun_us
+            let ledger = &world.ghost.ledger;
+            let mut removals = ledger.changes_of(add.op_id()).flat_map(|change| ledger.removals_of(change.dot));
+            removals.any(|removal| removal.log.op_id == pop.request.op_id) && may_drop_element(world, pop)
         };
         match popped.get(entry) {
             Some(pop) if is_present && look.must_meet(pop) && is_removed_whole(&look, add, pop) => {

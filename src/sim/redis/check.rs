@@ -3,8 +3,7 @@
 //! 1. A write is applied at most once. An acknowledged one is applied, and one with a definite error is not.
 //! 2. A serial transaction or script is applied whole or not at all, and serial increments under `WATCH` lose no update.
 //! 3. A command at a strict quorum on a key with one client gives the true count.
-//! 4. Each acknowledged job is popped or present, unless a pop had an unknown outcome or ran at two coordinators. No serial
-//!    job appears twice.
+//! 4. Each acknowledged job is popped or present, unless a pop had an unknown outcome. No serial job appears twice.
 //! 5. A lock has one holder, and stays expired. No transaction commits after its `WATCH` has failed.
 //! 6. No serial script loses an update. In a healthy cluster, plain scripts and transactions lose none either, do not
 //!    fail, keep the expiry of a rate limiter, and see no part of another transaction.
@@ -15,8 +14,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::client::Effect;
-use crate::data::id::OpId;
+
+use crate::data::id::{OpId, hash64};
 use crate::ring::record::OUTCOMES_VERSION;
+use crate::sim::exemption::Exemption;
 use crate::sim::plan::NetworkConditions;
 use crate::sim::world::World;
 
@@ -98,7 +99,16 @@ impl Record {
             return Err(message.clone());
         }
         let ran_twice = |op_id: &&OpId| world.ghost.minted(**op_id).next().is_some() && !world.ghost.is_single(**op_id);
-        let repeated_pops = self.operations.iter().filter(ran_twice).count();
+        let may_drop_job = |op_id: &&OpId| {
+            let exempts = |exemption, applies| world.exempts_event(exemption, hash64(&op_id.0), applies);
+            let first_us = world.ghost.ledger.changes_of(**op_id).next().map_or(0, |change| change.at_us);
+            exempts(Exemption::OldVersion, world.ghost.ledger.is_old(**op_id))
+                || exempts(
+                    Exemption::CopyLost,
+                    world.ghost.forgot_between(first_us, world.ghost.last_minted_us(**op_id)),
+                )
+        };
+        let repeated_pops = self.operations.iter().filter(ran_twice).filter(may_drop_job).count();
         self.modes.iter().try_for_each(|(mode, keys)| {
             let result = match mode {
                 Mode::Plain => keys
