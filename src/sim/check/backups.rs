@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use super::super::history::End;
 use super::super::oracle::{GlobalDot, Knowledge};
 use super::super::world::World;
+use super::attempts::{is_acknowledged, is_stored};
 use super::{floors, rows_on};
 use crate::data::collect::CollectTree;
 use crate::data::id::{Incarnation, Partition};
@@ -37,8 +38,11 @@ pub(crate) fn due(
                     && !world.ghost.forgot_between(call.begun_us, ended_us)
             }
         };
-        if call.end == End::Acked && call.ended_us < began_us && is_covered && world.ghost.is_single(call.op_id()) {
-            let dots = world.ghost.minted(call.op_id()).map(|(dot, _)| dot);
+        if call.end == End::Acked && call.ended_us < began_us && is_covered && is_stored(world, call) {
+            // Only the last round of a write has certainly reached the nodes in its receipt.
+            let changes = || world.ghost.ledger.changes_of(call.op_id()).filter(|it| is_acknowledged(world, call, it));
+            let last_us = changes().map(|change| change.at_us).max();
+            let dots = changes().filter(|change| Some(change.at_us) == last_us).map(|change| change.dot);
             due.extend(dots.filter(|dot| held.iter().any(|disk| disk.has(*dot))).map(|dot| (dot, number)));
         }
     }

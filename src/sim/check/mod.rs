@@ -180,7 +180,7 @@ pub fn meets(world: &World, read: &Call, call: &Call) -> bool {
     call.end == End::Acked
         && call.ended_us < read.begun_us
         && call.owner_acks() + read.owner_acks() > usize::from(world.plan.replicas)
-        && world.ghost.is_single(call.op_id())
+        && attempts::is_stored(world, call)
         && (!world.ghost.forgot_between(call.begun_us, read.ended_us) || survives_one_loss(world, read, call))
 }
 

@@ -43,7 +43,7 @@ fn is_in_every_majority(world: &World, call: &Call, by_us: u64) -> bool {
         && call.ended_us < by_us
         && call.owner_acks() + replicas / 2 + 1 > replicas
         && call.receipt.as_ref().is_some_and(|receipt| !receipt.duplicate && !receipt.unchanged)
-        && world.ghost.is_single(call.op_id())
+        && super::attempts::is_stored(world, call)
         && !world.ghost.forgot_between(call.begun_us, world.now_us)
 }
 
