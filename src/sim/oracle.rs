@@ -454,6 +454,11 @@ impl Oracle {
         })
     }
 
+    /// Returns the key that a dot changed.
+    pub(crate) fn key_of(&self, dot: GlobalDot) -> Option<&Key> {
+        self.changed_rows.get(&dot).map(|(key, _)| key)
+    }
+
     /// Returns the simulated time at which the last dot for this operation was allocated, in microseconds.
     pub fn last_minted_us(&self, op_id: OpId) -> u64 {
         self.minted.get(&op_id).into_iter().flatten().map(|(_, (_, at_us))| *at_us).max().unwrap_or(0)

@@ -16,6 +16,7 @@ use super::{floors, rows_on};
 use crate::data::collect::CollectTree;
 use crate::data::id::{Incarnation, Partition};
 use crate::data::row::Row;
+use crate::sim::exemption::Exemption;
 use crate::storage::Storage;
 use crate::wire::codec;
 
@@ -30,12 +31,12 @@ pub(crate) fn due(
     let mut due = Vec::new();
     for (number, call) in world.history.calls.iter().enumerate() {
         let is_covered = match is_complete {
-            true => !world.ghost.forgot_between(began_us, ended_us),
+            true => !world.exempts_event(Exemption::CopyLost, began_us, world.ghost.forgot_between(began_us, ended_us)),
             false => {
                 call.owner_acks() * 2 > world.placement().owner_count()
                     && call.receipt.as_ref().is_some_and(|receipt| !receipt.duplicate && !receipt.unchanged)
                     && !world.ghost.had_no_effect(call.op_id())
-                    && !world.ghost.forgot_between(call.begun_us, ended_us)
+                    && !super::has_lost_copy(world, call, ended_us)
             }
         };
         if call.end == End::Acked && call.ended_us < began_us && is_covered && is_stored(world, call) {

@@ -10,7 +10,7 @@
 //! 5. A node that removes expired entries during an outage removes none that the absent owner holds.
 //!
 //! The oracle checks in every batch that no write falls below a promise. Not checked: members that lost data during the
-//! GC round (which disables rule 2 entirely), members that were ever fenced, and whether more could have been
+//! GC round and the keys that they held, members that were ever fenced, and whether more could have been
 //! collected.
 
 use std::collections::BTreeSet;
@@ -28,6 +28,7 @@ use crate::node::replica::sync::snapshot::context_after_start;
 use crate::node::replica::{inspect, inspect_log};
 use crate::node::replies::REPLIES;
 use crate::sim::disk::Broken;
+use crate::sim::exemption::Exemption;
 use crate::sim::oracle::Knowledge;
 use crate::sim::plan::{Fault, Kind};
 use crate::sim::world::World;
@@ -66,8 +67,12 @@ pub fn cut(world: &World, at: usize, partition: Partition, cut: &GcBounds, since
     let asked: Vec<usize> = all.filter(|member| !fenced.contains(&world.nodes[*member].id)).collect();
     let missing: Vec<_> = oracle
         .made_below(partition, cut.floor)
-        .filter(|_| !asked.iter().any(|member| forgot(*member)))
         .filter(|(dot, minter)| !cut.target.contains(*dot) && asked.contains(minter))
+        .filter(|(dot, _)| {
+            let held =
+                |node: usize| oracle.key_of((partition, *dot)).is_none_or(|key| super::may_have_held(world, node, key));
+            !world.exempts_event(Exemption::CopyLost, since_us, asked.iter().any(|node| forgot(*node) && held(*node)))
+        })
         .collect();
     if !missing.is_empty() {
         for node in &asked {

@@ -153,7 +153,17 @@ fn is_lost(world: &World, write: &Call) -> bool {
 
 /// Returns true if a node that may have held the key of `write` lost data between the start of that write and `until_us`.
 fn has_lost_copy(world: &World, write: &Call, until_us: u64) -> bool {
-    world.exempts(Exemption::CopyLost, write, world.ghost.forgot_between(write.begun_us, until_us))
+    let is_loss = |(at_us, node): &(u64, usize)| {
+        (write.begun_us..=until_us).contains(at_us) && may_have_held(world, *node, &write.request.key)
+    };
+    world.exempts(Exemption::CopyLost, write, world.ghost.losses.iter().any(is_loss))
+}
+
+/// Returns true if `node` may ever have stored a write to `key`. A layout change can give a key to any node.
+fn may_have_held(world: &World, node: usize, key: &Key) -> bool {
+    world.moves.is_some()
+        || world.placement().is_owner(world.partition_of(key), world.nodes[node].id)
+        || world.ghost.ledger.fallback_nodes.get(key).is_some_and(|nodes| nodes.contains(&node))
 }
 
 /// Returns how often an increment may count.
@@ -181,7 +191,9 @@ pub fn meets(world: &World, read: &Call, call: &Call) -> bool {
         && call.ended_us < read.begun_us
         && call.owner_acks() + read.owner_acks() > usize::from(world.plan.replicas)
         && attempts::is_stored(world, call)
-        && (!world.ghost.forgot_between(call.begun_us, read.ended_us) || survives_one_loss(world, read, call))
+        && (!world.ghost.forgot_between(call.begun_us, read.ended_us)
+            || survives_one_loss(world, read, call)
+            || !has_lost_copy(world, call, read.ended_us))
 }
 
 /// Returns true if two owners held the write, the key still has several owners, and at most one node lost data between
@@ -222,7 +234,7 @@ pub fn must_have_seen(world: &World, remove: &Call, add: &Call) -> bool {
         // A deduplicated retry observed the state at its first attempt, not at this one.
         && remove.receipt.as_ref().is_some_and(|receipt| !receipt.duplicate)
         && !world.ghost.is_lost(remove.op_id())
-        && !world.ghost.forgot_between(add.begun_us, until_us)
+        && !has_lost_copy(world, add, until_us)
 }
 
 /// The rows of every key of a client, read from its first owner after the replicas have converged.

@@ -150,7 +150,7 @@ pub(super) fn overwrites(world: &World, later: &Call, earlier: &Call) -> bool {
         && is_ordered(world, earlier)
         && later.receipt.as_ref().is_some_and(|receipt| !receipt.duplicate)
         && earlier.receipt.as_ref().is_some_and(|receipt| !receipt.duplicate)
-        && !world.ghost.forgot_between(earlier.begun_us, settled_us())
+        && !super::has_lost_copy(world, earlier, settled_us())
 }
 
 /// Returns true if the write's order relative to other writes is guaranteed.

@@ -44,7 +44,7 @@ fn is_in_every_majority(world: &World, call: &Call, by_us: u64) -> bool {
         && call.owner_acks() + replicas / 2 + 1 > replicas
         && call.receipt.as_ref().is_some_and(|receipt| !receipt.duplicate && !receipt.unchanged)
         && super::attempts::is_stored(world, call)
-        && !world.ghost.forgot_between(call.begun_us, world.now_us)
+        && !super::has_lost_copy(world, call, world.now_us)
 }
 
 /// Returns true if the operation makes its key exist and sets no expiry.
