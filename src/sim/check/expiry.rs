@@ -119,10 +119,22 @@ fn may_be_live(look: &Look, story: &[&Call], writer: &Call) -> Result<(), String
         Op::SetDeadline { at_ms: Some(at_ms), .. } => {
             at_ms + SLACK_MS <= now_ms
                 && must_have_seen(look.world, call, writer)
+                && !relies_on_lost_write(look.world, call, writer)
                 && look.missed_none(call, writer, story.iter().copied().filter(|call| !call.op().is_read()))
                 && !story.iter().filter(prolongs).any(|other| other.ended_us >= call.begun_us)
         }
         _ => false,
     });
     ended.map_or(Ok(()), |ended| Err(format!("the value of {writer:?} is visible, although {ended:?} ended it")))
+}
+
+/// Returns true if `expire` may have missed the value of `writer` behind a write that was lost afterwards.
+fn relies_on_lost_write(world: &World, expire: &Call, writer: &Call) -> bool {
+    let mut earlier = world
+        .ghost
+        .ledger
+        .changes()
+        .iter()
+        .filter(|it| it.log.key == writer.request.key && it.at_us <= expire.ended_us);
+    world.exempts(Exemption::EarlierRemovalLost, writer, earlier.any(|change| world.ghost.is_dot_lost(change.dot)))
 }

@@ -208,33 +208,38 @@ fn survives_one_loss(world: &World, read: &Call, call: &Call) -> bool {
 
 /// Returns true if the removal is guaranteed to have observed every dot of the addition.
 pub fn must_have_seen(world: &World, remove: &Call, add: &Call) -> bool {
-    let replicas = usize::from(world.plan.replicas);
-    // Without `owners_only`, fallback nodes may have answered in place of owners.
-    let heard_all = |receipt: &Receipt| receipt.missing.is_empty();
-    let reads = match remove.request.consistency {
-        Consistency { read: Level::All, owners_only, .. }
-            if owners_only || remove.receipt.as_ref().is_some_and(heard_all) =>
-        {
-            replicas
-        }
-        consistency if consistency.read == Level::LocalQuorum => return false,
-        consistency if consistency.owners_only => usize::from(consistency.read.needed(world.plan.replicas)),
-        _ => return false,
+    // A deduplicated retry observed the state at its first attempt, not at this one.
+    let Some(receipt) = remove.receipt.as_ref().filter(|receipt| !receipt.duplicate) else { return false };
+    if remove.end != End::Acked || add.end != End::Acked || add.ended_us >= remove.begun_us {
+        return false;
+    }
+    // A removal that finds an entry gone relies on an earlier removal, which a later power cut may still lose.
+    let ledger = &world.ghost.ledger;
+    let relies_on_lost_removal = || {
+        let mut removals = ledger.changes_of(add.op_id()).flat_map(|change| ledger.removals_of(change.dot));
+        removals.any(|removal| world.ghost.is_dot_lost(removal.dot))
     };
-    // A removal that found nothing relies on an earlier removal, which a later power cut may still lose.
-    let until_us = match &remove.receipt {
-        Some(receipt) if receipt.unchanged => u64::MAX,
-        _ => remove.ended_us,
-    };
-    remove.end == End::Acked
-        && add.end == End::Acked
-        && add.ended_us < remove.begun_us
-        && add.owner_acks() + reads > replicas
+    add.owner_acks() + owners_read(world, remove.request.consistency, receipt) > usize::from(world.plan.replicas)
         && attempts::has_one_effect(world, add)
-        // A deduplicated retry observed the state at its first attempt, not at this one.
-        && remove.receipt.as_ref().is_some_and(|receipt| !receipt.duplicate)
-        && !world.ghost.is_lost(remove.op_id())
-        && !has_lost_copy(world, add, until_us)
+        && !is_lost(world, remove)
+        && !has_lost_copy(world, add, remove.ended_us)
+        && !world.exempts(Exemption::EarlierRemovalLost, add, world.ghost.lost() > 0 && relies_on_lost_removal())
+}
+
+/// Returns the least number of owners that have answered the pre-read of a write.
+fn owners_read(world: &World, consistency: Consistency, receipt: &Receipt) -> usize {
+    match consistency.read {
+        _ if receipt.unchanged => receipt.owners(),
+        Level::LocalQuorum => 0,
+        level if counts_only_owners(world, consistency) => level.needed(world.plan.replicas).into(),
+        Level::All if receipt.missing.is_empty() => world.plan.replicas.into(),
+        _ => 0,
+    }
+}
+
+/// Returns true if no fallback node can answer in place of an owner.
+fn counts_only_owners(world: &World, consistency: Consistency) -> bool {
+    consistency.owners_only || world.moves.is_none() && world.nodes.len() == usize::from(world.plan.replicas)
 }
 
 /// The rows of every key of a client, read from its first owner after the replicas have converged.

@@ -5,7 +5,7 @@
 //! the removal can be executed twice, and the second execution counts too.
 //!
 //! A removal *must* have observed an addition that was acknowledged, before the removal started, by
-//! enough owners to intersect the removal's strict read quorum.
+//! enough owners to intersect the owners that the removal has read. `fates` follows the removals at all other levels.
 //!
 //! Additions lost with a disk, and removals near such a loss, are not checked.
 
@@ -90,7 +90,7 @@ pub(super) fn may_show<'a>(look: &Look, story: &Story<'a>, present: bool) -> Res
     if adds.is_empty() {
         return Err("is present but was never added".into());
     }
-    if adds.iter().all(removed) {
+    if adds.iter().rev().all(removed) {
         return Err(format!("was removed but is present; adds {adds:?}; removes {removes:?}"));
     }
     Ok(())
