@@ -329,6 +329,9 @@ fn summary_text(args: &Run, summary: &Summary, unmet: &[Unmet], took: Duration) 
     }
     out.push_str(&columns(&rows));
     let _ = write!(out, "\n{}", exemptions_text(summary));
+    if let Some(percent) = summary.checked_percent() {
+        let _ = writeln!(out, "\nthe fate of {percent:.1} % of the acknowledged writes and removals was checked");
+    }
     for (name, what) in unmet {
         let _ = writeln!(out, "\nNOT COVERED in {} seeds: {name} ({what})", render::count(summary.seeds));
     }
@@ -379,6 +382,7 @@ fn summary_json(summary: &Summary, unmet: &[Unmet], took: Duration) -> Value {
         "took_ms": u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
         "level_after_max_us": summary.level_after_max_us,
         "faults": faults,
+        "checked_percent": summary.checked_percent(),
         "coverage": summary.coverage,
         "unmet": unmet.iter().map(|(name, _)| name).collect::<Vec<_>>(),
         "failed": summary.failed,

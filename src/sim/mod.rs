@@ -274,8 +274,23 @@ fn heal(world: &mut World, options: &SimOptions) -> u64 {
     {
         world.violate(checker, message);
     }
+    follow_writes(world);
     scrub(world);
     level_after_us
+}
+
+/// Checks the fate of every write, and counts the writes that needed no exemption.
+fn follow_writes(world: &mut World) {
+    if world.violation.is_some() {
+        return;
+    }
+    match check::fates::check(world, &check::objects(world)) {
+        Ok(share) => {
+            world.count(summary::WRITES_ACKNOWLEDGED, share.acknowledged);
+            world.count(summary::WRITES_CHECKED, share.checked);
+        }
+        Err(message) => world.violate("fates", message),
+    }
 }
 
 /// Waits until the replicas have converged and all background work is done. Returns the time that convergence took.

@@ -11,6 +11,10 @@ const FAILURES_MAX: usize = 100;
 /// A run of at least this many seeds must cover every path in [`rare`] and every kind of fault.
 pub const SEEDS_THAT_MEET_ALL: u64 = 1_000;
 
+/// The coverage counters of the acknowledged writes and removals, and of those whose fate was checked.
+pub(crate) const WRITES_ACKNOWLEDGED: &str = "sim_writes_acknowledged";
+pub(crate) const WRITES_CHECKED: &str = "sim_writes_checked";
+
 /// The node counters of rarely taken code paths that a large run must cover.
 const RARE_IN_NODES: &[&str] = &[
     "clock_ahead_refused_total",
@@ -128,6 +132,12 @@ impl Summary {
                 self.failures.pop_last();
             }
         }
+    }
+
+    /// Returns the percentage of the acknowledged writes and removals whose fate was checked, unless there were none.
+    pub(crate) fn checked_percent(&self) -> Option<f64> {
+        let all = self.coverage.get(WRITES_ACKNOWLEDGED).filter(|count| **count > 0)?;
+        Some(100.0 * *self.coverage.get(WRITES_CHECKED)? as f64 / *all as f64)
     }
 
     pub fn failed_count(&self) -> u64 {

@@ -49,6 +49,8 @@ pub fn run_new_seeds(aim: Aim, count: u64) -> Summary {
 
 pub fn run_new_swarm_seeds(count: u64) {
     let summary = check_new_seeds("--swarm", count, |seed| sim::run_swarm(seed, &SimOptions::default()));
+    let [checked, all] = ["sim_writes_checked", "sim_writes_acknowledged"].map(|name| summary.coverage[name]);
+    assert!(checked * 10 >= all * 9, "the fate of only {checked} of {all} writes and removals was checked");
     for met in ["workload_redis", "sim_redis_answers", "sim_phase_switch", "sim_backups_made"] {
         assert!(summary.coverage.get(met).is_some_and(|count| *count > 0), "{met} was never covered");
     }

@@ -2,12 +2,13 @@
 //!
 //! Their requests are not calls in the history: their own clients check the replies, as users see them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::events::Event;
 use super::{SLACK_US, World};
 use crate::data::clock::Now;
+use crate::data::id::OpId;
 use crate::data::op::{Key, Request, RequestError};
 use crate::data::terms::Terms;
 use crate::node::effects::ClientReply;
@@ -15,6 +16,7 @@ use crate::node::event::{ClientRequest, Event as Input};
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::view::View;
 use crate::sim::check::units::Isolation;
+use crate::sim::history::{Call, End};
 use crate::sim::plan::NetworkConditions;
 use crate::sim::redis::Redis;
 use crate::wire::carriers::op::Decoded;
@@ -43,6 +45,9 @@ pub(super) struct Link {
     replies: Vec<ClientReply>,
     tickets: u64,
     written: BTreeSet<Key>,
+    /// The writes of the frontends, and the operation ID of each unanswered ticket.
+    writes: BTreeMap<OpId, Call>,
+    unanswered: BTreeMap<u64, OpId>,
     /// The time of the earliest `Event::Frontends` in the queue.
     due_us: Option<u64>,
 }
@@ -95,6 +100,12 @@ impl World {
         let ticket = FIRST_TICKET | self.frontends.tickets;
         self.trace.line(|| format!("{:>10} frontend {at} submits {ticket:x} {request:?} {terms:?}", self.now_us));
         let (key, now_us) = (request.key.clone(), self.now_us);
+        if let Some(op_id) = request.op_id.filter(|_| !request.op.is_read()) {
+            let write = self.frontends.writes.entry(op_id).or_insert_with(|| Call::new(at, request.clone(), now_us));
+            write.tries += 1;
+            self.frontends.unanswered.insert(ticket, op_id);
+            self.ghost.ledger.sent_us.insert(op_id, now_us);
+        }
         match Decoded::open(&request.op).ok().and_then(|(_, action)| action).as_deref() {
             None => self.frontends.isolation.begin(ticket, &request, None, now_us),
             Some(Action::Run(lock_id) | Action::Defer(lock_id) | Action::Step { lock_id, .. }) => {
@@ -126,6 +137,10 @@ impl World {
         self.frontends.written.contains(key)
     }
 
+    pub(crate) fn frontend_writes(&self) -> impl Iterator<Item = &Call> {
+        self.frontends.writes.values()
+    }
+
     pub(crate) fn take_replies(&mut self) -> Vec<ClientReply> {
         std::mem::take(&mut self.frontends.replies)
     }
@@ -137,6 +152,15 @@ impl World {
         self.count("sim_redis_answers", u64::from(reply.response.result.is_ok()));
         if let Err(message) = self.frontends.isolation.end(reply.ticket, &reply.response, self.now_us) {
             self.violate("units", message);
+        }
+        if let Some(op_id) = self.frontends.unanswered.remove(&reply.ticket)
+            && let Some(write) = self.frontends.writes.get_mut(&op_id)
+            && reply.response.result.is_ok()
+        {
+            let receipt = &reply.response.receipt;
+            (write.end, write.ended_us, write.receipt) = (End::Acked, self.now_us, Some(receipt.clone()));
+            let is_serial = reply.proof.as_ref().is_some_and(|proof| proof.position.is_some());
+            self.levels.serial_writes.extend((is_serial && !receipt.unchanged).then_some(op_id));
         }
         self.frontends.replies.push(reply);
         self.wake_frontends(self.now_us + 1);

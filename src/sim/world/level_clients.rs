@@ -2,10 +2,10 @@
 //!
 //! Each request is a call in the history. `Call` cannot grow, so its terms and its proof are kept here.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::World;
-use crate::data::id::Partition;
+use crate::data::id::{OpId, Partition};
 use crate::data::op::{Key, Op, Reply, Request, RequestError, Response};
 use crate::data::terms::{Proof, Terms, TermsError};
 use crate::data::token::SessionToken;
@@ -66,6 +66,8 @@ struct LevelClient {
 pub(crate) struct Levels {
     pub calls: BTreeMap<usize, LevelCall>,
     pub votes: Votes,
+    /// The serial writes of the workload whose replies report a change.
+    pub serial_writes: BTreeSet<OpId>,
     /// The proofs of the replies that are on their way, by ticket.
     pub(super) proofs: BTreeMap<u64, Proof>,
     /// In some runs, the number of entries beyond which a session token folds.
@@ -83,6 +85,7 @@ impl Levels {
         Self {
             calls: BTreeMap::new(),
             votes: Votes::default(),
+            serial_writes: BTreeSet::new(),
             proofs: BTreeMap::new(),
             token_entries: random.chance(400_000).then_some(1),
             ambush_us: random.between(500_000, 3_000_000),
@@ -237,6 +240,9 @@ impl World {
         }
         let answer = self.evaluated(ticket, response);
         let proof = self.levels.proofs.remove(&ticket).unwrap_or_default();
+        // Only the final requests, which change nothing, may mix types.
+        let has_written = proof.position.is_some() && !response.receipt.unchanged && !call.request.mixes;
+        self.levels.serial_writes.extend(call.request.op_id.filter(|_| has_written));
         let client = self.levels.clients.entry(call.client).or_default();
         if let (Op::Get | Op::SetMembers, Ok(reply)) = (call.op(), &response.result) {
             client.read.insert(call.request.key.clone(), reply.clone());
