@@ -23,6 +23,7 @@ pub mod answers;
 mod attempts;
 pub(crate) mod availability;
 pub(crate) mod backups;
+mod collections;
 pub mod convergence;
 pub mod counters;
 mod entries;

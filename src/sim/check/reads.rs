@@ -4,8 +4,7 @@
 //! and the write was not lost. The reply must then contain no value that the write certainly overwrote or removed, and
 //! must not omit the write. The ordering rules are those of the final-state checkers for each data type.
 //!
-//! Not checked: values returned by writes (`GETDEL`, `SET ... GET`), lengths, and omissions from a page of a
-//! collection. Counters have their own bounds (`counters::reads`).
+//! Counters have their own bounds (`counters::reads`), and `collections` checks lengths and pages.
 
 use bytes::Bytes;
 
@@ -17,6 +16,7 @@ pub fn check(world: &World) -> Result<(), String> {
     strings_and_fields(world)?;
     members_and_flags(world)?;
     expiring_strings(world)?;
+    super::collections::reads(world)?;
     let stories = siblings::stories(world);
     for read in world.history.reads(b'm') {
         if let Some(Reply::Siblings { values, .. }) = &read.reply {

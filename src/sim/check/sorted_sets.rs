@@ -44,7 +44,7 @@ const LARGEST: f64 = 9.0;
 type Story<'a> = Vec<(&'a Call, Option<Bytes>)>;
 type Stories<'a> = BTreeMap<(&'a Key, Bytes), Story<'a>>;
 
-fn sorted_op(call: &Call) -> Option<SortedOp> {
+pub(super) fn sorted_op(call: &Call) -> Option<SortedOp> {
     let decoded = Decoded::new(call.op());
     let Operation::Sorted(op) = decoded.operation(call.op()) else { return None };
     Some(op.clone())
