@@ -30,6 +30,16 @@ pub fn check(world: &World) -> Result<(), String> {
 
 fn strings_and_fields(world: &World) -> Result<(), String> {
     let stories = registers::stories(world);
+    for (_, write) in world.history.mutations(b'r') {
+        let (Some(Reply::Value(old)) | Some(Reply::Old { value: old, .. })) = &write.reply else { continue };
+        // A second attempt can find the result of the first.
+        let nodes = || world.ghost.minted(write.op_id()).map(|(_, node)| node);
+        let is_repeated = write.tries > 1 || nodes().min() != nodes().max();
+        let mut story = stories[&(&write.request.key, None)].clone();
+        story.retain(|(other, _)| is_repeated || other.op_id() != write.op_id());
+        registers::may_show(&Look::of(world, write), false, &story, old.as_ref())
+            .map_err(|message| format!("the old value {message}; write: {write:?}"))?;
+    }
     for read in world.history.reads(b'r').chain(world.history.reads(b'h')) {
         let key = &read.request.key;
         let look = Look::of(world, read);
