@@ -69,7 +69,9 @@ pub(super) fn may_show(look: &Look, is_field: bool, story: &[Write], value: Opti
         };
         // A field removal deletes only the entries that it observed, so it can uncover an older entry that they hid. An
         // owner may also have missed an earlier removal that this one did not repeat.
-        let uncovers = |removal: &Call| !look.is_last() || !must_have_seen(world, removal, writer);
+        let takers = || met().map(|(call, _)| *call).filter(|call| call.op_id() != writer.op_id());
+        let uncovers =
+            |removal: &Call| !(must_have_seen(world, removal, writer) && look.missed_none(removal, writer, takers()));
         let is_uncovered = |later: &Call| {
             is_field && removals().any(|removal| removal.ended_us >= later.begun_us && uncovers(removal))
         };
@@ -82,8 +84,6 @@ pub(super) fn may_show(look: &Look, is_field: bool, story: &[Write], value: Opti
         if let Some((later, _)) = overwritten {
             return Err(format!("is {value:?} by {writer:?}, which was overwritten by {later:?}"));
         }
-        // A write to a field also removes the entries that it observed.
-        let takers = || met().map(|(call, _)| *call).filter(|call| call.op_id() != writer.op_id());
         let removed = removals()
             .filter(|call| is_field && look.must_meet(call))
             .find(|removal| must_have_seen(world, removal, writer) && look.missed_none(removal, writer, takers()));
