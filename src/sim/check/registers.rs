@@ -8,13 +8,15 @@
 //!
 //! This module checks the order of all writes and the final state; `reads` applies the same rules to earlier reads.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use super::super::history::{Call, End};
 use super::super::world::World;
+use super::entries::string_path;
 use super::{Look, Objects, must_have_seen};
+use crate::data::collect::CollectTree;
 use crate::data::consistency::Level;
 use crate::data::op::{Key, Op, Reply};
 use crate::sim::exemption::Exemption;
@@ -48,6 +50,9 @@ pub fn check(world: &World, objects: &Objects) -> Result<(), String> {
     let stories = stories(world);
     for ((key, field), story) in &stories {
         order(world, key, *field, story)?;
+        if field.is_none() {
+            deletions_win(world, key, story)?;
+        }
     }
     for ((key, field), story) in stories {
         let value = objects.get(key).and_then(|object| object.text(field.map(|field| &field[..]), world.wall_ms(0)));
@@ -127,9 +132,32 @@ fn order(world: &World, key: &Key, field: Option<&Bytes>, story: &[Write]) -> Re
     Ok(())
 }
 
+/// Checks that a `DEL` outranks every value that was stored before it began, even if it has not read that value. Only a
+/// `DEL` that reads and writes a majority may miss one, which a majority then did not have.
+fn deletions_win(world: &World, key: &Key, story: &[Write]) -> Result<(), String> {
+    let ledger = &world.ghost.ledger;
+    let values: BTreeSet<_> =
+        story.iter().filter(|(_, value)| value.is_some()).map(|(call, _)| call.request.op_id).collect_tree();
+    let stored: Vec<_> = ledger.writes_to(key, &string_path()).map(|change| (ledger.stamp(change), change)).collect();
+    for (deletion, _) in story.iter().filter(|(call, _)| *call.op() == Op::Delete) {
+        let Some(receipt) = &deletion.receipt else { continue };
+        let before = stored.iter().take_while(|(_, change)| change.at_us <= deletion.ended_us);
+        let Some((_, latest)) = before.max_by_key(|(stamp, _)| *stamp) else { continue };
+        let (asks, owners) = (deletion.request.consistency, world.fewest_owners_around(receipt.layout));
+        let is_majority = [asks.read, asks.write].iter().all(|level| level.needed(owners) > owners / 2);
+        if values.contains(&latest.log.op_id)
+            && world.is_later_by_all_clocks(deletion.begun_us, latest.at_us)
+            && !world.exempts(Exemption::UnseenWrite, deletion, is_majority)
+        {
+            return Err(format!("{key:?}: {deletion:?} has left the earlier value of {latest:?}"));
+        }
+    }
+    Ok(())
+}
+
 /// Returns true if `later` certainly overwrote `earlier`.
 pub(super) fn overwrites(world: &World, later: &Call, earlier: &Call) -> bool {
-    // Deleting an absent key writes nothing.
+    // `deletions_win` checks a deletion that has written nothing.
     let wrote = || world.ghost.minted(later.op_id()).next().is_some();
     // A stalled coordinator can execute an operation again long after its client got a reply.
     let settled_us = || later.ended_us.max(world.ghost.last_minted_us(earlier.op_id()));
