@@ -186,10 +186,6 @@ impl<'a> Evidence<'a> {
             .collect()
     }
 
-    fn clock_error_ms(&self) -> u64 {
-        self.look.world.clock_error_ms(self.look.read.map_or(self.look.world.now_us, |read| read.ended_us))
-    }
-
     /// Returns true if a TTL may have removed `copy`, provided that it was written at `written_ms`.
     pub fn may_be_expired(&self, copy: &Change, written_ms: u64) -> bool {
         let Some(mut generation) = self.generation(copy) else { return true };
@@ -202,7 +198,7 @@ impl<'a> Evidence<'a> {
                         && self.must_reflect(other.change)
                 })
             };
-            let has_passed = |at_ms: u64| at_ms <= self.look.wall_ms().1 + 2 * self.clock_error_ms();
+            let has_passed = |at_ms: u64| at_ms <= self.look.wall_ms().1 + 2 * self.look.clock_error_ms();
             if all
                 .iter()
                 .rev()
@@ -238,7 +234,7 @@ impl<'a> Evidence<'a> {
     /// Returns the mutation whose TTL has certainly removed `copy`.
     pub fn certain_expiry(&self, copy: &Change) -> Option<&'a Change> {
         let latest = self.expiries(copy, self.generation(copy)?).into_iter().max_by_key(Expiry::rank)?;
-        let error_ms = if self.look.is_last() { 0 } else { self.clock_error_ms() };
+        let error_ms = if self.look.is_last() { 0 } else { self.look.clock_error_ms() };
         // A value's own expiry disappears with that value.
         let applies = latest.rank().0 || latest.change.dot == copy.dot;
         let has_passed = latest.at_ms? + error_ms <= self.look.wall_ms().0;

@@ -2,8 +2,8 @@
 //! replaced, and a value that certainly expired or was replaced is gone.
 //!
 //! The rules apply to the final state and, through `reads`, to earlier reads. They use only operations with a certain
-//! order, meaning that their acknowledging owners intersect. Any other operation may have come last and can explain
-//! either outcome.
+//! order, meaning that their acknowledging owners intersect or that all clocks agree on it. Any other operation may have
+//! come last and can explain either outcome.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::super::history::Call;
 use super::super::world::World;
+use super::attempts::is_old;
 use super::registers::overwrites;
 use super::{Look, Objects, must_have_seen};
 use crate::data::object::Object;
@@ -84,7 +85,7 @@ pub(super) fn may_be_beside(look: &Look, story: &[&Call], member: &Bytes) -> Res
 
 /// Checks that an absent string can be explained by a delete or an expiry.
 fn may_be_gone(look: &Look, story: &[&Call]) -> Result<(), String> {
-    let (_, now_ms) = look.wall_ms();
+    let (world, now_ms) = (look.world, look.wall_ms().1 + 2 * look.clock_error_ms());
     let ends = |call: &&&Call| match call.op() {
         Op::Delete => true,
         Op::Set { expiry: SetExpiry::At(at_ms), .. } | Op::SetDeadline { at_ms: Some(at_ms), .. } => *at_ms <= now_ms,
@@ -93,12 +94,30 @@ fn may_be_gone(look: &Look, story: &[&Call]) -> Result<(), String> {
     let lasts = |call: &&&Call| matches!(call.op(), Op::Set { expiry: SetExpiry::Never, .. });
     let met = || story.iter().filter(|call| look.may_meet(call));
     let kept = met().filter(lasts).find(|call| {
-        let may_end = |end: &&Call| end.ended_us >= call.begun_us || !overwrites(look.world, call, end);
-        look.must_meet(call) && !met().filter(ends).any(may_end)
+        let may_end = |end: &&Call| !follows_by_clocks(world, call, end) && !overwrites(world, call, end);
+        // An earlier value from a faster clock may have won, and then expired.
+        let may_win = |other: &&Call| {
+            matches!(other.op(), Op::Set { .. }) && world.ghost.stamp(other.op_id()) > world.ghost.stamp(call.op_id())
+        };
+        look.must_meet(call)
+            && !met().rev().filter(ends).any(may_end)
+            && (world.plan.one_time && look.clock_error_ms() == 0 || !met().any(may_win))
     });
     kept.map_or(Ok(()), |kept| {
         Err(format!("the key is absent, but the value of {kept:?} was neither deleted nor expired"))
     })
+}
+
+/// Returns true if `write` began after the last attempt of `end`, and after the expiry that `end` has set.
+fn follows_by_clocks(world: &World, write: &Call, end: &Call) -> bool {
+    let follows = |at_us| world.is_later_by_all_clocks(write.begun_us, at_us);
+    follows(end.begun_us.max(world.ghost.last_minted_us(end.op_id())))
+        && match end.op() {
+            Op::SetDeadline { at_ms: Some(at_ms), .. } | Op::Set { expiry: SetExpiry::At(at_ms), .. } => {
+                follows(at_ms.saturating_sub(world.wall_at(0)) * 1_000) && !is_old(world, write)
+            }
+            _ => true,
+        }
 }
 
 /// Checks that the visible value, which `writer` wrote, has not certainly expired or been replaced.

@@ -141,6 +141,11 @@ impl<'a> Look<'a> {
         self.read.is_none()
     }
 
+    /// Returns the most by which any clock has differed from the true time until the observation ended.
+    fn clock_error_ms(&self) -> u64 {
+        self.world.clock_error_ms(self.read.map_or(self.world.now_us, |read| read.ended_us))
+    }
+
     /// Returns the true wall-clock times at which the observation started and ended, in milliseconds.
     pub fn wall_ms(&self) -> (u64, u64) {
         match self.read {
