@@ -122,14 +122,19 @@ fn follows_by_clocks(world: &World, write: &Call, end: &Call) -> bool {
 
 /// Checks that the visible value, which `writer` wrote, has not certainly expired or been replaced.
 fn may_be_live(look: &Look, story: &[&Call], writer: &Call) -> Result<(), String> {
-    let (now_ms, _) = look.wall_ms();
-    let prolongs = |call: &&&Call| match call.op() {
-        Op::SetDeadline { at_ms, .. } => look.may_meet(call) && at_ms.is_none_or(|at_ms| at_ms + SLACK_MS > now_ms),
-        _ => false,
+    let (world, now_ms) = (look.world, look.wall_ms().0 - look.clock_error_ms());
+    // Only a change of the TTL that has written a row, and that may have the later timestamp, can replace that of `earlier`.
+    let is_prolonged = |earlier: &Call| {
+        story.iter().any(|call| {
+            let is_later = |(_, _, at_us): (_, _, u64)| !world.is_later_by_all_clocks(earlier.begun_us, at_us);
+            matches!(call.op(), Op::SetDeadline { at_ms, .. } if at_ms.is_none_or(|at_ms| at_ms + SLACK_MS > now_ms))
+                && look.may_meet(call)
+                && world.ghost.rows_changed_by(call.op_id()).any(is_later)
+        })
     };
     if let Op::Set { expiry: SetExpiry::At(at_ms), .. } = writer.op()
         && at_ms + SLACK_MS <= now_ms
-        && !story.iter().filter(prolongs).any(|other| other.ended_us >= writer.begun_us)
+        && !is_prolonged(writer)
     {
         return Err(format!("the value of {writer:?} is visible after its expiry"));
     }
@@ -138,9 +143,10 @@ fn may_be_live(look: &Look, story: &[&Call], writer: &Call) -> Result<(), String
         Op::SetDeadline { at_ms: Some(at_ms), .. } => {
             at_ms + SLACK_MS <= now_ms
                 && must_have_seen(look.world, call, writer)
+                && (look.clock_error_ms() == 0 || world.is_later_by_all_clocks(call.begun_us, writer.ended_us))
                 && !relies_on_lost_write(look.world, call, writer)
                 && look.missed_none(call, writer, story.iter().copied().filter(|call| !call.op().is_read()))
-                && !story.iter().filter(prolongs).any(|other| other.ended_us >= call.begun_us)
+                && !is_prolonged(call)
         }
         _ => false,
     });
