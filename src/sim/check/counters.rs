@@ -18,7 +18,6 @@ use super::registers::is_ordered;
 use super::{Objects, doubted, is_lost, meets, must_have_seen, times_counted};
 use crate::data::decimal::Decimal;
 use crate::data::op::{Key, Op, Reply};
-use crate::node::coordinator::AWAITED_US;
 use crate::sim::exemption::Exemption;
 
 /// The largest absolute amount of one increment in the workload.
@@ -118,12 +117,9 @@ fn resets(world: &World, objects: &Objects) -> Result<(), String> {
     for ((key, field), Counted { adds, resets }) in counted {
         let mut bounds = Bounds::default();
         for (add, by) in adds {
-            // A slow reset is exempt: it sends no follow-up write, because its client may have issued a later write.
             let is_reset = |reset: &&Call| {
-                let took_us = reset.receipt.as_ref().map_or(u64::MAX, |receipt| receipt.took_us);
                 must_have_seen(world, reset, add)
                     && !world.exempts(Exemption::WeakReset, reset, add.owner_acks() + reset.owner_acks() <= replicas)
-                    && took_us < AWAITED_US.min(reset.request.timeout_us / 4)
             };
             if !resets.iter().any(is_reset) {
                 bounds.high += by * times_counted(world, add);
