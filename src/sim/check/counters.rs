@@ -7,15 +7,15 @@
 //! Reads during the fault phase must stay within the same bounds, widened by the increments that the read's receipt
 //! reports as possible duplicates. A read must include an increment only if the quorums of the two intersect.
 //!
-//! For keys that are also deleted, the value must only lie between zero and the upper bound, because the history does
-//! not show which increments a delete observed.
+//! A deletion or a reset removes the increments that it has read, and must read those whose quorums it intersects.
 
 use std::collections::BTreeMap;
 
 use super::super::history::{Call, End};
 use super::super::world::World;
+use super::entries::{self, Entry, Evidence};
 use super::registers::is_ordered;
-use super::{Objects, doubted, is_lost, meets, must_have_seen, times_counted};
+use super::{Look, Objects, doubted, is_lost, meets, must_have_seen, times_counted};
 use crate::data::decimal::Decimal;
 use crate::data::op::{Key, Op, Reply};
 use crate::sim::exemption::Exemption;
@@ -29,7 +29,7 @@ struct Bounds {
     high: i64,
 }
 
-/// The increments and resets of a counter that the workload also sets to 0.
+/// The increments and resets of a counter that the workload also deletes or sets to 0.
 #[derive(Default)]
 struct Counted<'a> {
     adds: Vec<(&'a Call, i64)>,
@@ -70,29 +70,14 @@ pub fn check(world: &World, objects: &Objects) -> Result<(), String> {
             ));
         }
     }
-    let mut deleted: BTreeMap<Key, i64> = BTreeMap::new();
-    for (_, call) in world.history.mutations(b'd') {
-        if let Op::Increment { by, .. } = call.op()
-            && call.may_have_happened()
-        {
-            let times = times_counted(world, call);
-            *deleted.entry(call.request.key.clone()).or_default() += by.to_integer().expect("integers") * times;
-        }
-    }
-    for (key, high) in deleted {
-        let value = value(world, objects, &key, None)?;
-        if value < 0 || value > high {
-            return Err(format!("{key:?} is {value}, and must be from 0 to {high}; rows {:?}", objects.get(&key)));
-        }
-    }
     Ok(())
 }
 
-/// Checks counters that the workload resets by writing 0: increments that certainly preceded a reset are gone, and
+/// Checks counters that the workload deletes or sets to 0: increments that certainly preceded a reset are gone, and
 /// increments after the last reset count.
 fn resets(world: &World, objects: &Objects) -> Result<(), String> {
     let mut counted: BTreeMap<(Key, Option<bytes::Bytes>), Counted<'_>> = BTreeMap::new();
-    for (_, call) in world.history.mutations(b't').chain(world.history.mutations(b'u')) {
+    for (_, call) in b"dtu".iter().flat_map(|kind| world.history.mutations(*kind)) {
         if !call.may_have_happened() {
             continue;
         }
@@ -104,7 +89,7 @@ fn resets(world: &World, objects: &Objects) -> Result<(), String> {
         match call.op() {
             Op::Increment { by, .. } => adds(None, by),
             Op::HashIncrement { field, by, .. } => adds(Some(field.clone()), by),
-            Op::Set { .. } => counted.entry((key.clone(), None)).or_default().resets.push(call),
+            Op::Set { .. } | Op::Delete => counted.entry((key.clone(), None)).or_default().resets.push(call),
             Op::HashSet { fields, .. } => {
                 for (field, _) in fields {
                     counted.entry((key.clone(), Some(field.clone()))).or_default().resets.push(call);
@@ -113,15 +98,25 @@ fn resets(world: &World, objects: &Objects) -> Result<(), String> {
             _ => {}
         }
     }
-    let replicas = usize::from(world.plan.replicas);
+    let (replicas, writes) = (usize::from(world.plan.replicas), entries::writes(world));
+    let evidence = Evidence { look: Look::last(world), writes: &writes };
     for ((key, field), Counted { adds, resets }) in counted {
         let mut bounds = Bounds::default();
         for (add, by) in adds {
             let is_reset = |reset: &&Call| {
                 must_have_seen(world, reset, add)
-                    && !world.exempts(Exemption::WeakReset, reset, add.owner_acks() + reset.owner_acks() <= replicas)
+                    && !world.exempts(
+                        Exemption::WeakReset,
+                        reset,
+                        *reset.op() != Op::Delete && add.owner_acks() + reset.owner_acks() <= replicas,
+                    )
             };
-            if !resets.iter().any(is_reset) {
+            let copies = Vec::from_iter(Entry::all_of(world, add).into_iter().flat_map(|entry| entry.copies));
+            let has_lost_reset =
+                || copies.iter().flat_map(|copy| evidence.removals(copy)).any(|it| !evidence.must_reflect(it));
+            let is_gone = copies.iter().all(|copy| evidence.certain_end(copy).is_some())
+                || resets.iter().any(is_reset) && !world.exempts(Exemption::EarlierRemovalLost, add, has_lost_reset());
+            if !is_gone {
                 bounds.high += by * times_counted(world, add);
             }
             let survives = add.end == End::Acked && !is_lost(world, add);
@@ -130,14 +125,16 @@ fn resets(world: &World, objects: &Objects) -> Result<(), String> {
                 true => reset.ended_us,
                 false => reset.ended_us.max(world.ghost.last_minted_us(reset.op_id())),
             };
-            if survives && !resets.iter().any(|reset| last_us(reset) >= add.begun_us) {
+            let may_be_reset = copies.iter().any(|copy| evidence.may_be_removed(copy))
+                && resets.iter().rev().any(|reset| last_us(reset) >= add.begun_us);
+            if survives && !may_be_reset {
                 bounds.low += by;
             }
         }
         let value = value(world, objects, &key, field.as_deref())?;
         if value < bounds.low || value > bounds.high {
             return Err(format!(
-                "{key:?} {field:?} is {value} after it was set to 0, and must be from {} to {}; rows {:?}",
+                "{key:?} {field:?} is {value} after its resets, and must be from {} to {}; rows {:?}",
                 bounds.low,
                 bounds.high,
                 objects.get(&key)
