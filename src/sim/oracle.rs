@@ -488,11 +488,11 @@ impl Oracle {
         self.minted(op_id).any(|(dot, _)| self.lost.contains(&dot))
     }
 
-    /// Returns true if the operation has several dots and a node that allocated one of them has lost data. Other nodes
-    /// may then hold its effect without its operation ID, so a retry can apply it again.
+    /// Returns true if the operation has several dots and a node that allocated one of them has since lost data. Other
+    /// nodes may then hold its effect without its operation ID, so a retry can apply it again.
     pub fn may_be_nameless(&self, op_id: OpId) -> bool {
-        let forgot = |node: usize| self.losses.iter().any(|(_, loser)| *loser == node);
-        self.minted(op_id).count() > 1 && self.minted(op_id).any(|(_, node)| forgot(node))
+        let Some(dots) = self.minted.get(&op_id) else { return false };
+        dots.len() > 1 && dots.values().any(|(node, at_us)| self.forgot_since(*node, *at_us))
     }
 
     /// Returns true if the dot was lost from every disk that held it.
