@@ -54,8 +54,8 @@ pub struct Oracle {
     pub(crate) ledger: Ledger,
     disks: BTreeMap<usize, Disk>,
     held: BTreeMap<(usize, OpId), Holding>,
-    /// The (node, dot) pairs for which the node has ever stored a log entry, even one that lacks the operation ID.
-    logged: BTreeSet<(usize, GlobalDot)>,
+    /// The time at which each node first stored a log entry of each dot, even one that lacks the operation ID.
+    logged: BTreeMap<(usize, GlobalDot), u64>,
     /// The dots allocated for each operation, each with the allocating node and the simulated time.
     minted: BTreeMap<OpId, BTreeMap<GlobalDot, (usize, u64)>>,
     /// The current simulated time, recorded with each newly allocated dot.
@@ -128,7 +128,7 @@ impl Oracle {
                         );
                         allocated.insert((partition, dot), entry);
                     }
-                    self.logged.insert((node, (partition, dot)));
+                    self.logged.entry((node, (partition, dot))).or_insert(self.now_us);
                     if let Some(op_id) = op_id {
                         let held = self.held.entry((node, op_id)).or_default();
                         held.owner = true;
@@ -430,7 +430,7 @@ impl Oracle {
             Some(owner) => held.hints_for.contains(&owner),
         });
         // A read repair may have delivered the dot without its operation ID.
-        named || place.is_none() && self.minted(op_id).any(|(dot, _)| self.logged.contains(&(node, dot)))
+        named || place.is_none() && self.minted(op_id).any(|(dot, _)| self.logged.contains_key(&(node, dot)))
     }
 
     /// Returns true if the node has ever fsynced the operation.
@@ -452,6 +452,11 @@ impl Oracle {
             let paths = self.changed_rows.get(at).into_iter().flat_map(|(_, paths)| paths);
             paths.map(move |path| (path, at.1.incarnation, *at_us))
         })
+    }
+
+    /// Returns the time at which a node first applied a dot as an owner.
+    pub(crate) fn logged_us(&self, node: usize, dot: GlobalDot) -> Option<u64> {
+        self.logged.get(&(node, dot)).copied()
     }
 
     /// Returns the key that a dot changed.
@@ -521,7 +526,7 @@ impl Oracle {
             |(partition, dot): &GlobalDot| dot.incarnation != Incarnation::SERIAL || dot.counter <= last(*partition);
         self.operation.retain(|dot, _| is_kept(dot));
         self.stamps.retain(|dot, _| is_kept(dot));
-        self.logged.retain(|(_, dot)| is_kept(dot));
+        self.logged.retain(|(_, dot), _| is_kept(dot));
         self.lost.retain(is_kept);
     }
 

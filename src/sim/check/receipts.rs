@@ -1,5 +1,5 @@
 //! Checks write receipts: every node that a receipt lists has stored the write, fsynced it if claimed, and the
-//! acknowledgements satisfy the requested consistency level.
+//! acknowledgements satisfy the requested consistency level. A write that finds its work done must satisfy it too.
 //!
 //! The required counts are recomputed here from the request. For a deduplicated retry only the counts are checked,
 //! because replicas received the earlier attempt's effect as rows, not as an operation.
@@ -8,11 +8,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::history::Call;
 use super::super::world::World;
+use super::{counts_only_owners, has_lost_copy};
 use crate::data::collect::CollectTree;
 use crate::data::consistency::{Ack, Level};
 use crate::data::id::NodeId;
-use crate::data::op::Response;
+use crate::data::op::{Op, Reply, Response};
+use crate::data::path::{Component, Path, key_prefix, row_key};
+use crate::data::row::Row;
 use crate::sim::exemption::Exemption;
+use crate::storage::{Space, Storage};
+use crate::wire::codec;
 
 /// Checks the receipt of a response that node `at` is sending to a client.
 pub fn check(world: &World, at: usize, call: &Call, response: &Response) -> Result<(), String> {
@@ -21,10 +26,7 @@ pub fn check(world: &World, at: usize, call: &Call, response: &Response) -> Resu
         return Ok(());
     }
     let op_id = call.op_id();
-    if receipt.unchanged || world.ghost.minted(op_id).next().is_none() {
-        // The operation wrote nothing.
-        return Ok(());
-    }
+    let has_written = !receipt.unchanged && world.ghost.minted(op_id).next().is_some();
     let consistency = call.request.consistency;
     let counted: Vec<&Ack> = receipt
         .acks
@@ -42,7 +44,10 @@ pub fn check(world: &World, at: usize, call: &Call, response: &Response) -> Resu
     if zones < usize::from(consistency.zones) && world.has_first_layout() {
         return Err(format!("{} zones were needed, got {:?} for {call:?}", consistency.zones, receipt.acks));
     }
-    if world.exempts(Exemption::RetryWithFewCopies, call, receipt.duplicate) {
+    if !receipt.duplicate {
+        absence_meets_level(world, call, response)?;
+    }
+    if !has_written || world.exempts(Exemption::RetryWithFewCopies, call, receipt.duplicate) {
         return Ok(());
     }
     // For an operation without effect, a fallback node keeps the rows that the operation found, without its ID.
@@ -64,6 +69,51 @@ pub fn check(world: &World, at: usize, call: &Call, response: &Response) -> Resu
         }
     }
     Ok(())
+}
+
+/// Checks an `SREM` or `HDEL` that has found nothing to remove: as many owners as its level needs lack the entries, and
+/// would lack them after a power cut if it is durable. An entry that reached an owner during the request does not count.
+fn absence_meets_level(world: &World, call: &Call, response: &Response) -> Result<(), String> {
+    let (key, consistency) = (&call.request.key, call.request.consistency);
+    let (component, names) = match (key.bytes[0], call.op(), &response.result) {
+        (b's', Op::SetRemove { members }, Ok(Reply::Integer(0))) => (Component::Member, members),
+        (b'h', Op::HashRemove { fields }, Ok(Reply::Integer(0))) => (Component::Field, fields),
+        _ => return Ok(()),
+    };
+    if world.moves.is_some() || !counts_only_owners(world, consistency) || has_lost_copy(world, call, world.now_us) {
+        return Ok(());
+    }
+    let (partition, ledger) = (world.partition_of(key), &world.ghost.ledger);
+    let has_entry = |node: usize, disk: &dyn Storage| {
+        names.iter().map(|name| Path::new(component, name.clone())).any(|path| {
+            let stored = disk.get(Space::Rows, &row_key(&key_prefix(partition, key), &path)).ok().flatten();
+            let Some(row) = stored.and_then(|value| codec::decode::<Row>(&value, 1 << 20).ok()) else { return false };
+            ledger.writes_to(key, &path).any(|change| {
+                row.holds(change.dot.1)
+                    && change.log.op_id.is_some_and(|op_id| world.ghost.is_single(op_id))
+                    && world
+                        .ghost
+                        .logged_us(node, change.dot)
+                        .is_some_and(|at_us| at_us < call.begun_us && !world.ghost.forgot_since(node, at_us))
+            })
+        })
+    };
+    let require = |level: Level, has_entry: &dyn Fn(usize) -> bool| {
+        let owners = world.placement().owners(partition).filter_map(|owner| world.number_of(owner));
+        let (with, without): (Vec<usize>, Vec<usize>) = owners.partition(|node| has_entry(*node));
+        let needed =
+            if matches!(level, Level::LocalQuorum | Level::Any) { 0 } else { level.needed(world.plan.replicas) };
+        match without.len() < usize::from(needed) {
+            true => {
+                Err(format!("the owners {with:?} still have an entry, against {level:?}: {response:?} for {call:?}"))
+            }
+            false => Ok(()),
+        }
+    };
+    require(consistency.write, &|node| has_entry(node, &world.nodes[node].disk))?;
+    consistency
+        .durable
+        .map_or(Ok(()), |level| require(level, &|node| has_entry(node, &world.nodes[node].disk.durable_copy())))
 }
 
 /// Checks that the acknowledgements satisfy a consistency level. They must come from enough distinct nodes, and also

@@ -222,7 +222,10 @@ impl World {
         self.levels.proofs.extend(proof.map(|proof| (ticket, *proof)));
         self.trace.line(|| format!("{:>10} {at} answers call {} {response:?}", self.now_us, ticket >> 8));
         let call = &self.history.calls[(ticket >> 8) as usize];
-        if let Err(message) = receipts::check(self, at, call, &response) {
+        // `proofs` checks the votes behind a serial answer.
+        if !self.levels.is_serial(ticket)
+            && let Err(message) = receipts::check(self, at, call, &response)
+        {
             self.violate("receipts", message);
         }
         self.note_reply(at, ticket, &response);
