@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use crate::data::consistency::Receipt;
 use crate::data::id::OpId;
-use crate::data::op::{Op, Reply, Request, RequestError};
+use crate::data::op::{Key, Op, Reply, Request, RequestError};
 
 /// The outcome of a client operation, over all its attempts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -100,6 +100,13 @@ impl History {
             .iter()
             .enumerate()
             .filter(move |(_, call)| !call.op().is_read() && call.request.key.bytes.first() == Some(&kind))
+    }
+
+    /// Returns the `DEL`s of a key that may have happened.
+    pub(crate) fn deletions<'a>(&'a self, key: &'a Key) -> impl Iterator<Item = &'a Call> {
+        self.calls
+            .iter()
+            .filter(move |call| *call.op() == Op::Delete && call.request.key == *key && call.may_have_happened())
     }
 
     /// Returns the successful reads of keys whose first byte is `kind`.

@@ -12,7 +12,7 @@
 //! | `l` | a rate limiter |
 //! | `j`, `q`, `n` | not keys: Redis clients (`redis`) |
 //! | `z`, `w`, `p`, `g`, `y` | sorted sets and HyperLogLogs (`typed_load`) |
-//! | `v` | a hash that is emptied, refilled and given a TTL |
+//! | `v` | a set (`vs`), hash (`vh`) or sorted set (`vz`) that is emptied, refilled and given a TTL |
 //! | `x` | any operation, with expiry; only convergence is checked |
 
 use std::collections::BTreeMap;
@@ -27,6 +27,9 @@ use crate::data::op::{Condition, DeadlineCondition, Key, Op, Reply, SetExpiry};
 use crate::data::path::PLACES;
 
 pub const KINDS: &[u8] = b"cdsrmhifx";
+
+/// The share of the operations on sets, hashes and sorted sets that go to a key with a TTL, in parts per million.
+const EXPIRING_PPM: u32 = 200_000;
 
 /// For each key, the context token and sibling values that a client last read.
 pub type SiblingsRead = BTreeMap<Key, (Bytes, Vec<Bytes>)>;
@@ -70,6 +73,11 @@ pub fn draw(
     read: &SiblingsRead,
 ) -> (Key, Op, Vec<Bytes>) {
     let kind = *random.pick(kinds);
+    if kind == b'v' || b"shz".contains(&kind) && random.chance(EXPIRING_PPM) {
+        let kind = if kind == b'v' { *random.pick(b"hhs") } else { kind };
+        let key = Key::new(format!("v{}{}", kind as char, random.skewed(keys)));
+        return (key, on_expiring_collection(random, kind, number, wall_ms), Vec::new());
+    }
     let key = Key::new(format!("{}{}", kind as char, random.skewed(keys)));
     let value = || Bytes::from(format!("v{number}"));
     let member = |random: &mut Random| Bytes::from(format!("m{}", random.below(4)));
@@ -78,6 +86,7 @@ pub fn draw(
     let from = |random: &mut Random| if random.chance(500_000) { random.below(PLACES) } else { 0 };
     let mut context_values = Vec::new();
     let op = match kind {
+        b's' | b'h' | b'z' if random.chance(30_000) => Op::Delete,
         b'c' => match random.below(8) {
             0 | 1 => Op::Get,
             2 => Op::Increment { by: by(random).negated(), integer: true },
@@ -157,15 +166,6 @@ pub fn draw(
                 _ => set(SetExpiry::Never),
             }
         }
-        b'v' => match random.below(7) {
-            0 | 1 => Op::Delete,
-            2 | 3 => {
-                let at_ms = Some(wall_ms + *random.pick(&[500, 3_000, 3_000, 86_400_000]));
-                Op::SetDeadline { at_ms, condition: DeadlineCondition::Always }
-            }
-            4 => Op::HashIncrement { field: "count".into(), by: by(random), integer: true },
-            _ => Op::HashSet { fields: vec![(member(random), value())], absent_only: false },
-        },
         b'k' => match random.below(8) {
             0 => Op::SetMembers,
             1 | 2 => Op::Delete,
@@ -193,6 +193,26 @@ pub fn draw(
         }
     };
     (key, op, context_values)
+}
+
+/// Draws an operation for a collection with a TTL. `kind` is the letter of its data type.
+fn on_expiring_collection(random: &mut Random, kind: u8, number: usize, wall_ms: u64) -> Op {
+    let name = Bytes::from(format!("m{}", random.below(6)));
+    match (kind, random.below(14)) {
+        (_, 0) | (b'h', 1 | 2) => Op::Delete,
+        (_, 3..=5) => {
+            let at_ms = Some(wall_ms + *random.pick(&[50, 500, 500, 3_000, 3_000, 86_400_000]));
+            Op::SetDeadline { at_ms, condition: DeadlineCondition::Always }
+        }
+        (b'h', 6) => Op::HashAll,
+        (b'h', 7 | 8) => Op::HashIncrement { field: "count".into(), by: Decimal::from_integer(1), integer: true },
+        (b'h', _) => Op::HashSet { fields: vec![(name, format!("v{number}").into())], absent_only: false },
+        (b's', 1) => Op::SetRemove { members: vec![name] },
+        (b's', 2) => Op::SetPick { count: 1, repeat: false, remove: true, seed: random.draw() },
+        (b's', 6 | 7) => Op::SetMembers,
+        (b's', _) => Op::SetAdd { members: vec![name] },
+        _ => typed_load::draw(random, kind, number, wall_ms),
+    }
 }
 
 fn anything(

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use super::super::history::{Call, End};
 use super::super::world::World;
 use super::entries::string_path;
+use super::sets::may_repeat;
 use super::{Look, Objects, must_have_seen};
 use crate::data::collect::CollectTree;
 use crate::data::consistency::Level;
@@ -37,11 +38,14 @@ pub(super) fn stories(world: &World) -> BTreeMap<(&Key, Option<&Bytes>), Vec<Wri
         let mut enter = |field, value| stories.entry((&call.request.key, field)).or_default().push((call, value));
         match call.op() {
             Op::Set { value, .. } => enter(None, Some(value)),
-            Op::Delete | Op::GetDelete => enter(None, None),
+            Op::Delete | Op::GetDelete if call.request.key.bytes[0] == b'r' => enter(None, None),
             Op::HashSet { fields, .. } => fields.iter().for_each(|(field, value)| enter(Some(field), Some(value))),
             Op::HashRemove { fields } => fields.iter().for_each(|field| enter(Some(field), None)),
             _ => {}
         }
+    }
+    for ((key, _), story) in stories.iter_mut().filter(|((_, field), _)| field.is_some()) {
+        story.extend(world.history.deletions(key).map(|call| (call, None)));
     }
     stories
 }
@@ -97,8 +101,10 @@ pub(super) fn may_show(look: &Look, is_field: bool, story: &[Write], value: Opti
     }
     let kept = story.iter().find(|(call, written)| {
         // A string delete is a timestamped write, so a fast clock can make an earlier delete win.
-        let may_be_gone =
-            |removal: &Call| removal.ended_us >= call.begun_us || !is_field && !overwrites(world, call, removal);
+        let may_be_gone = |removal: &Call| {
+            removal.ended_us >= call.begun_us
+                || if is_field { may_repeat(world, removal, call) } else { !overwrites(world, call, removal) }
+        };
         written.is_some() && look.must_meet(call) && !removals().any(may_be_gone)
     });
     kept.map_or(Ok(()), |(kept, _)| Err(format!("is absent but should hold the value of {kept:?} or a later one")))
@@ -107,7 +113,11 @@ pub(super) fn may_show(look: &Look, is_field: bool, story: &[Write], value: Opti
 /// Checks that if write B started after write A was acknowledged, B has the later timestamp, even with skewed clocks. A
 /// hash field is exempt if its earlier value was removed in between.
 fn order(world: &World, key: &Key, field: Option<&Bytes>, story: &[Write]) -> Result<(), String> {
-    let mut writes: Vec<&Call> = story.iter().map(|(call, _)| *call).filter(|call| call.end == End::Acked).collect();
+    let mut writes: Vec<&Call> = story
+        .iter()
+        .filter(|(call, written)| call.end == End::Acked && (field.is_none() || written.is_some()))
+        .map(|(call, _)| *call)
+        .collect();
     writes.sort_by_key(|call| call.begun_us);
     let removed_between = |earlier: &Call, later: &Call| {
         story.iter().any(|(call, written)| {

@@ -49,6 +49,9 @@ pub(super) fn stories(world: &World) -> BTreeMap<(&Key, Option<&Bytes>), Story<'
             _ => {}
         }
     }
+    for ((key, _), story) in &mut stories {
+        story.removes.extend(world.history.deletions(key));
+    }
     stories
 }
 
@@ -98,7 +101,7 @@ pub(super) fn may_show<'a>(look: &Look, story: &Story<'a>, present: bool) -> Res
 
 /// Returns true if `remove` may have run a second time after `add` started, and so may have removed that addition. This
 /// requires consistency levels at which a retry can miss the first attempt.
-fn may_repeat(world: &World, remove: &Call, add: &Call) -> bool {
+pub(super) fn may_repeat(world: &World, remove: &Call, add: &Call) -> bool {
     let consistency = &remove.request.consistency;
     let needed = |level: Level| usize::from(level.needed(world.plan.replicas));
     let meet = needed(consistency.read) + needed(consistency.write) > usize::from(world.plan.replicas);

@@ -63,6 +63,10 @@ fn stories(world: &World, kind: u8) -> Stories<'_> {
             stories.entry((&call.request.key, member)).or_default().push((call, score.map(sorted::encode_score)));
         }
     }
+    for ((key, _), story) in &mut stories {
+        story.extend(world.history.deletions(key).map(|call| (call, None)));
+        story.sort_by_key(|(call, _)| call.begun_us);
+    }
     stories
 }
 
