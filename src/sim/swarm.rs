@@ -11,14 +11,16 @@ use super::redis::is_redis;
 use super::{Checks, Layouts, Scenario};
 
 /// Each workload, with the letters of its keys (`load`, `typed_load`, `level_load`, `redis`).
-const WORKLOADS: [(&str, &[u8]); 15] = [
+const WORKLOADS: [(&str, &[u8]); 17] = [
     ("counters", b"cdt"),
     ("strings", b"r"),
     ("sets", b"s"),
     ("hashes", b"hiu"),
     ("siblings", b"m"),
     ("flags", b"f"),
-    ("changing_types", b"x"),
+    ("changing_types", b"xxk"),
+    ("expiries", b"ev"),
+    ("limiters", b"l"),
     ("sorted_sets", b"zwpgy"),
     ("redis", b"jjjD"),
     ("transactions", b"qqnM"),

@@ -10,11 +10,16 @@ use std::collections::BTreeMap;
 
 use super::super::history::{Call, End};
 use super::super::world::World;
-use super::Objects;
+use super::attempts::has_one_effect;
+use super::{Objects, has_lost_copy};
 use crate::data::op::{Key, Op, Reply};
+use crate::sim::exemption::Exemption;
+use crate::sim::level_load::has_clock_leap;
 
 /// The time allowed for a key's first TTL to reach every owner.
 const SPREAD_US: u64 = 100_000;
+/// Clocks that differ by more than this disagree about whole windows.
+const SKEW_MS_MAX: u64 = 10;
 
 pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
     let is_clean = |call: &Call| {
@@ -26,13 +31,22 @@ pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
         by_key.entry(&call.request.key).or_default().push(call);
     }
     for (key, calls) in by_key {
-        if !calls.iter().all(|call| is_clean(call)) {
-            continue;
-        }
-        if world.plan.faults.is_empty() {
+        if world.is_healthy() && world.plan.skew_ms <= SKEW_MS_MAX && calls.iter().all(|call| is_clean(call)) {
             one_start_per_window(&calls)?;
         }
-        if let Some(object) = objects.get(key).filter(|object| object.is_visible(u64::MAX)) {
+        let is_exempt = |call: &&Call| {
+            world.exempts(Exemption::LimiterWithoutTtl, call, !is_clean(call))
+                || world.exempts(
+                    Exemption::WrongClock,
+                    call,
+                    world.clock_error_ms(0) > SKEW_MS_MAX || has_clock_leap(&world.plan),
+                )
+                || has_lost_copy(world, call, u64::MAX)
+                || world.ghost.minted(call.op_id()).next().is_some() && !has_one_effect(world, call)
+        };
+        if let Some(object) = objects.get(key).filter(|object| object.is_visible(u64::MAX))
+            && !calls.iter().any(is_exempt)
+        {
             return Err(format!("{key:?} has no TTL and never expires; rows {object:?}"));
         }
     }

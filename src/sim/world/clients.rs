@@ -107,7 +107,8 @@ impl World {
 
     pub(super) fn begin_call(&mut self, client: usize) {
         let kinds: Vec<u8> = self.plan.kinds.iter().copied().filter(|kind| !is_redis(kind)).collect();
-        let (follow_up, step) = (self.clients[client].follow_up.take(), self.draw_among_levels(client, &kinds));
+        let follow_up = self.clients[client].follow_up.take();
+        let step = if follow_up.is_none() { self.draw_among_levels(client, &kinds) } else { None };
         let follow_up = follow_up.or_else(|| step.as_ref().map(|step| (step.key.clone(), step.op.clone())));
         if follow_up.is_none() && (kinds.is_empty() || !self.takes_load()) {
             return;
@@ -134,12 +135,12 @@ impl World {
             alike: random[0] % 4 == 0,
             mixes: random[1] % 16 == 0,
         };
+        step.iter().for_each(|step| self.levels.adapt(number, step, &mut request));
         // The rate-limiter idiom relies on reads and writes that intersect.
         if request.key.bytes.starts_with(b"l") {
             request.consistency = Consistency::default();
             request.timeout_us = 2_000_000;
         }
-        step.iter().for_each(|step| self.levels.adapt(number, step, &mut request));
         // The node chooses the operation ID, as for a Redis client, so the request cannot be retried.
         let sole = !request.remember && !request.op.is_read();
         self.history.calls.push(Call { sole, read, ..Call::new(client, request, self.now_us) });
