@@ -87,6 +87,7 @@ fn combine(random: &Random, draw: &mut Random, hurt_us: u64) -> Scenario {
     // A released `Plan` borrows its letters forever, which costs a few bytes per seed.
     plan.kinds = kinds.leak();
     switch_faults(&mut plan, draw);
+    let plan = plan.with_unheard_nodes(draw);
     let layouts = if has_moves { Layouts::Changing } else { Layouts::Fixed };
     Scenario { plan, layouts, has_restore, checks: Checks::All }
 }

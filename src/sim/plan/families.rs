@@ -47,14 +47,27 @@ impl Plan {
     pub(super) fn of_removals(self, draw: &mut Random) -> Self {
         let kinds = [Kind::Isolate, Kind::Cut, Kind::CutOneWay, Kind::Pause, Kind::Kill, Kind::Restart, Kind::Suspect];
         let delay_max_us = *draw.pick(&[1_000, 100_000]);
-        Self {
+        let plan = Self {
             hurt_us: self.hurt_us.max(16_000_000),
             partitions: *draw.pick(&[1, 2]),
             keys: 1,
             log_keep_us: 100_000,
             op_id_window_ms: 5_000,
             ..self.aimed(draw, delay_max_us, &kinds)
+        };
+        plan.with_unheard_nodes(draw)
+    }
+
+    /// Extends half of the one-way cuts to all links of their node, which then runs forwarded writes that nobody hears of.
+    pub(in crate::sim) fn with_unheard_nodes(mut self, draw: &mut Random) -> Self {
+        for fault in
+            self.faults.clone().into_iter().filter(|fault| fault.kind == Kind::CutOneWay && draw.chance(500_000))
+        {
+            let others = (0..self.nodes).filter(|other| ![fault.node, fault.other].contains(other));
+            self.faults.extend(others.map(|other| Fault { other, ..fault }));
         }
+        self.faults.sort_by_key(|fault| fault.at_us);
+        self
     }
 
     pub(super) fn of_old_disks(self, draw: &mut Random) -> Self {
@@ -130,7 +143,7 @@ impl Plan {
 
     pub(super) fn of_limiters(self, draw: &mut Random) -> Self {
         let delay_max_us = *draw.pick(&[600, 5_000]);
-        let mut aimed = self.aimed(draw, delay_max_us, &[Kind::Suspect, Kind::Slow]);
+        let mut aimed = self.aimed(draw, delay_max_us, &[Kind::Suspect, Kind::Slow, Kind::CutOneWay]);
         // The run is short and busy, so that clients race to start each window.
         aimed.faults.truncate(draw.below(2) as usize);
         aimed.faults.iter_mut().for_each(|fault| fault.at_us %= 600_000);

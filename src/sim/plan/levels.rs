@@ -63,6 +63,14 @@ impl Plan {
                 Self { faults, weather, crash_at_turn_ppm: 0, hurt_us: 1_500_000, rest_us: 10_000, ..plan }
             }
             1..=3 => plan.with_lagging_replicas(draw),
+            4 => {
+                let faults = plan
+                    .faults
+                    .iter()
+                    .map(|fault| Fault { kind: Kind::CutOneWay, for_us: 2 * fault.for_us, ..*fault })
+                    .collect();
+                Self { faults, ..plan }.with_unheard_nodes(draw)
+            }
             _ => plan,
         }
     }
