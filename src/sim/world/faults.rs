@@ -6,6 +6,8 @@ use crate::node::coordinator::HEARS_US;
 use crate::node::event::{Event as Input, News};
 use crate::node::shard::Shard;
 use crate::sim::disk::Broken;
+use crate::sim::exemption::Exemption;
+use crate::sim::level_load::has_serial;
 use crate::sim::plan::{Fault, Kind, NetworkConditions};
 use crate::storage::Storage;
 
@@ -44,8 +46,13 @@ impl World {
                 }
             }
             Kind::Wipe => {
-                // Wipe a disk only while all nodes are running, to stay within the tolerated failures.
-                if self.nodes.iter().all(|node| node.is_running()) && self.may_lose_disk() {
+                // The votes of serial commands and of layout changes tolerate a wipe only while all nodes are running.
+                let has_votes = self.moves.is_some() || has_serial(&self.plan);
+                let is_risky = has_votes && !self.nodes.iter().all(|node| node.is_running());
+                if self.nodes[node].is_running()
+                    && !self.exempts_event(Exemption::VotesAtRisk, self.now_us, is_risky)
+                    && self.may_lose_disk()
+                {
                     self.kill(node, false, down_us);
                     self.wipe(node);
                 }
