@@ -4,8 +4,8 @@
 //! them an owner, and a removal needs both. The rule holds whether or not the failure detector has noticed the
 //! partition.
 //!
-//! The check applies to runs whose only faults are two-way partitions, and to attempts that have the default timeout
-//! and during which no partition begins or ends. Conditional writes, zone levels and `durable` are not checked.
+//! The check applies to runs whose only faults are two-way partitions and crashes, and to attempts that have the default
+//! timeout and during which no fault begins or ends. Conditional writes, zone levels and `durable` are not checked.
 //!
 //! Only the nodes of the key's circle count. A node outside it must succeed only if it has noticed which of them it can
 //! reach, and if those reach each other, because it tries them one at a time.
@@ -17,7 +17,7 @@
 //! size limit, the same holds for the list of the entries that the first attempt removed.
 
 use super::super::history::Call;
-use super::super::plan::{Kind, NetworkConditions};
+use super::super::plan::NetworkConditions;
 use super::super::world::World;
 use crate::data::consistency::Level;
 use crate::data::op::RequestError;
@@ -52,7 +52,7 @@ pub(crate) fn check(
         && run.one_time
         && world.now_us < run.hurt_us
         && run.faults.iter().all(|fault| {
-            matches!(fault.kind, Kind::Cut | Kind::Split)
+            fault.only_separates(run.hurt_us)
                 && is_stable(fault.at_us)
                 && is_stable(fault.at_us + fault.for_us)
         });

@@ -304,6 +304,15 @@ impl Plan {
         }
     }
 
+    /// In some runs, kills one node for the rest of the fault phase.
+    pub(super) fn with_crash(mut self, draw: &mut Random) -> Self {
+        let (node, at_us) = (draw.below(self.nodes as u64) as usize, draw.below(self.hurt_us));
+        let crash = Fault { at_us, kind: Kind::Kill, node, other: node, for_us: 2 * self.hurt_us, draw: 0 };
+        self.faults.extend(draw.chance(300_000).then_some(crash));
+        self.faults.sort_by_key(|fault| fault.at_us);
+        self
+    }
+
     pub(super) fn of_absences(self, draw: &mut Random) -> Self {
         let kinds = [Kind::Kill, Kind::Pause, Kind::Isolate];
         let aimed = Self { hurt_us: self.hurt_us.max(24_000_000), ..self }.aimed(draw, 1_000, &kinds);

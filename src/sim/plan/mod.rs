@@ -146,6 +146,13 @@ pub struct Fault {
     pub draw: u64,
 }
 
+impl Fault {
+    /// Returns true if the fault only makes nodes unreachable: a two-way partition, or a crash that outlasts `hurt_us`.
+    pub(crate) fn only_separates(&self, hurt_us: u64) -> bool {
+        matches!(self.kind, Kind::Cut | Kind::Split) || self.kind == Kind::Kill && self.for_us >= 2 * hurt_us
+    }
+}
+
 /// The loss, duplication and delay that the simulated network applies to messages. Rates are in parts per million.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NetworkConditions {
@@ -236,7 +243,7 @@ impl Plan {
             Aim::Resets => usual.of_resets(&mut draw),
             Aim::Deadlines => usual.of_deadlines(&mut draw),
             Aim::Limiters => usual.of_limiters(&mut draw),
-            Aim::Partitions => usual.of_partitions(&mut draw),
+            Aim::Partitions => usual.of_partitions(&mut draw).with_crash(&mut draw),
             Aim::LostCopies => usual.of_lost_copies(&mut draw),
             Aim::Moves => usual.of_moves(&mut draw),
             Aim::Backups => usual.of_backups(&mut draw),

@@ -20,7 +20,6 @@ use crate::ring::lanes::LaneMap;
 use crate::sim::check::{receipts, rows};
 use crate::sim::disk::Broken;
 use crate::sim::oracle::{GlobalDot, Knowledge};
-use crate::sim::plan::Kind;
 use crate::storage::{Batch, Storage, StoreError};
 
 /// Size of the object cache. It is small, so that evictions are frequent.
@@ -30,7 +29,7 @@ impl World {
     /// Chooses how fast a node replays its own writes after a snapshot. A slow replay is a fault, which healing ends.
     pub(super) fn draw_replay_pace(&mut self) -> ReplayPace {
         // A replay takes an owner out of its quorums, which the availability checker does not expect of a mere partition.
-        if self.plan.faults.iter().all(|fault| matches!(fault.kind, Kind::Cut | Kind::Split)) {
+        if self.plan.faults.iter().all(|fault| fault.only_separates(self.plan.hurt_us)) {
             return ReplayPace { first_pages: 8_192, pause_us: 0 };
         }
         let pause_us = if self.healed { 1_000 } else { *self.lanes.pick(&[1_000, 10_000, 30_000]) };
