@@ -8,13 +8,13 @@
 //! 6. No serial script loses an update. In a healthy cluster, plain scripts and transactions lose none either, do not
 //!    fail, keep the expiry of a rate limiter, and see no part of another transaction.
 //!
-//! Rules that need an acknowledged plain write are not checked in a run in which a disk has lost writes. Only a restore
-//! from a backup loses serial writes.
+//! A plain write may be missing only if it was lost with every disk that held it, and a serial one only after a restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::client::Effect;
 
+use super::workloads::{LEDGERS, MOVED, QUEUE, key};
 use crate::data::id::{OpId, hash64};
 use crate::ring::record::OUTCOMES_VERSION;
 use crate::sim::exemption::Exemption;
@@ -83,7 +83,19 @@ impl Record {
     }
 
     pub fn check(&self, world: &World) -> Result<(), String> {
-        let has_all_writes = world.ghost.losses.is_empty();
+        let lost = Vec::from_iter(
+            world.ghost.ledger.changes().iter().filter(|it| it.log.puts && world.ghost.is_dot_lost(it.dot)),
+        );
+        let lost_in = |name: &str| {
+            let key = key(Mode::Plain, name);
+            Vec::from_iter(
+                lost.iter().filter(|it| it.log.key.bytes == key.as_bytes()).filter_map(|it| it.log.paths[0].field()),
+            )
+        };
+        let is_lost = |ledger: usize, id: u64| {
+            world.exempts_event(Exemption::AllCopiesLost, id, lost_in(LEDGERS[ledger]).contains(&id.to_string().into()))
+        };
+        let is_undone = |_, id| world.exempts_event(Exemption::Restore, id, world.was_restored);
         let is_excused = |excuse: Excuse| match excuse {
             Excuse::Never => false,
             Excuse::Restore => world.was_restored,
@@ -112,14 +124,20 @@ impl Record {
         self.modes.iter().try_for_each(|(mode, keys)| {
             let result = match mode {
                 Mode::Plain => keys
-                    .check_writes(has_all_writes)
-                    .and(keys.check_jobs(has_all_writes.then_some(repeated_pops)))
-                    .and(if world.is_healthy() { keys.check_units() } else { Ok(()) }),
-                Mode::Serial if world.was_restored => keys.check_writes(false).and(keys.check_units()),
+                    .check_writes(is_lost)
+                    .and(keys.check_jobs(repeated_pops + lost_in(QUEUE).len() + lost_in(MOVED).len()))
+                    .and(keys.check_units().or_else(|error| {
+                        if world.exempts_event(Exemption::DefaultUnit, 0, !world.is_healthy()) {
+                            Ok(())
+                        } else {
+                            Err(error)
+                        }
+                    })),
+                Mode::Serial if world.was_restored => keys.check_writes(is_undone).and(keys.check_units()),
                 Mode::Serial => keys
-                    .check_writes(true)
+                    .check_writes(is_undone)
                     .and(keys.check_units())
-                    .and(keys.check_jobs(Some(0)))
+                    .and(keys.check_jobs(0))
                     .and(keys.check_jobs_once()),
             };
             result.map_err(|message| format!("{mode:?}: {message}"))
@@ -139,10 +157,11 @@ impl Keys {
         self.counts.get(&(ledger, id)).copied().unwrap_or(0)
     }
 
-    fn check_writes(&self, has_all_writes: bool) -> Result<(), String> {
+    fn check_writes(&self, is_lost: impl Fn(usize, u64) -> bool) -> Result<(), String> {
         for (&(ledger, id), effect) in &self.writes {
             let allowed = match effect {
-                Effect::Applied => u64::from(has_all_writes)..=1,
+                Effect::Applied if self.count(ledger, id) == 0 && is_lost(ledger, id) => continue,
+                Effect::Applied => 1..=1,
                 Effect::NotApplied => 0..=0,
                 Effect::Unknown => 0..=1,
             };
@@ -156,8 +175,8 @@ impl Keys {
         Ok(())
     }
 
-    /// `excused` is the number of jobs that may be missing besides those of unknown pops, or `None` if any may.
-    fn check_jobs(&self, excused: Option<usize>) -> Result<(), String> {
+    /// `excused` is the number of jobs that may be missing besides those of unknown pops.
+    fn check_jobs(&self, excused: usize) -> Result<(), String> {
         if let Some(job) =
             self.received.iter().find(|job| self.jobs.get(job).is_none_or(|it| *it == Effect::NotApplied))
         {
@@ -165,7 +184,7 @@ impl Keys {
         }
         let is_missing = |(job, effect): &(&u64, &Effect)| **effect == Effect::Applied && !self.received.contains(job);
         let missing: Vec<u64> = self.jobs.iter().filter(is_missing).map(|(job, _)| *job).collect();
-        match excused.is_some_and(|excused| missing.len() > excused + self.unknown_pops) {
+        match missing.len() > excused + self.unknown_pops {
             true => Err(format!("the jobs {missing:?} are lost, with {} unknown pops", self.unknown_pops)),
             false => Ok(()),
         }

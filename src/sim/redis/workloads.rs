@@ -23,8 +23,8 @@ use crate::sim::plan::Plan;
 /// The hashes in which writes count themselves. The first two share a slot with each other and with the counter.
 pub(super) const LEDGERS: [&str; 4] = ["{a}first", "{a}second", "{b}third", "{c}fourth"];
 pub(super) const COUNTER: &str = "{a}counter";
-const QUEUE: &str = "{q}ready";
-const MOVED: &str = "{q}moved";
+pub(super) const QUEUE: &str = "{q}ready";
+pub(super) const MOVED: &str = "{q}moved";
 
 /// Returns true if this letter of a plan stands for Redis clients.
 pub(crate) fn is_redis(kind: &u8) -> bool {
@@ -100,7 +100,7 @@ pub(super) async fn read_final_state(mut client: Client, record: Arc<Mutex<Recor
     }
 }
 
-fn key(mode: Mode, name: &str) -> String {
+pub(super) fn key(mode: Mode, name: &str) -> String {
     format!("j:{mode:?}:{name}")
 }
 
