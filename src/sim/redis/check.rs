@@ -16,7 +16,7 @@ use super::client::Effect;
 
 use super::workloads::{LEDGERS, MOVED, QUEUE, key};
 use crate::data::id::{OpId, hash64};
-use crate::ring::record::OUTCOMES_VERSION;
+use crate::ring::record::PROVENANCE_VERSION;
 use crate::sim::exemption::Exemption;
 use crate::sim::plan::NetworkConditions;
 use crate::sim::world::World;
@@ -42,13 +42,31 @@ pub(super) enum Excuse {
     LossBetween(u64, u64),
 }
 
+impl Excuse {
+    /// Returns true if the event had occurred when a client got a wrong reply at `at_us`.
+    fn applies(self, world: &World, at_us: u64) -> bool {
+        let exempts = |exemption, applies| world.exempts_event(exemption, at_us, applies);
+        let is_slow = world.plan.weather != NetworkConditions::FAIR || world.plan.skew_ms > 0;
+        match self {
+            Self::Never => false,
+            Self::Restore => exempts(Exemption::Restore, world.was_restored),
+            Self::Fault => exempts(Exemption::DefaultUnit, !world.is_healthy_until(at_us)),
+            Self::Delay => exempts(Exemption::DefaultUnit, is_slow || !world.is_healthy_until(at_us)),
+            Self::LossBetween(from_us, to_us) => {
+                exempts(Exemption::CopyLost, world.ghost.forgot_between(from_us, to_us))
+                    || exempts(Exemption::OldVersion, !is_finalized(world, from_us))
+            }
+        }
+    }
+}
+
 /// The replies of all clients, and the final state.
 #[derive(Default)]
 pub(super) struct Record {
     numbers: u64,
     modes: BTreeMap<Mode, Keys>,
-    /// The replies that a client has found wrong at once.
-    pub wrong_replies: Vec<(Excuse, String)>,
+    /// The replies that a client has found wrong at once, each with the simulated time.
+    pub wrong_replies: Vec<(Excuse, u64, String)>,
     /// Each counter and value to which a script has added one.
     pub overwritten: BTreeSet<(String, u64)>,
     /// The operation IDs of the removals that the frontends have sent.
@@ -96,18 +114,8 @@ impl Record {
             world.exempts_event(Exemption::AllCopiesLost, id, lost_in(LEDGERS[ledger]).contains(&id.to_string().into()))
         };
         let is_undone = |_, id| world.exempts_event(Exemption::Restore, id, world.was_restored);
-        let is_excused = |excuse: Excuse| match excuse {
-            Excuse::Never => false,
-            Excuse::Restore => world.was_restored,
-            Excuse::Fault => !world.is_healthy(),
-            Excuse::Delay => {
-                !world.is_healthy() || world.plan.weather != NetworkConditions::FAIR || world.plan.skew_ms > 0
-            }
-            Excuse::LossBetween(from_us, to_us) => {
-                world.ghost.forgot_between(from_us, to_us) || !keeps_replies(world, from_us)
-            }
-        };
-        if let Some((_, message)) = self.wrong_replies.iter().find(|(excuse, _)| !is_excused(*excuse)) {
+        if let Some((.., message)) = self.wrong_replies.iter().find(|(excuse, at_us, _)| !excuse.applies(world, *at_us))
+        {
             return Err(message.clone());
         }
         let ran_twice = |op_id: &&OpId| world.ghost.minted(**op_id).next().is_some() && !world.ghost.is_single(**op_id);
@@ -145,11 +153,10 @@ impl Record {
     }
 }
 
-/// Returns true if a node that retries for its client can get the first reply at this time. A member may need a moment to
-/// learn that the cluster is finalized.
-fn keeps_replies(world: &World, at_us: u64) -> bool {
+/// Returns true if every node gives the latest guarantees at this time. A member may need a moment to learn of an upgrade.
+fn is_finalized(world: &World, at_us: u64) -> bool {
     let earlier = world.moves.as_ref().map(|moves| &moves.at(at_us.saturating_sub(LEARNING_US)).view);
-    earlier.unwrap_or(world.placement()).version() >= OUTCOMES_VERSION
+    earlier.unwrap_or(world.placement()).version() >= PROVENANCE_VERSION
 }
 
 impl Keys {

@@ -139,7 +139,7 @@ impl Workload {
     }
 
     pub fn report(&self, excuse: Excuse, message: String) {
-        lock(&self.record).wrong_replies.push((excuse, message));
+        lock(&self.record).wrong_replies.push((excuse, mono_us(), message));
     }
 
     /// Takes a new lock twice at one serial time, and waits for its expiry.

@@ -79,8 +79,15 @@ impl World {
     /// Returns true if the run has no faults, no unreliable network and no layout changes, so that all nodes always
     /// agree on a key's first reachable owner.
     pub(crate) fn is_healthy(&self) -> bool {
+        self.is_healthy_until(u64::MAX)
+    }
+
+    /// Like [`Self::is_healthy`], but ignores the faults that begin after `at_us`.
+    pub(crate) fn is_healthy_until(&self, at_us: u64) -> bool {
         let fair = NetworkConditions { delay_max_us: self.plan.weather.delay_max_us, ..NetworkConditions::FAIR };
-        let has_faults = !self.plan.faults.is_empty() || self.plan.crash_at_turn_ppm > 0 || self.was_restored;
+        let has_faults = self.plan.faults.iter().any(|fault| fault.at_us <= at_us)
+            || self.plan.crash_at_turn_ppm > 0
+            || self.was_restored;
         !has_faults && self.plan.weather == fair && self.moves.is_none()
     }
 
