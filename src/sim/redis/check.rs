@@ -67,6 +67,8 @@ pub(super) struct Record {
     modes: BTreeMap<Mode, Keys>,
     /// The replies that a client has found wrong at once, each with the simulated time.
     pub wrong_replies: Vec<(Excuse, u64, String)>,
+    /// The collections that were filled and deleted without an error, each with the time of its first command.
+    pub deleted: Vec<(String, u64)>,
     /// Each counter and value to which a script has added one.
     pub overwritten: BTreeSet<(String, u64)>,
     /// The operation IDs of the removals that the frontends have sent.

@@ -76,20 +76,18 @@ pub(super) async fn run(mut client: Client, plan: Plan, record: Arc<Mutex<Record
 /// Reads all keys of both modes from every owner.
 pub(super) async fn read_final_state(mut client: Client, record: Arc<Mutex<Record>>) {
     client.consistency = "READ all OWNERS yes".into();
+    let deleted = std::mem::take(&mut lock(&record).deleted);
+    for (key, began_us) in deleted {
+        if ask_until_answered(&mut client, &[format!("EXISTS {key}")]).await != [Value::Integer(0)] {
+            let message = format!("the deleted collection {key} has returned");
+            lock(&record).wrong_replies.push((Excuse::LossBetween(began_us, mono_us()), mono_us(), message));
+        }
+    }
     for mode in [Mode::Plain, Mode::Serial] {
         let ledgers = LEDGERS.map(|ledger| format!("HGETALL {}", key(mode, ledger)));
         let others = [QUEUE, MOVED].map(|list| format!("LRANGE {} 0 -1", key(mode, list)));
         let commands = [&ledgers[..], &others, &[format!("GET {}", key(mode, COUNTER))]].concat();
-        let replies = loop {
-            client.connect().await;
-            let replies = client.pipeline(&commands).await;
-            // A cluster whose upgrade was never finalized has no lists.
-            if replies.iter().all(|reply| reply.effect() == Effect::Applied || reply.is_error("ERR")) {
-                break replies;
-            }
-            client.disconnect();
-            sleep(Duration::from_millis(200)).await;
-        };
+        let replies = ask_until_answered(&mut client, &commands).await;
         let record = &mut *lock(&record);
         let (state, (ledgers, others)) = (record.of(mode), replies.split_at(LEDGERS.len()));
         for (ledger, texts) in ledgers.iter().map(Value::texts).enumerate() {
@@ -97,6 +95,19 @@ pub(super) async fn read_final_state(mut client: Client, record: Arc<Mutex<Recor
         }
         state.received.extend(others[..2].iter().flat_map(Value::texts).map(|job| number(&job)));
         state.counter = others[2].texts().first().map_or(0, |text| number(text));
+    }
+}
+
+async fn ask_until_answered(client: &mut Client, commands: &[String]) -> Vec<Value> {
+    loop {
+        client.connect().await;
+        let replies = client.pipeline(commands).await;
+        // A cluster whose upgrade was never finalized has no lists.
+        if replies.iter().all(|reply| reply.effect() == Effect::Applied || reply.is_error("ERR")) {
+            return replies;
+        }
+        client.disconnect();
+        sleep(Duration::from_millis(200)).await;
     }
 }
 
@@ -196,6 +207,7 @@ impl Workload {
                 }
             }
         }
+        lock(&self.record).deleted.push((key, began_us));
     }
 
     /// Sends two commands in a transaction or one after the other, often through another node than before.
