@@ -199,7 +199,14 @@ impl Workload {
                 format!("TW.WITH OWNERS yes SERIAL {serial} -- {}", command.replace("KEY", &key))
             });
             let replies = self.ask_anywhere(commands.clone()).await;
-            for ((command, expected), at) in commands.iter().zip(expected).zip(0..) {
+            for ((command, expected), at) in commands.iter().zip(expected).zip(0_usize..) {
+                if let Some(error) = replies.get(at).filter(|reply: &&Value| {
+                    self.mode == Mode::Plain
+                        && write == remove
+                        && matches!(reply, Value::Error(text) if text.contains("use smaller batches"))
+                }) {
+                    self.report(Excuse::LossBetween(began_us, began_us), format!("{command} gave {error:?}"));
+                }
                 let Some(&Value::Integer(actual)) = replies.get(at) else { return };
                 if actual != expected {
                     let message = format!("{command} gave {actual} instead of {expected}");
