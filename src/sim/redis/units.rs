@@ -3,6 +3,8 @@
 use super::check::{Excuse, Mode};
 use super::client::{Effect, Value};
 use super::workloads::{COUNTER, LEDGERS, Workload, number};
+use crate::data::id::OpId;
+use crate::host::clock::wall_ms;
 use crate::host::locks::lock_anyway as lock;
 
 /// An error that a script returns after its writes, and that looks like a refusal.
@@ -13,6 +15,15 @@ const SCRIPT: &str = "redis.call('HINCRBY', KEYS[1], ARGV[1], 1) redis.call('HIN
 const INCREMENT: &str = "local old = {} for _, keys in ipairs({KEYS, ARGV}) do for _, key in ipairs(keys) do \
     table.insert(old, redis.call('GET', key) or '0') redis.call('SET', key, old[#old] + 1) end end return old";
 
+/// Returns the effects of the two commands of a transaction, given the reply to `EXEC`.
+fn effects(reply: Value) -> [Effect; 2] {
+    match reply {
+        Value::Array(replies) => [0, 1].map(|at| replies[at].effect()),
+        Value::Null => [Effect::NotApplied; 2],
+        reply => [reply.effect(); 2],
+    }
+}
+
 impl Workload {
     /// Runs `commands` in a transaction, and returns the reply to `EXEC`.
     pub async fn multi<const N: usize>(&mut self, commands: [String; N]) -> Value {
@@ -22,11 +33,7 @@ impl Workload {
 
     /// Runs `commands` in a transaction, and returns the effect of each.
     async fn exec(&mut self, commands: [String; 2]) -> [Effect; 2] {
-        match self.multi(commands).await {
-            Value::Array(replies) => [0, 1].map(|at| replies[at].effect()),
-            Value::Null => [Effect::NotApplied; 2],
-            reply => [reply.effect(); 2],
-        }
+        effects(self.multi(commands).await)
     }
 
     fn note_unit(&self, id: u64, effects: [Effect; 2]) {
@@ -34,8 +41,24 @@ impl Workload {
         lock(&self.record).of(self.mode).units.push(id);
     }
 
+    /// Sends a transaction twice under one operation ID, if it succeeds the first time.
+    async fn repeated_transaction(&mut self, id: u64) {
+        let mut random = [0; 10];
+        random[2..].copy_from_slice(&self.client.random.draw().to_be_bytes());
+        let multi = format!("TW.ID {} -- MULTI", OpId::new(wall_ms(), random));
+        let commands = [multi, self.count(0, id), self.count(1, id), "EXEC".into()];
+        let effects = effects(self.client.pipeline(&commands).await.remove(3));
+        if effects == [Effect::Applied; 2] {
+            self.client.pipeline(&commands).await;
+        }
+        self.note_unit(id, effects);
+    }
+
     pub async fn transaction(&mut self) {
         let id = self.next_number();
+        if self.client.random.chance(200_000) {
+            return self.repeated_transaction(id).await;
+        }
         let effects = self.exec([0, 1].map(|ledger| self.count(ledger, id))).await;
         self.note_unit(id, effects);
     }
