@@ -9,7 +9,7 @@
 use std::iter::successors;
 
 use super::clock::{Hlc, Stamp};
-use super::id::{Incarnation, mix64};
+use super::id::{Dot, Incarnation, mix64};
 use super::object::Object;
 use super::path::{Component, Path};
 use super::provenance::{OperationTag, Written};
@@ -91,7 +91,15 @@ impl Object {
 
     /// Returns the generation to which the increments in the row at `path` belong.
     pub(crate) fn generation_of_count(&self, path: &Path, row: &Row) -> Option<Generation> {
-        row.entries(path).next().map_or(path.generation(), |entry| self.generation_of_entry(entry))
+        let own = row.entries(path).next().map_or(path.generation(), |entry| self.generation_of_entry(entry));
+        let Row::Retried(retried) = row else { return own };
+        // The row that keeps a tally from counting a retry twice survives with that tally.
+        let of_survivor = |dot: Dot| {
+            let tally = Path::tally(path.field().as_deref(), path.generation()?, dot.incarnation);
+            let row = self.rows.get(&tally).filter(|row| row.holds(dot))?;
+            self.generation_of_count(&tally, row).filter(|now| Some(*now) != path.generation())
+        };
+        retried.linked().find_map(of_survivor).or(own)
     }
 
     /// Returns true if the entry is neither superseded nor expired. `born_with` is the expiry that it stores itself.

@@ -77,7 +77,15 @@ impl Provenance {
     }
 
     /// Gives this provenance to the entries that `mutations` add.
-    pub fn record(self, mutations: &mut [Mutation]) {
+    pub fn record(mut self, mutations: &mut [Mutation]) {
+        // A value must not survive its own TTL, which may have passed during its pre-read.
+        for effect in mutations.iter().flat_map(|mutation| &mutation.effects) {
+            if let Some(Put::Deadline { at_ms: Some(at_ms), .. } | Put::Register { deadline_ms: Some(at_ms), .. }) =
+                effect.put
+            {
+                self.written_ms = self.written_ms.min(at_ms.saturating_sub(1));
+            }
+        }
         for effect in mutations.iter_mut().flat_map(|mutation| &mut mutation.effects) {
             let provenance = match effect.put {
                 Some(Put::Birth { .. } | Put::Field { .. } | Put::Sibling { .. }) => self,

@@ -6,7 +6,7 @@ use super::{Cluster, put, text};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
 use crate::data::list::{End, ListOp};
-use crate::data::op::{DeadlineCondition, Op, Outcome, Reply, Response};
+use crate::data::op::{Condition, DeadlineCondition, Op, Outcome, Reply, Request, Response, SetExpiry};
 use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
 use crate::data::terms::Terms;
 use crate::node::replica::ordered::score_index;
@@ -194,6 +194,38 @@ fn an_expiry_spares_a_later_write_of_every_other_type_from_cluster_version_9() {
         cluster.each_owner_answers(&Op::Exists, &Reply::Bool(!is_old));
         cluster.run(0, "k", Op::Delete);
         cluster.collects_everything();
+    }
+}
+
+#[test]
+fn a_value_does_not_survive_its_own_ttl_if_that_passes_during_its_pre_read() {
+    let mut cluster = Cluster::distant();
+    let lock =
+        |at_ms| Op::Set { value: "v".into(), expiry: SetExpiry::At(at_ms), condition: Condition::Absent, old: false };
+    for _ in 0..5 {
+        cluster.run(0, "k", lock(cluster.now.wall_ms + 60_000));
+        cluster.expire_after(0, 60_000);
+        cluster.run(0, "k", Op::Delete);
+    }
+    assert_eq!(cluster.run(0, "k", lock(cluster.now.wall_ms + 5)), Reply::Bool(true));
+    cluster.each_owner_answers(&Op::Get, &Reply::Value(None));
+}
+
+#[test]
+fn a_retried_increment_counts_once_beside_a_surviving_tally() {
+    let increment = |by: &[u8]| Op::Increment { by: Decimal::parse(by).unwrap(), integer: true };
+    let mut cluster = Cluster::new();
+    cluster.run(1, "k", increment(b"100"));
+    cluster.isolate(Some(0));
+    cluster.expire_after(1, 500);
+    cluster.wait(1);
+    let first = cluster.request("k", increment(b"1"), Consistency::ONE);
+    cluster.call(0, first.clone(), Terms::default()).0.result.unwrap();
+    cluster.call(1, Request { fresh: false, ..first }, Terms::default()).0.result.unwrap();
+    cluster.heal();
+    for _ in 0..2 {
+        cluster.each_owner_answers(&Op::Get, &text("1"));
+        cluster.wait(100);
     }
 }
 

@@ -597,7 +597,10 @@ impl Replica {
             closing.has_survivors |= !spared.is_empty();
             let Some(mut part) = generation_part(&path, &row, closing.life) else { continue };
             part.dots.retain(|dot| !spared.contains(dot));
-            if part.dots.is_empty() || part.counts && !spared.is_empty() {
+            // A tally precedes the rows that link retries to it.
+            let may_link_survivor =
+                closing.has_survivors && matches!(&row, Row::Retried(it) if it.linked().next().is_some());
+            if part.dots.is_empty() || part.counts && !spared.is_empty() || may_link_survivor {
                 continue;
             }
             closing.has_entries |= part.has_entries;

@@ -62,7 +62,12 @@ fn extend(stretch: &Stretch, replies: &mut [OwnerReply], hinted: &[Delta]) -> Op
     let outlines: Vec<Outline> = replies.iter().map(|(rows, _)| Outline::of(rows)).collect::<Option<_>>()?;
     let mut all = Context::default();
     replies.iter().for_each(|(_, context)| all.join(context));
-    let at = (0..replies.len()).min_by_key(|at| replies[*at].1.lacks(&all))?;
+    // An owner that lacks an expiry row or a marker counts elements that are not live.
+    let rules =
+        replies.iter().flat_map(|(rows, _)| rows.iter().take_while(|(path, _)| path.component <= Component::Deadline));
+    let rules: Vec<_> = rules.flat_map(|(_, row)| row.dots()).collect();
+    let lacks_rules = |context: &Context| !rules.iter().all(|dot| context.contains(*dot));
+    let at = (0..replies.len()).min_by_key(|at| (lacks_rules(replies[*at].1), replies[*at].1.lacks(&all)))?;
     let (base, base_rows, known) = (&outlines[at], replies[at].0.clone(), replies[at].1);
     let are_changes_complete = stretch.since.as_ref().is_some_and(|since| known.covers(since));
     let (mut changes, mut ends) = (hinted_changes(hinted), vec![base.end.clone()]);
@@ -84,11 +89,8 @@ fn extend(stretch: &Stretch, replies: &mut [OwnerReply], hinted: &[Delta]) -> Op
         changes.extend_from_slice(own);
     }
     changes.retain(|change| !known.contains(change.dot));
-    // A base that lacks an expiry row or a marker may count elements that are not live.
-    let mut rules =
-        replies.iter().flat_map(|(rows, _)| rows.iter().take_while(|(path, _)| path.component <= Component::Deadline));
-    let has_rules = rules.all(|(_, row)| row.dots().into_iter().all(|dot| known.contains(dot)));
-    let is_exact = ends.len() == 1 && changes.is_empty() && has_rules;
+
+    let is_exact = ends.len() == 1 && changes.is_empty() && !lacks_rules(known);
     let ends = ends.into_iter().flatten();
     let end = if stretch.from == End::Left { ends.min() } else { ends.max() };
     // Several nodes may report one change, or may each have removed one element.
