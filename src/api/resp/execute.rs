@@ -21,6 +21,10 @@ use crate::wire::unit;
 /// Maximum number of concurrent requests of one command.
 pub(super) const PARTS_AT_ONCE: usize = 256;
 
+/// The number of a first write that follows several steps without a write, as in `COPY`. Earlier releases have used this
+/// number for every value that is read in one step.
+const FIRST_WRITE_OF_COPY: u64 = 4;
+
 /// The result of an executed command.
 pub struct Done {
     /// Position of the command in the connection's queue.
@@ -46,8 +50,8 @@ pub(super) async fn run<B: Backend>(backend: B, mut plan: Plan, terms: RequestOp
     let is_computed = terms.op_id.is_some() && computes_writes(&plan);
     // The owners refuse an ID that another write has used, and a retry computes another write if its sources have changed.
     let is_overruled = |error: &RequestError| is_computed && retry::is_overruled(error);
-    // Before cluster version 8, the owners would mistake a placeholder for the write that it stands for.
-    let sends_placeholders = is_computed && backend.has_version_8();
+    // Before cluster version 9, another attempt may run on a node that sends none, and that numbers every read.
+    let sends_placeholders = is_computed && backend.has_version_9();
     let mut has_begun = false;
     let answer = loop {
         plan = match plan {
@@ -79,8 +83,10 @@ pub(super) async fn run<B: Backend>(backend: B, mut plan: Plan, terms: RequestOp
                 }
                 // The first write has the same ID in every attempt, whatever reads and overruled writes precede it.
                 has_begun |= writes && results.iter().any(Result::is_ok);
-                if has_begun || number == 0 {
+                if has_begun || number == 0 || !sends_placeholders {
                     number += results.len().max(1) as u64;
+                } else if !writes {
+                    number = number.max(FIRST_WRITE_OF_COPY);
                 }
                 if budget.is_spent() {
                     break budget.memory_error().map_or_else(|| Ok(budget::too_large()), |error| Err(error.into()));

@@ -50,7 +50,8 @@ pub enum Plan {
     Status(Box<dyn FnOnce(NodeStatus) -> Frame + Send>),
 }
 
-/// Concurrent requests and a function that turns their results, in request order, into the next plan.
+/// Concurrent requests and a function that turns their results, in request order, into the next plan. An empty list of
+/// requests represents a skipped step.
 pub struct Many {
     pub parts: Vec<(Key, Op)>,
     /// Keys that the next plan will write. They are declared up front so that later commands on them wait.

@@ -120,7 +120,7 @@ impl Transfer {
                 Some([]) => self.without_source(),
                 Some(types) if *exists && !self.replaces => {
                     let types = types.to_vec();
-                    retry::decline(self.to.clone(), Frame::Integer(0), move || self.read(&types))
+                    decline(self.to.clone(), Frame::Integer(0), move || self.read(&types))
                 }
                 _ if self.from == self.to => Plan::Now(self.done),
                 Some(types) => self.read(types),
@@ -130,7 +130,7 @@ impl Transfer {
     }
 
     fn without_source(self) -> Plan {
-        retry::decline(self.to, self.missing, retry::outdated)
+        decline(self.to, self.missing, retry::outdated)
     }
 
     /// Reads the value and then its expiry. In the other order, a value could be copied without the expiry that it was
@@ -318,6 +318,11 @@ impl Transfer {
         let size = |(field, value): &(Bytes, Bytes)| field.len() + value.len();
         self.batches.split(pairs, size, |fields| Op::HashSet { fields, absent_only: false })
     }
+}
+
+/// Like [`retry::decline`]. A skipped step stands for the reads of the value, so that the placeholder gets the first write's ID.
+fn decline(to: Key, reply: Frame, resume: impl FnOnce() -> Plan + Send + 'static) -> Plan {
+    Plan::many_then(Vec::new(), |_| retry::decline(to, reply, resume))
 }
 
 /// The progress of removing a sorted set that has been copied.
