@@ -113,7 +113,8 @@ pub(super) async fn run(
 
 /// Returns a journal path in the working directory, named after a hash of the source, namespace and target cluster.
 fn default_journal(args: &ImportArgs, source: &RedisUrl, namespace: Option<Namespace>) -> Result<PathBuf, CliError> {
-    let mut identity = read(&args.connect.tls_dir.join(connect::AUTHORITY))?;
+    let authority = args.connect.tls_dir.join(connect::AUTHORITY);
+    let mut identity = std::fs::read(&authority).map_err(CliError::io(format!("reading {}", authority.display())))?;
     identity.extend_from_slice(format!("{} {:?}", source.label(), namespace.map(|namespace| namespace.0)).as_bytes());
     Ok(PathBuf::from(format!("{JOURNAL_NAME}redis-{:016x}", hash64(&identity))))
 }
