@@ -258,7 +258,7 @@ fn versions_and_an_outdated_layout_are_reported() {
 #[test]
 fn a_failed_survey_is_no_success() {
     let cluster = cluster(vec![("n1", Ok(status("n1")))]);
-    let unknown = Versions(Err(crate::admin::layout::ChangeError::NoAnswer("timed out".into())));
+    let unknown = super::Versions(Err(crate::admin::layout::ChangeError::NoAnswer("timed out".into())));
     assert!(cluster.is_healthy() && !unknown.is_well(&cluster));
     assert!(cluster.text_with(Some(&unknown)).contains("cannot check whether copies are missing"));
     let json = unknown.added_to(cluster.json(), &cluster);
