@@ -250,6 +250,7 @@ mod tests {
     use crate::data::id::{Dot, Incarnation};
     use crate::data::op::Key;
     use crate::data::path::key_prefix;
+    use crate::data::row::Generation;
     use crate::data::row::{AddTag, Deadline};
     use crate::node::replica::cache::object_cache::Objects;
     use crate::storage::{MemoryStore, Storage};
