@@ -290,7 +290,7 @@ async fn an_empty_node_takes_the_record_from_a_member_and_not_from_a_removed_see
     let config = site.joiner("n3", "n3");
     let (seeds, own) = ([address(&second).to_owned()], identity(&site.authority, "n3", Role::Node));
     let settings = HostSettings { join: seeds.to_vec(), ..HostSettings::default() };
-    let fetch = || super::seeds::find_record(&config, &settings, &own);
+    let fetch = || super::seeds::find_record(&config, &settings, &own, &crate::host::launcher::Embedded);
     assert_eq!(fetch().await.unwrap().layout.version, 3);
     n1.stop().await.unwrap();
     assert!(tokio::time::timeout(Duration::from_secs(3), fetch()).await.is_err(), "no member confirms layout 2");
