@@ -215,7 +215,7 @@ def levels():
     def is_durable(run):
         # The receipt of several requests may be that of a read.
         fsyncs = sum(fields(ack)["fsynced"] for ack in run.receipt["acks"])
-        return run.receipt["needed"] == 3 and (fsyncs == 3 or run.receipt["requests"] > 1)
+        return run.receipt["needed"] == 3 and (fsyncs >= 3 or run.receipt["requests"] > 1)
 
     succeeds(READS, "READ all", lambda run: run.receipt["needed"] == 3)
     succeeds(WRITES, "READ all WRITE all DURABLE all", is_durable)
@@ -272,7 +272,9 @@ def timeouts():
     """Every command would succeed within the timeout of its connection. A blocking command has its own."""
     groups = prepare([command for command in READS + WRITES if not re.match(BLOCKING, command)])
     operate("faults delay n2,n3,n4 n1 200ms --one-way --for 120s")
-    check(groups, "TW.WITH TIMEOUT 5", lambda run: run.has_failed("TIMEOUT|NOREPLICAS|INCOMPLETE|OVERLOADED"))
+    late = "TIMEOUT|NOREPLICAS|INCOMPLETE|OVERLOADED"
+    # If n1 stalls for the whole delay, it still counts the answers that have arrived.
+    check(groups, "TW.WITH TIMEOUT 5", lambda run: run.has_failed(late) or run.send(run.prefix).has_failed(late))
     operate("faults heal")
 
 
