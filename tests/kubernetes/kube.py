@@ -211,12 +211,22 @@ def publish_names(updates: queue.Queue[tuple[float, str]], hosts: Path, server: 
 
 
 def watch_endpoints(updates: queue.Queue[tuple[float, str]]) -> None:
+    # A busy API server can end a watch. The next one begins with the whole state.
+    while True:
+        watch_once(updates)
+        time.sleep(1)
+
+
+def watch_once(updates: queue.Queue[tuple[float, str]]) -> None:
     """Queues the time of each change, and a hosts file with the names of the Services and their pods."""
     lines_by_slice: dict[str, list[str]] = {}
     path = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices"
-    watch = ["kubectl", "get", "--raw", f"{path}?watch=true&timeoutSeconds=86400"]
+    watch = ["kubectl", "get", "--raw", f"{path}?watch=true&resourceVersion=0&timeoutSeconds=86400"]
     with subprocess.Popen(watch, stdout=subprocess.PIPE, text=True) as events:
         for event in map(json.loads, events.stdout or []):
+            if event["type"] == "ERROR":
+                events.terminate()
+                return
             metadata, lines = event["object"]["metadata"], []
             service = f"{metadata['labels']['kubernetes.io/service-name']}.default.svc.cluster.local"
             for endpoint in event["object"].get("endpoints") or []:
