@@ -20,6 +20,8 @@ mod common;
 mod config;
 mod encodings;
 mod placement;
+#[cfg(feature = "rocks")]
+mod provenance_sample;
 mod release;
 #[cfg(feature = "rocks")]
 mod release_91e5e12c;

@@ -32,7 +32,12 @@ impl SampleCluster {
 
     /// Starts the only member of a cluster on its data directory `n1`.
     pub async fn open(sample: &str) -> Self {
-        Self::configure(copy_of(sample), 1, 1).await.start().await
+        Self::open_replicas(sample, 1).await
+    }
+
+    /// Starts `count` members, each of which owns every partition, on their data directories.
+    pub async fn open_replicas(sample: &str, count: u8) -> Self {
+        Self::configure(copy_of(sample), count.into(), count).await.start().await
     }
 
     async fn configure(folder: TempDir, count: u16, replicas: u8) -> Self {
