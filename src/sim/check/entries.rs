@@ -105,9 +105,10 @@ impl Expiry<'_> {
         (path(self.change).component == Component::Deadline, self.stamp)
     }
 
-    /// Returns true if a write at `written_ms` precedes the expiry, or the command that has set it.
+    /// Returns true if a write at `written_ms` precedes the expiry, or the command that has set it. No coordinator can
+    /// join a value's generation without knowing the expiry that the value carries.
     fn covers(&self, written_ms: u64) -> bool {
-        self.at_ms.is_none_or(|at_ms| written_ms < at_ms || written_ms <= self.stamp.hlc.wall_ms())
+        !self.rank().0 || self.at_ms.is_none_or(|at_ms| written_ms < at_ms || written_ms <= self.stamp.hlc.wall_ms())
     }
 }
 

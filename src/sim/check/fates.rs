@@ -28,6 +28,7 @@ use crate::sim::history::{Call, End};
 use crate::sim::ledger::{Change, is_marker};
 use crate::sim::level_load::SERIAL_KEYS;
 use crate::sim::world::World;
+use crate::wire::carriers::op::Decoded;
 
 /// The numbers of acknowledged writes and removals, and of those whose fate was checked.
 #[derive(Default)]
@@ -97,6 +98,11 @@ fn serial_share(world: &World, writes: &entries::Writes) -> Share {
         share.checked += u64::from(!world.exempts(Exemption::Restore, write, is_undone) && is_followed);
     }
     share
+}
+
+/// Returns true for a command of a transaction or script, which may count as written at the start of that unit.
+fn is_in_unit(write: &Call) -> bool {
+    Decoded::open(write.op()).is_ok_and(|(_, action)| action.is_some())
 }
 
 impl<'a> Checker<'a> {
@@ -189,7 +195,8 @@ impl<'a> Checker<'a> {
             Exemption::ConcurrentExpiry,
             write,
             any_copy(&|copy| evidence.may_be_expired(copy, copy.wall_ms)),
-        ) || any_copy(&|copy| evidence.may_be_expired(copy, 0)) && is_old(world, write)
+        ) || any_copy(&|copy| evidence.may_be_expired(copy, 0))
+            && (is_old(world, write) || world.exempts(Exemption::DefaultUnit, write, is_in_unit(write)))
             || is_dropped
                 && entry
                     .copies
