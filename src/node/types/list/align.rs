@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use crate::data::collect::CollectTree;
 use crate::data::context::Context;
+use crate::data::id::Dot;
 use crate::data::list::{self, End};
 use crate::data::mutation::Delta;
 use crate::data::path::{Component, Path};
@@ -66,8 +67,11 @@ fn extend(stretch: &Stretch, replies: &mut [OwnerReply], hinted: &[Delta]) -> Op
     let rules =
         replies.iter().flat_map(|(rows, _)| rows.iter().take_while(|(path, _)| path.component <= Component::Deadline));
     let rules: Vec<_> = rules.flat_map(|(_, row)| row.dots()).collect();
-    let lacks_rules = |context: &Context| !rules.iter().all(|dot| context.contains(*dot));
-    let at = (0..replies.len()).min_by_key(|at| (lacks_rules(replies[*at].1), replies[*at].1.lacks(&all)))?;
+    // A replica that answers alone gives no causal context.
+    let has_rule =
+        |at: usize, dot: Dot| replies[at].1.contains(dot) || replies[at].0.values().any(|row| row.holds(dot));
+    let lacks_rules = Vec::from_iter((0..replies.len()).map(|at| !rules.iter().all(|dot| has_rule(at, *dot))));
+    let at = (0..replies.len()).min_by_key(|at| (lacks_rules[*at], replies[*at].1.lacks(&all)))?;
     let (base, base_rows, known) = (&outlines[at], replies[at].0.clone(), replies[at].1);
     let are_changes_complete = stretch.since.as_ref().is_some_and(|since| known.covers(since));
     let (mut changes, mut ends) = (hinted_changes(hinted), vec![base.end.clone()]);
@@ -90,7 +94,7 @@ fn extend(stretch: &Stretch, replies: &mut [OwnerReply], hinted: &[Delta]) -> Op
     }
     changes.retain(|change| !known.contains(change.dot));
 
-    let is_exact = ends.len() == 1 && changes.is_empty() && !lacks_rules(known);
+    let is_exact = ends.len() == 1 && changes.is_empty() && !lacks_rules[at];
     let ends = ends.into_iter().flatten();
     let end = if stretch.from == End::Left { ends.min() } else { ends.max() };
     // Several nodes may report one change, or may each have removed one element.
