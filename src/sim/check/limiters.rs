@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use super::super::history::{Call, End};
 use super::super::world::World;
-use super::attempts::has_one_effect;
+use super::attempts::{has_one_effect, is_old};
 use super::{Objects, has_lost_copy};
 use crate::data::op::{Key, Op, Reply};
 use crate::sim::exemption::Exemption;
@@ -42,6 +42,7 @@ pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
                     world.clock_error_ms(0) > SKEW_MS_MAX || has_clock_leap(&world.plan),
                 )
                 || has_lost_copy(world, call, u64::MAX)
+                || call.receipt.as_ref().is_some_and(|receipt| receipt.duplicate) && is_old(world, call)
                 || world.ghost.minted(call.op_id()).next().is_some() && !has_one_effect(world, call)
         };
         if let Some(object) = objects.get(key).filter(|object| object.is_visible(u64::MAX))
