@@ -119,6 +119,11 @@ impl Needs {
         self.pre_read != PreRead::None
     }
 
+    /// Returns true if the write only removes entries that it has read. Turning a flag off does, like `SREM`.
+    pub fn removes_observed(self) -> bool {
+        self.access == Access::Remove || self.pre_read == PreRead::Observes && self.rows == OwnRows::Of(Type::Flag)
+    }
+
     pub fn is_conditional(self) -> bool {
         self.pre_read == PreRead::Conditional
     }

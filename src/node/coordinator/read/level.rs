@@ -4,7 +4,6 @@
 //! `a`, and `SREM k a` at `WRITE all` reads those two. It must read n3 too, because only n3 still knows the dot to remove.
 
 use crate::data::consistency::{Consistency, Level};
-use crate::data::extended::Access;
 use crate::node::coordinator::quorum::Quorum;
 use crate::node::coordinator::request::InFlightRequest;
 use crate::node::coordinator::{RequestContext, owners};
@@ -25,7 +24,7 @@ impl InFlightRequest {
         let Consistency { read, write, durable, zones, .. } = self.request.consistency;
         let is_covered = |level| level == read || matches!(level, Level::Any | Level::Count(1));
         self.breadth == Breadth::ReadLevel
-            && (self.needs.is_conditional() || self.needs.access == Access::Remove)
+            && (self.needs.is_conditional() || self.needs.removes_observed())
             && !(read == Level::All || is_covered(write) && durable.is_none_or(is_covered) && zones <= 1)
             && cx.options.planted != InjectedBug::UnchangedWritesSkipLevel
     }

@@ -300,7 +300,7 @@ impl Coordinator {
             return self.finish(cx, running, Err(hints_full()));
         };
         // An owner that was not read may still hold an entry that the others have removed, so its fsync proves nothing.
-        if running.request.consistency.durable.is_some() && running.needs.access == Access::Remove {
+        if running.request.consistency.durable.is_some() && running.needs.removes_observed() {
             running.uncounted = running.unheard_owners(cx);
         }
         // A transaction that repeats its commands must know which of them have certainly run before.
