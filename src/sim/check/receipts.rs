@@ -10,7 +10,7 @@ use super::super::history::Call;
 use super::super::world::World;
 use super::{counts_only_owners, has_lost_copy};
 use crate::data::collect::CollectTree;
-use crate::data::consistency::{Ack, Level};
+use crate::data::consistency::{Ack, Level, Receipt};
 use crate::data::id::NodeId;
 use crate::data::op::{Op, Reply, Response};
 use crate::data::path::{Component, Path, key_prefix, row_key};
@@ -47,9 +47,17 @@ pub fn check(world: &World, at: usize, call: &Call, response: &Response) -> Resu
     if !receipt.duplicate {
         absence_meets_level(world, call, response)?;
     }
-    if !has_written || world.exempts(Exemption::RetryWithFewCopies, call, receipt.duplicate) {
+    if !has_written {
         return Ok(());
     }
+    acks_are_true(world, call, receipt).or_else(|error| {
+        if world.exempts(Exemption::RetryWithFewCopies, call, receipt.duplicate) { Ok(()) } else { Err(error) }
+    })
+}
+
+/// Checks that every node in the receipt has stored the write, and has fsynced it if the receipt says so.
+fn acks_are_true(world: &World, call: &Call, receipt: &Receipt) -> Result<(), String> {
+    let op_id = call.op_id();
     // For an operation without effect, a fallback node keeps the rows that the operation found, without its ID.
     for ack in receipt.acks.iter().filter(|ack| ack.stand_in_for.is_none() || !world.ghost.had_no_effect(op_id)) {
         let Some(node) = world.number_of(ack.node) else { return Err(format!("{:?} is not a member", ack.node)) };
