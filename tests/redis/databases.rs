@@ -85,7 +85,6 @@ fn a_flush_outlasts_its_client_and_an_outage_and_spares_later_writes() {
     let mut resp = cluster.patient(2);
     // These keys share a partition, so the flush needs several rounds.
     fill(&mut resp, "{tag}", 1_500);
-    let many: String = (0..2_500).map(|at| format!(" {at}")).collect();
     let writes = ["SET %t @", "SADD %s @", "HSET %h @ 1", "ZADD %z 1 @", "RPUSH %l @", "PFADD %p @"];
     let write = |resp: &mut Resp, prefixes: [&str; 2], value: &str| {
         for line in writes.iter().flat_map(|line| prefixes.map(|prefix| line.replace('%', prefix))) {
@@ -96,7 +95,12 @@ fn a_flush_outlasts_its_client_and_an_outage_and_spares_later_writes() {
     let kept = ["{tag}", "serial:{tag}"];
     write(&mut resp, kept, "old");
     write(&mut resp, ["gone", "serial:{tag}gone"], "old");
-    resp.check(&[(&format!("SADD {{tag}}s{many}"), ":2500"), (&format!("RPUSH {{tag}}l{many}"), ":2501")]);
+    // These two collections need two pages each.
+    for first in (0..2_100).step_by(300) {
+        let many: String = (first..first + 300).map(|at| format!(" {at}")).collect();
+        let length = format!(":{}", first + 301);
+        resp.check(&[(&format!("SADD {{tag}}s{many}"), ":300"), (&format!("RPUSH {{tag}}l{many}"), &length)]);
+    }
     resp.check(&[("INCR count", ":1"), ("HINCRBY counts f 1", ":1"), ("SET brief v EX 900", "+OK")]);
 
     // The delay keeps the flush running until the cut.

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 
 use crate::api::backend::Backend;
 use crate::api::resp::cluster::failover;
@@ -94,17 +94,31 @@ impl<'a, B: Backend> Scanner<'a, B> {
     /// Reads `pages` concurrently, and returns them in the same order.
     pub async fn round(&self, pages: &[NextPage]) -> Result<Vec<ScanPage>, RequestError> {
         let mode = if pages.len() > usize::from(NARROW_ROUND) { ScanMode::Short } else { ScanMode::Full };
+        self.ask_all(pages, mode).await
+    }
+
+    /// Busy nodes may not finish a wide round within one timeout, so its failed pages get another attempt in narrow rounds.
+    async fn ask_all(&self, pages: &[NextPage], mode: ScanMode) -> Result<Vec<ScanPage>, RequestError> {
         let reads: Vec<_> = pages.iter().map(|page| self.ask(*page, mode)).collect();
-        try_join_all(reads).await
+        if pages.len() <= usize::from(NARROW_ROUND) {
+            return try_join_all(reads).await;
+        }
+        let mut results = join_all(reads).await;
+        let failed: Vec<usize> = (0..pages.len()).filter(|at| results[*at].is_err()).collect();
+        for places in failed.chunks(NARROW_ROUND.into()) {
+            let reads: Vec<_> = places.iter().map(|at| self.ask(pages[*at], mode)).collect();
+            for (page, at) in try_join_all(reads).await?.into_iter().zip(places) {
+                results[*at] = Ok(page);
+            }
+        }
+        results.into_iter().collect()
     }
 
     /// Returns the current cutoff of each partition. Needs cluster version 9.
     pub async fn cutoffs(&self) -> Result<Vec<Cutoff>, RequestError> {
-        let mut cutoffs = Vec::new();
-        for first in (0..self.partitions).step_by(WIDE_ROUND.into()) {
-            let ask = |partition| self.ask(NextPage { partition, after: None, limit: 1 }, ScanMode::Cutoff);
-            let reads: Vec<_> = (first..self.partitions).take(WIDE_ROUND.into()).map(ask).collect();
-            for page in try_join_all(reads).await? {
+        let (mut sweep, mut cutoffs) = (Sweep::new(0..self.partitions, 1), Vec::new());
+        while let Some(round) = sweep.next_round() {
+            for page in self.ask_all(&round, ScanMode::Cutoff).await? {
                 cutoffs.push(cutoff_in(&page)?);
             }
         }
