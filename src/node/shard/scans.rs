@@ -236,7 +236,9 @@ impl Shard {
                     }
                     // Keep waiting for an owner that is slow but responsive: it may hold keys that no other page lists.
                     let is_silent = |node: &NodeId| self.coordinator.is_silent(*node, now.mono_us);
-                    let must_end = collector.hurry() && collector.awaited().iter().all(is_silent) || late;
+                    // A scan whose level is not met yet could only fail, so it uses all of its timeout.
+                    let is_unmet = scanning.scan.owners_min() > 1 && collector.falls_short().is_some();
+                    let must_end = collector.hurry() && !is_unmet && collector.awaited().iter().all(is_silent) || late;
                     scanning.due_us = scanning.deadline_us.min(now.mono_us + self.options.stand_in_after_us);
                     self.advance_scan(now, asked, scanning, must_end, overlay, out)?;
                 }

@@ -11,6 +11,9 @@ use crate::wire::carriers::scan::{ScanMode, cutoff_in};
 fn scan(cluster: &mut Cluster, mode: ScanMode, owners: u8) -> ScanPage {
     let scan = ScanRequest { partition: Partition(0), after: None, limit: 1, timeout_us: 1_000_000, majority: true };
     cluster.deliver(0, Event::Scan { ticket: 0, scan: scan.in_mode(mode, owners) });
+    while cluster.pages.is_empty() {
+        cluster.tick(10);
+    }
     cluster.pages.pop().unwrap()
 }
 
@@ -84,4 +87,6 @@ fn a_scan_reads_as_many_owners_as_its_level_needs() {
     cluster.run(2, "k", put("v"));
     cluster.isolate(None);
     assert_eq!([2, 3].map(|owners| scan(&mut cluster, ScanMode::Full, owners).keys.len()), [0, 1]);
+    cluster.stalled = Some((2, cluster.now.mono_us + 700_000));
+    assert_eq!(scan(&mut cluster, ScanMode::Full, 3).keys.len(), 1, "the scan waits for a slow owner");
 }
