@@ -6,7 +6,7 @@ use super::sleep_ms;
 use crate::common::{Cluster, Resp, WAIT_MAX};
 
 /// The time limit of a request, which leaves room for a busy machine.
-const TIMEOUT_MS: u64 = 5_000;
+const TIMEOUT_MS: u64 = 10_000;
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Form {

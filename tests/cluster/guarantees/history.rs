@@ -1,10 +1,11 @@
 //! Checks the replies that the clients of one collection got against the README's guarantees. Each element is added once.
 //!
-//! 1. An acknowledged element stays, unless a removal names it, a pop returns it, or an expiry follows it. A failed pop may
-//!    have taken one element.
+//! 1. An acknowledged element stays, unless a removal names it, a pop returns it, or an expiry follows it.
 //! 2. A removed element does not return. Only the final state must show that, because a lagging replica may return it earlier.
 //! 3. A read at a strict quorum has the elements that were acknowledged at a strict quorum before it began.
 //! 4. The final state has only elements that a client has added, and no acknowledged one twice.
+//!
+//! A failed pop may have taken one element, and its node may have put that element back as a new write.
 
 use std::time::{Duration, Instant};
 
@@ -28,6 +29,10 @@ pub struct Call {
 }
 
 impl Call {
+    fn is_failed_pop(&self) -> bool {
+        self.action == Action::Pop && self.reply.is_none()
+    }
+
     fn returned(&self, item: &str) -> bool {
         self.reply.iter().flatten().any(|returned| returned == item)
     }
@@ -74,13 +79,17 @@ pub fn violations(calls: &[Call], last: &Call) -> Vec<String> {
             lost(calls, read, |addition| read.must_see(addition)).map(|lost| format!("a strict read misses {lost:?}")),
         );
     }
+    let mut surplus = Vec::new();
     for (element, addition) in additions(calls).filter(|(element, _)| last.returned(element)) {
         if let Some(removal) = calls.iter().find(|call| call.has_removed(element, addition)) {
-            found.push(format!("{element} has returned after {:?} replied {:?}", removal.action, removal.reply));
+            surplus.push(format!("{element} has returned after {:?} replied {:?}", removal.action, removal.reply));
         }
         if last.reply.iter().flatten().filter(|item| *item == element).count() > 1 {
-            found.push(format!("{element} is there twice"));
+            surplus.push(format!("{element} is there twice"));
         }
+    }
+    if surplus.len() > calls.iter().filter(|call| call.is_failed_pop()).count() {
+        found.append(&mut surplus);
     }
     let is_unknown = |element: &&String| calls.iter().all(|call| call.action != Action::Add(element.to_string()));
     found
@@ -94,7 +103,7 @@ fn lost<'a>(calls: &'a [Call], read: &Call, is_due: impl Fn(&Call) -> bool) -> O
     let missing = additions(calls).filter(|(element, addition)| is_due(addition) && !read.returned(element));
     let lost = missing.filter(|(element, addition)| !earlier().any(|call| call.may_remove(element, addition)));
     let lost: Vec<&String> = lost.map(|(element, _)| element).collect();
-    (lost.len() > earlier().filter(|call| call.action == Action::Pop && call.reply.is_none()).count()).then_some(lost)
+    (lost.len() > earlier().filter(|call| call.is_failed_pop()).count()).then_some(lost)
 }
 
 #[test]

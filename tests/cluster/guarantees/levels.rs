@@ -22,8 +22,9 @@ impl Case for Invalidation {
         caller.send_by(Route::alone(1, DEFAULT), self.fill).await?;
         // Timestamps of two nodes within one millisecond can have either order.
         sleep_ms(2).await;
-        caller.send_by(Route { options: self.options, ..caller.route }, self.removal).await?;
-        Some(Expectation::absent())
+        let reply = caller.send_by(Route { options: self.options, ..caller.route }, self.removal).await?;
+        // A `GETDEL` that returns no value has taken none.
+        (reply != ["(nil)"]).then(Expectation::absent)
     }
 }
 

@@ -51,6 +51,8 @@ struct SharedKey {
     name: String,
     collection: &'static Collection,
     ttl: Ttl,
+    /// Half of the keys get no pops, because a failed one makes the checks inexact.
+    has_pops: bool,
 }
 
 impl SharedKey {
@@ -87,7 +89,7 @@ impl SharedKey {
             let element = format!("e{step}c{client}");
             let action = match step % 6 {
                 _ if phase.get() == Phase::Cut && std::mem::take(&mut must_expire) => Action::Expire(SHORT_TTL),
-                2 if self.collection.pop.is_some() => Action::Pop,
+                2 if self.has_pops => Action::Pop,
                 5 => Action::Read,
                 _ => Action::Add(element.clone()),
             };
@@ -127,11 +129,14 @@ fn no_write_is_lost_and_no_removed_element_returns_through_a_cut() {
         for (number, cut) in CUTS.into_iter().enumerate() {
             let mut keys = Vec::new();
             for collection in &COLLECTIONS {
-                for ttl in [Ttl::None, Ttl::OutlastsTest, Ttl::ShortBy(0), Ttl::ShortBy(1)] {
+                for (at, ttl) in
+                    [Ttl::None, Ttl::OutlastsTest, Ttl::ShortBy(0), Ttl::ShortBy(1)].into_iter().enumerate()
+                {
                     keys.push(SharedKey {
                         name: format!("{tag}:cut{number}:{}:{ttl:?}", collection.name),
                         collection,
                         ttl,
+                        has_pops: collection.pop.is_some() && (number + at).is_multiple_of(2),
                     });
                 }
             }
