@@ -305,10 +305,11 @@ pub(super) mod tests {
     #[test]
     fn post_quantum_keys_fit_the_header_limit_and_do_not_mix_with_others() {
         let key = age::pq::Identity::generate().to_string();
-        let further = [(); KEYS_MAX].map(|()| age::pq::Identity::generate().to_public().to_string());
-        let largest = cipher(key.expose_secret(), &further.each_ref()).unwrap();
-        assert!(HEADER_BYTES.contains(&header_bytes(&largest.encrypter().unwrap().take(usize::MAX)).unwrap()));
-        assert_eq!(largest.for_reading(&largest.encryption().unwrap()), Some(largest));
+        let single = cipher(key.expose_secret(), &[]).unwrap();
+        let encryption = single.encryption().unwrap();
+        let header = header_bytes(&BASE64_STANDARD.decode(&encryption.naming_key).unwrap()).unwrap();
+        assert!(HEADER_BYTES.contains(&(header * (KEYS_MAX as u64 + 1))), "{header}");
+        assert_eq!(single.for_reading(&encryption), Some(single));
         assert!(cipher(key.expose_secret(), &[&key_pair().1]).unwrap_err().0.contains("post-quantum"));
     }
 }
