@@ -13,7 +13,7 @@ use crate::net::admin::AdminClient;
 use crate::net::tests::{NOW_MS, authority, identity};
 use crate::net::tls::{ClusterAuthority, Identity, Role};
 use crate::ring::layout::{Layout, Member};
-use crate::ring::record::{Command, CommandError};
+use crate::ring::record::{Command, CommandError, LATEST_VERSION};
 use crate::wire::admin::{AdminReply, AdminRequest, ControlStatus};
 use crate::wire::backup::{BackupReply, BackupRequest, BackupStep, PruneOptions};
 
@@ -187,8 +187,8 @@ async fn only_an_admin_stages_and_runs_and_any_client_reads() {
     assert_eq!(site.call(&config, AdminRequest::Run(Command::Finalize)).await, AdminReply::Done);
     n1.stop().await.unwrap();
     let _n1 = Host::start(&config).await.unwrap();
-    assert!(marker().contains("format = 9"));
-    assert_eq!(site.until(&config, |_| true).await.record.version, 8);
+    assert!(marker().contains("format = 10"));
+    assert_eq!(site.until(&config, |_| true).await.record.version, LATEST_VERSION);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -203,7 +203,7 @@ async fn a_node_joins_takes_over_and_restarts_without_its_seed() {
     let n2 = join(&second, &first).await.unwrap();
     assert!(matches!(set(&n2).await, Err(RequestError::OutOfService { .. })));
     site.run(&first, Command::Finalize).await;
-    let member = site.until(&second, |status| status.record.version == 8).await.member;
+    let member = site.until(&second, |status| status.record.version == LATEST_VERSION).await.member;
     site.run(&first, Command::Apply(Layout { members: vec![member], ..first.layout.successor() })).await;
     let is_over = |status: &ControlStatus| status.record.layout.version == 2 && status.record.is_stable();
     assert!(site.until(&second, is_over).await.bytes_received >= 1_000);
@@ -252,7 +252,7 @@ async fn a_node_with_a_failed_store_enforces_a_deletion_but_does_not_confirm_it(
     let (n1, n2) = tokio::join!(Host::start(&configs[0]), Host::start(&configs[1]));
     let (n1, n2) = (n1.unwrap(), n2.unwrap());
     site.run(&configs[0], Command::Finalize).await;
-    site.until(&configs[0], |status| status.record.version == 8).await;
+    site.until(&configs[0], |status| status.record.version == LATEST_VERSION).await;
     let access = n1.handle().access();
     let root = access.anonymous(Origin { protocol: Protocol::Resp, address: None }).unwrap();
     assert_eq!(access.set_user(&root, b"ada", &["on".into()]).await, Ok(()));
@@ -269,7 +269,10 @@ async fn a_new_node_has_the_latest_version_and_takes_a_corrected_layout_while_it
     for partitions in [8, 4] {
         let config = site.config("n1", "n1", Layout { partitions, ..layout(&["n1"]) });
         let n1 = Host::start(&config).await.unwrap();
-        assert_eq!(site.until(&config, |status| status.record.version == 8).await.record.layout.partitions, partitions);
+        assert_eq!(
+            site.until(&config, |status| status.record.version == LATEST_VERSION).await.record.layout.partitions,
+            partitions
+        );
         n1.stop().await.unwrap();
     }
 }
