@@ -48,8 +48,10 @@ fn a_queued_command_takes_each_option_from_the_nearest_prefix() {
 fn a_long_list_is_searched_in_pages_wherever_the_command_stands() {
     let cluster = Cluster::shared();
     let resp = &mut cluster.patient(2);
-    let jobs: String = (0..6_000).map(|job| format!(" {job}")).collect();
-    assert_eq!(resp.line(&format!("TW.WITH WRITE all -- RPUSH {{paged}}{jobs}")), ":6000");
+    for end in (250..=6_000).step_by(250) {
+        let jobs: String = (end - 250..end).map(|job| format!(" {job}")).collect();
+        assert_eq!(resp.line(&format!("TW.WITH WRITE all -- RPUSH {{paged}}{jobs}")), format!(":{end}"));
+    }
     assert_eq!(resp.transaction(&["LREM {paged} 1 5999"]), "[:1]");
     let commands = ["SET {paged}:job 1", "LREM {paged} -1 0", "DEL {paged}:job", "LLEN {paged}"];
     assert_eq!(resp.transaction(&commands), "[+OK, :1, :1, :5998]");
