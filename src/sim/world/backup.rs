@@ -28,6 +28,8 @@ use crate::storage::{Space, Storage};
 const ATTEMPTS_MAX: u32 = 4;
 /// The minimum time for which clients use the restored cluster.
 const AFTERMATH_US: u64 = 2_000_000;
+/// The interval at which a backup looks for a gap in a member's serial writes.
+const GAP_POLL_US: usize = 1_000;
 
 /// A finished backup.
 struct Backup {
@@ -95,7 +97,14 @@ impl World {
         let gap_us = *random.pick(&[10_000, 500_000, 1_500_000]);
         while !leases.is_empty() {
             let (at, process, lease) = leases.swap_remove(random.below(leases.len() as u64) as usize);
-            self.run_until(self.now_us + random.below(gap_us));
+            // A gap in the serial order is brief, and the worst moment for a checkpoint.
+            let due_us = self.now_us + random.below(gap_us);
+            for until_us in (self.now_us..due_us).step_by(GAP_POLL_US).chain([due_us]) {
+                self.run_until(until_us);
+                if !checkpoints.is_empty() && self.has_serial_gap(at) {
+                    break;
+                }
+            }
             let node = &self.nodes[at];
             if !lease.release(self.now_of(at).mono_us) || node.process != process || !node.is_running() || node.failed {
                 leases.iter().for_each(|(.., lease)| lease.grant(0));
@@ -116,6 +125,12 @@ impl World {
         let Coverage { included, is_complete } = coverage.ok()?;
         checkpoints.retain(|at, _| included.contains(&self.nodes[*at].id));
         Some(Backup { checkpoints, is_complete, began_us, ended_us: self.now_us, held })
+    }
+
+    fn has_serial_gap(&self, at: usize) -> bool {
+        let seen = |partition| self.nodes[at].shard(partition)?.seen(partition);
+        let mut contexts = (0..self.plan.partitions).map(Partition).filter_map(seen);
+        contexts.any(|seen| seen.upto(Incarnation::SERIAL) < seen.greatest(Incarnation::SERIAL))
     }
 
     /// Destroys the cluster and restores it.
