@@ -214,6 +214,13 @@ impl<'a> Evidence<'a> {
         }
     }
 
+    /// Returns the time at which `copy` counts as written. A value never follows the expiry that its own command sets.
+    pub fn written_ms(&self, copy: &Change) -> u64 {
+        let ledger = &self.look.world.ghost.ledger;
+        let own = copy.log.op_id.into_iter().flat_map(|op_id| ledger.changes_of(op_id));
+        own.filter_map(|change| ledger.content(change)?.expiry_ms?.checked_sub(1)).fold(copy.wall_ms, u64::min)
+    }
+
     /// Returns the time of the last increment in the total that holds `copy`. Any other copy has its own time.
     pub fn last_written_ms(&self, copy: &Change) -> u64 {
         let world = self.look.world;

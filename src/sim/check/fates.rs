@@ -194,7 +194,7 @@ impl<'a> Checker<'a> {
         let is_exempt = world.exempts(
             Exemption::ConcurrentExpiry,
             write,
-            any_copy(&|copy| evidence.may_be_expired(copy, copy.wall_ms)),
+            any_copy(&|copy| evidence.may_be_expired(copy, evidence.written_ms(copy))),
         ) || any_copy(&|copy| evidence.may_be_expired(copy, 0))
             && (is_old(world, write) || world.exempts(Exemption::DefaultUnit, write, is_in_unit(write)))
             || is_dropped
