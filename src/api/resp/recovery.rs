@@ -4,8 +4,8 @@
 //! If the client cannot wait for that, it gets the error of the unknown outcome and never null. A task then continues, and
 //! puts back whatever the pop has taken.
 //!
-//! The node repeats the pop instead of cancelling it. An owner may have taken an element just before it was cut off, and the
-//! repeated pop then takes that same element at another owner.
+//! The node repeats the pop instead of cancelling it. An owner may have taken an element just before it was cut off, so the
+//! outcome stays unknown until that owner answers again.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -11,7 +11,7 @@ use super::score_index::{
 };
 use crate::data::collect::CollectTree;
 use crate::data::id::hash64;
-use crate::data::object::Object;
+
 use crate::data::op::Key;
 use crate::data::path::{Path, key_prefix};
 use crate::data::row::{Generation, Row};
@@ -52,7 +52,7 @@ impl Replica {
             return Err(failure.clone());
         }
         let prefix = key_prefix(self.partition_of(key), key);
-        let rules = Object::new(self.read(overlay, key, &Scope::Fields(Vec::new()))?);
+        let rules = self.rules(overlay, &prefix)?.current;
         let expired = self.skipped(&window.expired, &rules);
         let changed: BTreeSet<Bytes> = pending(overlay, &prefix).into_keys().map(|(_, field)| field).collect_tree();
         // Members that the current batch has changed may have left the window, so the scan lists as many more.
