@@ -168,9 +168,10 @@ impl Resolved {
         Err(text.into())
     }
 
-    /// Makes the checks that need no plan: the user's rights to the command, and the size of its arguments.
+    /// Makes the checks that need no plan: the user's rights to the command, its options, and the size of its arguments.
     pub(super) fn check(&self, session: &Session, server: &Server) -> Result<(), ErrorReply> {
         access::check_queued(self.command, self.arguments(), &session.client)?;
+        self.check_write_options()?;
         self.oversize.map_or(Ok(()), |oversize| Err(too_large(oversize, self.offset, self.command, server).into()))
     }
 
@@ -231,7 +232,7 @@ pub(super) fn resolve_with(
         if resolved.overrides.is_some() || found.barrier {
             resolved.check_guarantees(session)?;
         }
-        return resolved.check_write_options().map(|()| resolved);
+        return Ok(resolved);
     }
 }
 
@@ -284,6 +285,7 @@ fn plan(
     let Resolved { command, place, ref arguments, offset, terms, oversize, .. } = *resolved;
     session.client.command.store(place, Ordering::Relaxed);
     let restricted = access::check_command(command, &arguments[offset..], session, server)?;
+    resolved.check_write_options()?;
     if session.in_transaction && !command.has(commands::ENDS_MULTI) {
         return Err(transactions::refused().into());
     }
