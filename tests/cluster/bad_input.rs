@@ -199,7 +199,8 @@ fn invalid_peer_frame_is_dropped_and_counted() {
         let mut cluster = Cluster::start(3).await;
         cluster.until_all_see_each_other().await;
         let (layout, _) = cluster.client().await.refresh_layout().await.expect("a node answers");
-        cluster.kill(3).await;
+        // While the link of n3 is open, n1 refuses that name from another address.
+        cluster.stop(3).await;
         let pid = cluster.pid(1);
         let folder = cluster.node(3).config.parent().expect("a folder").to_owned();
         let file = |name: &str| folder.join(name);

@@ -142,17 +142,17 @@ fn an_early_reply_waits_for_its_write() {
 }
 
 #[test]
-fn a_pop_that_was_retried_elsewhere_does_not_run_again_at_a_stalled_owner_with_a_slow_clock() {
+fn a_push_that_was_retried_elsewhere_does_not_run_again_at_a_stalled_owner_with_a_slow_clock() {
     for planted in [InjectedBug::None, InjectedBug::OldVouchersTrusted] {
         let mut cluster = Cluster::distant_with_bug(planted);
         cluster.run(1, "k", push(&["a", "b", "c"]));
         // The first owner gets only the forwarded request, after its sender has given up on it.
         (cluster.repairs, cluster.stalled) = (false, Some((0, cluster.now.mono_us + 1_500_000)));
         cluster.ahead_ms = Some((0, -1_450));
-        let request = cluster.request("k", pop(), Consistency::default());
+        let request = cluster.request("k", push(&["d"]), Consistency::default());
         let ticket = cluster.submit(1, request, Terms::default());
         cluster.cut.insert((1, 0));
-        assert_eq!(cluster.answer(ticket).0.result, Ok(popped("a")));
+        assert_eq!(cluster.answer(ticket).0.result, Ok(Reply::Integer(4)));
         cluster.cut.clear();
         let confirmed = cluster.count("confirmed_requests_total");
         cluster.wait(2);
