@@ -228,6 +228,7 @@ fn queues(world: &World, objects: &Objects) -> Result<(), String> {
             let mut removals = ledger.changes_of(add.op_id()).flat_map(|change| ledger.removals_of(change.dot));
             removals.any(|removal| removal.log.op_id == pop.request.op_id) && may_drop_element(world, pop)
         };
+        returns_what_it_took(world, &pops, add, member)?;
         match popped.get(entry) {
             Some(pop) if is_present && look.must_meet(pop) && is_removed_whole(&look, add, pop) => {
                 return Err(format!("{entry:?} is present although {pop:?} returned it"));
@@ -237,6 +238,25 @@ fn queues(world: &World, objects: &Objects) -> Result<(), String> {
             }
             _ => {}
         }
+    }
+    Ok(())
+}
+
+/// Checks that the first pop to remove `member` has returned it. Otherwise the member survives only by the luck that a
+/// pop on the other side of a partition takes it too. A slow clock can let an abandoned attempt run late.
+fn returns_what_it_took(world: &World, pops: &[&Call], add: &Call, member: &Bytes) -> Result<(), String> {
+    let ledger = &world.ghost.ledger;
+    let Some(first) = ledger.changes_of(add.op_id()).flat_map(|change| ledger.removals_of(change.dot)).next() else {
+        return Ok(());
+    };
+    let Some(pop) = pops.iter().find(|pop| pop.request.op_id == first.log.op_id) else { return Ok(()) };
+    let returned = pop.reply.as_ref().and_then(sorted::members_of).unwrap_or_default();
+    if world.ghost.is_single(add.op_id())
+        && returned.iter().all(|(name, _)| name != member)
+        && !may_drop_element(world, pop)
+        && !world.exempts(Exemption::WrongClock, pop, world.clock_error_ms(first.at_us) > 0)
+    {
+        return Err(format!("{pop:?} has removed {member:?} without returning it"));
     }
     Ok(())
 }
