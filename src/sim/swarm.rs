@@ -76,7 +76,7 @@ fn combine(random: &Random, draw: &mut Random, hurt_us: u64) -> Scenario {
     // Redis clients send serial commands, so the run must have their cluster version and stay within their limits.
     kinds.extend(kinds.iter().any(is_redis).then_some(b'W'));
     let (has_moves, has_restore) = (draw.chance(MOVES_PPM), draw.chance(BACKUP_PPM));
-    let mut plan = Plan::draw(random, hurt_us, *draw.pick(&BASES));
+    let mut plan = Plan::draw_base(random, hurt_us, *draw.pick(&BASES));
     if kinds.iter().any(u8::is_ascii_uppercase) {
         plan = plan.with_dense_faults(draw);
     }

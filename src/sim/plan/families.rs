@@ -114,6 +114,19 @@ impl Plan {
         Self { weather, kinds: b"dxx", keys: 1, partitions: 1, clients: *draw.pick(&[2, 6]), ..aimed }
     }
 
+    /// Makes one node unheard, and in half of the runs deaf too, until the workload ends. No later command can then hide a
+    /// revived or lost entry. The clients are many, so that several writes are being forwarded when the cut begins.
+    pub(super) fn of_lasting_cut(self, draw: &mut Random) -> Self {
+        let (nodes, hurt_us) = (4, 4_000_000);
+        let (node, at_us) = (draw.below(nodes as u64) as usize, draw.between(1_000_000, 1_500_000));
+        let cut = Fault { at_us, kind: Kind::CutOneWay, node, other: node, for_us: hurt_us, draw: 0 };
+        let mut faults: Vec<Fault> =
+            (0..nodes).filter(|other| *other != node).map(|other| Fault { other, ..cut }).collect();
+        faults.extend(draw.chance(500_000).then_some(Fault { at_us: at_us + 100_000, kind: Kind::Isolate, ..cut }));
+        let kinds = *draw.pick(&[&b"p"[..], b"rrv", b"shzv", b"zzy"]);
+        Self { nodes, hurt_us, faults, kinds, clients: 24, partitions: 8, ..self.of_partitions(draw) }
+    }
+
     pub(super) fn of_resets(self, draw: &mut Random) -> Self {
         let kinds = [Kind::Isolate, Kind::Cut, Kind::CutOneWay, Kind::Pause, Kind::Suspect, Kind::Kill];
         let delay_max_us = *draw.pick(&[1_000, 5_000, 100_000]);

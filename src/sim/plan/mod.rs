@@ -75,7 +75,8 @@ named_enum! {
         OldDisks = "old_disks",
         /// The source of a full sync loses its own disk during the sync.
         LostSources = "lost_sources",
-        /// Counters are incremented, retried, deleted and expired over a slow and lossy network.
+        /// Counters are incremented, retried, deleted and expired over a slow and lossy network. Some runs have
+        /// collections and one lasting cut instead.
         Retries = "retries",
         /// Members, one after another, stay down long enough to be excluded from the cluster (fenced).
         Absences = "absences",
@@ -228,6 +229,15 @@ pub struct Plan {
 
 impl Plan {
     pub fn draw(random: &Random, hurt_us: u64, aim: Aim) -> Self {
+        let mut lasting = random.fork("lasting");
+        if aim == Aim::Retries && lasting.chance(300_000) {
+            return Self::draw_usual(random, hurt_us).of_lasting_cut(&mut lasting);
+        }
+        Self::draw_base(random, hurt_us, aim)
+    }
+
+    /// Like [`Self::draw`], without the lasting cut, whose many clients would make the swarm slow.
+    pub(super) fn draw_base(random: &Random, hurt_us: u64, aim: Aim) -> Self {
         let usual = Self::draw_usual(random, hurt_us);
         let mut draw = random.fork("aimed");
         match aim {
