@@ -97,6 +97,8 @@ pub(crate) fn draw_for_redis(seed: u64, hurt_us: u64) -> Scenario {
     let random = Random::new(seed);
     let draw = &mut random.fork("swarm");
     let plan = Plan { kinds: b"jW", clients: 1, ..Plan::draw(&random, hurt_us, Aim::Usual) }.with_dense_faults(draw);
+    // A low limit makes the commands on short collections run in pages.
+    let plan = if random.fork("paged").chance(150_000) { Plan { entries_max: 2, ..plan } } else { plan };
     let (plan, layouts) = match draw.below(6) {
         0 => (plan.of_moves(draw), Layouts::Changing),
         // Only a cluster without other faults may lose the disk of its lone founder.
