@@ -16,6 +16,7 @@ use crate::data::failure::{Applied, Code, Failure};
 use crate::data::id::{OpId, hash64, mix64};
 use crate::data::op::{self, Key, Op, Reply, Request, RequestError, Response};
 use crate::host::submit;
+use crate::wire::carriers::op::is_flush;
 use crate::wire::unit;
 
 /// Maximum number of concurrent requests of one command.
@@ -74,6 +75,7 @@ pub(super) async fn run<B: Backend>(backend: B, mut plan: Plan, terms: RequestOp
                 let mut results: Vec<Part> = vec![Ok(Reply::Integer(0)); parts.len()];
                 let mut sent: Vec<_> = parts.into_iter().enumerate().collect();
                 sent.retain(|(_, (_, op))| sends_placeholders || !retry::is_placeholder(op));
+                sent.retain(|(_, (_, op))| !is_flush(op) || backend.has_version_9());
                 mutation |= sent.iter().any(|(_, (_, op))| !op.is_read());
                 let responses = submit_all(&backend, sent, &terms, number, &budget).await;
                 for (at, mut response) in responses {

@@ -58,7 +58,8 @@ pub(super) fn begin_if(holds: bool, key: Key, op: Op, next: impl FnOnce(Reply) -
     if holds { begin(key, op, next) } else { decline(key.clone(), Frame::Integer(0), || begin(key, op, next)) }
 }
 
-fn branch(
+/// Plans `op`, and continues with `overruled` if an earlier attempt has sent another write in its place.
+pub(super) fn branch(
     key: Key,
     op: Op,
     accepted: impl FnOnce(Reply) -> Plan + Send + 'static,
