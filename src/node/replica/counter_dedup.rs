@@ -13,13 +13,15 @@ use super::keys::upper_bound;
 use super::log::log_entry;
 use super::{LogEntry, Overlay, Replica, decode_row, get_row, try_scan};
 use crate::data::clock::{Hlc, Now};
+use crate::data::decimal::Decimal;
 use crate::data::id::{Dot, Incarnation, OpId, Partition};
 use crate::data::mutation::{Effect, Mutation};
 use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, field_prefix, key_prefix, parse_row_key, row_key};
-use crate::data::row::{Generation, Holds, Put, Row, tally_holds};
+use crate::data::row::{Generation, Holds, Put, Row, tally_holds, tally_value};
 use crate::storage::{Space, StoreError};
+use crate::wire::message::Scope;
 
 /// An increment older than this many milliseconds is treated as a possible retry, because the in-memory cache of recent
 /// operation IDs may have evicted its earlier attempt.
@@ -151,7 +153,10 @@ impl Replica {
                 effects.push(Effect { path: path.clone(), removes: Vec::new(), put: Some(put) });
             };
             match held.filter(|_| retried.removed) {
-                Some(held) if held.holds_only(tally.counter) => {
+                Some(held)
+                    if held.holds_only(tally.counter)
+                        || self.has_only_removed(overlay, key, &counted, (&at, retried.amount))? =>
+                {
                     put(&counted, Put::Floor { upto: held.dot.counter, total: held.total });
                     // The reset removes the whole tally, so its generation needs no link.
                     is_linked |= at != path;
@@ -170,6 +175,27 @@ impl Replica {
             })?;
         }
         Ok(())
+    }
+
+    /// Returns true if nothing remains of the tally at `counted` without its copies of removed retries. One of those has its link
+    /// at `at`. For example, a `DEL` has reset the tally's older increments, and removed the retry of its last one.
+    fn has_only_removed(
+        &mut self,
+        overlay: &Overlay,
+        key: &Key,
+        counted: &Path,
+        (at, amount): (&Path, Decimal),
+    ) -> Result<bool, StoreError> {
+        let scope = counted.field().map_or(Scope::Text, |field| Scope::Fields(vec![field]));
+        let rows = Object::new(self.read(overlay, key, &scope)?).rows;
+        let Some(total @ Row::Counter { tally, floor }) = rows.get(counted) else { return Ok(false) };
+        let is_inside = |dot: Dot| tally.is_some_and(|it| it.dot.incarnation == dot.incarnation) && total.holds(dot);
+        let links = rows.iter().filter(|(path, _)| *path != at && path.generation() == counted.generation());
+        let removed = links.filter_map(|(_, row)| match row {
+            Row::Retried(link) if link.removed && link.linked().any(is_inside) => Some(link.amount),
+            _ => None,
+        });
+        Ok(removed.fold(amount, Decimal::saturating_add) == tally_value(tally, floor))
     }
 
     /// Makes each retried increment in a just-applied log entry count only once. `again` is true if another attempt of

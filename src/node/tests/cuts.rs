@@ -105,6 +105,7 @@ impl Cluster {
 fn a_write_that_has_run_twice_stays_deleted() {
     for write in collections().map(|(add, _)| add(names("a", 2))).into_iter().chain(other_writes()) {
         let mut cluster = Cluster::of(&["z"; 4], 1);
+        cluster.run(0, "k", write.clone());
         cluster.run_twice(write.clone()).result.unwrap();
         cluster.isolate(Some(0));
         assert_eq!(cluster.run(1, "k", Op::Delete), Reply::Bool(true), "{write:?}");
