@@ -196,10 +196,6 @@ pub(crate) fn quick_length(of: Collection) -> Op {
     if of == Collection::Members { SET_LENGTH.into_op() } else { HASH_LENGTH.into_op() }
 }
 
-pub(crate) fn is_flush(op: &Op) -> bool {
-    Extended::of(op).is_some_and(|extended| extended.tag == Tag::FLUSH)
-}
-
 pub(crate) fn is_finish_delete(op: &Op) -> bool {
     Extended::of(op) == Some(FINISH_DELETE)
 }
