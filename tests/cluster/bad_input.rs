@@ -391,6 +391,13 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
+    pub fn resize_mib(&self, mib: u64) {
+        let mut mount = std::process::Command::new("mount");
+        assert!(
+            mount.args(["-o", &format!("remount,size={mib}m")]).arg(self.folder.path()).status().unwrap().success()
+        );
+    }
+
     const MIB: u64 = 160;
 
     /// Returns `None` if this machine does not permit mounting.

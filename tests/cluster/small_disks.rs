@@ -9,7 +9,7 @@ use crate::common::{Cluster, WAIT_MAX, run_test, until};
 
 const DISK_MIB: u64 = 600;
 /// A plan asks for a quarter more than the data. The disk has this much more space until the plan is accepted.
-const MARGIN_MIB: u64 = 60;
+const MARGIN_MIB: u64 = 200;
 /// Values of this size stay in the tables. Blob files need no reserve.
 const VALUE_BYTES: usize = 3_500;
 const KEYS: u64 = (DISK_MIB << 20) * 70 / 100 / VALUE_BYTES as u64;
@@ -17,7 +17,7 @@ const WRITERS: u64 = 64;
 
 #[test]
 fn an_added_node_fills_70_percent_of_its_disk_and_does_so_again_after_a_wipe() {
-    let Some(disk) = SmallDisk::mount_mib(DISK_MIB + MARGIN_MIB) else { return };
+    let Some(disk) = SmallDisk::mount_mib(DISK_MIB) else { return };
     run_test(Duration::from_secs(400), async {
         let mut cluster = Cluster::start_resizable(1, true).await;
         let client = cluster.client_in_sync(WAIT_MAX).await;
@@ -36,9 +36,12 @@ fn an_added_node_fills_70_percent_of_its_disk_and_does_so_again_after_a_wipe() {
             fs::create_dir(&store).unwrap();
             cluster.restart(joiner).await;
             if !is_member {
+                disk.resize_mib(DISK_MIB + MARGIN_MIB);
+                let has_margin = async || cluster.metric(joiner, "disk_free_bytes").await > DISK_MIB << 20;
+                until("the node sees the margin", WAIT_MAX, has_margin).await;
                 let plan = cluster.plan(&format!("add {} --replicas 2", cluster.node(joiner).quic)).await;
                 cluster.operate(&format!("layout apply {plan}")).await.expect(0);
-                fs::write(disk.folder.path().join("margin"), vec![0_u8; (MARGIN_MIB << 20) as usize]).unwrap();
+                disk.resize_mib(DISK_MIB);
                 cluster.operate("layout show --wait --wait-timeout 120s").await.expect(0);
             }
             cluster.operate("status --wait in-sync --timeout 120s").await.expect(0);
