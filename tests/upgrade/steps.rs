@@ -74,7 +74,9 @@ async fn restart_with_hints(cluster: &mut Cluster, load: &Load, node: u16, signa
 async fn restart_empty(cluster: &mut Cluster, load: &Load, node: u16, release: Release) {
     let others: Vec<u16> = NODES.into_iter().filter(|other| *other != node).collect();
     for &other in &others {
-        let has_trimmed = async || cluster.total(&[other], "log_trimmed_total").await > 0;
+        // A node tries each owner's log, so one trimmed partition per node would not suffice.
+        let logged = cluster.status(other).await.log_entries;
+        let has_trimmed = async || cluster.total(&[other], "log_trimmed_total").await > logged;
         until(&format!("n{other} has trimmed its log, so that only a full sync can help"), WAIT_MAX, has_trimmed).await;
     }
     cluster.stop(node, Terminate).await;
