@@ -199,12 +199,10 @@ impl<'a> Evidence<'a> {
                         && self.must_reflect(other.change)
                 })
             };
+            // After a clock has stepped back, a later `EXPIRE` can have an earlier timestamp than the write.
+            let follows = |expiry: &Expiry| expiry.covers(written_ms) || expiry.change.at_us > copy.at_us;
             let has_passed = |at_ms: u64| at_ms <= self.look.wall_ms().1 + 2 * self.look.clock_error_ms();
-            if all
-                .iter()
-                .rev()
-                .any(|it| it.covers(written_ms) && it.at_ms.is_some_and(has_passed) && !is_replaced_in_time(it))
-            {
+            if all.iter().rev().any(|it| follows(it) && it.at_ms.is_some_and(has_passed) && !is_replaced_in_time(it)) {
                 return true;
             }
             if all.iter().all(|expiry| expiry.covers(written_ms)) {
