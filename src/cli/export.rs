@@ -14,7 +14,7 @@ const MIXED: &str = "with values of several types, caused by writes on both side
 
 /// Exports the cluster's keys. The exit code is 0 only if every scanned key was written.
 pub async fn run(args: ExportArgs) -> Result<ExitCode, CliError> {
-    run_in(args, None).await
+    run_in(ExportArgs { connect: connect::discovered(&args.connect), ..args }, None).await
 }
 
 /// Like [`run`], with the value of `--db`.
@@ -24,7 +24,7 @@ pub(super) async fn run_in(args: ExportArgs, namespace: Option<Namespace>) -> Re
             "export always writes NDJSON: leave out --output (use --out FILE to write to a file)",
         ));
     }
-    let client = connect::connect(&args.connect, args.reads.consistency()).await?;
+    let client = connect::to_seeds(&args.connect, args.reads.consistency()).await?;
     // This level is for a cluster without a majority, in which serial reads would fail.
     let client = if args.reads.read == Some(Level::Count(1)) { client.non_serial() } else { client };
     let options = ExportOptions {

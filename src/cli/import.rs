@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use self::sources::{JOURNAL_NAME, Reading, Source, files, is_stdin};
-use super::args::{ImportArgs, ImportFormat};
+use super::args::{DEFAULT_SEEDS, ImportArgs, ImportFormat};
 use super::{CliError, EXIT_FAILED, connect, emit, render};
 use crate::data::id::{Namespace, hash64};
 use crate::net::entropy;
@@ -19,6 +19,7 @@ use crate::transfer::journal::{self, EarlierRuns, Ending, Journal};
 
 /// Imports the given paths. The exit code is 0 only if every unexpired item was acknowledged.
 pub async fn run(args: ImportArgs) -> Result<ExitCode, CliError> {
+    let args = ImportArgs { connect: connect::discovered(&args.connect), ..args };
     run_as(args, ImportFormat::Auto, Namespace::default()).await
 }
 
@@ -147,14 +148,19 @@ fn open_journal(args: &ImportArgs, namespace: Namespace) -> Result<(Journal, boo
     if let Some(named) = &args.journal {
         return Ok((Journal::open(named, args.afresh)?, *named == default));
     }
-    let seeds = &args.connect.connect;
-    // Version 1 journal names included the seeds, and that version's default was the first seed only.
-    for seeds in [&seeds[..], &seeds[..1]] {
-        journal::retire(&default_journal(args, &authority, seeds), args.afresh)?;
+    for former in former_journals(args, &authority) {
+        journal::retire(&former, args.afresh)?;
     }
     let journal = Journal::open(&default, args.afresh)?;
     check_stream(args, &default, journal.before())?;
     Ok((journal, true))
+}
+
+/// Returns the paths that a version 1 journal of this import may have. Their names included the seeds, and that version's
+/// default was the first default seed only, also for a local cluster with other ports.
+fn former_journals(args: &ImportArgs, authority: &[u8]) -> [PathBuf; 4] {
+    let (given, default) = (&args.connect.connect, DEFAULT_SEEDS.split(',').map(str::to_owned).collect::<Vec<_>>());
+    [&given[..], &given[..1], &default[..], &default[..1]].map(|seeds| default_journal(args, authority, seeds))
 }
 
 /// Fails if an earlier import from standard input is unfinished. Only the user knows whether the new input repeats the
@@ -287,6 +293,8 @@ mod tests {
         let args = args("tidewater import a.ndjson --connect n1:9001,n2:9001");
         let before = default_journal(&args, b"ca", &args.connect.connect);
         assert_eq!(before, Path::new(".tidewater-import-11951dbf6c956a9a"));
+        let without_flag = default_journal(&args, b"ca", &["127.0.0.1:9001".to_owned()]);
+        assert!([before, without_flag].iter().all(|path| former_journals(&args, b"ca").contains(path)));
     }
 
     #[test]

@@ -23,7 +23,7 @@ const PAGE_KEYS: u32 = 1_000;
 const READS_MAX: usize = 32;
 
 pub(super) async fn run(args: KeyListArgs, namespace: Namespace) -> Result<ExitCode, CliError> {
-    let client = connect::connect(&args.connect, args.reads.consistency()).await?.in_namespace(namespace);
+    let client = connect::to_seeds(&args.connect, args.reads.consistency()).await?.in_namespace(namespace);
     let listed = list(&client, &args).await;
     client.close();
     listed.map(|()| ExitCode::SUCCESS)

@@ -30,16 +30,22 @@ use crate::data::op::{Condition, Op, Reply, SetExpiry};
 /// # Errors
 /// Fails if the arguments are invalid, the cluster is unreachable or the request is rejected.
 pub async fn run(verb: KeysVerb) -> Result<ExitCode, CliError> {
-    run_in(verb, Namespace::default(), TermsArgs::default()).await
+    let request = RequestArgs { connect: connect::discovered(&verb.request().connect), ..verb.request().clone() };
+    run_in(&verb, &request, Namespace::default(), TermsArgs::default()).await
 }
 
-/// Like [`run`], with the flags that [`KeysVerb`] has no field for.
-pub(super) async fn run_in(verb: KeysVerb, namespace: Namespace, terms: TermsArgs) -> Result<ExitCode, CliError> {
-    check(&verb)?;
+/// Like [`run`], with the flags that [`KeysVerb`] has no field for. It connects with `request`.
+pub(super) async fn run_in(
+    verb: &KeysVerb,
+    request: &RequestArgs,
+    namespace: Namespace,
+    terms: TermsArgs,
+) -> Result<ExitCode, CliError> {
+    check(verb)?;
     terms.check(verb.is_write())?;
-    let client = connect_for(verb.request(), verb.change_id()).await?.in_namespace(namespace);
+    let client = connect_for(request, verb.change_id()).await?.in_namespace(namespace);
     let client = terms.apply(client);
-    let done = match &verb {
+    let done = match verb {
         KeysVerb::Where(args) => whereabouts(&client, args).await,
         KeysVerb::Explain(args) => super::explain::run(&client, args).await,
         KeysVerb::Get(args) => get(&client, args).await,
@@ -100,7 +106,7 @@ pub(super) async fn run_one(
 
 /// Connects to the cluster. `change_id` is the `--op-id` of a write, which an earlier invocation may have applied.
 pub(super) async fn connect_for(request: &RequestArgs, change_id: Option<OpId>) -> Result<Client, CliError> {
-    connect::for_request(request).await.map_err(|error| match change_id {
+    connect::choosing(&request.connect, request.consistency.choices()).await.map_err(|error| match change_id {
         Some(op_id) => CliError::NotSent { error: Box::new(error), op_id },
         None => error,
     })

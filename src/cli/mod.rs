@@ -167,11 +167,12 @@ fn run(verb: Verb, matches: &ArgMatches) -> Result<ExitCode, CliError> {
         Verb::Node(args) => node::run(args),
         Verb::Tls(args) => tls::run_as(args, args::tls::issues_admin(matches), args::tls::issued_user(matches)),
         Verb::Keys(verb) => {
-            wait(keys::run_in(verb, args::database::of(matches).unwrap_or_default(), TermsArgs::of(matches)))
+            let namespace = args::database::of(matches).unwrap_or_default();
+            wait(keys::run_in(&verb, verb.request(), namespace, TermsArgs::of(matches)))
         }
-        Verb::Status(args) => wait(status::run(args)),
-        Verb::Scrub(args) => wait(scrub::run(args)),
-        Verb::Faults(args) => wait(faults::run(args)),
+        Verb::Status(args) => wait(status::run_as_given(args)),
+        Verb::Scrub(args) => wait(scrub::run_as_given(args)),
+        Verb::Faults(args) => wait(faults::run_at(&args, args.verb.connect())),
         Verb::Import(args) => match (import_redis::url_of(matches), args::database::of(matches)) {
             (Some(url), namespace) => wait(import_redis::run(args, url, namespace)),
             (None, namespace) => wait(import::run_as(args, ImportFormat::of(matches), namespace.unwrap_or_default())),

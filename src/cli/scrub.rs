@@ -16,7 +16,12 @@ use crate::net::entropy;
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 pub async fn run(args: ScrubArgs) -> Result<ExitCode, CliError> {
-    let client = connect::connect(&args.connect, Consistency::default()).await?;
+    run_as_given(ScrubArgs { connect: connect::discovered(&args.connect), ..args }).await
+}
+
+/// Like [`run`], with the seeds as given.
+pub(super) async fn run_as_given(args: ScrubArgs) -> Result<ExitCode, CliError> {
+    let client = connect::to_seeds(&args.connect, Consistency::default()).await?;
     let until = entropy::instant() + args.wait;
     let (layout, _) = client.layout();
     let mut unreachable = Vec::new();

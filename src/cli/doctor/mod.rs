@@ -67,7 +67,7 @@ impl Check {
 
 pub(super) async fn run(args: DoctorArgs) -> Result<ExitCode, CliError> {
     let own_certificate = Validity::at(connect::identity(&args.connect.tls_dir)?.validity_s(), entropy::wall_ms());
-    let checks = match connect::connect(&args.connect, Consistency::default()).await {
+    let checks = match connect::to_seeds(&args.connect, Consistency::default()).await {
         Ok(client) => {
             let probed = probe::cluster(&client, &args).await;
             client.close();

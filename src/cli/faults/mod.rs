@@ -18,8 +18,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde_json::json;
 
-use super::args::Output;
 use super::args::faults::{FaultsArgs, FaultsVerb};
+use super::args::{ConnectArgs, Output};
 use super::render::{self, columns};
 use super::{CliError, EXIT_FAILED, EXIT_UNKNOWN, connect, emit, print};
 use crate::admin::ClusterStatus;
@@ -31,8 +31,12 @@ use crate::wire::fault::FaultStatus;
 use order::{Part, Plan};
 
 pub async fn run(args: FaultsArgs) -> Result<ExitCode, CliError> {
-    let connect = args.verb.connect();
-    let client = connect::connect(connect, Consistency::default()).await?;
+    run_at(&args, &connect::discovered(args.verb.connect())).await
+}
+
+/// Like [`run`], with the seeds of `connect` as given.
+pub(super) async fn run_at(args: &FaultsArgs, connect: &ConnectArgs) -> Result<ExitCode, CliError> {
+    let client = connect::to_seeds(connect, Consistency::default()).await?;
     let code = match args.verb {
         FaultsVerb::Show(_) => show(&client, connect.timeout, connect.output).await?,
         _ => {

@@ -38,9 +38,14 @@ const QUIET_WAIT: Duration = Duration::from_secs(2);
 
 /// Prints the cluster's status. With `--wait`, first polls until the cluster reaches the requested state.
 pub async fn run(args: StatusArgs) -> Result<ExitCode, CliError> {
+    run_as_given(StatusArgs { connect: connect::discovered(&args.connect), ..args }).await
+}
+
+/// Like [`run`], with the seeds as given.
+pub(super) async fn run_as_given(args: StatusArgs) -> Result<ExitCode, CliError> {
     let (client, cluster, versions) = match args.wait {
         None => {
-            let client = connect::connect(&args.connect, Consistency::default()).await?;
+            let client = connect::to_seeds(&args.connect, Consistency::default()).await?;
             let polled = ClusterStatus::poll(&client, args.connect.timeout);
             let (cluster, versions) = tokio::join!(polled, Versions::ask(&client, &args.connect, args.connect.timeout));
             (client, cluster, versions?)
@@ -67,7 +72,7 @@ async fn connect_until(until: Instant, args: &ConnectArgs) -> Result<Client, Cli
     loop {
         let left = until.saturating_duration_since(entropy::instant());
         let args = ConnectArgs { timeout: left, ..args.clone() };
-        match connect::connect(&args, Consistency::default()).await {
+        match connect::to_seeds(&args, Consistency::default()).await {
             Err(CliError::Client { error: ClientError::NoSeed { .. } })
                 if entropy::instant() + POLL_INTERVAL < until =>
             {
