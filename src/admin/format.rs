@@ -7,10 +7,15 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use crate::net::secret::is_invisible;
+use crate::net::secret::{is_invisible, private_key_start};
 
-/// Escapes the control and invisible characters of a message, except newline and tab.
+/// Escapes the control and invisible characters of a message, except newline and tab. A message that quotes a private key
+/// ends there, because a damaged key has no certain end.
 pub(crate) fn message(text: &str) -> String {
+    if let Some(at) = private_key_start(text) {
+        let line_end = if text.ends_with('\n') { "\n" } else { "" };
+        return format!("{}(a private key; the rest is hidden){line_end}", message(&text[..at]));
+    }
     let mut out = String::with_capacity(text.len());
     for letter in text.chars() {
         match letter {

@@ -6,7 +6,7 @@ use clap::builder::StyledStr;
 use clap::error::ContextValue;
 
 use crate::admin::format::message;
-use crate::net::secret::has_private_key;
+use crate::net::secret::has_secret;
 
 macro_rules! eprint {
     ($($argument:tt)*) => { std::eprint!("{}", $crate::admin::format::message(&format!($($argument)*))) };
@@ -22,9 +22,7 @@ pub(super) fn exit_with(error: clap::Error) -> ! {
     let mut text = original.clone();
     for (_, value) in error.context() {
         if let ContextValue::String(value) = value {
-            let has_credentials = value.split_once("://").is_some_and(|(_, rest)| rest.contains('@'));
-            let is_secret = has_credentials || has_private_key(value);
-            text = text.replace(value, &if is_secret { "(hidden)".to_owned() } else { message(value) });
+            text = text.replace(value, &if has_secret(value) { "(hidden)".to_owned() } else { message(value) });
         }
     }
     if text == original {

@@ -68,6 +68,8 @@ pub(crate) struct ExtraSettings {
 pub(crate) enum LoadError {
     #[error("cannot read the settings in {}: {error}", file.display())]
     Unreadable { file: PathBuf, error: std::io::Error },
+    #[error("the path of the settings has several lines: give the path of the file, not its contents")]
+    ContentsAsPath,
     #[error("{} has {length} bytes, which is too large for a configuration file", file.display())]
     TooLarge { file: PathBuf, length: u64 },
     #[error("invalid configuration\n{0}")]
@@ -81,7 +83,10 @@ pub(crate) fn load(
     environment: &[(String, String)],
     flags: &[String],
 ) -> Result<(Loaded, ExtraSettings), LoadError> {
-    let unreadable = |error| LoadError::Unreadable { file: file.to_owned(), error };
+    let unreadable = |error| match file.to_string_lossy().trim().contains('\n') {
+        true => LoadError::ContentsAsPath,
+        false => LoadError::Unreadable { file: file.to_owned(), error },
+    };
     let length = std::fs::metadata(file).map_err(unreadable)?.len();
     if length > FILE_BYTES_MAX {
         return Err(LoadError::TooLarge { file: file.to_owned(), length });

@@ -12,7 +12,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::kinds::{Kind, Raw};
 use crate::admin::format;
-use crate::net::secret::has_private_key;
+use crate::net::secret::{has_private_key, has_secret};
 
 const ENVIRONMENT_PREFIX: &str = "TIDEWATER_";
 /// `TIDEWATER_*` variables that are command-line options rather than node settings, and so cause no warning.
@@ -139,6 +139,10 @@ impl<'a> Reader<'a> {
         }
         let ends_name = |letter: char| !letter.is_alphanumeric() && !"._-[]".contains(letter);
         for flag in flags {
+            if flag.split('=').next().is_some_and(has_private_key) {
+                reader.problem(Place::Flag, "", "a private key is not an assignment: use name=value".to_owned());
+                continue;
+            }
             match flag.split_once('=').filter(|(field, _)| !field.trim().contains(ends_name)) {
                 Some((field, text)) => {
                     let given = Override { place: Place::Flag, text: text.to_owned() };
@@ -457,6 +461,7 @@ fn shown(value: &DeValue) -> String {
         None => text.to_owned(),
     };
     match value {
+        DeValue::String(text) if has_secret(text) => "the given value".into(),
         DeValue::String(text) => format!("\"{}\"", cut(&text.escape_debug().to_string())),
         DeValue::Integer(number) => cut(&number.to_string()),
         DeValue::Float(number) => cut(&number.to_string()),

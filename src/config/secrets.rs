@@ -103,8 +103,9 @@ pub(super) fn optional_path(base: &Path) -> Kind<Option<PathBuf>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::admin::format::message;
     use crate::config::{ExtraSettings, Loaded, parse_all};
-    use crate::net::secret::tests::{assert_hidden, saved_forms};
+    use crate::net::secret::tests::{assert_hidden, pasted_keys, saved_forms};
 
     const SECRET: &str = "x7Kq92mfLw0pZr";
     type Outcome = Result<(Loaded, ExtraSettings), String>;
@@ -194,5 +195,24 @@ mod tests {
             let error = outcome.expect_err(cause);
             assert!(error.contains(cause), "wanted: {cause}\ngot: {error}");
         }
+    }
+
+    #[test]
+    fn a_secret_in_the_wrong_place_is_not_quoted() {
+        let in_file = |value: &str| {
+            let text = format!("backup = {}", Value::from(value));
+            parse_all("node.toml", &text, Path::new(""), &[], &[]).unwrap_err().to_string()
+        };
+        for key in pasted_keys() {
+            let errors = ["tls.key=", "backup.key_file=", ""].map(|name| load(&format!("{name}{key}")).unwrap_err());
+            for error in errors.into_iter().chain([in_file(&key), message(&format!("cannot read é/{key}: no file"))]) {
+                assert_hidden(&key[30..], &error);
+            }
+        }
+        assert_hidden(SECRET, &in_file(&format!("s3://id:{SECRET}@bucket")));
+        let contents = format!("[resp]\npasswords = ['{SECRET}']");
+        assert_hidden(SECRET, &crate::config::load(Path::new(&contents), &[], &[]).unwrap_err().to_string());
+        let harmless = format!("objects/{} is missing\n", "0123456789abcdef".repeat(4));
+        assert_eq!(message(&harmless), harmless);
     }
 }

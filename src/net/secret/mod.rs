@@ -9,6 +9,8 @@ use std::fs::File;
 use std::io::{self, BufRead, Read};
 use std::path::Path;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+
 /// The most bytes that are read from a file or a stream.
 const INPUT_BYTES_MAX: u64 = 1 << 20;
 const BYTE_ORDER_MARK: char = '\u{feff}';
@@ -111,7 +113,35 @@ pub(crate) fn suspicion(secret: &str) -> Option<&'static str> {
 
 /// Returns true if `text` contains a private key, as when an operator gives a key in place of its path.
 pub(crate) fn has_private_key(text: &str) -> bool {
-    text.contains("PRIVATE KEY-----") || text.contains("AGE-SECRET-KEY-")
+    private_key_start(text).is_some()
+}
+
+/// Returns true if `text` contains a private key, or a URL with credentials.
+pub(crate) fn has_secret(text: &str) -> bool {
+    has_private_key(text) || text.split_once("://").is_some_and(|(_, rest)| rest.contains('@'))
+}
+
+/// Returns the offset of the first private key in `text`: a PEM section, an age key, or either in base64.
+pub(crate) fn private_key_start(text: &str) -> Option<usize> {
+    let bytes = text.as_bytes();
+    let starts_word = |at: &usize| *at == 0 || !bytes[at - 1].is_ascii_alphanumeric();
+    let encoded = (0..bytes.len()).filter(starts_word).find(|at| starts_with_encoded_key(&bytes[*at..]));
+    [text.find("PRIVATE KEY-----"), text.find("AGE-SECRET-KEY-"), encoded].into_iter().flatten().min()
+}
+
+/// Recognizes the body of a PEM key, and a whole key file in base64, as in the data of a Kubernetes Secret.
+fn starts_with_encoded_key(text: &[u8]) -> bool {
+    let Some(Ok(start)) = text.get(..48).map(|start| BASE64_STANDARD.decode(start)) else { return false };
+    match &start[..] {
+        // In DER, every form of key is a sequence whose first item is the version 0 or 1.
+        [0x30, 0x82, _, _, 2, 1, 0 | 1, ..] | [0x30, 0x81, _, 2, 1, 0 | 1, ..] | [0x30, _, 2, 1, 0 | 1, ..] => true,
+        _ => {
+            let start = String::from_utf8_lossy(&start);
+            ["PRIVATE KEY", "BEGIN EC PARAMETERS", "AGE-SECRET-KEY-", "# created: "]
+                .iter()
+                .any(|sign| start.contains(sign))
+        }
+    }
 }
 
 /// Returns true for the characters, other than control characters, that a terminal shows as nothing or as a plain space.

@@ -18,6 +18,20 @@ pub(crate) fn saved_forms(text: &str) -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
+/// Returns new private keys in each form in which an operator may give one in place of its path.
+pub(crate) fn pasted_keys() -> Vec<String> {
+    let age = "AGE-SECRET-KEY-1QZ8XW3VK7PLM9RTY2HD5FN6GS4JC0EUA";
+    let mut files = vec![age.to_owned(), format!("# created: 2026-01-01\n{age}\n")];
+    let mut keys = Vec::new();
+    for algorithm in [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ED25519] {
+        let key = rcgen::KeyPair::generate_for(algorithm).unwrap();
+        files.push(key.serialize_pem());
+        keys.push(BASE64_STANDARD.encode(key.serialize_der()));
+    }
+    keys.extend(files.iter().map(|file| BASE64_STANDARD.encode(file)));
+    [keys, files].concat()
+}
+
 /// Asserts that `message` has no six consecutive bytes of `secret`, as text, in decimal or in hexadecimal.
 #[track_caller]
 pub(crate) fn assert_hidden(secret: &str, message: &str) {
