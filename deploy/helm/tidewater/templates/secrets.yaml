@@ -34,7 +34,8 @@ data:
   ca.key: {{ printf "-----BEGIN PRIVATE KEY-----\n%s\n-----END PRIVATE KEY-----\n" (wrapWith 64 "\n" $key) | b64enc }}
 {{- end }}
 {{- end }}
-{{- with $certificate }}
+{{- /* An operator's ca.crt may be a combined file that holds the key too. */}}
+{{- with regexReplaceAll "(?s)-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(-----END [A-Z ]*-----|$)" $certificate "" }}
 ---
 # Clients mount this copy, because the Secret also holds the authority's key.
 apiVersion: v1
