@@ -1,21 +1,57 @@
 """Checks the chart as `helm template` and Argo CD render it, without a cluster."""
 
+import base64
+import json
 import re
+import shutil
 import subprocess
+import tempfile
 import unittest
 from pathlib import Path
 
 CHART = Path(__file__).resolve().parents[2] / "deploy/helm/tidewater"
 
 
-def render(template, values="replicas=3"):
+def render(template, values="replicas=3", chart=CHART):
     """Returns the rendered template, or Helm's error."""
-    words = ["helm", "template", "tidewater", CHART, "--show-only", f"templates/{template}.yaml", "--set", values]
+    words = ["helm", "template", "tidewater", chart, "--show-only", f"templates/{template}.yaml", "--set", values]
     done = subprocess.run(words, capture_output=True, text=True, timeout=60, check=False)
     return done.stdout or done.stderr
 
 
+def render_over(installed, template, values="replicas=3"):
+    """Renders a copy of the chart in which `lookup` finds the objects of `installed`, by their kind."""
+    with tempfile.TemporaryDirectory() as folder:
+        chart = shutil.copytree(CHART, Path(folder, "chart"))
+        for path in (chart / "templates").iterdir():
+            text = path.read_text()
+            for kind, found in installed.items():
+                text = text.replace(f'lookup "v1" "{kind}"', f"or (fromJson `{json.dumps(found)}`)")
+            path.write_text(text)
+        return render(template, values, chart)
+
+
 class Render(unittest.TestCase):
+    def test_an_installed_cluster_keeps_its_rule_for_machines(self):
+        for stored, values, expected in [
+            ({}, "replicas=3", False),
+            ({}, "distinctMachines=null", False),
+            ({}, "distinctMachines=true", True),
+            ({"distinct-machines": "false"}, "replicas=3", False),
+            ({"distinct-machines": "true"}, "replicas=3", True),
+            ({"distinct-machines": "true"}, "distinctMachines=false", False),
+        ]:
+            installed = {"ConfigMap": {"data": stored}}
+            self.assertIn("podAntiAffinity" if expected else "affinity: {}", render_over(installed, "nodes", values))
+            self.assertIn(f'distinct-machines: "{json.dumps(expected)}"', render_over(installed, "config", values))
+
+    def test_the_published_authority_has_no_key(self):
+        sections = [("PRIVATE KEY", "hush"), ("CERTIFICATE", "public"), ("EC PRIVATE KEY", "hush")]
+        combined = "".join(f"-----BEGIN {label}-----\n{body}\n-----END {label}-----\n" for label, body in sections)
+        installed = {"Secret": {"data": {"ca.crt": base64.b64encode(combined.encode()).decode()}}}
+        text = render_over(installed, "secrets", "tls.authoritySecret=own,passwordSecret=own")
+        self.assertEqual(re.findall("hush|public", text), ["public"])
+
     def test_the_job_is_renamed_exactly_when_its_spec_changes(self):
         changes = ["replicas=3", "shutdownDelay=9", "replicas=4", "image.tag=next", "zones=true"]
         names = [re.search(r"tidewater-members-\w+", render("members", values))[0] for values in changes]

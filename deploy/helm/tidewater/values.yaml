@@ -31,7 +31,8 @@ resources:
 zones: false
 
 # true: each node needs a machine of its own. With false, the loss of one machine can take a quorum with it.
-distinctMachines: true
+# Empty: true for a new cluster, while an installed one keeps its rule.
+distinctMachines: ""
 
 nodeSelector: {}
 tolerations: []

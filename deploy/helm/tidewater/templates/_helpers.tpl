@@ -218,10 +218,20 @@ storageClassName: {{ quote . }}
 {{- end }}
 {{- end -}}
 
+{{/* "true" or "false". The pods of a cluster from a chart without this value may share machines, and could not restart under the rule. */}}
+{{- define "tidewater.distinctMachines" -}}
+{{- $installed := lookup "v1" "ConfigMap" .Release.Namespace (include "tidewater.name" .) -}}
+{{- $given := toString .Values.distinctMachines -}}
+{{- if has $given (list "true" "false") }}{{ $given }}
+{{- else if .Values.distinctMachines }}{{ fail "distinctMachines must be true, false or empty" }}
+{{- else }}{{ dig "data" "distinct-machines" (empty $installed) $installed }}
+{{- end -}}
+{{- end -}}
+
 {{/* Spreads the pods that have the labels `labels` over machines and zones. */}}
 {{- define "tidewater.spread" -}}
 {{- $affinity := deepCopy (.Values.affinity | default dict) -}}
-{{- if .Values.distinctMachines -}}
+{{- if eq (include "tidewater.distinctMachines" .) "true" -}}
 {{- $required := "requiredDuringSchedulingIgnoredDuringExecution" -}}
 {{- $apart := $affinity.podAntiAffinity | default dict -}}
 {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (fromYaml .labels)) -}}

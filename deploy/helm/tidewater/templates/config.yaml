@@ -6,6 +6,7 @@ metadata:
   labels: {{- include "tidewater.labels" . | nindent 4 }}
 data:
   placement: {{ include "tidewater.placement" . }}
+  distinct-machines: {{ include "tidewater.distinctMachines" . | quote }}
   node.toml: |
     join = {{ include "tidewater.addresses" . }}
     {{- include "tidewater.settings" . | nindent 4 }}

@@ -21,7 +21,7 @@ spec:
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       {{- include "tidewater.pod" . | nindent 6 }}
-      {{- include "tidewater.spread" (dict "labels" (include "tidewater.selector" .) "Values" .Values) | nindent 6 }}
+      {{- include "tidewater.spread" (dict "labels" (include "tidewater.selector" .) "Values" .Values "Release" .Release) | nindent 6 }}
       terminationGracePeriodSeconds: {{ add (int .Values.shutdownDelay) 60 }}
       initContainers:
         # A sidecar that renews the pod's certificates, and in which operators run commands.

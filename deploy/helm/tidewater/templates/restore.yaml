@@ -29,7 +29,7 @@ spec:
       annotations: {{ toJson ($.Values.jobAnnotations | default dict) }}
     spec:
       {{- include "tidewater.pod" $ | nindent 6 }}
-      {{- include "tidewater.spread" (dict "labels" $labels "Values" $.Values) | nindent 6 }}
+      {{- include "tidewater.spread" (dict "labels" $labels "Values" $.Values "Release" $.Release) | nindent 6 }}
       restartPolicy: Never
       initContainers:
         - name: admin
