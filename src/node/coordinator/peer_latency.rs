@@ -37,6 +37,8 @@ struct Peer {
     missing_since_us: Option<u64>,
     /// The time at which the peer last failed to reply in time.
     missed_us: u64,
+    /// The time until which the peer counts as late, whatever else it sends.
+    late_until_us: u64,
 }
 
 impl PeerLatency {
@@ -61,10 +63,20 @@ impl PeerLatency {
     /// Records that the peer did not reply in time to a message sent at `asked_us`.
     pub(super) fn missed(&mut self, node: NodeId, asked_us: u64, now_us: u64) {
         let peer = self.peer(node);
+        if now_us.saturating_sub(asked_us) >= SILENT_US {
+            peer.late_until_us = now_us + SILENT_LAPSE_US;
+        }
         if peer.heard_us <= asked_us {
-            peer.missing_since_us.get_or_insert(asked_us);
+            // A later request with a shorter wait may have reported its miss first.
+            peer.missing_since_us = Some(peer.missing_since_us.map_or(asked_us, |since_us| since_us.min(asked_us)));
             peer.missed_us = now_us;
         }
+    }
+
+    /// Returns true if the peer has recently left a request unanswered for long. Unlike [`Self::is_silent`], this includes a
+    /// peer that still sends messages but receives none.
+    pub(super) fn is_late(&self, node: NodeId, now_us: u64) -> bool {
+        self.peers.get(&node).is_some_and(|peer| now_us < peer.late_until_us)
     }
 
     pub(super) fn is_silent(&self, node: NodeId, now_us: u64) -> bool {
@@ -100,7 +112,8 @@ impl PeerLatency {
     }
 
     fn peer(&mut self, node: NodeId) -> &mut Peer {
-        let first = || Peer { high_us: HIGH_FIRST_US, heard_us: 0, missing_since_us: None, missed_us: 0 };
+        let first =
+            || Peer { high_us: HIGH_FIRST_US, heard_us: 0, missing_since_us: None, missed_us: 0, late_until_us: 0 };
         self.peers.entry(node).or_insert_with(first)
     }
 }

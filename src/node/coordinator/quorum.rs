@@ -93,6 +93,14 @@ impl Quorum {
         self.owners_only
     }
 
+    /// Returns true if the zone of a fallback node can decide whether this quorum is met.
+    pub(crate) fn needs_zones(&self) -> bool {
+        self.zones > 1
+            || self.level == Level::EachQuorum
+            || self.durable == Some(Level::EachQuorum)
+            || self.joint.as_ref().is_some_and(|joint| joint.needs_zones())
+    }
+
     /// The number of owners of the partition.
     pub(crate) fn owner_count(&self) -> usize {
         self.owners.len()

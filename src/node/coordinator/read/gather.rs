@@ -428,7 +428,8 @@ impl Coordinator {
             return Vec::new();
         }
         let is_free = |node: NodeId| !reads.asked.contains(node);
-        let free = self.fallback_candidates(cx, running.partition, is_free);
+        let needs_zones = reads.quorum.needs_zones() || reads.write_quorum.as_ref().is_some_and(Quorum::needs_zones);
+        let free = self.fallback_candidates(cx, running.partition, needs_zones, is_free);
         let is_open = |owner| !expected_acks.values().any(|ack| ack.stand_in_for.unwrap_or(ack.node) == owner);
         let mut chosen = Vec::new();
         for (owner, node) in reads.quorum.stand_ins(is_open, free.into_iter()) {

@@ -16,6 +16,9 @@ use crate::node::coordinator::{Coordinator, RequestContext, ack, write_quorum};
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Role, Ticket};
 
+/// A zone that has no owner.
+const NO_ZONE: u16 = u16::MAX;
+
 /// Pairs each owner that is down with a fallback node. If the coordinator is not an owner, it is the first candidate,
 /// because it stores the write in any case.
 pub(in crate::node::coordinator) fn fallbacks_for_down_owners(
@@ -38,6 +41,13 @@ fn is_surplus(cx: &RequestContext, acks: &NodeMap<Ack>, node: NodeId) -> bool {
     let fillers = acks.values().filter(|ack| ack.stand_in_for.unwrap_or(ack.node) == place);
     let keeper = fillers.min_by_key(|ack| (ack.node != place, ack.zone != cx.view.zone_of(place), ack.node));
     keeper.is_some_and(|keeper| keeper.node != node)
+}
+
+/// Returns true if the write may still ask `node` to replace an owner.
+fn is_free(cx: &RequestContext, replicating: &Replicating, node: NodeId) -> bool {
+    !replicating.pending.contains(node)
+        && (!replicating.acks.contains(node) || is_surplus(cx, &replicating.acks, node))
+        && !replicating.refusers.contains(node)
 }
 
 impl Coordinator {
@@ -110,18 +120,22 @@ impl Coordinator {
     }
 
     /// Lists the nodes that may serve as fallback nodes and pass `is_free`, with their zones, in the order in which to
-    /// try them: this node if it is not an owner, then the responsive nodes in preference order, then the unresponsive
-    /// ones.
+    /// try them: this node if it is not an owner, then the responsive nodes in preference order, then the late and the
+    /// unresponsive ones. Unless the request `needs_zones`, those get no zone, so that an owner does not prefer them to a
+    /// responsive node in another zone.
     pub(in crate::node::coordinator) fn fallback_candidates(
         &self,
         cx: &RequestContext,
         partition: Partition,
+        needs_zones: bool,
         is_free: impl Fn(NodeId) -> bool,
     ) -> Vec<(NodeId, u16)> {
         let me = cx.options.me;
         let free = cx.view.stand_ins(partition).filter(|node| (*node == me || cx.view.is_up(*node)) && is_free(*node));
-        let mut free: Vec<(NodeId, u16)> = free.map(|node| (node, cx.view.zone_of(node))).collect();
-        free.sort_by_key(|(node, _)| (*node != me, self.peers.is_silent(*node, cx.now.mono_us)));
+        let doubts = |node| [self.peers.is_silent(node, cx.now.mono_us), self.peers.is_late(node, cx.now.mono_us)];
+        let zone_of = |node| if !needs_zones && doubts(node).contains(&true) { NO_ZONE } else { cx.view.zone_of(node) };
+        let mut free: Vec<(NodeId, u16)> = free.map(|node| (node, zone_of(node))).collect();
+        free.sort_by_key(|(node, _)| (*node != me, doubts(*node)));
         free
     }
 
@@ -139,12 +153,8 @@ impl Coordinator {
         }
         let (me, partition, sync) = (cx.options.me, running.partition, replicating.sync);
         let is_open = |owner| owners.contains(&owner) && !replicating.replaced.contains(owner);
-        let is_free = |node| {
-            !replicating.pending.contains(node)
-                && (!replicating.acks.contains(node) || is_surplus(cx, &replicating.acks, node))
-                && !replicating.refusers.contains(node)
-        };
-        let free = self.fallback_candidates(cx, partition, is_free);
+        let needs_zones = replicating.quorum.needs_zones();
+        let free = self.fallback_candidates(cx, partition, needs_zones, |node| is_free(cx, replicating, node));
         let stand_ins = replicating.quorum.stand_ins(is_open, free.into_iter());
         replicating.replaced.extend(owners.iter().copied());
         if stand_ins.is_empty() {
@@ -172,13 +182,26 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Returns true if `owner` or a fallback node for it has acknowledged, or a responsive fallback node was asked.
-    fn is_covered(&self, replicating: &Replicating, owner: NodeId, now_us: u64) -> bool {
-        replicating.acks.values().any(|ack| ack.stand_in_for.unwrap_or(ack.node) == owner)
-            || replicating
-                .pending
-                .iter()
-                .any(|(node, place)| *place == Some(owner) && !self.peers.is_silent(node, now_us))
+    /// Returns true if `owner` needs no further fallback node, because a suitable node has acknowledged for it or is expected to.
+    ///
+    /// A responsive fallback node is expected for half of the remaining time, because the write may never have reached it. A
+    /// node in another zone is unsuitable while the quorum needs zones and the owner's zone has a free node.
+    fn is_covered(
+        &self,
+        cx: &RequestContext,
+        running: &InFlightRequest,
+        replicating: &Replicating,
+        owner: NodeId,
+    ) -> bool {
+        let (now_us, zone) = (cx.now.mono_us, cx.view.zone_of(owner));
+        let is_near = |node| cx.view.zone_of(node) == zone;
+        let is_spare = |node| is_near(node) && cx.view.is_up(node) && is_free(cx, replicating, node);
+        let needs_near = replicating.quorum.needs_zones() && cx.view.stand_ins(running.partition).any(is_spare);
+        let is_expected =
+            |node| now_us < running.asked_us.midpoint(running.deadline_us) && !self.peers.is_silent(node, now_us);
+        let stored = replicating.acks.values().filter(|ack| ack.stand_in_for.unwrap_or(ack.node) == owner);
+        let asked = replicating.pending.iter().filter(|(node, place)| **place == Some(owner) && is_expected(*node));
+        stored.map(|ack| ack.node).chain(asked.map(|(node, _)| node)).any(|node| !needs_near || is_near(node))
     }
 
     /// If a fallback node has become redundant because another node acknowledged for the same owner ([`is_surplus`]),
@@ -196,7 +219,7 @@ impl Coordinator {
             return Ok(());
         }
         let is_open = |owner: &NodeId| {
-            replicating.replaced.contains(*owner) && !self.is_covered(replicating, *owner, cx.now.mono_us)
+            replicating.replaced.contains(*owner) && !self.is_covered(cx, running, replicating, *owner)
         };
         let open: Vec<NodeId> = cx.view.write_owners(running.partition).filter(is_open).collect();
         for owner in &open {
@@ -206,7 +229,7 @@ impl Coordinator {
     }
 
     /// Asks fallback nodes in place of the owners that have not acknowledged in time, and in place of earlier fallback
-    /// nodes that are unresponsive.
+    /// nodes that are no longer expected. A sloppy write repeats this check until its deadline.
     pub(in crate::node::coordinator) fn replace_slow_nodes(
         &mut self,
         cx: &mut RequestContext,
@@ -217,7 +240,7 @@ impl Coordinator {
         let now_us = cx.now.mono_us;
         let pending = replicating.pending.clone();
         let places = pending.iter().map(|(node, place)| place.unwrap_or(node));
-        let slow: Vec<NodeId> = places.filter(|owner| !self.is_covered(&replicating, *owner, now_us)).collect();
+        let slow: Vec<NodeId> = places.filter(|owner| !self.is_covered(cx, &running, &replicating, *owner)).collect();
         for owner in &slow {
             replicating.replaced.remove(*owner);
         }
@@ -226,8 +249,10 @@ impl Coordinator {
             return self.acknowledged(cx, ticket, running, replicating);
         }
         running.wake_us = running.deadline_us;
-        if replicating.pending.len() > pending.len() && !running.request.consistency.owners_only {
-            running.asked_us = now_us;
+        if !running.request.consistency.owners_only && cx.view.stand_ins(running.partition).next().is_some() {
+            if replicating.pending.len() > pending.len() {
+                running.asked_us = now_us;
+            }
             running.wake_us = running.wake_us.min(now_us + running.fallback_after_us(cx));
         }
         running.stage = Stage::Replicating(replicating);
