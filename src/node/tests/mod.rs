@@ -1,5 +1,6 @@
 //! Tests of whole shards that need the private operations, with a harness that delays messages and counts store reads.
 
+mod availability;
 mod busy_key;
 mod circles;
 mod confirmations;

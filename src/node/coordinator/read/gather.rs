@@ -245,7 +245,9 @@ impl Coordinator {
             |node| cx.view.is_up(node) && !failed.contains(node) && !self.peers.is_silent(node, cx.now.mono_us);
         let is_near = |node| !quorum.is_far(node) && answers(node);
         let stays = zone == mine || consistency.owners_only || cx.view.owners(running.partition).any(is_near);
-        if stays { quorum } else { at(mine) }
+        // A write without effect is acknowledged from its pre-read, which must then satisfy the write level.
+        let may_acknowledge = !running.needs.is_read() && running.needs.has_pre_read();
+        if stays || may_acknowledge && consistency.write == Level::LocalQuorum { quorum } else { at(mine) }
     }
 
     /// Recomputes the quorum of a `LocalQuorum` read that was forwarded from another zone: if that zone's owners have

@@ -1,0 +1,57 @@
+//! A request finds the nodes that it can reach, although no view shows the cut.
+
+use super::*;
+use crate::data::consistency::Level;
+
+/// Starts a write at `all` that only the second fallback node can complete.
+fn write_past_two_cuts() -> (Cluster, RequestTicket) {
+    let mut cluster = Cluster::of(&["z"; 5], 1);
+    (cluster.repairs, cluster.cut) = (false, [(0, 2), (0, 3)].into());
+    let write = cluster.request("k", put("v"), Consistency { write: Level::All, ..Consistency::default() });
+    let ticket = cluster.submit(0, write, Terms::default());
+    (cluster, ticket)
+}
+
+fn assert_last_node_stores(mut cluster: Cluster, ticket: RequestTicket) {
+    let (response, _) = cluster.answer(ticket);
+    assert_eq!(response.result, Ok(Reply::Bool(true)));
+    assert!(response.receipt.acks.iter().any(|ack| ack.node == cluster.nodes[4].0), "{response:?}");
+}
+
+#[test]
+fn a_write_replaces_a_fallback_node_that_a_later_request_has_missed_first() {
+    for read_after_ms in [455, 465, 475] {
+        let (mut cluster, ticket) = write_past_two_cuts();
+        (0..read_after_ms).for_each(|_| cluster.tick(1));
+        let read = cluster.request("k", Op::Get, Consistency { read: Level::All, ..Consistency::default() });
+        cluster.submit(0, read, Terms::default());
+        (read_after_ms..510).for_each(|_| cluster.tick(1));
+        assert!(cluster.answers.contains_key(&ticket), "each unreachable node may cost 250 ms");
+        assert_last_node_stores(cluster, ticket);
+    }
+}
+
+#[test]
+fn a_write_replaces_a_fallback_node_that_sends_but_does_not_receive() {
+    let (mut cluster, ticket) = write_past_two_cuts();
+    for _ in 0..20 {
+        cluster.tick(20);
+        // The fallback node forwards this read to the coordinator of the write.
+        let read = cluster.request("k", Op::Get, Consistency::default());
+        cluster.submit(3, read, Terms::default());
+    }
+    assert_last_node_stores(cluster, ticket);
+}
+
+#[test]
+fn a_local_quorum_write_without_effect_fills_the_place_of_the_local_owner() {
+    let mut cluster = Cluster::of(&["a", "b", "c", "a", "b", "c"], 1);
+    let zone_of = |node: usize| cluster.view.zone_of(cluster.nodes[node].0);
+    let asked = (3..6).find(|node| zone_of(*node) == zone_of(0)).unwrap();
+    cluster.isolate(Some(0));
+    let local = Consistency { read: Level::LocalQuorum, write: Level::LocalQuorum, ..Consistency::default() };
+    let request = Request { fresh: true, ..cluster.request("k", Op::SetRemove { members: vec!["a".into()] }, local) };
+    let (response, _) = cluster.call(asked, request, Terms::default());
+    assert_eq!(response.result, Ok(Reply::Integer(0)));
+    assert!(response.receipt.acks.iter().any(|ack| ack.stand_in_for == Some(cluster.nodes[0].0)), "{response:?}");
+}
