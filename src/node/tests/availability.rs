@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::data::consistency::Level;
+use crate::data::decimal::Decimal;
+use crate::node::replica::RECENT_US;
 
 /// Starts a write at `all` that only the second fallback node can complete.
 fn write_past_two_cuts() -> (Cluster, RequestTicket) {
@@ -54,4 +56,21 @@ fn a_local_quorum_write_without_effect_fills_the_place_of_the_local_owner() {
     let (response, _) = cluster.call(asked, request, Terms::default());
     assert_eq!(response.result, Ok(Reply::Integer(0)));
     assert!(response.receipt.acks.iter().any(|ack| ack.stand_in_for == Some(cluster.nodes[0].0)), "{response:?}");
+}
+
+#[test]
+fn an_increment_on_both_sides_of_a_long_cut_counts_once() {
+    let mut cluster = Cluster::of(&["z"; 5], 1);
+    cluster.cut = (0..3).flat_map(|owner| [(owner, 3), (owner, 4)]).collect();
+    let increment = Op::Increment { by: Decimal::from_integer(1), integer: true };
+    let request = Request { fresh: true, ..cluster.request("k", increment, Consistency::default()) };
+    let ticket = cluster.submit(3, request, Terms::default());
+    cluster.cut.extend((0..3).flat_map(|owner| [(3, owner), (4, owner)]));
+    assert_eq!(cluster.answer(ticket).0.result, Ok(Reply::Integer(1)));
+    assert_eq!(cluster.run(0, "k", Op::Get), text("1"));
+    cluster.wait(RECENT_US / 1_000_000 + 10);
+    cluster.cut.clear();
+    cluster.wait(40);
+    assert!(cluster.rows(0) > 1, "the second attempt has arrived");
+    assert_eq!(cluster.run(0, "k", Op::Get), text("1"));
 }

@@ -21,7 +21,7 @@ use crate::node::coordinator::errors::{refused, refused_among, timeout};
 use crate::node::coordinator::node_set::{NodeMap, NodeSet};
 use crate::node::coordinator::request::{ExistingState, InFlightRequest, Payload, Replicating, Stage};
 use crate::node::coordinator::retry::first_reply::FirstReply;
-use crate::node::coordinator::{Coordinator, ROUNDS_MAX, RequestContext, ack, write_quorum};
+use crate::node::coordinator::{Coordinator, Origin, ROUNDS_MAX, RequestContext, ack, write_quorum};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
 use crate::node::types::facts::{Facts, Reach};
@@ -53,6 +53,12 @@ impl Coordinator {
         }
         let me = cx.options.me;
         let partition = running.partition;
+        if let (Origin::Peer { node, .. }, Payload::Delta(delta)) = (&running.origin, &payload)
+            && let Some(op_id) = delta.op_id.filter(|_| !delta.remember)
+            && let Some(increment) = delta.mutations.iter().find(|mutation| mutation.adds_to_a_tally())
+        {
+            cx.replica.recent.forwarded.record(*node, (op_id, partition), increment.dot, cx.now.mono_us);
+        }
         let consistency = running.request.consistency;
         let sync = consistency.durable.is_some();
         cx.out.sync_if(sync);

@@ -7,6 +7,7 @@ use std::collections::{HashMap, VecDeque}; // lookup only
 
 use serde::{Deserialize, Serialize};
 
+use super::forwarded_tallies::ForwardedTallies;
 use super::object_cache::Seeded;
 use crate::data::id::{Dot, OpId, Partition};
 
@@ -62,11 +63,18 @@ pub struct RecentOps {
     /// newest table.
     older_ms: u64,
     hasher: Seeded,
+    pub(crate) forwarded: ForwardedTallies,
 }
 
 impl RecentOps {
     pub fn new(hasher: Seeded) -> Self {
-        Self { generations_max: GENERATIONS_MAX, generations: VecDeque::new(), older_ms: 0, hasher }
+        Self {
+            generations_max: GENERATIONS_MAX,
+            generations: VecDeque::new(),
+            older_ms: 0,
+            hasher,
+            forwarded: Default::default(),
+        }
     }
 
     /// Limits this cache to its share of the node's memory budget. `lanes` is the number of shards, each of which has
