@@ -7,7 +7,7 @@ use crate::data::id::{NodeId, Partition};
 use crate::node::context::ShardContext;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
-use crate::node::replica::{PartitionState, RECENT_US};
+use crate::node::replica::PartitionState;
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::ring::view::View;
 use crate::storage::StoreError;
@@ -61,7 +61,7 @@ impl Repair {
         let is_in = |partition: Partition| partition.0 / lanes % ROUND_PARTS == part;
         if part == 0 {
             self.anti_entropy.begin_round(cx.now.mono_us);
-            cx.replica.forget_recent(cx.now.mono_us, RECENT_US);
+            cx.replica.forget_recent(cx.now.mono_us, cx.replica.recent.keep_us);
         }
         let me = cx.options.me;
         let view = cx.view;

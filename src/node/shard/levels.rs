@@ -22,6 +22,11 @@ impl Shard {
         self.coordinator.session_entries_max = count;
     }
 
+    /// Makes this shard forget the operation IDs in its memory after `keep_us`, so that short outages outlast them.
+    pub(crate) fn limit_recent_operations(&mut self, keep_us: u64) {
+        self.replica.recent.shorten(keep_us);
+    }
+
     /// Starts a client's request.
     #[inline]
     pub(super) fn handle_request(

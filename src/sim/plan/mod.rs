@@ -236,6 +236,14 @@ impl Plan {
         Self::draw_base(random, hurt_us, aim)
     }
 
+    /// Returns how long nodes keep operation IDs in memory, if the plan shortens that time. As in a real cluster, it exceeds
+    /// the lifetime of a request, and is below the window of the IDs on disk.
+    pub(crate) fn short_id_cache_us(&self) -> Option<u64> {
+        // Only with such a log do the native clients leave some IDs off the disk.
+        let has_unstored_ids = self.log_keep_us >= 10_000_000;
+        Some(self.settle_us + 4_500_000).filter(|keep_us| has_unstored_ids && *keep_us < self.op_id_window_ms * 1_000)
+    }
+
     /// Like [`Self::draw`], without the lasting cut, whose many clients would make the swarm slow.
     pub(super) fn draw_base(random: &Random, hurt_us: u64, aim: Aim) -> Self {
         let usual = Self::draw_usual(random, hurt_us);

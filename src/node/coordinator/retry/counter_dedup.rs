@@ -6,7 +6,7 @@
 //!
 //! Only the owner that made a total knows which increments it contains. The receipt therefore reports an increment as
 //! `doubted` (possibly counted twice) if an owner was not asked, did not reply, or may have forgotten the operation ID
-//! (after [`RECENT_US`]). A read from a single replica asks no other owner.
+//! (after `RECENT_US`). A read from a single replica asks no other owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,6 @@ use crate::node::coordinator::read::merge::ReplicaRows;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::replica::RECENT_US;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, Ticket};
 
@@ -59,8 +58,8 @@ impl Coordinator {
         let merges = held.len() + hinted.len() > 1;
         let is_held =
             |node: NodeId, path: &Path| held.iter().any(|(of, held)| *of == node && held.rows.contains_key(path));
-        let wall_ms = cx.now.wall_ms;
-        let is_old = |op_id: &OpId| op_id.wall_ms().saturating_add(RECENT_US / 1_000) < wall_ms;
+        let (wall_ms, keep_ms) = (cx.now.wall_ms, cx.replica.recent.keep_us / 1_000);
+        let is_old = |op_id: &OpId| op_id.wall_ms().saturating_add(keep_ms) < wall_ms;
         let mut unheard = BTreeSet::new();
         for (op_id, path) in &doubts {
             if owner {

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::forwarded_tallies::ForwardedTallies;
 use super::object_cache::Seeded;
 use crate::data::id::{Dot, OpId, Partition};
+use crate::node::replica::RECENT_US;
 
 /// The number of operation IDs in one generation (one hash table) of the cache. A hash table reallocates when more than
 /// 7/8 full, so this is the most that 4,096 slots can hold.
@@ -57,6 +58,10 @@ impl Generation {
 /// A bounded map from recent operation IDs to the dots that they were applied as.
 pub struct RecentOps {
     generations_max: usize,
+    /// The number of IDs that fill a hash table.
+    generation_len: usize,
+    /// How long an ID stays, unless the cache is full.
+    pub(crate) keep_us: u64,
     /// The hash tables of operation IDs, newest first. Each is evicted as a whole.
     generations: VecDeque<Generation>,
     /// The latest creation time of an operation ID in any hash table but the newest. A later ID can only be in the
@@ -70,6 +75,8 @@ impl RecentOps {
     pub fn new(hasher: Seeded) -> Self {
         Self {
             generations_max: GENERATIONS_MAX,
+            generation_len: GENERATION_MAX,
+            keep_us: RECENT_US,
             generations: VecDeque::new(),
             older_ms: 0,
             hasher,
@@ -81,6 +88,11 @@ impl RecentOps {
     /// such a cache.
     pub fn divide(&mut self, lanes: u16) {
         self.generations_max = (GENERATIONS_MAX / usize::from(lanes.max(1))).max(GENERATIONS_MIN);
+    }
+
+    /// Keeps IDs for only `keep_us`, and in small tables, so that a short simulation outlasts them.
+    pub(crate) fn shorten(&mut self, keep_us: u64) {
+        (self.keep_us, self.generation_len, self.generations_max) = (keep_us, 28, GENERATION_MAX);
     }
 
     /// Returns how many of the cache's hash tables, starting with the newest, may contain the ID.
@@ -121,10 +133,10 @@ impl RecentOps {
             }
             return;
         }
-        if self.generations.front().is_none_or(|newest| newest.known.len() >= GENERATION_MAX) {
+        if self.generations.front().is_none_or(|newest| newest.known.len() >= self.generation_len) {
             // A cache that has filled one generation will fill the next, so allocate that at full size.
             self.older_ms = self.generations.iter().map(|generation| generation.newest_ms).max().unwrap_or(0);
-            let room = if self.generations.is_empty() { 0 } else { GENERATION_MAX };
+            let room = if self.generations.is_empty() { 0 } else { self.generation_len };
             let known = HashMap::with_capacity_and_hasher(room, self.hasher);
             self.generations.push_front(Generation { known, last_us: at_us, oldest_ms: u64::MAX, newest_ms: 0 });
             self.generations.truncate(self.generations_max);
