@@ -1,14 +1,19 @@
 //! Checks that a request with a sloppy quorum succeeds whenever the node that received it can reach enough nodes.
 //!
 //! A write that does not depend on the stored value needs W reachable nodes. A read needs R reachable nodes, one of
-//! them an owner, and a removal needs both. The rule holds whether or not the failure detector has noticed the
+//! them an owner, and a removal or conditional write needs both. The rule holds whether or not the failure detector has noticed the
 //! partition.
 //!
-//! The check applies to runs whose only faults are two-way partitions and crashes, and to attempts that have the default
-//! timeout and during which no fault begins or ends. Conditional writes, zone levels and `durable` are not checked.
+//! The check applies to runs whose only faults are network cuts and crashes, and to attempts that have the default
+//! timeout and during which no fault begins or ends. A node reaches another if messages pass in both directions. `durable` is
+//! not checked.
 //!
 //! Only the nodes of the key's circle count. A node outside it must succeed only if it has noticed which of them it can
 //! reach, and if those reach each other, because it tries them one at a time.
+//!
+//! `each-quorum` needs enough reachable nodes in every zone, and `local-quorum` in the local one.
+//!
+//! A pop, or another write that must not run twice, may fail if an earlier attempt may have gone unanswered.
 //!
 //! Without fallback nodes, a write may fail while an owner receives a full sync.
 //!
@@ -21,9 +26,11 @@ use super::super::plan::NetworkConditions;
 use super::super::world::World;
 use crate::data::consistency::Level;
 use crate::data::op::RequestError;
+use crate::data::rerun::Rerun;
 use crate::node::coordinator::{plan, removals_lost};
 use crate::node::replies::reply_lost;
 use crate::sim::exemption::Exemption;
+use crate::wire::carriers::op::Decoded;
 
 const DEFAULT_TIMEOUT_US: u64 = 2_000_000;
 /// The time that nodes need to learn that a partition has ended.
@@ -42,19 +49,14 @@ pub(crate) fn check(
     let is_stable = |at_us: u64| at_us + NOTICE_US < admitted_us || at_us > world.now_us;
     let is_checked = matches!(error, RequestError::Unavailable { .. } | RequestError::Timeout { .. })
         && !consistency.owners_only
-        // The reply to a repeated `GETDEL` or `GETSET` cannot be reconstructed.
-        && !plan::needs(call.op()).is_conditional()
         && consistency.durable.is_none()
         && call.request.timeout_us >= DEFAULT_TIMEOUT_US
         && world.moves.is_none()
-        && run.zones == 1
         && run.weather == NetworkConditions::FAIR
         && run.one_time
         && world.now_us < run.hurt_us
         && run.faults.iter().all(|fault| {
-            fault.only_separates(run.hurt_us)
-                && is_stable(fault.at_us)
-                && is_stable(fault.at_us + fault.for_us)
+            fault.only_separates(run.hurt_us) && is_stable(fault.at_us) && is_stable(fault.at_us + fault.for_us)
         });
     if !is_checked {
         return Ok(());
@@ -77,6 +79,12 @@ pub(crate) fn check(
     if world.exempts(Exemption::FirstReplyMissing, call, misses_owner && lacks_first_attempt) {
         return Ok(());
     }
+    let is_split = circle.iter().any(|one| circle.iter().chain([&at]).any(|other| !world.is_reachable(*other, *one)));
+    let is_forwarded = view.owners(partition).next() != Some(world.nodes[at].id);
+    let is_irreversible = Decoded::new(call.op()).operation(call.op()).rerun() == Rerun::Irreversible;
+    if world.exempts(Exemption::FirstReplyMissing, call, is_irreversible && (call.maybe || is_forwarded && is_split)) {
+        return Ok(());
+    }
     // An owner cannot store what its full sync will deliver, and only a fallback node could replace it.
     let is_syncing = |node: usize| world.nodes[node].shard(partition).is_some_and(|shard| shard.is_syncing(partition));
     let meets_sync = circle.iter().any(|node| is_syncing(*node)) || error.to_string().contains("full sync");
@@ -86,11 +94,23 @@ pub(crate) fn check(
     {
         return Ok(());
     }
-    let has_enough = |level: Level| reachable.len() >= usize::from(level.needed(run.replicas));
+    let zone_of = |node: &usize| view.zone_of(world.nodes[*node].id);
+    let reached_zones: Vec<u16> = reachable.iter().map(zone_of).collect();
+    let owner_zones: Vec<u16> = view.owners(partition).map(|owner| view.zone_of(owner)).collect();
+    let count = |zones: &[u16], zone: u16| zones.iter().filter(|other| **other == zone).count();
+    let has_majority = |zone: u16| count(&reached_zones, zone) > count(&owner_zones, zone) / 2;
+    let local_zone = if owner_zones.contains(&zone_of(&at)) { zone_of(&at) } else { owner_zones[0] };
+    let has_enough = |level: Level| match level {
+        Level::LocalQuorum => has_majority(local_zone),
+        Level::EachQuorum => owner_zones.iter().copied().all(has_majority),
+        level => reachable.len() >= usize::from(level.needed(run.replicas)),
+    };
+    let is_first_in_zone = |place: &usize| !reached_zones[..*place].contains(&reached_zones[*place]);
+    let has_zones = (0..reached_zones.len()).filter(is_first_in_zone).count() >= usize::from(consistency.zones);
     let can_read = has_enough(consistency.read) && reachable.iter().any(|node| is_owner(*node));
     let can_succeed = match call.op() {
         op if op.is_read() => can_read,
-        op => has_enough(consistency.write) && (can_read || !plan::needs_pre_read(op)),
+        op => has_enough(consistency.write) && has_zones && (can_read || !plan::needs_pre_read(op)),
     };
     if can_succeed {
         return Err(format!("node {at} reaches {reachable:?} and still failed {call:?} with {error:?}"));

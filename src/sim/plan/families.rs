@@ -326,6 +326,28 @@ impl Plan {
         self
     }
 
+    /// In some runs, spreads the nodes over zones. In others, makes the cuts of each partition drop only the messages to one of
+    /// its nodes, or only those from it, and removes its other cuts.
+    pub(super) fn with_zones_or_one_way_cuts(mut self, draw: &mut Random) -> Self {
+        self.zones = *draw.pick(&[1, 1, 1, 2, 3]);
+        if self.zones == 1 && draw.chance(400_000) {
+            let nodes = self.nodes as u64;
+            self.faults.retain_mut(|fault| {
+                if fault.kind != Kind::Cut {
+                    return true;
+                }
+                let mut partition = draw.fork(&fault.at_us.to_string());
+                let (victim, is_deaf) = (partition.below(nodes) as usize, partition.chance(500_000));
+                if (fault.node == victim) == is_deaf {
+                    std::mem::swap(&mut fault.node, &mut fault.other);
+                }
+                fault.kind = Kind::CutOneWay;
+                [fault.node, fault.other].contains(&victim)
+            });
+        }
+        self
+    }
+
     pub(super) fn of_absences(self, draw: &mut Random) -> Self {
         let kinds = [Kind::Kill, Kind::Pause, Kind::Isolate];
         let aimed = Self { hurt_us: self.hurt_us.max(24_000_000), ..self }.aimed(draw, 1_000, &kinds);

@@ -89,8 +89,8 @@ named_enum! {
         Deadlines = "deadlines",
         /// Rate limiters: clients add to a key, and set its TTL when the reply is 1.
         Limiters = "limiters",
-        /// Two-way network partitions, some with one node that reaches both sides. Requests with a sloppy quorum must
-        /// keep succeeding.
+        /// One-way or two-way network partitions, some with one node that reaches both sides. Requests with a sloppy
+        /// quorum must keep succeeding.
         Partitions = "partitions",
         /// Of the two owners that hold a write, one loses its disk while the other is unreachable.
         LostCopies = "lost_copies",
@@ -148,9 +148,10 @@ pub struct Fault {
 }
 
 impl Fault {
-    /// Returns true if the fault only makes nodes unreachable: a two-way partition, or a crash that outlasts `hurt_us`.
+    /// Returns true if the fault only makes nodes unreachable: a network cut, or a crash that outlasts `hurt_us`.
     pub(crate) fn only_separates(&self, hurt_us: u64) -> bool {
-        matches!(self.kind, Kind::Cut | Kind::Split) || self.kind == Kind::Kill && self.for_us >= 2 * hurt_us
+        matches!(self.kind, Kind::Cut | Kind::CutOneWay | Kind::Split)
+            || self.kind == Kind::Kill && self.for_us >= 2 * hurt_us
     }
 }
 
@@ -261,7 +262,9 @@ impl Plan {
             Aim::Resets => usual.of_resets(&mut draw),
             Aim::Deadlines => usual.of_deadlines(&mut draw),
             Aim::Limiters => usual.of_limiters(&mut draw),
-            Aim::Partitions => usual.of_partitions(&mut draw).with_crash(&mut draw),
+            Aim::Partitions => {
+                usual.of_partitions(&mut draw).with_crash(&mut draw).with_zones_or_one_way_cuts(&mut draw)
+            }
             Aim::LostCopies => usual.of_lost_copies(&mut draw),
             Aim::Moves => usual.of_moves(&mut draw),
             Aim::Backups => usual.of_backups(&mut draw),
