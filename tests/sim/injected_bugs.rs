@@ -33,6 +33,7 @@ const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
     InjectedBug::OutsidersCoordinate,
     InjectedBug::LateEntriesTrusted,
     InjectedBug::ReplayingOwnersAnswer,
+    InjectedBug::RepairsAmidBackup,
 ];
 
 #[derive(Clone, Copy, PartialEq)]
