@@ -28,7 +28,6 @@ use crate::sim::history::{Call, End};
 use crate::sim::ledger::{Change, is_marker};
 use crate::sim::level_load::SERIAL_KEYS;
 use crate::sim::world::World;
-use crate::wire::carriers::op::Decoded;
 
 /// The numbers of acknowledged writes and removals, and of those whose fate was checked.
 #[derive(Default)]
@@ -98,11 +97,6 @@ fn serial_share(world: &World, writes: &entries::Writes) -> Share {
         share.checked += u64::from(!world.exempts(Exemption::Restore, write, is_undone) && is_followed);
     }
     share
-}
-
-/// Returns true for a command of a transaction or script, which may count as written at the start of that unit.
-fn is_in_unit(write: &Call) -> bool {
-    Decoded::open(write.op()).is_ok_and(|(_, action)| action.is_some())
 }
 
 impl<'a> Checker<'a> {
@@ -195,8 +189,7 @@ impl<'a> Checker<'a> {
             Exemption::ConcurrentExpiry,
             write,
             any_copy(&|copy| evidence.may_be_expired(copy, evidence.written_ms(copy))),
-        ) || any_copy(&|copy| evidence.may_be_expired(copy, 0))
-            && (is_old(world, write) || world.exempts(Exemption::DefaultUnit, write, is_in_unit(write)))
+        ) || any_copy(&|copy| evidence.may_be_expired(copy, 0)) && is_old(world, write)
             || is_dropped
                 && entry
                     .copies
