@@ -212,29 +212,30 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    /// Returns the time at which `copy` counts as written. A value never follows the expiry that its own command sets.
+    /// Returns the time at which `copy` counts as written. A value never follows the expiry that its own command sets. A
+    /// total has the time of its last increment, which is the earlier one if the clock has stepped back.
     pub fn written_ms(&self, copy: &Change) -> u64 {
         let ledger = &self.look.world.ghost.ledger;
         let own = copy.log.op_id.into_iter().flat_map(|op_id| ledger.changes_of(op_id));
-        own.filter_map(|change| ledger.content(change)?.expiry_ms?.checked_sub(1)).fold(copy.wall_ms, u64::min)
+        let row = ledger.writes_to(&copy.log.key, path(copy)).rev();
+        let later = row.take_while(|it| copy.log.tally && it.dot != copy.dot).filter(|it| it.log.tally);
+        own.filter_map(|change| ledger.content(change)?.expiry_ms?.checked_sub(1))
+            .chain(later.map(|increment| increment.wall_ms))
+            .fold(copy.wall_ms, u64::min)
     }
 
-    /// Returns the time of the last increment in the total that holds `copy`. Any other copy has its own time.
+    /// Returns the time of the last increment in the total that holds `copy` or another attempt of it. Any other copy has
+    /// its own time.
     pub fn last_written_ms(&self, copy: &Change) -> u64 {
         let world = self.look.world;
         let time = |change: &Change| change.wall_ms.max(world.wall_at(change.at_us));
         let is_increment = |it: &&Change| it.log.tally || it.log.op_id == copy.log.op_id;
-        match path(copy).generation() {
-            Some(_) => world
-                .ghost
-                .ledger
-                .writes_to(&copy.log.key, path(copy))
-                .filter(is_increment)
-                .map(time)
-                .max()
-                .unwrap_or(0),
-            None => time(copy),
-        }
+        let Some(generation) = path(copy).generation() else { return time(copy) };
+        let ledger = &world.ghost.ledger;
+        let attempts = copy.log.op_id.into_iter().flat_map(|op_id| ledger.changes_of(op_id));
+        let totals = attempts.filter(|it| it.log.tally && it.dot != copy.dot).map(path);
+        let rows = totals.filter(|row| row.generation() == Some(generation)).chain([path(copy)]);
+        rows.flat_map(|row| ledger.writes_to(&copy.log.key, row)).filter(is_increment).map(time).max().unwrap_or(0)
     }
 
     /// Returns the mutation whose TTL has certainly removed `copy`.
