@@ -32,7 +32,11 @@ fn replay(world: &World, key: &Key, calls: &[usize]) -> Result<(), String> {
             && !world.levels.calls[number].is_serial
             && !has_one_effect(world, call);
         if may_run_twice
-            || world.exempts(Exemption::CopyLost, call, world.ghost.forgot_between(begun_us, call.ended_us))
+            || world.exempts(
+                Exemption::CopyLost,
+                call,
+                super::has_holder_lost_data(world, key, begun_us, call.ended_us),
+            )
         {
             break;
         }

@@ -69,8 +69,11 @@ pub fn cut(world: &World, at: usize, partition: Partition, cut: &GcBounds, since
         .made_below(partition, cut.floor)
         .filter(|(dot, minter)| !cut.target.contains(*dot) && asked.contains(minter))
         .filter(|(dot, _)| {
-            let held =
-                |node: usize| oracle.key_of((partition, *dot)).is_none_or(|key| super::may_have_held(world, node, key));
+            let held = |node: usize| {
+                oracle
+                    .key_of((partition, *dot))
+                    .is_none_or(|key| super::may_have_held(world, node, key, 0, world.now_us))
+            };
             !world.exempts_event(Exemption::CopyLost, since_us, asked.iter().any(|node| forgot(*node) && held(*node)))
         })
         .collect();

@@ -75,7 +75,7 @@ fn has_majority(world: &World, write: &Call) -> bool {
     write.owner_acks() * 2 > world.plan.replicas.into()
         && write.receipt.as_ref().is_some_and(|receipt| !receipt.duplicate && !receipt.unchanged)
         && world.ghost.is_plain(write.op_id())
-        && !world.ghost.forgot_between(write.begun_us, write.ended_us)
+        && !super::has_lost_copy(world, write, write.ended_us)
 }
 
 impl<'a> Story<'a> {
@@ -185,7 +185,7 @@ impl<'a> Story<'a> {
                     Op::SetMembers => returned(call).binary_search(member).is_err(),
                     op => matches!(op, Op::SetRemove { members } if members.contains(member)),
                 };
-                let is_certain = || !world.ghost.forgot_between(world.history.calls[*source].begun_us, call.ended_us);
+                let is_certain = || !super::has_lost_copy(world, &world.history.calls[*source], call.ended_us);
                 learned.extend((is_gone && is_certain()).then_some(Fact::Removed(member)));
             }
             for fact in learned {

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::attempts::{has_one_effect, is_removed_whole, may_drop_element};
-use super::{Look, Objects, has_lost_copy};
+use super::{Look, Objects, has_holder_lost_data, has_lost_copy};
 use crate::data::collect::CollectTree;
 use crate::data::list::{self, End as Side, ListOp};
 use crate::data::op::{Key, Reply};
@@ -127,7 +127,13 @@ fn runs_once(world: &World, call: &Call) -> Result<(), String> {
     let mut runs = BTreeMap::new();
     for (_, writer, at_us) in world.ghost.rows_changed_by(call.op_id()) {
         let first_us = *runs.entry(writer).or_insert(at_us);
-        if first_us != at_us && !world.exempts(Exemption::CopyLost, call, world.ghost.forgot_between(first_us, at_us)) {
+        if first_us != at_us
+            && !world.exempts(
+                Exemption::CopyLost,
+                call,
+                has_holder_lost_data(world, &call.request.key, first_us, at_us),
+            )
+        {
             return Err(format!("{writer:?} ran a call at {first_us} and again at {at_us}: {call:?}"));
         }
     }

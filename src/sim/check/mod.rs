@@ -161,17 +161,29 @@ fn is_lost(world: &World, write: &Call) -> bool {
 
 /// Returns true if a node that may have held the key of `write` lost data between the start of that write and `until_us`.
 fn has_lost_copy(world: &World, write: &Call, until_us: u64) -> bool {
-    let is_loss = |(at_us, node): &(u64, usize)| {
-        (write.begun_us..=until_us).contains(at_us) && may_have_held(world, *node, &write.request.key)
-    };
-    world.exempts(Exemption::CopyLost, write, world.ghost.losses.iter().any(is_loss))
+    let is_lost = has_holder_lost_data(world, &write.request.key, write.begun_us, until_us);
+    world.exempts(Exemption::CopyLost, write, is_lost)
 }
 
-/// Returns true if `node` may ever have stored a write to `key`. A layout change can give a key to any node.
-fn may_have_held(world: &World, node: usize, key: &Key) -> bool {
-    world.moves.is_some()
-        || world.placement().is_owner(world.partition_of(key), world.nodes[node].id)
-        || world.ghost.ledger.fallback_nodes.get(key).is_some_and(|nodes| nodes.contains(&node))
+/// Returns true if a node that may have held `key` between these times lost data between them.
+pub(crate) fn has_holder_lost_data(world: &World, key: &Key, from_us: u64, to_us: u64) -> bool {
+    let mut losses = world.ghost.losses.iter().filter(|(at_us, _)| (from_us..=to_us).contains(at_us));
+    losses.any(|(_, node)| may_have_held(world, *node, key, from_us, to_us))
+}
+
+/// Returns true if `node` has stored a hint of `key`, or holds its partition in a layout that was in use between these times.
+fn may_have_held(world: &World, node: usize, key: &Key, from_us: u64, to_us: u64) -> bool {
+    // A loss without a node stands for a reply by a layout that the cluster has left.
+    let Some(id) = world.nodes.get(node).map(|node| node.id) else { return true };
+    let partition = world.partition_of(key);
+    let is_holder = match &world.moves {
+        None => world.placement().is_owner(partition, id),
+        Some(moves) => {
+            let in_use = moves.epochs.range(moves.at(from_us).record.settled.saturating_sub(1)..);
+            in_use.take_while(|(_, it)| it.at_us <= to_us).any(|(_, it)| it.view.is_holder(partition, id))
+        }
+    };
+    is_holder || world.ghost.ledger.fallback_nodes.get(key).is_some_and(|nodes| nodes.contains(&node))
 }
 
 /// Returns how often an increment may count.

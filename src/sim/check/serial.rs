@@ -16,7 +16,6 @@ use super::votes::Decided;
 use crate::data::id::{OpId, Partition};
 use crate::data::op::{Key, Op, Reply, RequestError, SetExpiry};
 use crate::data::row::Put;
-use crate::sim::exemption::Exemption;
 use crate::sim::history::End;
 use crate::sim::level_load::{SERIAL_KEYS, has_clock_leap};
 use crate::sim::world::World;
@@ -185,9 +184,7 @@ fn replay(world: &World, key: &Key, events: &[&Event]) -> Result<(), String> {
     // The latest beginning among all events so far, and among those before the latest expiry.
     let (mut begun_us, mut unexpired_us) = (0, 0);
     for event in events {
-        if plain.is_some_and(|plain| {
-            world.exempts(Exemption::CopyLost, plain, world.ghost.forgot_between(plain.begun_us, event.ended_us))
-        }) {
+        if plain.is_some_and(|plain| super::has_lost_copy(world, plain, event.ended_us)) {
             break;
         }
         if model.expire(event.time_ms) {
