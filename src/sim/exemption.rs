@@ -96,6 +96,10 @@ exemptions! {
     OtherZone = "other_zone", Manual("consistency.md", "Zones");
     /// A rule that depends on time meets a clock whose error exceeds the times in question.
     WrongClock = "wrong_clock", Manual("failures.md", "Clocks");
+    /// A node acts against a vote, a promise, a cluster record or a hand-off that it no longer knows.
+    ForgottenState = "forgotten_state", Unavoidable("a node cannot act on state that it has lost with its disk");
+    /// Garbage collection proceeds without a fenced member.
+    FencedMember = "fenced_member", Manual("failures.md", "Deletes and long absences");
     /// The simulator withholds the loss of a disk that could destroy a vote of the cluster.
     VotesAtRisk = "votes_at_risk", Manual("consistency.md", "Serial");
 }

@@ -40,10 +40,10 @@ use crate::wire::codec;
 /// round started.
 pub fn cut(world: &World, at: usize, partition: Partition, cut: &GcBounds, since_us: u64) -> Result<(), String> {
     let oracle = &world.ghost;
-    let forgot = |node: usize| oracle.forgot_since(node, since_us);
+    let forgot = |node: usize| super::has_forgotten(world, node, since_us);
     let view = world.view_of_shard(at, partition);
     // A node that lost its record collects by a layout that the others have left.
-    if view.epoch() < world.placement().settled() {
+    if world.exempts_event(Exemption::ForgottenState, at as u64, view.epoch() < world.placement().settled()) {
         return Ok(());
     }
     let all = (0..world.nodes.len()).filter(|node| view.is_active(world.nodes[*node].id));
@@ -52,10 +52,12 @@ pub fn cut(world: &World, at: usize, partition: Partition, cut: &GcBounds, since
         fences.into_iter().map(|(member, _)| member).collect_tree()
     };
     let fenced = fences_of(at);
+    let is_fenced =
+        |node: usize| world.exempts_event(Exemption::FencedMember, node as u64, fenced.contains(&world.nodes[node].id));
     let circle = all.clone().filter(|member| !view.is_outside_circle(partition, world.nodes[*member].id));
     for member in circle.filter(|member| oracle.promised(*member, partition) < cut.floor && !forgot(*member)) {
         let id = world.nodes[member].id;
-        let mut others = all.clone().filter(|other| !fenced.contains(&world.nodes[*other].id) && !forgot(*other));
+        let mut others = all.clone().filter(|other| !is_fenced(*other) && !forgot(*other));
         if let Some(other) = others.find(|other| *other != member && !fences_of(*other).contains(&id)) {
             return Err(format!(
                 "node {at} collects below {:?} of {partition:?}; node {member} has promised {:?} and is not fenced by node {other}",
@@ -64,7 +66,7 @@ pub fn cut(world: &World, at: usize, partition: Partition, cut: &GcBounds, since
             ));
         }
     }
-    let asked: Vec<usize> = all.filter(|member| !fenced.contains(&world.nodes[*member].id)).collect();
+    let asked: Vec<usize> = all.filter(|member| !is_fenced(*member)).collect();
     let missing: Vec<_> = oracle
         .made_below(partition, cut.floor)
         .filter(|(dot, minter)| !cut.target.contains(*dot) && asked.contains(minter))
@@ -74,7 +76,11 @@ pub fn cut(world: &World, at: usize, partition: Partition, cut: &GcBounds, since
                     .key_of((partition, *dot))
                     .is_none_or(|key| super::may_have_held(world, node, key, 0, world.now_us))
             };
-            !world.exempts_event(Exemption::CopyLost, since_us, asked.iter().any(|node| forgot(*node) && held(*node)))
+            !world.exempts_event(
+                Exemption::CopyLost,
+                since_us,
+                asked.iter().any(|node| oracle.forgot_since(*node, since_us) && held(*node)),
+            )
         })
         .collect();
     if !missing.is_empty() {
@@ -91,7 +97,7 @@ pub fn cut(world: &World, at: usize, partition: Partition, cut: &GcBounds, since
     for owner in view.owners(partition).filter_map(|owner| world.number_of(owner)) {
         // An owner replays its saved writes before it answers any request, so they count as applied.
         let seen = read(world, owner, |disk| context_after_start(disk, partition));
-        if asked.contains(&owner) && !forgot(owner) && !seen.covers(&cut.target) {
+        if asked.contains(&owner) && !seen.covers(&cut.target) && !forgot(owner) {
             return Err(format!(
                 "node {at} collects up to {:?} of {partition:?}, but node {owner} has applied only {seen:?}",
                 cut.target
@@ -153,7 +159,7 @@ pub(crate) fn swept(world: &World, at: usize, incarnation: Incarnation, batch: &
         let Some((partition, dot, entry)) = inspect_log(key, value) else { continue };
         let is_own_removal = dot.incarnation == incarnation && entry.op_id.is_none() && !entry.removes.is_empty();
         // Storing a reply again replaces the first one, and carries no operation ID either.
-        if !is_own_removal || entry.key.namespace == REPLIES || at == absent || world.plan.horizon_us > 0 {
+        if !is_own_removal || entry.key.namespace == REPLIES || at == absent {
             continue;
         }
         // An ordinary GC round removes only entries that expired before the absent node's last promise.
@@ -171,6 +177,11 @@ pub(crate) fn swept(world: &World, at: usize, incarnation: Incarnation, batch: &
             && let Some(held) = theirs
                 .visible_entries(promised_ms)
                 .find(|held| entry.removes.contains(&held.dot) && !is_passed_on(held.dot))
+            && !world.exempts_event(
+                Exemption::FencedMember,
+                absent as u64,
+                (1..=world.now_us).contains(&world.plan.horizon_us),
+            )
         {
             return Err(format!("node {at} removes {held:?} of {:?}, which node {absent} may extend", entry.key));
         }
@@ -185,7 +196,7 @@ fn opens(value: &[u8], made: Hlc, incarnation: Incarnation) -> bool {
 
 fn is_left_out(world: &World, at: usize, owner: usize) -> bool {
     let (id, store) = (world.nodes[owner].id, world.nodes[owner].store);
-    world.nodes[at].has_fenced(id, store)
+    world.exempts_event(Exemption::FencedMember, owner as u64, world.nodes[at].has_fenced(id, store))
 }
 
 fn rows_of(world: &World, node: usize, prefix: &[u8]) -> Vec<(Path, Row)> {

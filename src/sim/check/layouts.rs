@@ -17,9 +17,8 @@
 //! 9. After healing, every command and change ends, every node has the last record, and no old copy remains.
 
 use super::super::history::{Call, End};
-use super::super::plan::Kind;
 use super::super::world::World;
-use super::{floors, rows, rows_on};
+use super::{floors, has_clock_leapt, has_forgotten, has_lost_copy, rows, rows_on};
 use crate::data::consistency::{Level, Receipt};
 use crate::data::context::Context;
 use crate::data::id::{Dot, Incarnation, NodeId, Partition};
@@ -29,6 +28,7 @@ use crate::node::replica::stores_operation;
 use crate::node::replica::sync::snapshot::context_after_start;
 use crate::ring::record::{FIRST_VERSION, Phase, Record};
 use crate::ring::view::View;
+use crate::sim::exemption::Exemption;
 use crate::sim::oracle::Knowledge;
 use crate::storage::{Batch, Op, Space};
 use crate::wire::control::{Ballot, ControlBody, ControlMessage, Vote};
@@ -63,7 +63,7 @@ pub(crate) fn record(world: &World, record: &Record) -> Result<(), String> {
         // A node that lost its record may run older requests, under rule 6.
         let is_older = |epoch: &u64| (before.record.settled..record.settled).contains(epoch);
         if let Some(epoch) = world.epochs_in_flight(member).find(is_older)
-            && !world.ghost.forgot_since(member, before.at_us)
+            && !has_forgotten(world, member, before.at_us)
         {
             return Err(format!("epoch {} ended while node {member} ran a request of epoch {epoch}", record.settled));
         }
@@ -86,26 +86,32 @@ fn caught_up(world: &World, view: &View, since_us: u64) -> Result<(), String> {
         call.end == End::Acked
             && call.ended_us < since_us
             && call.owner_acks() > 0
-            && call.receipt.as_ref().is_some_and(|receipt| !receipt.duplicate && !receipt.unchanged)
-            && world.ghost.is_single(call.op_id())
-            && !world.ghost.forgot_between(call.begun_us, world.now_us)
+            && call.receipt.as_ref().is_some_and(|receipt| !receipt.unchanged)
+            && world.ghost.minted(call.op_id()).next().is_some()
+    };
+    let is_exempt = |call: &Call| {
+        let is_duplicate = call.receipt.as_ref().is_some_and(|receipt| receipt.duplicate);
+        has_lost_copy(world, call, world.now_us)
+            || world.exempts(Exemption::RepeatedWrite, call, is_duplicate || !world.ghost.is_single(call.op_id()))
     };
     for node in world.members() {
         let knowledge = floors::read(world, node, |disk| Knowledge::read(disk, world.plan.partitions));
         let id = world.nodes[node].id;
         let is_new = |partition| view.co_owners(partition).contains(&id) && !view.is_owner(partition, id);
         for call in world.history.calls.iter().filter(is_due) {
-            if world.ghost.minted(call.op_id()).any(|(dot, _)| is_new(dot.0) && !knowledge.has(dot)) {
+            if world.ghost.minted(call.op_id()).any(|(dot, _)| is_new(dot.0) && !knowledge.has(dot)) && !is_exempt(call)
+            {
                 return Err(format!("reads move to node {node}, which lacks {call:?}"));
             }
             let partition = world.partition_of(&call.request.key);
             // Clocks differ, so an ID may be dropped a little before its window ends.
-            let is_kept = call.request.remember
-                && world.now_us + 1_000_000 < call.begun_us + world.plan.op_id_window_ms * 1_000
-                && world.plan.faults.iter().all(|fault| fault.kind != Kind::ClockLeap);
+            let is_kept =
+                call.request.remember && world.now_us + 1_000_000 < call.begun_us + world.plan.op_id_window_ms * 1_000;
             if is_kept
                 && is_new(partition)
                 && !floors::read(world, node, |disk| stores_operation(disk, partition, call.op_id()))
+                && !is_exempt(call)
+                && !has_clock_leapt(world, world.now_us)
             {
                 return Err(format!("reads move to node {node}, which lacks the operation ID of {call:?}"));
             }
@@ -127,7 +133,7 @@ fn left_without_hints(world: &World, record: &Record) -> Result<(), String> {
             })
         });
         // A lost tail or an old copy of the disk brings back hints that were delivered.
-        if has_hints && !world.ghost.forgot_since(node, 0) {
+        if has_hints && !has_forgotten(world, node, 0) {
             return Err(format!("node {node} leaves the cluster or a circle with hints"));
         }
     }
@@ -156,16 +162,16 @@ pub(crate) fn votes(
     let accepted = |vote: &Vote| vote.accepted.as_ref().map(|(ballot, _)| *ballot);
     // Only a ballot's proposer counts its votes, so a vote for the node's own ballot binds nobody once the node has lost its
     // disk. If the ballot had chosen a record, another voter has accepted it too, and the epoch has ended.
-    let has_forgotten = moves.votes.get(&at).is_some_and(|(.., sent_us)| world.ghost.forgot_since(at, *sent_us));
+    let is_forgotten = || moves.votes.get(&at).is_some_and(|(.., sent_us)| has_forgotten(world, at, *sent_us));
     let binding =
-        |ballot: Option<Ballot>| ballot.filter(|ballot| !has_forgotten || ballot.proposer != world.nodes[at].id);
+        |ballot: Option<Ballot>| ballot.filter(|ballot| ballot.proposer != world.nodes[at].id || !is_forgotten());
     match moves.votes.get(&at) {
         Some((epoch, sent, sent_us))
             if *epoch == state.record.epoch
                 && state.may_vote
                 && (state.vote.promised < binding(sent.promised)
                     || accepted(&state.vote) < binding(accepted(sent)))
-                && !(0..world.nodes.len()).any(|other| other != at && world.ghost.forgot_since(other, *sent_us))
+                && !(0..world.nodes.len()).any(|other| other != at && has_forgotten(world, other, *sent_us))
                 && state.record.epoch == moves.latest().record.epoch =>
         {
             Err(format!("node {at} has voted {sent:?}, and now votes from {:?}", state.vote))
@@ -188,8 +194,8 @@ pub(crate) fn reply(
     let Some(moves) = &world.moves else { return Ok(()) };
     let (me, partition) = (world.nodes[at].id, world.partition_of(&call.request.key));
     let epoch = world.nodes[at].shard(partition).map_or(u64::MAX, |shard| shard.epoch());
-    let others_forgot = (0..world.nodes.len()).any(|other| other != at && world.ghost.forgot_since(other, admitted_us));
-    if epoch < settled && !others_forgot && receipt.acks.iter().any(|ack| ack.node != me) {
+    let others_forgot = || (0..world.nodes.len()).any(|other| other != at && has_forgotten(world, other, admitted_us));
+    if epoch < settled && receipt.acks.iter().any(|ack| ack.node != me) && !others_forgot() {
         return Err(format!(
             "node {at} is in epoch {epoch}, and was answered by nodes that are past {settled}: {call:?}"
         ));
@@ -203,11 +209,9 @@ pub(crate) fn reply(
         && last.record.epoch <= first.record.epoch + 1
         && consistency.owners_only
         && matches!(consistency.write, Level::Quorum | Level::All)
-        && !receipt.duplicate
         && !receipt.unchanged
         && !call.op().is_read()
-        && !world.ghost.had_no_effect(call.op_id())
-        && !world.ghost.forgot_between(admitted_us, world.now_us);
+        && !world.ghost.had_no_effect(call.op_id());
     let sets = [last.view.owners(partition).collect(), last.view.co_owners(partition).to_vec()];
     for owners in sets.iter().filter(|_| is_checked) {
         let has_seen = |node: usize| {
@@ -216,7 +220,14 @@ pub(crate) fn reply(
         };
         let holds = |node: &usize| world.ghost.ever_held(*node, call.op_id(), None) || has_seen(*node);
         let holding = owners.iter().filter_map(|owner| world.number_of(*owner)).filter(holds).count();
-        if holding < usize::from(consistency.write.needed(owners.len() as u8)) {
+        if holding < usize::from(consistency.write.needed(owners.len() as u8))
+            && !world.exempts(
+                Exemption::CopyLost,
+                call,
+                super::has_holder_lost_data(world, &call.request.key, admitted_us, world.now_us),
+            )
+            && !world.exempts(Exemption::RepeatedWrite, call, receipt.duplicate)
+        {
             return Err(format!("only {holding} of the owners {owners:?} have {call:?}"));
         }
     }
@@ -249,7 +260,9 @@ pub(crate) fn released(
     for holder in decided.view.holders(partition).filter(is_holder).filter_map(|node| world.number_of(node)) {
         let durable =
             context_after_start(&world.nodes[holder].disk.durable_copy(), partition).expect("the copy has no faults");
-        if !durable.covers(seen) && !world.ghost.forgot_since(holder, decided.at_us) {
+        if !durable.covers(seen)
+            && !world.exempts_event(Exemption::CopyLost, decided.at_us, world.ghost.forgot_since(holder, decided.at_us))
+        {
             return Err(format!("node {at} deletes {seen:?} of {partition:?}; node {holder} has synced {durable:?}"));
         }
     }
@@ -290,12 +303,15 @@ pub(crate) fn sent(world: &World, at: usize, PeerMessage { partition, body }: &P
             let Some(call) = world.history.calls.iter().rev().find(|call| call.request.op_id == delta.op_id) else {
                 return Ok(());
             };
-            let is_shared =
-                call.request.alike && !call.sole && world.plan.faults.iter().all(|fault| fault.kind != Kind::ClockLeap);
+            let is_shared = call.request.alike && !call.sole;
             let began = moves.at(call.begun_us);
             let is_successor = began.view.owners(*partition).next() != Some(me)
                 && world.view_of_shard(at, *partition).epoch() > began.record.epoch;
-            if is_shared && is_successor && world.ghost.minted(call.op_id()).all(|(_, node)| node == at) {
+            if is_shared
+                && is_successor
+                && world.ghost.minted(call.op_id()).all(|(_, node)| node == at)
+                && !has_clock_leapt(world, world.now_us)
+            {
                 return Err(format!("node {at} became the first owner after {call:?} began, and adds it to its total"));
             }
             Ok(())

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::history::{Call, End};
+use super::plan::Kind;
 use super::world::World;
 use crate::data::collect::CollectTree;
 use crate::data::consistency::{Consistency, Level, Receipt};
@@ -184,6 +185,17 @@ fn may_have_held(world: &World, node: usize, key: &Key, from_us: u64, to_us: u64
         }
     };
     is_holder || world.ghost.ledger.fallback_nodes.get(key).is_some_and(|nodes| nodes.contains(&node))
+}
+
+/// Returns true if `node` has lost data since `since_us`, and with it perhaps a vote, a promise or its cluster record.
+fn has_forgotten(world: &World, node: usize, since_us: u64) -> bool {
+    world.exempts_event(Exemption::ForgottenState, node as u64, world.ghost.forgot_since(node, since_us))
+}
+
+/// Returns true if a clock has been wrong by an hour. Timestamps can stay ahead after that clock is corrected.
+fn has_clock_leapt(world: &World, until_us: u64) -> bool {
+    let leap = world.plan.faults.iter().find(|fault| fault.kind == Kind::ClockLeap && fault.at_us <= until_us);
+    leap.is_some_and(|leap| world.exempts_event(Exemption::WrongClock, leap.at_us, true))
 }
 
 /// Returns how often an increment may count.

@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::{has_clock_leapt, has_forgotten, has_holder_lost_data};
 use crate::data::clock::Hlc;
 use crate::data::collect::CollectTree;
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
@@ -19,7 +20,7 @@ use crate::node::replica::{LogEntry, inspect_log};
 use crate::node::serial::inspect_vote;
 use crate::ring::record::Phase;
 use crate::ring::view::View;
-use crate::sim::level_load::has_clock_leap;
+use crate::sim::exemption::Exemption;
 use crate::sim::world::World;
 use crate::storage::{Batch, Op, Space};
 use crate::wire::serial::{Ballot, Proposal, Question, Round, SerialBody};
@@ -187,7 +188,7 @@ impl Votes {
                     "position {position} of {partition:?} is {decided:?}, which {proposal:?} replaces"
                 ));
             }
-            if decided.round.is_some() && proposal.time_ms < decided.time_ms && !has_clock_leap(&world.plan) {
+            if decided.round.is_some() && proposal.time_ms < decided.time_ms && !has_clock_leapt(world, world.now_us) {
                 return Err(format!("the time of {partition:?} goes back from {decided:?} to {proposal:?}"));
             }
         }
@@ -225,12 +226,12 @@ impl Votes {
         let Some(&round) = self.cast.get(&(at, partition)).filter(|_| is_trusted) else { return Ok(()) };
         // The vote survives only at its leader, and is no longer binding once that leader has forgotten it or has left.
         let poll = &self.polls[&(partition, round)];
-        let is_binding = poll.epoch == world.placement().epoch()
-            && poll.epoch == world.view_of_shard(at, partition).epoch()
-            && world
-                .number_of(round.ballot.node)
-                .is_some_and(|leader| !world.ghost.forgot_since(leader, poll.began_us));
-        if is_binding && !stored.includes(round, poll) {
+        let is_binding = || {
+            poll.epoch == world.placement().epoch()
+                && poll.epoch == world.view_of_shard(at, partition).epoch()
+                && world.number_of(round.ballot.node).is_some_and(|leader| !has_forgotten(world, leader, poll.began_us))
+        };
+        if !stored.includes(round, poll) && is_binding() {
             return Err(format!("node {at} has voted for {round:?} of {partition:?}, and now votes from {stored:?}"));
         }
         Ok(())
@@ -270,7 +271,11 @@ impl Votes {
         };
         if let Some(&(watermark, since_us)) = self.watermarks.get(&partition)
             && entry.made < watermark
-            && !world.ghost.forgot_between(since_us, world.now_us)
+            && !world.exempts_event(
+                Exemption::ForgottenState,
+                since_us,
+                has_holder_lost_data(world, &entry.key, since_us, world.now_us),
+            )
         {
             return Err(format!("{place:?} is chosen below the GC watermark {watermark:?}: {entry:?}"));
         }
@@ -287,7 +292,7 @@ impl Votes {
             let is_new = |node: &&NodeId| view.is_active(**node) && !view.is_owner(partition, **node);
             for node in view.co_owners(partition).iter().filter(is_new).filter_map(|node| world.number_of(*node)) {
                 let accepted = self.stored.get(&(node, partition)).and_then(|vote| vote.accepted);
-                if accepted < due.round && !world.ghost.forgot_since(node, since_us) {
+                if accepted < due.round && !has_forgotten(world, node, since_us) {
                     return Err(format!(
                         "{partition:?} moves to node {node}, whose vote {accepted:?} predates {due:?}"
                     ));
