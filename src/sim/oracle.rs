@@ -56,6 +56,8 @@ pub struct Oracle {
     held: BTreeMap<(usize, OpId), Holding>,
     /// The time at which each node first stored a log entry of each dot, even one that lacks the operation ID.
     logged: BTreeMap<(usize, GlobalDot), u64>,
+    /// The nodes that have logged each dot together with its operation ID.
+    identified: BTreeSet<(usize, GlobalDot)>,
     /// The dots allocated for each operation, each with the allocating node and the simulated time.
     minted: BTreeMap<OpId, BTreeMap<GlobalDot, (usize, u64)>>,
     /// The current simulated time, recorded with each newly allocated dot.
@@ -131,6 +133,7 @@ impl Oracle {
                     self.logged.entry((node, (partition, dot))).or_insert(self.now_us);
                     if let Some(op_id) = op_id {
                         let held = self.held.entry((node, op_id)).or_default();
+                        self.identified.insert((node, (partition, dot)));
                         held.owner = true;
                         held.commit.get_or_insert(commit);
                     }
@@ -498,6 +501,18 @@ impl Oracle {
     pub fn may_be_nameless(&self, op_id: OpId) -> bool {
         let Some(dots) = self.minted.get(&op_id) else { return false };
         dots.len() > 1 && dots.values().any(|(node, at_us)| self.forgot_since(*node, *at_us))
+    }
+
+    /// Returns true if a node that allocated a dot of the operation lost data between then and `until_us`.
+    pub(crate) fn has_coordinator_forgotten(&self, op_id: OpId, until_us: u64) -> bool {
+        self.minted.get(&op_id).into_iter().flat_map(BTreeMap::values).any(|(node, from_us)| {
+            self.losses.iter().any(|(at_us, loser)| loser == node && (*from_us..=until_us).contains(at_us))
+        })
+    }
+
+    /// Returns true if the node has logged every attempt of the operation with its ID.
+    pub(crate) fn has_identified_attempts(&self, node: usize, op_id: OpId) -> bool {
+        self.minted(op_id).all(|(dot, _)| self.identified.contains(&(node, dot)))
     }
 
     /// Returns true if the dot was lost from every disk that held it.

@@ -49,7 +49,7 @@ pub fn check(world: &World, objects: &Objects) -> Result<(), String> {
             let bounds = plain.entry((call.request.key.clone(), field)).or_default();
             let sure = call.end == End::Acked && !is_lost(world, call);
             // An increment whose operation ID was lost may count twice.
-            let times = times_counted(world, call);
+            let times = times_counted(&Look::last(world), call);
             if sure || by < 0 && call.may_have_happened() {
                 bounds.low += by * if by < 0 { times } else { 1 };
             }
@@ -117,7 +117,7 @@ fn resets(world: &World, objects: &Objects) -> Result<(), String> {
             let is_gone = copies.iter().all(|copy| evidence.certain_end(copy).is_some())
                 || resets.iter().any(is_reset) && !world.exempts(Exemption::EarlierRemovalLost, add, has_lost_reset());
             if !is_gone {
-                bounds.high += by * times_counted(world, add);
+                bounds.high += by * times_counted(&evidence.look, add);
             }
             let survives = add.end == End::Acked && !is_lost(world, add);
             // At levels that do not intersect, a second coordinator can repeat a reset after the client got its reply.
@@ -172,7 +172,7 @@ pub fn reads(world: &World) -> Result<(), String> {
                     continue;
                 }
                 let by = by.to_integer().expect("the load counts in integers");
-                let times = times_counted(world, call);
+                let times = times_counted(&Look::of(world, read), call);
                 let sure = meets(world, read, call);
                 if sure || by < 0 {
                     bounds.low += by * if by < 0 { times } else { 1 };

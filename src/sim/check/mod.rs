@@ -198,13 +198,21 @@ fn has_clock_leapt(world: &World, until_us: u64) -> bool {
     leap.is_some_and(|leap| world.exempts_event(Exemption::WrongClock, leap.at_us, true))
 }
 
-/// Returns how often an increment may count.
-fn times_counted(world: &World, increment: &Call) -> i64 {
-    1 + i64::from(world.exempts(
-        Exemption::IncrementCountedTwice,
-        increment,
-        world.ghost.may_be_nameless(increment.op_id()),
-    ))
+/// Returns how often an increment may count. A coordinator's loss excuses no earlier read. It excuses the final state only
+/// if it came before another owner could link the attempts, or has let a second total take the increment.
+fn times_counted(look: &Look, increment: &Call) -> i64 {
+    let (world, oracle, op_id) = (look.world, &look.world.ghost, increment.op_id());
+    let can_link = |node| oracle.has_identified_attempts(node, op_id) && !oracle.forgot_since(node, increment.begun_us);
+    let is_exempt = oracle.may_be_nameless(op_id)
+        && match look.read {
+            Some(read) => oracle.has_coordinator_forgotten(op_id, read.ended_us),
+            None => {
+                let owners = world.placement().owners(world.partition_of(&increment.request.key));
+                !owners.filter_map(|owner| world.number_of(owner)).any(can_link)
+                    || oracle.ledger.changes_of(op_id).filter(|change| change.log.tally).count() > 1
+            }
+        };
+    1 + i64::from(world.exempts(Exemption::IncrementCountedTwice, increment, is_exempt))
 }
 
 /// Returns the number of increments that a read may have counted twice.

@@ -88,7 +88,7 @@ fn may_show_sum(look: &Look, story: &Story, score: Option<f64>, doubted: u32) ->
     for (call, by) in story.iter().filter(|(call, _)| look.may_meet(call)) {
         let by = number(by).unwrap_or(0.0);
         low += if look.must_meet(call) { by } else { 0.0 };
-        high += super::times_counted(look.world, call) as f64 * by;
+        high += super::times_counted(look, call) as f64 * by;
     }
     let is_allowed = (low..=high).contains(&score.unwrap_or(0.0));
     if is_allowed { Ok(()) } else { Err(format!("has the score {score:?}, which must be from {low} to {high}")) }
