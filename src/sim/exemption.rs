@@ -56,7 +56,7 @@ exemptions! {
     RepeatedWrite = "repeated_write", Manual("consistency.md", "Retries");
     /// The operation ID of an increment was lost with a disk.
     IncrementCountedTwice = "increment_counted_twice", Manual("consistency.md", "Retries");
-    /// A node that acknowledged a retry may hold only a part of the first attempt.
+    /// A full sync has given an owner the ID of a retried write, but only a part of its effect.
     RetryWithFewCopies = "retry_with_few_copies", Manual("consistency.md", "Retries");
     /// A retry fails because the reply to the first attempt is out of reach.
     FirstReplyMissing = "first_reply_missing", Manual("consistency.md", "Retries");

@@ -58,6 +58,10 @@ pub struct Oracle {
     logged: BTreeMap<(usize, GlobalDot), u64>,
     /// The nodes that have logged each dot together with its operation ID.
     identified: BTreeSet<(usize, GlobalDot)>,
+    /// The number of the commit in which each node first stored a hint with each dot.
+    hinted: BTreeMap<(usize, GlobalDot), u64>,
+    /// The time of the latest full-sync page of each partition.
+    last_page_us: BTreeMap<Partition, u64>,
     /// The dots allocated for each operation, each with the allocating node and the simulated time.
     minted: BTreeMap<OpId, BTreeMap<GlobalDot, (usize, u64)>>,
     /// The current simulated time, recorded with each newly allocated dot.
@@ -150,6 +154,7 @@ impl Oracle {
                         }
                         let (at, entry) = ((partition, mutation.dot), log_entry(&delta, mutation));
                         self.saw(node, incarnation, at, &entry)?;
+                        self.hinted.entry((node, at)).or_insert(commit);
                         if self.mints(node, incarnation, at, delta.made)? {
                             self.changed_rows.insert(at, (delta.key.clone(), paths_of(mutation)));
                             self.ledger.record(at, node, self.now_us, entry);
@@ -301,6 +306,17 @@ impl Oracle {
     /// Records the causal context that came with a full-sync page delivered to `node`.
     pub fn saw_page(&mut self, node: usize, partition: Partition, seen: &Context) {
         self.sync_contexts.entry((node, partition)).or_default().join(seen);
+        self.last_page_us.insert(partition, self.now_us);
+    }
+
+    /// Returns true if a node has received a full-sync page of the partition at or after `from_us`.
+    pub(crate) fn has_full_sync_since(&self, partition: Partition, from_us: u64) -> bool {
+        self.last_page_us.get(&partition).is_some_and(|at_us| *at_us >= from_us)
+    }
+
+    /// Returns true if the node has stored a hint with this dot, and has fsynced it if `needs_fsync`.
+    pub(crate) fn has_hinted(&self, node: usize, dot: GlobalDot, needs_fsync: bool) -> bool {
+        self.hinted.get(&(node, dot)).is_some_and(|commit| !needs_fsync || *commit <= self.disks[&node].synced)
     }
 
     /// Records that `node` receives a snapshot from `sender`. Rows that the sender still lacks after a full sync are

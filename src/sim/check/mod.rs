@@ -27,6 +27,7 @@ pub(crate) mod backups;
 mod collections;
 pub mod convergence;
 pub mod counters;
+mod duplicates;
 mod entries;
 pub mod expiry;
 pub(crate) mod fates;

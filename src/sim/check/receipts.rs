@@ -1,8 +1,8 @@
 //! Checks write receipts: every node that a receipt lists has stored the write, fsynced it if claimed, and the
 //! acknowledgements satisfy the requested consistency level. A write that finds its work done must satisfy it too.
 //!
-//! The required counts are recomputed here from the request. For a deduplicated retry only the counts are checked,
-//! because replicas received the earlier attempt's effect as rows, not as an operation.
+//! The required counts are recomputed here from the request. `duplicates` checks the nodes of a deduplicated retry,
+//! because replicas may have received the earlier attempt's effect as rows, not as an operation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,9 +58,7 @@ pub fn check(world: &World, at: usize, call: &Call, response: &Response) -> Resu
     if !has_written {
         return Ok(());
     }
-    acks_are_true(world, call, receipt).or_else(|error| {
-        if world.exempts(Exemption::RetryWithFewCopies, call, receipt.duplicate) { Ok(()) } else { Err(error) }
-    })
+    if receipt.duplicate { super::duplicates::check(world, call, receipt) } else { acks_are_true(world, call, receipt) }
 }
 
 /// Checks that every node in the receipt has stored the write, and has fsynced it if the receipt says so.
