@@ -66,7 +66,9 @@ exemptions! {
     WeakReset = "weak_reset", Manual("data-types.md", "Counters");
     /// One change of a TTL lets an entry expire, and a concurrent one does not.
     ConcurrentExpiry = "concurrent_expiry", Manual("data-types.md", "Expiry");
-    /// An entry expires with the TTL that its key had before it was deleted.
+    /// An entry expires with the TTL of a deleted key, at a level that need not reach an owner that knows better.
+    UnseenDeletion = "unseen_deletion", Unavoidable("no owner that the write had to ask knew of the deletion and the TTL");
+    /// An entry expires with the TTL of a deleted key, because several nodes have added to that key at once.
     InheritedExpiry = "inherited_expiry", Manual("data-types.md", "Expiry");
     /// A node's total outlives an expiry as a whole, because its last increment came later.
     SurvivingTotal = "surviving_total", Manual("data-types.md", "Expiry");

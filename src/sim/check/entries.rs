@@ -168,7 +168,7 @@ impl<'a> Evidence<'a> {
         self.removals(copy).find(|removal| self.must_reflect(removal)).or_else(|| self.certain_expiry(copy))
     }
 
-    fn generation(&self, copy: &Change) -> Option<Generation> {
+    pub fn generation(&self, copy: &Change) -> Option<Generation> {
         path(copy).generation().or_else(|| self.look.world.ghost.ledger.content(copy)?.generation)
     }
 

@@ -12,10 +12,11 @@
 //! The fate of a write counts as checked if these rules allow only one outcome for each entry that it wrote or removed. A
 //! write that changed nothing has no fate, and is not counted at all.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::attempts::{has_one_effect, is_old, may_drop_element};
 use super::entries::{self, Entry, Evidence, is_element, path};
+use super::inheritance::Inheritance;
 use super::{Look, Objects, is_lost};
 use crate::data::collect::CollectTree;
 use crate::data::id::{Dot, OpId};
@@ -24,7 +25,7 @@ use crate::data::op::{Key, Op, Reply};
 use crate::data::path::Component;
 use crate::data::types::Type;
 use crate::sim::exemption::Exemption;
-use crate::sim::history::{Call, End};
+use crate::sim::history::End;
 use crate::sim::ledger::{Change, is_marker};
 use crate::sim::level_load::SERIAL_KEYS;
 use crate::sim::world::World;
@@ -41,8 +42,7 @@ struct Checker<'a> {
     evidence: Evidence<'a>,
     objects: &'a Objects,
     visible: BTreeSet<(&'a Key, Dot)>,
-    /// The acknowledged `DEL`s of each key.
-    deletions: BTreeMap<&'a Key, Vec<&'a Call>>,
+    inheritance: Inheritance<'a>,
 }
 
 /// The operations for which an exemption allows either outcome.
@@ -54,12 +54,9 @@ pub(crate) fn check(world: &World, objects: &Objects) -> Result<Share, String> {
         .iter()
         .flat_map(|(key, object)| object.visible_entries(world.wall_ms(0)).map(move |it| (key, it.dot)))
         .collect_tree();
-    let mut deletions = BTreeMap::<&Key, Vec<&Call>>::new();
-    for write in writes.values().copied().filter(|write| write.end == End::Acked && *write.op() == Op::Delete) {
-        deletions.entry(&write.request.key).or_default().push(write);
-    }
     let evidence = Evidence { look: Look::last(world), writes: &writes };
-    let (checker, mut unchecked) = (Checker { world, evidence, objects, visible, deletions }, Unchecked::new());
+    let inheritance = Inheritance::new(&evidence);
+    let (checker, mut unchecked) = (Checker { world, evidence, objects, visible, inheritance }, Unchecked::new());
     for write in writes.values().copied() {
         let key = &write.request.key;
         if ledger.serial_keys.contains(key) {
@@ -180,9 +177,7 @@ impl<'a> Checker<'a> {
                 || evidence.certain_end(copy).is_some() && has_one_effect(world, write));
         }
         if let Some(expiry) = evidence.certain_expiry(copy) {
-            let is_between = |deletion: &&Call| expiry.at_us < deletion.begun_us && deletion.ended_us < write.begun_us;
-            let is_inherited = self.deletions.get(&write.request.key).is_some_and(|all| all.iter().any(is_between));
-            return Ok(!world.exempts(Exemption::InheritedExpiry, write, is_inherited));
+            return self.inheritance.check(evidence, write, copy, expiry);
         }
         let any_copy = |is_expired: &dyn Fn(&Change) -> bool| entry.copies.iter().any(|copy| is_expired(copy));
         let is_exempt = world.exempts(

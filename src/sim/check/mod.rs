@@ -34,6 +34,7 @@ pub(crate) mod fates;
 pub mod floors;
 pub(crate) mod full_syncs;
 mod inclusion;
+mod inheritance;
 pub(crate) mod late_writes;
 pub(crate) mod layouts;
 pub(crate) mod limiters;

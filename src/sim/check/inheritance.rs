@@ -1,0 +1,102 @@
+//! Checks that an entry does not expire with the TTL that its key had before a `DEL`.
+//!
+//! An addition adopts the TTL of a live entry, its anchor. That is right if an entry has outlived the `DEL`, or was added
+//! after it. It is wrong if the owners that the addition has asked knew the TTL, and knew every anchor to be removed.
+
+use std::collections::BTreeMap;
+use std::iter::successors;
+
+use super::attempts::is_acknowledged;
+use super::entries::{Entry, Evidence};
+use super::{has_lost_copy, must_have_seen};
+use crate::data::op::{Key, Op};
+use crate::data::operation::{HashOp, Operation, SetOp};
+use crate::sim::exemption::Exemption;
+use crate::sim::history::{Call, End};
+use crate::sim::ledger::Change;
+use crate::wire::carriers::op::Decoded;
+
+/// The number of generations through which an anchor is followed as a survivor.
+const LINEAGE_MAX: usize = 8;
+
+#[derive(Default)]
+pub(super) struct Inheritance<'a> {
+    /// The acknowledged `DEL`s of each key.
+    deletions: BTreeMap<&'a Key, Vec<&'a Call>>,
+    /// The copies of each key's entries.
+    copies: BTreeMap<&'a Key, Vec<&'a Change>>,
+}
+
+impl<'a> Inheritance<'a> {
+    pub fn new(evidence: &Evidence<'a>) -> Self {
+        let mut all = Self::default();
+        for write in evidence.writes.values().copied() {
+            if write.end == End::Acked && *write.op() == Op::Delete {
+                all.deletions.entry(&write.request.key).or_default().push(write);
+            }
+            let copies = Entry::all_of(evidence.look.world, write).into_iter().flat_map(|entry| entry.copies);
+            all.copies.entry(&write.request.key).or_default().extend(copies);
+        }
+        all
+    }
+
+    /// Checks a `copy` of `write` that `expiry` has ended. Returns false if it needs an exemption.
+    pub fn check(&self, evidence: &Evidence<'a>, write: &Call, copy: &Change, expiry: &Change) -> Result<bool, String> {
+        let (world, key) = (evidence.look.world, &write.request.key);
+        let is_between = |deletion: &&&Call| expiry.at_us < deletion.begun_us && deletion.ended_us < write.begun_us;
+        let Some(deletion) = self.deletions.get(key).and_then(|all| all.iter().find(is_between)) else {
+            return Ok(true);
+        };
+        let generation = evidence.generation(copy);
+        let shares_generation = |other: &Change| {
+            let first = evidence.generation(other);
+            let lineage = successors(first, |it| Some(it.successor()));
+            first.is_none() || lineage.take(LINEAGE_MAX).any(|it| Some(it) == generation)
+        };
+        let mut anchors = self.copies[key].clone();
+        anchors.retain(|it| it.log.op_id != copy.log.op_id && it.at_us <= write.ended_us && shares_generation(it));
+        let was_live = |anchor: &&'a Change| evidence.removals(anchor).all(|removal| removal.at_us >= write.begun_us);
+        if anchors.iter().rev().filter(|anchor| anchor.at_us < write.begun_us).any(was_live) {
+            return Ok(true);
+        }
+        let is_known = |change: &Change| must_know(evidence, write, copy, change);
+        anchors.retain(|anchor| !evidence.removals(anchor).any(is_known));
+        let is_rival = |anchor: &&Change| {
+            anchor.node != copy.node
+                && anchor.at_us > deletion.begun_us
+                && evidence.writer(anchor).is_some_and(|other| other.ended_us >= write.begun_us)
+        };
+        let is_unseen = !is_known(expiry) || anchors.iter().any(|anchor| anchor.at_us <= copy.at_us);
+        let is_duplicate = write.receipt.as_ref().is_some_and(|receipt| receipt.duplicate);
+        if world.exempts(Exemption::InheritedExpiry, write, anchors.iter().any(is_rival))
+            || world.exempts(Exemption::UnseenDeletion, write, is_unseen)
+            || world.exempts(Exemption::RepeatedWrite, write, is_duplicate || !is_acknowledged(world, write, copy))
+        {
+            return Ok(false);
+        }
+        Err(format!("an entry has expired by {expiry:?}, although it was added after {deletion:?}"))
+    }
+}
+
+/// Returns true if the coordinator of `copy` had `change` when `write` began, or has asked an owner that had it.
+fn must_know(evidence: &Evidence, write: &Call, copy: &Change, change: &Change) -> bool {
+    let world = evidence.look.world;
+    let (Some(earlier), Some(receipt)) = (evidence.writer(change), &write.receipt) else { return false };
+    let owners =
+        || receipt.acks.iter().filter(|ack| ack.stand_in_for.is_none()).filter_map(|ack| world.number_of(ack.node));
+    let had_it = |node| world.ghost.logged_us(node, change.dot).is_some_and(|at_us| at_us < write.begun_us);
+    let decoded = Decoded::new(write.op());
+    let is_checked_by_owners = matches!(write.op(), Op::Increment { .. } | Op::HashIncrement { .. })
+        || matches!(decoded.operation(write.op()), Operation::Set(SetOp::Add(_)) | Operation::Hash(HashOp::Set { .. }));
+    let has_asked = || match is_checked_by_owners {
+        true => {
+            earlier.ended_us < write.begun_us
+                && write.owner_acks() * 2 > world.plan.replicas.into()
+                && owners().any(had_it)
+        }
+        false => is_acknowledged(world, earlier, change) && must_have_seen(world, write, earlier),
+    };
+    owners().any(|node| node == copy.node)
+        && (had_it(copy.node) || has_asked())
+        && !has_lost_copy(world, earlier, write.ended_us)
+}
