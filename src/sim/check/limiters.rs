@@ -1,8 +1,8 @@
 //! Checks that a rate limiter's key always expires.
 //!
 //! Clients increment a key, and a client that receives the reply 1 sets its TTL. After the last window has passed, the
-//! key must be gone. A key is exempt if one of its requests failed, was retried or had a degraded quorum: the client
-//! that should have set the TTL may then have missed its reply, or the TTL may have missed the write.
+//! key must be gone. A key is exempt if a request of the window that never ends failed, was retried or had a degraded quorum:
+//! the client that should have set the TTL may then have missed its reply, or the TTL may have missed the write.
 //!
 //! In a run without faults, only one client may receive the reply 1 in each window after the first.
 
@@ -11,10 +11,11 @@ use std::collections::BTreeMap;
 use super::super::history::{Call, End};
 use super::super::world::World;
 use super::attempts::{has_one_effect, is_old};
-use super::{Objects, has_lost_copy};
+use super::{Objects, has_clock_leapt, has_lost_copy, is_lost};
+use crate::data::object::Object;
 use crate::data::op::{Key, Op, Reply};
 use crate::sim::exemption::Exemption;
-use crate::sim::level_load::has_clock_leap;
+use crate::sim::ledger::Change;
 
 /// The time allowed for a key's first TTL to reach every owner.
 const SPREAD_US: u64 = 100_000;
@@ -22,10 +23,6 @@ const SPREAD_US: u64 = 100_000;
 const SKEW_MS_MAX: u64 = 10;
 
 pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
-    let is_clean = |call: &Call| {
-        let receipt = call.receipt.as_ref().filter(|receipt| !receipt.is_degraded());
-        call.end == End::Acked && call.tries == 1 && receipt.is_some()
-    };
     let mut by_key: BTreeMap<&Key, Vec<&Call>> = BTreeMap::new();
     for (_, call) in world.history.mutations(b'l') {
         by_key.entry(&call.request.key).or_default().push(call);
@@ -34,24 +31,54 @@ pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
         if world.is_healthy() && world.plan.skew_ms <= SKEW_MS_MAX && calls.iter().all(|call| is_clean(call)) {
             one_start_per_window(&calls)?;
         }
+        let Some(object) = objects.get(key).filter(|object| object.is_visible(u64::MAX)) else { continue };
+        let (from_us, to_us) = endless_window(world, key, object, &calls);
         let is_exempt = |call: &&Call| {
             world.exempts(Exemption::LimiterWithoutTtl, call, !is_clean(call))
-                || world.exempts(
-                    Exemption::WrongClock,
-                    call,
-                    world.clock_error_ms(0) > SKEW_MS_MAX || has_clock_leap(&world.plan),
-                )
-                || has_lost_copy(world, call, u64::MAX)
+                || world.exempts(Exemption::WrongClock, call, world.clock_error_ms(0) > SKEW_MS_MAX)
+                || has_clock_leapt(world, to_us)
+                || is_lost(world, call)
+                || has_lost_copy(world, call, to_us)
                 || call.receipt.as_ref().is_some_and(|receipt| receipt.duplicate) && is_old(world, call)
                 || world.ghost.minted(call.op_id()).next().is_some() && !has_one_effect(world, call)
         };
-        if let Some(object) = objects.get(key).filter(|object| object.is_visible(u64::MAX))
-            && !calls.iter().any(is_exempt)
-        {
+        if !calls.iter().filter(|call| call.begun_us <= to_us && settled_us(world, call) >= from_us).any(is_exempt) {
             return Err(format!("{key:?} has no TTL and never expires; rows {object:?}"));
         }
     }
     Ok(())
+}
+
+fn is_clean(call: &Call) -> bool {
+    call.end == End::Acked && call.tries == 1 && call.receipt.as_ref().is_some_and(|receipt| !receipt.is_degraded())
+}
+
+/// Returns the time by which a call has had its last effect.
+fn settled_us(world: &World, call: &Call) -> u64 {
+    let known_us = if call.ended_us == u64::MAX { call.begun_us } else { call.ended_us };
+    known_us.max(world.ghost.last_minted_us(call.op_id())) + SPREAD_US
+}
+
+/// Returns the interval in which the key has missed its TTL. It begins with the generations that never expire, and ends once
+/// an undisturbed request has found the key alive after the last TTL.
+fn endless_window(world: &World, key: &Key, object: &Object, calls: &[&Call]) -> (u64, u64) {
+    let ledger = &world.ghost.ledger;
+    let stored = object.rows.iter().filter(|(path, row)| object.path_is_visible(path, row, u64::MAX));
+    let mut generations =
+        Vec::from_iter(stored.filter_map(|(path, _)| path.generation().filter(|_| path.component.counts())));
+    for entry in object.visible_entries(u64::MAX) {
+        let written = ledger.writes_to(key, &entry.path).rfind(|change| change.dot.1 == entry.dot);
+        generations.extend(written.and_then(|change| ledger.content(change)?.generation));
+    }
+    let generation_of = |it: &Change| it.log.paths.first()?.generation().or_else(|| ledger.content(it)?.generation);
+    let starts = Vec::from_iter(generations.into_iter().filter_map(|generation| {
+        let mut changes = ledger.changes().iter().filter(|it| it.log.key == *key);
+        changes.find(|it| generation_of(it) == Some(generation)).map(|it| it.at_us)
+    }));
+    let ttls = calls.iter().filter(|call| matches!(call.op(), Op::SetDeadline { .. }));
+    let last_us = ttls.map(|ttl| settled_us(world, ttl)).chain(starts.iter().map(|at_us| at_us + SPREAD_US)).max();
+    let witness = calls.iter().find(|call| Some(call.begun_us) > last_us && is_clean(call));
+    (starts.into_iter().min().unwrap_or(0), witness.map_or(u64::MAX, |call| call.ended_us))
 }
 
 /// Checks that a TTL was set between any two increments that started a rate-limit window (got the reply 1).
