@@ -8,6 +8,7 @@
 //! | `r`, `e` | a string; a string with expiry times |
 //! | `s`, `f`, `m` | a set; a flag; siblings |
 //! | `h`, `i`, `u` | a hash of strings; of counters; of counters that are set to 0 |
+//! | `a`, `b` | not keys: the length of a hash (`h`, `vh`); of a sorted set (`z`, `vz`) |
 //! | `k` | a key that alternates between a string and a set |
 //! | `l` | a rate limiter |
 //! | `j`, `q`, `n` | not keys: Redis clients (`redis`) |
@@ -25,6 +26,7 @@ use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
 use crate::data::op::{Condition, DeadlineCondition, Key, Op, Reply, SetExpiry};
 use crate::data::path::PLACES;
+use crate::data::sorted::{Range, SortedOp};
 
 pub const KINDS: &[u8] = b"cdsrmhifx";
 
@@ -73,6 +75,12 @@ pub fn draw(
     read: &SiblingsRead,
 ) -> (Key, Op, Vec<Bytes>) {
     let kind = *random.pick(kinds);
+    if matches!(kind, b'a' | b'b') {
+        let (letter, op) =
+            if kind == b'a' { ('h', Op::HashLength) } else { ('z', SortedOp::Count { range: Range::ALL }.into_op()) };
+        let prefix = if random.chance(EXPIRING_PPM) { "v" } else { "" };
+        return (Key::new(format!("{prefix}{letter}{}", random.skewed(keys))), op, Vec::new());
+    }
     if kind == b'v' || b"shz".contains(&kind) && random.chance(EXPIRING_PPM) {
         let kind = if kind == b'v' { *random.pick(b"hhs") } else { kind };
         let key = Key::new(format!("v{}{}", kind as char, random.skewed(keys)));

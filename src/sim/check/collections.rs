@@ -4,7 +4,7 @@
 //! unless some command or TTL may have ended that entry. A length lies between these two bounds, and a page is complete
 //! between its cursors.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -12,9 +12,10 @@ use super::Look;
 use super::attempts::{has_one_effect, is_old};
 use super::entries::{self, Entry, Evidence, path};
 use super::sorted_sets::sorted_op;
+use crate::data::collect::CollectTree;
 use crate::data::op::{Key, Op, Reply};
 use crate::data::path::{Component, Path};
-use crate::data::sorted::{self, SortedOp};
+use crate::data::sorted::{self, Range, SortedOp};
 use crate::sim::history::Call;
 use crate::sim::ledger::Change;
 use crate::sim::world::World;
@@ -40,11 +41,10 @@ pub(super) fn reads(world: &World) -> Result<(), String> {
 }
 
 fn check_read<'a>(evidence: &Evidence<'a>, read: &Call, rows: &Rows<'a>) -> Result<(), String> {
-    if let (Op::SetLength, Some(Reply::Integer(length))) = (read.op(), &read.reply) {
-        let least = rows.values().filter(|all| all.iter().rev().any(|entry| must_show(evidence, entry))).count();
-        let most = rows.values().filter(|all| all.iter().rev().any(|entry| may_show(evidence, entry))).count();
-        let is_possible = (least..=most).contains(&(*length as usize));
-        return if is_possible { Ok(()) } else { Err(format!("the length must be from {least} to {most}")) };
+    let is_length = matches!(read.op(), Op::SetLength | Op::HashLength)
+        || matches!(sorted_op(read), Some(SortedOp::Count { range }) if range == Range::ALL);
+    if is_length && let Some(Reply::Integer(length)) = &read.reply {
+        return check_length(evidence, rows, *length as usize);
     }
     for (path, entries) in rows {
         match observe(read, path) {
@@ -68,6 +68,16 @@ fn check_read<'a>(evidence: &Evidence<'a>, read: &Call, rows: &Rows<'a>) -> Resu
         }
     }
     Ok(())
+}
+
+fn check_length<'a>(evidence: &Evidence<'a>, rows: &Rows<'a>, length: usize) -> Result<(), String> {
+    // A field that is a counter has several rows.
+    let count = |is_shown: &dyn Fn(&Entry<'a>) -> bool| {
+        let shown = rows.iter().filter(|(_, entries)| entries.iter().rev().any(is_shown));
+        shown.map(|(path, _)| path.field().unwrap_or_else(|| path.member.clone())).collect_tree::<BTreeSet<_>>().len()
+    };
+    let (least, most) = (count(&|entry| must_show(evidence, entry)), count(&|entry| may_show(evidence, entry)));
+    if (least..=most).contains(&length) { Ok(()) } else { Err(format!("the length must be from {least} to {most}")) }
 }
 
 enum Observed<'a> {
@@ -107,7 +117,7 @@ fn observe<'a>(read: &'a Call, path: &Path) -> Option<Observed<'a>> {
 
 fn must_show<'a>(evidence: &Evidence<'a>, entry: &Entry<'a>) -> bool {
     let may_be_expired = |copy: &&Change| {
-        evidence.may_be_expired(copy, copy.wall_ms)
+        evidence.may_be_expired(copy, evidence.written_ms(copy))
             || evidence.may_be_expired(copy, 0) && is_old(evidence.look.world, entry.write)
     };
     evidence.may_reflect(entry.copies[0])
