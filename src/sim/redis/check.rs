@@ -14,9 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::client::Effect;
 
-use super::workloads::{LEDGERS, MOVED, QUEUE, key};
+use super::workloads::{COUNTER, LEDGERS, MOVED, QUEUE, key};
 use crate::data::id::{OpId, hash64};
+use crate::data::op::Key;
 use crate::ring::record::PROVENANCE_VERSION;
+use crate::sim::check::has_holder_lost_data;
 use crate::sim::exemption::Exemption;
 use crate::sim::plan::NetworkConditions;
 use crate::sim::world::World;
@@ -30,30 +32,32 @@ pub(super) enum Mode {
 }
 
 /// The event that makes a wrong reply possible.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 pub(super) enum Excuse {
     Never,
     Restore,
-    /// The cluster is not healthy.
-    Fault,
-    /// The cluster is not healthy, or has a slow network or inexact clocks.
-    Delay,
-    /// A disk has lost writes between these two simulated times, or the cluster was not finalized yet.
-    LossBetween(u64, u64),
+    /// The cluster was not healthy at some time since this one.
+    FaultSince(u64),
+    /// Like `FaultSince`, or the cluster has a slow network or inexact clocks.
+    DelaySince(u64),
+    /// A holder of this key has lost writes between these two simulated times, or the cluster was not finalized yet.
+    LossBetween(String, u64, u64),
 }
 
 impl Excuse {
     /// Returns true if the event had occurred when a client got a wrong reply at `at_us`.
-    fn applies(self, world: &World, at_us: u64) -> bool {
+    fn applies(&self, world: &World, at_us: u64) -> bool {
         let exempts = |exemption, applies| world.exempts_event(exemption, at_us, applies);
         let is_slow = world.plan.weather != NetworkConditions::FAIR || world.plan.skew_ms > 0;
-        match self {
+        match *self {
             Self::Never => false,
             Self::Restore => exempts(Exemption::Restore, world.was_restored),
-            Self::Fault => exempts(Exemption::DefaultUnit, !world.is_healthy_until(at_us)),
-            Self::Delay => exempts(Exemption::DefaultUnit, is_slow || !world.is_healthy_until(at_us)),
-            Self::LossBetween(from_us, to_us) => {
-                exempts(Exemption::CopyLost, world.ghost.forgot_between(from_us, to_us))
+            Self::FaultSince(from_us) => exempts(Exemption::DefaultUnit, !world.is_healthy_between(from_us, at_us)),
+            Self::DelaySince(from_us) => {
+                exempts(Exemption::DefaultUnit, is_slow || !world.is_healthy_between(from_us, at_us))
+            }
+            Self::LossBetween(ref key, from_us, to_us) => {
+                exempts(Exemption::CopyLost, has_holder_lost_data(world, &Key::new(key.clone()), from_us, to_us))
                     || exempts(Exemption::OldVersion, !is_finalized(world, from_us))
             }
         }
@@ -64,13 +68,17 @@ impl Excuse {
 #[derive(Default)]
 pub(super) struct Record {
     numbers: u64,
+    /// The times at which the command with each number began and ended.
+    pub spans: BTreeMap<u64, (u64, u64)>,
+    /// The latest value of each quantity that no unit may change, and the start of the command that has read it.
+    pub invariants: BTreeMap<&'static str, (i64, u64)>,
     modes: BTreeMap<Mode, Keys>,
     /// The replies that a client has found wrong at once, each with the simulated time.
     pub wrong_replies: Vec<(Excuse, u64, String)>,
     /// The collections that were filled and deleted without an error, each with the time of its first command.
     pub deleted: Vec<(String, u64)>,
-    /// Each counter and value to which a script has added one.
-    pub overwritten: BTreeSet<(String, u64)>,
+    /// Each counter and value to which a script has added one, with the time at which that script began.
+    pub overwritten: BTreeMap<(String, u64), u64>,
     /// The operation IDs of the removals that the frontends have sent.
     pub operations: Vec<OpId>,
 }
@@ -93,8 +101,9 @@ pub(super) struct Keys {
 }
 
 impl Record {
-    pub fn next_number(&mut self) -> u64 {
+    pub fn next_number(&mut self, now_us: u64) -> u64 {
         self.numbers += 1;
+        self.spans.insert(self.numbers, (now_us, u64::MAX));
         self.numbers
     }
 
@@ -131,22 +140,32 @@ impl Record {
                 )
         };
         let repeated_pops = self.operations.iter().filter(ran_twice).filter(may_drop_job).count();
+        let is_disturbed = |id: u64| {
+            let (from_us, to_us) = self.spans[&id];
+            Excuse::FaultSince(from_us).applies(world, to_us) || is_lost(0, id) || is_lost(1, id)
+        };
+        let is_counter_lost = || {
+            let counter = key(Mode::Plain, COUNTER);
+            world.exempts_event(
+                Exemption::AllCopiesLost,
+                0,
+                lost.iter().any(|it| it.log.key.bytes == counter.as_bytes()),
+            )
+        };
         self.modes.iter().try_for_each(|(mode, keys)| {
             let result = match mode {
                 Mode::Plain => keys
                     .check_writes(is_lost)
                     .and(keys.check_jobs(repeated_pops + lost_in(QUEUE).len() + lost_in(MOVED).len()))
-                    .and(keys.check_units().or_else(|error| {
-                        if world.exempts_event(Exemption::DefaultUnit, 0, !world.is_healthy()) {
-                            Ok(())
-                        } else {
-                            Err(error)
-                        }
-                    })),
-                Mode::Serial if world.was_restored => keys.check_writes(is_undone).and(keys.check_units()),
+                    .and(keys.check_units(is_disturbed))
+                    .and(keys.check_counter(|id| is_disturbed(id) || is_counter_lost())),
+                Mode::Serial if world.was_restored => {
+                    keys.check_writes(is_undone).and(keys.check_units(|_| false)).and(keys.check_counter(|_| false))
+                }
                 Mode::Serial => keys
                     .check_writes(is_undone)
-                    .and(keys.check_units())
+                    .and(keys.check_units(|_| false))
+                    .and(keys.check_counter(|_| false))
                     .and(keys.check_jobs(0))
                     .and(keys.check_jobs_once()),
             };
@@ -199,12 +218,16 @@ impl Keys {
         }
     }
 
-    fn check_units(&self) -> Result<(), String> {
-        if let Some(id) = self.units.iter().find(|id| self.count(0, **id) != self.count(1, **id)) {
+    fn check_units(&self, is_exempt: impl Fn(u64) -> bool) -> Result<(), String> {
+        if let Some(id) = self.units.iter().find(|id| self.count(0, **id) != self.count(1, **id) && !is_exempt(**id)) {
             return Err(format!("half of unit {id} is applied"));
         }
+        Ok(())
+    }
+
+    fn check_counter(&self, is_exempt: impl Fn(u64) -> bool) -> Result<(), String> {
         let increments: u64 = self.increments.iter().map(|id| self.count(0, *id)).sum();
-        if increments != self.counter {
+        if increments != self.counter && !self.increments.iter().copied().any(is_exempt) {
             return Err(format!("{increments} increments under WATCH have left the counter at {}", self.counter));
         }
         Ok(())

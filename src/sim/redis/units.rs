@@ -4,7 +4,7 @@ use super::check::{Excuse, Mode};
 use super::client::{Effect, Value};
 use super::workloads::{COUNTER, LEDGERS, Workload, number};
 use crate::data::id::OpId;
-use crate::host::clock::wall_ms;
+use crate::host::clock::{mono_us, wall_ms};
 use crate::host::locks::lock_anyway as lock;
 
 /// An error that a script returns after its writes, and that looks like a refusal.
@@ -73,24 +73,43 @@ impl Workload {
         ledgers.into_iter().zip(effects).for_each(|(ledger, effect)| self.note_count(ledger, id, effect));
     }
 
+    /// Records the value of a quantity that starts at 0, and that only a fault can change. If the value has changed, returns
+    /// the time since which that may have happened. One fault thus excuses one change, and not all later replies.
+    fn changed_since(&self, name: &'static str, value: i64, began_us: u64) -> Option<u64> {
+        let (before, since_us) = lock(&self.record).invariants.insert(name, (value, began_us)).unwrap_or_default();
+        (value != before).then_some(since_us.min(began_us))
+    }
+
     /// Adds two to each of two counters in different slots, to one of them in two steps. Outside the transaction, the counters
     /// are therefore equal and even.
     pub async fn increment_pair(&mut self) {
         let [one, other] = self.client.random.pick(&[["left", "right"], ["right", "left"]]).map(|name| self.key(name));
         let (mut commands, at) = ([(); 3].map(|()| format!("INCR {one}")), self.client.random.below(2) as usize);
         commands[at] = format!("INCRBY {other} 2");
+        let (began_us, sign) = (mono_us(), if one < other { 1 } else { -1 });
         let reply = self.multi(commands).await;
-        if !matches!(&reply, Value::Array(counts) if counts[at] == counts[2]) {
-            self.report(Excuse::Fault, format!("a transaction on two equal counters got {reply:?}"));
+        let counts = if let Value::Array(counts) = &reply { counts.get(at).zip(counts.get(2)) } else { None };
+        let wrong_since = match counts {
+            Some((Value::Integer(first), Value::Integer(last))) => {
+                self.changed_since("difference", sign * (first - last), began_us)
+            }
+            _ => Some(began_us),
+        };
+        if let Some(since_us) = wrong_since {
+            self.report(Excuse::FaultSince(since_us), format!("a transaction on two equal counters got {reply:?}"));
         }
     }
 
     /// Reads one of the counters of [`Self::increment_pair`] in a transaction.
     pub async fn read_pair(&mut self) {
-        let name = *self.client.random.pick(&["left", "right"]);
+        let (name, began_us) = (*self.client.random.pick(&["left", "right"]), mono_us());
         let reply = self.multi([format!("GET {}", self.key(name))]).await;
-        if reply.texts().first().is_some_and(|count| number(count) % 2 == 1) {
-            self.report(Excuse::Fault, format!("a transaction has seen {name} in the middle of another: {reply:?}"));
+        let parity = reply.texts().first().map(|count| (number(count) % 2) as i64);
+        if let Some(since_us) = parity.and_then(|parity| self.changed_since(name, parity, began_us)) {
+            self.report(
+                Excuse::FaultSince(since_us),
+                format!("a transaction has seen {name} in the middle of another: {reply:?}"),
+            );
         }
     }
 
@@ -138,13 +157,15 @@ impl Workload {
             keys.extend((!keys.contains(&key)).then_some(key));
         }
         let declared = (keys.len() - usize::from(computes)).max(1);
+        let began_us = mono_us();
         let reply = self.client.ask(&format!("EVAL \"{INCREMENT}\" {declared} {}", keys.join(" "))).await;
         if reply.effect() != Effect::Applied && self.mode == Mode::Plain {
-            self.report(Excuse::Fault, format!("a script on {keys:?} got {reply:?}"));
+            self.report(Excuse::FaultSince(began_us), format!("a script on {keys:?} got {reply:?}"));
         }
-        let excuse = if self.mode == Mode::Serial { Excuse::Restore } else { Excuse::Fault };
         for (key, old) in keys.into_iter().zip(reply.texts()).filter(|_| !computes || self.mode == Mode::Serial) {
-            if !lock(&self.record).overwritten.insert((key.clone(), number(&old))) {
+            let earlier_us = lock(&self.record).overwritten.insert((key.clone(), number(&old)), began_us);
+            if let Some(since_us) = earlier_us.map(|earlier_us| earlier_us.min(began_us)) {
+                let excuse = if self.mode == Mode::Serial { Excuse::Restore } else { Excuse::FaultSince(since_us) };
                 self.report(excuse, format!("two scripts have added one to {key} when it was {old}"));
             }
         }
@@ -152,10 +173,17 @@ impl Workload {
 
     /// Counts a request in the current window of a rate limiter.
     pub async fn limit(&mut self) {
-        let key = self.key("limiter");
+        let (key, began_us) = (self.key("limiter"), mono_us());
         let reply = self.multi([format!("SET {key} 0 NX PX 60"), format!("INCR {key}"), format!("PTTL {key}")]).await;
-        if matches!(&reply, Value::Array(replies) if replies[2] == Value::Integer(-1)) {
-            self.report(Excuse::Delay, format!("{key} expired inside a transaction, and has no expiry: {reply:?}"));
+        if let Value::Array(replies) = &reply
+            && let Value::Integer(ttl) = replies[2]
+            && let Some(since_us) = self.changed_since("limiter", i64::from(ttl == -1), began_us)
+            && ttl == -1
+        {
+            self.report(
+                Excuse::DelaySince(since_us),
+                format!("{key} expired inside a transaction, and has no expiry: {reply:?}"),
+            );
         }
     }
 }

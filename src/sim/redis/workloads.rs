@@ -80,7 +80,7 @@ pub(super) async fn read_final_state(mut client: Client, record: Arc<Mutex<Recor
     for (key, began_us) in deleted {
         if ask_until_answered(&mut client, &[format!("EXISTS {key}")]).await != [Value::Integer(0)] {
             let message = format!("the deleted collection {key} has returned");
-            lock(&record).wrong_replies.push((Excuse::LossBetween(began_us, mono_us()), mono_us(), message));
+            lock(&record).wrong_replies.push((Excuse::LossBetween(key, began_us, mono_us()), mono_us(), message));
         }
     }
     for mode in [Mode::Plain, Mode::Serial] {
@@ -125,7 +125,7 @@ impl Workload {
     }
 
     pub fn next_number(&self) -> u64 {
-        lock(&self.record).next_number()
+        lock(&self.record).next_number(mono_us())
     }
 
     pub fn count(&self, ledger: usize, id: u64) -> String {
@@ -133,7 +133,9 @@ impl Workload {
     }
 
     pub fn note_count(&self, ledger: usize, id: u64, effect: Effect) {
-        lock(&self.record).of(self.mode).writes.insert((ledger, id), effect);
+        let mut record = lock(&self.record);
+        record.spans.entry(id).and_modify(|(_, ended_us)| *ended_us = mono_us());
+        record.of(self.mode).writes.insert((ledger, id), effect);
     }
 
     /// Sends writes to several slots. Like go-redis, the client sends all of them again if the first gets `NOREPLICAS`.
@@ -205,12 +207,15 @@ impl Workload {
                         && write == remove
                         && matches!(reply, Value::Error(text) if text.contains("use smaller batches"))
                 }) {
-                    self.report(Excuse::LossBetween(began_us, began_us), format!("{command} gave {error:?}"));
+                    self.report(
+                        Excuse::LossBetween(key.clone(), began_us, began_us),
+                        format!("{command} gave {error:?}"),
+                    );
                 }
                 let Some(&Value::Integer(actual)) = replies.get(at) else { return };
                 if actual != expected {
                     let message = format!("{command} gave {actual} instead of {expected}");
-                    return self.report(Excuse::LossBetween(began_us, mono_us()), message);
+                    return self.report(Excuse::LossBetween(key.clone(), began_us, mono_us()), message);
                 }
             }
         }

@@ -17,7 +17,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::ring::view::View;
 use crate::sim::check::units::Isolation;
 use crate::sim::history::{Call, End};
-use crate::sim::plan::NetworkConditions;
+use crate::sim::plan::{Fault, Kind, NetworkConditions};
 use crate::sim::redis::Redis;
 use crate::wire::carriers::op::Decoded;
 use crate::wire::unit::Action;
@@ -26,6 +26,8 @@ use crate::wire::unit::Action;
 const FIRST_TICKET: u64 = 1 << 62;
 /// The time within which the clients must finish, and then read the final state, once the faults have ended.
 const FINISHED_WITHIN_US: u64 = 120_000_000;
+/// The time after a fault within which the nodes notice its end, and exchange the writes that it has held up.
+const RECOVERY_US: u64 = 4_000_000;
 
 /// What a node's frontend can know of its node.
 pub(crate) struct Process {
@@ -79,15 +81,24 @@ impl World {
     /// Returns true if the run has no faults, no unreliable network and no layout changes, so that all nodes always
     /// agree on a key's first reachable owner.
     pub(crate) fn is_healthy(&self) -> bool {
-        self.is_healthy_until(u64::MAX)
+        self.is_healthy_between(0, u64::MAX)
     }
 
-    /// Like [`Self::is_healthy`], but ignores the faults that begin after `at_us`.
-    pub(crate) fn is_healthy_until(&self, at_us: u64) -> bool {
+    /// Like [`Self::is_healthy`], but ignores the faults that begin after `to_us`, and those from which the cluster has
+    /// recovered by `from_us`.
+    pub(crate) fn is_healthy_between(&self, from_us: u64, to_us: u64) -> bool {
+        let from_us = from_us.saturating_sub(RECOVERY_US);
+        let end_us = |fault: &Fault| match fault.kind {
+            // Timestamps stay ahead after the clock is corrected.
+            Kind::ClockLeap => u64::MAX,
+            // These faults end with a restart.
+            Kind::DiskError | Kind::ReadError | Kind::OldDisk => fault.at_us + fault.for_us + fault.for_us / 2,
+            _ => fault.at_us + fault.for_us,
+        };
         let fair = NetworkConditions { delay_max_us: self.plan.weather.delay_max_us, ..NetworkConditions::FAIR };
-        let has_faults = self.plan.faults.iter().any(|fault| fault.at_us <= at_us)
+        let has_faults = self.plan.faults.iter().any(|fault| fault.at_us <= to_us && from_us <= end_us(fault))
             || self.plan.crash_at_turn_ppm > 0
-            || self.was_restored;
+            || self.ghost.forgot_between(from_us, to_us);
         !has_faults && self.plan.weather == fair && self.moves.is_none()
     }
 
