@@ -15,7 +15,6 @@ use crate::data::id::NodeId;
 use crate::data::op::{Op, Reply, Response};
 use crate::data::path::{Component, Path, key_prefix, row_key};
 use crate::data::row::Row;
-use crate::sim::exemption::Exemption;
 use crate::storage::{Space, Storage};
 use crate::wire::codec;
 
@@ -34,15 +33,7 @@ pub fn check(world: &World, at: usize, call: &Call, response: &Response) -> Resu
         .filter(|ack| ack.stand_in_for.is_none() || !consistency.owners_only || consistency.write == Level::Any)
         .collect();
     let replicas = world.fewest_owners_around(receipt.layout);
-    meets(world, at, call, (consistency.write, replicas), &counted).or_else(|error| {
-        let may_move = receipt.unchanged && consistency.write == Level::LocalQuorum && !consistency.owners_only;
-        match receipt.coordinator.and_then(|node| world.number_of(node)) {
-            Some(coordinator) if world.exempts(Exemption::OtherZone, call, may_move) => {
-                meets(world, coordinator, call, (consistency.write, replicas), &counted)
-            }
-            _ => Err(error),
-        }
-    })?;
+    meets(world, at, call, (consistency.write, replicas), &counted)?;
     if let Some(level) = consistency.durable {
         let fsynced: Vec<&Ack> = counted.iter().copied().filter(|ack| ack.fsynced).collect();
         meets(world, at, call, (level, replicas), &fsynced)
