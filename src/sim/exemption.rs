@@ -90,6 +90,8 @@ exemptions! {
     FoldedToken = "folded_token", Manual("consistency.md", "Sessions");
     /// A transaction or script that is not serial fails, or is not isolated.
     DefaultUnit = "default_unit", Manual("transactions-and-scripts.md", "Default transactions and scripts");
+    /// A flush ends early, because its node stops.
+    FlushStopped = "flush_stopped", Manual("redis-compatibility.md", "Databases");
     /// A restore undoes the serial writes after its backup.
     Restore = "restore", Manual("backup.md", "Contents of a backup");
     /// A write fails while an owner receives a full sync, and no fallback node exists.
@@ -146,8 +148,14 @@ mod tests {
 
     #[test]
     fn every_exemption_names_a_section_of_the_manual_or_a_reason() {
-        let pages =
-            pages!("backup.md", "consistency.md", "data-types.md", "failures.md", "transactions-and-scripts.md");
+        let pages = pages!(
+            "backup.md",
+            "consistency.md",
+            "data-types.md",
+            "failures.md",
+            "redis-compatibility.md",
+            "transactions-and-scripts.md"
+        );
         for exemption in Exemption::ALL {
             match exemption.basis() {
                 Basis::Manual(page, heading) => {
