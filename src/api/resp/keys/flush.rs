@@ -38,6 +38,9 @@ const PAGE_ENTRIES: u32 = 2_048;
 /// empty after the reply, as in Redis.
 const AWAITED_KEYS_MAX: usize = 500;
 const AWAITED_ROUNDS_MAX: usize = 4;
+/// `ASYNC` first samples this many partitions, with pages that together can exceed [`AWAITED_KEYS_MAX`].
+const SAMPLED_PARTITIONS: u16 = 64;
+const SAMPLED_PAGE_KEYS: u32 = 10;
 /// The client gets an overload as its reply after this many retries of a request. The pause doubles that many times.
 const RETRIES_MAX: u32 = 5;
 const FIRST_PAUSE: Duration = Duration::from_millis(20);
@@ -131,8 +134,19 @@ impl<B: Backend> Flush<B> {
 
     /// A scan lists one type per key, but concurrent writes can leave several. The second scan finds such keys.
     async fn empty(&self, partitions: BTreeSet<u16>) -> Result<(), RequestError> {
+        if self.mode == FlushMode::Async && partitions.len() > AWAITED_KEYS_MAX && self.sample_is_large().await {
+            self.reply_if_async();
+        }
         let used = self.sweep(partitions, Parts::OfListedType).await?;
         self.sweep(used, Parts::All).await.map(drop)
+    }
+
+    /// Returns true if a few partitions already have too many keys to wait for. The first round of the sweep would show
+    /// that too, but only after a read of the disks for every partition. The sweep also deals with any error.
+    async fn sample_is_large(&self) -> bool {
+        let scanner = self.scanner();
+        let sample = scanner.pages(0..SAMPLED_PARTITIONS.min(scanner.partitions), None, SAMPLED_PAGE_KEYS).await;
+        sample.is_ok_and(|pages| pages.iter().map(|page| page.keys.len()).sum::<usize>() > AWAITED_KEYS_MAX)
     }
 
     /// Deletes the keys of `partitions`, and returns the partitions that had any.
