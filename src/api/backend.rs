@@ -3,6 +3,8 @@
 use std::future::Future;
 use std::sync::Arc;
 
+use futures_util::future::{BoxFuture, join_all};
+
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::host::access::Access;
@@ -49,6 +51,12 @@ pub trait Backend: Clone + Send + Sync + 'static {
 
     /// Returns one page of the keys of one partition.
     fn scan(&self, scan: ScanRequest) -> impl Future<Output = Result<ScanPage, RequestError>> + Send;
+
+    /// Returns the pages for `scans`, in the same order. A node asks each peer once per lane for all of them.
+    #[doc(hidden)]
+    fn scan_round(&self, scans: Vec<ScanRequest>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>> {
+        Box::pin(join_all(scans.into_iter().map(|scan| self.scan(scan))))
+    }
 
     /// Returns the slot, partition, owners and fallback nodes of `key`, and which of those nodes are up.
     fn whereabouts(&self, key: &Key) -> KeyLocation;
@@ -185,6 +193,10 @@ impl Backend for Handle {
 
     async fn scan(&self, scan: ScanRequest) -> Result<ScanPage, RequestError> {
         Handle::scan(self, scan).await
+    }
+
+    fn scan_round(&self, scans: Vec<ScanRequest>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>> {
+        Box::pin(Handle::scan_round(self, scans))
     }
 
     fn whereabouts(&self, key: &Key) -> KeyLocation {

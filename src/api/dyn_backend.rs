@@ -92,6 +92,7 @@ erase! {
     fn fenced(&self) -> Option<String>;
     fn misfit(&self) -> Option<&'static str>;
     fn takes_requests(&self) -> bool;
+    fn scan_round(&self, scans: Vec<ScanRequest>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>>;
     fn as_handle(&self) -> Option<&Handle>;
     fn member(&self) -> Option<&dyn Member>;
     fn access(&self) -> Access;

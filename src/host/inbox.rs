@@ -40,6 +40,11 @@ pub(super) enum Arrival {
         reply: ScanReplyTo,
         arrived_us: u64,
     },
+    /// The lane's share of one round of a key scan.
+    ScanRound {
+        scans: Vec<(ScanRequest, ScanReplyTo)>,
+        arrived_us: u64,
+    },
     Messages(PeerMessages),
     News(News),
     Status(oneshot::Sender<ShardStatus>),

@@ -76,6 +76,7 @@ impl LaneInput {
         match arrival {
             Arrival::Request { request, requester, bytes } => Self::Request { request, reply: requester.reply, bytes },
             Arrival::Left => Self::Left,
+            Arrival::ScanRound { .. } => unreachable!("only a handle sends rounds, and only to its own lanes"),
             Arrival::Scan { scan, reply, .. } => Self::Scan { scan, reply },
             Arrival::Messages(PeerMessages { from, messages, bytes, .. }) => {
                 Self::Messages { from, messages: messages.iter().filter_map(Message::data).cloned().collect(), bytes }

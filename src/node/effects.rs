@@ -2,6 +2,7 @@
 //!
 //! None of it may leave before the batch is committed, and some of it must also wait for an fsync (`lane::parked`).
 
+use super::event::OwnPage;
 use super::handover::Progress;
 use super::io::{RequestTicket, Traffic};
 use crate::data::id::{NodeId, Partition};
@@ -50,6 +51,8 @@ pub(crate) struct Effects {
     pub sends: Vec<Outgoing>,
     pub replies: Vec<ClientReply>,
     pub pages: Vec<(RequestTicket, Result<ScanPage, RequestError>)>,
+    /// The driver passes each of these back in a later batch, as `Event::OwnPage`.
+    pub own_pages: Vec<OwnPage>,
     /// The results of the reads with which a key scan looks up the types of keys, as (scan ticket, the key's index in the
     /// page, result). The shard consumes these itself at the end of the batch.
     pub kinds: Vec<(Ticket, usize, Result<Reply, RequestError>)>,

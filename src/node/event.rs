@@ -9,6 +9,7 @@ use crate::data::id::NodeId;
 use crate::data::op::{Request, ScanRequest};
 use crate::data::terms::Terms;
 use crate::ring::view::View;
+use crate::wire::message::Ticket;
 use crate::wire::shard_message::Message;
 
 /// Something that a shard must react to.
@@ -22,6 +23,11 @@ pub(crate) enum Event {
         ticket: RequestTicket,
         scan: ScanRequest,
     },
+    /// A client asks for pages of several partitions. The requests to the other owners leave in this batch, so that each
+    /// node is asked once. This replica's pages take longer than a batch may, and are left in `Effects::own_pages`.
+    ScanRound(Vec<(RequestTicket, ScanRequest)>),
+    /// The lane has time to read this replica's page for a round.
+    OwnPage(OwnPage),
     Peer(Received),
     News(News),
     /// The lane's worker thread has finished a job.
@@ -50,6 +56,13 @@ pub(crate) struct ClientRequest {
     /// True if the client never resends this operation ID to another node. The coordinator may then assume that no other
     /// copy of the request exists, however long it was queued, unless the request itself is marked as a retry.
     pub sole: bool,
+}
+
+/// A page that a shard has yet to read for a scan that it coordinates.
+#[derive(Debug)]
+pub(crate) struct OwnPage {
+    pub ticket: Ticket,
+    pub scan: ScanRequest,
 }
 
 /// A message from a peer.

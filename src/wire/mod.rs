@@ -28,6 +28,7 @@ pub(crate) mod proxy;
 pub(crate) mod relay;
 pub(crate) mod resources;
 pub(crate) mod row_digests;
+mod scan_round;
 pub(crate) mod serial;
 pub(crate) mod shard_message;
 pub(crate) mod snapshot;

@@ -14,11 +14,12 @@ use super::levels::LevelMessage;
 use super::message::{Body, PeerMessage, Ticket};
 use super::plain_acks::PlainAcks;
 use super::relay::RelayMessage;
+use super::scan_round::ScanRound;
 use super::shard_message::Message;
 use super::trace::TracedTicket;
 use super::users::UsersMessage;
 use crate::data::shared_bytes;
-use crate::ring::record::{OUTCOMES_VERSION, SNAPSHOTS_VERSION};
+use crate::ring::record::{OUTCOMES_VERSION, PROVENANCE_VERSION, SNAPSHOTS_VERSION};
 
 /// A frame's messages stay in the boxes that they have in a [`Message`]. A box does not change the encoding.
 pub(crate) type DataMessages = Vec<Box<PeerMessage>>;
@@ -67,6 +68,11 @@ pub(crate) enum PeerFrame {
         messages: Vec<LevelMessage>,
         traced: Vec<TracedTicket>,
     },
+    /// The requests of key scans. Needs cluster version 9.
+    Scans {
+        epoch: u64,
+        rounds: Vec<ScanRound>,
+    },
 }
 
 /// The messages of one shard that share a frame.
@@ -83,7 +89,9 @@ impl MessageBatch {
     /// Returns true if one frame can carry `message` after the batch's messages.
     #[inline]
     pub fn takes(&self, epoch: u64, message: &Message) -> bool {
+        let is_scan = |message: &Message| matches!(message.body(), Some(Body::Scan { .. }));
         epoch == self.epoch
+            && self.messages.first().is_some_and(is_scan) == is_scan(message)
             && matches!(
                 (self.messages.first(), message),
                 (Some(Message::Data { .. }), Message::Data { .. }) | (Some(Message::Level(_)), Message::Level(_))
@@ -125,6 +133,10 @@ impl PeerFrame {
             return Self::Traced { epoch, messages, traced };
         } else if !contexts.is_empty() {
             return Self::WithContexts { epoch, messages, contexts };
+        } else if cluster_version >= PROVENANCE_VERSION
+            && let Some(rounds) = ScanRound::join(&messages)
+        {
+            return Self::Scans { epoch, rounds };
         }
         let mut acks = PlainAcks::default();
         if cluster_version >= SNAPSHOTS_VERSION {
@@ -154,6 +166,9 @@ impl PeerFrame {
                     Message::Data { context: contexts.next_if(is_own).map(|context| context.digest), message }
                 };
                 (epoch, messages.into_iter().map(attach).collect(), Vec::new())
+            }
+            Self::Scans { epoch, rounds } => {
+                (epoch, data(rounds.into_iter().flat_map(ScanRound::into_messages).map(Box::new).collect()), Vec::new())
             }
             Self::Levels { epoch, messages } => (epoch, levels(messages), Vec::new()),
             Self::TracedLevels { epoch, messages, traced } => (epoch, levels(messages), traced),

@@ -9,6 +9,7 @@ mod namespaces;
 mod probes;
 pub(crate) mod proxy;
 pub(crate) mod relay;
+mod scans;
 mod status;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

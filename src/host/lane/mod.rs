@@ -18,6 +18,7 @@ mod key_queues;
 mod observer;
 mod outbound;
 mod prefetch;
+mod scans;
 mod traced;
 mod worker;
 
@@ -34,7 +35,7 @@ use tokio::time::{Instant, Sleep};
 use crate::data::clock::Now;
 use crate::data::collect::CollectTree;
 use crate::data::id::{Incarnation, NodeId};
-use crate::data::op::{RequestError, ScanRequest};
+use crate::data::op::RequestError;
 use crate::host::blocking::end_process;
 use crate::host::clock;
 use crate::host::control::ControlPort;
@@ -47,8 +48,8 @@ use crate::host::telemetry::{BatchTime, Telemetry};
 use crate::host::wakeups::Wakeups;
 use crate::node::conditions::NodeCondition;
 use crate::node::effects::Effects;
-use crate::node::event::{Event, Received};
-use crate::node::lane::{self, EXPIRED, Placed};
+use crate::node::event::{Event, OwnPage, Received};
+use crate::node::lane::{self, Placed};
 use crate::node::replica::Overlay;
 use crate::node::scheduler::Work;
 use crate::node::shard::Shard;
@@ -155,6 +156,8 @@ pub struct Lane {
     additions: Additions,
     replies: FastMap<u64, RunningRequest>,
     scans: FastMap<u64, ScanReplyTo>,
+    /// The pages that this replica has yet to read for the rounds among `scans`.
+    own_pages: VecDeque<OwnPage>,
     next: u64,
     /// The messages of frames that did not fit in the previous batch.
     rest: VecDeque<Incoming>,
@@ -183,6 +186,7 @@ impl Lane {
             additions: Additions::default(),
             replies: FastMap::default(),
             scans: FastMap::default(),
+            own_pages: VecDeque::new(),
             next: 0,
             rest: VecDeque::new(),
             taken: 0,
@@ -252,7 +256,7 @@ impl Lane {
             self.take_done(done);
         }
         self.await_syncs_while(lane::Lane::is_blocked).await;
-        if !self.rest.is_empty() {
+        if !self.rest.is_empty() || !self.own_pages.is_empty() {
             return Some(Wake::Timer);
         }
         match self.inputs.try_take() {
@@ -292,6 +296,7 @@ impl Lane {
             lane.core.resume(now, overlay, out)?;
             lane.admit_waiting(now, overlay, out)?;
             lane.resume_due(now, overlay, out)?;
+            lane.read_own_pages(now, overlay, out)?;
             for _ in 0..lane.rest.len() {
                 lane.rest.pop_front().into_iter().try_for_each(|rest| lane.handle_messages(now, rest, overlay, out))?;
             }
@@ -485,6 +490,7 @@ impl Lane {
                     None => self.start_scan(now, scan, reply, arrived_us, overlay, out)?,
                 }
             }
+            Arrival::ScanRound { scans, arrived_us } => self.start_scan_round(now, scans, arrived_us, overlay, out)?,
             Arrival::Messages(PeerMessages { from, epoch, messages, traced, bytes, arrived_us }) => {
                 let (bytes_each, messages) = (bytes / messages.len().max(1), messages.into_iter());
                 let incoming = Incoming { from, epoch, messages, bytes_each, arrived_us, traced };
@@ -500,26 +506,6 @@ impl Lane {
             Arrival::Explain { .. } | Arrival::Stop => {}
         }
         Ok(())
-    }
-
-    fn start_scan(
-        &mut self,
-        now: Now,
-        mut scan: ScanRequest,
-        reply: ScanReplyTo,
-        arrived_us: u64,
-        overlay: &mut Overlay,
-        out: &mut Effects,
-    ) -> Result<(), StoreError> {
-        let waited_us = reply.waited_us(arrived_us, now.mono_us);
-        if reply.is_gone() || waited_us > 0 && waited_us >= scan.timeout_us {
-            reply.answer(Err(RequestError::Overloaded(format!("{}: {EXPIRED}", self.shared.name))));
-            return Ok(());
-        }
-        scan.timeout_us -= waited_us;
-        let ticket = self.ticket();
-        self.scans.insert(ticket, reply);
-        self.core.handle(now, Event::Scan { ticket, scan }, overlay, out)
     }
 
     /// Handles a store failure, and returns the errors for all requests in flight.

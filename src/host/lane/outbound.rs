@@ -43,7 +43,8 @@ struct Frame {
 }
 
 impl Lane {
-    pub(super) fn flush(&mut self, Effects { sends, replies, pages, greets, progress, .. }: Effects) {
+    pub(super) fn flush(&mut self, Effects { sends, replies, pages, own_pages, greets, progress, .. }: Effects) {
+        self.own_pages.extend(own_pages);
         let answered = self.observer.as_ref().and_then(|observer| observer.answered_peers(&sends));
         let mut frames = self.pack(sends);
         while let Some(frame) = frames.pop_front() {
@@ -212,6 +213,7 @@ fn encoded_size(message: &Message) -> usize {
         Body::ReadReply { .. } | Body::ForwardReply { .. } => reply_size(),
         Body::Forward { request, .. } => 1024 + request.op.payload_bytes(),
         Body::Repair { .. } => 1024,
+        Body::Scan { .. } => 48,
         Body::AskTallied { op_ids, .. } => 64 + 17 * op_ids.len(),
         Body::Tallied { dots: Some(dots), .. } => 64 + 36 * dots.len(),
         Body::ScanReply { page: Ok(told), .. } => {

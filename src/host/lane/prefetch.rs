@@ -16,7 +16,7 @@ use crate::host::clock;
 use crate::host::inbox::Arrival;
 use crate::host::reply::{Requester, ScanReplyTo};
 use crate::node::effects::Effects;
-use crate::node::event::{News, Received};
+use crate::node::event::{Event, News, OwnPage, Received};
 use crate::node::replica::Overlay;
 use crate::node::shard::Shard;
 use crate::storage::{Extent, Storage, StoreError};
@@ -42,6 +42,7 @@ pub(super) enum Waiting {
     Request(Request, Requester),
     /// A key scan, and the monotonic time of its arrival.
     Scan(ScanRequest, ScanReplyTo, u64),
+    OwnPage(OwnPage),
     /// A peer's message, and the traces of its frame.
     Message(Received, Option<Arc<[TracedTicket]>>),
 }
@@ -223,6 +224,7 @@ impl Lane {
         let result = match input {
             Waiting::Request(request, requester) => self.admit_client(now, request, requester, overlay, out),
             Waiting::Scan(scan, reply, arrived_us) => self.start_scan(now, scan, reply, arrived_us, overlay, out),
+            Waiting::OwnPage(page) => self.core.handle(now, Event::OwnPage(page), overlay, out),
             Waiting::Message(received, traced) => self.start_message(now, received, traced.as_deref(), overlay, out),
         };
         result.map(|()| true)

@@ -222,6 +222,8 @@ impl Shard {
                 Some(scan) => self.handle_scan(now, ticket, scan, overlay, out),
                 None => Ok(()),
             },
+            Event::ScanRound(scans) => self.handle_scan_round(now, scans, overlay, out),
+            Event::OwnPage(page) => self.handle_own_page(now, page, overlay, out),
             Event::Peer(ref received) if self.is_barred_by_replay(&received.message) => {
                 refuse(event, self.view.name_of(self.options.me), Refusal::Syncing, out);
                 Ok(())
@@ -473,12 +475,16 @@ pub(super) fn refuse(event: Event, name: &str, refusal: Refusal, out: &mut Effec
     match event {
         Event::Request(request) => out.refuse(request.ticket, refusal.error(name)),
         Event::Scan { ticket, .. } => out.pages.push((ticket, Err(refusal.error(name)))),
+        Event::ScanRound(scans) => {
+            let error = refusal.error(name);
+            out.pages.extend(scans.into_iter().map(|(ticket, _)| (ticket, Err(error.clone()))));
+        }
         Event::Peer(Received { from, message, .. }) => {
             if let Some(reply) = message.refused(name, refusal) {
                 out.send(from, Traffic::Foreground, reply);
             }
         }
-        Event::Left(_) | Event::News(_) | Event::Job(_) => {}
+        Event::Left(_) | Event::OwnPage(_) | Event::News(_) | Event::Job(_) => {}
     }
 }
 

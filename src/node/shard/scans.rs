@@ -10,6 +10,7 @@ use crate::data::op::{Key, Op, Request, RequestError, ScanPage, ScanRequest};
 use crate::data::types::Type;
 use crate::node::coordinator::{Attachment, Origin};
 use crate::node::effects::Effects;
+use crate::node::event::OwnPage;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::RequestTicket;
 use crate::node::replica::Overlay;
@@ -33,6 +34,14 @@ pub(super) struct PendingScan {
     /// The next time this scan needs attention: when the awaited owners count as slow, or at its deadline.
     due_us: u64,
     stage: Stage,
+    own_read: OwnRead,
+}
+
+/// The batch in which the coordinator reads its own replica's page.
+#[derive(Clone, Copy, PartialEq)]
+enum OwnRead {
+    AtOnce,
+    Later,
 }
 
 enum Stage {
@@ -56,6 +65,49 @@ impl Shard {
         now: Now,
         ticket: RequestTicket,
         scan: ScanRequest,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
+        self.start_scan(now, ticket, scan, OwnRead::AtOnce, overlay, out)
+    }
+
+    /// Starts all scans of a round without reading any keys.
+    pub(super) fn handle_scan_round(
+        &mut self,
+        now: Now,
+        scans: Vec<(RequestTicket, ScanRequest)>,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
+        scans.into_iter().try_for_each(|(ticket, scan)| match self.pass_scan(now, ticket, scan) {
+            Some(scan) => self.start_scan(now, ticket, scan, OwnRead::Later, overlay, out),
+            None => Ok(()),
+        })
+    }
+
+    /// Reads this replica's page for a round, unless the scan has ended.
+    pub(super) fn handle_own_page(
+        &mut self,
+        now: Now,
+        OwnPage { ticket, scan }: OwnPage,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
+        let Some(PendingScan { stage: Stage::Collecting(_), due_us, deadline_us, .. }) = self.scans.get_mut(&ticket)
+        else {
+            return Ok(());
+        };
+        *due_us = (now.mono_us + self.options.stand_in_after_us).min(*deadline_us);
+        let page = self.serve_scan_page(now, &scan, overlay)?;
+        self.handle_scan_page(now, self.options.me, ticket, page, overlay, out)
+    }
+
+    fn start_scan(
+        &mut self,
+        now: Now,
+        ticket: RequestTicket,
+        scan: ScanRequest,
+        own_read: OwnRead,
         overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
@@ -93,6 +145,7 @@ impl Shard {
             deadline_us,
             due_us: deadline_us.min(now.mono_us + self.options.stand_in_after_us),
             stage: Stage::Collecting(collector),
+            own_read,
         };
         let asked = self.tickets.issue();
         self.advance_scan(now, asked, scanning, false, overlay, out)
@@ -114,7 +167,11 @@ impl Shard {
             return Ok(());
         };
         while let Some(node) = collector.ask_next() {
-            if node == self.options.me {
+            if node == self.options.me && scanning.own_read == OwnRead::Later && !must_end {
+                // The other owners have as many pages to read, so none counts as slow before this replica has its page.
+                scanning.due_us = scanning.deadline_us;
+                out.own_pages.push(OwnPage { ticket: asked, scan: scanning.scan.clone() });
+            } else if node == self.options.me {
                 collector.take(node, self.serve_scan_page(now, &scanning.scan, overlay)?);
             } else {
                 let scan = scanning.scan.clone();
@@ -231,7 +288,7 @@ impl Shard {
             let late = scanning.deadline_us <= now.mono_us;
             match &mut scanning.stage {
                 Stage::Collecting(collector) => {
-                    for node in collector.awaited() {
+                    for node in collector.awaited().iter().filter(|node| **node != self.options.me) {
                         self.coordinator.missed(*node, scanning.asked_us, now.mono_us);
                     }
                     // Keep waiting for an owner that is slow but responsive: it may hold keys that no other page lists.

@@ -3,10 +3,14 @@
 use super::{Cluster, put, text};
 use crate::data::decimal::Decimal;
 use crate::data::flush::{Cutoff, FlushOp, KeyPart};
-use crate::data::id::Partition;
+use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Op, Reply, ScanPage, ScanRequest};
-use crate::node::event::Event;
+use crate::node::effects::{Effects, Outgoing};
+use crate::node::event::{Event, Received};
+use crate::node::replica::Overlay;
+use crate::storage::Storage;
 use crate::wire::carriers::scan::{ScanMode, cutoff_in};
+use crate::wire::peer_frame::{MessageBatch, PeerFrame};
 
 fn scan(cluster: &mut Cluster, mode: ScanMode, owners: u8) -> ScanPage {
     let scan = ScanRequest { partition: Partition(0), after: None, limit: 1, timeout_us: 1_000_000, majority: true };
@@ -89,4 +93,54 @@ fn a_scan_reads_as_many_owners_as_its_level_needs() {
     assert_eq!([2, 3].map(|owners| scan(&mut cluster, ScanMode::Full, owners).keys.len()), [0, 1]);
     cluster.stalled = Some((2, cluster.now.mono_us + 700_000));
     assert_eq!(scan(&mut cluster, ScanMode::Full, 3).keys.len(), 1, "the scan waits for a slow owner");
+}
+
+#[test]
+fn a_round_asks_each_node_once_for_all_partitions() {
+    const PARTITIONS: u16 = 64;
+    let mut cluster = Cluster::of(&["z"; 4], PARTITIONS);
+    cluster.wait(10);
+    for number in 0..20 {
+        cluster.run(0, &format!("k{number}"), put("v"));
+    }
+    for version in [8, 9] {
+        let scan = |number| ScanRequest {
+            partition: Partition(number),
+            after: None,
+            limit: 20,
+            timeout_us: 1_000_000,
+            majority: true,
+        };
+        let round = Event::ScanRound((0..PARTITIONS).map(|number| (u64::from(number), scan(number))).collect());
+        let (from, shard, store) = &mut cluster.nodes[0];
+        let (from, mut out, read) = (*from, Effects::new(shard.epoch()), store.read.get());
+        shard.handle_event(cluster.now, round, &mut Overlay::new(store as &dyn Storage), &mut out).unwrap();
+        assert_eq!(store.read.get(), read, "the batch that starts a round reads no keys");
+
+        let mut batches: Vec<(NodeId, MessageBatch)> = Vec::new();
+        for Outgoing { to, epoch, message, .. } in out.sends {
+            match batches.iter_mut().find(|(node, batch)| *node == to && batch.takes(epoch, &message)) {
+                Some((_, batch)) => batch.messages.push(message),
+                None => batches.push((to, MessageBatch { epoch, messages: vec![message], traced: Vec::new() })),
+            }
+        }
+        assert_eq!(batches.len(), 3);
+        // Any further request from the coordinator is lost, so these frames must suffice.
+        cluster.cut.clear();
+        for (to, batch) in batches {
+            let frame = PeerFrame::decode(&PeerFrame::of(batch, version).encode_for(version), usize::MAX).unwrap();
+            match &frame {
+                PeerFrame::Scans { rounds, .. } => assert_eq!((version, rounds.len()), (9, 1)),
+                other => assert!(version == 8 && matches!(other, PeerFrame::Data { .. })),
+            }
+            let MessageBatch { epoch, messages, .. } = frame.into_batch();
+            for message in messages {
+                cluster.send(0, to, Event::Peer(Received { from, epoch, arrived_us: 0, message }));
+            }
+        }
+        cluster.cut.extend((1..4).map(|to| (0, to)));
+        out.own_pages.into_iter().for_each(|page| cluster.deliver(0, Event::OwnPage(page)));
+        assert_eq!(cluster.pages.len(), usize::from(PARTITIONS));
+        assert_eq!(cluster.pages.drain(..).map(|page| page.keys.len()).sum::<usize>(), 20);
+    }
 }

@@ -142,6 +142,8 @@ impl World {
                 self.base.partition_of(&call.request.key.bytes)
             }
             Input::Scan { scan, .. } => scan.partition,
+            Input::ScanRound(scans) => scans[0].1.partition,
+            Input::OwnPage(page) => page.scan.partition,
             Input::News(news) => {
                 for lane in 0..self.nodes[to].lanes.len() {
                     self.nodes[to].lanes[lane].inbox.push_back(Input::News(news.clone()));
@@ -197,6 +199,7 @@ impl World {
     /// Carries out the effects of the shard number `lane` of node `at`.
     pub(super) fn flush(&mut self, (at, lane): (usize, usize), out: Effects) {
         out.sends.into_iter().for_each(|send| self.send((at, lane), send));
+        out.own_pages.into_iter().for_each(|page| self.push_input(at, Input::OwnPage(page)));
         for (ticket, answer) in out.pages {
             self.take_page(at, ticket, answer);
         }

@@ -1,12 +1,10 @@
 //! Reads the pages of a key scan in rounds.
 //!
-//! A round asks for the pages of many partitions at once, and the requests to one node share frames. The wider a round is,
+//! A round asks for the pages of many partitions at once, with one request per lane to each node. The wider a round is,
 //! the shorter are its pages, so that the work of one round has the same bound in a small and in a large store.
 
 use std::collections::VecDeque;
 use std::ops::Range;
-
-use futures_util::future::{join_all, try_join_all};
 
 use crate::api::backend::Backend;
 use crate::api::resp::cluster::failover;
@@ -74,7 +72,7 @@ impl<'a, B: Backend> Scanner<'a, B> {
 
     /// Returns about `limit` keys of `partition` whose hashes are greater than `after`.
     pub async fn page(&self, partition: u16, after: Option<u64>, limit: u32) -> Result<ScanPage, RequestError> {
-        self.ask(NextPage { partition, after, limit }, ScanMode::Full).await
+        self.ask(&[NextPage { partition, after, limit }], ScanMode::Full).await.remove(0)
     }
 
     /// Returns one page from each of `partitions`, in partition order. `after` applies only to the first partition.
@@ -99,16 +97,15 @@ impl<'a, B: Backend> Scanner<'a, B> {
 
     /// Busy nodes may not finish a wide round within one timeout, so its failed pages get another attempt in narrow rounds.
     async fn ask_all(&self, pages: &[NextPage], mode: ScanMode) -> Result<Vec<ScanPage>, RequestError> {
-        let reads: Vec<_> = pages.iter().map(|page| self.ask(*page, mode)).collect();
+        let mut results = self.ask(pages, mode).await;
         if pages.len() <= usize::from(NARROW_ROUND) {
-            return try_join_all(reads).await;
+            return results.into_iter().collect();
         }
-        let mut results = join_all(reads).await;
         let failed: Vec<usize> = (0..pages.len()).filter(|at| results[*at].is_err()).collect();
         for places in failed.chunks(NARROW_ROUND.into()) {
-            let reads: Vec<_> = places.iter().map(|at| self.ask(pages[*at], mode)).collect();
-            for (page, at) in try_join_all(reads).await?.into_iter().zip(places) {
-                results[*at] = Ok(page);
+            let again: Vec<NextPage> = places.iter().map(|at| pages[*at]).collect();
+            for (page, at) in self.ask(&again, mode).await.into_iter().zip(places) {
+                results[*at] = Ok(page?);
             }
         }
         results.into_iter().collect()
@@ -130,25 +127,32 @@ impl<'a, B: Backend> Scanner<'a, B> {
         Sweep::new(partitions, if self.has_modes { FIRST_PAGE_KEYS } else { FULL_PAGE_KEYS })
     }
 
-    async fn ask(
-        &self,
-        NextPage { partition, after, limit }: NextPage,
-        mode: ScanMode,
-    ) -> Result<ScanPage, RequestError> {
-        if self.included.as_ref().is_some_and(|included| included.get(usize::from(partition)) != Some(&true)) {
-            return Ok(ScanPage { keys: Vec::new(), next: None });
+    /// Makes one attempt to read `pages`. A partition outside the scope gives an empty page.
+    async fn ask(&self, pages: &[NextPage], mode: ScanMode) -> Vec<Result<ScanPage, RequestError>> {
+        let places: Vec<usize> = (0..pages.len()).filter(|at| self.includes(pages[*at].partition)).collect();
+        let scans = places.iter().map(|at| self.request(pages[*at], mode)).collect();
+        let mut results = vec![Ok(ScanPage { keys: Vec::new(), next: None }); pages.len()];
+        for (page, at) in self.backend.scan_round(scans).await.into_iter().zip(places) {
+            results[at] = match self.caller {
+                Some(caller) if page.is_ok() => submit::check_page(caller, page),
+                _ => page,
+            };
         }
+        results
+    }
+
+    fn includes(&self, partition: u16) -> bool {
+        self.included.as_ref().is_none_or(|included| included.get(usize::from(partition)) == Some(&true))
+    }
+
+    fn request(&self, NextPage { partition, after, limit }: NextPage, mode: ScanMode) -> ScanRequest {
         let (timeout_us, majority) = (self.timeout_us, self.needs_majority);
         let scan = ScanRequest { partition: Partition(partition), after, limit, timeout_us, majority };
         let scan = match self.namespace {
             Some(namespace) => scan.in_namespace(namespace),
             None => scan.in_every_namespace(),
         };
-        let page = self.backend.scan(if self.has_modes { scan.in_mode(mode, self.owners) } else { scan }).await?;
-        match self.caller {
-            Some(caller) => submit::check_page(caller, Ok(page)),
-            None => Ok(page),
-        }
+        if self.has_modes { scan.in_mode(mode, self.owners) } else { scan }
     }
 }
 

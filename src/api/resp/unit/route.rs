@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
 
 use super::locks::LockRoute;
@@ -176,6 +177,10 @@ impl Backend for Routed {
 
     async fn scan(&self, scan: ScanRequest) -> Result<ScanPage, RequestError> {
         self.sender.backend.scan(scan).await
+    }
+
+    fn scan_round(&self, scans: Vec<ScanRequest>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>> {
+        self.sender.backend.scan_round(scans)
     }
 
     fn whereabouts(&self, key: &Key) -> KeyLocation {

@@ -43,6 +43,8 @@ use crate::wire::codec;
 use crate::wire::control::{Ballot, ControlBody, HandoverBody, RoundResult};
 use crate::wire::interest::{Announcement, Interest};
 use crate::wire::levels::{EarlyReply, LevelBody};
+use crate::wire::message::{Body, PeerMessage};
+use crate::wire::peer_frame::{MessageBatch, PeerFrame};
 use crate::wire::proxy::ProxyMessage;
 use crate::wire::relay::{Audience, Publication, Question, RelayMessage, Topic, WakeUp};
 use crate::wire::row_digests::{RowDigests, SyncPage};
@@ -330,6 +332,12 @@ fn flushes() -> String {
         )
 }
 
+fn scan_round() -> String {
+    let scan = ScanRequest { partition: Partition(2), after: Some(3), limit: 4, timeout_us: 5, majority: true };
+    let messages = vec![PeerMessage { partition: scan.partition, body: Body::Scan { ticket: 6, scan } }.into()];
+    pin("PeerFrame", [PeerFrame::of(MessageBatch { epoch: 7, messages, traced: Vec::new() }, 9)])
+}
+
 fn encrypted_backup() -> String {
     let step = BackupStep::BeginEncrypted { member: "n".into(), origin: 1, epoch: 2, key_id: "k".into() };
     pin("AdminRequest", [AdminRequest::Backup(BackupRequest::Step { id: "i".into(), step })])
@@ -337,7 +345,7 @@ fn encrypted_backup() -> String {
 
 #[test]
 fn the_samples_of_version_9_keep_their_encodings() {
-    let groups = [encrypted_backup(), flushes()];
+    let groups = [encrypted_backup(), flushes(), scan_round()];
     let (actual, golden) = (groups.concat(), super::read(Path::new("tests/compat/version-9/messages.txt")));
     assert!(actual == golden, "an encoding has changed; this build writes:\n{actual}");
 }

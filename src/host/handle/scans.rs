@@ -1,0 +1,47 @@
+//! Divides one round of a key scan among the lanes.
+
+use futures_util::future::join_all;
+use tokio::sync::oneshot;
+
+use super::Handle;
+use crate::data::op::{RequestError, ScanPage, ScanRequest};
+use crate::host::clock;
+use crate::host::inbox::Arrival;
+use crate::host::reply::ScanReplyTo;
+
+impl Handle {
+    /// Returns the pages for `scans`, in the same order. Each lane gets its share as one input.
+    pub(crate) async fn scan_round(&self, scans: Vec<ScanRequest>) -> Vec<Result<ScanPage, RequestError>> {
+        if self.has_departed() {
+            let proxied: Vec<_> = scans.into_iter().map(|scan| self.scan(scan)).collect();
+            return join_all(proxied).await;
+        }
+        let mut pages = Vec::with_capacity(scans.len());
+        for answer in self.offer_round(scans) {
+            pages.push(answer.await.unwrap_or_else(|_| Err(self.stopping())));
+        }
+        pages
+    }
+
+    fn offer_round(&self, scans: Vec<ScanRequest>) -> Vec<oneshot::Receiver<Result<ScanPage, RequestError>>> {
+        let mut shares: Vec<Vec<(ScanRequest, ScanReplyTo)>> = self.lanes().iter().map(|_| Vec::new()).collect();
+        let mut answers = Vec::with_capacity(scans.len());
+        for scan in scans {
+            let (reply, answer) = oneshot::channel();
+            shares[self.lane_map().lane_of(scan.partition)].push((scan, ScanReplyTo::Door(reply)));
+            answers.push(answer);
+        }
+        let arrived_us = clock::mono_us();
+        for (lane, scans) in self.lanes().iter().zip(shares).filter(|(_, scans)| !scans.is_empty()) {
+            let (refused, error) = if let Some(error) = self.refusal(lane) {
+                (scans, error)
+            } else if let Err(Arrival::ScanRound { scans, .. }) = lane.offer(Arrival::ScanRound { scans, arrived_us }) {
+                (scans, RequestError::Overloaded("the lane's queue is full".into()))
+            } else {
+                continue;
+            };
+            refused.into_iter().for_each(|(_, reply)| reply.answer(Err(error.clone())));
+        }
+        answers
+    }
+}
