@@ -71,6 +71,8 @@ injected_bugs! {
     FirstOwnerTrusted = 71, "first_owner_trusted":
         "a new first owner does not count an earlier operation ID in its running total";
     DiscardReusesDots = 72, "discard_reuses_dots": "a node that deletes a copy remembers the dots that it allocated";
+    FlushesEndWithReply = 140, "flushes_end_with_reply": "an accepted flush outlasts failures after its reply";
+    FlushCutoffsRenewed = 141, "flush_cutoffs_renewed": "a flush removes no write that began after its reply";
     PagesOfOne = 50, "pages_of_one": "a key scan asks a majority of the owners";
     CountsNotTold = 49, "counts_not_told": "overwriting a counter discards the increments made before the write";
     MixedForgotten = 48, "mixed_forgotten": "the type check is skipped only where only strings were ever written";

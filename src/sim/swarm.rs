@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::plan::{Aim, Fault, Kind, NetworkConditions, Plan};
 use super::random::Random;
-use super::redis::is_redis;
+use super::redis::{FLUSHES, is_redis};
 use super::{Checks, Layouts, Scenario};
 
 /// Each workload, with the letters of its keys (`load`, `typed_load`, `level_load`, `redis`).
@@ -41,6 +41,8 @@ const WORKLOAD_PPM: u32 = 250_000;
 const FAULT_PPM: u32 = 300_000;
 const MOVES_PPM: u32 = 250_000;
 const BACKUP_PPM: u32 = 120_000;
+/// The share of the seeds with Redis clients in which a further one flushes databases.
+const FLUSHES_PPM: u32 = 400_000;
 
 /// Draws the scenario of a seed.
 pub(crate) fn draw(seed: u64, hurt_us: u64) -> Scenario {
@@ -75,6 +77,7 @@ fn combine(random: &Random, draw: &mut Random, hurt_us: u64) -> Scenario {
     kinds.extend(WORKLOADS.iter().filter(|_| draw.chance(WORKLOAD_PPM)).flat_map(|(_, letters)| *letters));
     // Redis clients send serial commands, so the run must have their cluster version and stay within their limits.
     kinds.extend(kinds.iter().any(is_redis).then_some(b'W'));
+    kinds.extend((kinds.iter().any(is_redis) && random.fork("flushes").chance(FLUSHES_PPM)).then_some(FLUSHES));
     let (has_moves, has_restore) = (draw.chance(MOVES_PPM), draw.chance(BACKUP_PPM));
     let mut plan = Plan::draw_base(random, hurt_us, *draw.pick(&BASES));
     if kinds.iter().any(u8::is_ascii_uppercase) {

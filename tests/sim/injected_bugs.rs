@@ -20,8 +20,10 @@ const SEEDS_MAX: u64 = 10_000;
 /// The path of the data file. The searches run in parallel, so each holds the lock while it uses the file.
 static SEEDS_FILE: Mutex<&str> = Mutex::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/sim/detecting_seeds.txt"));
 
-/// The bugs that a test in `node::tests` injects and detects, because a search needs thousands of seeds.
+/// The bugs that a unit test injects and detects, because a search needs thousands of seeds.
 const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
+    InjectedBug::FlushesEndWithReply,
+    InjectedBug::FlushCutoffsRenewed,
     InjectedBug::TrimmedRetriesNotSent,
     InjectedBug::AttemptsUnasked,
     InjectedBug::UnsharedWritesIgnored,

@@ -211,6 +211,15 @@ impl Server {
         }
     }
 
+    pub(crate) fn allowing_flushes(mut self) -> Self {
+        self.settings.allows_flush = true;
+        self
+    }
+
+    pub(crate) fn is_flushing(&self) -> bool {
+        self.flushes.available_permits() < FLUSHES_MAX
+    }
+
     /// Connects the server to the node that it runs on, so that its subscribers receive other nodes' messages.
     pub(super) fn attach(&self, node: &Handle) {
         self.node.get_or_init(|| node.downgrade());

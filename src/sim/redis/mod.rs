@@ -10,6 +10,7 @@
 
 mod check;
 mod client;
+mod flushes;
 mod node;
 mod units;
 mod workloads;
@@ -27,8 +28,16 @@ use crate::sim::random::Random;
 use crate::sim::world::World;
 use check::Record;
 use client::{Client, Network};
+use flushes::Flushes;
 use node::Frontend;
-pub(crate) use workloads::is_redis;
+
+/// The letter of a plan that adds a flushing client to its other Redis clients.
+pub(crate) const FLUSHES: u8 = b'o';
+
+/// Returns true if this letter of a plan stands for Redis clients.
+pub(crate) fn is_redis(kind: &u8) -> bool {
+    *kind == FLUSHES || workloads::is_redis(kind)
+}
 
 /// The frontends have finished once they have sent no request for this long. A node that recovers a pop pauses for less.
 const QUIET_US: u64 = 2_500_000;
@@ -39,6 +48,7 @@ pub(crate) struct Redis {
     clients: SimulatedProcess,
     network: Arc<Mutex<Network>>,
     record: Arc<Mutex<Record>>,
+    flushes: Arc<Mutex<Flushes>>,
     /// The frontends of the running nodes.
     frontends: BTreeMap<usize, Frontend>,
     now: Now,
@@ -49,13 +59,17 @@ pub(crate) struct Redis {
 impl Redis {
     /// Returns `None` if the plan has no Redis clients.
     pub fn new(seed: u64, plan: &Plan) -> Option<Self> {
-        plan.kinds.iter().find(|kind| is_redis(kind))?;
-        let (clients, network, record, frontends) = Default::default();
+        plan.kinds.iter().find(|kind| workloads::is_redis(kind))?;
+        let (clients, network, record, flushes, frontends) = Default::default();
         let (random, now) = (Random::new(seed).fork("redis"), Now { mono_us: 0, wall_ms: 0 });
-        let mut redis = Self { random, clients, network, record, frontends, now, active_us: 0 };
+        let mut redis = Self { random, clients, network, record, flushes, frontends, now, active_us: 0 };
         for _ in 0..redis.random.between(2, 5) {
             let client = redis.client();
             redis.clients.spawn(workloads::run(client, plan.clone(), redis.record.clone()));
+        }
+        if plan.kinds.contains(&FLUSHES) {
+            let client = redis.client();
+            redis.clients.spawn(flushes::run(client, plan.hurt_us, redis.flushes.clone()));
         }
         Some(redis)
     }
@@ -115,6 +129,7 @@ impl Redis {
             }
         }
         while self.clients.run(self.now) | self.run_frontends(world) {}
+        lock(&self.flushes).follow(world, &self.frontends);
         for line in std::mem::take(&mut lock(&self.network).lines) {
             world.trace.mark(&[world.now_us, 8, hash64(line.as_bytes())]);
             world.trace.line(|| format!("{:>10} {line}", world.now_us));
@@ -128,17 +143,22 @@ impl Redis {
     pub fn is_busy(&self) -> bool {
         !self.clients.is_finished()
             || self.now.mono_us < self.active_us + QUIET_US
-            || self.frontends.values().any(Frontend::has_requests)
+            || self.frontends.values().any(|it| it.has_requests() || it.serves() && !it.flushing.is_empty())
     }
 
     pub fn read_final_state(&mut self) {
         let client = self.client();
         self.clients.spawn(workloads::read_final_state(client, self.record.clone()));
+        if !lock(&self.flushes).is_empty() {
+            let client = self.client();
+            self.clients.spawn(flushes::read_final_state(client, self.flushes.clone()));
+        }
     }
 
     /// Compares the replies with the final state.
     pub fn check(&self, world: &World) -> Result<(), String> {
-        lock(&self.record).check(world)
+        lock(&self.record).check(world)?;
+        lock(&self.flushes).check(world)
     }
 }
 

@@ -1,17 +1,18 @@
 //! The Redis frontend of one simulated node, and the backend through which it reaches the node's lanes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
+use futures_util::future::BoxFuture;
 use tokio::io::DuplexStream;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use crate::api::backend::{Backend, layout_of, owners_in};
 use crate::api::resp::session::Server;
 use crate::api::resp::{RespOptions, connection};
 use crate::data::clock::Now;
 use crate::data::collect::CollectTree;
-use crate::data::id::{NodeId, OpId, Partition};
+use crate::data::id::{Namespace, NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::data::path::key_hash;
 use crate::data::terms::Terms;
@@ -43,11 +44,17 @@ pub(super) struct Frontend {
     server: Arc<Server>,
     stop: watch::Sender<bool>,
     running: BTreeMap<u64, Running>,
+    /// The rounds of key scans, each with the tickets of its pages.
+    rounds: Vec<(Vec<u64>, oneshot::Sender<Pages>)>,
+    /// The databases that the frontend has scanned since it last ran no flush.
+    pub flushing: BTreeSet<u16>,
     /// The replies that have arrived while the process was paused.
     arrived: Vec<ClientReply>,
     /// The operation IDs of the requests that the node may repeat under their ID.
     pub pops: Vec<OpId>,
 }
+
+type Pages = Vec<Result<ScanPage, RequestError>>;
 
 struct Running {
     reply: Reply,
@@ -58,7 +65,14 @@ struct Running {
 
 impl Frontend {
     pub fn new(world: &World, at: usize, process: &Process, random: Random) -> Self {
-        let state = State { view: process.view.clone(), failure: None, random, queued: Vec::new(), has_left: false };
+        let state = State {
+            view: process.view.clone(),
+            failure: None,
+            random,
+            queued: Vec::new(),
+            rounds: Vec::new(),
+            has_left: false,
+        };
         let (me, injected_bug) = (world.nodes[at].id, world.injected_bug());
         Self {
             at,
@@ -67,9 +81,11 @@ impl Frontend {
             paused_until_us: 0,
             tasks: SimulatedProcess::default(),
             node: Node(Arc::new(Shared { me, injected_bug, wakeups: Arc::default(), state: Mutex::new(state) })),
-            server: Arc::new(Server::new(RespOptions::default(), 7000)),
+            server: Arc::new(Server::new(RespOptions::default(), 7000).allowing_flushes()),
             stop: watch::Sender::new(false),
             running: BTreeMap::new(),
+            rounds: Vec::new(),
+            flushing: BTreeSet::new(),
             arrived: Vec::new(),
             pops: Vec::new(),
         }
@@ -103,6 +119,11 @@ impl Frontend {
         !self.running.is_empty()
     }
 
+    /// Returns true if the node is a working member of the cluster.
+    pub fn serves(&self) -> bool {
+        self.node.takes_requests() && self.node.failure().is_none()
+    }
+
     pub fn receive(&mut self, reply: ClientReply) {
         self.arrived.push(reply);
     }
@@ -123,8 +144,23 @@ impl Frontend {
             proof.into_iter().for_each(|proof| reply.record_proof(*proof));
             reply.answer(response);
         }
+        for (tickets, reply) in std::mem::take(&mut self.rounds) {
+            match world.take_round(&tickets) {
+                Some(pages) => drop(reply.send(pages)),
+                None => self.rounds.push((tickets, reply)),
+            }
+        }
         let has_run = self.tasks.run(self.now);
         let state = &mut *lock(&self.node.0.state);
+        for (scans, reply) in state.rounds.drain(..) {
+            let key_in = |database| Key { namespace: Namespace(database), ..Key::new("") };
+            self.flushing
+                .extend((0..Namespace::COUNT).filter(|it| scans.iter().any(|scan| scan.selects(&key_in(*it)))));
+            self.rounds.push((world.submit_round(self.at, scans), reply));
+        }
+        if !self.server.is_flushing() {
+            self.flushing.clear();
+        }
         for Queued { request, terms, reply, sole } in state.queued.drain(..) {
             let written = (!request.op.is_read() && !request.op.only_removes()).then(|| key_hash(&request.key));
             self.pops.extend(request.op_id.filter(|_| request.op.only_removes() && request.fresh));
@@ -174,6 +210,7 @@ struct State {
     failure: Option<RequestError>,
     random: Random,
     queued: Vec<Queued>,
+    rounds: Vec<(Vec<ScanRequest>, oneshot::Sender<Pages>)>,
     /// True if a client has disconnected with requests in flight.
     has_left: bool,
 }
@@ -242,8 +279,14 @@ impl Backend for Node {
         Member::lost(self, mutation)
     }
 
-    async fn scan(&self, _: ScanRequest) -> Result<ScanPage, RequestError> {
-        unreachable!("simulated Redis clients list no keys")
+    async fn scan(&self, scan: ScanRequest) -> Result<ScanPage, RequestError> {
+        self.scan_round(vec![scan]).await.remove(0)
+    }
+
+    fn scan_round(&self, scans: Vec<ScanRequest>) -> BoxFuture<'_, Pages> {
+        let (reply, pages) = oneshot::channel();
+        lock(&self.0.state).rounds.push((scans, reply));
+        Box::pin(async { pages.await.expect("a frontend outlives its tasks") })
     }
 
     fn whereabouts(&self, key: &Key) -> KeyLocation {

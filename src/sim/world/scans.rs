@@ -23,6 +23,8 @@ pub struct Scans {
     pub(super) random: Random,
     next: u64,
     asked: BTreeMap<u64, Scan>,
+    /// The scans of the Redis frontends, each with its reply once that has arrived. Their clients check the results.
+    of_frontends: BTreeMap<u64, Option<Result<ScanPage, RequestError>>>,
 }
 
 /// One request for a page of keys, with its reply once that has arrived.
@@ -34,7 +36,7 @@ pub struct Scan {
 
 impl Scans {
     pub(super) fn new(random: Random) -> Self {
-        Self { random, next: FIRST_TICKET, asked: BTreeMap::new() }
+        Self { random, next: FIRST_TICKET, asked: BTreeMap::new(), of_frontends: BTreeMap::new() }
     }
 }
 
@@ -70,11 +72,43 @@ impl World {
         ticket
     }
 
+    /// Divides a round of the frontend of node `at` among its lanes, and returns the ticket of each page.
+    pub(crate) fn submit_round(&mut self, at: usize, scans: Vec<ScanRequest>) -> Vec<u64> {
+        let knows_record = self.nodes[at].control.as_ref().is_none_or(|control| control.knows_record());
+        let (first, mut shares) = (self.scans.next, BTreeMap::<usize, Vec<_>>::new());
+        self.count("sim_scan_rounds", 1);
+        for scan in scans {
+            let ticket = self.scans.next;
+            self.scans.next += 1;
+            self.scans.of_frontends.insert(ticket, None);
+            self.trace.line(|| format!("{:>10} frontend {at} asks for page {ticket:x}: {scan:?}", self.now_us));
+            let Some(lane) = self.nodes[at].lane_of(scan.partition).filter(|_| knows_record) else {
+                self.take_page(at, ticket, Err(RequestError::Overloaded("the node is starting".into())));
+                continue;
+            };
+            self.excuse_if_stale(at, scan.partition);
+            shares.entry(lane).or_default().push((ticket, scan));
+        }
+        shares.into_values().for_each(|share| self.push_input(at, Input::ScanRound(share)));
+        (first..self.scans.next).collect()
+    }
+
+    /// Returns the pages of a round once all have arrived.
+    pub(crate) fn take_round(&mut self, tickets: &[u64]) -> Option<Vec<Result<ScanPage, RequestError>>> {
+        let pages = &mut self.scans.of_frontends;
+        let is_complete = tickets.iter().all(|ticket| pages[ticket].is_some());
+        is_complete.then(|| tickets.iter().filter_map(|ticket| pages.remove(ticket)?).collect())
+    }
+
     /// Records a node's reply to a scan request and checks it.
     pub(super) fn take_page(&mut self, at: usize, ticket: u64, answer: Result<ScanPage, RequestError>) {
         self.trace.line(|| format!("{:>10} {at} returns page {ticket:x}: {answer:?}", self.now_us));
         let name = if answer.is_ok() { "sim_pages_told" } else { "sim_pages_refused" };
         self.count(name, 1);
+        if let Some(page @ None) = self.scans.of_frontends.get_mut(&ticket) {
+            *page = Some(answer);
+            return self.wake_frontends(self.now_us + 1);
+        }
         let Some(scan) = self.scans.asked.get_mut(&ticket).filter(|scan| scan.answer.is_none()) else {
             return self
                 .violate("scans", format!("node {at} answered scan {ticket:x}, which is unknown or already answered"));

@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use tokio::sync::{Semaphore, oneshot};
 
-use crate::api::backend::Backend;
+use crate::api::backend::{Backend, has_bug};
 use crate::api::resp::execute::request;
 use crate::api::resp::keys::paged_read;
 use crate::api::resp::keys::scanner::Scanner;
@@ -30,6 +30,7 @@ use crate::data::id::Namespace;
 use crate::data::op::{Key, Kind, Op, Outcome, Reply, RequestError};
 use crate::host::locks::lock_anyway as lock;
 use crate::host::{clock, runtime, submit};
+use crate::node::injected_bugs::InjectedBug;
 
 const DELETES_AT_ONCE: usize = 128;
 /// The most members or fields that one request removes.
@@ -188,7 +189,10 @@ impl<B: Backend> Flush<B> {
             (_, Kind::String | Kind::Siblings | Kind::Flag) => &[KeyPart::Rest],
         };
         for &part in parts {
-            let cutoff = cutoffs[usize::from(partition)].clone();
+            let cutoff = match has_bug(&self.backend, InjectedBug::FlushCutoffsRenewed) {
+                true => self.read_cutoffs().await?.swap_remove(partition.into()),
+                false => cutoffs[usize::from(partition)].clone(),
+            };
             self.remove_pages(&key, FlushOp { cutoff, part, from: 0, limit: PAGE_ENTRIES }).await?;
         }
         Ok(())
@@ -260,6 +264,7 @@ impl<B: Backend> Flush<B> {
     fn outlasts(&self, error: &RequestError) -> bool {
         let own_name = self.backend.as_handle().map(|node| node.name());
         let is_stopping = matches!(error, RequestError::Stopping { node } if Some(node.as_str()) == own_name);
-        self.cutoffs.is_some() && error.retryable() && !is_stopping
+        let gives_up = has_bug(&self.backend, InjectedBug::FlushesEndWithReply) && lock(&self.client).is_none();
+        self.cutoffs.is_some() && error.retryable() && !is_stopping && !gives_up
     }
 }
