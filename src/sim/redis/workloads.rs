@@ -204,7 +204,6 @@ impl Workload {
             for ((command, expected), at) in commands.iter().zip(expected).zip(0_usize..) {
                 if let Some(error) = replies.get(at).filter(|reply: &&Value| {
                     self.mode == Mode::Plain
-                        && write == remove
                         && matches!(reply, Value::Error(text) if text.contains("use smaller batches"))
                 }) {
                     self.report(
