@@ -18,6 +18,16 @@ pub(crate) enum Rerun {
 }
 
 impl Operation<'_> {
+    /// Returns true if the reply is the only copy of the elements that the operation removes.
+    pub(crate) fn is_pop(self) -> bool {
+        matches!(
+            self,
+            Self::List(ListOp::Pop { .. })
+                | Self::Sorted(SortedOp::RemoveRange { returns: true, .. })
+                | Self::Set(SetOp::Pick { remove: true, .. })
+        )
+    }
+
     pub(crate) fn rerun(self) -> Rerun {
         match self {
             Self::Set(SetOp::Add(_)) | Self::Hash(HashOp::Set { .. }) => Rerun::Supersedes,

@@ -55,6 +55,7 @@ pub mod membership;
 pub(crate) mod policies;
 pub mod read_repair;
 mod released;
+pub(crate) mod removal_notes;
 #[doc(hidden)]
 pub mod repair;
 pub mod replica;

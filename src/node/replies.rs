@@ -11,6 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::io::ShardOptions;
+use super::removal_notes::Removed;
 use super::replica::{DotAllocator, RECENT_US};
 use super::types::mutations::Mutations;
 use crate::data::clock::Stamp;
@@ -28,7 +29,7 @@ use crate::wire::carriers::op::common_to_attempts;
 use crate::wire::codec;
 use crate::wire::serial::Place;
 
-/// The namespace of stored replies. No client can name it, and no scan lists it.
+/// The namespace of stored replies and removal notes. No client can name it, and no scan lists it.
 pub(crate) const REPLIES: Namespace = Namespace(u16::MAX);
 
 /// A reply is stored if it exceeds the limit for values by at most this much, so that a retried pop always gets its
@@ -83,10 +84,23 @@ impl StoredReply {
         encode(&Self { result: Err(reply_lost()), ..*self })
     }
 
+    /// Like [`Self::encode`], followed by the elements that the write has `popped`, if there are any.
+    fn encode_with(&self, fingerprint: Option<u64>, popped: &[Removed], options: &ShardOptions) -> Bytes {
+        let value = self.encode(fingerprint, options);
+        // Encoded values are joined without their version byte.
+        if popped.is_empty() { value } else { [&value[..], &codec::encode(&popped)[1..]].concat().into() }
+    }
+
+    /// Decodes a reply with its fingerprint and its popped elements.
+    pub fn decode_whole(value: &[u8]) -> Option<(Self, u64, Vec<Removed>)> {
+        let plain = codec::decode(value, codec::MESSAGE_BYTES_MAX).map(|(reply, first)| (reply, first, Vec::new()));
+        plain.or_else(|_| codec::decode(value, codec::MESSAGE_BYTES_MAX)).ok()
+    }
+
     /// Decodes the reply for the write with this `fingerprint`. The reply to another write becomes a refusal.
     pub fn decode(value: &[u8], fingerprint: Option<u64>) -> Option<Self> {
         let Some(own) = fingerprint else { return codec::decode(value, codec::MESSAGE_BYTES_MAX).ok() };
-        let (reply, first): (Self, u64) = codec::decode(value, codec::MESSAGE_BYTES_MAX).ok()?;
+        let (reply, first, _) = Self::decode_whole(value)?;
         Some(if first == own { reply } else { Self { result: Err(id_reused()), unchanged: true, place: None } })
     }
 }
@@ -112,12 +126,15 @@ impl ReplyRow {
         // Replicas recognize an ID anywhere in its partition, so a write to any key there must find this row.
         let first_slot = *slots_of(view.partition_of(&request.key.bytes), view.layout.partitions).start();
         let fingerprint = Some(hash64(&codec::encode(&(&request.key, common_to_attempts(&request.op), if_equal))));
-        Some(Self { key: row_key(first_slot, request.op_id?, &[]), fingerprint })
+        Some(Self { key: reserved_key(first_slot, &[&request.op_id?.0]), fingerprint })
     }
 
     /// Returns the row that an attempt before `upgrade finalize` has used.
     pub fn of_version_7(Request { key, op_id, .. }: &Request) -> Option<Self> {
-        Some(Self { key: row_key(slot(&key.bytes), (*op_id)?, &key_hash(key).to_be_bytes()), fingerprint: None })
+        Some(Self {
+            key: reserved_key(slot(&key.bytes), &[&(*op_id)?.0, &key_hash(key).to_be_bytes()]),
+            fingerprint: None,
+        })
     }
 
     /// Returns the write that stores `reply` for as long as `request` may be retried.
@@ -131,17 +148,13 @@ impl ReplyRow {
     pub fn mutations(
         &self,
         reply: &StoredReply,
+        popped: &[Removed],
         dots: &mut DotAllocator,
         request: &Request,
         options: &ShardOptions,
         wall_ms: u64,
     ) -> Vec<Mutation> {
-        let mut out = Mutations::new(dots);
-        let (stamp, generation) = (out.mint.stamp, out.new_generation());
-        let (deadline_ms, value) = (Some(until_ms(request, options, wall_ms)), reply.encode(self.fingerprint, options));
-        let put = Put::Register { stamp, life: generation, deadline_ms, payload: Some(value) };
-        out.put(Path::new(Component::Register, Bytes::new()), &Object::default(), put);
-        out.list
+        expiring_string(dots, reply.encode_with(self.fingerprint, popped, options), until_ms(request, options, wall_ms))
     }
 
     /// Decodes the result of a `GET` of the row's key.
@@ -151,9 +164,20 @@ impl ReplyRow {
     }
 }
 
-fn row_key(slot: u16, op_id: OpId, suffix: &[u8]) -> Key {
-    let tag = format!("{{{}}}", SLOT_TAGS[usize::from(slot)]);
-    Key { namespace: REPLIES, bytes: [tag.as_bytes(), &op_id.0, suffix].concat().into() }
+/// Returns the key in the reserved namespace that lies in `slot`, and whose name consists of `parts`.
+pub(super) fn reserved_key(slot: u16, parts: &[&[u8]]) -> Key {
+    let mut bytes = format!("{{{}}}", SLOT_TAGS[usize::from(slot)]).into_bytes();
+    bytes.extend(parts.iter().copied().flatten());
+    Key { namespace: REPLIES, bytes: bytes.into() }
+}
+
+/// Returns the mutations that store `value` under a reserved key.
+pub(super) fn expiring_string(dots: &mut DotAllocator, value: Bytes, until_ms: u64) -> Vec<Mutation> {
+    let mut out = Mutations::new(dots);
+    let (stamp, life) = (out.mint.stamp, out.new_generation());
+    let put = Put::Register { stamp, life, deadline_ms: Some(until_ms), payload: Some(value) };
+    out.put(Path::new(Component::Register, Bytes::new()), &Object::default(), put);
+    out.list
 }
 
 /// Returns the time at which the stored reply to `request` expires.

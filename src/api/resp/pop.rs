@@ -100,6 +100,27 @@ impl Source {
         }
     }
 
+    /// Drops the `popped` elements that are `gone`, which has a flag for each in the order of their members or list IDs.
+    pub fn retain(self, popped: &mut Reply, gone: &[bool]) {
+        fn retain<T>(elements: &mut Vec<T>, mut gone: impl Iterator<Item = bool>) {
+            elements.retain(|_| gone.next() != Some(true));
+        }
+        let gone = gone.iter().copied();
+        match (self, popped) {
+            (Self::List(End::Left), Reply::Members(values)) => retain(values, gone),
+            (Self::List(End::Right), Reply::Members(values)) => retain(values, gone.rev()),
+            (_, Reply::Members(members)) => {
+                members.sort();
+                retain(members, gone);
+            }
+            (_, Reply::Pairs(pairs)) => {
+                pairs.sort();
+                retain(pairs, gone);
+            }
+            _ => {}
+        }
+    }
+
     /// Returns the writes that put the `popped` elements back, in order. A member that was added again keeps its newer score.
     pub fn undo(self, popped: &Reply) -> Vec<Op> {
         match (self, popped) {

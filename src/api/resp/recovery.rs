@@ -2,7 +2,7 @@
 //!
 //! The owners store the reply to every pop under its operation ID, so the node can repeat a pop whose outcome is unknown.
 //! If the client cannot wait for that, it gets the error of the unknown outcome and never null. A task then continues, and
-//! puts back whatever the pop has taken.
+//! puts back what the pop has taken, unless another command or an expiry has removed that too (`node::removal_notes`).
 //!
 //! The node repeats the pop instead of cancelling it. An owner may have taken an element just before it was cut off, so the
 //! outcome stays unknown until that owner answers again.
@@ -11,16 +11,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::api::backend::{Backend, has_bug};
-use crate::api::resp::pop::Source;
+use crate::api::resp::pop::{Source, is_empty};
 use crate::api::resp::sender::Sender;
-use crate::data::op::{Outcome, Reply, Request, RequestError, Response};
+use crate::data::consistency::{Consistency, Level};
+use crate::data::op::{Key, Op, Outcome, Reply, Request, RequestError, Response};
 use crate::host::clock;
 use crate::host::runtime;
 use crate::host::telemetry::key_text;
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::removal_notes::{Note, Subject};
+use crate::node::replies::{ReplyRow, StoredReply};
+use crate::ring::record::PROVENANCE_VERSION;
 
 /// The pause after a failed request.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -77,9 +82,32 @@ impl OpenPop {
     async fn recover(mut self) {
         self.leave_client();
         match self.insist(&self.request).await.result {
-            Ok(popped) => self.put_back(&popped).await,
+            Ok(mut popped) => {
+                if !is_empty(&popped) {
+                    self.source.retain(&mut popped, &self.gone().await.unwrap_or_default());
+                }
+                self.put_back(&popped).await;
+            }
             Err(error) => self.report(Err(error)),
         }
+    }
+
+    /// Returns, for each element of the pop, whether it would be gone anyway. Returns `None` if the stored reply lists none.
+    async fn gone(&self) -> Option<Vec<bool>> {
+        let view = self.sender.backend.member()?.view();
+        let row = ReplyRow::of(&self.request, None, &view).filter(|_| view.version() >= PROVENANCE_VERSION)?;
+        let mut reader =
+            ReservedReader { sender: &self.sender, level: Level::All, until_us: clock::mono_us() + RECOVERY_US };
+        let (.., popped) = StoredReply::decode_whole(&reader.get(row.key).await?)?;
+        let key = &self.request.key;
+        let many = reader.note(Subject::ManyElements, key).await;
+        let expiry = reader.note(Subject::Expiry, key).await;
+        let mut gone = Vec::new();
+        for element in popped {
+            let own = reader.note(element.subject(), key).await;
+            gone.push(element.is_gone(self.request.op_id, [many, own], expiry, clock::wall_ms()));
+        }
+        Some(gone)
     }
 
     /// Puts elements back that have not reached the client. This needs none of the user's rights, which may have ended.
@@ -125,5 +153,32 @@ impl OpenPop {
         if let Err(error) = restored {
             tracing::error!(key = key_text(&self.request.key.bytes), %error, "a pop was neither delivered nor put back");
         }
+    }
+}
+
+/// Reads stored replies and notes from all owners, or from a majority once that has failed.
+struct ReservedReader<'a> {
+    sender: &'a Sender,
+    level: Level,
+    until_us: u64,
+}
+
+impl ReservedReader<'_> {
+    async fn note(&mut self, subject: Subject, key: &Key) -> Option<Note> {
+        Note::decode(&self.get(subject.key(key)).await?)
+    }
+
+    async fn get(&mut self, key: Key) -> Option<Bytes> {
+        while clock::mono_us() < self.until_us {
+            let consistency = Consistency { read: self.level, owners_only: true, ..Consistency::default() };
+            let request = Request { consistency, ..Request::new(key.clone(), Op::Get) };
+            match self.sender.backend.submit(request, &Arc::default()).await.result {
+                Ok(Reply::Value(value)) => return value,
+                Err(error) if error.retryable() => self.level = Level::Quorum,
+                _ => break,
+            }
+            runtime::sleep(RETRY_PAUSE).await;
+        }
+        None
     }
 }

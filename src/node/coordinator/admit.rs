@@ -141,6 +141,7 @@ impl Coordinator {
             bounded,
             undecided,
             first_reply: None,
+            popped: Vec::new(),
             lower_level: LowerLevel::None,
             stage: Stage::Starting,
             request,

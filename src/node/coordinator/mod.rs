@@ -173,6 +173,9 @@ pub struct Coordinator {
     next: Ticket,
     forwards: ForwardDedup,
     recent_replies: RecentReplies,
+    rivals: retry::irreversible::Rivals,
+    /// Since when removals have left notes on account of each peer that has not been heard since.
+    unheard_since_us: BTreeMap<NodeId, u64>,
     phase_loop: read::ranges::PhaseLoop,
     /// Rises with every change of the cluster view, from a start that differs in each process.
     pub(super) view_number: u64,
@@ -205,6 +208,8 @@ impl Coordinator {
             next: first,
             forwards: ForwardDedup::default(),
             recent_replies: RecentReplies::default(),
+            rivals: Default::default(),
+            unheard_since_us: BTreeMap::new(),
             phase_loop: Default::default(),
             view_number: first,
             leaning: ProvisionalWrites::default(),
@@ -231,6 +236,7 @@ impl Coordinator {
     /// Records that a message arrived from a peer, which makes the peer responsive again.
     pub fn heard(&mut self, node: NodeId, now_us: u64) {
         self.peers.heard(node, now_us);
+        self.unheard_since_us.remove(&node);
     }
 
     /// Records that a peer did not reply in time to a message sent at `asked_us`.

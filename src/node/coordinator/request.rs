@@ -26,6 +26,7 @@ use crate::data::op::{Reply, Request, RequestError};
 use crate::data::operation::Operation;
 use crate::data::provenance::Provenance;
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::removal_notes::Removed;
 use crate::node::types::facts::Reach;
 use crate::node::types::needs::{Handling, Needs};
 use crate::node::types::walk::{Narrowed, Walk};
@@ -85,6 +86,8 @@ pub struct InFlightRequest {
     /// The position of a serial write to the key that this node had accepted when the request began, until it is decided.
     pub(super) undecided: Option<u64>,
     pub(super) first_reply: Option<FirstReply>,
+    /// The elements that a pop has taken, if its reply is stored.
+    pub(super) popped: Vec<Removed>,
     pub(super) lower_level: LowerLevel,
     pub stage: Stage,
 }

@@ -117,6 +117,9 @@ impl Shard {
                 coordinator.take_write_ack(&mut cx, from, ticket, result)?;
             }
             Body::Read { ticket, key, scope, digest, op_id } => {
+                if let Some(op_id) = op_id {
+                    self.coordinator.note_rival(op_id, now.mono_us);
+                }
                 let result = Ok(self.serve_read(partition, key, scope, digest, op_id, overlay)?);
                 reply(out, from, partition, Body::ReadReply { ticket, result });
             }

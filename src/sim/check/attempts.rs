@@ -83,10 +83,15 @@ pub(super) fn is_removed_whole(look: &Look, write: &Call, removal: &Call) -> boo
             && !world.exempts(Exemption::LaggingOwner, write, !look.must_meet(write))
 }
 
-/// Returns true if `pop` may have taken an element that its client never received. Some attempt must then have ended with
-/// an unknown outcome for that client.
+/// Returns true if `pop` may have taken an element that its client never received.
+///
+/// A native client tells the coordinator that an earlier attempt has an unknown outcome. A client that only reuses its
+/// operation ID cannot, but has seen that outcome itself.
 pub(super) fn may_drop_element(world: &World, pop: &Call) -> bool {
     let ran_twice = pop.end == End::Acked && !world.ghost.is_single(pop.op_id());
-    world.exempts(Exemption::PopReplyLost, pop, pop.end == End::Unknown || ran_twice && pop.maybe)
-        || ran_twice && (is_old(world, pop) || is_lost(world, pop) || super::has_lost_copy(world, pop, pop.ended_us))
+    world.exempts(
+        Exemption::PopReplyLost,
+        pop,
+        pop.end == End::Unknown || ran_twice && pop.maybe && (pop.request.alike || pop.request.mixes),
+    ) || ran_twice && (is_old(world, pop) || is_lost(world, pop) || super::has_lost_copy(world, pop, pop.ended_us))
 }

@@ -5,7 +5,8 @@
 //! 3. A read at a strict quorum has the elements that were acknowledged at a strict quorum before it began.
 //! 4. The final state has only elements that a client has added, and no acknowledged one twice.
 //!
-//! A failed pop may have taken one element, and its node may have put that element back as a new write.
+//! A failed pop may have taken one element, and its node may have put that element back as a new write, unless a
+//! removal has found it too.
 
 use std::time::{Duration, Instant};
 
@@ -81,8 +82,10 @@ pub fn violations(calls: &[Call], last: &Call) -> Vec<String> {
     }
     let mut surplus = Vec::new();
     for (element, addition) in additions(calls).filter(|(element, _)| last.returned(element)) {
+        let has_found = |call: &Call| call.action == Action::Remove(element.clone()) && call.returned(":1");
         if let Some(removal) = calls.iter().find(|call| call.has_removed(element, addition)) {
-            surplus.push(format!("{element} has returned after {:?} replied {:?}", removal.action, removal.reply));
+            let breaches = if has_found(removal) || removal.action == Action::Pop { &mut found } else { &mut surplus };
+            breaches.push(format!("{element} has returned after {:?} replied {:?}", removal.action, removal.reply));
         }
         if last.reply.iter().flatten().filter(|item| *item == element).count() > 1 {
             surplus.push(format!("{element} is there twice"));
@@ -118,6 +121,7 @@ fn each_rule_rejects_a_history_that_breaks_it() {
         (vec![add(), (Action::Pop, None), read("")], true),
         (vec![add(), (Action::Pop, Some("a")), read("a")], false),
         (vec![add(), (Action::Remove("a".into()), Some(":1")), read("a")], false),
+        (vec![add(), (Action::Pop, None), (Action::Remove("a".into()), Some(":1")), read("a")], false),
         (vec![add(), expire(), read("")], true),
         (vec![add(), expire(), read("a")], false),
         (vec![expire(), add(), read("")], false),

@@ -5,6 +5,7 @@
 
 mod caller;
 mod expiry;
+mod failed_pops;
 mod history;
 mod levels;
 mod repeats;

@@ -15,10 +15,7 @@ use crate::data::provenance::{OperationTag, Provenance};
 use crate::data::rerun::Rerun;
 use crate::data::row::{Put, Row};
 use crate::node::coordinator::errors::attempt_unknown;
-use crate::node::coordinator::read::level::Breadth;
 use crate::node::coordinator::request::InFlightRequest;
-use crate::node::coordinator::restart::Restart;
-use crate::node::coordinator::write::decision::WriteDecision;
 use crate::node::coordinator::{AWAITED_US, Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
@@ -154,18 +151,20 @@ impl Coordinator {
         {
             return Ok(());
         }
-        let (began, me, view) = (running.timestamping.start.take(), cx.options.me, cx.view);
+        let (began, key) = (running.timestamping.start.take(), &running.request.key);
         let plan = |mint: &mut DotAllocator| vec![Marker { winner, ..marker }.mutation(mint)];
-        let delta = Arc::new(cx.replica.build_delta_at(
-            cx.overlay,
-            cx.now,
-            began,
-            &running.request.key,
-            None,
-            false,
-            Hlc(0),
-            plan,
-        )?);
+        let delta = cx.replica.build_delta_at(cx.overlay, cx.now, began, key, None, false, Hlc(0), plan)?;
+        self.spread(cx, running, delta)
+    }
+
+    /// Stores a delta that accompanies the request's write, and sends it to the holders without awaiting them.
+    pub(super) fn spread(
+        &mut self,
+        cx: &mut RequestContext,
+        running: &InFlightRequest,
+        delta: Delta,
+    ) -> Result<(), StoreError> {
+        let (delta, me, view) = (Arc::new(delta), cx.options.me, cx.view);
         if self.store_locally(cx, running, &delta, view.is_owner(running.partition, me))? {
             for node in view.holders(running.partition).filter(|node| *node != me && view.is_up(*node)) {
                 let body =
@@ -174,29 +173,5 @@ impl Coordinator {
             }
         }
         Ok(())
-    }
-
-    /// Keeps an irreversible write from running while an owner that has not answered may have run it.
-    pub(in crate::node::coordinator) fn guard_rerun(
-        &self,
-        cx: &RequestContext,
-        running: &InFlightRequest,
-        decision: WriteDecision,
-    ) -> WriteDecision {
-        let has_risk = match decision {
-            WriteDecision::Replicate(..) => true,
-            // A quorum would still hold every acknowledged entry that the earlier attempt has taken.
-            WriteDecision::Unchanged(_) | WriteDecision::Confirm(_) => !running.timestamping.retry_read_is_quorum,
-            WriteDecision::Refuse(_) | WriteDecision::WrongType(_) | WriteDecision::Restart(_) => false,
-        };
-        let unheard = running.unheard_owners(cx);
-        let is_safe = !has_risk || unheard.is_empty() || running.operation().rerun() != Rerun::Irreversible;
-        if is_safe || cx.options.planted == InjectedBug::PopsRepeatedBlindly {
-            decision
-        } else if running.breadth != Breadth::AllOwners && unheard.into_iter().all(|owner| self.hears(cx, owner)) {
-            WriteDecision::Restart(Restart::Widen(Breadth::AllOwners))
-        } else {
-            WriteDecision::Refuse(attempt_unknown())
-        }
     }
 }

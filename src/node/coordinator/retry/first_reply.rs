@@ -146,7 +146,7 @@ impl Coordinator {
             running.first_reply = Some(FirstReply::Recent(Box::new(RecentReply::Keep { op_id, copy })));
         } else if let Some(row) = ReplyRow::of(&running.request, None, view) {
             let delta = cx.replica.build_delta(cx.overlay, now, &row.key, None, false, Hlc(0), |dots| {
-                row.mutations(&reply, dots, &running.request, options, now.wall_ms)
+                row.mutations(&reply, &running.popped, dots, &running.request, options, now.wall_ms)
             })?;
             if !self.store_locally(cx, running, &delta, view.is_owner(running.partition, options.me))? {
                 return Ok(());

@@ -2,9 +2,12 @@
 //!
 //! `duplicate` handles a retry whose earlier attempt was found, and `first_reply` stores and fetches that attempt's reply.
 //! If two coordinators have both applied an increment, `counter_dedup` keeps later reads from counting it twice.
-//! `attempts` handles a retry that has found no earlier attempt, although there may be one.
+//! `attempts` handles a retry that has found no earlier attempt, although there may be one. `irreversible` keeps a pop
+//! from running twice, and `unseen_pops` keeps the recovery of a failed one from undoing a removal.
 
 pub(super) mod attempts;
 pub(super) mod counter_dedup;
 pub(super) mod duplicate;
 pub(super) mod first_reply;
+pub(super) mod irreversible;
+mod unseen_pops;

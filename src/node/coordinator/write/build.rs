@@ -21,7 +21,7 @@ use crate::node::coordinator::read::merge;
 use crate::node::coordinator::read::merge::MissedRemovals;
 use crate::node::coordinator::request::{ExistingState, InFlightRequest, Payload, ProbeState};
 use crate::node::coordinator::restart::Restart;
-use crate::node::coordinator::retry::attempts::{Earlier, Marker};
+use crate::node::coordinator::retry::attempts::Marker;
 use crate::node::coordinator::{Coordinator, ROUNDS_MAX, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
@@ -63,7 +63,7 @@ impl Coordinator {
             Err(error) => return self.finish(cx, running, Err(error)),
         };
         let mut decision = self.plan_write(cx, &mut running, &object, &mut others, owner, marker)?;
-        if running.earlier == Earlier::Unanswered {
+        if running.needs.has_pre_read() {
             decision = self.guard_rerun(cx, &running, decision);
         }
         if running.confirmed.is_some() {
@@ -323,6 +323,7 @@ impl Coordinator {
         if !self.store_locally(cx, &running, &delta, owner)? {
             return self.finish(cx, running, Err(hints_full()));
         }
+        self.note_removal(cx, &mut running, &delta, &object)?;
         // Store the rows that received the TTL but have not reached this replica yet, so that the next addition here
         // joins their generation. This comes after the delta, because storing them may allocate dots.
         if owner && matches!(running.needs.handling, Handling::SetsExpiry { stores_rows: true }) {

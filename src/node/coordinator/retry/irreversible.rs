@@ -1,0 +1,93 @@
+//! Lets at most one attempt of an irreversible write, such as a pop, take effect.
+//!
+//! 1. Only an owner coordinates a pop, so an owner knows of each attempt that has run.
+//! 2. After an attempt with an unknown outcome, the next one runs only if all owners report that they lack the operation.
+//! 3. Such a report also binds its owner. For example, n1 resumes from a pause, tells n2 that it lacks the pop, and then finds
+//!    the first attempt in its queue. That attempt must ask all owners too, and one that had already begun fails.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::attempts::Earlier;
+use crate::data::id::OpId;
+use crate::data::rerun::Rerun;
+use crate::node::coordinator::errors::attempt_unknown;
+use crate::node::coordinator::read::level::Breadth;
+use crate::node::coordinator::request::InFlightRequest;
+use crate::node::coordinator::restart::Restart;
+use crate::node::coordinator::write::decision::WriteDecision;
+use crate::node::coordinator::{Coordinator, RequestContext};
+use crate::node::injected_bugs::InjectedBug;
+
+/// The operations that one shard remembers. It needs an entry only until the other coordinator's write has arrived.
+const RIVALS_MAX: usize = 8_192;
+
+/// The operations about which other coordinators have asked this node, each with the time of the latest question.
+#[derive(Default)]
+pub(in crate::node::coordinator) struct Rivals {
+    asked_us: BTreeMap<OpId, u64>,
+    order: VecDeque<OpId>,
+}
+
+impl Coordinator {
+    /// Records that this node is answering the pre-read of another coordinator's write.
+    pub(crate) fn note_rival(&mut self, op_id: OpId, now_us: u64) {
+        let Rivals { asked_us, order } = &mut self.rivals;
+        if asked_us.insert(op_id, now_us).is_none() {
+            order.push_back(op_id);
+        }
+        if order.len() > RIVALS_MAX
+            && let Some(oldest) = order.pop_front()
+        {
+            asked_us.remove(&oldest);
+        }
+    }
+
+    /// Replaces the `decision` about an irreversible write if another attempt may take effect too.
+    pub(in crate::node::coordinator) fn guard_rerun(
+        &self,
+        cx: &RequestContext,
+        running: &InFlightRequest,
+        decision: WriteDecision,
+    ) -> WriteDecision {
+        let writes = match decision {
+            WriteDecision::Replicate(..) => true,
+            // A quorum would still hold every acknowledged entry that the earlier attempt has taken.
+            WriteDecision::Unchanged(_) | WriteDecision::Confirm(_) if !running.timestamping.retry_read_is_quorum => {
+                false
+            }
+            _ => return decision,
+        };
+        if running.operation().rerun() != Rerun::Irreversible || cx.options.planted == InjectedBug::PopsRepeatedBlindly
+        {
+            return decision;
+        }
+        let rival_us = running.request.op_id.and_then(|op_id| self.rivals.asked_us.get(&op_id));
+        let is_first = running.earlier != Earlier::Unanswered && rival_us.is_none();
+        if writes && running.operation().is_pop() {
+            match cx.view.owners(running.partition).position(|owner| owner == cx.options.me) {
+                None if is_first => {
+                    return WriteDecision::Refuse(self.unavailable(cx, running.partition, 1, &Default::default()));
+                }
+                None => return WriteDecision::Refuse(attempt_unknown()),
+                // An owner that is cut off must not take an element and then fail, while the first owner leaves no notes yet.
+                Some(1..) if running.may_read_too_few(cx) => {
+                    return WriteDecision::Restart(Restart::Widen(Breadth::WriteLevel));
+                }
+                Some(_) => {}
+            }
+        }
+        if is_first {
+            return decision;
+        }
+        let unheard = running.unheard_owners(cx);
+        if rival_us.is_some_and(|asked_us| *asked_us >= running.started_us) {
+            WriteDecision::Refuse(attempt_unknown())
+        } else if unheard.is_empty() && running.confirmed.is_none() {
+            decision
+        } else if running.breadth != Breadth::AllOwners && unheard.into_iter().all(|owner| self.hears(cx, owner)) {
+            WriteDecision::Restart(Restart::Widen(Breadth::AllOwners))
+        } else {
+            WriteDecision::Refuse(attempt_unknown())
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Writes the notes of `node::removal_notes`, if a removal may have missed a pop at another owner.
+
+use crate::data::clock::Hlc;
+use crate::data::id::Incarnation;
+use crate::data::mutation::Delta;
+use crate::data::object::Object;
+use crate::node::coordinator::request::InFlightRequest;
+use crate::node::coordinator::{Coordinator, RequestContext};
+use crate::node::removal_notes::{Note, Removed};
+use crate::node::replies::expiring_string;
+use crate::node::types::needs::Handling;
+use crate::ring::record::PROVENANCE_VERSION;
+use crate::storage::StoreError;
+use crate::wire::codec;
+
+impl Coordinator {
+    /// Records what the stored write `delta` has removed from `object`: for its own recovery, and for that of other pops.
+    #[inline]
+    pub(in crate::node::coordinator) fn note_removal(
+        &mut self,
+        cx: &mut RequestContext,
+        running: &mut InFlightRequest,
+        delta: &Delta,
+        object: &Object,
+    ) -> Result<(), StoreError> {
+        let removes = running.needs.removes_observed() || matches!(running.needs.handling, Handling::SetsExpiry { .. });
+        if !removes || cx.view.version() < PROVENANCE_VERSION || cx.replica.incarnation == Incarnation::SERIAL {
+            return Ok(());
+        }
+        if running.request.remember && running.operation().is_pop() {
+            running.popped = Removed::by(delta, object);
+        }
+        let window_us = cx.options.op_id_window_ms.saturating_mul(1_000).saturating_add(cx.options.settle_us);
+        if !self.may_miss_pop(cx, running, window_us) {
+            return Ok(());
+        }
+        let newest = cx.replica.state(cx.overlay, running.partition)?.newest.max(Hlc::from_wall_ms(cx.now.wall_ms));
+        for (subject, note) in Note::of(delta, object, newest) {
+            let (key, until_ms) = (subject.key(&delta.key), cx.now.wall_ms + window_us / 1_000);
+            let delta = cx.replica.build_delta(cx.overlay, cx.now, &key, None, false, Hlc(0), |dots| {
+                expiring_string(dots, codec::encode(&note), until_ms)
+            })?;
+            self.spread(cx, running, delta)?;
+        }
+        Ok(())
+    }
+
+    /// Returns true if an owner that the pre-read has missed may coordinate pops, because it precedes this node or is out of
+    /// touch with it. A pop that failed as its owner went away can be recovered for only `window_us`.
+    fn may_miss_pop(&mut self, cx: &RequestContext, running: &InFlightRequest, window_us: u64) -> bool {
+        let (mut precedes, mut may_miss) = (true, false);
+        for owner in cx.view.owners(running.partition) {
+            precedes &= owner != cx.options.me;
+            let has_answered = owner == cx.options.me || running.receipt.acks.iter().any(|ack| ack.node == owner);
+            if !has_answered && (precedes || !self.hears(cx, owner)) {
+                let since_us = *self.unheard_since_us.entry(owner).or_insert(cx.now.mono_us);
+                may_miss |= cx.now.mono_us.saturating_sub(since_us) < window_us;
+            }
+        }
+        may_miss
+    }
+}
