@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::data::op::Response;
 use crate::data::terms::{Proof, TermsError};
-use crate::ring::record::{OUTCOMES_VERSION, SNAPSHOTS_VERSION};
+use crate::ring::record::{OUTCOMES_VERSION, PROVENANCE_VERSION, SNAPSHOTS_VERSION};
 use crate::wire::client::{ClientMessage, ClientMessageV7, ClientTerms, ServerMessage, ServerMessageV7};
 use crate::wire::codec::{self, DecodeError};
 
@@ -32,7 +32,12 @@ impl Outgoing {
     /// Returns the frame, or `None` if the request needs a guarantee that the node's release does not have.
     ///
     /// A node below protocol `version` 8 has no policies with levels and no fallback level, so it runs the request as it is.
-    pub fn encode(self, version: u16) -> Option<Bytes> {
+    pub fn encode(mut self, version: u16) -> Option<Bytes> {
+        if let ClientMessage::Request { request, .. } = &mut self.message
+            && version < PROVENANCE_VERSION
+        {
+            request.take_unknown_attempt();
+        }
         match (self.message, self.terms) {
             (ClientMessage::Request { ticket, request }, Some(terms @ ClientTerms { own: Some(own), .. }))
                 if version >= OUTCOMES_VERSION =>
@@ -78,7 +83,21 @@ impl Received {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data::hyperloglog::{Sketch, SketchOp};
     use crate::data::op::{Key, Op, Request};
+
+    #[test]
+    fn an_earlier_release_gets_a_repeated_write_as_an_ordinary_retry() {
+        let op = SketchOp::Merge(Sketch::default()).into_op();
+        let retry = Request { fresh: false, ..Request::new(Key::new("k"), op) };
+        let mut repeated = retry.clone();
+        repeated.repeat_after_unknown();
+        let frame = |request: &Request, version| {
+            Outgoing::from(ClientMessage::Request { ticket: 1, request: request.clone() }).encode(version)
+        };
+        assert_eq!(frame(&repeated, OUTCOMES_VERSION), frame(&retry, OUTCOMES_VERSION));
+        assert_ne!(frame(&repeated, PROVENANCE_VERSION), frame(&retry, PROVENANCE_VERSION));
+    }
 
     #[test]
     fn an_earlier_release_gets_the_released_message_or_none() {

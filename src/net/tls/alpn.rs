@@ -12,6 +12,7 @@
 //! | `tidewater/6 node ORIGIN` | nodes, up to cluster version 6 | a peer link of version 6 |
 //! | `tidewater/5 layout HASH` | nodes, at cluster version 5 | a peer link of version 5 |
 //! | `tidewater/5 layout` | nodes | the link is refused: the nodes have no layout or version in common |
+//! | `tidewater/9` | nodes and clients | a client link of version 9 |
 //! | `tidewater/8` | nodes and clients | a client link of version 8 |
 //! | `tidewater/7` | nodes and clients | a client link of version 7 |
 //! | `tidewater/6` | nodes and clients | a client link of version 6 |
@@ -42,6 +43,8 @@ pub(crate) enum Protocol {
     ClientV7,
     /// A client link that can also carry a request's own options, and policies with levels.
     ClientV8,
+    /// A client link that can also report an earlier attempt with an unknown outcome.
+    ClientV9,
 }
 
 /// The protocols of links between members, most preferred first.
@@ -59,7 +62,7 @@ impl Protocol {
             Self::PeerV6 | Self::ClientV6 => 6,
             Self::PeerV7 | Self::ClientV7 => 7,
             Self::PeerV8 | Self::ClientV8 => 8,
-            Self::PeerV9 | Self::OtherCluster => 9,
+            Self::PeerV9 | Self::ClientV9 | Self::OtherCluster => 9,
         }
     }
 
@@ -92,11 +95,11 @@ impl Identity {
             Some(origin) => {
                 let peers = PEER_PROTOCOLS.into_iter().filter(|protocol| !self.refuses(*protocol));
                 let peers = peers.flat_map(|protocol| self.peer_strings(protocol, origin)).map(|(string, _)| string);
-                peers.chain([mismatch(), client_v8(), client_v7(), client_v6(), client_v5()]).collect()
+                peers.chain([mismatch(), client_v9(), client_v8(), client_v7(), client_v6(), client_v5()]).collect()
             }
             // A listener without a layout has no cluster record, on which all of version 6 depends.
             None if listens => vec![client_v5()],
-            None => vec![client_v8(), client_v7(), client_v6(), client_v5()],
+            None => vec![client_v9(), client_v8(), client_v7(), client_v6(), client_v5()],
         };
         strings.into_iter().map(String::into_bytes).collect()
     }
@@ -105,7 +108,9 @@ impl Identity {
     pub(in crate::net) fn negotiated(&self, peer: &PeerIdentity, selected: &[u8]) -> Result<Protocol, TlsError> {
         let are_nodes = peer.role() == Role::Node && self.bearer().role() == Role::Node;
         let is = |string: String| selected == string.as_bytes();
-        if is(client_v8()) {
+        if is(client_v9()) {
+            Ok(Protocol::ClientV9)
+        } else if is(client_v8()) {
             Ok(Protocol::ClientV8)
         } else if is(client_v7()) {
             Ok(Protocol::ClientV7)
@@ -152,6 +157,10 @@ fn peer_string(protocol: Protocol, origin: u64) -> String {
 
 fn mismatch() -> String {
     format!("{} layout", client_v5())
+}
+
+fn client_v9() -> String {
+    format!("{DOMAIN}/9")
 }
 
 fn client_v8() -> String {

@@ -15,6 +15,7 @@ use crate::data::rerun::Rerun;
 use crate::data::terms::Proof;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replies::reply_lost;
+use crate::ring::record::PROVENANCE_VERSION;
 use crate::storage::StoreError;
 use crate::wire::levels::LevelBody;
 use crate::wire::message::{Body, Ticket};
@@ -80,7 +81,7 @@ impl Coordinator {
         tried: NodeSet,
     ) -> Result<(), StoreError> {
         let mut request = running.request.clone();
-        if running.earlier == Earlier::Unanswered {
+        if running.earlier == Earlier::Unanswered && cx.view.version() >= PROVENANCE_VERSION {
             request.repeat_after_unknown();
         }
         request.timeout_us = running.deadline_us.saturating_sub(cx.now.mono_us);

@@ -44,7 +44,9 @@ impl Serial {
         let may_repeat = request.op_id.is_some() && (request.remember || step.is_none() && !(sole && request.fresh));
         let stores_reply = may_repeat && !request.op.is_read() && !cx.has_bug(InjectedBug::RepliesNotStored);
         let (partition, timeout_us) = (cx.view.partition_of(&request.key.bytes), request.timeout_us);
-        let call = Box::new(Call { request, if_equal, stores_reply });
+        let mut call = Box::new(Call { request, if_equal, stores_reply });
+        // The leader finds every earlier attempt by itself.
+        call.request.take_unknown_attempt();
         let task = match step {
             Some(step) => Task::Step(call, step),
             None => Task::Single(call),

@@ -205,8 +205,7 @@ impl Draft {
         Ok(is_large)
     }
 
-    fn execute(&mut self, cx: &SerialContext, mut request: Request) -> Result<Result<Reply, RequestError>, StoreError> {
-        request.take_unknown_attempt();
+    fn execute(&mut self, cx: &SerialContext, request: Request) -> Result<Result<Reply, RequestError>, StoreError> {
         let request = Request { consistency: Consistency::ONE, fresh: true, alike: false, ..request };
         let mut out = Effects::default();
         self.with_fork(cx, |draft, overlay, now| {

@@ -1,7 +1,8 @@
 //! Tells a coordinator that an earlier attempt of an irreversible write has ended with an unknown outcome.
 //!
 //! `fresh: false` cannot say that, because every write with a client's own ID has it. The request therefore has both `alike`
-//! and `mixes`, which no earlier release sets together.
+//! and `mixes`, which no earlier release sets together. Such a release would obey `mixes` and skip the type check, so
+//! nodes and clients send the pair only from version 9.
 
 use super::op::Decoded;
 use crate::data::op::Request;
