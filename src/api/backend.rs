@@ -164,6 +164,10 @@ impl<B: Backend> StepExecutor for Through<'_, B> {
     fn stores_replies(&self) -> bool {
         self.door.stores_replies()
     }
+
+    fn spares_entries(&self) -> bool {
+        self.door.has_version_9()
+    }
 }
 
 impl Backend for Handle {

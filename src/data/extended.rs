@@ -33,6 +33,8 @@ impl Tag {
     pub const QUICK_LENGTH: Self = Self(4);
     /// The removal of the entries that precede a flush (`data::flush`).
     pub const FLUSH: Self = Self(5);
+    /// A step of a longer command (`data::step`).
+    pub const STEP: Self = Self(6);
 }
 
 /// What an extended operation may do to its key.

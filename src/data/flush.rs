@@ -3,12 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::context::Context;
 use super::id::{Dot, Incarnation};
-use super::path::{Component, Path};
 
 /// The last dot counter of each writer of one partition, at the start of a flush. A writer counts upward, so every later
 /// write is beyond the cutoff, whatever the clocks show.
@@ -58,13 +56,4 @@ pub(crate) struct FlushOp {
     pub part: KeyPart,
     pub from: u64,
     pub limit: u32,
-}
-
-impl FlushOp {
-    /// Returns a removal of nothing from the page of one set member. Like any write that finds its work done, it replies only
-    /// when that member's state meets the write level.
-    pub fn confirm_member(member: Bytes) -> Self {
-        let from = Path::new(Component::Member, member).place().unwrap_or(0);
-        Self { cutoff: Cutoff::default(), part: KeyPart::Members, from, limit: 1 }
-    }
 }

@@ -48,6 +48,7 @@ pub(crate) mod rerun;
 pub mod row;
 pub(crate) mod shared_bytes;
 pub mod sorted;
+pub(crate) mod step;
 pub mod terms;
 pub mod token;
 pub mod types;

@@ -12,6 +12,7 @@ use super::hyperloglog::SketchOp;
 use super::list::ListOp;
 use super::op::{Condition, DeadlineCondition, SetExpiry};
 use super::sorted::SortedOp;
+use super::step::StepOp;
 
 /// An operation on one key, by data type. A match over this enum must have no wildcard arm, so that the compiler lists
 /// every place that a new data type has to change.
@@ -28,6 +29,7 @@ pub(crate) enum Operation<'a> {
     Siblings(SiblingsOp<'a>),
     Flag(FlagOp),
     Flush(&'a FlushOp),
+    Step(&'a StepOp),
 }
 
 /// An operation on a key of any data type.

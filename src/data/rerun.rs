@@ -38,7 +38,7 @@ impl Operation<'_> {
             Self::Sorted(op) => of_sorted(op),
             Self::List(op) => of_list(op),
             Self::Key(_) | Self::Flush(_) | Self::String(_) | Self::Counter(_) | Self::HyperLogLog(_) => Rerun::Merges,
-            Self::Set(_) | Self::Hash(_) | Self::Siblings(_) | Self::Flag(_) => Rerun::Merges,
+            Self::Set(_) | Self::Hash(_) | Self::Siblings(_) | Self::Flag(_) | Self::Step(_) => Rerun::Merges,
         }
     }
 }

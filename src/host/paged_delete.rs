@@ -4,13 +4,20 @@
 //! hash that list exceeds the message size, and reading it would block the lane, so the coordinator refuses the delete.
 //! This module then removes the entries page by page at the requested consistency levels, and finally deletes the
 //! remainder. Readers may see a partly emptied collection, and entries added meanwhile may survive.
+//!
+//! If the client can retry, one live entry stays until the last step, which has the client's operation ID. A retry thus finds
+//! either that entry or that ID, and never reports that the key was absent.
+
+use bytes::Bytes;
 
 use crate::data::consistency::Receipt;
+use crate::data::flush::KeyPart;
 use crate::data::id::OpId;
 use crate::data::op::{Op, Reply, Request, RequestError, Response};
+use crate::data::step::StepOp;
 use crate::host::clock;
 use crate::host::handle::Handle;
-use crate::ring::record::SNAPSHOTS_VERSION;
+use crate::ring::record::{PROVENANCE_VERSION, SNAPSHOTS_VERSION};
 use crate::wire::carriers::op::finish_delete;
 use crate::wire::message::Collection;
 
@@ -34,6 +41,12 @@ pub trait StepExecutor: Sync {
     fn stores_replies(&self) -> bool {
         false
     }
+
+    /// Returns true if the cluster has reached version 9, whose nodes can remove a page except for one entry.
+    #[doc(hidden)]
+    fn spares_entries(&self) -> bool {
+        false
+    }
 }
 
 impl StepExecutor for Handle {
@@ -49,6 +62,10 @@ impl StepExecutor for Handle {
     fn stores_replies(&self) -> bool {
         self.view().version() >= SNAPSHOTS_VERSION
     }
+
+    fn spares_entries(&self) -> bool {
+        self.view().version() >= PROVENANCE_VERSION
+    }
 }
 
 /// Deletes the request's key page by page; each page gets the request's timeout.
@@ -56,7 +73,7 @@ impl StepExecutor for Handle {
 /// Stops early at the monotonic time `until_us` or when the client gives up, because the client may then add new
 /// entries that must not be removed. A retry continues with the remaining entries.
 pub async fn delete(steps: &impl StepExecutor, request: Request, until_us: u64) -> Response {
-    let mut progress = Progress { any: false, receipt: None, until_us };
+    let mut progress = Progress { any: false, spared: None, receipt: None, until_us };
     for of in [Collection::Members, Collection::Fields] {
         if let Err(error) = progress.empty(steps, &request, of).await {
             return progress.answer(Err(error));
@@ -64,7 +81,11 @@ pub async fn delete(steps: &impl StepExecutor, request: Request, until_us: u64) 
     }
     // A first attempt that finds no rows is not recorded, so a retry would remove entries added in between.
     let fresh = request.fresh && !progress.any;
-    let op = if progress.any && steps.stores_replies() { finish_delete() } else { Op::DeleteRest };
+    let op = match progress.spared.take() {
+        Some((part, name)) => StepOp::RemoveLast { part, name }.into_op(),
+        None if progress.any && steps.stores_replies() => finish_delete(),
+        None => Op::DeleteRest,
+    };
     let last = progress.step(steps, Request { op, fresh, ..request }).await;
     progress.answer(last)
 }
@@ -72,6 +93,8 @@ pub async fn delete(steps: &impl StepExecutor, request: Request, until_us: u64) 
 struct Progress {
     /// True once at least one set member or hash field of the key being deleted has been removed.
     any: bool,
+    /// The member or field that stays until the last step.
+    spared: Option<(KeyPart, Bytes)>,
     receipt: Option<Receipt>,
     until_us: u64,
 }
@@ -97,14 +120,22 @@ impl Progress {
         of: Collection,
     ) -> Result<(), RequestError> {
         let (mut from, mut limit) = (Some(0), PAGE_PLACES);
+        let part = if of == Collection::Members { KeyPart::Members } else { KeyPart::Fields };
+        // The request's own operation ID is reserved for the final step, so that a retry continues until then.
+        let with_new_id =
+            |op| Request { op, op_id: Some(steps.step_id()), fresh: true, remember: false, ..request.clone() };
         while let Some(start) = from {
+            let spares = self.spared.is_none() && request.remember && steps.spares_entries();
             let op = match of {
+                _ if spares => StepOp::RemoveAllButOne { part, from: start, limit }.into_op(),
                 Collection::Members => Op::SetPageRemove { from: start, limit },
                 Collection::Fields => Op::HashPageRemove { from: start, limit },
             };
-            // The request's own operation ID is reserved for the final step, so that a retry continues until then.
-            let page = Request { op, op_id: Some(steps.step_id()), fresh: true, remember: false, ..request.clone() };
-            let (count, next) = match self.step(steps, page).await {
+            let (count, next) = match self.step(steps, with_new_id(op)).await {
+                Ok(Reply::MemberPage { members, next }) if spares => {
+                    self.spared = members.first().map(|name| (part, name.clone()));
+                    (members.len(), next)
+                }
                 Ok(Reply::MemberPage { members, next }) => (members.len(), next),
                 Ok(Reply::PairPage { pairs, next }) => (pairs.len(), next),
                 Ok(other) => return Err(RequestError::Protocol(format!("expected a page, got {other:?}"))),
@@ -119,6 +150,10 @@ impl Progress {
             limit = limit.saturating_mul(2).min(PAGE_PLACES);
             self.any |= count > 0;
             from = next;
+            // The last step covers only the spared entry, so the rows that are on no page go now.
+            if spares && count > 0 {
+                self.step(steps, with_new_id(Op::DeleteRest)).await?;
+            }
         }
         Ok(())
     }
@@ -143,11 +178,53 @@ pub use StepExecutor as Steps;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::op::Outcome;
+    use crate::data::op::{Key, Outcome};
+
+    /// Records the requests for a set of two pages.
+    #[derive(Default)]
+    struct Recorder(std::sync::Mutex<Vec<(Op, bool)>>);
+
+    impl StepExecutor for Recorder {
+        async fn step(&self, request: Request) -> Response {
+            let result = match (&request.op, StepOp::of(&request.op)) {
+                (_, Some(StepOp::RemoveAllButOne { .. })) => {
+                    Ok(Reply::MemberPage { members: vec!["a".into()], next: Some(7) })
+                }
+                (Op::SetPageRemove { .. }, _) => Ok(Reply::MemberPage { members: vec!["b".into()], next: None }),
+                (Op::HashPageRemove { .. }, _) => Err(RequestError::WrongType),
+                _ => Ok(Reply::Bool(true)),
+            };
+            self.0.lock().unwrap().push((request.op, request.remember));
+            Response { result, receipt: Receipt::default() }
+        }
+
+        fn step_id(&self) -> OpId {
+            OpId::new(1, [1; 10])
+        }
+
+        fn spares_entries(&self) -> bool {
+            true
+        }
+    }
+
+    #[tokio::test]
+    async fn only_the_step_with_the_clients_id_empties_the_key() {
+        let (steps, part, limit) = (Recorder::default(), KeyPart::Members, PAGE_PLACES);
+        let request = Request { remember: true, ..Request::new(Key::new("k"), Op::Delete) };
+        assert_eq!(delete(&steps, request, u64::MAX).await.result, Ok(Reply::Bool(true)));
+        let expected = [
+            (StepOp::RemoveAllButOne { part, from: 0, limit }.into_op(), false),
+            (Op::DeleteRest, false),
+            (Op::SetPageRemove { from: 7, limit }, false),
+            (Op::HashPageRemove { from: 0, limit }, false),
+            (StepOp::RemoveLast { part, name: "a".into() }.into_op(), true),
+        ];
+        assert_eq!(steps.0.into_inner().unwrap(), expected);
+    }
 
     #[test]
     fn a_delete_that_meets_an_overload_after_its_first_page_may_be_retried() {
-        let progress = Progress { any: true, receipt: None, until_us: 0 };
+        let progress = Progress { any: true, spared: None, receipt: None, until_us: 0 };
         let error = progress.answer(Err(RequestError::Overloaded("the request expired".into()))).result.unwrap_err();
         assert!(error.retryable() && error.outcome() == Outcome::Unknown, "{error:?}");
     }

@@ -100,6 +100,10 @@ impl StepExecutor for StepsWithTerms<'_> {
     fn stores_replies(&self) -> bool {
         self.handle.stores_replies()
     }
+
+    fn spares_entries(&self) -> bool {
+        self.handle.spares_entries()
+    }
 }
 
 /// Passes the `response` to a delete on to its `requester`. If the key was too large, a new task first deletes it page by

@@ -121,6 +121,10 @@ fn a_retry_completes_an_interrupted_command() {
             resp.line(read) != ":0"
         });
     }
+    // A command that declines to write needs its write level too.
+    for command in ["COPY %s %h", "RENAMENX %z %h", "SMOVE %s %to y", "RPOPLPUSH %none %l", "EXPIRE %s 9 XX LT"] {
+        assert_starts(&resp.line(&own(&format!("TW.WITH TIMEOUT 300 -- {command}"))), "-");
+    }
     cluster.operate("faults heal");
     cluster.operate("status --wait in-sync --timeout 60s");
     resp.check(&[(&own("SCARD %s2"), ":1000"), (&own("DEL %gone"), ":1")]);

@@ -10,13 +10,12 @@ use crate::api::resp::limits::budget::{self, Budget};
 use crate::api::resp::plan::{Many, Part, Plan, RequestOptions};
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{self, ErrorReply, Outcome};
-use crate::api::resp::retry;
+use crate::api::resp::{declined, retry};
 use crate::data::consistency::Receipt;
 use crate::data::failure::{Applied, Code, Failure};
 use crate::data::id::{OpId, hash64, mix64};
 use crate::data::op::{self, Key, Op, Reply, Request, RequestError, Response};
 use crate::host::submit;
-use crate::wire::carriers::op::is_flush;
 use crate::wire::unit;
 
 /// Maximum number of concurrent requests of one command.
@@ -54,8 +53,14 @@ pub(super) async fn run<B: Backend>(backend: B, mut plan: Plan, terms: RequestOp
     // Before cluster version 9, another attempt may run on a node that sends none, and that numbers every read.
     let sends_placeholders = is_computed && backend.has_version_9();
     let mut has_begun = false;
+    let mut unconfirmed = declined::confirmations(&plan);
     let answer = loop {
         plan = match plan {
+            Plan::Now(frame)
+                if !unconfirmed.is_empty() && !matches!(frame, Frame::Error(_)) && backend.has_version_9() =>
+            {
+                Plan::many(std::mem::take(&mut unconfirmed), move |_| frame)
+            }
             Plan::Now(frame) => break Ok(frame),
             Plan::One(key, op, shape) => {
                 mutation |= !op.is_read();
@@ -75,11 +80,13 @@ pub(super) async fn run<B: Backend>(backend: B, mut plan: Plan, terms: RequestOp
                 let mut results: Vec<Part> = vec![Ok(Reply::Integer(0)); parts.len()];
                 let mut sent: Vec<_> = parts.into_iter().enumerate().collect();
                 sent.retain(|(_, (_, op))| sends_placeholders || !retry::is_placeholder(op));
-                sent.retain(|(_, (_, op))| !is_flush(op) || backend.has_version_9());
                 mutation |= sent.iter().any(|(_, (_, op))| !op.is_read());
                 let responses = submit_all(&backend, sent, &terms, number, &budget).await;
                 for (at, mut response) in responses {
                     has_changed |= mutates[at] && may_have_changed(&response);
+                    if mutates[at] && response.result.is_ok() {
+                        unconfirmed.clear();
+                    }
                     keep_weaker(&mut receipt, std::mem::take(&mut response.receipt));
                     results[at] = response.result;
                 }
@@ -167,6 +174,11 @@ async fn submit<B: Backend>(
     number: u64,
     budget: &Budget,
 ) -> Response {
+    // A confirmation needs no right beyond that of its read, and each attempt of the command sends its own.
+    if declined::is_confirmation(&op) {
+        let request = request(backend, key, op, &RequestOptions { op_id: None, ..*terms }, number);
+        return backend.submit(request, &budget.hung_up).await;
+    }
     // A first read was checked with its command, whose rights may differ from the request's: `STRLEN` sends a `GET`.
     let is_checked = number == 0 && op.is_read();
     if !is_checked && let Some(response) = refusal(&key, &op, terms, budget) {

@@ -25,6 +25,7 @@ mod cluster;
 pub mod commands;
 pub mod connection;
 mod context;
+mod declined;
 pub(crate) mod dispatch;
 pub mod execute;
 mod flags;

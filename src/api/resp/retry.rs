@@ -59,7 +59,7 @@ pub(super) fn begin_if(holds: bool, key: Key, op: Op, next: impl FnOnce(Reply) -
 }
 
 /// Plans `op`, and continues with `overruled` if an earlier attempt has sent another write in its place.
-pub(super) fn branch(
+fn branch(
     key: Key,
     op: Op,
     accepted: impl FnOnce(Reply) -> Plan + Send + 'static,

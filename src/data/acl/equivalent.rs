@@ -16,7 +16,7 @@ pub(crate) fn command(operation: Operation<'_>) -> Option<&'static str> {
             KeyOp::SetExpiry(None, _) => "persist",
             KeyOp::Delete | KeyOp::DeleteRest | KeyOp::FinishDelete => "del",
         },
-        Operation::Flush(_) => "del",
+        Operation::Flush(_) | Operation::Step(_) => "del",
         Operation::String(op) => match op {
             StringOp::Get => "get",
             StringOp::Set { .. } => "set",

@@ -6,6 +6,7 @@ use crate::data::acl::printable;
 use crate::data::consistency::{Ack, Receipt};
 use crate::data::id::NodeId;
 use crate::data::op::Op;
+use crate::data::step::StepOp;
 use crate::data::types::Type;
 use crate::ring::view::View;
 use crate::wire::carriers::op::{carried_type, is_carrier, is_finish_delete, is_flush};
@@ -71,7 +72,11 @@ macro_rules! operations {
                     Some(Type::List) => OpIndex::List,
                     _ if is_finish_delete(op) => OpIndex::DeleteRest,
                     _ if is_flush(op) => OpIndex::Delete,
-                    _ => OpIndex::Transaction,
+                    _ => match StepOp::of(op) {
+                        Some(StepOp::ConfirmKey | StepOp::ConfirmMembers(_)) => OpIndex::Exists,
+                        Some(StepOp::RemoveAllButOne { .. } | StepOp::RemoveLast { .. }) => OpIndex::DeleteRest,
+                        None => OpIndex::Transaction,
+                    },
                 },
                 $(Op::$variant { .. } => OpIndex::$variant),+
             };

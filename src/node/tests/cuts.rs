@@ -5,9 +5,11 @@ use bytes::Bytes;
 use super::{Cluster, put, text};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
+use crate::data::flush::KeyPart;
 use crate::data::list::{End, ListOp};
 use crate::data::op::{Condition, DeadlineCondition, Op, Outcome, Reply, Request, Response, SetExpiry};
 use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
+use crate::data::step::StepOp;
 use crate::data::terms::Terms;
 use crate::node::replica::ordered::score_index;
 use crate::ring::record::OUTCOMES_VERSION;
@@ -262,5 +264,54 @@ fn a_removal_that_finds_its_work_done_meets_its_level() {
         let durable = Consistency { read, durable: Some(Level::Quorum), ..Consistency::default() };
         let acks = cluster.at_level(0, again, durable).receipt.acks;
         assert!(acks.iter().filter(|ack| ack.fsynced).count() >= 2, "{acks:?}");
+    }
+}
+
+#[test]
+fn the_state_on_which_a_command_declines_meets_its_level() {
+    let (key, member) = (StepOp::ConfirmKey.into_op(), StepOp::ConfirmMembers(names("a", 1)).into_op());
+    let expire = Op::SetDeadline { at_ms: Some(1_900_000_000_000), condition: DeadlineCondition::None };
+    // The write that the third owner misses, the declined write, and a read that shows the difference.
+    for (missed, declined, read) in [
+        (Op::Delete, key.clone(), Op::Exists),
+        (put("v"), key, Op::Get),
+        (Op::SetRemove { members: names("a", 1) }, member, Op::SetLength),
+        (expire.clone(), expire, Op::Deadline),
+    ] {
+        let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+        cluster.run(0, "k", Op::SetAdd { members: names("a", 100) });
+        cluster.cut.insert((0, 2));
+        cluster.run(0, "k", missed);
+        let expected = cluster.run(0, "k", read.clone());
+        cluster.cut.clear();
+        cluster
+            .at_level(0, declined.clone(), Consistency { write: Level::All, ..Consistency::default() })
+            .result
+            .unwrap();
+        cluster.isolate(Some(2));
+        assert_eq!(cluster.run(2, "k", read), expected, "{declined:?}");
+
+        let durable = Consistency { durable: Some(Level::Quorum), ..Consistency::default() };
+        let acks = cluster.at_level(0, declined, durable).receipt.acks;
+        assert_eq!(acks.iter().filter(|ack| ack.fsynced).count(), 2, "{acks:?}");
+    }
+}
+
+#[test]
+fn the_retry_of_a_paged_deletion_reports_the_key_before_and_after_the_last_step() {
+    for ((add, count), is_finished) in collections().into_iter().flat_map(|it| [(it.clone(), false), (it, true)]) {
+        let mut cluster = Cluster { remember: true, ..Cluster::new() };
+        let part = if count == Op::SetLength { KeyPart::Members } else { KeyPart::Fields };
+        cluster.run(0, "k", add(names("a", 9)));
+        let page = cluster.run(0, "k", StepOp::RemoveAllButOne { part, from: 0, limit: 20 }.into_op());
+        let Reply::MemberPage { members, next: None } = &page else { panic!("{page:?}") };
+        cluster.each_owner_answers(&count, &Reply::Integer(1));
+        let retry = Request { fresh: false, ..cluster.request("k", Op::Delete, Consistency::default()) };
+        if is_finished {
+            let op = StepOp::RemoveLast { part, name: members[0].clone() }.into_op();
+            cluster.call(0, Request { op, ..retry.clone() }, Terms::default()).0.result.unwrap();
+        }
+        assert_eq!(cluster.call(1, retry, Terms::default()).0.result, Ok(Reply::Bool(true)));
+        cluster.each_owner_answers(&Op::Exists, &Reply::Bool(false));
     }
 }

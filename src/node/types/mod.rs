@@ -22,6 +22,7 @@ pub(crate) mod needs;
 mod set;
 mod siblings;
 pub(crate) mod sorted;
+mod step;
 mod string;
 pub(crate) mod traces;
 pub(crate) mod walk;
@@ -117,6 +118,7 @@ impl<'a> Deref for Operation<'a> {
             Operation::Siblings(op) => op,
             Operation::Flag(op) => op,
             Operation::Flush(op) => *op,
+            Operation::Step(op) => *op,
         }
     }
 }

@@ -14,6 +14,7 @@ use crate::data::list::ListOp;
 use crate::data::op::{Op, RequestError};
 use crate::data::operation::{FlagOp, HashOp, Increment, KeyOp, Operation, SetOp, SiblingsOp, StringOp};
 use crate::data::sorted::SortedOp;
+use crate::data::step::StepOp;
 use crate::data::types::Type;
 use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
 use crate::wire::codec::{self, MESSAGE_BYTES_MAX};
@@ -38,6 +39,7 @@ enum Carried {
     List(ListOp),
     FinishDelete,
     Flush(FlushOp),
+    Step(StepOp),
     QuickLength(Collection),
     /// An `Op` whose inner operation cannot be decoded, or does not have the access (read, remove, write) it declares.
     Malformed(Op),
@@ -54,6 +56,9 @@ impl Decoded {
             Some(Extended { tag: Tag::FLUSH, access: Access::Remove, payload }) => {
                 let flush = codec::decode_v6(payload, MESSAGE_BYTES_MAX);
                 Some(flush.map_or_else(|_| Carried::Malformed(op.clone()), Carried::Flush))
+            }
+            Some(Extended { tag: Tag::STEP, access: Access::Remove, .. }) => {
+                Some(StepOp::of(op).map_or_else(|| Carried::Malformed(op.clone()), Carried::Step))
             }
             Some(_) => carried_type(op).map(|of| decode(op, of).unwrap_or_else(|| Carried::Malformed(op.clone()))),
         };
@@ -77,6 +82,7 @@ impl Decoded {
             Some(Carried::HyperLogLog(op)) => Operation::HyperLogLog(op),
             Some(Carried::List(op)) => Operation::List(op),
             Some(Carried::Flush(op)) => Operation::Flush(op),
+            Some(Carried::Step(op)) => Operation::Step(op),
             Some(Carried::FinishDelete) => Operation::Key(KeyOp::FinishDelete),
             Some(Carried::QuickLength(Collection::Members)) => Operation::Set(SetOp::QuickLength),
             Some(Carried::QuickLength(Collection::Fields)) => Operation::Hash(HashOp::QuickLength),
@@ -98,7 +104,8 @@ impl Decoded {
             Operation::Sorted(_) | Operation::HyperLogLog(_) => Some((RECORD_VERSION, Feature::NewTypes)),
             Operation::Siblings(_) if is_malformed => Some((RECORD_VERSION, Feature::NewTypes)),
             Operation::Key(_) | Operation::String(_) | Operation::Counter(_) | Operation::Flag(_) => None,
-            Operation::Set(_) | Operation::Hash(_) | Operation::Siblings(_) | Operation::Flush(_) => None,
+            Operation::Set(_) | Operation::Hash(_) | Operation::Siblings(_) => None,
+            Operation::Flush(_) | Operation::Step(_) => None,
         };
         if let Some((_, feature)) = needed.filter(|(version, _)| cluster_version < *version) {
             return Err(Failure::NotFinalized(feature).into());
@@ -117,6 +124,7 @@ pub(crate) fn common_to_attempts(op: &Op) -> Op {
     match &mut op {
         Op::SetPick { seed, .. } => *seed = 0,
         op if *op == Op::DeleteRest || Extended::of(op) == Some(FINISH_DELETE) => *op = Op::Delete,
+        op if matches!(StepOp::of(op), Some(StepOp::RemoveLast { .. })) => *op = Op::Delete,
         _ => {}
     }
     op
@@ -203,6 +211,19 @@ pub(crate) fn is_finish_delete(op: &Op) -> bool {
 fn carry(of: Type, access: Access, op: &impl Serialize) -> Op {
     let payload = [&[of.code()][..], &codec::encode_v6(op)[..]].concat();
     Extended { tag: Tag::TYPED, access, payload: &payload }.into_op()
+}
+
+impl StepOp {
+    /// Encodes this operation inside an [`Op`], which has no variant for it.
+    pub(crate) fn into_op(self) -> Op {
+        Extended { tag: Tag::STEP, access: Access::Remove, payload: &codec::encode_v6(&self) }.into_op()
+    }
+
+    /// Returns the step that `op` carries, if any.
+    pub(crate) fn of(op: &Op) -> Option<Self> {
+        let extended = Extended::of(op).filter(|extended| extended.tag == Tag::STEP)?;
+        codec::decode_v6(extended.payload, MESSAGE_BYTES_MAX).ok()
+    }
 }
 
 impl FlushOp {

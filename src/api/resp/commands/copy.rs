@@ -15,7 +15,6 @@ use super::databases;
 use super::prelude::*;
 use super::steps::{Batches, STEP_ENTRIES_MAX, check_no_op_id, step, steps, try_step};
 use crate::api::resp::retry;
-use crate::data::flush::FlushOp;
 use crate::data::hyperloglog::{Sketch, SketchOp};
 use crate::data::id::Namespace;
 use crate::data::list::{self, End, ListOp};
@@ -382,25 +381,9 @@ fn smove(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         if from == to {
             return Plan::Now(Frame::Integer(is_member.into()));
         }
-        // An earlier command may have moved the member on fewer replicas than this one asks for.
-        let confirm = |key: &Key| (key.clone(), FlushOp::confirm_member(members[0].clone()).into_op());
-        let (confirmations, destination) = (vec![confirm(&from), confirm(&to)], to.clone());
-        let transfer = move || {
-            retry::begin(to, Op::SetAdd { members: members.clone() }, move |_| {
-                step(from, Op::SetRemove { members }, |removed| Plan::Now(shape::integer(removed)))
-            })
-        };
-        let decline = move |_| {
-            Plan::with_results(confirmations, Vec::new(), |results| {
-                Plan::Now(
-                    results
-                        .into_iter()
-                        .try_for_each(retry::either_way)
-                        .map_or_else(|error| error::frame(&error), |()| Frame::Integer(0)),
-                )
-            })
-        };
-        if is_member { transfer() } else { retry::branch(destination, retry::placeholder(), decline, transfer) }
+        retry::begin_if(is_member, to, Op::SetAdd { members: members.clone() }, move |_| {
+            step(from, Op::SetRemove { members }, |removed| Plan::Now(shape::integer(removed)))
+        })
     }))
 }
 

@@ -26,6 +26,7 @@ use crate::data::list::{End, ListOp};
 use crate::data::op::{Condition, Key, Op, Reply, Request, RequestError, Response, ScanRequest};
 use crate::data::row::{Generation, Row, Sibling};
 use crate::data::sorted::{Position, Range, ScoreChange, ScoreRule, Selection, SortedOp};
+use crate::data::step::StepOp;
 use crate::data::terms::{Proof, Terms};
 use crate::data::types::Type;
 use crate::ring::circle::Fallbacks;
@@ -338,6 +339,16 @@ fn scan_round() -> String {
     pin("PeerFrame", [PeerFrame::of(MessageBatch { epoch: 7, messages, traced: Vec::new() }, 9)])
 }
 
+fn command_steps() -> String {
+    let steps = [
+        StepOp::ConfirmKey,
+        StepOp::ConfirmMembers(vec!["m".into()]),
+        StepOp::RemoveAllButOne { part: KeyPart::Fields, from: 5, limit: 6 },
+        StepOp::RemoveLast { part: KeyPart::Members, name: "m".into() },
+    ];
+    pin("Op", steps.map(StepOp::into_op))
+}
+
 fn encrypted_backup() -> String {
     let step = BackupStep::BeginEncrypted { member: "n".into(), origin: 1, epoch: 2, key_id: "k".into() };
     pin("AdminRequest", [AdminRequest::Backup(BackupRequest::Step { id: "i".into(), step })])
@@ -345,7 +356,7 @@ fn encrypted_backup() -> String {
 
 #[test]
 fn the_samples_of_version_9_keep_their_encodings() {
-    let groups = [encrypted_backup(), flushes(), scan_round()];
+    let groups = [encrypted_backup(), command_steps(), flushes(), scan_round()];
     let (actual, golden) = (groups.concat(), super::read(Path::new("tests/compat/version-9/messages.txt")));
     assert!(actual == golden, "an encoding has changed; this build writes:\n{actual}");
 }

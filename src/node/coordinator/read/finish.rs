@@ -71,6 +71,8 @@ impl Coordinator {
         let Merged { object, held, hinted, scope, op_known, mixed, has_demand, owner, as_of } = merged;
         if held.len() > 1 && scope != Scope::Glance {
             self.schedule_read_repair(cx, &mut running, owner, &held, &object);
+        } else if held.len() > 1 && !running.needs.is_read() {
+            note_differing_probes(&mut running, &held, &object, as_of.wall_ms);
         }
         let needs_owner = held.is_empty() && running.operation().relies_on_absence(&object, as_of.wall_ms);
         if running.needs.is_read() {
@@ -314,6 +316,18 @@ impl Coordinator {
             gathered.rows.insert(path, row);
         }
         Ok(gathered)
+    }
+}
+
+/// Records the owners whose bounded probes (`held`) lack the state on which a write may find its work done. For a change of
+/// the TTL only the expiry counts, so that `EXPIRE NX` on a busy counter takes no further round trip.
+fn note_differing_probes(running: &mut InFlightRequest, held: &[(NodeId, ReplicaRows)], merged: &Object, wall_ms: u64) {
+    let sets_expiry = matches!(running.needs.handling, Handling::SetsExpiry { .. });
+    let expiry = |object: &Object| object.last_visible(wall_ms).map(|entry| object.deadline_of(entry.life, None));
+    for (node, part) in held.iter().filter(|(_, part)| part.rows != merged.rows) {
+        if !sets_expiry || expiry(&Object { rows: part.rows.clone() }) != expiry(merged) {
+            running.receipt.disagreed.push(*node);
+        }
     }
 }
 
