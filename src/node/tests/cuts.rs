@@ -315,3 +315,58 @@ fn the_retry_of_a_paged_deletion_reports_the_key_before_and_after_the_last_step(
         cluster.each_owner_answers(&Op::Exists, &Reply::Bool(false));
     }
 }
+
+#[test]
+fn a_default_deletion_wins_against_a_string_that_one_owner_has() {
+    for (holder, is_reachable) in [(1, true), (2, true), (1, false), (2, false)] {
+        let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+        cluster.isolated = Some(holder);
+        cluster.run(holder, "k", put("old"));
+        cluster.isolated = (!is_reachable).then_some(holder);
+        assert_eq!(cluster.run(0, "k", Op::Delete), Reply::Bool(is_reachable));
+        cluster.repairs = true;
+        cluster.heal();
+        cluster.each_owner_answers(&Op::Get, &Reply::Value(None));
+    }
+}
+
+#[test]
+fn the_deletion_of_a_missing_key_takes_one_round_trip_and_writes_nothing() {
+    let mut cluster = Cluster::distant();
+    let began_us = cluster.now.mono_us;
+    assert!(cluster.at_level(0, Op::Delete, Consistency::default()).receipt.unchanged);
+    assert!(cluster.now.mono_us - began_us < 2 * super::ROUND_TRIP_US);
+}
+
+fn increment() -> Op {
+    Op::Increment { by: Decimal::from_integer(1), integer: true }
+}
+
+#[test]
+fn a_tombstone_brings_an_earlier_counter_reset_to_its_level() {
+    let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+    cluster.run(0, "k", increment());
+    for (isolated, was_present) in [(0, true), (2, false)] {
+        cluster.isolate(Some(isolated));
+        assert_eq!(cluster.run(0, "k", Op::Delete), Reply::Bool(was_present));
+    }
+    cluster.isolate(Some(0));
+    assert_eq!(cluster.run(1, "k", Op::Get), Reply::Value(None));
+}
+
+#[test]
+fn an_increment_that_a_deletion_has_missed_keeps_its_ttl() {
+    for (counts, deletes, pause) in [(0, 2, 0), (2, 0, 0), (0, 2, 30)] {
+        let mut cluster = Cluster::new();
+        let at_ms = cluster.now.wall_ms + 20_000;
+        let expiry = SetExpiry::At(at_ms);
+        cluster.run(0, "k", Op::Set { value: "5".into(), expiry, condition: Condition::Always, old: false });
+        cluster.isolate(Some(2));
+        cluster.run(counts, "k", increment());
+        cluster.wait(pause);
+        cluster.run(deletes, "k", Op::Delete);
+        cluster.heal();
+        cluster.each_owner_answers(&Op::Deadline, &Reply::Deadline((pause == 0).then_some(Some(at_ms))));
+        cluster.collects_everything();
+    }
+}

@@ -230,6 +230,9 @@ impl Coordinator {
         if alone {
             return self.decide(cx, running, reads);
         }
+        if running.seeks_missed_string(cx, &reads) {
+            reads.find_prior_attempt = true;
+        }
         let ticket = self.ticket();
         self.ask(cx, ticket, running, reads)
     }
@@ -340,7 +343,7 @@ impl Coordinator {
             reads.next_check_us(now_us)
         } else if reads.find_prior_attempt {
             // A fruitless search must leave time for the write.
-            now_us + hedge.min(running.remaining_us(cx) / 2)
+            now_us + running.last_owner_wait_us(hedge).min(running.remaining_us(cx) / 2)
         } else {
             now_us + hedge
         });

@@ -62,7 +62,7 @@ pub struct ReadPhase {
     pub best_effort: bool,
     /// True if the write may be a retry, so every owner that is up is asked whether it has an earlier attempt. The
     /// search waits for a slow owner only until the hedge delay. If the read and write quorums do not intersect, the
-    /// operation may therefore be applied twice.
+    /// operation may therefore be applied twice. A `DEL` looks for a missed string in the same way.
     pub find_prior_attempt: bool,
     pub reread: Reread,
     /// The replies that a session token needs besides those for `quorum`.

@@ -181,9 +181,11 @@ impl Coordinator {
             cx.replica.incarnation == Incarnation::SERIAL || running.writes_to_majority(cx) && !running.may_fall_back();
         let lags = match needs.handling {
             Handling::Replaces { .. } => !(knows_all() && is_checked),
-            Handling::DeletesAll => self.may_miss_string(cx, running),
+            Handling::DeletesAll => running.may_miss_string(cx),
             _ => false,
         };
+        let has_tombstone = lags && needs.handling == Handling::DeletesAll;
+        let beside_tombstone = if has_tombstone { self.beside_tombstone(cx, running, object) } else { Vec::new() };
         let pool = (owner && with_expiry.will_end(wall_ms)).then(|| {
             let probed = if let ProbeState::Done(probed) = &running.probe.state { Some(probed) } else { None };
             // An owner is often unreachable before the view shows it, and each such outage gets its own pool of TTL
@@ -215,6 +217,9 @@ impl Coordinator {
         let make = |mint: &mut DotAllocator| {
             let mut out = Mutations { pool, ..Mutations::new(mint) };
             out.list.extend(marker.map(|marker| marker.mutation(out.mint)));
+            for effect in &beside_tombstone {
+                out.push(vec![effect.clone()]);
+            }
             planned = match narrowed {
                 Some(narrowed) => narrowed.plan(&mut out, &facts),
                 None => operation.plan(&mut out, &facts),
