@@ -125,6 +125,11 @@ impl Replica {
             object.end_by(as_of);
         }
         let mut beside: Vec<Entry> = object.visible_entries(now.wall_ms).collect();
+        // Other misplaced writes look like survivors until they are moved too. Only a TTL makes survivors worth joining.
+        let (ended, successor) = (news.is_some() && has_ended, generation.successor());
+        if ended && object.deadline_of(successor, None).is_none() {
+            beside.retain(|entry| entry.life != successor);
+        }
         let ends = |entry: &Entry| object.deadline_of(entry.life, None).unwrap_or(u64::MAX);
         // List the coordinator's own entries last, oldest first: its recent writes may be misplaced for the same
         // reason.
@@ -139,7 +144,6 @@ impl Replica {
         for dot in state.dead.iter().copied().chain(floored) {
             seen.insert(dot);
         }
-        let ended = news.is_some() && has_ended;
         Ok(Some(Box::new(PlacementReport { news, ended, beside, apart, gone, seen })))
     }
 

@@ -370,3 +370,26 @@ fn an_increment_that_a_deletion_has_missed_keeps_its_ttl() {
         cluster.collects_everything();
     }
 }
+
+#[test]
+fn a_relocated_addition_expires_with_the_survivors() {
+    let add = |prefix| Op::SetAdd { members: names(prefix, 1) };
+    for [old, late, last] in [["old", "late", "last"].map(add), [increment(), increment(), increment()]] {
+        let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+        cluster.run(0, "k", old);
+        cluster.isolate(Some(2));
+        cluster.expire_after(2, 500);
+        cluster.isolate(Some(1));
+        cluster.run(1, "k", late);
+        cluster.isolate(Some(0));
+        cluster.repairs = true;
+        cluster.wait(8);
+        cluster.expire_after(1, 30_000);
+        cluster.repairs = false;
+        cluster.isolate(None);
+        assert!(cluster.at_level(0, last, Consistency::default()).receipt.stamped_again);
+        cluster.repairs = true;
+        cluster.wait(30);
+        cluster.each_owner_answers(&Op::Exists, &Reply::Bool(false));
+    }
+}

@@ -69,10 +69,11 @@ pub fn decide(
     let beside = delta.basis.as_ref().and_then(|basis| basis.beside.as_ref());
     let is_provisional = |dot: Dot| (strays.gone || unknown && beside.is_none()) && is_provisional(dot);
     let ends = ended || unknown || here.deadline_of(generation, None).is_some();
-    // Other writes that are misplaced like this one look like survivors until they are moved too.
+    // An owner that reports the expiry lists its survivors only if they have a TTL of their own.
     let successor = generation.successor();
+    let may_join = |entry: &Entry| entry.life != successor || ended && strays.ended;
     if let Some(entry) =
-        strays.beside.iter().find(|entry| !is_gone(entry) && entry.life != successor && !is_provisional(entry.dot))
+        strays.beside.iter().find(|entry| !is_gone(entry) && may_join(entry) && !is_provisional(entry.dot))
     {
         // An increment always expires with the string value that it adds to.
         let valued = delta.counts_a_string() && entry.path.component == Component::Register;
