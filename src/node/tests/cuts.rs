@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Cluster, put, text};
+use super::{Cluster, ROUND_TRIP_US, put, text};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
 use crate::data::flush::KeyPart;
@@ -11,9 +11,12 @@ use crate::data::op::{Condition, DeadlineCondition, Op, Outcome, Reply, Request,
 use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
 use crate::data::step::StepOp;
 use crate::data::terms::Terms;
+use crate::node::event::{Event, Received};
 use crate::node::replica::ordered::score_index;
 use crate::ring::record::OUTCOMES_VERSION;
 use crate::storage::Space;
+use crate::wire::message::{Body, PeerMessage};
+use crate::wire::shard_message::Message;
 
 type Add = fn(Vec<Bytes>) -> Op;
 
@@ -149,6 +152,32 @@ fn a_pop_that_may_have_run_fails_and_the_next_ones_succeed() {
             cluster.run(3, "k", pop.clone());
             cluster.wait(2);
         }
+    }
+}
+
+#[test]
+fn two_attempts_of_a_pop_that_overlap_take_at_most_one_element() {
+    for delay_ms in (0..3 * ROUND_TRIP_US / 1_000).step_by(5) {
+        let mut cluster = Cluster::distant();
+        cluster.run(0, "k", Op::SetAdd { members: names("job", 50) });
+        cluster.wait(2);
+        let pop = |seed| Op::SetPick { count: 1, repeat: false, remove: true, seed };
+        let late = cluster.request("k", pop(1), Consistency::ONE);
+        let mut retry = Request { op: pop(2), ..late.clone() };
+        retry.repeat_after_unknown();
+        for (node, request) in [(1, retry), (0, late)] {
+            let message = Box::new(PeerMessage {
+                partition: cluster.view.partition_of(b"k"),
+                body: Body::Forward { ticket: 1, request },
+            });
+            let (from, epoch, message) =
+                (cluster.nodes[2].0, cluster.nodes[2].1.epoch(), Message::Data { message, context: None });
+            cluster.deliver(node, Event::Peer(Received { from, epoch, arrived_us: 0, message }));
+            (0..delay_ms).for_each(|_| cluster.tick(1));
+        }
+        (0..500).for_each(|_| cluster.tick(1));
+        let left = cluster.run(0, "k", Op::SetLength);
+        assert!(matches!(left, Reply::Integer(49 | 50)), "{left:?} after {delay_ms} ms");
     }
 }
 
