@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, join_all};
 
+use crate::data::consistency::Consistency;
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::host::access::Access;
@@ -126,6 +127,12 @@ pub trait Backend: Clone + Send + Sync + 'static {
     #[doc(hidden)]
     fn is_serial(&self, key: &Key) -> bool {
         self.member().is_some_and(|node| node.is_serial(key))
+    }
+
+    /// Returns the consistency of a request for `asked` on `key`, after the key's policy has completed it.
+    #[doc(hidden)]
+    fn consistency_of(&self, key: &Key, asked: Consistency) -> Consistency {
+        self.member().map_or(asked, |node| node.levels_of(key, asked, Default::default()).0)
     }
 
     /// Returns this node's ID.

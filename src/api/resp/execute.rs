@@ -59,7 +59,7 @@ pub(super) async fn run<B: Backend>(backend: B, mut plan: Plan, terms: RequestOp
             Plan::Now(frame)
                 if !unconfirmed.is_empty() && !matches!(frame, Frame::Error(_)) && backend.has_version_9() =>
             {
-                Plan::many(std::mem::take(&mut unconfirmed), move |_| frame)
+                Plan::many(std::mem::take(&mut unconfirmed).into_values().collect(), move |_| frame)
             }
             Plan::Now(frame) => break Ok(frame),
             Plan::One(key, op, shape) => {
@@ -86,6 +86,13 @@ pub(super) async fn run<B: Backend>(backend: B, mut plan: Plan, terms: RequestOp
                     has_changed |= mutates[at] && may_have_changed(&response);
                     if mutates[at] && response.result.is_ok() {
                         unconfirmed.clear();
+                    } else if let Some((key, _)) = unconfirmed.get(&at).filter(|_| number == 0) {
+                        let (asked, replicas) =
+                            (backend.consistency_of(key, terms.consistency), backend.layout().0.replicas);
+                        // A serial command reads only what a majority has fsynced.
+                        if backend.is_serial(key) || declined::shows_level(&response.receipt, asked, replicas) {
+                            unconfirmed.remove(&at);
+                        }
                     }
                     keep_weaker(&mut receipt, std::mem::take(&mut response.receipt));
                     results[at] = response.result;

@@ -14,6 +14,7 @@ use crate::api::backend::Backend;
 use crate::api::resp::pop::Source;
 use crate::api::resp::recovery::OpenPop;
 use crate::api::resp::sender::{Sender, refused};
+use crate::data::consistency::Consistency;
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation, Outcome, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::host::clock::mono_us;
@@ -161,6 +162,10 @@ impl Backend for Routed {
         matches!(self.route, Route::Serial(_))
             || self.sender.guarantees.serial == Some(true)
             || self.sender.backend.is_serial(key)
+    }
+
+    fn consistency_of(&self, key: &Key, asked: Consistency) -> Consistency {
+        self.sender.backend.member().map_or(asked, |node| node.levels_of(key, asked, self.sender.guarantees.own).0)
     }
 
     fn left(&self) {

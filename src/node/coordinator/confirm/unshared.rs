@@ -88,6 +88,20 @@ fn entries(
     Ok(is_complete.then(|| entries.into_iter().map(|(_, entry)| entry).collect()))
 }
 
+/// Lists the confirming owners in the receipt of a read as disagreeing, if they may lack a write to its key.
+pub(in crate::node::coordinator) fn note_disagreement(
+    cx: &mut RequestContext,
+    running: &mut InFlightRequest,
+) -> Result<(), StoreError> {
+    if let Some(shared) = running.confirmed.as_ref().and_then(|confirmed| confirmed.shared.as_ref())
+        && entries(cx, running, shared)?.is_none_or(|entries| !entries.is_empty())
+    {
+        let others = running.receipt.acks.iter().map(|ack| ack.node).filter(|node| *node != cx.options.me);
+        running.receipt.disagreed = others.collect();
+    }
+    Ok(())
+}
+
 /// Revises the `decision` of a write that has run on a confirmed copy. Extends `object` and `surplus`, the rows that it has
 /// read and the removals that some owner has missed.
 pub(in crate::node::coordinator) fn revise(

@@ -13,7 +13,8 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::RequestError;
 use crate::data::path::Component;
-use crate::data::types::FIELD_COMPONENTS;
+use crate::data::types::{FIELD_COMPONENTS, Type};
+use crate::node::coordinator::confirm::unshared;
 use crate::node::coordinator::errors::{removals_lost, too_many_entries};
 use crate::node::coordinator::request::{InFlightRequest, ProbeState};
 use crate::node::coordinator::restart::Restart;
@@ -23,7 +24,7 @@ use crate::node::read_repair::MissingRows;
 use crate::node::replica::cache::object_cache::Mask;
 use crate::node::types::facts::Found;
 use crate::node::types::key::{hides_some, may_be_reset};
-use crate::node::types::needs::Handling;
+use crate::node::types::needs::{Handling, OwnRows};
 use crate::storage::StoreError;
 use crate::wire::message::{GLANCE, Scope};
 
@@ -71,7 +72,7 @@ impl Coordinator {
         let Merged { object, held, hinted, scope, op_known, mixed, has_demand, owner, as_of } = merged;
         if held.len() > 1 && scope != Scope::Glance {
             self.schedule_read_repair(cx, &mut running, owner, &held, &object);
-        } else if held.len() > 1 && !running.needs.is_read() {
+        } else if held.len() > 1 {
             note_differing_probes(&mut running, &held, &object, as_of.wall_ms);
         }
         let needs_owner = held.is_empty() && running.operation().relies_on_absence(&object, as_of.wall_ms);
@@ -163,7 +164,7 @@ impl Coordinator {
         object: Object,
         owner: bool,
     ) -> Result<(), StoreError> {
-        let Some((running, mut object, skipped)) = self.walk(cx, running, object)? else { return Ok(()) };
+        let Some((mut running, mut object, skipped)) = self.walk(cx, running, object)? else { return Ok(()) };
         let (as_of, wall_ms) = (cx.as_of(running.partition)?, cx.now.wall_ms);
         object.end_by(as_of);
         let mut others = self.others(cx, &running, &object, owner)?;
@@ -174,6 +175,10 @@ impl Coordinator {
             skipped > 0 || rows.has_live(&object, wall_ms) || next.is_some() && !rows.has_foreign(&object, wall_ms);
         if let Err(error) = running.needs.check_type(mine, &others, wall_ms) {
             return self.refuse_type(cx, running, error);
+        }
+        // A command of several steps declines on these answers, and then needs to know whether the other owners share them.
+        if running.confirmed.is_some() && (!mine || rows == OwnRows::All || rows == OwnRows::Of(Type::Set)) {
+            unshared::note_disagreement(cx, &mut running)?;
         }
         let found = Found { key: &running.request.key, object: &object, next, skipped, wall_ms };
         let reply = match &running.paging.narrowed {
@@ -319,7 +324,7 @@ impl Coordinator {
     }
 }
 
-/// Records the owners whose bounded probes (`held`) lack the state on which a write may find its work done. For a change of
+/// Records the owners whose bounded probes (`held`) lack the state on which a command may find its work done. For a change of
 /// the TTL only the expiry counts, so that `EXPIRE NX` on a busy counter takes no further round trip.
 fn note_differing_probes(running: &mut InFlightRequest, held: &[(NodeId, ReplicaRows)], merged: &Object, wall_ms: u64) {
     let sets_expiry = matches!(running.needs.handling, Handling::SetsExpiry { .. });
