@@ -38,7 +38,7 @@ CHECKED_LATER = {"PUBSUB", "ZRANK", "ZREVRANK"}
 # The commands whose results Redis rounds to binary floats.
 ROUNDED = {"INCRBYFLOAT", "HINCRBYFLOAT"}
 # If one of these commands leaves a watched key as it was, only one of the servers may count it as a write.
-IDLE_WRITES = {"SADD", "SMOVE", "SETBIT", "BITFIELD", "LTRIM", "DEL", "UNLINK"}
+IDLE_WRITES = {"SADD", "SMOVE", "SETBIT", "BITFIELD", "LTRIM"}
 # The manual lets `EXEC` return null although no watched key has changed. This share of the watches may end so.
 NEEDLESS_ABORTS_MAX = 0.01
 READERS = {"string": ["GET"], "set": ["SMEMBERS"], "hash": ["HGETALL"], "list": ["LRANGE", "0", "-1"]}

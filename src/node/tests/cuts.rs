@@ -17,6 +17,7 @@ use crate::ring::record::OUTCOMES_VERSION;
 use crate::storage::Space;
 use crate::wire::message::{Body, PeerMessage};
 use crate::wire::shard_message::Message;
+use crate::wire::unit::Action;
 
 type Add = fn(Vec<Bytes>) -> Op;
 
@@ -420,5 +421,23 @@ fn a_relocated_addition_expires_with_the_survivors() {
         cluster.repairs = true;
         cluster.wait(30);
         cluster.each_owner_answers(&Op::Exists, &Reply::Bool(false));
+    }
+}
+
+#[test]
+fn a_watch_ignores_the_deletions_of_a_missing_key() {
+    let mut cluster = Cluster::new();
+    let node = cluster.nodes[0].0;
+    for is_present in [false, true] {
+        if is_present {
+            cluster.run(0, "k", put("v"));
+        }
+        let Reply::Value(Some(since)) = cluster.run(0, "k", Action::Context { node }.into_op()) else {
+            panic!("no context")
+        };
+        for entry in 0..3 {
+            cluster.run(entry, "k", Op::Delete);
+        }
+        assert_eq!(cluster.run(0, "k", Action::Changed { node, since }.into_op()), Reply::Bool(is_present));
     }
 }

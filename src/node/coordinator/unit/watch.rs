@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use crate::data::context::Context;
-use crate::data::id::Partition;
+use crate::data::id::{Incarnation, Partition};
 use crate::data::op::{Key, Reply};
 use crate::node::coordinator::RequestContext;
 use crate::node::injected_bugs::InjectedBug;
@@ -55,14 +55,21 @@ pub(super) fn has_changed(
     baseline: &[u8],
 ) -> Result<Reply, StoreError> {
     let newer: Vec<_> = decode(baseline).missing(&cx.replica.state(cx.overlay, partition)?.seen).collect();
-    let has_changed = Replica::may_have_written(cx.overlay, partition, &newer, |written, _| written == key)?;
+    // An empty mutation changes nothing, and marks the rest of its delta as a `DEL` that has found nothing.
+    let mut idle = None;
+    let has_changed = !Replica::visit_log(cx.overlay, partition, &newer, |entry, dot| {
+        let delta = Some((dot.incarnation, entry.made, entry.op_id));
+        if !entry.puts && entry.paths.is_empty() && entry.removes.is_empty() && dot.incarnation != Incarnation::SERIAL {
+            idle = delta;
+        }
+        entry.key != *key || idle == delta
+    })?;
     Ok(Reply::Bool(has_changed && cx.options.planted != InjectedBug::WatchedWritesMissed))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::id::Incarnation;
 
     #[test]
     fn the_baseline_holds_the_dots_that_enough_owners_have() {

@@ -185,6 +185,7 @@ impl Coordinator {
             _ => false,
         };
         let has_tombstone = lags && needs.handling == Handling::DeletesAll;
+        let is_idle = has_tombstone && running.is_idle_deletion(cx, object);
         let beside_tombstone = if has_tombstone { self.beside_tombstone(cx, running, object) } else { Vec::new() };
         let pool = (owner && with_expiry.will_end(wall_ms)).then(|| {
             let probed = if let ProbeState::Done(probed) = &running.probe.state { Some(probed) } else { None };
@@ -217,6 +218,9 @@ impl Coordinator {
         let make = |mint: &mut DotAllocator| {
             let mut out = Mutations { pool, ..Mutations::new(mint) };
             out.list.extend(marker.map(|marker| marker.mutation(out.mint)));
+            if is_idle {
+                out.push(Vec::new());
+            }
             for effect in &beside_tombstone {
                 out.push(vec![effect.clone()]);
             }

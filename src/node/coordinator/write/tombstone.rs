@@ -45,6 +45,14 @@ impl InFlightRequest {
             && reads.local.as_ref().is_some_and(|local| !local.held.rows.values().any(is_string))
     }
 
+    /// Returns true if a `DEL` has found no live entry (`object`) on a majority. Its delta then begins with an empty mutation,
+    /// for `WATCH`. A string that it defeats is in no watch's baseline, and so aborts the transaction by its own dot.
+    pub(super) fn is_idle_deletion(&self, cx: &RequestContext, object: &Object) -> bool {
+        self.receipt.owners() * 2 > cx.view.owner_count()
+            && cx.view.version() >= PROVENANCE_VERSION
+            && !object.is_visible(cx.now.wall_ms)
+    }
+
     /// Returns how long a pre-read of every owner waits for those that its quorum does not need.
     pub(in crate::node::coordinator) fn last_owner_wait_us(&self, hedge_us: u64) -> u64 {
         if self.request.fresh { hedge_us.max(LAST_OWNER_WAIT_US) } else { hedge_us }
