@@ -129,7 +129,7 @@ fn a_list_of_several_pages_keeps_its_order_and_duplicates() {
 
 #[test]
 fn a_declined_command_sends_only_its_reads_if_they_meet_its_level() {
-    let cluster = crate::harness::Cluster::shared();
+    let cluster = Cluster::shared();
     let mut resp = cluster.patient(1);
     for (options, requests) in [("WRITE quorum", 2), ("WRITE all", 4), ("DURABLE quorum", 4)] {
         resp.check(&[(&format!("TW.WITH READ quorum {options} -- COPY declined:a declined:b"), ":0")]);
