@@ -49,6 +49,12 @@ impl Default for Consistency {
 }
 
 impl Consistency {
+    /// Returns true if a write needs more than the fsyncs of any majority of the owners.
+    pub(crate) fn exceeds_majority(&self, replicas: u8) -> bool {
+        let exceeds = |level: Level| level == Level::EachQuorum || level.needed(replicas) > replicas / 2 + 1;
+        self.zones > 1 || exceeds(self.write) || self.durable.is_some_and(exceeds)
+    }
+
     /// Reads and writes wait for a single replica.
     pub const ONE: Self =
         Self { read: Level::Count(1), write: Level::Count(1), durable: None, zones: 1, owners_only: false };

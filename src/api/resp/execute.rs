@@ -90,7 +90,11 @@ pub(super) async fn run<B: Backend>(backend: B, mut plan: Plan, terms: RequestOp
                         let (asked, replicas) =
                             (backend.consistency_of(key, terms.consistency), backend.layout().0.replicas);
                         // A serial command reads only what a majority has fsynced.
-                        if backend.is_serial(key) || declined::shows_level(&response.receipt, asked, replicas) {
+                        let meets_level = match backend.is_serial(key) {
+                            true => !asked.exceeds_majority(replicas),
+                            false => declined::shows_level(&response.receipt, asked, replicas),
+                        };
+                        if meets_level {
                             unconfirmed.remove(&at);
                         }
                     }

@@ -143,6 +143,14 @@ impl Command {
         (!quorum.met(&acks.iter().map(|ack| (ack.node, ack.clone())).collect())).then(|| quorum.needed())
     }
 
+    /// Returns true if a successful write needs a proposal even if it has changed nothing. Only a majority is known to have the
+    /// earlier positions, whereas each voter of the next proposal has fsynced them.
+    pub fn confirms_state(&self, cx: &SerialContext, answer: &Answer) -> bool {
+        self.writes()
+            && answer.response.result.is_ok()
+            && self.request().is_some_and(|request| request.consistency.exceeds_majority(cx.view.layout.replicas))
+    }
+
     pub fn has_expired(&self, cx: &SerialContext) -> bool {
         cx.now.mono_us >= self.deadline_us
     }
@@ -173,7 +181,7 @@ impl Command {
             acks: acks.to_vec(),
             needed: self
                 .unmet_level(cx, &[])
-                .filter(|_| !answer.response.receipt.unchanged)
+                .filter(|_| !answer.response.receipt.unchanged || self.confirms_state(cx, &answer))
                 .unwrap_or(0)
                 .max(cx.majority()),
             missing: cx.view.owners(self.partition).filter(|node| !has_answered(node)).collect(),

@@ -398,7 +398,8 @@ impl Leader {
         draft: &mut Draft,
     ) -> Result<Stage, StoreError> {
         self.flight.seen = cx.seen(self.partition)?.clone();
-        if draft.must_be_chosen() || self.must_propose {
+        let confirms_state = self.flight.commands.iter().any(|(command, answer)| command.confirms_state(cx, answer));
+        if draft.must_be_chosen() || confirms_state || self.must_propose {
             for (command, answer) in &mut self.flight.commands {
                 command.is_in_doubt |= command.writes() && !is_refusal(answer);
             }
@@ -514,7 +515,11 @@ impl Leader {
     }
 }
 
-/// Returns the acknowledgements that a command asks for, if it has changed data and `acks` are too few.
+/// Returns the acknowledgements that a command asks for, if its answer depends on them and `acks` are too few.
 fn unmet_level(cx: &SerialContext, (command, answer): &(Command, Answer), acks: &[Ack]) -> Option<u8> {
-    if answer.response.receipt.unchanged { None } else { command.unmet_level(cx, acks) }
+    if answer.response.receipt.unchanged && !command.confirms_state(cx, answer) {
+        None
+    } else {
+        command.unmet_level(cx, acks)
+    }
 }

@@ -136,6 +136,23 @@ fn a_stricter_write_level_is_honoured() {
 }
 
 #[test]
+fn a_write_that_finds_its_work_done_meets_a_stricter_level() {
+    let default = Consistency::default();
+    for asked in [Consistency { write: Level::All, ..default }, Consistency { durable: Some(Level::All), ..default }] {
+        let mut cluster = Cluster::new();
+        let delete = |cluster: &mut Cluster| {
+            let request = cluster.request("k", Op::Delete, asked);
+            cluster.call(0, request, serial()).0
+        };
+        let response = delete(&mut cluster);
+        assert_eq!(response.result, Ok(Reply::Bool(false)));
+        assert_eq!(response.receipt.acks.iter().filter(|ack| ack.fsynced).count(), 3);
+        cluster.cut.insert((0, 2));
+        assert!(delete(&mut cluster).result.is_err());
+    }
+}
+
+#[test]
 fn a_unit_sees_its_own_writes_and_others_see_all_of_them_or_none() {
     for commits in [true, false] {
         let mut cluster = Cluster::new();

@@ -213,8 +213,9 @@ impl SerialUnit {
             return Ending { requests, ..Ending::failed(cause.clone()) };
         }
         let written = lock(&route.write_consistency).map(|(_, strictest)| strictest);
+        let read_only = Consistency { read: steps.options.consistency.read, ..Consistency::default() };
         let (Response { result, receipt }, proof) =
-            steps.control(UnitAction::Commit, written.unwrap_or(steps.options.consistency)).await;
+            steps.control(UnitAction::Commit, written.unwrap_or(read_only)).await;
         let mutation = written.is_some();
         if let Err(error) = result {
             let has_writes = mutation && steps.node.injected_bug() != InjectedBug::UnknownCommitsRolledBack;
