@@ -13,11 +13,12 @@ use super::client::{Client, Effect, Value};
 use super::node::Frontend;
 use super::workloads::number;
 use crate::data::id::Namespace;
-use crate::data::op::Op;
+use crate::data::op::{Key, Op};
 use crate::host::clock::mono_us;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime::sleep;
 use crate::ring::record::PROVENANCE_VERSION;
+use crate::sim::check::has_holder_lost_data;
 use crate::sim::exemption::Exemption;
 use crate::sim::world::World;
 
@@ -208,8 +209,9 @@ impl Flushes {
             return Ok(());
         }
         let exempts = |exemption, applies| world.exempts_event(exemption, probe.database.into(), applies);
-        let writes = || world.frontend_writes().filter(|call| call.request.key.bytes == probe.key.as_bytes());
-        let mut changes = world.ghost.ledger.changes().iter().filter(|it| it.log.key.bytes == probe.key.as_bytes());
+        let key = Key { namespace: Namespace(probe.database), ..Key::new(probe.key.clone()) };
+        let writes = || world.frontend_writes().filter(|call| call.request.key == key);
+        let mut changes = world.ghost.ledger.changes().iter().filter(|it| it.log.key == key);
         if exempts(Exemption::Restore, world.was_restored)
             || exempts(
                 Exemption::OldVersion,
@@ -226,7 +228,7 @@ impl Flushes {
                 let writers = || world.ghost.ledger.changes_of(call.op_id()).map(|change| change.dot.1.incarnation);
                 writers().min() != writers().max()
             });
-            exempts(Exemption::CopyLost, world.ghost.forgot_between(probe.began_us, until_us))
+            exempts(Exemption::CopyLost, has_holder_lost_data(world, &key, probe.began_us, until_us))
                 || exempts(Exemption::RepeatedWrite, ran_twice)
         };
         // A new string that misses the old one can lose to its timestamp.
