@@ -49,6 +49,11 @@ impl PeerLatency {
         self.silences_ended += u64::from(peer.missing_since_us.take().is_some());
     }
 
+    /// Returns the time of the peer's last message, or 0 if it has sent none.
+    pub(super) fn heard_us(&self, node: NodeId) -> u64 {
+        self.peers.get(&node).map_or(0, |peer| peer.heard_us)
+    }
+
     /// Updates the peer's latency estimate with a reply that took `took_us`.
     pub(super) fn answered(&mut self, node: NodeId, took_us: u64) {
         let peer = self.peer(node);

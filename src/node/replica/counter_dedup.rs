@@ -91,11 +91,10 @@ impl Replica {
         path: &Path,
     ) -> Result<Option<Duplicate>, StoreError> {
         let (Some(op_id), Some(own)) = (path.op_id(), path.generation()) else { return Ok(None) };
-        let known = self.known_op(overlay, partition, op_id)?.filter(|known| known.tally);
-        let Some(tally) = known.map(|known| known.dot).or_else(|| self.recent.forwarded.find((op_id, partition)))
-        else {
+        let Some(known) = self.known_op(overlay, partition, op_id)?.filter(|known| known.tally) else {
             return Ok(None);
         };
+        let tally = known.dot;
         let paths = log_entry(overlay, partition, tally)?.into_iter().flat_map(|entry| entry.paths);
         let mut counted = paths.filter(|path| matches!(path.component, Component::Counter | Component::FieldCounter));
         let generation = match counted.next().and_then(|path| path.generation()) {

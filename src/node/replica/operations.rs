@@ -1,7 +1,7 @@
 //! Operation IDs: recording which dot an operation was applied as, so that its retries are recognized.
 //!
 //! Every ID goes into an in-memory cache (`recent_ops`). An ID whose request asked for it is also stored on disk, for
-//! the whole deduplication window.
+//! the whole deduplication window. So is the ID of an increment that a peer may have repeated (`forwarded_tallies`).
 
 use super::cache::recent_ops::Known;
 use super::keys::{log_key, op_key};
@@ -150,11 +150,20 @@ impl Replica {
             known = before;
         }
         self.recent.record(op_id, partition, known, now.mono_us);
-        if entry.remember {
-            overlay.put(Space::Meta, op_key(partition, op_id), codec::encode(&known));
-            let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded by every caller");
-            state.op_first_ms = state.op_first_ms.min(op_id.wall_ms());
-        }
+        if entry.remember { self.store_op_id(overlay, partition, op_id, known) } else { Ok(()) }
+    }
+
+    /// Stores an operation ID on disk, where it stays until the GC watermark has passed its deduplication window.
+    pub(crate) fn store_op_id(
+        &mut self,
+        overlay: &mut Overlay,
+        partition: Partition,
+        op_id: OpId,
+        known: Known,
+    ) -> Result<(), StoreError> {
+        overlay.put(Space::Meta, op_key(partition, op_id), codec::encode(&known));
+        let state = self.state(overlay, partition)?;
+        state.op_first_ms = state.op_first_ms.min(op_id.wall_ms());
         Ok(())
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use super::cache::forwarded_tallies::UNSTORED_MS;
 use super::cache::object_cache::Objects;
 use super::cache::recent_ops::Known;
 use super::cache::type_filter::TypeFilter;
@@ -158,7 +159,8 @@ impl Replica {
             self.id_gaps.insert(partition, 1);
         }
         let skipped = if part == LogPart::Recent { old_entries(overlay, partition, &state)? } else { Vec::new() };
-        let (mut failure, mut bytes) = (None, 0);
+        let (mut failure, mut bytes, mut increments) = (None, 0, Vec::new());
+        let is_latest = |made: Hlc, newest: Hlc| made.wall_ms() + UNSTORED_MS >= newest.wall_ms();
         let (recent, now_us) = (&mut self.recent, self.now_us);
         let mut replay = |key: &[u8], value: &[u8]| {
             match (parse_log_key(key), decode::<LogEntry>(value, "a log entry")) {
@@ -169,6 +171,9 @@ impl Replica {
                     bytes += (key.len() + value.len()) as u64;
                     if let Some(op_id) = entry.op_id {
                         recent.record(op_id, partition, Known { dot, tally: entry.tally }, now_us);
+                        if entry.tally && !entry.remember && is_latest(entry.made, state.newest) {
+                            increments.push((entry.made, (op_id, partition, dot)));
+                        }
                     }
                 }
                 (None, _) => failure = Some(corrupt("a log key")),
@@ -182,6 +187,8 @@ impl Replica {
             from = log_key(partition, Dot { incarnation, counter: last + 1 });
         }
         overlay.scan(Space::Log, &from, &to, &mut replay)?;
+        increments.retain(|(made, _)| is_latest(*made, state.newest));
+        self.recent.forwarded.recover(increments.into_iter().map(|(_, increment)| increment));
         let unread: u64 = skipped.into_iter().map(Interval::count).sum();
         bytes += unread * bytes.checked_div(state.log_entries).unwrap_or(0);
         state.log_entries += unread;

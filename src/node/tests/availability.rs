@@ -60,6 +60,11 @@ fn a_local_quorum_write_without_effect_fills_the_place_of_the_local_owner() {
 
 #[test]
 fn an_increment_on_both_sides_of_a_long_cut_counts_once() {
+    // The first coordinator restarts before it has noticed the cut, after it has trimmed its log, or not at all.
+    [Some(0), Some(20), None].into_iter().for_each(increment_across_long_cut);
+}
+
+fn increment_across_long_cut(restart_after_s: Option<u64>) {
     let mut cluster = Cluster::of(&["z"; 5], 1);
     cluster.cut = (0..3).flat_map(|owner| [(owner, 3), (owner, 4)]).collect();
     let increment = Op::Increment { by: Decimal::from_integer(1), integer: true };
@@ -68,6 +73,13 @@ fn an_increment_on_both_sides_of_a_long_cut_counts_once() {
     cluster.cut.extend((0..3).flat_map(|owner| [(3, owner), (4, owner)]));
     assert_eq!(cluster.answer(ticket).0.result, Ok(Reply::Integer(1)));
     assert_eq!(cluster.run(0, "k", Op::Get), text("1"));
+    if let Some(seconds) = restart_after_s {
+        cluster.wait(seconds);
+        let (id, shard, store) = &mut cluster.nodes[0];
+        let (view, mut overlay) = (Arc::new(cluster.view.clone()), Overlay::new(store as &dyn Storage));
+        *shard = Shard::start(ShardOptions::new(*id), view, Incarnation(7), cluster.now, &mut overlay).unwrap();
+        store.commit(&overlay.into_batch(), false).unwrap();
+    }
     cluster.wait(RECENT_US / 1_000_000 + 10);
     cluster.cut.clear();
     cluster.wait(40);

@@ -242,7 +242,7 @@ impl Plan {
     pub(crate) fn short_id_cache_us(&self) -> Option<u64> {
         // Only with such a log do the native clients leave some IDs off the disk.
         let has_unstored_ids = self.log_keep_us >= 10_000_000;
-        Some(self.settle_us + 4_500_000).filter(|keep_us| has_unstored_ids && *keep_us < self.op_id_window_ms * 1_000)
+        Some(self.settle_us + 6_000_000).filter(|keep_us| has_unstored_ids && *keep_us < self.op_id_window_ms * 1_000)
     }
 
     /// Like [`Self::draw`], without the lasting cut, whose many clients would make the swarm slow.

@@ -1,58 +1,65 @@
-//! The last increments that each peer has forwarded, kept for an outage of any length.
+//! Decides which IDs of forwarded increments go to disk, because their senders may have missed the reply.
 //!
 //! For example, n1 counts an increment for n4, and a partition loses the reply. n4 repeats the increment as a hint, which
-//! arrives an hour later. The logs and the cache of recent IDs have dropped the first attempt by then. But n4 has forwarded
-//! nothing since, so n1 still finds that attempt here, and the increment counts once.
+//! arrives an hour later. The logs and the cache of recent IDs have dropped the first attempt by then. n1 therefore stores the
+//! IDs of n4's last increments as soon as n4 falls silent. Garbage collection keeps them until that hint has arrived.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use crate::data::id::{Dot, NodeId, OpId, Partition};
 
-/// A shard keeps this many of a peer's latest increments, and as many from before the peer's last pause.
-const INCREMENTS_MAX: usize = 1_024;
-/// A peer that has forwarded no increment for this long may have been cut off.
-const PAUSE_US: u64 = 1_000_000;
+/// A sender that stays in contact for this long has received the reply, or can deliver its second attempt.
+const CONTACT_US: u64 = 4_000_000;
+/// A sender that is not heard for this long may be cut off. Owners report to each other more often.
+const SILENCE_US: u64 = 2_000_000;
+/// A node that stops may not have stored the IDs of this many milliseconds before its last write.
+pub(in crate::node::replica) const UNSTORED_MS: u64 = (CONTACT_US + SILENCE_US) / 1_000;
+const CHECK_INTERVAL_US: u64 = 100_000;
+/// The most IDs that one batch stores.
+const PAGE_IDS: usize = 4_096;
+
+/// An increment, with the dot that has added it to a tally.
+pub(crate) type Tallied = (OpId, Partition, Dot);
 
 #[derive(Default)]
 pub(crate) struct ForwardedTallies {
-    senders: BTreeMap<NodeId, Sender>,
-}
-
-#[derive(Default)]
-struct Sender {
-    latest: Increments,
-    /// The traffic after an outage must not evict these before their retries have arrived.
-    before_pause: Increments,
-    last_us: u64,
-}
-
-/// The dot that has added each increment to a tally. Operation IDs sort by their time.
-type Increments = BTreeMap<(OpId, Partition), Dot>;
-
-fn keep(increments: &mut Increments, id: (OpId, Partition), dot: Dot) {
-    increments.entry(id).or_insert(dot);
-    if increments.len() > INCREMENTS_MAX {
-        increments.pop_first();
-    }
+    /// Each sender's increments of the last [`CONTACT_US`], with their times.
+    senders: BTreeMap<NodeId, VecDeque<(u64, Tallied)>>,
+    to_store: Vec<Tallied>,
+    next_check_us: u64,
 }
 
 impl ForwardedTallies {
-    pub fn record(&mut self, from: NodeId, id: (OpId, Partition), dot: Dot, now_us: u64) {
-        let sender = self.senders.entry(from).or_default();
-        if now_us.saturating_sub(sender.last_us) >= PAUSE_US {
-            for (id, dot) in std::mem::take(&mut sender.latest) {
-                keep(&mut sender.before_pause, id, dot);
-            }
+    pub fn record(&mut self, from: NodeId, increment: Tallied, now_us: u64) {
+        let increments = self.senders.entry(from).or_default();
+        while increments.front().is_some_and(|(at_us, _)| at_us + CONTACT_US <= now_us) {
+            increments.pop_front();
         }
-        sender.last_us = now_us;
-        keep(&mut sender.latest, id, dot);
+        increments.push_back((now_us, increment));
     }
 
-    pub fn find(&self, id: (OpId, Partition)) -> Option<Dot> {
-        self.senders
-            .values()
-            .find_map(|sender| sender.before_pause.get(&id).or_else(|| sender.latest.get(&id)))
-            .copied()
+    /// Schedules increments from before a restart to be stored, because their senders are unknown.
+    pub fn recover(&mut self, increments: impl Iterator<Item = Tallied>) {
+        self.to_store.extend(increments);
+    }
+
+    /// Returns the next increments whose IDs must be stored. `heard_us` gives the time of a sender's last message.
+    pub fn take_due(&mut self, now_us: u64, heard_us: impl Fn(NodeId) -> u64) -> Vec<Tallied> {
+        if now_us >= self.next_check_us {
+            self.next_check_us = now_us + CHECK_INTERVAL_US;
+            self.senders.retain(|sender, increments| {
+                let heard_us = heard_us(*sender);
+                increments.drain(..increments.partition_point(|(at_us, _)| at_us + CONTACT_US <= heard_us));
+                if heard_us + SILENCE_US <= now_us {
+                    self.to_store.extend(increments.drain(..).map(|(_, increment)| increment));
+                }
+                !increments.is_empty()
+            });
+        }
+        match self.to_store.len().checked_sub(PAGE_IDS) {
+            Some(rest) => self.to_store.split_off(rest),
+            None => std::mem::take(&mut self.to_store),
+        }
     }
 }
 
@@ -62,14 +69,16 @@ mod tests {
     use crate::data::id::Incarnation;
 
     #[test]
-    fn the_increments_before_a_pause_outlast_the_traffic_after_it() {
-        let id = |number: u64| (OpId::new(number, [0; 10]), Partition(0));
-        let mut tallies = ForwardedTallies::default();
-        for counter in 0..6_000 {
-            let dot = Dot { incarnation: Incarnation(1), counter };
-            tallies.record(NodeId(1), id(counter), dot, counter / 3_000 * PAUSE_US);
+    fn all_increments_of_a_silent_sender_are_stored_in_pages_and_no_others() {
+        let (silent, heard, mut tallies) = (NodeId(1), NodeId(2), ForwardedTallies::default());
+        for counter in 0..=PAGE_IDS as u64 {
+            let increment = (OpId::new(counter, [0; 10]), Partition(0), Dot { incarnation: Incarnation(1), counter });
+            tallies.record(silent, increment, 0);
+            tallies.record(heard, increment, 0);
         }
-        let found = [0, 2_999, 3_000, 5_999].map(|number| tallies.find(id(number)).map(|dot| dot.counter));
-        assert_eq!(found, [None, Some(2_999), None, Some(5_999)]);
+        let stored = [SILENCE_US / 2, SILENCE_US, SILENCE_US + 1, CONTACT_US]
+            .map(|now_us| tallies.take_due(now_us, |sender| if sender == silent { 0 } else { now_us }).len());
+        assert_eq!(stored, [0, PAGE_IDS, 1, 0]);
+        assert!(tallies.senders.is_empty());
     }
 }

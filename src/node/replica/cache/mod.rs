@@ -4,11 +4,11 @@
 //! on `kind_index`, which knows the kinds of the other keys, and on the `object_cache`. That cache holds a `small_object`
 //! whole, in the `packed` encoding.
 //!
-//! `counts` keeps the sizes of large collections, and `recent_ops` the latest operation IDs. `forwarded_tallies` keeps
-//! some of those through an outage.
+//! `counts` keeps the sizes of large collections, and `recent_ops` the latest operation IDs. `forwarded_tallies` chooses
+//! those that must outlast an outage.
 
 pub(crate) mod counts;
-mod forwarded_tallies;
+pub(super) mod forwarded_tallies;
 pub(super) mod kind_index;
 pub(super) mod lookup;
 pub mod object_cache;
