@@ -295,7 +295,8 @@ impl Shard {
 
     /// Returns the monotonic time at which [`Shard::handle_deadlines`] should next be called.
     pub(crate) fn deadlines_due_us(&self) -> u64 {
-        let due_us = self.scans.values().map(PendingScan::due_us).chain(self.coordinator.poll_timeout()).min();
+        let requests = self.scans.values().map(PendingScan::due_us).chain(self.coordinator.poll_timeout());
+        let due_us = requests.chain(self.replica.recent.forwarded.due_us()).min();
         let levels_due_us = self.serial.due_us().min(self.coordinator.freshness.due_us()).min(self.held.due_us());
         if self.fenced_out { u64::MAX } else { due_us.unwrap_or(u64::MAX).min(levels_due_us).min(self.replay_due_us()) }
     }

@@ -14,7 +14,7 @@ const CONTACT_US: u64 = 4_000_000;
 const SILENCE_US: u64 = 2_000_000;
 /// A node that stops may not have stored the IDs of this many milliseconds before its last write.
 pub(in crate::node::replica) const UNSTORED_MS: u64 = (CONTACT_US + SILENCE_US) / 1_000;
-const CHECK_INTERVAL_US: u64 = 100_000;
+const CHECK_INTERVAL_US: u64 = 250_000;
 /// The most IDs that one batch stores.
 const PAGE_IDS: usize = 4_096;
 
@@ -31,11 +31,15 @@ pub(crate) struct ForwardedTallies {
 
 impl ForwardedTallies {
     pub fn record(&mut self, from: NodeId, increment: Tallied, now_us: u64) {
-        let increments = self.senders.entry(from).or_default();
-        while increments.front().is_some_and(|(at_us, _)| at_us + CONTACT_US <= now_us) {
-            increments.pop_front();
+        if self.senders.is_empty() {
+            self.next_check_us = now_us + CHECK_INTERVAL_US;
         }
-        increments.push_back((now_us, increment));
+        self.senders.entry(from).or_default().push_back((now_us, increment));
+    }
+
+    /// Returns the time at which [`Self::take_due`] should next be called.
+    pub fn due_us(&self) -> Option<u64> {
+        if self.to_store.is_empty() { (!self.senders.is_empty()).then_some(self.next_check_us) } else { Some(0) }
     }
 
     /// Schedules increments from before a restart to be stored, because their senders are unknown.
@@ -79,6 +83,6 @@ mod tests {
         let stored = [SILENCE_US / 2, SILENCE_US, SILENCE_US + 1, CONTACT_US]
             .map(|now_us| tallies.take_due(now_us, |sender| if sender == silent { 0 } else { now_us }).len());
         assert_eq!(stored, [0, PAGE_IDS, 1, 0]);
-        assert!(tallies.senders.is_empty());
+        assert_eq!(tallies.due_us(), None);
     }
 }
