@@ -60,9 +60,10 @@ impl World {
         self.ask_page(node, self.base.partition_of(&key.bytes), after, limit);
     }
 
-    /// Requests a page of keys that needs a majority of the owners. Returns the request's ticket.
+    /// Requests a page of the keys of all databases that needs a majority of the owners. Returns the request's ticket.
     pub fn ask_page(&mut self, node: usize, partition: Partition, after: Option<u64>, limit: u32) -> u64 {
-        let request = ScanRequest { partition, after, limit, timeout_us: TIMEOUT_US, majority: true };
+        let request =
+            ScanRequest { partition, after, limit, timeout_us: TIMEOUT_US, majority: true }.in_every_namespace();
         let ticket = self.scans.next;
         self.scans.next += 1;
         self.scans.asked.insert(ticket, Scan { request: request.clone(), begun_us: self.now_us, answer: None });
