@@ -25,9 +25,10 @@ use crate::ring::view::View;
 const LAST_OWNER_WAIT_US: u64 = 20_000;
 
 impl InFlightRequest {
-    /// Returns true if a pre-read of `heard` owners, the write level or the key's policy is below a majority.
+    /// Returns true if a pre-read of `heard` owners, a level of the request or the key's policy is below a majority.
     fn is_weak_deletion(&self, cx: &RequestContext, heard: usize) -> bool {
-        heard * 2 <= cx.view.owner_count()
+        let asked = self.request.consistency.read.needed(cx.view.layout.replicas);
+        heard.min(asked.into()) * 2 <= cx.view.owner_count()
             || !self.writes_to_majority(cx)
             || self.may_fall_back()
             || allows_minority_writes(cx.view, &self.request.key)
@@ -61,14 +62,17 @@ impl InFlightRequest {
     /// Returns true if the pre-read of a `DEL` may have missed an acknowledged string.
     pub(super) fn may_miss_string(&self, cx: &RequestContext) -> bool {
         let heard = self.receipt.owners();
-        heard < cx.view.owner_count()
-            && (cx.view.version() >= PROVENANCE_VERSION || self.is_weak_deletion(cx, heard))
-            && cx.options.planted != InjectedBug::WeakDeletesLeaveNothing
+        let misses_owner = heard < cx.view.owner_count();
+        let may_miss = match self.is_weak_deletion(cx, heard) {
+            true => misses_owner || cx.view.stand_ins(self.partition).next().is_some(),
+            false => misses_owner && cx.view.version() >= PROVENANCE_VERSION,
+        };
+        may_miss && cx.options.planted != InjectedBug::WeakDeletesLeaveNothing
     }
 }
 
 impl Coordinator {
-    /// Returns the rows that accompany the tombstone of a `DEL` that has not read every owner. `object` holds the stored rows.
+    /// Returns the rows that accompany the tombstone of a `DEL` that may have missed a write. `object` holds the stored rows.
     pub(super) fn beside_tombstone(
         &self,
         cx: &RequestContext,
