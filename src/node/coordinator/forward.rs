@@ -7,7 +7,7 @@ use super::node_set::NodeSet;
 use super::request::{InFlightRequest, Stage};
 use super::retry::attempts::Earlier;
 use super::{Coordinator, RequestContext, expiry, push_answer};
-use crate::data::consistency::Level;
+use crate::data::consistency::{Consistency, Level};
 use crate::data::id::{NodeId, Partition, mix64};
 use crate::data::op::{Outcome, Request, RequestError, Response};
 use crate::data::path::Component;
@@ -237,7 +237,8 @@ impl Coordinator {
         // An owner that gives up early has reached too few nodes. Another node may reach more, as if that owner were silent.
         // A fallback level can also make up for too few owners or zones among enough answers.
         let may_do_better = |error: &RequestError| {
-            is_for_lack_of_nodes(error) || running.may_fall_back() && matches!(error, RequestError::Timeout { .. })
+            is_for_lack_of_nodes(error, running.request.consistency)
+                || running.may_fall_back() && matches!(error, RequestError::Timeout { .. })
         };
         let again = again
             || response.result.as_ref().is_err_and(may_do_better)
@@ -281,8 +282,11 @@ fn has_untried_node(cx: &RequestContext, running: &InFlightRequest) -> bool {
 }
 
 /// Returns true if a coordinator lacked acknowledgements, or what only other nodes know about an earlier attempt.
-fn is_for_lack_of_nodes(error: &RequestError) -> bool {
-    matches!(error, RequestError::Timeout { needed, got, .. } if got < needed)
+fn is_for_lack_of_nodes(error: &RequestError, consistency: Consistency) -> bool {
+    // Enough acknowledgements may have come from the wrong zones.
+    let is_zonal = |level| matches!(level, Level::LocalQuorum | Level::EachQuorum);
+    let has_zones = consistency.zones > 1 || is_zonal(consistency.write) || consistency.durable.is_some_and(is_zonal);
+    matches!(error, RequestError::Timeout { needed, got, .. } if got < needed || has_zones && *needed > 0)
         || [reply_lost(), removals_lost()].contains(error)
 }
 

@@ -101,6 +101,14 @@ impl Quorum {
             || self.joint.as_ref().is_some_and(|joint| joint.needs_zones())
     }
 
+    /// Returns false if no acknowledgement for `owner` helps to meet this quorum, as in another zone at `LocalQuorum`.
+    pub(crate) fn depends_on(&self, owner: NodeId) -> bool {
+        !self.is_far(owner)
+            || self.zones > 1
+            || self.durable.is_some_and(|level| level != Level::LocalQuorum)
+            || self.joint.as_ref().is_some_and(|joint| joint.depends_on(owner))
+    }
+
     /// The number of owners of the partition.
     pub(crate) fn owner_count(&self) -> usize {
         self.owners.len()

@@ -59,6 +59,18 @@ fn a_local_quorum_write_without_effect_fills_the_place_of_the_local_owner() {
 }
 
 #[test]
+fn a_local_quorum_takes_a_fallback_node_from_an_owner_in_another_zone() {
+    let mut cluster = Cluster::of(&["a", "a", "b", "c"], 1);
+    let zone_of = |node: usize| cluster.view.zone_of(cluster.nodes[node].0);
+    let far = (0..3).find(|node| zone_of(*node) != zone_of(3)).unwrap();
+    cluster.isolate(Some(far));
+    cluster.cut = (0..3).flat_map(|owner| [(owner, 3), (3, owner)]).collect();
+    let local = Consistency { read: Level::LocalQuorum, write: Level::LocalQuorum, ..Consistency::default() };
+    let request = cluster.request("k", put("v"), local);
+    assert_eq!(cluster.call(3, request, Terms::default()).0.result, Ok(Reply::Bool(true)));
+}
+
+#[test]
 fn an_increment_on_both_sides_of_a_long_cut_counts_once() {
     // The first coordinator restarts before it has noticed the cut, after it has trimmed its log, or not at all.
     [Some(0), Some(20), None].into_iter().for_each(increment_across_long_cut);

@@ -436,8 +436,11 @@ impl Coordinator {
         let needs_zones = reads.quorum.needs_zones() || reads.write_quorum.as_ref().is_some_and(Quorum::needs_zones);
         let free = self.fallback_candidates(cx, running.partition, needs_zones, is_free);
         let is_open = |owner| !expected_acks.values().any(|ack| ack.stand_in_for.unwrap_or(ack.node) == owner);
+        // A node answers for one owner, so it must not be spent on an owner that does not count.
+        let counts = |owner| reads.write_quorum.iter().chain([&reads.quorum]).any(|quorum| quorum.depends_on(owner));
+        let stand_ins = reads.quorum.stand_ins(|owner| is_open(owner) && counts(owner), free.into_iter());
         let mut chosen = Vec::new();
-        for (owner, node) in reads.quorum.stand_ins(is_open, free.into_iter()) {
+        for (owner, node) in stand_ins {
             reads.asked.insert(node, Some(owner));
             if node != me {
                 chosen.push(node);

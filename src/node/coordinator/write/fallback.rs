@@ -50,6 +50,15 @@ fn is_free(cx: &RequestContext, replicating: &Replicating, node: NodeId) -> bool
         && !replicating.refusers.contains(node)
 }
 
+/// Returns true if `node` has stored the write for an owner on which the quorum does not depend.
+fn is_uncounted(replicating: &Replicating, node: NodeId) -> bool {
+    replicating
+        .acks
+        .get(node)
+        .and_then(|ack| ack.stand_in_for)
+        .is_some_and(|owner| !replicating.quorum.depends_on(owner))
+}
+
 impl Coordinator {
     /// Returns the delta that a fallback node keeps as a hint for this write. If the write only resends stored rows,
     /// returns `None` when the quorum needs no hint or no hint can be built from those rows.
@@ -153,9 +162,13 @@ impl Coordinator {
         }
         let (me, partition, sync) = (cx.options.me, running.partition, replicating.sync);
         let is_open = |owner| owners.contains(&owner) && !replicating.replaced.contains(owner);
-        let needs_zones = replicating.quorum.needs_zones();
-        let free = self.fallback_candidates(cx, partition, needs_zones, |node| is_free(cx, replicating, node));
-        let stand_ins = replicating.quorum.stand_ins(is_open, free.into_iter());
+        let quorum = &replicating.quorum;
+        let may_count = |node| is_free(cx, replicating, node) || is_uncounted(replicating, node);
+        let mut free = self.fallback_candidates(cx, partition, quorum.needs_zones(), may_count);
+        // The owners on which the quorum depends choose first, and may take the fallback nodes of the others.
+        let mut stand_ins = quorum.stand_ins(|owner| is_open(owner) && quorum.depends_on(owner), free.iter().copied());
+        free.retain(|(node, _)| is_free(cx, replicating, *node) && stand_ins.iter().all(|pair| pair.1 != *node));
+        stand_ins.extend(quorum.stand_ins(|owner| is_open(owner) && !quorum.depends_on(owner), free.into_iter()));
         replicating.replaced.extend(owners.iter().copied());
         if stand_ins.is_empty() {
             return Ok(());
@@ -213,7 +226,10 @@ impl Coordinator {
         running: &InFlightRequest,
         replicating: &mut Replicating,
     ) -> Result<(), StoreError> {
-        if !replicating.acks.nodes().any(|node| is_surplus(cx, &replicating.acks, node))
+        if !replicating
+            .acks
+            .nodes()
+            .any(|node| is_surplus(cx, &replicating.acks, node) || is_uncounted(replicating, node))
             || replicating.quorum.met(&replicating.acks)
         {
             return Ok(());
