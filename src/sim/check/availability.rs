@@ -30,7 +30,6 @@ use crate::data::rerun::Rerun;
 use crate::node::coordinator::{plan, removals_lost};
 use crate::node::replies::reply_lost;
 use crate::sim::exemption::Exemption;
-use crate::wire::carriers::op::Decoded;
 
 const DEFAULT_TIMEOUT_US: u64 = 2_000_000;
 /// The time that nodes need to learn that a partition has ended.
@@ -81,8 +80,10 @@ pub(crate) fn check(
     }
     let is_split = circle.iter().any(|one| circle.iter().chain([&at]).any(|other| !world.is_reachable(*other, *one)));
     let is_forwarded = view.owners(partition).next() != Some(world.nodes[at].id);
-    let is_irreversible = Decoded::new(call.op()).operation(call.op()).rerun() == Rerun::Irreversible;
-    if world.exempts(Exemption::FirstReplyMissing, call, is_irreversible && (call.maybe || is_forwarded && is_split)) {
+    let is_irreversible = call.request.rerun() == Rerun::Irreversible;
+    // The random options of a first attempt can also form the report of an unanswered one.
+    let is_retry = call.maybe || call.request.clone().take_unknown_attempt();
+    if world.exempts(Exemption::FirstReplyMissing, call, is_irreversible && (is_retry || is_forwarded && is_split)) {
         return Ok(());
     }
     // An owner cannot store what its full sync will deliver, and only a fallback node could replace it.
