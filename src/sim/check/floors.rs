@@ -153,7 +153,10 @@ pub fn reopened(world: &World, at: usize, incarnation: Incarnation, batch: &Batc
 /// Checks rule 5 of this module for the removals that node `at` made in `batch`. The rule relies on the failure detector,
 /// so it is checked only in runs whose single fault cuts a node off from all others.
 pub(crate) fn swept(world: &World, at: usize, incarnation: Incarnation, batch: &Batch) -> Result<(), String> {
-    let [Fault { kind: Kind::Kill | Kind::Isolate, node: absent, .. }] = world.plan.faults[..] else { return Ok(()) };
+    let [Fault { kind: kind @ (Kind::Kill | Kind::Isolate), node: absent, at_us, for_us, .. }] = world.plan.faults[..]
+    else {
+        return Ok(());
+    };
     for op in batch {
         let Op::Put { space: Space::Log, key, value } = op else { continue };
         let Some((partition, dot, entry)) = inspect_log(key, value) else { continue };
@@ -173,10 +176,18 @@ pub(crate) fn swept(world: &World, at: usize, incarnation: Incarnation, batch: &
                     && rows_of(world, node, &prefix).iter().all(|(_, row)| !row.holds(dot))
             })
         };
+        // The node cannot extend a value that was written in its absence, and had expired by its return.
+        let back_us = (at_us + if kind == Kind::Kill { for_us / 2 } else { for_us }).min(world.plan.hurt_us);
+        let back_ms = world.wall_at(back_us) - world.clock_error_ms(back_us);
+        let came_expired = |path: &Path, dot| {
+            let mut writes = world.ghost.ledger.writes_to(&entry.key, path);
+            writes.any(|it| it.dot.1 == dot && it.at_us > at_us && it.node != absent)
+                && theirs.visible_entries(back_ms).all(|live| live.dot != dot)
+        };
         if !world.view_of_shard(at, partition).is_up(world.nodes[absent].id)
-            && let Some(held) = theirs
-                .visible_entries(promised_ms)
-                .find(|held| entry.removes.contains(&held.dot) && !is_passed_on(held.dot))
+            && let Some(held) = theirs.visible_entries(promised_ms).find(|held| {
+                entry.removes.contains(&held.dot) && !is_passed_on(held.dot) && !came_expired(&held.path, held.dot)
+            })
             && !world.exempts_event(
                 Exemption::FencedMember,
                 absent as u64,
