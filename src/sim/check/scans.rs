@@ -6,7 +6,7 @@
 
 use super::super::history::{Call, End};
 use super::super::world::{Scan, World};
-use crate::data::op::{Key, Op, SetExpiry};
+use crate::data::op::{Key, Op, Reply, SetExpiry};
 use crate::data::path::key_hash;
 use crate::wire::carriers::op::is_carrier;
 
@@ -41,6 +41,8 @@ fn is_in_every_majority(world: &World, call: &Call, by_us: u64) -> bool {
     let replicas = usize::from(world.plan.replicas);
     call.end == End::Acked
         && call.ended_us < by_us
+        // A possible retry logs its operation ID even if its condition fails, so its receipt is not `unchanged`.
+        && !matches!(call.reply, Some(Reply::Bool(false) | Reply::Old { written: false, .. }))
         && call.owner_acks() + replicas / 2 + 1 > replicas
         && call.receipt.as_ref().is_some_and(|receipt| !receipt.duplicate && !receipt.unchanged)
         && super::attempts::is_stored(world, call)
