@@ -88,12 +88,17 @@ impl Coordinator {
             let marker = cx.replica.build_delta(cx.overlay, cx.now, key, None, false, Hlc(0), |dots| {
                 vec![Mutation { dot: dots.dot(), effects: Vec::new() }]
             })?;
-            let is_owner = cx.view.is_owner(running.partition, cx.options.me);
-            if !self.store_locally(cx, running, &marker, is_owner)? {
+            hint.made = hint.made.max(marker.made);
+            hint.mutations.extend(marker.mutations.iter().cloned());
+            let (partition, bytes_max) = (running.partition, cx.options.hint_bytes_max);
+            // For the same reason, a coordinator that is a fallback node keeps the whole hint, and not only that mutation.
+            if cx.view.is_owner(partition, cx.options.me) {
+                self.store_locally(cx, running, &marker, true)?;
+            } else if cx.hints.keep(cx.overlay, partition, cx.view.write_owners(partition), &hint, bytes_max)? {
+                cx.replica.reserve_dots(cx.overlay, cx.now, &marker)?;
+            } else {
                 return Ok(None);
             }
-            hint.made = hint.made.max(marker.made);
-            hint.mutations.extend(marker.mutations);
         }
         Ok(Some(Arc::new(hint)))
     }

@@ -19,7 +19,7 @@ use crate::data::provenance::Provenance;
 use crate::data::row::{Put, Row};
 use crate::node::coordinator::errors::{refused, refused_among, timeout};
 use crate::node::coordinator::node_set::{NodeMap, NodeSet};
-use crate::node::coordinator::request::{ExistingState, InFlightRequest, Payload, Replicating, Stage};
+use crate::node::coordinator::request::{InFlightRequest, Payload, Replicating, Stage};
 use crate::node::coordinator::retry::first_reply::FirstReply;
 use crate::node::coordinator::{Coordinator, Origin, ROUNDS_MAX, RequestContext, ack, write_quorum};
 use crate::node::injected_bugs::InjectedBug;
@@ -81,7 +81,7 @@ impl Coordinator {
         });
         // The coordinator counts itself only if it stored the write, beside all that it has acknowledged before.
         let is_whole = !cx.replica.is_replaying(partition);
-        let stands = matches!(&replicating.payload, Payload::ExistingState(ExistingState { note: None, .. }));
+        let stands = matches!(&replicating.payload, Payload::ExistingState(_));
         let keeps = if owner { is_whole && !running.skip_local_apply } else { !stands };
         if keeps && owner {
             replicating.acks.insert(me, ack(cx, me, None, sync));
