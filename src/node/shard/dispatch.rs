@@ -44,6 +44,10 @@ impl Shard {
         let partition = message.partition;
         self.coordinator.heard(from, now.mono_us);
         self.serial.heard(from, now.mono_us);
+        // A member can return and fetch the values of its outage before the view shows it as up.
+        if matches!(message.body, Body::Pull { .. }) && !self.view.is_up(from) {
+            self.background.gc.change_view(&self.options);
+        }
         if partition.0 >= self.view.layout.partitions {
             self.stats.add("messages_refused_total", 1);
             return Ok(());
