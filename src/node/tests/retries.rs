@@ -2,7 +2,7 @@
 
 use super::{ClientRequest, Cluster, Event, put, text};
 use crate::data::clock::Hlc;
-use crate::data::consistency::Consistency;
+use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
 use crate::data::id::{OpId, Partition};
 use crate::data::list::{End, ListOp};
@@ -302,6 +302,28 @@ fn a_strict_write_that_succeeds_in_a_retry_replaces_an_earlier_one_from_a_faster
         let value = format!("{:?}", cluster.run(1, "k", read));
         assert!(value.contains("new"), "{value}");
     }
+}
+
+#[test]
+fn a_coordinator_that_replaces_an_owner_keeps_the_rows_of_a_retried_write() {
+    let mut cluster = Cluster::of(&["z"; 4], 1);
+    let first = named(&mut cluster, put("value"));
+    attempt(&mut cluster, 0, &first);
+    // The write leaves the logs. The owners then take the requests of the fourth node for expired, so it coordinates.
+    cluster.wait(25);
+    cluster.isolate(Some(2));
+    cluster.ahead_ms = Some((3, -400));
+    let consistency = Consistency { write: Level::All, ..first.consistency };
+    let response = cluster.call(3, Request { timeout_us: 100_000, consistency, ..first }, Terms::default()).0;
+    assert!(response.result.is_ok() && response.receipt.duplicate, "{response:?}");
+    assert_eq!(response.receipt.coordinator, Some(cluster.nodes[3].0));
+    let mut hinted = Vec::new();
+    let mut collect = |at: &[u8], value: &[u8]| {
+        hinted.extend(inspect_hint(at, value).into_iter().flat_map(|(.., delta)| delta.mutations));
+        true
+    };
+    cluster.nodes[3].2.scan(Space::Hints, &[0], &[1], &mut collect).unwrap();
+    assert!(hinted.iter().flat_map(|mutation| &mutation.effects).any(|effect| effect.put.is_some()), "{hinted:?}");
 }
 
 #[test]
