@@ -92,7 +92,7 @@ impl Replica {
             || self.loaded(partition).is_none_or(|state| state.unsure)
     }
 
-    /// Notes the survivors in a row of a collection that is being written.
+    /// Notes the survivors in a row that is being written. A bounded probe always finds a string's value.
     pub(super) fn note_entries(
         &mut self,
         overlay: &Overlay,
@@ -101,7 +101,10 @@ impl Replica {
         path: &Path,
         row: &Row,
     ) -> Result<(), StoreError> {
-        if path.component < Component::Field || !self.state(overlay, partition)?.ends {
+        if path.component < Component::Counter
+            || !self.state(overlay, partition)?.ends
+            || self.known_mask(overlay, prefix).is_some_and(|mask| !mask.has_any(&[Component::Deadline]))
+        {
             return Ok(());
         }
         for entry in row.entries(path) {
@@ -138,13 +141,15 @@ impl Replica {
         let (mut successors, mut moved) = (BTreeSet::new(), Vec::new());
         successors.extend(pending.survivors.into_iter().filter_map(successor_of));
         if pending.needs_scan && self.planted != InjectedBug::IndexesNotRegrouped {
-            let from = component_start(prefix, Component::Field as u8);
+            let from = component_start(prefix, Component::Counter as u8);
             try_scan(overlay, Space::Rows, &from, &after_components(prefix), |at, value| {
                 let (path, row) = decode_row(at, value)?;
                 successors.extend(row.entries(&path).filter_map(successor_of));
-                if row.entries(&path).any(|entry| {
-                    rules.current.generation_of_entry(entry) != rules.committed().generation_of_entry(entry)
-                }) {
+                if path.component >= Component::Field
+                    && row.entries(&path).any(|entry| {
+                        rules.current.generation_of_entry(entry) != rules.committed().generation_of_entry(entry)
+                    })
+                {
                     moved.push((at.to_vec(), value.to_vec()));
                 }
                 Ok(true)

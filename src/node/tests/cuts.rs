@@ -441,3 +441,22 @@ fn a_watch_ignores_the_deletions_of_a_missing_key() {
         assert_eq!(cluster.run(0, "k", Action::Changed { node, since }.into_op()), Reply::Bool(is_present));
     }
 }
+
+#[test]
+fn a_surviving_increment_is_found_behind_many_expired_ones() {
+    let mut cluster = Cluster::new();
+    // Each retried increment has a row of its own.
+    let count = |cluster: &mut Cluster| {
+        let retry = Request { fresh: false, ..cluster.request("k", increment(), Consistency::default()) };
+        cluster.call(0, retry, Terms::default()).0.result.unwrap();
+    };
+    (0..70).for_each(|_| count(&mut cluster));
+    cluster.isolate(Some(2));
+    cluster.expire_after(2, 500);
+    cluster.wait(1);
+    count(&mut cluster);
+    cluster.heal();
+    cluster.expire_after(0, 500);
+    cluster.wait(1);
+    cluster.each_owner_answers(&Op::Get, &Reply::Value(None));
+}

@@ -14,7 +14,7 @@ use crate::data::id::{NodeId, Partition};
 use crate::data::mutation::{Basis, Delta, Effect, Entry, Mutation};
 use crate::data::object::Object;
 use crate::data::op::{Key, Reply, Request, RequestError};
-use crate::data::path::{Component, Path};
+use crate::data::path::{Component, Path, key_prefix, row_key};
 use crate::data::provenance::Provenance;
 use crate::data::row::{Put, Row};
 use crate::node::coordinator::errors::{refused, refused_among, timeout};
@@ -430,7 +430,12 @@ impl Coordinator {
         {
             return Ok(None);
         }
-        let here = Object::new(cx.replica.read(cx.overlay, &running.request.key, &Scope::Glance)?);
+        let mut here = Object::new(cx.replica.read(cx.overlay, &running.request.key, &Scope::Glance)?);
+        // A reported entry that lies beyond the probe must not count as removed.
+        let prefix = key_prefix(running.partition, &running.request.key);
+        for Entry { path, .. } in &strays.beside {
+            here.rows.extend(cx.replica.row(cx.overlay, &row_key(&prefix, path))?.map(|row| (path.clone(), row)));
+        }
         let wall_ms = cx.now.wall_ms;
         let state = cx.replica.state(cx.overlay, running.partition)?;
         let knows = |dot| state.seen.contains(dot) || state.dead.contains(&dot);
