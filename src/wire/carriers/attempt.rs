@@ -16,7 +16,8 @@ impl Request {
     /// Prepares the request for another attempt, after one that may have been applied.
     pub(crate) fn repeat_after_unknown(&mut self) {
         self.fresh = false;
-        if !self.mixes && self.rerun() == Rerun::Irreversible {
+        // The pair ends the meaning of `mixes`, which a removal needs only if it finds nothing.
+        if (!self.mixes || self.op.only_removes()) && self.rerun() == Rerun::Irreversible {
             (self.alike, self.mixes) = (true, true);
         }
     }
