@@ -275,7 +275,8 @@ fn a_set_beyond_the_limit_of_one_command_can_be_trimmed() {
 
 #[test]
 fn values_that_expire_during_an_outage_free_their_space() {
-    for fill in values(300, &vec![0; 1_000].into()) {
+    // A TTL on a set, sorted set or list also leaves a removal note, which lasts as long as an operation ID.
+    for (fill, notes) in values(300, &vec![0; 1_000].into()).into_iter().zip([0_usize, 1, 0, 1, 0, 1, 0, 0]) {
         let mut cluster = Cluster::new();
         cluster.isolate(Some(2));
         cluster.run(1, "k", fill.clone());
@@ -286,11 +287,13 @@ fn values_that_expire_during_an_outage_free_their_space() {
         for node in 0..2 {
             let (rows, bytes) = cluster.stored(node, Space::Rows, 0);
             assert!(rows <= 3 && bytes < 200, "{rows} rows with {bytes} bytes");
-            assert_eq!(cluster.nodes[node].1.status().garbage, rows as u64, "the markers count as garbage");
+            assert_eq!(cluster.nodes[node].1.status().garbage, (rows - notes) as u64, "the markers count as garbage");
         }
         cluster.isolate(None);
         cluster.wait(300);
         assert_eq!(cluster.run(0, "own", Op::Get), Reply::Value(Some("later".into())));
+        assert_eq!([0, 1, 2].map(|node| cluster.rows(node)), [1 + notes; 3]);
+        (0..600 * notes).for_each(|_| cluster.tick(1_000));
         assert_eq!([0, 1, 2].map(|node| cluster.rows(node)), [1; 3]);
     }
 }
