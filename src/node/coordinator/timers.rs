@@ -125,7 +125,8 @@ impl Coordinator {
             Stage::Reading(reads) if reads.best_effort => self.decide(cx, running, reads),
             Stage::Reading(reads) if reads.is_met() => self.decide(cx, running, reads),
             Stage::Reading(mut reads) => {
-                reads.find_prior_attempt = false;
+                // A first attempt seeks a missed string, and would pay a round trip for giving up before its quorum.
+                reads.find_prior_attempt &= running.request.fresh;
                 // Hedge the slow read: ask all remaining owners too.
                 cx.stats.add("hedges_total", u64::from(!reads.hedged));
                 reads.hedged = true;

@@ -610,6 +610,10 @@ impl Coordinator {
             self.park(ticket, running);
             return Ok(());
         }
+        if reads.find_prior_attempt && running.request.fresh && reads.hedged && reads.is_met() {
+            let wait_us = running.last_owner_wait_us(0).min(running.remaining_us(cx) / 2);
+            running.wake_us = running.wake_us.min(cx.now.mono_us + wait_us);
+        }
         let open = reads.expected().next().is_some();
         if open && (reads.failed.is_empty() || unasked_owners(cx, running.partition, &reads).is_empty()) {
             self.wait_on(cx, ticket, running, reads);
