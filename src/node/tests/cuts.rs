@@ -134,7 +134,7 @@ fn the_count_of_a_large_collection_leaves_out_a_superseded_attempt() {
         cluster.each_owner_answers(&count, &Reply::Integer(500));
         cluster.wait(90);
         cluster.each_owner_answers(&count, &Reply::Integer(500));
-        assert_eq!([0, 1, 2].map(|node| cluster.rows(node)), [500; 3], "{count:?}");
+        assert_eq!([0, 1, 2].map(|node| cluster.key_rows(node)), [500; 3], "{count:?}");
     }
 }
 

@@ -47,6 +47,7 @@ use crate::data::clock::Now;
 use crate::data::consistency::Consistency;
 use crate::data::id::{Incarnation, NodeId, OpId};
 use crate::data::op::{Condition, Key, Op, Reply, Request, Response, ScanPage, SetExpiry};
+use crate::data::path::key_prefix;
 use crate::data::terms::{Proof, Terms};
 use crate::ring::record::tests::layout;
 use crate::ring::record::{LATEST_VERSION, Record};
@@ -420,6 +421,17 @@ impl Cluster {
         };
         self.nodes[node].2.store.scan(space, &[first], &[first + 1], &mut visit).unwrap();
         (count, bytes)
+    }
+
+    /// Returns the number of rows of the key `k`, without the notes and replies that expire by themselves.
+    fn key_rows(&self, node: usize) -> usize {
+        let (prefix, mut count) = (key_prefix(self.view.partition_of(b"k"), &Key::new("k")), 0);
+        let mut visit = |at: &[u8], _: &[u8]| {
+            count += usize::from(at.starts_with(&prefix[..]));
+            true
+        };
+        self.nodes[node].2.store.scan(Space::Rows, &[0], &[1], &mut visit).unwrap();
+        count
     }
 
     fn rows(&self, node: usize) -> usize {

@@ -137,8 +137,8 @@ fn a_stricter_write_level_is_honoured() {
 
 #[test]
 fn a_write_that_finds_its_work_done_meets_a_stricter_level() {
-    let default = Consistency::default();
-    for asked in [Consistency { write: Level::All, ..default }, Consistency { durable: Some(Level::All), ..default }] {
+    let all = Consistency { write: Level::All, ..Consistency::default() };
+    for asked in [all, Consistency { durable: Some(Level::All), ..all }] {
         let mut cluster = Cluster::new();
         let delete = |cluster: &mut Cluster| {
             let request = cluster.request("k", Op::Delete, asked);

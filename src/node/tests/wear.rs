@@ -82,7 +82,7 @@ fn a_refilled_key_of_any_type_stops_gaining_rows() {
         cluster.isolate((nodes == 2).then_some(2));
         let rows = [(); 2].map(|()| {
             (0..12).for_each(|cycle| cluster.refill(cycle % nodes, fill, HOUR_MS));
-            cluster.rows(0)
+            cluster.key_rows(0)
         });
         assert_eq!(rows[0], rows[1], "{fill:?} on {nodes} nodes");
     }
