@@ -213,6 +213,12 @@ impl OwnRows {
         matches!(self, OwnRows::Of(own) if own.kind() == Kind::Hash)
     }
 
+    /// Returns true if a command of several steps can decline although it finds such rows, as `COPY` and `SMOVE` do.
+    #[inline]
+    pub fn may_decline_command(self) -> bool {
+        matches!(self, OwnRows::All | OwnRows::Of(Type::Set))
+    }
+
     /// Returns true if these rows are the hash fields without a reserved name.
     pub fn are_unreserved_fields(self) -> bool {
         self == OwnRows::Of(Type::Hash)

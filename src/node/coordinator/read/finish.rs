@@ -13,7 +13,7 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::RequestError;
 use crate::data::path::Component;
-use crate::data::types::{FIELD_COMPONENTS, Type};
+use crate::data::types::FIELD_COMPONENTS;
 use crate::node::coordinator::confirm::unshared;
 use crate::node::coordinator::errors::{removals_lost, too_many_entries};
 use crate::node::coordinator::request::{InFlightRequest, ProbeState};
@@ -24,7 +24,7 @@ use crate::node::read_repair::MissingRows;
 use crate::node::replica::cache::object_cache::Mask;
 use crate::node::types::facts::Found;
 use crate::node::types::key::{hides_some, may_be_reset};
-use crate::node::types::needs::{Handling, OwnRows};
+use crate::node::types::needs::Handling;
 use crate::storage::StoreError;
 use crate::wire::message::{GLANCE, Scope};
 
@@ -177,7 +177,7 @@ impl Coordinator {
             return self.refuse_type(cx, running, error);
         }
         // A command of several steps declines on these answers, and then needs to know whether the other owners share them.
-        if running.confirmed.is_some() && (!mine || rows == OwnRows::All || rows == OwnRows::Of(Type::Set)) {
+        if running.confirmed.is_some() && (!mine || rows.may_decline_command()) {
             unshared::note_disagreement(cx, &mut running)?;
         }
         let found = Found { key: &running.request.key, object: &object, next, skipped, wall_ms };
