@@ -37,6 +37,7 @@ use crate::host::{admission, clock};
 use crate::net::link::Link;
 use crate::node::event::News;
 use crate::node::policies::{self, Sources};
+use crate::node::replies::REPLIES;
 use crate::node::shard::ShardStatus;
 use crate::ring::lanes::LaneMap;
 use crate::ring::record::RECORD_VERSION;
@@ -312,7 +313,10 @@ impl Handle {
             return requester.refuse(self.record_unknown(), now_us);
         }
         let refusal = refusal.or_else(|| self.envelope_error(&request.op, &requester.reply));
-        let refusal = refusal.or_else(|| self.check_namespace(request.key.namespace).err());
+        // A local frontend reads reserved keys to recover a pop. Its clients can name only numbered namespaces.
+        let is_own_read = request.key.namespace == REPLIES
+            && matches!((&request.op, &requester.reply), (Op::Get, ReplyTo::Door { sole: true, .. }));
+        let refusal = refusal.or_else(|| self.check_namespace(request.key.namespace).err().filter(|_| !is_own_read));
         let compared = requester.terms.as_ref().and_then(|terms| terms.if_equal.as_ref());
         let payload_bytes = request.op.payload_bytes() + compared.map_or(0, |value| value.len());
         let bytes = if payload_bytes < SMALL_BYTES { 0 } else { payload_bytes };
