@@ -12,6 +12,8 @@ use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
 use crate::data::step::StepOp;
 use crate::data::terms::Terms;
 use crate::node::event::{Event, Received};
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::ShardOptions;
 use crate::node::replica::ordered::score_index;
 use crate::ring::record::OUTCOMES_VERSION;
 use crate::storage::Space;
@@ -459,4 +461,36 @@ fn a_surviving_increment_is_found_behind_many_expired_ones() {
     cluster.expire_after(0, 500);
     cluster.wait(1);
     cluster.each_owner_answers(&Op::Get, &Reply::Value(None));
+}
+
+#[test]
+fn an_expired_increment_stays_gone_if_the_first_owner_to_collect_it_sets_the_key() {
+    for planted in [InjectedBug::None, InjectedBug::ExpiredIncrementsKept] {
+        let mut cluster = Cluster::distant();
+        for node in 0..3 {
+            cluster.nodes[node] = cluster.boot(ShardOptions { planted, ..ShardOptions::new(cluster.nodes[node].0) });
+        }
+        cluster.wait(5);
+        let expiry = SetExpiry::At(cluster.now.wall_ms + 2_000);
+        cluster.run(0, "k", Op::Set { value: "5".into(), expiry, condition: Condition::Always, old: false });
+        cluster.run(0, "k", increment());
+        cluster.wait(1);
+        let first = (0..50_000).find_map(|_| {
+            cluster.tick(20);
+            (0..3).find(|node| cluster.key_rows(*node) == 0)
+        });
+        // The other owners get the new value instead of the result of the GC round.
+        cluster.queue.clear();
+        cluster.delay_us = 0;
+        cluster.at_level(first.expect("an owner collects the key"), put("7"), Consistency::ONE).result.unwrap();
+        let values = [0, 1, 2].map(|node| {
+            cluster.isolate(Some(node));
+            cluster.run(node, "k", Op::Get)
+        });
+        if planted == InjectedBug::None {
+            assert_eq!(values, ["7"; 3].map(text));
+        } else {
+            assert!(values.contains(&text("8")), "{values:?}");
+        }
+    }
 }
