@@ -11,6 +11,8 @@ use crate::data::op::{Condition, Key, Kind, Op, Reply, Request, ScanRequest, Set
 use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
 use crate::data::terms::Terms;
 use crate::node::hints::inspect_hint;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::ShardOptions;
 use crate::node::replies::id_reused;
 use crate::storage::{Space, Storage};
 
@@ -324,6 +326,21 @@ fn a_coordinator_that_replaces_an_owner_keeps_the_rows_of_a_retried_write() {
     };
     cluster.nodes[3].2.scan(Space::Hints, &[0], &[1], &mut collect).unwrap();
     assert!(hinted.iter().flat_map(|mutation| &mutation.effects).any(|effect| effect.put.is_some()), "{hinted:?}");
+}
+
+#[test]
+fn a_write_takes_a_later_timestamp_than_a_missed_one_from_a_faster_clock() {
+    for (planted, expected) in [(InjectedBug::default(), "new"), (InjectedBug::NotStampedAgain, "old")] {
+        let mut cluster = Cluster::new();
+        cluster.nodes[0] = cluster.boot(ShardOptions { planted, ..ShardOptions::new(cluster.nodes[0].0) });
+        cluster.wait(5);
+        // No view shows that the first owner is cut off while the second one writes.
+        (cluster.ahead_ms, cluster.isolated, cluster.repairs) = (Some((1, 300)), Some(0), false);
+        cluster.run(1, "k", put("old"));
+        cluster.isolated = None;
+        cluster.run(0, "k", put("new"));
+        assert_eq!(cluster.run(2, "k", Op::Get), text(expected), "{planted:?}");
+    }
 }
 
 #[test]
