@@ -8,6 +8,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 
 use super::backend::Backend;
+use crate::data::consistency::Consistency;
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::host::access::Access;
@@ -104,4 +105,5 @@ erase! {
     fn wall_ms(&self) -> u64;
     fn op_id(&self) -> OpId;
     fn random_u64(&self) -> u64;
+    fn consistency_of(&self, key: &Key, asked: Consistency) -> Consistency;
 }
