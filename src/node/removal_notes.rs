@@ -36,7 +36,7 @@ pub(crate) struct Removed {
     expires_ms: Option<u64>,
 }
 
-/// What a note is about. Its encoding is part of the note's key.
+/// The elements or the expiry that a note describes. Its encoding is part of the note's key.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) enum Subject {
     Element(u64),

@@ -89,7 +89,7 @@ pub(super) async fn run<B: Backend>(backend: B, mut plan: Plan, terms: RequestOp
                     } else if let Some((key, _)) = unconfirmed.get(&at).filter(|_| number == 0) {
                         let (asked, replicas) =
                             (backend.consistency_of(key, terms.consistency), backend.layout().0.replicas);
-                        // A serial command reads only what a majority has fsynced.
+                        // A serial command reads only rows that a majority has fsynced.
                         let meets_level = match backend.is_serial(key) {
                             true => !asked.exceeds_majority(replicas),
                             false => declined::shows_level(&response.receipt, asked, replicas),

@@ -2,7 +2,7 @@
 //!
 //! The owners store the reply to every pop under its operation ID, so the node can repeat a pop whose outcome is unknown.
 //! If the client cannot wait for that, it gets the error of the unknown outcome and never null. A task then continues, and
-//! puts back what the pop has taken, unless another command or an expiry has removed that too (`node::removal_notes`).
+//! puts the popped elements back, except those that another command or an expiry has removed (`node::removal_notes`).
 //!
 //! The node repeats the pop instead of cancelling it. An owner may have taken an element just before it was cut off, so the
 //! outcome stays unknown until that owner answers again.

@@ -37,7 +37,7 @@ struct Peer {
     missing_since_us: Option<u64>,
     /// The time at which the peer last failed to reply in time.
     missed_us: u64,
-    /// The time until which the peer counts as late, whatever else it sends.
+    /// The time until which the peer counts as late, even if other messages from it arrive.
     late_until_us: u64,
 }
 

@@ -3,7 +3,7 @@
 //! 1. An accepted flush removes every write that a strict quorum had acknowledged, unless the flush's node stops first.
 //! 2. A flush removes no write that began after its reply, even if that reply is an error.
 //!
-//! Each database is flushed once, so the final state shows what that flush has done. No clock excuses anything.
+//! Each database is flushed once, so the final state shows that flush's effect. Clock faults get no exemption.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -36,7 +36,7 @@ const OLD: u64 = 1;
 const NEW: u64 = 10;
 const KEYS: usize = 4;
 
-/// What the reply to a flush promises.
+/// The guarantee that the reply to a flush gives.
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Promise {
     Nothing,

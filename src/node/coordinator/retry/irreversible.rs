@@ -2,7 +2,7 @@
 //!
 //! 1. Only an owner coordinates a pop, so an owner knows of each attempt that has run.
 //! 2. After an attempt with an unknown outcome, the next one runs only if all owners report that they lack the operation.
-//! 3. Such a report also binds its owner. For example, n1 resumes from a pause, tells n2 that it lacks the pop, and then finds
+//! 3. That report also fences the owner's own attempts. For example, n1 resumes from a pause, tells n2 that it lacks the pop, and then finds
 //!    the first attempt in its queue. That attempt must ask all owners too, and one that had already begun fails.
 
 use std::collections::{BTreeMap, VecDeque};

@@ -14,7 +14,7 @@ use crate::storage::StoreError;
 use crate::wire::codec;
 
 impl Coordinator {
-    /// Records what the stored write `delta` has removed from `object`: for its own recovery, and for that of other pops.
+    /// Records the elements that `delta` has removed from `object`, in the reply of a pop and in removal notes.
     #[inline]
     pub(in crate::node::coordinator) fn note_removal(
         &mut self,
