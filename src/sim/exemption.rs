@@ -102,6 +102,8 @@ exemptions! {
     ForgottenState = "forgotten_state", Unavoidable("a node cannot act on state that it has lost with its disk");
     /// Garbage collection proceeds without a fenced member.
     FencedMember = "fenced_member", Manual("failures.md", "Deletes and long absences");
+    /// A sweep during an outage removes a value that the returning owner has just received.
+    ExpiredOnArrival = "expired_on_arrival", Unavoidable("a node cannot extend a value that expired before it could arrive");
     /// The simulator withholds the loss of a disk that could destroy a vote of the cluster.
     VotesAtRisk = "votes_at_risk", Manual("consistency.md", "Serial");
 }

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::collect::CollectTree;
-use crate::data::id::{Incarnation, NodeId, Partition};
+use crate::data::id::{Dot, Incarnation, NodeId, Partition};
 use crate::data::object::Object;
 use crate::data::path::{Path, key_prefix, parse_row_key, row_key};
 use crate::data::row::{Generation, Row};
@@ -179,10 +179,11 @@ pub(crate) fn swept(world: &World, at: usize, incarnation: Incarnation, batch: &
         // The node cannot extend a value that was written in its absence, and had expired by its return.
         let back_us = (at_us + if kind == Kind::Kill { for_us / 2 } else { for_us }).min(world.plan.hurt_us);
         let back_ms = world.wall_at(back_us) - world.clock_error_ms(back_us);
-        let came_expired = |path: &Path, dot| {
+        let came_expired = |path: &Path, dot: Dot| {
             let mut writes = world.ghost.ledger.writes_to(&entry.key, path);
-            writes.any(|it| it.dot.1 == dot && it.at_us > at_us && it.node != absent)
-                && theirs.visible_entries(back_ms).all(|live| live.dot != dot)
+            let applies = writes.any(|it| it.dot.1 == dot && it.at_us > at_us && it.node != absent)
+                && theirs.visible_entries(back_ms).all(|live| live.dot != dot);
+            world.exempts_event(Exemption::ExpiredOnArrival, dot.incarnation.0 ^ dot.counter, applies)
         };
         if !world.view_of_shard(at, partition).is_up(world.nodes[absent].id)
             && let Some(held) = theirs.visible_entries(promised_ms).find(|held| {

@@ -163,9 +163,11 @@ impl<'a> Story<'a> {
             let Some((before, after)) = level.terms.session.as_ref().zip(answered) else { continue };
             let facts = sessions.entry((call.client, level.session)).or_default();
             for (fact, (source, time_ms)) in facts.iter().filter(|(fact, _)| self.contradicts(world, call, **fact)) {
-                let is_protected =
-                    *time_ms > before.floor_ms() || self.survives_folding(world, *fact, &world.history.calls[*source]);
-                if !world.exempts(Exemption::FoldedToken, call, !is_protected) {
+                let is_folded = *time_ms <= before.floor_ms();
+                let is_dropped = is_folded && !self.survives_folding(world, *fact, &world.history.calls[*source]);
+                if !world.exempts(Exemption::FoldedToken, call, is_dropped)
+                    && !world.exempts(Exemption::WrongClock, call, is_folded && has_clock_leap(&world.plan))
+                {
                     return Err(format!(
                         "call {number} ignores {fact:?} of its session's call {source}: {call:?}, {before:?}"
                     ));
@@ -201,10 +203,9 @@ impl<'a> Story<'a> {
             let is_earlier = write.op_id() == source.op_id() || write.ended_us < source.begun_us;
             is_earlier && has_majority(world, write) && self.written(world, write).is_some()
         };
-        !has_clock_leap(&world.plan)
-            && match fact {
-                Fact::Value(value, _) | Fact::Added(value) => self.writers.get(value).is_some_and(holds),
-                Fact::Removed(member) => self.removers.get(member).is_some_and(|all| all.iter().any(holds)),
-            }
+        match fact {
+            Fact::Value(value, _) | Fact::Added(value) => self.writers.get(value).is_some_and(holds),
+            Fact::Removed(member) => self.removers.get(member).is_some_and(|all| all.iter().any(holds)),
+        }
     }
 }

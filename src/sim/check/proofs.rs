@@ -47,10 +47,7 @@ impl Sent<'_> {
         if self.must_succeed(world) && (answer.is_none() || world.now_us > self.admitted_us + ANSWER_US) {
             return fail("progress", "reaches a majority, but does not answer in time");
         }
-        if self.level.is_serial
-            && self.response.result == Err(reply_lost())
-            && !world.exempts(Exemption::WrongClock, self.call, has_clock_leap(&world.plan))
-        {
+        if self.level.is_serial && self.response.result == Err(reply_lost()) && !self.meets_wrong_clock(world) {
             return fail("retries", "has lost the reply to the first attempt");
         }
         if let Err(message) = self.meets_wish(world) {
@@ -119,15 +116,15 @@ impl Sent<'_> {
         let slack_ms = world.plan.skew_ms + DRIFT_MS;
         let times = world.wall_at(self.call.begun_us) - slack_ms..=world.true_ms() + slack_ms;
         let is_recent = (owners == 1 || consented_us >= Some(&self.admitted_us))
-            && (has_clock_leap(&world.plan) || answer.proof.time_ms.is_some_and(|time_ms| times.contains(&time_ms)));
+            && (answer.proof.time_ms.is_some_and(|time_ms| times.contains(&time_ms)) || self.meets_wrong_clock(world));
         has_votes && is_recent
     }
 
     fn contradicts_first(&self, world: &World, answer: &Evaluated) -> bool {
         let Some(first) = self.level.first.as_ref().filter(|_| !self.call.op().is_read()) else { return false };
-        let is_bound = match self.level.is_serial {
+        let is_bound = || match self.level.is_serial {
             // A clock that leaps ahead expires the stored reply.
-            true => !first.unchanged || !has_clock_leap(&world.plan),
+            true => !first.unchanged || !self.meets_wrong_clock(world),
             // Replies are stored only once the cluster is finalized.
             false => {
                 self.level.is_finalized
@@ -136,7 +133,11 @@ impl Sent<'_> {
                     && world.ghost.is_single(self.call.op_id())
             }
         };
-        is_bound && (first.result != answer.result || first.proof.position != answer.proof.position)
+        (first.result != answer.result || first.proof.position != answer.proof.position) && is_bound()
+    }
+
+    fn meets_wrong_clock(&self, world: &World) -> bool {
+        world.exempts(Exemption::WrongClock, self.call, has_clock_leap(&world.plan))
     }
 
     fn must_succeed(&self, world: &World) -> bool {

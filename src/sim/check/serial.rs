@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 
+use super::has_clock_leapt;
 use super::model::Model;
 use super::proofs::DRIFT_MS;
 use super::votes::Decided;
@@ -17,7 +18,7 @@ use crate::data::id::{OpId, Partition};
 use crate::data::op::{Key, Op, Reply, RequestError, SetExpiry};
 use crate::data::row::Put;
 use crate::sim::history::End;
-use crate::sim::level_load::{SERIAL_KEYS, has_clock_leap};
+use crate::sim::level_load::SERIAL_KEYS;
 use crate::sim::world::World;
 
 /// The positions that carry each operation ID.
@@ -153,7 +154,7 @@ fn agrees(world: &World, event: &Event, expected: &Result<Reply, RequestError>) 
     match (&event.result, expected) {
         (Some(Ok(Reply::Deadline(Some(Some(got_ms))))), Ok(Reply::Deadline(Some(Some(at_ms))))) => {
             let moved_ms_max = (event.ended_us - event.begun_us) / 1_000 + 2 * world.plan.skew_ms + DRIFT_MS;
-            has_clock_leap(&world.plan) || got_ms.abs_diff(*at_ms) <= moved_ms_max
+            got_ms.abs_diff(*at_ms) <= moved_ms_max || has_clock_leapt(world, world.now_us)
         }
         (result, _) => result.as_ref().is_none_or(|result| result == expected),
     }
