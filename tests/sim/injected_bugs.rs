@@ -36,6 +36,8 @@ const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
     InjectedBug::LateEntriesTrusted,
     InjectedBug::ReplayingOwnersAnswer,
     InjectedBug::RepairsAmidBackup,
+    InjectedBug::ExpiredIncrementsKept,
+    InjectedBug::NotStampedAgain,
 ];
 
 #[derive(Clone, Copy, PartialEq)]
