@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::{Overlay, Replica};
 use crate::data::clock::{AsOf, Now};
 use crate::data::id::Dot;
-use crate::data::mutation::{Delta, Entry, Mutation};
+use crate::data::mutation::{Delta, Effect, Entry, Mutation};
 use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, key_prefix, row_key};
@@ -78,7 +78,10 @@ impl Replica {
         {
             news = Some(held.stamp).filter(|_| Some(held.stamp) > basis.deadline.max(own));
             ends_ms = held.at_ms;
-            has_ended = held.at_ms.is_some_and(|at_ms| as_of.has_ended(held.stamp, at_ms));
+            // The coordinator's clock decides whether the write becomes a survivor, and may be ahead of this one.
+            let written = delta.mutations.iter().flat_map(|one| &one.effects).rev().find_map(Effect::provenance);
+            has_ended = held.at_ms.is_some_and(|at_ms| as_of.has_ended(held.stamp, at_ms))
+                || written.zip(held.cutoff_ms()).is_some_and(|(it, cutoff_ms)| it.written_ms >= cutoff_ms);
         }
         let (mut gone, mut floored) = (false, None);
         if let Some(entry) = &basis.beside {
@@ -127,8 +130,9 @@ impl Replica {
         let mut beside: Vec<Entry> = object.visible_entries(now.wall_ms).collect();
         // Other misplaced writes look like survivors until they are moved too. Only a TTL makes survivors worth joining.
         let (ended, successor) = (news.is_some() && has_ended, generation.successor());
-        if ended && object.deadline_of(successor, None).is_none() {
-            beside.retain(|entry| entry.life != successor);
+        if ended {
+            let survivors_expire = object.deadline_of(successor, None).is_some();
+            beside.retain(|entry| entry.life != generation && (entry.life != successor || survivors_expire));
         }
         let ends = |entry: &Entry| object.deadline_of(entry.life, None).unwrap_or(u64::MAX);
         // List the coordinator's own entries last, oldest first: its recent writes may be misplaced for the same

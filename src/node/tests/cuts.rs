@@ -427,6 +427,24 @@ fn a_relocated_addition_expires_with_the_survivors() {
 }
 
 #[test]
+fn an_addition_starts_a_window_if_a_missed_ttl_has_passed_by_its_coordinators_clock() {
+    let hash = Op::HashSet { fields: vec![("f".into(), "v".into())], absent_only: false };
+    for add in [increment(), Op::SetAdd { members: names("m", 1) }, hash] {
+        let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+        cluster.run(0, "k", add.clone());
+        cluster.cut.insert((0, 2));
+        cluster.expire_after(0, 100);
+        cluster.cut.clear();
+        cluster.ahead_ms = Some((2, 200));
+        assert_eq!(cluster.run(2, "k", add.clone()), Reply::Integer(1), "{add:?}");
+        cluster.expire_after(2, 500);
+        cluster.repairs = true;
+        cluster.heal();
+        cluster.each_owner_answers(&Op::Exists, &Reply::Bool(false));
+    }
+}
+
+#[test]
 fn a_watch_ignores_the_deletions_of_a_missing_key() {
     let mut cluster = Cluster::new();
     let node = cluster.nodes[0].0;

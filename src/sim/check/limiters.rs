@@ -14,6 +14,7 @@ use super::attempts::{has_one_effect, is_old};
 use super::{Objects, has_clock_leapt, has_lost_copy, is_lost};
 use crate::data::object::Object;
 use crate::data::op::{Key, Op, Reply};
+use crate::data::row::Generation;
 use crate::sim::exemption::Exemption;
 use crate::sim::ledger::Change;
 
@@ -36,6 +37,7 @@ pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
         let is_exempt = |call: &&Call| {
             world.exempts(Exemption::LimiterWithoutTtl, call, !is_clean(call))
                 || world.exempts(Exemption::WrongClock, call, world.clock_error_ms(0) > SKEW_MS_MAX)
+                || world.exempts(Exemption::SurvivorWithoutTtl, call, overtakes_expiry(world, call, &calls))
                 || has_clock_leapt(world, to_us)
                 || is_lost(world, call)
                 || has_lost_copy(world, call, to_us)
@@ -51,6 +53,25 @@ pub(crate) fn check(world: &World, objects: &Objects) -> Result<(), String> {
 
 fn is_clean(call: &Call) -> bool {
     call.end == End::Acked && call.tries == 1 && call.receipt.as_ref().is_some_and(|receipt| !receipt.is_degraded())
+}
+
+/// Returns true if `call` has added to a generation after its expiry, by the coordinator's clock, while another node was
+/// still replicating that expiry. No owner need have known the TTL, and the expiry must spare the addition.
+fn overtakes_expiry(world: &World, call: &Call, calls: &[&Call]) -> bool {
+    let ledger = &world.ghost.ledger;
+    let is_ttl = |call: &Call| matches!(call.op(), Op::SetDeadline { .. });
+    let Some(added) = ledger.changes_of(call.op_id()).rfind(|it| it.log.puts && !is_ttl(call)) else { return false };
+    let in_flight = calls.iter().filter(|ttl| is_ttl(ttl) && ttl.ended_us >= added.at_us);
+    in_flight.flat_map(|ttl| ledger.changes_of(ttl.op_id())).any(|expiry| {
+        expiry.node != added.node
+            && generation_of(world, expiry) == generation_of(world, added)
+            && ledger.stamp(expiry).hlc.wall_ms() < added.wall_ms
+            && ledger.content(expiry).and_then(|it| it.expiry_ms).is_some_and(|at_ms| at_ms <= added.wall_ms)
+    })
+}
+
+fn generation_of(world: &World, change: &Change) -> Option<Generation> {
+    change.log.paths.first()?.generation().or_else(|| world.ghost.ledger.content(change)?.generation)
 }
 
 /// Returns the time by which a call has had its last effect.
@@ -70,10 +91,9 @@ fn endless_window(world: &World, key: &Key, object: &Object, calls: &[&Call]) ->
         let written = ledger.writes_to(key, &entry.path).rfind(|change| change.dot.1 == entry.dot);
         generations.extend(written.and_then(|change| ledger.content(change)?.generation));
     }
-    let generation_of = |it: &Change| it.log.paths.first()?.generation().or_else(|| ledger.content(it)?.generation);
     let starts = Vec::from_iter(generations.into_iter().filter_map(|generation| {
         let mut changes = ledger.changes().iter().filter(|it| it.log.key == *key);
-        changes.find(|it| generation_of(it) == Some(generation)).map(|it| it.at_us)
+        changes.find(|it| generation_of(world, it) == Some(generation)).map(|it| it.at_us)
     }));
     let ttls = calls.iter().filter(|call| matches!(call.op(), Op::SetDeadline { .. }));
     let last_us = ttls.map(|ttl| settled_us(world, ttl)).chain(starts.iter().map(|at_us| at_us + SPREAD_US)).max();
