@@ -10,10 +10,11 @@ use std::iter::successors;
 
 use super::clock::{Hlc, Stamp};
 use super::id::{Dot, Incarnation, mix64};
+use super::mutation::{Delta, Effect, Mutation};
 use super::object::Object;
 use super::path::{Component, Path};
 use super::provenance::{OperationTag, Written};
-use super::row::{Deadline, Generation, Row};
+use super::row::{Deadline, Generation, Put, Register, Row};
 
 impl Generation {
     /// Returns the generation of this one's survivors. The result is part of the store format.
@@ -47,6 +48,41 @@ impl Deadline {
 /// Like [`Deadline::is_sealed`], for an expiry with this timestamp.
 pub(crate) fn is_sealed(stamp: Stamp, at_ms: u64) -> bool {
     at_ms == 0 || stamp.incarnation == Incarnation::SERIAL && at_ms < stamp.hlc.wall_ms() / 2
+}
+
+/// An expiry row that repeats the TTL which a number stores itself. The number's increments need that row, because a `DEL`
+/// or `SET` that misses them erases the number.
+#[derive(Clone, Copy)]
+pub(crate) struct ExpiryCopy {
+    pub generation: Generation,
+    pub at_ms: u64,
+}
+
+impl ExpiryCopy {
+    /// The time in the row's timestamp. Every change of the TTL has a later one.
+    pub const TIME: Hlc = Hlc(1);
+
+    /// Returns the copy for `value`, if that stores a TTL. A value with a timestamp after its expiry gets none: the GC
+    /// watermark may be ahead of the clocks, and would end the copy early.
+    pub fn of(value: &Register) -> Option<Self> {
+        let at_ms = value.deadline_ms.filter(|at_ms| *at_ms > value.stamp.hlc.wall_ms())?;
+        (value.life != Generation(0)).then_some(Self { generation: value.life, at_ms })
+    }
+
+    pub fn mutation(self, dot: Dot) -> Mutation {
+        // A fallback node can write the copy twice, and no two rows may have the same timestamp.
+        let stamp = Stamp { hlc: Self::TIME, incarnation: Incarnation(dot.incarnation.0 ^ mix64(dot.counter)) };
+        let put = Some(Put::Deadline { stamp, at_ms: Some(self.at_ms) });
+        Mutation { dot, effects: vec![Effect { path: Path::deadline(self.generation), removes: Vec::new(), put }] }
+    }
+
+    /// Returns the timestamp of the copy that `delta` writes, if any.
+    pub fn stamp_in(delta: &Delta) -> Option<Stamp> {
+        delta.mutations.iter().find_map(|mutation| match mutation.effects.first()?.put {
+            Some(Put::Deadline { stamp, at_ms: Some(_) }) if stamp.hlc == Self::TIME => Some(stamp),
+            _ => None,
+        })
+    }
 }
 
 impl Object {

@@ -15,6 +15,7 @@ use crate::data::rerun::Rerun;
 use crate::data::terms::Proof;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replies::reply_lost;
+use crate::node::types::needs::Handling;
 use crate::ring::record::PROVENANCE_VERSION;
 use crate::storage::StoreError;
 use crate::wire::levels::LevelBody;
@@ -312,6 +313,7 @@ fn reads_one_replica(running: &InFlightRequest) -> bool {
 /// Such a request may re-create an expired key with a new expiry. The client that re-creates the key must also be the
 /// one whose reply shows an empty key (`docs/design/ttl.md`). These additions therefore go to the first reachable
 /// owner, which already coordinates every TTL change. `LocalQuorum` is exempt: it must not wait for another zone.
+/// So is an increment of a live number that has its TTL from `SET`, because every owner of that number knows the TTL.
 fn adds_to_key_with_ttl(cx: &mut RequestContext, running: &InFlightRequest) -> Result<bool, StoreError> {
     let Request { key, consistency, .. } = &running.request;
     Ok(running.needs.is_relocatable()
@@ -319,5 +321,7 @@ fn adds_to_key_with_ttl(cx: &mut RequestContext, running: &InFlightRequest) -> R
         && consistency.write != Level::LocalQuorum
         && cx.options.planted != InjectedBug::GenerationsUnordered
         && cx.replica.state(cx.overlay, running.partition)?.ends
-        && cx.replica.mask(cx.overlay, key)?.has_any(&[Component::Deadline]))
+        && cx.replica.mask(cx.overlay, key)?.has_any(&[Component::Deadline])
+        && !(running.needs.handling == Handling::Increments
+            && cx.replica.has_unchanged_ttl(cx.overlay, cx.now, key)?))
 }

@@ -8,6 +8,7 @@ use super::keys::{dead_key, log_key};
 use super::{LogEntry, Overlay, Replica};
 use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::id::{Dot, Incarnation, Partition};
+use crate::data::lifetime::ExpiryCopy;
 use crate::data::mutation::{Delta, Effect, Mutation, apply};
 use crate::data::path::{Component, key_prefix, row_key};
 use crate::data::row::{Put, Row};
@@ -65,7 +66,7 @@ impl Replica {
         let me = self.incarnation;
         let mut outcome = ApplyOutcome::default();
         // A newer expiry on the same TTL generation does not mean that the value lost to a newer write.
-        let except = delta.puts_a_value().then_some(Component::Deadline);
+        let except = (delta.puts_a_value() || ExpiryCopy::stamp_in(delta).is_some()).then_some(Component::Deadline);
         if let Some(journal) = &mut self.journal {
             journal.push(delta.clone());
         }

@@ -5,7 +5,8 @@
 //! groups without changing the entries' rows. The replica then scans the key once, and writes the affected rows again. Rows
 //! that arrive in order cause no scan.
 //!
-//! A read of a key's first rows finds generations by their expiry rows, so a generation of survivors gets one too.
+//! A read of a key's first rows finds generations by their expiry rows, so a generation of survivors gets one too. So does
+//! a number's generation, if an increment has joined it without copying the number's TTL.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +14,11 @@ use super::keys::{after_components, component_start};
 use super::{Overlay, Replica, decode_row, try_scan};
 use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::id::{OpId, Partition};
+use crate::data::lifetime::ExpiryCopy;
 use crate::data::mutation::{Effect, Mutation};
 use crate::data::object::Object;
-use crate::data::path::{Component, Path, parse_row_key, row_key};
+use crate::data::op::Key;
+use crate::data::path::{Component, Path, key_prefix, parse_row_key, row_key};
 use crate::data::provenance::Written;
 use crate::data::row::{Generation, Put, Row};
 use crate::node::injected_bugs::InjectedBug;
@@ -31,6 +34,7 @@ pub(super) struct Regrouping(BTreeMap<Vec<u8>, Pending>);
 struct Pending {
     needs_scan: bool,
     survivors: Vec<Written>,
+    copy: Option<ExpiryCopy>,
 }
 
 /// Reads the expiry rows and markers of the key with this row-key prefix from the store.
@@ -92,7 +96,23 @@ impl Replica {
             || self.loaded(partition).is_none_or(|state| state.unsure)
     }
 
-    /// Notes the survivors in a row that is being written. A bounded probe always finds a string's value.
+    /// Returns the TTL that the string with this row-key prefix stores itself.
+    fn own_expiry(&mut self, overlay: &Overlay, prefix: &[u8]) -> Result<Option<ExpiryCopy>, StoreError> {
+        let row = self.fetch_row(overlay, &row_key(prefix, &Path::new(Component::Register, "")))?;
+        Ok(if let Some(Row::Register(value)) = row { ExpiryCopy::of(&value) } else { None })
+    }
+
+    /// Returns true if the key holds a live string whose TTL no command has changed since its `SET`.
+    pub(crate) fn has_unchanged_ttl(&mut self, overlay: &Overlay, now: Now, key: &Key) -> Result<bool, StoreError> {
+        let prefix = key_prefix(self.partition_of(key), key);
+        let Some(own) = self.own_expiry(overlay, &prefix)?.filter(|own| own.at_ms > now.wall_ms) else {
+            return Ok(false);
+        };
+        let row = self.fetch_row(overlay, &row_key(&prefix, &Path::deadline(own.generation)))?;
+        Ok(row.as_ref().and_then(Row::stamp).is_none_or(|stamp| stamp.hlc == ExpiryCopy::TIME))
+    }
+
+    /// Notes the entries that need an expiry row in a row that is being written. A bounded probe always finds a string's value.
     pub(super) fn note_entries(
         &mut self,
         overlay: &Overlay,
@@ -101,19 +121,28 @@ impl Replica {
         path: &Path,
         row: &Row,
     ) -> Result<(), StoreError> {
-        if path.component < Component::Counter
-            || !self.state(overlay, partition)?.ends
-            || self.known_mask(overlay, prefix).is_some_and(|mask| !mask.has_any(&[Component::Deadline]))
+        if path.component < Component::Counter || !self.state(overlay, partition)?.ends {
+            return Ok(());
+        }
+        let may_need_copy =
+            matches!(path.component, Component::Counter | Component::Retry) && path.generation() != Some(Generation(0));
+        if !may_need_copy && self.known_mask(overlay, prefix).is_some_and(|mask| !mask.has_any(&[Component::Deadline]))
         {
             return Ok(());
         }
         for entry in row.entries(path) {
-            if let Some(provenance) = entry.provenance
-                && let Some(Row::Deadline(expiry)) =
-                    self.fetch_row(overlay, &row_key(prefix, &Path::deadline(entry.life)))?
-                && expiry.cutoff_ms().is_some_and(|cutoff_ms| cutoff_ms <= provenance.written_ms)
+            let Some(provenance) = entry.provenance else { continue };
+            if let Some(Row::Deadline(expiry)) =
+                self.fetch_row(overlay, &row_key(prefix, &Path::deadline(entry.life)))?
             {
-                self.regrouping.0.entry(prefix.to_vec()).or_default().survivors.push(entry);
+                if expiry.cutoff_ms().is_some_and(|cutoff_ms| cutoff_ms <= provenance.written_ms) {
+                    self.regrouping.0.entry(prefix.to_vec()).or_default().survivors.push(entry);
+                }
+            } else if may_need_copy
+                && Effect::reset(path, row).is_some()
+                && let Some(copy) = self.own_expiry(overlay, prefix)?.filter(|copy| copy.generation == entry.life)
+            {
+                self.regrouping.0.entry(prefix.to_vec()).or_default().copy = Some(copy);
             }
         }
         Ok(())
@@ -158,7 +187,15 @@ impl Replica {
         moved.into_iter().for_each(|(at, value)| overlay.put(Space::Rows, at, value));
 
         // The fork of a serial leader may write only what its proposal holds.
-        successors.retain(|generation| rules.current.expiry(*generation).is_none() && self.journal.is_none());
+        if self.journal.is_some() {
+            return Ok(());
+        }
+        if let Some(copy) = pending.copy.filter(|copy| rules.current.expiry(copy.generation).is_none())
+            && let Some((.., key, _)) = parse_row_key(&row_key(prefix, &Path::deadline(copy.generation)))
+        {
+            self.build_and_apply(overlay, now, &key, None, false, Hlc(0), |mint| vec![copy.mutation(mint.dot())])?;
+        }
+        successors.retain(|generation| rules.current.expiry(*generation).is_none());
         for path in successors.into_iter().map(Path::deadline) {
             let Some((.., key, _)) = parse_row_key(&row_key(prefix, &path)) else { continue };
             self.build_and_apply(overlay, now, &key, None, false, Hlc(0), |mint| {

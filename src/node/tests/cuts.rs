@@ -15,7 +15,7 @@ use crate::node::event::{Event, Received};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
 use crate::node::replica::ordered::score_index;
-use crate::ring::record::OUTCOMES_VERSION;
+use crate::ring::record::{OUTCOMES_VERSION, PROVENANCE_VERSION};
 use crate::storage::Space;
 use crate::wire::message::{Body, PeerMessage};
 use crate::wire::shard_message::Message;
@@ -403,6 +403,74 @@ fn an_increment_that_a_deletion_has_missed_keeps_its_ttl() {
     }
 }
 
+fn number_until(at_ms: u64) -> Op {
+    Op::Set { value: "5".into(), expiry: SetExpiry::At(at_ms), condition: Condition::Always, old: false }
+}
+
+#[test]
+fn an_expired_increment_stays_gone_whichever_command_has_replaced_its_number() {
+    let gone = || Reply::Value(None);
+    for (op, sees_number, expected) in [
+        (Op::Delete, true, gone()),
+        (Op::Delete, false, gone()),
+        (Op::GetDelete, true, gone()),
+        (put("7"), true, text("7")),
+        (put("7"), false, text("7")),
+    ] {
+        // No view shows the cut.
+        let mut cluster = Cluster { isolated: (!sees_number).then_some(2), ..Cluster::new() };
+        cluster.run(2, "k", number_until(cluster.now.wall_ms + 2_000));
+        cluster.isolated = Some(2);
+        assert_eq!(cluster.run(2, "k", increment()), Reply::Integer(6));
+        cluster.run(0, "k", op);
+        cluster.wait(3);
+        assert_eq!(cluster.run(2, "k", Op::Get), gone());
+        cluster.heal();
+        cluster.each_owner_answers(&Op::Get, &expected);
+        cluster.run(0, "k", Op::Delete);
+        cluster.collects_everything();
+    }
+}
+
+#[test]
+fn an_increment_keeps_the_ttl_of_a_number_that_its_coordinator_has_missed() {
+    let mut cluster = Cluster { repairs: false, isolated: Some(1), ..Cluster::new() };
+    cluster.run(1, "k", number_until(cluster.now.wall_ms + 2_000));
+    cluster.isolated = Some(0);
+    assert!(cluster.at_level(2, increment(), Consistency::default()).receipt.stamped_again);
+    cluster.run(0, "k", Op::Delete);
+    cluster.repairs = true;
+    cluster.heal();
+    cluster.each_owner_answers(&Op::Get, &Reply::Value(None));
+}
+
+#[test]
+fn an_increment_does_not_restore_a_ttl_whose_removal_its_coordinator_has_missed() {
+    let persist = Op::SetDeadline { at_ms: None, condition: DeadlineCondition::Always };
+    for (op, expected) in [(Op::Delete, "1"), (put("7"), "8"), (persist, "6")] {
+        let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+        cluster.run(0, "k", number_until(cluster.now.wall_ms + 2_000));
+        cluster.isolated = Some(2);
+        cluster.run(0, "k", op);
+        cluster.isolated = None;
+        cluster.run(2, "k", increment());
+        cluster.repairs = true;
+        cluster.heal();
+        cluster.each_owner_answers(&Op::Get, &text(expected));
+    }
+}
+
+#[test]
+fn every_increment_of_a_number_with_its_own_ttl_takes_one_round_trip() {
+    let mut cluster = Cluster::distant();
+    cluster.run(0, "k", number_until(cluster.now.wall_ms + 60_000));
+    for (node, sum) in [(1, 6), (2, 7), (1, 8)] {
+        let began_us = cluster.now.mono_us;
+        assert_eq!(cluster.run(node, "k", increment()), Reply::Integer(sum));
+        assert!(cluster.now.mono_us - began_us < 2 * ROUND_TRIP_US);
+    }
+}
+
 #[test]
 fn a_relocated_addition_expires_with_the_survivors() {
     let add = |prefix| Op::SetAdd { members: names(prefix, 1) };
@@ -483,14 +551,19 @@ fn a_surviving_increment_is_found_behind_many_expired_ones() {
 
 #[test]
 fn an_expired_increment_stays_gone_if_the_first_owner_to_collect_it_sets_the_key() {
-    for planted in [InjectedBug::None, InjectedBug::ExpiredIncrementsKept] {
+    // Before cluster version 9, only the number stores the TTL of its increments.
+    for (version, planted) in [
+        (PROVENANCE_VERSION, InjectedBug::None),
+        (OUTCOMES_VERSION, InjectedBug::None),
+        (OUTCOMES_VERSION, InjectedBug::ExpiredIncrementsKept),
+    ] {
         let mut cluster = Cluster::distant();
         for node in 0..3 {
             cluster.nodes[node] = cluster.boot(ShardOptions { planted, ..ShardOptions::new(cluster.nodes[node].0) });
         }
-        cluster.wait(5);
-        let expiry = SetExpiry::At(cluster.now.wall_ms + 2_000);
-        cluster.run(0, "k", Op::Set { value: "5".into(), expiry, condition: Condition::Always, old: false });
+        cluster.set_version(version);
+        cluster.wait(2);
+        cluster.run(0, "k", number_until(cluster.now.wall_ms + 2_000));
         cluster.run(0, "k", increment());
         cluster.wait(1);
         let first = (0..50_000).find_map(|_| {

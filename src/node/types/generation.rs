@@ -5,6 +5,7 @@
 
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{OpId, hash64};
+use crate::data::lifetime::ExpiryCopy;
 use crate::data::mutation::{Basis, Delta, Entry};
 use crate::data::object::Object;
 use crate::data::op::DeadlineCondition;
@@ -154,11 +155,13 @@ pub fn basis(facts: &Facts, delta: &Delta) -> Basis {
         Some(Row::Counter { tally, .. }) if delta.counts() => tally.map(|tally| tally.last_increment()),
         _ => None,
     };
-    let Some(generation) = delta.generation().filter(|_| object.deadlines().next().is_some()) else {
+    let copied = ExpiryCopy::stamp_in(delta);
+    let Some(generation) = delta.generation().filter(|_| copied.is_some() || object.deadlines().next().is_some())
+    else {
         return Basis { added, ..Basis::default() };
     };
     Basis {
-        deadline: stamp_of(generation),
+        deadline: stamp_of(generation).or(copied),
         beside: beside().filter(|entry| entry.life == generation).map(Box::new),
         added,
     }
