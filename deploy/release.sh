@@ -29,7 +29,7 @@ mkdir -p "$work"
 echo "1 of 3: building instrumented binaries"
 build "-Cprofile-generate=$work/counts" --bin tidewater --bin tidewater-bench
 
-echo "2 of 3: profiling a three-node cluster under load, for two minutes"
+echo "2 of 3: profiling a three-node cluster under load, for about three minutes"
 "$programs/tidewater" dev --data "$work/data" --resp-port 18101 --quic-port 18201 --http-port 18301 >"$work/dev.log" 2>&1 &
 cluster=$!
 trap 'kill -INT $cluster 2>/dev/null; wait $cluster || true' EXIT
@@ -55,6 +55,9 @@ resp --duration 4s --workload set
 resp --duration 4s --workload map
 quic --duration 8s
 quic --duration 4s --workload siblings
+# The cases of `make bench-commands` add lists, sorted sets, MGET, MSET, transactions and scripts.
+"$programs/tidewater-bench" compare-commands --train 127.0.0.1:18101,127.0.0.1:18102,127.0.0.1:18103 \
+	--rounds 1 --keys 3000 --requests 10000
 # A node writes its profile only when it exits cleanly.
 trap - EXIT
 kill -INT $cluster

@@ -42,6 +42,9 @@ struct Options {
     /// The Kvrocks server [default: kvrocks on PATH, if it is there]
     #[arg(long, value_name = "PROGRAM")]
     kvrocks: Option<PathBuf>,
+    /// Only send the load to these running Tidewater nodes, to train a profile-guided build; it overwrites keys
+    #[arg(long, hide = true, value_name = "HOST:PORT", value_delimiter = ',', conflicts_with_all = ["json", "kvrocks"])]
+    train: Vec<String>,
 }
 
 /// The medians of one case over all rounds. A ratio is Tidewater's CPU divided by the other system's in the same round.
@@ -90,6 +93,9 @@ async fn compare(options: &Options) -> Outcome<()> {
         eprintln!("compare-commands: --only selects none of its cases");
         return Ok(());
     }
+    if !options.train.is_empty() {
+        return train(cases, options).await;
+    }
     let mut systems = Systems::start(find_programs(options)?).await?;
     let show = |line: String| if options.json { eprintln!("{line}") } else { println!("{line}") };
     show(line("server CPU per command", Row::HEADINGS.map(String::from)));
@@ -101,6 +107,18 @@ async fn compare(options: &Options) -> Outcome<()> {
     }
     if options.json {
         println!("{}", serde_json::to_string_pretty(&rows)?);
+    }
+    Ok(())
+}
+
+async fn train(cases: Vec<Case>, options: &Options) -> Outcome<()> {
+    let mut system = System::new(Servers::External(options.train.clone())).await?;
+    for case in cases {
+        println!("training with {}", case.name());
+        system.prepare(case).await?;
+        for _ in 0..options.rounds {
+            system.measure(case, case.requests(options.requests), None).await?;
+        }
     }
     Ok(())
 }

@@ -27,6 +27,8 @@ pub(super) enum Servers {
     Tidewater(Box<Cluster>),
     /// Redis Cluster or Kvrocks.
     Redis(Redis),
+    /// The RESP addresses of Tidewater nodes that this tool has not started, and does not measure.
+    External(Vec<String>),
 }
 
 impl Servers {
@@ -34,6 +36,7 @@ impl Servers {
         match self {
             Self::Tidewater(cluster) => cluster.nodes.iter().map(|node| node.resp.clone()).collect(),
             Self::Redis(redis) => redis.addresses(),
+            Self::External(addresses) => addresses.clone(),
         }
     }
 
@@ -41,6 +44,7 @@ impl Servers {
         match self {
             Self::Tidewater(cluster) => cluster.pids(),
             Self::Redis(redis) => redis.pids(),
+            Self::External(_) => Vec::new(),
         }
     }
 
@@ -48,6 +52,7 @@ impl Servers {
         match self {
             Self::Tidewater(cluster) => cluster.until_level().await?,
             Self::Redis(redis) => redis.until_replicated().await?,
+            Self::External(_) => return Ok(()),
         }
         sleep(SETTLE_FOR).await;
         Ok(())
@@ -80,7 +85,7 @@ impl System {
         let slots = match servers.masters().len() {
             1 => None,
             _ => {
-                let shared = Shared::open(&servers.masters(), matches!(servers, Servers::Tidewater(_))).await?;
+                let shared = Shared::open(&servers.masters(), !matches!(servers, Servers::Redis(_))).await?;
                 Some(shared.newer(&mut 0).ok_or("the servers reported no slot map")?)
             }
         };
