@@ -51,6 +51,8 @@ pub(crate) struct Thread<T> {
 
 impl<T: Send + 'static> Thread<T> {
     pub fn spawn(work: impl FnOnce() -> T + Send + 'static) -> Self {
+        #[cfg(test)]
+        let work = allocations::inherit(work);
         let (sender, output) = oneshot::channel();
         let work = move || drop(sender.send(work()));
         if SimulatedProcess::current().is_some() {
@@ -68,3 +70,6 @@ impl<T: Send + 'static> Thread<T> {
         }
     }
 }
+
+#[cfg(test)]
+pub(crate) mod allocations;

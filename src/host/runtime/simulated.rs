@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt};
 
 use crate::data::clock::Now;
 use crate::host::clock;
@@ -26,7 +26,7 @@ pub(crate) struct SimulatedProcess(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    tasks: BTreeMap<u64, BoxFuture<'static, ()>>,
+    tasks: BTreeMap<u64, (BoxFuture<'static, ()>, Waker)>,
     ready: BTreeSet<u64>,
     /// The wakers of the pending timers, by due time and timer number.
     timers: BTreeMap<(u64, u64), Waker>,
@@ -75,7 +75,8 @@ impl SimulatedProcess {
     pub fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) {
         let state = &mut *lock(&self.0);
         let number = state.number();
-        state.tasks.insert(number, Box::pin(future));
+        let waker = Waker::from(Arc::new(TaskWaker(Arc::downgrade(&self.0), number)));
+        state.tasks.insert(number, (future.boxed(), waker));
         state.ready.insert(number);
     }
 
@@ -95,10 +96,9 @@ impl SimulatedProcess {
         due.into_values().for_each(Waker::wake);
         for polls in 0..POLLS_MAX {
             let Some(number) = lock(&self.0).ready.pop_first() else { return polls > 0 };
-            let Some(mut task) = lock(&self.0).tasks.remove(&number) else { continue };
-            let waker = Waker::from(Arc::new(TaskWaker(Arc::downgrade(&self.0), number)));
+            let Some((mut task, waker)) = lock(&self.0).tasks.remove(&number) else { continue };
             if task.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
-                lock(&self.0).tasks.insert(number, task);
+                lock(&self.0).tasks.insert(number, (task, waker));
             }
         }
         panic!("the tasks of a process never wait");

@@ -87,7 +87,8 @@ impl Redis {
                 self.frontends.remove(&at);
             }
             if let Some(process) = process {
-                let start = || Frontend::new(world, at, &process, Random::new(self.random.draw()));
+                let (me, bug) = (world.nodes[at].id, world.injected_bug());
+                let start = || Frontend::new((at, me), bug, &process, Random::new(self.random.draw()));
                 self.frontends.entry(at).or_insert_with(start).follow(process);
             }
         }
@@ -167,3 +168,6 @@ impl Drop for Redis {
         self.clients.kill(self.now);
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -64,7 +64,7 @@ struct Running {
 }
 
 impl Frontend {
-    pub fn new(world: &World, at: usize, process: &Process, random: Random) -> Self {
+    pub fn new((at, me): (usize, NodeId), injected_bug: InjectedBug, process: &Process, random: Random) -> Self {
         let state = State {
             view: process.view.clone(),
             failure: None,
@@ -73,7 +73,6 @@ impl Frontend {
             rounds: Vec::new(),
             has_left: false,
         };
-        let (me, injected_bug) = (world.nodes[at].id, world.injected_bug());
         Self {
             at,
             number: process.number,
@@ -215,11 +214,11 @@ struct State {
     has_left: bool,
 }
 
-struct Queued {
-    request: Request,
-    terms: Option<Box<Terms>>,
-    reply: Reply,
-    sole: bool,
+pub(super) struct Queued {
+    pub request: Request,
+    pub terms: Option<Box<Terms>>,
+    pub reply: Reply,
+    pub sole: bool,
 }
 
 impl Member for Node {
@@ -341,5 +340,25 @@ impl Backend for Node {
 
     fn random_u64(&self) -> u64 {
         lock(&self.0.state).random.draw()
+    }
+}
+
+/// Lets a test drive the frontend without a world.
+#[cfg(test)]
+impl Frontend {
+    pub fn is_due(&self, now: Now) -> bool {
+        self.tasks.due_us().is_some_and(|due_us| due_us <= now.mono_us)
+    }
+
+    pub fn run_tasks(&mut self, now: Now) {
+        self.now = now;
+        self.tasks.run(now);
+    }
+
+    /// The queue keeps its capacity, so that it adds nothing to the allocations of the tasks.
+    pub fn take_requests(&self) -> Vec<Queued> {
+        let mut requests = Vec::new();
+        requests.append(&mut lock(&self.node.0.state).queued);
+        requests
     }
 }

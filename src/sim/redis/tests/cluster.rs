@@ -1,0 +1,270 @@
+//! Three healthy owners with one lane and one Redis frontend each, which count their work.
+//!
+//! `World` cannot do this job: its checkers read the disks and allocate, its caches are tiny and its batches are random.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+
+use crate::data::clock::Now;
+use crate::data::id::{Incarnation, NodeId};
+use crate::host::reply::Reply;
+use crate::host::runtime::allocations::AllocationCounter;
+use crate::node::effects::{ClientReply, Effects, Outgoing};
+use crate::node::event::{ClientRequest, Event, Received};
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::ShardOptions;
+use crate::node::lane::Lane;
+use crate::node::replica::Overlay;
+use crate::node::scheduler::SliceStep;
+use crate::node::shard::Shard;
+use crate::ring::layout::Layout;
+use crate::ring::record::tests::layout;
+use crate::ring::record::{LATEST_VERSION, Record};
+use crate::ring::view::View;
+use crate::sim::random::Random;
+use crate::sim::redis::node::{Frontend, Queued};
+use crate::sim::world::frontends::Process;
+use crate::storage::{Batch, MemoryStore, Space, Storage, StoreError, Visitor};
+use crate::wire::codec::MESSAGE_BYTES_MAX;
+use crate::wire::peer_frame::{MessageBatch, PeerFrame};
+
+const PARTITIONS: u16 = 1_024;
+const CACHE_BYTES: u64 = 64 << 20;
+const CONNECTION_BYTES: usize = 64 << 10;
+const WALL_START_MS: u64 = 1_800_000_000_000;
+/// The nodes run for this long before the first command, to outlast the precautions that follow a start.
+const START_US: u64 = 60_000_000;
+/// The time between two batches of a lane.
+const TICK_US: u64 = 50;
+/// A measurement lasts this long, so that it includes the work that follows the reply.
+const WINDOW_US: u64 = 20_000;
+/// The time for background work between two measurements.
+const REST_US: u64 = 100_000;
+
+/// The work of all three nodes.
+#[derive(Default)]
+pub(super) struct Counts {
+    pub requests: usize,
+    pub messages: usize,
+    pub reads: usize,
+    pub records: usize,
+    pub allocations: usize,
+}
+
+/// A store that counts its lookups and scans.
+#[derive(Default)]
+struct CountingStore {
+    store: MemoryStore,
+    reads: Cell<usize>,
+}
+
+impl Storage for CountingStore {
+    fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.reads.set(self.reads.get() + 1);
+        self.store.get(space, key)
+    }
+
+    fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
+        self.reads.set(self.reads.get() + 1);
+        self.store.scan(space, from, to, visit)
+    }
+
+    fn commit(&self, batch: &Batch, sync: bool) -> Result<(), StoreError> {
+        self.store.commit(batch, sync)
+    }
+
+    fn sync(&self) -> Result<(), StoreError> {
+        self.store.sync()
+    }
+
+    fn size_bytes(&self) -> u64 {
+        self.store.size_bytes()
+    }
+}
+
+struct Node {
+    id: NodeId,
+    frontend: Frontend,
+    /// True if the frontend has received bytes or replies since it last ran.
+    has_input: bool,
+    lane: Lane,
+    inbox: Vec<Event>,
+    store: CountingStore,
+}
+
+impl Node {
+    fn start(at: usize, view: &Arc<View>, now: Now) -> Self {
+        let (id, store) = (view.layout.members[at].id, CountingStore::default());
+        let options = ShardOptions { objects_bytes: CACHE_BYTES, ..ShardOptions::new(id) };
+        let mut overlay = Overlay::new(&store as &dyn Storage);
+        let shard = Shard::start(options, view.clone(), Incarnation(id.0), now, &mut overlay).unwrap();
+        store.commit(&overlay.into_batch(), false).unwrap();
+        let process = Process { number: 1, now, view: view.clone(), paused_until_us: 0, failure: None };
+        let frontend = Frontend::new((at, id), InjectedBug::None, &process, Random::new(id.0));
+        Self { id, frontend, has_input: false, lane: Lane::new(shard, format!("n{at}")), inbox: Vec::new(), store }
+    }
+}
+
+pub(super) struct Cluster {
+    view: Arc<View>,
+    nodes: Vec<Node>,
+    now: Now,
+    tickets: u64,
+    unanswered: BTreeMap<u64, Reply>,
+    allocations: AllocationCounter,
+    counts: Counts,
+}
+
+impl Cluster {
+    pub fn start() -> Self {
+        let first = Record::first(Layout { partitions: PARTITIONS, ..layout(3, &["n0", "n1", "n2"]) });
+        let view = Arc::new(View::of_record(&Record { version: LATEST_VERSION, epoch: 1, ..first }).all_up());
+        let now = Now { mono_us: 0, wall_ms: WALL_START_MS };
+        let nodes = (0..3).map(|at| Node::start(at, &view, now)).collect();
+        let (unanswered, allocations, counts) = Default::default();
+        let mut cluster = Self { view, nodes, now, tickets: 0, unanswered, allocations, counts };
+        cluster.rest(START_US);
+        cluster
+    }
+
+    /// Returns the position of node 0, to which all clients connect, among the owners of `key`.
+    pub fn rank(&self, key: &str) -> Option<usize> {
+        self.view.owners(self.view.partition_of(key.as_bytes())).position(|owner| owner == self.nodes[0].id)
+    }
+
+    pub fn connect(&self) -> DuplexStream {
+        let (client, server) = tokio::io::duplex(CONNECTION_BYTES);
+        self.nodes[0].frontend.accept(server);
+        client
+    }
+
+    /// Sends one input on each connection, all at once. Returns the output of each connection, and the work of the nodes.
+    pub fn exchange(&mut self, connections: &mut [DuplexStream], inputs: &[String]) -> (Vec<String>, Counts) {
+        self.rest(REST_US);
+        for (connection, input) in connections.iter_mut().zip(inputs) {
+            connection.write_all(input.as_bytes()).now_or_never().expect("the input fits into the buffer").unwrap();
+        }
+        self.nodes[0].has_input = true;
+        self.take_counts();
+        (0..WINDOW_US / TICK_US).for_each(|_| self.tick(TICK_US));
+        assert!(self.unanswered.is_empty() && !self.is_busy(), "the work outlasts the measurement: {}", inputs[0]);
+        let read = |connection: &mut DuplexStream| {
+            let mut output = Vec::with_capacity(CONNECTION_BYTES);
+            connection.read_buf(&mut output).now_or_never().transpose().unwrap();
+            String::from_utf8(output).unwrap()
+        };
+        (connections.iter_mut().map(read).collect(), self.take_counts())
+    }
+
+    fn take_counts(&mut self) -> Counts {
+        let reads = self.nodes.iter().map(|node| node.store.reads.take()).sum();
+        Counts { reads, allocations: self.allocations.take(), ..std::mem::take(&mut self.counts) }
+    }
+
+    fn is_busy(&self) -> bool {
+        self.nodes.iter().any(|node| node.has_input || !node.inbox.is_empty())
+    }
+
+    /// Runs the nodes with their background work, and leaves no message in flight.
+    fn rest(&mut self, duration_us: u64) {
+        let until_us = self.now.mono_us + duration_us;
+        while self.now.mono_us < until_us {
+            self.tick(1_000);
+            (0..self.nodes.len()).for_each(|at| self.run_background(at));
+            while self.is_busy() {
+                assert!(self.now.mono_us < until_us + REST_US, "the nodes never stop sending messages");
+                self.tick(TICK_US);
+            }
+        }
+    }
+
+    fn tick(&mut self, elapsed_us: u64) {
+        let mono_us = self.now.mono_us + elapsed_us;
+        self.now = Now { mono_us, wall_ms: WALL_START_MS + mono_us / 1_000 };
+        for at in 0..self.nodes.len() {
+            self.run_frontend(at);
+            self.run_foreground(at);
+        }
+    }
+
+    fn run_frontend(&mut self, at: usize) {
+        let (now, node) = (self.now, &mut self.nodes[at]);
+        if std::mem::take(&mut node.has_input) || node.frontend.is_due(now) {
+            self.allocations.count(|| node.frontend.run_tasks(now));
+        }
+        for Queued { request, terms, reply, sole } in node.frontend.take_requests() {
+            self.counts.requests += 1;
+            self.tickets += 1;
+            self.unanswered.insert(self.tickets, reply);
+            node.inbox.push(Event::Request(ClientRequest { ticket: self.tickets, request, terms, sole }));
+        }
+    }
+
+    fn run_foreground(&mut self, at: usize) {
+        let (now, events) = (self.now, std::mem::take(&mut self.nodes[at].inbox));
+        if !events.is_empty() || self.nodes[at].lane.due_us() <= now.mono_us {
+            self.run_batch(at, |lane, overlay, out| {
+                lane.resume(now, overlay, out)?;
+                events.into_iter().try_for_each(|event| lane.handle(now, event, overlay, out))?;
+                lane.expire(now, overlay, out)
+            });
+        }
+    }
+
+    fn run_background(&mut self, at: usize) {
+        let (now, next) = (self.now, self.nodes[at].lane.next_slice(Default::default()));
+        if let Some((_, work)) = next.filter(|(due_us, _)| *due_us <= now.mono_us) {
+            self.run_batch(at, |lane, overlay, out| lane.run_step(now, (work, SliceStep::Own), overlay, out));
+        }
+    }
+
+    fn run_batch(
+        &mut self,
+        at: usize,
+        run: impl FnOnce(&mut Lane, &mut Overlay, &mut Effects) -> Result<(), StoreError>,
+    ) {
+        let (now, node) = (self.now, &mut self.nodes[at]);
+        let (batch, out) = self.allocations.count(|| {
+            let (mut overlay, mut out) = (Overlay::new(&node.store as &dyn Storage), node.lane.begin(now, true));
+            run(&mut node.lane, &mut overlay, &mut out).unwrap();
+            node.lane.end(&mut overlay, &mut out);
+            (overlay.into_batch(), out)
+        });
+        node.store.commit(&batch, out.needs_sync()).unwrap();
+        self.counts.records += batch.len();
+        for ClientReply { ticket, response, proof } in out.replies {
+            let mut reply = self.unanswered.remove(&ticket).expect("a request gets one reply");
+            proof.into_iter().for_each(|proof| reply.record_proof(*proof));
+            self.allocations.count(|| reply.answer(response));
+            node.has_input = true;
+        }
+        let from = node.id;
+        self.send(from, out.sends);
+    }
+
+    /// Packs the messages of a batch into frames, and delivers them through the encoder and the decoder.
+    fn send(&mut self, from: NodeId, sends: Vec<Outgoing>) {
+        self.counts.messages += sends.len();
+        let mut frames: Vec<(NodeId, MessageBatch)> = Vec::new();
+        for Outgoing { to, epoch, message, .. } in sends {
+            match frames.iter_mut().rfind(|(peer, batch)| *peer == to && batch.takes(epoch, &message)) {
+                Some((_, batch)) => batch.messages.push(message),
+                None => frames.push((to, MessageBatch { epoch, messages: vec![message], traced: Vec::new() })),
+            }
+        }
+        for (to, batch) in frames {
+            let MessageBatch { epoch, messages, .. } = self.allocations.count(|| {
+                let bytes = PeerFrame::of(batch, LATEST_VERSION).encode_for(LATEST_VERSION);
+                PeerFrame::decode_shared(&bytes, MESSAGE_BYTES_MAX).unwrap().into_batch()
+            });
+            let (arrived_us, peer) = (self.now.mono_us, self.nodes.iter_mut().find(|node| node.id == to).unwrap());
+            let receive = |message| Event::Peer(Received { from, epoch, arrived_us, message });
+            peer.inbox.extend(messages.into_iter().map(receive));
+        }
+    }
+}

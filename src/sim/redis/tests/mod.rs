@@ -1,0 +1,151 @@
+//! The budgets of the common commands: the work that each causes on three owners. `docs/design/benchmark.md` describes
+//! the method and the columns.
+
+mod cluster;
+
+use cluster::{Cluster, Counts};
+
+/// After an intended change, replace this table by the one that the failing test prints.
+const BUDGETS: &str = "
+command  requests  messages  reads  records  allocations  messages_at_second  messages_of_50  allocations_in_50
+GET 1 2 0 0 19 2 100 19
+MGET 10 20 0 0 210 20 1000 210
+LRANGE 1 2 4 0 1730 2 100 1730
+ZRANGE 1 2 3 0 560 2 100 560
+SET 1 4 0 6 58 4 200 58
+MSET 10 40 0 60 740 40 2000 740
+ZADD 1 6 8 12 370 6 300 370
+LPUSH 1 11 13 15 720 11 550 720
+LPOP 1 14 13 27 1020 14 700 1020
+MULTI 4 21 0 16 750 21 1050 750
+EVAL 4 13 0 6 430 13 650 430
+";
+
+/// The number of clients whose commands share a batch.
+const BATCH: usize = 50;
+/// Each client repeats its command. The first rounds warm the caches, and a figure is the median of the others.
+const WARM_UP_ROUNDS: usize = 2;
+const MEASURED_ROUNDS: usize = 5;
+const LIMITER: &str = "local n = redis.call('INCR', KEYS[1]) \
+    if n == 1 then redis.call('EXPIRE', KEYS[1], ARGV[1]) end return n";
+
+/// One case of `tidewater-bench compare-commands`, in RESP.
+struct Case {
+    /// Stores the data before the first round.
+    preload: String,
+    input: String,
+    output: String,
+}
+
+impl Case {
+    /// Returns the case `name` for a key and a round. Rounds count from 1.
+    fn new(name: &str, key: &str, round: usize) -> Self {
+        let (value, ok) = ("v".repeat(100), || "+OK\r\n".to_string());
+        let member = |at: usize| format!("element:{at:012}");
+        let set = format!("SET {key} {value}");
+        let mset = format!("MSET {}", words(10, |at| format!("{{{key}}}:{at} {value}")));
+        let mget = format!("MGET {}", words(10, |at| format!("{{{key}}}:{at}")));
+        let rpush = format!("RPUSH {key} {}", words(100, |_| value.clone()));
+        let zadd = format!("ZADD {key} {}", words(100, |at| format!("{at} {}", member(at))));
+        let (preload, input, output) = match name {
+            "GET" => (set.as_str(), encode(&format!("GET {key}")), bulk(&value)),
+            "MGET" => (mset.as_str(), encode(&mget), array(&[value.as_str(); 10])),
+            "LRANGE" => (rpush.as_str(), encode(&format!("LRANGE {key} 0 99")), array(&[value.as_str(); 100])),
+            "ZRANGE" => (zadd.as_str(), encode(&format!("ZRANGE {key} 0 9")), encode(&words(10, member))),
+            "SET" => ("", encode(&set), ok()),
+            "MSET" => ("", encode(&mset), ok()),
+            "ZADD" => ("", encode(&format!("ZADD {key} {round} {}", member(round))), ":1\r\n".to_string()),
+            "LPUSH" => ("", encode(&format!("LPUSH {key} {value}")), format!(":{round}\r\n")),
+            "LPOP" => (rpush.as_str(), encode(&format!("LPOP {key}")), bulk(&value)),
+            "MULTI" => (
+                "",
+                encode(&format!("MULTI\nINCR {key}\nEXPIRE {key} 86400\nEXEC")),
+                format!("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:{round}\r\n:1\r\n"),
+            ),
+            "EVAL" => ("", array(&["EVAL", LIMITER, "1", key, "86400"]), format!(":{round}\r\n")),
+            _ => panic!("the table has a row for {name}, which is not a case"),
+        };
+        Self { preload: encode(preload), input, output }
+    }
+}
+
+fn words(count: usize, word: impl Fn(usize) -> String) -> String {
+    (0..count).map(word).collect::<Vec<_>>().join(" ")
+}
+
+fn bulk(text: &str) -> String {
+    format!("${}\r\n{text}\r\n", text.len())
+}
+
+fn array(items: &[&str]) -> String {
+    format!("*{}\r\n{}", items.len(), items.iter().copied().map(bulk).collect::<String>())
+}
+
+/// Encodes each line as an array of its words.
+fn encode(lines: &str) -> String {
+    lines.lines().map(|line| array(&line.split(' ').collect::<Vec<_>>())).collect()
+}
+
+/// Returns the work for one command from each of `clients` clients. Each client has its own key, and is connected to the
+/// owner of that key with the position `rank`.
+fn measure(cluster: &mut Cluster, name: &str, clients: usize, rank: usize) -> Counts {
+    let candidates = (0..u32::MAX).map(|number| format!("{name}:{clients}:{number:012}"));
+    let keys: Vec<String> = candidates.filter(|key| cluster.rank(key) == Some(rank)).take(clients).collect();
+    let mut connections: Vec<_> = keys.iter().map(|_| cluster.connect()).collect();
+    let preloads: Vec<String> = keys.iter().map(|key| Case::new(name, key, 1).preload).collect();
+    cluster.exchange(&mut connections, &preloads);
+    let mut rounds = Vec::new();
+    for round in 1..=WARM_UP_ROUNDS + MEASURED_ROUNDS {
+        let cases = keys.iter().map(|key| Case::new(name, key, round));
+        let (inputs, expected): (Vec<_>, Vec<_>) = cases.map(|case| (case.input, case.output)).unzip();
+        let (outputs, counts) = cluster.exchange(&mut connections, &inputs);
+        assert_eq!(outputs, expected, "{name} in round {round}, at owner {rank}");
+        rounds.push(counts);
+    }
+    let median = |figure: fn(&Counts) -> usize| {
+        let mut figures: Vec<usize> = rounds[WARM_UP_ROUNDS..].iter().map(figure).collect();
+        figures.sort_unstable();
+        figures[MEASURED_ROUNDS / 2]
+    };
+    Counts {
+        requests: median(|counts| counts.requests),
+        messages: median(|counts| counts.messages),
+        reads: median(|counts| counts.reads),
+        records: median(|counts| counts.records),
+        allocations: median(|counts| counts.allocations),
+    }
+}
+
+/// Returns the figures of a command, in the order of the table's columns.
+fn measure_row(cluster: &mut Cluster, name: &str) -> [usize; 8] {
+    let Counts { requests, messages, reads, records, allocations } = measure(cluster, name, 1, 0);
+    let (at_second, batch) = (measure(cluster, name, 1, 1), measure(cluster, name, BATCH, 0));
+    let allocations_in_batch = batch.allocations.div_ceil(BATCH);
+    [requests, messages, reads, records, allocations, at_second.messages, batch.messages, allocations_in_batch]
+}
+
+/// Allocations vary a little with the compiler and the libraries, so their budgets are upper bounds with some slack.
+fn meets_budget(column: &str, figure: usize, budget: usize) -> bool {
+    if column.starts_with("allocations") { figure <= budget + budget / 20 + 2 } else { figure == budget }
+}
+
+#[test]
+fn commands_meet_their_budgets() {
+    let (heading, rows) = BUDGETS.trim().split_once('\n').unwrap();
+    let (mut cluster, mut misses) = (Cluster::start(), Vec::new());
+    println!("{heading}");
+    for row in rows.lines() {
+        let mut cells = heading.split_whitespace().zip(row.split_whitespace());
+        let (_, name) = cells.next().unwrap();
+        print!("{name:7}");
+        for figure in measure_row(&mut cluster, name) {
+            let (column, budget) = cells.next().expect("a budget for each figure");
+            print!("  {figure:width$}", width = column.len());
+            if !meets_budget(column, figure, budget.parse().unwrap()) {
+                misses.push(format!("{name} has {figure} {column}, and its budget is {budget}"));
+            }
+        }
+        println!();
+    }
+    assert!(misses.is_empty(), "the measured table above differs from BUDGETS:\n{}", misses.join("\n"));
+}
