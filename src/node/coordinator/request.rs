@@ -146,6 +146,8 @@ pub struct Probe {
     /// True if an increment first reads the other replicas: because the local value is not a valid number, or because
     /// the increment is part of a transaction or script.
     pub numeric_recheck: bool,
+    /// The fallback nodes that have reported to a `DEL` that they hold no hint of its key.
+    pub without_hints: NodeSet,
 }
 
 /// The state of an addition that adopted the expiry of an existing entry, until the other owners confirm that this

@@ -209,6 +209,7 @@ impl Coordinator {
             hedged: demand.is_some(),
             best_effort: is_best_effort,
             find_prior_attempt: finds_prior_attempt,
+            searching: NodeSet::default(),
             reread: if skips_digests { Reread::Sent { waiting: NodeSet::default() } } else { Reread::NotSent },
             scope,
             demand,
@@ -230,10 +231,10 @@ impl Coordinator {
         if alone {
             return self.decide(cx, running, reads);
         }
-        if running.seeks_missed_string(cx, &reads) {
-            reads.find_prior_attempt = true;
-        }
         let ticket = self.ticket();
+        if needs.handling == Handling::DeletesAll {
+            self.seek_missed_string(cx, ticket, &running, &mut reads);
+        }
         self.ask(cx, ticket, running, reads)
     }
 
@@ -292,6 +293,10 @@ impl Coordinator {
         mut reads: Box<ReadPhase>,
     ) -> Result<(), StoreError> {
         let now_us = cx.now.mono_us;
+        if !reads.asked.is_empty() {
+            // An owner has failed, so a `DEL` needs its tombstone whatever the fallback nodes hold.
+            reads.searching = NodeSet::default();
+        }
         let silence_us = running.fallback_after_us(cx);
         let all_nodes_us = now_us + silence_us.max(running.remaining_us(cx) / 2);
         reads.overdue_at = OverdueTimes { silence_us, silent_nodes_us: now_us + silence_us, all_nodes_us };
@@ -494,6 +499,7 @@ impl Coordinator {
     ) {
         cx.stats.add("reads_doubted_total", 1);
         // Outstanding replies carry the old ticket and will be ignored.
+        reads.searching = NodeSet::default();
         let late: Vec<NodeId> = reads.awaited().collect();
         for node in late {
             reads.asked.remove(node);
@@ -533,7 +539,14 @@ impl Coordinator {
         if result.is_ok() {
             self.peers.answered(from, cx.now.mono_us.saturating_sub(running.asked_us));
         }
+        let was_searched = reads.searching.remove(from);
+        if was_searched && matches!(&result, Ok(Reading { rows: Rows::Hinted { deltas }, .. }) if deltas.is_empty()) {
+            running.probe.without_hints.insert(from);
+        }
         let Some(place) = reads.asked.get(from).copied() else {
+            if was_searched && reads.is_enough() {
+                return self.decide(cx, running, reads);
+            }
             running.stage = Stage::Reading(reads);
             self.park(ticket, running);
             return Ok(());
@@ -614,7 +627,7 @@ impl Coordinator {
             let wait_us = running.last_owner_wait_us(0).min(running.remaining_us(cx) / 2);
             running.wake_us = running.wake_us.min(cx.now.mono_us + wait_us);
         }
-        let open = reads.expected().next().is_some();
+        let open = reads.expected().next().is_some() || !reads.searching.is_empty() && reads.is_met();
         if open && (reads.failed.is_empty() || unasked_owners(cx, running.partition, &reads).is_empty()) {
             self.wait_on(cx, ticket, running, reads);
             return Ok(());

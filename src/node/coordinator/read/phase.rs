@@ -64,6 +64,8 @@ pub struct ReadPhase {
     /// search waits for a slow owner only until the hedge delay. If the read and write quorums do not intersect, the
     /// operation may therefore be applied twice. A `DEL` looks for a missed string in the same way.
     pub find_prior_attempt: bool,
+    /// The fallback nodes whose hints a `DEL` still awaits. They replace no owner, and do not count toward the quorum.
+    pub searching: NodeSet,
     pub reread: Reread,
     /// The replies that a session token needs besides those for `quorum`.
     pub demand: Option<Box<Demand>>,
@@ -216,6 +218,7 @@ impl ReadPhase {
     pub(super) fn is_enough(&self) -> bool {
         self.is_met()
             && !self.reread.is_waiting()
+            && self.searching.is_empty()
             && !(self.find_prior_attempt && self.expected().any(|node| !self.silent.contains(node)))
     }
 

@@ -1,7 +1,11 @@
 //! Makes a `DEL` safe against the writes to a string that its pre-read misses.
 //!
 //! A `DEL` through n2 can precede the arrival of a `SET` that n1 has acknowledged at `one`. Only a tombstone makes the later
-//! command win. A `DEL` that has read every owner needs none, and so takes no second round trip for a missing key.
+//! command win. A `DEL` needs none if it has read the key's whole circle: every owner and every fallback node. It asks
+//! them all at once, and so takes no second round trip for a missing key.
+//!
+//! The reply must wait for a tombstone. Otherwise a quorum that lacks the tombstone could acknowledge the client's next `SET`
+//! with an earlier timestamp, and lose it.
 
 use crate::data::choices::{Choice, Rule};
 use crate::data::clock::{Hlc, Stamp};
@@ -17,12 +21,14 @@ use crate::node::coordinator::read::phase::ReadPhase;
 use crate::node::coordinator::request::InFlightRequest;
 use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::types::needs::Handling;
 use crate::ring::record::PROVENANCE_VERSION;
 use crate::ring::view::View;
+use crate::wire::message::Ticket;
 
-/// The least time that a `DEL` waits for the owners beyond its quorum, so that jitter causes no tombstone.
+/// The least time that a `DEL` waits for the nodes beyond its quorum, so that jitter causes no tombstone.
 const LAST_OWNER_WAIT_US: u64 = 20_000;
+/// The most fallback nodes that a `DEL` reads. Only a cluster for which `doctor` recommends circles has more.
+const FALLBACKS_MAX: usize = 12;
 
 impl InFlightRequest {
     /// Returns true if a pre-read of `heard` owners, a level of the request or the key's policy is below a majority.
@@ -32,18 +38,6 @@ impl InFlightRequest {
             || !self.writes_to_majority(cx)
             || self.may_fall_back()
             || allows_minority_writes(cx.view, &self.request.key)
-    }
-
-    /// Returns true for a `DEL` that can avoid a tombstone by reading every owner. At a weak level that proves too little,
-    /// because a fallback node alone may have the string.
-    #[inline]
-    pub(in crate::node::coordinator) fn seeks_missed_string(&self, cx: &RequestContext, reads: &ReadPhase) -> bool {
-        let is_string = |row: &Row| matches!(row, Row::Register(held) if held.payload.is_some());
-        self.needs.handling == Handling::DeletesAll
-            && cx.view.version() >= PROVENANCE_VERSION
-            && self.request.consistency.read != Level::LocalQuorum
-            && !self.is_weak_deletion(cx, reads.quorum.needed().into())
-            && reads.local.as_ref().is_some_and(|local| !local.held.rows.values().any(is_string))
     }
 
     /// Returns true if a `DEL` has found no live entry (`object`) on a majority. Its delta then begins with an empty mutation,
@@ -62,16 +56,54 @@ impl InFlightRequest {
     /// Returns true if the pre-read of a `DEL` may have missed an acknowledged string.
     pub(super) fn may_miss_string(&self, cx: &RequestContext) -> bool {
         let heard = self.receipt.owners();
-        let misses_owner = heard < cx.view.owner_count();
-        let may_miss = match self.is_weak_deletion(cx, heard) {
-            true => misses_owner || cx.view.stand_ins(self.partition).next().is_some(),
-            false => misses_owner && cx.view.version() >= PROVENANCE_VERSION,
-        };
-        may_miss && cx.options.planted != InjectedBug::WeakDeletesLeaveNothing
+        let has_read_circle = heard >= cx.view.owner_count()
+            && !cx.view.is_changing()
+            && cx.view.stand_ins(self.partition).all(|node| self.probe.without_hints.contains(node));
+        !has_read_circle
+            && (cx.view.version() >= PROVENANCE_VERSION || self.is_weak_deletion(cx, heard))
+            && cx.options.planted != InjectedBug::WeakDeletesLeaveNothing
     }
 }
 
 impl Coordinator {
+    /// Extends the pre-read of a `DEL` to the key's whole circle, if that can save the tombstone. A `DEL` at a weak level
+    /// must not wait for so many nodes.
+    pub(in crate::node::coordinator) fn seek_missed_string(
+        &mut self,
+        cx: &mut RequestContext,
+        ticket: Ticket,
+        running: &InFlightRequest,
+        reads: &mut ReadPhase,
+    ) {
+        let (view, partition) = (cx.view, running.partition);
+        let Some(local) = &reads.local else { return };
+        let fallbacks = view.stand_ins(partition).len();
+        // A `DEL` with entries to remove sends its tombstone along, which costs less than reading fallback nodes.
+        let has_free_tombstone = local.held.rows.iter().any(|(path, row)| match row {
+            Row::Register(held) => held.payload.is_some(),
+            Row::Deadline(_) => false,
+            Row::Counter { .. } | Row::Retried(_) => fallbacks > 0 && Effect::reset(path, row).is_some(),
+            _ => fallbacks > 0,
+        });
+        let can_read_circle = fallbacks <= FALLBACKS_MAX
+            && !view.is_changing()
+            && view.owners(partition).chain(view.stand_ins(partition)).all(|node| view.is_up(node));
+        if has_free_tombstone
+            || !can_read_circle
+            || !running.request.fresh
+            || view.version() < PROVENANCE_VERSION
+            || running.request.consistency.read == Level::LocalQuorum
+            || running.is_weak_deletion(cx, reads.quorum.needed().into())
+        {
+            return;
+        }
+        reads.find_prior_attempt = true;
+        for node in view.stand_ins(partition) {
+            reads.searching.insert(node);
+            self.send_read(cx, node, ticket, running, reads, None);
+        }
+    }
+
     /// Returns the rows that accompany the tombstone of a `DEL` that may have missed a write. `object` holds the stored rows.
     pub(super) fn beside_tombstone(
         &self,
