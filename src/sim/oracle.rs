@@ -95,6 +95,8 @@ pub struct Oracle {
     lost: BTreeSet<GlobalDot>,
     /// Every data loss, as (simulated time, node). Writes that the node held before may be gone.
     pub losses: Vec<(u64, usize)>,
+    /// The partitions for which a node has answered by a layout that the cluster had left, each with the time.
+    pub(crate) stale_replies: BTreeSet<(Partition, u64)>,
 }
 
 impl Oracle {

@@ -8,7 +8,7 @@ use std::iter::successors;
 
 use super::attempts::is_acknowledged;
 use super::entries::{Entry, Evidence};
-use super::{has_lost_copy, must_have_seen};
+use super::{has_lost_copy, must_have_seen, owners_read};
 use crate::data::op::{Key, Op};
 use crate::data::operation::{HashOp, Operation, SetOp};
 use crate::sim::exemption::Exemption;
@@ -88,13 +88,22 @@ fn must_know(evidence: &Evidence, write: &Call, copy: &Change, change: &Change) 
     let decoded = Decoded::new(write.op());
     let is_checked_by_owners = matches!(write.op(), Op::Increment { .. } | Op::HashIncrement { .. })
         || matches!(decoded.operation(write.op()), Operation::Set(SetOp::Add(_)) | Operation::Hash(HashOp::Set { .. }));
+    // The level of the earlier write does not matter once so many owners have it that no pre-read can avoid them all.
+    let has_spread = || {
+        let all = world.placement().owners(change.dot.0).filter_map(|owner| world.number_of(owner));
+        world.moves.is_none()
+            && !receipt.duplicate
+            && !receipt.is_degraded()
+            && matches!(decoded.operation(write.op()), Operation::Sorted(_) | Operation::List(_))
+            && all.filter(|node| !had_it(*node)).count() < owners_read(world, write.request.consistency, receipt)
+    };
     let has_asked = || match is_checked_by_owners {
         true => {
             earlier.ended_us < write.begun_us
                 && write.owner_acks() * 2 > world.plan.replicas.into()
                 && owners().any(had_it)
         }
-        false => is_acknowledged(world, earlier, change) && must_have_seen(world, write, earlier),
+        false => is_acknowledged(world, earlier, change) && must_have_seen(world, write, earlier) || has_spread(),
     };
     owners().any(|node| node == copy.node)
         && (had_it(copy.node) || has_asked())

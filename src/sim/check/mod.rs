@@ -15,6 +15,7 @@ use crate::data::op::Key;
 use crate::data::path::parse_row_key;
 use crate::data::row::Row;
 use crate::node::replies::REPLIES;
+use crate::ring::view::View;
 use crate::sim::exemption::Exemption;
 use crate::storage::{Space, Storage, StoreError};
 use crate::wire::codec;
@@ -176,17 +177,20 @@ pub(crate) fn has_holder_lost_data(world: &World, key: &Key, from_us: u64, to_us
 
 /// Returns true if `node` has stored a hint of `key`, or holds its partition in a layout that was in use between these times.
 fn may_have_held(world: &World, node: usize, key: &Key, from_us: u64, to_us: u64) -> bool {
-    // A loss without a node stands for a reply by a layout that the cluster has left.
-    let Some(id) = world.nodes.get(node).map(|node| node.id) else { return true };
     let partition = world.partition_of(key);
-    let is_holder = match &world.moves {
-        None => world.placement().is_owner(partition, id),
-        Some(moves) => {
-            let in_use = moves.epochs.range(moves.at(from_us).record.settled.saturating_sub(1)..);
-            in_use.take_while(|(_, it)| it.at_us <= to_us).any(|(_, it)| it.view.is_holder(partition, id))
-        }
+    // A loss without a node stands for a reply by a layout that the cluster has left, and concerns only that reply's partition.
+    let Some(id) = world.nodes.get(node).map(|node| node.id) else {
+        return world.ghost.stale_replies.range((partition, from_us)..=(partition, to_us)).next().is_some();
     };
-    is_holder || world.ghost.ledger.fallback_nodes.get(key).is_some_and(|nodes| nodes.contains(&node))
+    any_view_between(world, from_us, to_us, |view| view.is_holder(partition, id))
+        || world.ghost.ledger.fallback_nodes.get(key).is_some_and(|nodes| nodes.contains(&node))
+}
+
+/// Returns true if a view that a member may have used between these times passes `test`.
+fn any_view_between(world: &World, from_us: u64, to_us: u64, test: impl Fn(&View) -> bool) -> bool {
+    let Some(moves) = &world.moves else { return test(world.placement()) };
+    let in_use = moves.epochs.range(moves.at(from_us).record.settled.saturating_sub(1)..);
+    in_use.take_while(|(_, it)| it.at_us <= to_us).any(|(_, it)| test(&it.view))
 }
 
 /// Returns true if `node` has lost data since `since_us`, and with it perhaps a vote, a promise or its cluster record.

@@ -16,10 +16,11 @@ use super::super::history::{Call, End};
 use super::super::world::World;
 use super::entries::string_path;
 use super::sets::may_repeat;
-use super::{Look, Objects, must_have_seen};
+use super::{Look, Objects, any_view_between, has_holder_lost_data, must_have_seen};
 use crate::data::collect::CollectTree;
 use crate::data::consistency::Level;
 use crate::data::op::{Key, Op, Reply};
+use crate::ring::record::PROVENANCE_VERSION;
 use crate::sim::exemption::Exemption;
 
 /// Each write's timestamp is compared with those of this many preceding writes.
@@ -142,8 +143,8 @@ fn order(world: &World, key: &Key, field: Option<&Bytes>, story: &[Write]) -> Re
     Ok(())
 }
 
-/// Checks that a `DEL` outranks every value that was stored before it began, even if it has not read that value. Only a
-/// `DEL` that reads and writes a majority may miss one, which a majority then did not have.
+/// Checks that a `DEL` outranks every value that was stored before it began, even if it has not read that value. A `DEL`
+/// without a tombstone has read every node that could hold the value, so it misses one only after a loss of data.
 fn deletions_win(world: &World, key: &Key, story: &[Write]) -> Result<(), String> {
     let ledger = &world.ghost.ledger;
     let values: BTreeSet<_> =
@@ -155,9 +156,20 @@ fn deletions_win(world: &World, key: &Key, story: &[Write]) -> Result<(), String
         let Some((_, latest)) = before.max_by_key(|(stamp, _)| *stamp) else { continue };
         let (asks, owners) = (deletion.request.consistency, world.fewest_owners_around(receipt.layout));
         let is_majority = [asks.read, asks.write].iter().all(|level| level.needed(owners) > owners / 2);
+        let is_old = || {
+            any_view_between(world, deletion.begun_us, deletion.ended_us, |view| view.version() < PROVENANCE_VERSION)
+        };
+        let has_lost_copy = || {
+            stored
+                .iter()
+                .all(|(_, change)| change.at_us > deletion.ended_us || change.log.op_id != deletion.request.op_id)
+                && has_holder_lost_data(world, key, latest.at_us, deletion.ended_us)
+        };
         if values.contains(&latest.log.op_id)
             && world.is_later_by_all_clocks(deletion.begun_us, latest.at_us)
-            && !world.exempts(Exemption::UnseenWrite, deletion, is_majority)
+            && !world.exempts(Exemption::AllCopiesLost, deletion, world.ghost.is_dot_lost(latest.dot))
+            && !world.exempts(Exemption::CopyLost, deletion, has_lost_copy())
+            && !world.exempts(Exemption::OldVersion, deletion, is_majority && is_old())
         {
             return Err(format!("{key:?}: {deletion:?} has left the earlier value of {latest:?}"));
         }

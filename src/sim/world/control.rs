@@ -245,14 +245,15 @@ impl World {
     }
 
     /// If node `at` was declared dead or has lost its cluster record, it can still answer alone by its old layout. This
-    /// method then records two fake disk losses, so that the checkers do not require ordering of the requests in
-    /// flight.
+    /// method then records two fake disk losses, so that the checkers do not require ordering of the partition's
+    /// requests in flight.
     pub(super) fn excuse_if_stale(&mut self, at: usize, partition: Partition) {
         let (view, latest, id) = (self.view_of_shard(at, partition), self.placement(), self.nodes[at].id);
         if view.takes_requests(id) && (view.epoch() < latest.settled() || !latest.is_active(id)) {
             // The first time covers a reply in this batch, and the second the reply's way to the client.
             for at_us in [self.now_us, self.now_us + 1_000] {
                 self.ghost.losses.extend([(at_us, at), (at_us, usize::MAX)]);
+                self.ghost.stale_replies.insert((partition, at_us));
             }
         }
     }
