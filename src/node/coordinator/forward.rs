@@ -131,6 +131,7 @@ impl Coordinator {
         tried.insert(to);
         if silent {
             (running.unanswered_forward, running.earlier) = (Some(to), Earlier::Unanswered);
+            self.unanswered.record(to, &running, cx.now.mono_us);
             if !running.needs.may_run_twice() {
                 running.forgo_lower_level();
             }

@@ -174,6 +174,7 @@ pub struct Coordinator {
     forwards: ForwardDedup,
     recent_replies: RecentReplies,
     rivals: retry::irreversible::Rivals,
+    unanswered: retry::unanswered_increments::UnansweredIncrements,
     /// Since when removals have left notes on account of each peer that has not been heard since.
     unheard_since_us: BTreeMap<NodeId, u64>,
     phase_loop: read::ranges::PhaseLoop,
@@ -209,6 +210,7 @@ impl Coordinator {
             forwards: ForwardDedup::default(),
             recent_replies: RecentReplies::default(),
             rivals: Default::default(),
+            unanswered: Default::default(),
             unheard_since_us: BTreeMap::new(),
             phase_loop: Default::default(),
             view_number: first,
@@ -230,7 +232,7 @@ impl Coordinator {
 
     pub fn poll_timeout(&self) -> Option<u64> {
         let units = if self.groups.is_due() { Some(0) } else { self.units.poll_timeout() };
-        self.wakes.first().map(|(at_us, _)| *at_us).into_iter().chain(units).min()
+        self.wakes.first().map(|(at_us, _)| *at_us).into_iter().chain(units).chain(self.unanswered.due_us()).min()
     }
 
     /// Records that a message arrived from a peer, which makes the peer responsive again.

@@ -29,6 +29,7 @@ impl Coordinator {
             };
             self.wake(cx, ticket, running)?;
         }
+        self.ask_about_unanswered(cx);
         for (op_id, partition, dot) in
             cx.replica.recent.forwarded.take_due(cx.now.mono_us, |it| self.peers.heard_us(it))
         {

@@ -12,6 +12,7 @@ mod first_owner;
 mod flushes;
 mod freshness;
 mod groups;
+mod late_attempts;
 mod limits;
 mod lists;
 mod lower_level;

@@ -57,7 +57,8 @@ impl Coordinator {
             && let Some(op_id) = delta.op_id.filter(|_| !delta.remember)
             && let Some(increment) = delta.mutations.iter().find(|mutation| mutation.adds_to_a_tally())
         {
-            cx.replica.recent.forwarded.record(*node, (op_id, partition, increment.dot), cx.now.mono_us);
+            let awaited_us = running.remaining_us(cx);
+            cx.replica.recent.forwarded.record(*node, (op_id, partition, increment.dot), cx.now.mono_us, awaited_us);
         }
         let consistency = running.request.consistency;
         let sync = consistency.durable.is_some();

@@ -2,14 +2,15 @@
 //!
 //! For example, n1 counts an increment for n4, and a partition loses the reply. n4 repeats the increment as a hint, which
 //! arrives an hour later. The logs and the cache of recent IDs have dropped the first attempt by then. n1 therefore stores the
-//! IDs of n4's last increments as soon as n4 falls silent. Garbage collection keeps them until that hint has arrived.
+//! IDs of n4's last increments as soon as n4 falls silent, and any ID about which n4 asks. Garbage collection keeps them
+//! until that hint has arrived.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::data::id::{Dot, NodeId, OpId, Partition};
 
-/// A sender that stays in contact for this long has received the reply, or can deliver its second attempt.
-const CONTACT_US: u64 = 4_000_000;
+/// A sender that stays in contact for this long after an attempt has received the reply, or has asked about the ID.
+pub(crate) const CONTACT_US: u64 = 4_000_000;
 /// A sender that is not heard for this long may be cut off. Owners report to each other more often.
 const SILENCE_US: u64 = 2_000_000;
 /// A node that stops may not have stored the IDs of this many milliseconds before its last write.
@@ -23,18 +24,19 @@ pub(crate) type Tallied = (OpId, Partition, Dot);
 
 #[derive(Default)]
 pub(crate) struct ForwardedTallies {
-    /// Each sender's increments of the last [`CONTACT_US`], with their times.
+    /// Each sender's latest increments, with the times at which it stops waiting for their replies.
     senders: BTreeMap<NodeId, VecDeque<(u64, Tallied)>>,
     to_store: Vec<Tallied>,
     next_check_us: u64,
 }
 
 impl ForwardedTallies {
-    pub fn record(&mut self, from: NodeId, increment: Tallied, now_us: u64) {
+    /// Records an increment whose sender waits for another `awaited_us`.
+    pub fn record(&mut self, from: NodeId, increment: Tallied, now_us: u64, awaited_us: u64) {
         if self.senders.is_empty() {
             self.next_check_us = now_us + CHECK_INTERVAL_US;
         }
-        self.senders.entry(from).or_default().push_back((now_us, increment));
+        self.senders.entry(from).or_default().push_back((now_us + awaited_us, increment));
     }
 
     /// Returns the time at which [`Self::take_due`] should next be called.
@@ -42,7 +44,7 @@ impl ForwardedTallies {
         if self.to_store.is_empty() { (!self.senders.is_empty()).then_some(self.next_check_us) } else { Some(0) }
     }
 
-    /// Schedules increments from before a restart to be stored, because their senders are unknown.
+    /// Schedules increments to be stored, because a peer has asked about them or a restart has lost their senders.
     pub fn recover(&mut self, increments: impl Iterator<Item = Tallied>) {
         self.to_store.extend(increments);
     }
@@ -53,7 +55,8 @@ impl ForwardedTallies {
             self.next_check_us = now_us + CHECK_INTERVAL_US;
             self.senders.retain(|sender, increments| {
                 let heard_us = heard_us(*sender);
-                increments.drain(..increments.partition_point(|(at_us, _)| at_us + CONTACT_US <= heard_us));
+                let settled = increments.iter().take_while(|(at_us, _)| at_us + CONTACT_US <= heard_us).count();
+                increments.drain(..settled);
                 if heard_us + SILENCE_US <= now_us {
                     self.to_store.extend(increments.drain(..).map(|(_, increment)| increment));
                 }
@@ -77,8 +80,8 @@ mod tests {
         let (silent, heard, mut tallies) = (NodeId(1), NodeId(2), ForwardedTallies::default());
         for counter in 0..=PAGE_IDS as u64 {
             let increment = (OpId::new(counter, [0; 10]), Partition(0), Dot { incarnation: Incarnation(1), counter });
-            tallies.record(silent, increment, 0);
-            tallies.record(heard, increment, 0);
+            tallies.record(silent, increment, 0, 0);
+            tallies.record(heard, increment, 0, 0);
         }
         let stored = [SILENCE_US / 2, SILENCE_US, SILENCE_US + 1, CONTACT_US]
             .map(|now_us| tallies.take_due(now_us, |sender| if sender == silent { 0 } else { now_us }).len());

@@ -8,7 +8,7 @@
 //! those that must outlast an outage.
 
 pub(crate) mod counts;
-pub(super) mod forwarded_tallies;
+pub(crate) mod forwarded_tallies;
 pub(super) mod kind_index;
 pub(super) mod lookup;
 pub mod object_cache;

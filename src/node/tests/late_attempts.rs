@@ -1,0 +1,71 @@
+//! An attempt that arrives long after another one adds no second effect.
+
+use super::{Cluster, text};
+use crate::data::consistency::{Consistency, Level};
+use crate::data::decimal::Decimal;
+use crate::data::list::{End, ListOp};
+use crate::data::op::{Op, Reply, Request};
+use crate::data::terms::Terms;
+use crate::node::event::{Event, Received};
+use crate::wire::message::{Body, PeerMessage};
+
+/// Lets time pass, during which the first owner keeps hearing from the fourth node.
+fn stay_in_contact(cluster: &mut Cluster, seconds: u64) {
+    for _ in 0..seconds * 10 {
+        let (partition, body) = (cluster.view.partition_of(b"k"), Body::Tallied { ticket: 0, dots: None });
+        let (from, epoch) = (cluster.nodes[3].0, cluster.nodes[3].1.epoch());
+        let message = PeerMessage { partition, body }.into();
+        cluster.deliver(0, Event::Peer(Received { from, epoch, arrived_us: 0, message }));
+        cluster.tick(100);
+    }
+}
+
+#[test]
+fn an_increment_counts_once_if_a_short_cut_repeats_it_and_the_hint_is_late() {
+    let by = Decimal::from_integer(1);
+    let of_field = Op::HashIncrement { field: "f".into(), by, integer: true };
+    for (increment, read, once) in [
+        (Op::Increment { by, integer: true }, Op::Get, text("1")),
+        (of_field, Op::HashAll, Reply::Pairs(vec![("f".into(), "1".into())])),
+    ] {
+        let mut cluster = Cluster::of(&["z"; 4], 1);
+        let request = cluster.request("k", increment, Consistency { write: Level::Any, ..Consistency::ONE });
+        cluster.cut.insert((0, 3));
+        let ticket = cluster.submit(3, Request { timeout_us: 850_000, ..request.clone() }, Terms::default());
+        cluster.cut.extend((0..3).map(|owner| (3, owner)));
+        cluster.answer(ticket).0.result.unwrap();
+        // The owners refuse the hint until the ID has left their memory.
+        cluster.cut.clear();
+        cluster.full.extend(0..3);
+        stay_in_contact(&mut cluster, 90);
+        assert!(!cluster.nodes[0].1.replica().knows_recent(request.op_id.unwrap()));
+        assert_eq!(cluster.key_rows(0), 1, "only the first attempt has arrived");
+        cluster.full.clear();
+        cluster.wait(15);
+        assert_eq!(cluster.key_rows(0), 2, "both attempts have arrived");
+        (0..3).for_each(|node| assert_eq!(cluster.run(node, "k", read.clone()), once));
+    }
+}
+
+#[test]
+fn an_abandoned_attempt_needs_a_quorum_that_lacks_the_acknowledged_one() {
+    let push = ListOp::Push { end: End::Right, values: vec!["a".into()], if_exists: false }.into_op();
+    let increment = Op::Increment { by: Decimal::from_integer(1), integer: true };
+    for write in [Op::SetAdd { members: vec!["a".into()] }, push, increment, super::put("v")] {
+        // The first owner is alone, or reaches only a fallback node, which a strict quorum does not count.
+        for (size, owners_only) in [(3, false), (4, true)] {
+            let mut cluster = Cluster::of(&["z"; 4][..size], 1);
+            cluster.isolate(Some(0));
+            let request = cluster.request("k", write.clone(), Consistency { owners_only, ..Consistency::default() });
+            let request = Request { remember: true, fresh: false, alike: true, ..request };
+            cluster.call(1, request.clone(), Terms::default()).0.result.unwrap();
+            assert_eq!(cluster.run(1, "k", Op::Delete), Reply::Bool(true));
+            (cluster.cut, cluster.repairs) = ([(0, 1), (1, 0), (0, 2), (2, 0)].into(), false);
+            cluster.isolate(None);
+            assert!(cluster.call(0, request, Terms::default()).0.result.is_err(), "{write:?}");
+            (cluster.cut, cluster.repairs) = ([].into(), true);
+            cluster.wait(10);
+            assert_eq!(cluster.run(0, "k", Op::Exists), Reply::Bool(false), "{write:?}");
+        }
+    }
+}
