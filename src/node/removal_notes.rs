@@ -3,29 +3,36 @@
 //! For example, only n1 stores `ZPOPMIN jobs`, which takes `x` and fails. A client of n2 still sees `x`, and removes it. After
 //! the network heals, the rows show only that `x` is gone, and not that two commands have removed it.
 //!
-//! A removal that may have missed a pop therefore leaves a *note* for each element, and so does a change of the TTL for its key.
-//! Notes are expiring strings beside the stored replies. The stored reply of a pop lists its entries, and the node puts back
-//! only those that no note of another operation covers.
+//! A removal that may have missed a pop therefore leaves a *note* that lists its elements. A key's notes are the expiring fields of a
+//! hash beside the stored replies, so none replaces another. A change of the TTL leaves an expiring string. The stored reply of a pop lists
+//! its entries, and the node puts back only those that no note of another operation covers.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::replica::DotAllocator;
 use super::replies::reserved_key;
+use super::types::mutations::Mutations;
 use crate::data::clock::Hlc;
+use crate::data::collect::CollectTree;
 use crate::data::id::{OpId, hash64};
-use crate::data::mutation::{Delta, Effect};
+use crate::data::mutation::{Delta, Effect, Mutation};
 use crate::data::object::Object;
-use crate::data::op::Key;
+use crate::data::op::{Key, Op, Reply};
 use crate::data::path::{Path, key_hash};
-use crate::data::row::Put;
+use crate::data::row::{Generation, Put};
 use crate::data::types::Type;
 use crate::ring::slot::slot;
 use crate::wire::codec;
 
-/// A removal of more elements leaves one note, which covers all that the key has held so far.
-const NOTES_MAX: usize = 16;
+/// The most elements in one note. A larger removal leaves several notes.
+const NOTE_ELEMENTS_MAX: usize = 1_024;
+/// The most notes that one read returns.
+const PAGE_NOTES: u32 = 256;
+/// A key's live notes share about this many TTL generations, because every read returns all expiry rows.
+const GENERATIONS: u64 = 16;
 
 /// An element that a write removes. It is encoded by position, and is part of the store format.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
@@ -36,51 +43,63 @@ pub(crate) struct Removed {
     expires_ms: Option<u64>,
 }
 
-/// The elements or the expiry that a note describes. Its encoding is part of the note's key.
-#[derive(Clone, Copy, Debug, Serialize)]
-pub(crate) enum Subject {
-    Element(u64),
-    ManyElements,
-    Expiry,
+/// The note of a removal. It is encoded by position, and is part of the store format.
+#[derive(Debug, Serialize, Deserialize)]
+struct RemovalNote {
+    by: Option<OpId>,
+    /// The name of each element, and the time until which the removed entries were written.
+    elements: Vec<(u64, Hlc)>,
 }
 
-/// The value of a note. It is encoded by position, and is part of the store format.
+/// The note of a change of the TTL. It is encoded by position, and is part of the store format.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Note {
-    by: Option<OpId>,
+pub(crate) struct ExpiryNote {
     /// The note covers the entries that were written until then.
     written: Hlc,
-    /// The new expiry, for [`Subject::Expiry`].
     expires_ms: Option<u64>,
 }
 
-impl Subject {
-    /// Returns the key of the note about `key`. Both lie in one slot.
-    pub fn key(self, key: &Key) -> Key {
-        reserved_key(slot(&key.bytes), &[b"note", &key_hash(key).to_be_bytes(), &codec::encode(&self)])
-    }
+/// Returns the hash that holds the notes of the removals from `key`. Both lie in one slot.
+pub(crate) fn removals_key(key: &Key) -> Key {
+    reserved_key(slot(&key.bytes), &[b"removals", &key_hash(key).to_be_bytes(), b"note"])
 }
 
-impl Note {
+/// Returns the mutations that add the notes of the operation `by` to that hash, for at least `keep_ms`.
+pub(crate) fn add_notes(
+    dots: &mut DotAllocator,
+    by: Option<OpId>,
+    removed: &[Removed],
+    wall_ms: u64,
+    keep_ms: u64,
+) -> Vec<Mutation> {
+    let until_ms = (wall_ms + keep_ms).next_multiple_of((keep_ms / GENERATIONS).max(1));
+    let (stamp, generation, no_rows) = (dots.stamp, Generation(until_ms), Object::default());
+    let mut out = Mutations::new(dots);
+    out.put(Path::deadline(generation), &no_rows, Put::Deadline { stamp, at_ms: Some(until_ms) });
+    for (number, part) in removed.chunks(NOTE_ELEMENTS_MAX).enumerate() {
+        let note = RemovalNote { by, elements: part.iter().map(|it| (it.name, it.written)).collect() };
+        out.put_field(&no_rows, &codec::encode(&(stamp, number)), generation, codec::encode(&note));
+    }
+    out.list
+}
+
+impl ExpiryNote {
+    /// Returns the string that holds the note about `key`. Both lie in one slot.
+    pub fn key(key: &Key) -> Key {
+        reserved_key(slot(&key.bytes), &[b"ttl", &key_hash(key).to_be_bytes(), b"note"])
+    }
+
     pub fn decode(value: &[u8]) -> Option<Self> {
         codec::decode(value, codec::MESSAGE_BYTES_MAX).ok()
     }
 
-    /// Returns the notes for `delta`, which was planned from `object`. No entry of the key is later than `newest`.
-    pub fn of(delta: &Delta, object: &Object, newest: Hlc) -> Vec<(Subject, Self)> {
-        let note = |written, expires_ms| Self { by: delta.op_id, written, expires_ms };
-        let removed = Removed::by(delta, object);
-        let newest = removed.iter().map(|it| it.written).fold(newest, Hlc::max);
-        if removed.len() > NOTES_MAX {
-            return vec![(Subject::ManyElements, note(newest, None))];
-        }
+    /// Returns the note for `delta`, if it changes the TTL of elements in `object`.
+    pub fn of(delta: &Delta, object: &Object) -> Option<Self> {
         let expiry = |effect: &Effect| match effect.put {
-            Some(Put::Deadline { stamp, at_ms }) => Some((Subject::Expiry, note(stamp.hlc, at_ms))),
+            Some(Put::Deadline { stamp, at_ms }) => Some(Self { written: stamp.hlc, expires_ms: at_ms }),
             _ => None,
         };
-        let expiry =
-            effects(delta).find_map(expiry).filter(|_| removed.is_empty() && object.rows.keys().any(can_be_popped));
-        removed.iter().map(|it| (it.subject(), note(it.written, None))).chain(expiry).collect()
+        effects(delta).find_map(expiry).filter(|_| object.rows.keys().any(can_be_popped))
     }
 }
 
@@ -101,16 +120,46 @@ impl Removed {
         }
         removed.into_values().collect()
     }
+}
 
-    pub fn subject(self) -> Subject {
-        Subject::Element(self.name)
+/// Compares the elements of a failed pop with the notes of their key, one page at a time.
+pub(crate) struct PoppedElements {
+    pop: Option<OpId>,
+    elements: Vec<Removed>,
+    /// For each element's name, the time of the latest entry that another operation has removed.
+    removed: BTreeMap<u64, Option<Hlc>>,
+    cursor: Option<u64>,
+}
+
+impl PoppedElements {
+    pub fn new(pop: Option<OpId>, elements: Vec<Removed>) -> Self {
+        let removed = elements.iter().map(|element| (element.name, None)).collect_tree();
+        Self { pop, elements, removed, cursor: Some(0) }
     }
 
-    /// Returns true if the element would be gone by now even without `pop`, given the notes of removals and of an expiry.
-    pub fn is_gone(self, pop: Option<OpId>, removals: [Option<Note>; 2], expiry: Option<Note>, wall_ms: u64) -> bool {
-        let covers = |note: &Note| note.by != pop && note.written >= self.written;
-        let expires_ms = expiry.filter(covers).map_or(self.expires_ms, |note| note.expires_ms);
-        removals.iter().flatten().any(covers) || expires_ms.is_some_and(|at_ms| at_ms <= wall_ms)
+    /// Returns the next read of [`removals_key`], or `None` after the last page.
+    pub fn next_read(&mut self) -> Option<Op> {
+        self.cursor.take().map(|from| Op::HashPage { from, limit: PAGE_NOTES })
+    }
+
+    pub fn take_page(&mut self, page: Reply) {
+        let Reply::PairPage { pairs, next } = page else { return };
+        self.cursor = next;
+        let notes =
+            pairs.iter().filter_map(|(_, note)| codec::decode::<RemovalNote>(note, codec::MESSAGE_BYTES_MAX).ok());
+        for (name, written) in notes.filter(|note| note.by != self.pop).flat_map(|note| note.elements) {
+            self.removed.entry(name).and_modify(|latest| *latest = Some(written).max(*latest));
+        }
+    }
+
+    /// Returns, for each element, whether it would be gone by now even without the pop.
+    pub fn gone(&self, expiry: Option<ExpiryNote>, wall_ms: u64) -> Vec<bool> {
+        let is_gone = |it: &Removed| {
+            let expires_ms =
+                expiry.filter(|note| note.written >= it.written).map_or(it.expires_ms, |note| note.expires_ms);
+            self.removed[&it.name] >= Some(it.written) || expires_ms.is_some_and(|at_ms| at_ms <= wall_ms)
+        };
+        self.elements.iter().map(is_gone).collect()
     }
 }
 
@@ -130,18 +179,23 @@ mod tests {
     fn a_note_covers_earlier_entries_for_other_operations() {
         let (pop, other) = (Some(OpId([1; 16])), Some(OpId([2; 16])));
         let element = Removed { name: 1, written: Hlc(5), expires_ms: Some(100) };
-        let note = |by, written, expires_ms| Some(Note { by, written: Hlc(written), expires_ms });
+        let removal = |by, name, written| Some(RemovalNote { by, elements: vec![(name, Hlc(written))] });
+        let expiry = |written, expires_ms| Some(ExpiryNote { written: Hlc(written), expires_ms });
         for (removal, expiry, wall_ms, is_gone) in [
             (None, None, 99, false),
             (None, None, 100, true),
-            (note(other, 5, None), None, 0, true),
-            (note(other, 4, None), None, 0, false),
-            (note(pop, 5, None), None, 0, false),
-            (None, note(other, 6, None), 100, false),
-            (None, note(other, 6, Some(50)), 50, true),
-            (None, note(other, 4, Some(50)), 50, false),
+            (removal(other, 1, 5), None, 0, true),
+            (removal(other, 2, 5), None, 0, false),
+            (removal(other, 1, 4), None, 0, false),
+            (removal(pop, 1, 5), None, 0, false),
+            (None, expiry(6, None), 100, false),
+            (None, expiry(6, Some(50)), 50, true),
+            (None, expiry(4, Some(50)), 50, false),
         ] {
-            assert_eq!(element.is_gone(pop, [removal, None], expiry, wall_ms), is_gone, "{removal:?}, {expiry:?}");
+            let mut popped = PoppedElements::new(pop, vec![element]);
+            let pairs = removal.iter().map(|note| (Bytes::new(), codec::encode(note))).collect();
+            popped.take_page(Reply::PairPage { pairs, next: None });
+            assert_eq!(popped.gone(expiry, wall_ms), [is_gone], "{removal:?}, {expiry:?}");
         }
     }
 }

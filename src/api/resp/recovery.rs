@@ -23,7 +23,7 @@ use crate::host::clock;
 use crate::host::runtime;
 use crate::host::telemetry::key_text;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::removal_notes::{Note, Subject};
+use crate::node::removal_notes::{ExpiryNote, PoppedElements, removals_key};
 use crate::node::replies::{ReplyRow, StoredReply};
 use crate::ring::record::PROVENANCE_VERSION;
 
@@ -99,15 +99,14 @@ impl OpenPop {
         let mut reader =
             ReservedReader { sender: &self.sender, level: Level::All, until_us: clock::mono_us() + RECOVERY_US };
         let (.., popped) = StoredReply::decode_whole(&reader.get(row.key).await?)?;
-        let key = &self.request.key;
-        let many = reader.note(Subject::ManyElements, key).await;
-        let expiry = reader.note(Subject::Expiry, key).await;
-        let mut gone = Vec::new();
-        for element in popped {
-            let own = reader.note(element.subject(), key).await;
-            gone.push(element.is_gone(self.request.op_id, [many, own], expiry, clock::wall_ms()));
+        let (key, mut popped) = (&self.request.key, PoppedElements::new(self.request.op_id, popped));
+        while let Some(op) = popped.next_read()
+            && let Some(page) = reader.read(removals_key(key), op).await
+        {
+            popped.take_page(page);
         }
-        Some(gone)
+        let expiry = reader.get(ExpiryNote::key(key)).await.and_then(|note| ExpiryNote::decode(&note));
+        Some(popped.gone(expiry, clock::wall_ms()))
     }
 
     /// Puts elements back that have not reached the client. This needs none of the user's rights, which may have ended.
@@ -164,18 +163,18 @@ struct ReservedReader<'a> {
 }
 
 impl ReservedReader<'_> {
-    async fn note(&mut self, subject: Subject, key: &Key) -> Option<Note> {
-        Note::decode(&self.get(subject.key(key)).await?)
+    async fn get(&mut self, key: Key) -> Option<Bytes> {
+        if let Reply::Value(value) = self.read(key, Op::Get).await? { value } else { None }
     }
 
-    async fn get(&mut self, key: Key) -> Option<Bytes> {
+    async fn read(&mut self, key: Key, op: Op) -> Option<Reply> {
         while clock::mono_us() < self.until_us {
             let consistency = Consistency { read: self.level, owners_only: true, ..Consistency::default() };
-            let request = Request { consistency, ..Request::new(key.clone(), Op::Get) };
+            let request = Request { consistency, ..Request::new(key.clone(), op.clone()) };
             match self.sender.backend.submit(request, &Arc::default()).await.result {
-                Ok(Reply::Value(value)) => return value,
+                Ok(reply) => return Some(reply),
                 Err(error) if error.retryable() => self.level = Level::Quorum,
-                _ => break,
+                Err(_) => break,
             }
             runtime::sleep(RETRY_PAUSE).await;
         }

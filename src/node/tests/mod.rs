@@ -7,6 +7,7 @@ mod confirmations;
 mod copies;
 mod counts;
 mod cuts;
+mod failed_pops;
 mod fences;
 mod first_owner;
 mod flushes;

@@ -14,12 +14,13 @@ const SET: [&str; 2] = ["SADD @ a b c", "SMEMBERS @"];
 const LONG_LIST: [&str; 2] = ["RPUSH @ a b c d e f g h i j k l m n o p q r", "LRANGE @ 0 -1"];
 
 /// Each case has the queue, the failed pop, the other side's command, and the elements that remain.
-const CASES: [([&str; 2], &str, &str, &str); 11] = [
+const CASES: [([&str; 2], &str, &str, &str); 12] = [
     (LIST, "LPOP @ 2", "LREM @ 0 a", "bc"),
     (LIST, "RPOP @ 2", "LREM @ 0 c", "ab"),
     (LIST, "LPOP @ 2", "LPOP @", "bc"),
     (LIST, "LPOP @", "LTRIM @ 0 1", "ab"),
     (LIST, "LPOP @", "PEXPIRE @ 1", ""),
+    (LONG_LIST, "LPOP @ 2", "LTRIM @ 0 0", "a"),
     (LONG_LIST, "LPOP @", "DEL @", ""),
     (SORTED_SET, "ZPOPMIN @ 2", "ZREM @ c", "ab"),
     (SORTED_SET, "ZPOPMAX @ 3", "ZREMRANGEBYSCORE @ 2 3", "c"),

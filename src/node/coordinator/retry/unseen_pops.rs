@@ -6,7 +6,7 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::node::coordinator::request::InFlightRequest;
 use crate::node::coordinator::{Coordinator, RequestContext};
-use crate::node::removal_notes::{Note, Removed};
+use crate::node::removal_notes::{ExpiryNote, Removed, add_notes, removals_key};
 use crate::node::replies::expiring_string;
 use crate::node::types::needs::Handling;
 use crate::ring::record::PROVENANCE_VERSION;
@@ -34,15 +34,19 @@ impl Coordinator {
         if !self.may_miss_pop(cx, running, window_us) {
             return Ok(());
         }
-        let newest = cx.replica.state(cx.overlay, running.partition)?.newest.max(Hlc::from_wall_ms(cx.now.wall_ms));
-        for (subject, note) in Note::of(delta, object, newest) {
-            let (key, until_ms) = (subject.key(&delta.key), cx.now.wall_ms + window_us / 1_000);
-            let delta = cx.replica.build_delta(cx.overlay, cx.now, &key, None, false, Hlc(0), |dots| {
-                expiring_string(dots, codec::encode(&note), until_ms)
-            })?;
-            self.spread(cx, running, delta)?;
-        }
-        Ok(())
+        let (removed, wall_ms, keep_ms) = (Removed::by(delta, object), cx.now.wall_ms, window_us / 1_000);
+        let notes = if !removed.is_empty() {
+            cx.replica.build_delta(cx.overlay, cx.now, &removals_key(&delta.key), None, false, Hlc(0), |dots| {
+                add_notes(dots, delta.op_id, &removed, wall_ms, keep_ms)
+            })?
+        } else if let Some(note) = ExpiryNote::of(delta, object) {
+            cx.replica.build_delta(cx.overlay, cx.now, &ExpiryNote::key(&delta.key), None, false, Hlc(0), |dots| {
+                expiring_string(dots, codec::encode(&note), wall_ms + keep_ms)
+            })?
+        } else {
+            return Ok(());
+        };
+        self.spread(cx, running, notes)
     }
 
     /// Returns true if an owner that the pre-read has missed may coordinate pops, because it precedes this node or is out of
