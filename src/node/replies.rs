@@ -85,7 +85,7 @@ impl StoredReply {
     }
 
     /// Like [`Self::encode`], followed by the elements that the write has `popped`, if there are any.
-    fn encode_with(&self, fingerprint: Option<u64>, popped: &[Removed], options: &ShardOptions) -> Bytes {
+    pub(super) fn encode_with(&self, fingerprint: Option<u64>, popped: &[Removed], options: &ShardOptions) -> Bytes {
         let value = self.encode(fingerprint, options);
         // Encoded values are joined without their version byte.
         if popped.is_empty() { value } else { [&value[..], &codec::encode(&popped)[1..]].concat().into() }
