@@ -19,7 +19,8 @@
 //!
 //! A retry may report that it cannot find the first attempt's reply, but only while an owner, or the fallback node that
 //! coordinated that attempt, is unreachable. For example, the count of a `SADD` may be stored only on the other side of the partition, and a guess could be false. If the log has a
-//! size limit, the same holds for the list of the entries that the first attempt removed.
+//! size limit, the same holds for the list of the entries that the first attempt removed. Before cluster version 7, no node
+//! stores a reply, so the retry of an applied write may always report that.
 
 use super::super::history::Call;
 use super::super::plan::NetworkConditions;
@@ -29,6 +30,7 @@ use crate::data::op::RequestError;
 use crate::data::rerun::Rerun;
 use crate::node::coordinator::{plan, removals_lost};
 use crate::node::replies::reply_lost;
+use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::sim::exemption::Exemption;
 
 const DEFAULT_TIMEOUT_US: u64 = 2_000_000;
@@ -71,6 +73,10 @@ pub(crate) fn check(
     let misses_owner = (0..world.nodes.len()).any(|node| is_owner(node) && !reachable.contains(&node));
     let misses_coordinator = world.ghost.minted(call.op_id()).any(|(_, node)| !world.is_reachable(at, node));
     if world.exempts(Exemption::FirstReplyMissing, call, misses_coordinator && *error == reply_lost()) {
+        return Ok(());
+    }
+    let has_unstored_reply = view.version() < SNAPSHOTS_VERSION && world.ghost.minted(call.op_id()).next().is_some();
+    if world.exempts(Exemption::OldVersion, call, has_unstored_reply && *error == reply_lost()) {
         return Ok(());
     }
     let may_lack_log = run.log_entries_max != u64::MAX;
