@@ -4,6 +4,8 @@ use super::*;
 use crate::data::consistency::Level;
 use crate::data::decimal::Decimal;
 use crate::node::replica::RECENT_US;
+use crate::node::replies::reply_lost;
+use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
 
 /// Starts a write at `all` that only the second fallback node can complete.
 fn write_past_two_cuts() -> (Cluster, RequestTicket) {
@@ -97,4 +99,38 @@ fn increment_across_long_cut(restart_after_s: Option<u64>) {
     cluster.wait(40);
     assert!(cluster.rows(0) > 1, "the second attempt has arrived");
     assert_eq!(cluster.run(0, "k", Op::Get), text("1"));
+}
+
+fn swap(value: &'static str) -> Op {
+    Op::Set { value: value.into(), expiry: SetExpiry::Never, condition: Condition::Always, old: true }
+}
+
+#[test]
+fn the_retry_of_an_overwritten_swap_gets_its_reply_from_cluster_version_7() {
+    for version in RECORD_VERSION..=LATEST_VERSION {
+        let mut cluster = Cluster { remember: true, ..Cluster::new() };
+        cluster.set_version(version);
+        cluster.run(0, "k", put("old"));
+        let first = cluster.request("k", swap("new"), Consistency::ONE);
+        let reply = cluster.call(0, first.clone(), Terms::default()).0.result.unwrap();
+        cluster.run(0, "k", put("last"));
+        let expected = if version < SNAPSHOTS_VERSION { Err(reply_lost()) } else { Ok(reply) };
+        assert_eq!(cluster.call(1, Request { fresh: false, ..first }, Terms::default()).0.result, expected);
+        assert_eq!(cluster.run(0, "k", Op::Get), text("last"));
+    }
+}
+
+#[test]
+fn a_concurrent_write_does_not_fail_a_write_whose_pre_read_was_slow() {
+    for (op, fresh) in [(swap("slow"), true), (swap("slow"), false), (put("slow"), false)] {
+        let mut cluster = Cluster::of(&["z"; 4], 1);
+        (cluster.repairs, cluster.cut) = (false, [(0, 2), (2, 0)].into());
+        let all = Consistency { read: Level::All, write: Level::Count(3), ..Consistency::default() };
+        let request = Request { fresh, ..cluster.request("k", op, all) };
+        cluster.deliver(0, Event::Request(ClientRequest { ticket: 0, request, terms: None, sole: false }));
+        (0..150).for_each(|_| cluster.tick(1));
+        cluster.run(2, "k", put("concurrent"));
+        cluster.answer(0).0.result.unwrap();
+        assert_eq!(cluster.run(1, "k", Op::Get), text("concurrent"));
+    }
 }

@@ -7,6 +7,7 @@
 use super::replicate::EXTRA_WAIT_US;
 use crate::data::id::NodeId;
 use crate::node::coordinator::errors::timeout;
+use crate::node::coordinator::read::phase::is_owner;
 use crate::node::coordinator::request::{InFlightRequest, Replicating, Stage};
 use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
@@ -15,9 +16,17 @@ use crate::wire::message::Ticket;
 
 impl InFlightRequest {
     /// Returns true if the write's timestamp is later than one that `owner` has reported during this request.
+    ///
+    /// An owner's reply to the pre-read counts as such a report once it is too late for a new timestamp. Otherwise a
+    /// concurrent write would fail a request whose pre-read has waited for an unreachable node.
     pub(super) fn has_exceeded(&self, cx: &RequestContext, owner: NodeId) -> bool {
         let exceeded = &self.timestamping.exceeded;
-        exceeded.contains(owner) || !exceeded.is_empty() && cx.options.planted == InjectedBug::OneReportTrusted
+        let was_read = self.paging.phases == 0
+            && self.unit.action.is_none()
+            && self.receipt.acks.iter().any(|ack| ack.node == owner && is_owner(ack));
+        exceeded.contains(owner)
+            || was_read && !self.is_waited_for(cx)
+            || !exceeded.is_empty() && cx.options.planted == InjectedBug::OneReportTrusted
     }
 }
 
