@@ -17,6 +17,7 @@ mod late_attempts;
 mod limits;
 mod lists;
 mod lower_level;
+mod missed_strings;
 mod progress;
 mod read_one;
 mod replacements;
