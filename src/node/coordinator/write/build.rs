@@ -7,6 +7,7 @@ use super::relocate::previous_tally;
 use crate::data::clock::Hlc;
 use crate::data::extended::Access;
 use crate::data::id::{Dot, Incarnation, Partition};
+use crate::data::lifetime::ExpiryCopy;
 use crate::data::mutation::{Basis, Delta, Effect, Entry, Mutation};
 use crate::data::object::Object;
 use crate::data::op::{Reply, Request, RequestError};
@@ -186,7 +187,11 @@ impl Coordinator {
         };
         let has_tombstone = lags && needs.handling == Handling::DeletesAll;
         let is_idle = has_tombstone && running.is_idle_deletion(cx, object);
-        let beside_tombstone = if has_tombstone { self.beside_tombstone(cx, running, object) } else { Vec::new() };
+        let beside_tombstone = if has_tombstone { running.beside_tombstone(cx, object) } else { Vec::new() };
+        let expiry_copy = (needs.handling == Handling::Increments && running.provenance(cx).is_some())
+            .then(|| with_expiry.register(None, wall_ms).and_then(ExpiryCopy::of))
+            .flatten()
+            .filter(|copy| object.expiry(copy.generation).is_none());
         let pool = (owner && with_expiry.will_end(wall_ms)).then(|| {
             let probed = if let ProbeState::Done(probed) = &running.probe.state { Some(probed) } else { None };
             // An owner is often unreachable before the view shows it, and each such outage gets its own pool of TTL
@@ -224,6 +229,7 @@ impl Coordinator {
             for effect in &beside_tombstone {
                 out.push(vec![effect.clone()]);
             }
+            out.list.extend(expiry_copy.map(|copy| copy.mutation(out.mint.dot())));
             planned = match narrowed {
                 Some(narrowed) => narrowed.plan(&mut out, &facts),
                 None => operation.plan(&mut out, &facts),

@@ -8,15 +8,12 @@
 //! with an earlier timestamp, and lose it.
 
 use crate::data::choices::{Choice, Rule};
-use crate::data::clock::{Hlc, Stamp};
 use crate::data::consistency::Level;
-use crate::data::decimal::Decimal;
-use crate::data::id::Incarnation;
 use crate::data::mutation::Effect;
 use crate::data::object::Object;
 use crate::data::op::Key;
-use crate::data::path::{Component, Path};
-use crate::data::row::{Generation, Put, Row};
+use crate::data::path::Path;
+use crate::data::row::{Put, Row};
 use crate::node::coordinator::read::phase::ReadPhase;
 use crate::node::coordinator::request::InFlightRequest;
 use crate::node::coordinator::{Coordinator, RequestContext};
@@ -46,6 +43,16 @@ impl InFlightRequest {
         self.receipt.owners() * 2 > cx.view.owner_count()
             && cx.view.version() >= PROVENANCE_VERSION
             && !object.is_visible(cx.now.wall_ms)
+    }
+
+    /// Returns the counter resets that accompany the tombstone of a `DEL` that finds its work done. Because of the tombstone,
+    /// that `DEL` does not replicate the rows that it has read (`object`).
+    pub(super) fn beside_tombstone(&self, cx: &RequestContext, object: &Object) -> Vec<Effect> {
+        let may_differ = self.confirmed.is_some() || !self.receipt.disagreed.is_empty();
+        if !may_differ || cx.view.version() < PROVENANCE_VERSION || object.is_visible(cx.now.wall_ms) {
+            return Vec::new();
+        }
+        object.rows.iter().filter_map(|(path, row)| earlier_reset(path, row)).collect()
     }
 
     /// Returns how long a pre-read of every owner waits for those that its quorum does not need.
@@ -103,40 +110,6 @@ impl Coordinator {
             self.send_read(cx, node, ticket, running, reads, None);
         }
     }
-
-    /// Returns the rows that accompany the tombstone of a `DEL` that may have missed a write. `object` holds the stored rows.
-    pub(super) fn beside_tombstone(
-        &self,
-        cx: &RequestContext,
-        running: &InFlightRequest,
-        object: &Object,
-    ) -> Vec<Effect> {
-        let mut effects = Vec::new();
-        if cx.view.version() < PROVENANCE_VERSION {
-            return effects;
-        }
-        let may_miss_increment = running.is_weak_deletion(cx, running.receipt.owners())
-            || !cx.view.owners(running.partition).all(|owner| self.hears(cx, owner));
-        if may_miss_increment && cx.view.is_owner(running.partition, cx.options.me) {
-            effects.extend(expiry_of_number(object, cx.replica.incarnation));
-        }
-        // Because of its tombstone, a `DEL` that finds its work done does not replicate the rows that it has read.
-        let may_differ = running.confirmed.is_some() || !running.receipt.disagreed.is_empty();
-        if may_differ && !object.is_visible(cx.now.wall_ms) {
-            effects.extend(object.rows.iter().filter_map(|(path, row)| earlier_reset(path, row)));
-        }
-        effects
-    }
-}
-
-/// Returns an expiry row for the TTL that a number stores itself. The tombstone would otherwise erase the only record of when
-/// the number's unseen increments expire. Every change of that TTL has a later timestamp than this row.
-fn expiry_of_number(object: &Object, incarnation: Incarnation) -> Option<Effect> {
-    let Some((_, Row::Register(value))) = object.of(Component::Register).next() else { return None };
-    let put = Put::Deadline { stamp: Stamp { hlc: Hlc(1), incarnation }, at_ms: Some(value.deadline_ms?) };
-    Decimal::parse(value.payload.as_ref()?)?;
-    let is_only_record = value.life != Generation(0) && object.expiry(value.life).is_none();
-    is_only_record.then(|| Effect { path: Path::deadline(value.life), removes: Vec::new(), put: Some(put) })
 }
 
 /// Repeats the reset that has removed all increments of `row`.
