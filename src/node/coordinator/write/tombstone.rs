@@ -7,11 +7,9 @@
 //! The reply must wait for a tombstone. Otherwise a quorum that lacks the tombstone could acknowledge the client's next `SET`
 //! with an earlier timestamp, and lose it.
 
-use crate::data::choices::{Choice, Rule};
 use crate::data::consistency::Level;
 use crate::data::mutation::Effect;
 use crate::data::object::Object;
-use crate::data::op::Key;
 use crate::data::path::Path;
 use crate::data::row::{Put, Row};
 use crate::node::coordinator::read::phase::ReadPhase;
@@ -19,7 +17,6 @@ use crate::node::coordinator::request::InFlightRequest;
 use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::record::PROVENANCE_VERSION;
-use crate::ring::view::View;
 use crate::wire::message::Ticket;
 
 /// The least time that a `DEL` waits for the nodes beyond its quorum, so that jitter causes no tombstone.
@@ -28,13 +25,10 @@ const LAST_OWNER_WAIT_US: u64 = 20_000;
 const FALLBACKS_MAX: usize = 12;
 
 impl InFlightRequest {
-    /// Returns true if a pre-read of `heard` owners, a level of the request or the key's policy is below a majority.
+    /// Returns true if a pre-read of `heard` owners or a level of the request is below a majority.
     fn is_weak_deletion(&self, cx: &RequestContext, heard: usize) -> bool {
         let asked = self.request.consistency.read.needed(cx.view.layout.replicas);
-        heard.min(asked.into()) * 2 <= cx.view.owner_count()
-            || !self.writes_to_majority(cx)
-            || self.may_fall_back()
-            || allows_minority_writes(cx.view, &self.request.key)
+        heard.min(asked.into()) * 2 <= cx.view.owner_count() || !self.writes_to_majority(cx) || self.may_fall_back()
     }
 
     /// Returns true if a `DEL` has found no live entry (`object`) on a majority. Its delta then begins with an empty mutation,
@@ -120,12 +114,4 @@ fn earlier_reset(path: &Path, row: &Row) -> Option<Effect> {
         _ => return None,
     };
     Effect::reset(path, row).is_none().then(|| Effect { path: path.clone(), removes: Vec::new(), put: Some(put) })
-}
-
-/// Returns true if the key's policy lets fewer than a majority of the owners acknowledge a write.
-fn allows_minority_writes(view: &View, key: &Key) -> bool {
-    let Some(Rule::Levels(chosen)) = view.policy_of(key).map(|policy| policy.rule) else { return false };
-    let replicas = view.layout.replicas;
-    let is_minority = |level: Level| level == Level::LocalQuorum || level.needed(replicas) <= replicas / 2;
-    chosen.write.is_some_and(is_minority) || !matches!(chosen.fallback, Choice::Open | Choice::Off)
 }
