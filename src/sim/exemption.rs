@@ -67,7 +67,7 @@ exemptions! {
     /// One change of a TTL lets an entry expire, and a concurrent one does not.
     ConcurrentExpiry = "concurrent_expiry", Manual("data-types.md", "Expiry");
     /// An entry expires with the TTL of a deleted key, at a level that need not reach an owner that knows better.
-    UnseenDeletion = "unseen_deletion", Unavoidable("no owner that the write had to ask knew of the deletion and the TTL");
+    UnseenDeletion = "unseen_deletion", Manual("data-types.md", "Expiry");
     /// An entry expires with the TTL of a deleted key, because several nodes have added to that key at once.
     InheritedExpiry = "inherited_expiry", Manual("data-types.md", "Expiry");
     /// A node's total outlives an expiry as a whole, because its last increment came later.
