@@ -381,7 +381,9 @@ impl Shard {
         if self.options.planted != InjectedBug::RepairsAmidBackup {
             self.background.repair.anti_entropy.backup_lease = lease.clone();
         }
-        self.background.handoff.hint_lease = lease;
+        if self.options.planted != InjectedBug::HintLeaseIgnored {
+            self.background.handoff.hint_lease = lease;
+        }
     }
 
     /// Sets the size beyond which the log keeps no entries for unreachable owners.

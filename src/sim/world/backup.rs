@@ -87,7 +87,7 @@ impl World {
             if self.nodes[at].is_running() && !self.nodes[at].failed {
                 let lease = HintLease::default();
                 lease.grant(self.now_of(at).mono_us + lease_us);
-                for lane in self.nodes[at].lanes.iter_mut().filter(|_| self.planted != InjectedBug::HintLeaseIgnored) {
+                for lane in &mut self.nodes[at].lanes {
                     lane.core.shard.obey_hint_lease(lease.clone());
                 }
                 leases.push((at, self.nodes[at].process, lease));

@@ -13,7 +13,7 @@ pub(super) mod build;
 pub(super) mod counter_reset;
 pub(super) mod decision;
 pub(super) mod fallback;
-mod key_lock;
+pub(super) mod key_lock;
 mod later_timestamp;
 pub mod provisional;
 mod rebuild;
