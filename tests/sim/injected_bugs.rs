@@ -20,7 +20,7 @@ const SEEDS_MAX: u64 = 10_000;
 /// The path of the data file. The searches run in parallel, so each holds the lock while it uses the file.
 static SEEDS_FILE: Mutex<&str> = Mutex::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/sim/detecting_seeds.txt"));
 
-/// The bugs that a unit test injects and detects, because a search needs thousands of seeds.
+/// The bugs that a unit test injects and detects, because a search needs hundreds of seeds or more.
 const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
     InjectedBug::FlushesEndWithReply,
     InjectedBug::FlushCutoffsRenewed,
@@ -36,6 +36,12 @@ const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
     InjectedBug::LateEntriesTrusted,
     InjectedBug::ReplayingOwnersAnswer,
     InjectedBug::RepairsAmidBackup,
+    InjectedBug::LifeReopenedEarly,
+    InjectedBug::HintLeaseIgnored,
+    InjectedBug::ExpiryTakesLaterWrites,
+    InjectedBug::CountsNotTold,
+    InjectedBug::CachesKeptAfterIngest,
+    InjectedBug::UndecidedCoordinatorCounts,
     InjectedBug::ExpiredIncrementsKept,
     InjectedBug::NotStampedAgain,
 ];
