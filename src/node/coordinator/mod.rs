@@ -75,6 +75,7 @@ use unit::deferral::Deferral;
 pub(crate) use unit::lock::LOCK_TIMEOUT_US;
 use unit::lock::UnitLocks;
 pub(crate) use unit::steps::is_declined;
+use write::key_lock::KeyLock;
 use write::provisional::ProvisionalWrites;
 
 pub use super::released::CoordinatorContext;
@@ -158,8 +159,8 @@ pub struct Coordinator {
     wakes: BTreeSet<(u64, Ticket)>,
     /// The monotonic time at which the current batch began.
     batch_us: u64,
-    /// The keys that are locked by a write between its read phases, each with the waiting requests by deadline.
-    busy: BTreeMap<Key, BTreeSet<(u64, Ticket)>>,
+    /// The keys that are locked by a write between its read phases.
+    busy: BTreeMap<Key, KeyLock>,
     /// The keys that transactions and scripts hold or wait for.
     units: UnitLocks,
     groups: unit::steps::Groups,
@@ -293,6 +294,11 @@ impl Coordinator {
         running.wake_us = running.wake_us.min(self.lower_level_due_us(&running).unwrap_or(u64::MAX));
         // The next batch would take a timer in the past for a stall of this node.
         running.wake_us = running.wake_us.max(self.batch_us);
+        if running.holds_key_lock
+            && let Some(lock) = self.busy.get_mut(&running.request.key)
+        {
+            lock.holder = Some(ticket);
+        }
         self.wakes.insert((running.wake_us, ticket));
         self.running.insert(ticket, running);
     }

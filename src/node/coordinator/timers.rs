@@ -158,7 +158,7 @@ impl Coordinator {
                 self.park(ticket, running);
                 self.end_question(cx, question)
             }
-            Stage::Queued(_) => self.stop_awaiting_key(cx, ticket, running),
+            Stage::Queued(reads) => self.stop_awaiting_key(cx, ticket, running, reads),
             Stage::Replicating(replicating) => self.replace_slow_nodes(cx, ticket, running, replicating),
             stage => {
                 running.stage = stage;

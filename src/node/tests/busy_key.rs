@@ -258,3 +258,27 @@ fn a_pop_does_not_take_a_popped_element_whose_push_arrives_during_its_pre_read()
         assert_eq!(cluster.answer(ticket).0.result, Ok(Reply::Members(vec![popped.into()])));
     }
 }
+
+#[test]
+fn sloppy_pops_pass_a_pop_that_holds_the_key_and_awaits_a_stalled_owner() {
+    for (node, strict_pops) in [(0, 1), (1, 1), (0, 8)] {
+        let mut cluster = Cluster::distant();
+        cluster.set_version(7);
+        cluster.run(0, "k", push(values(3_000)));
+        cluster.wait(1);
+        let strict = Consistency { read: Level::All, owners_only: true, ..Consistency::default() };
+        let counts = [2_500].into_iter().chain([1; 7]).take(strict_pops);
+        let held = Vec::from_iter(counts.map(|count| {
+            let request = Request { timeout_us: 8_000_000, ..cluster.request("k", pop(count), strict) };
+            cluster.submit(0, request, Terms::default())
+        }));
+        // The long pop has selected the first elements, and the owner misses its second read phase.
+        (0..70).for_each(|_| cluster.tick(1));
+        cluster.stalled = Some((2, cluster.now.mono_us + 3_000_000));
+        let (mut replies, _) = cluster.run_at_nodes(vec![(node, pop(1)); 5]);
+        assert!(!cluster.answers.contains_key(&held[0]));
+        replies.extend(held.into_iter().map(|ticket| cluster.answer(ticket).0.result.unwrap()));
+        let popped = BTreeSet::from_iter(replies.into_iter().flat_map(members));
+        assert_eq!(popped, BTreeSet::from_iter(values(2_504 + strict_pops)));
+    }
+}

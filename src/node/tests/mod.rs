@@ -19,6 +19,7 @@ mod lists;
 mod lower_level;
 mod missed_strings;
 mod progress;
+mod rare_bugs;
 mod read_one;
 mod replacements;
 mod retries;

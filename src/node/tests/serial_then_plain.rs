@@ -12,7 +12,11 @@ fn strict() -> Consistency {
 /// Returns a cluster in which node 0 has acknowledged `write` and is cut off. Only node 1 has accepted the write, and it
 /// has not heard the decision.
 fn after_lost_decision(write: Op) -> Cluster {
-    let mut cluster = Cluster { delay_us: 20_000, ..Cluster::of(&["a", "b", "c"], 1) };
+    lose_decision(Cluster::of(&["a", "b", "c"], 1), write)
+}
+
+fn lose_decision(mut cluster: Cluster, write: Op) -> Cluster {
+    cluster.delay_us = 20_000;
     cluster.serially(0, Op::Exists).unwrap();
     cluster.cut = BTreeSet::from([(0, 2), (2, 0)]);
     let request = cluster.request("k", write, Consistency::default());
@@ -114,4 +118,14 @@ fn without_a_decision_only_strict_requests_fail() {
     let sloppy = cluster.plainly(1, Op::Get, Consistency::default());
     assert!(sloppy.result.is_ok() && sloppy.receipt.is_degraded(), "{sloppy:?}");
     cluster.plainly(1, put("w"), Consistency::default()).result.unwrap();
+}
+
+#[test]
+fn a_coordinator_does_not_count_its_own_copy_before_the_decision() {
+    for (planted, value) in
+        [(InjectedBug::None, text("v")), (InjectedBug::UndecidedCoordinatorCounts, Reply::Value(None))]
+    {
+        let mut cluster = lose_decision(Cluster::of(&["a", "b", "c"], 1).with_bug_everywhere(planted), put("v"));
+        assert_eq!(cluster.plainly(1, Op::Get, strict()).result, Ok(value));
+    }
 }

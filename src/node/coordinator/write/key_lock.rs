@@ -7,13 +7,19 @@
 //! A write that combines several read phases, such as an `LTRIM` of many elements, keeps the lock between them. Otherwise
 //! another write could take an entry that it has selected. A forwarded conditional write that waits for the lock is sent back
 //! in time as "still waiting", because its sender would otherwise run it at a second owner.
+//!
+//! A sloppy conditional write must not time out behind a holder that awaits an unreachable owner, and it cannot run beside
+//! that holder either. It therefore takes the lock over, and the holder forgets what it has read and joins the queue. Only
+//! a strict write, or one with a later deadline, loses the lock, so two writes never take it from each other in turn.
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
 
 use crate::data::extended::Access;
+use crate::node::coordinator::forward::UNRESPONSIVE_US;
+use crate::node::coordinator::peer_latency::SILENT_US;
 use crate::node::coordinator::read::phase::ReadPhase;
-use crate::node::coordinator::request::{InFlightRequest, ProbeState, Stage};
+use crate::node::coordinator::request::{InFlightRequest, Paging, ProbeState, Stage};
 use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::unit::lock::{REPORT_AFTER_US, still_waiting};
 use crate::node::coordinator::{Coordinator, RequestContext};
@@ -21,7 +27,34 @@ use crate::ring::record::RECORD_VERSION;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
 
+#[derive(Default)]
+pub(in crate::node::coordinator) struct KeyLock {
+    /// The ticket under which the holder has last waited.
+    pub holder: Option<Ticket>,
+    /// The waiting requests, by deadline.
+    queue: BTreeSet<(u64, Ticket)>,
+}
+
 impl InFlightRequest {
+    fn may_take_lock_over(&self) -> bool {
+        !self.request.consistency.owners_only && self.needs.is_conditional()
+    }
+
+    /// Returns the time at which a write that waits for the lock must act.
+    fn next_lock_check_us(&self, cx: &RequestContext) -> u64 {
+        let wait_us = if self.reports_its_wait(cx) {
+            REPORT_AFTER_US.min(self.remaining_us(cx) / 2)
+        } else if self.request.consistency.owners_only {
+            return self.deadline_us;
+        } else if self.needs.is_conditional() {
+            SILENT_US
+        } else {
+            // The write has no condition to evaluate in sequence, so it then runs without the lock.
+            self.fallback_after_us(cx)
+        };
+        self.deadline_us.min(cx.now.mono_us + wait_us)
+    }
+
     /// A node of the first release would take the report for a refusal, and try the next owner at once.
     fn reports_its_wait(&self, cx: &RequestContext) -> bool {
         self.is_forwarded()
@@ -38,7 +71,7 @@ impl Coordinator {
             return true;
         }
         if let Entry::Vacant(free) = self.busy.entry(running.request.key.clone()) {
-            free.insert(BTreeSet::new());
+            free.insert(KeyLock::default());
             running.holds_key_lock = true;
         }
         running.holds_key_lock
@@ -57,52 +90,96 @@ impl Coordinator {
     pub(in crate::node::coordinator) fn await_key(
         &mut self,
         cx: &RequestContext,
+        running: Box<InFlightRequest>,
+        reads: Option<Box<ReadPhase>>,
+    ) {
+        // A request that is forwarded again keeps its deadline, and so its place.
+        let place = (running.deadline_us, self.ticket());
+        self.join_key_queue(cx, place, running, reads);
+    }
+
+    fn join_key_queue(
+        &mut self,
+        cx: &RequestContext,
+        (place_us, ticket): (u64, Ticket),
         mut running: Box<InFlightRequest>,
         reads: Option<Box<ReadPhase>>,
     ) {
-        let ticket = self.ticket();
-        // A request that is forwarded again keeps its deadline, and so its place.
-        self.busy.entry(running.request.key.clone()).or_default().insert((running.deadline_us, ticket));
+        self.busy.entry(running.request.key.clone()).or_default().queue.insert((place_us, ticket));
         if running.probe.for_anchor && reads.is_none() {
             // The local replica may have an anchor by the time that this request gets the lock.
             running.probe.state = ProbeState::Local;
         }
         running.stage = Stage::Queued(reads);
-        running.wake_us = running.deadline_us;
-        // The lock's holder may be waiting for unreachable owners. That must not fail a sloppy write that has no condition
-        // to evaluate in sequence.
-        if !running.request.consistency.owners_only && !running.needs.is_conditional() {
-            running.wake_us = running.wake_us.min(cx.now.mono_us + running.fallback_after_us(cx));
-        }
-        if running.reports_its_wait(cx) {
-            running.wake_us = cx.now.mono_us + REPORT_AFTER_US.min(running.remaining_us(cx) / 2);
-        }
+        running.wake_us = running.next_lock_check_us(cx);
         self.park(ticket, running);
     }
 
-    /// Removes a request from the queue for its key's lock. Returns false if it was not there.
-    pub(in crate::node::coordinator) fn leave_key_queue(&mut self, ticket: Ticket, running: &InFlightRequest) -> bool {
-        let Some(queue) = self.busy.get_mut(&running.request.key) else { return false };
-        let place = queue.iter().find(|(_, waiting)| *waiting == ticket).copied();
-        place.is_some_and(|place| queue.remove(&place))
+    /// Removes a request from the queue for its key's lock. Returns its place, unless it was not there.
+    pub(in crate::node::coordinator) fn leave_key_queue(
+        &mut self,
+        ticket: Ticket,
+        running: &InFlightRequest,
+    ) -> Option<(u64, Ticket)> {
+        let queue = &mut self.busy.get_mut(&running.request.key)?.queue;
+        let usual = queue.get(&(running.deadline_us, ticket));
+        let place = *usual.or_else(|| queue.iter().find(|(_, waiting)| *waiting == ticket))?;
+        queue.take(&place)
     }
 
-    /// Continues a request that has waited long enough for the lock, or that has yielded to other work.
+    /// Handles the timer of a request that waits for the lock, or that has yielded to other work.
     pub(in crate::node::coordinator) fn stop_awaiting_key(
         &mut self,
         cx: &mut RequestContext,
         ticket: Ticket,
         mut running: Box<InFlightRequest>,
+        reads: Option<Box<ReadPhase>>,
     ) -> Result<(), StoreError> {
-        let was_queued = self.leave_key_queue(ticket, &running);
-        if was_queued && running.reports_its_wait(cx) {
+        let Some(place) = self.leave_key_queue(ticket, &running) else {
+            return self.restart(cx, running, Restart::SkipKeyLock);
+        };
+        if let Some(holder) = self.stuck_holder(cx, &running).and_then(|holder| self.unpark(holder)) {
+            self.requeue_holder(cx, holder);
+            running.holds_key_lock = true;
+            running.confirmation.renew();
+            return self.begin(cx, running);
+        }
+        if running.reports_its_wait(cx) {
             return self.finish(cx, running, Err(still_waiting()));
         }
+        if running.may_take_lock_over() {
+            self.join_key_queue(cx, place, running, reads);
+            return Ok(());
+        }
         // An old confirmation would not show a retry at another node.
-        if was_queued && !running.is_waited_for(cx) {
+        if !running.is_waited_for(cx) {
             running.confirmation.renew();
         }
         self.restart(cx, running, Restart::SkipKeyLock)
+    }
+
+    /// Returns the ticket of the lock's holder if that awaits unresponsive nodes, and must give way to `waiter`.
+    fn stuck_holder(&self, cx: &RequestContext, waiter: &InFlightRequest) -> Option<Ticket> {
+        let (ticket, now_us) = (self.busy.get(&waiter.request.key)?.holder?, cx.now.mono_us);
+        let holder = self.running.get(&ticket).filter(|holder| holder.holds_key_lock)?;
+        let Stage::Reading(reads) = &holder.stage else { return None };
+        let is_unresponsive = |node| self.peers.is_silent_for(node, now_us, UNRESPONSIVE_US);
+        let is_stuck = now_us >= holder.asked_us + UNRESPONSIVE_US
+            || reads.awaited().next().is_some() && reads.awaited().all(is_unresponsive);
+        let gives_way = holder.request.consistency.owners_only || holder.deadline_us > waiter.deadline_us;
+        (is_stuck && gives_way && waiter.may_take_lock_over() && !waiter.has_expired(cx)).then_some(ticket)
+    }
+
+    /// Puts the lock's holder behind all waiting requests. It starts afresh, because they may take the entries that it has read.
+    fn requeue_holder(&mut self, cx: &RequestContext, mut holder: Box<InFlightRequest>) {
+        holder.holds_key_lock = false;
+        holder.paging = Paging::default();
+        holder.probe.state = ProbeState::Local;
+        holder.confirmation.renew();
+        let last = self.busy.get(&holder.request.key).and_then(|lock| lock.queue.last());
+        let place_us = last.map_or(0, |(place_us, _)| *place_us).max(holder.deadline_us);
+        let ticket = self.ticket();
+        self.join_key_queue(cx, (place_us, ticket), holder, None);
     }
 
     /// Releases the request's key lock and starts the requests that wait for the lock.
@@ -114,7 +191,7 @@ impl Coordinator {
         if !std::mem::take(&mut running.holds_key_lock) {
             return Ok(());
         }
-        let mut queue = self.busy.remove(&running.request.key).unwrap_or_default();
+        let mut queue = self.busy.remove(&running.request.key).unwrap_or_default().queue;
         while let Some((_, ticket)) = queue.pop_first() {
             let Some(mut next) = self.unpark(ticket) else { continue };
             let (key, is_late) = (next.request.key.clone(), !next.is_waited_for(cx));
@@ -132,8 +209,8 @@ impl Coordinator {
             }
             // The started request may have kept the lock.
             match self.busy.get_mut(&key) {
-                Some(waiting) => {
-                    waiting.extend(queue);
+                Some(lock) => {
+                    lock.queue.extend(queue);
                     return Ok(());
                 }
                 None => continue,
