@@ -20,6 +20,7 @@ use crate::admin::format::message;
 use crate::config::LogFormat;
 use crate::host::clock;
 use crate::host::telemetry::log_filter;
+use crate::net::secret::has_private_key;
 
 /// Capacity of the queue, in lines.
 const LINES_MAX: usize = 8_192;
@@ -128,6 +129,24 @@ fn escaped(line: &str) -> String {
     })
 }
 
+/// Hides the private keys in each string of a JSON line. The line stays valid, and its fields keep their order.
+fn json_without_keys(mut line: &str) -> String {
+    let mut out = String::with_capacity(line.len());
+    while let Some(start) = line.find('"') {
+        let mut strings = serde_json::Deserializer::from_str(&line[start..]).into_iter::<String>();
+        let Some(Ok(text)) = strings.next() else { break };
+        let end = start + strings.byte_offset();
+        if has_private_key(&text) {
+            out += &line[..start];
+            out += &serde_json::Value::from(message(&text)).to_string();
+        } else {
+            out += &line[..end];
+        }
+        line = &line[end..];
+    }
+    out + &message(line)
+}
+
 /// The log's writer. It also reports in the log how many lines were dropped because the queue was full.
 struct Counted<W> {
     out: W,
@@ -138,12 +157,12 @@ struct Counted<W> {
 
 impl<W: Write> Write for Counted<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match self.format {
-            LogFormat::Json => self.out.write(bytes),
-            LogFormat::Text => {
-                self.out.write_all(escaped(&String::from_utf8_lossy(bytes)).as_bytes()).map(|()| bytes.len())
-            }
-        }
+        let line = String::from_utf8_lossy(bytes);
+        let line = match self.format {
+            LogFormat::Json => json_without_keys(&line),
+            LogFormat::Text => escaped(&line),
+        };
+        self.out.write_all(line.as_bytes()).map(|()| bytes.len())
     }
 
     /// Called when the queue is empty. Reports the lines dropped since the last call.
@@ -169,6 +188,30 @@ mod tests {
             escaped("\x1b[33mWARN\x1b[0m a\r\x1b[2J\u{feff}é\n"),
             "\x1b[33mWARN\x1b[0m a\\r\\u{1b}[2J\\u{feff}é\n"
         );
+    }
+
+    #[test]
+    fn no_log_format_shows_a_private_key() {
+        let written = |format, line: &str| {
+            let mut log = Counted { out: Vec::new(), dropped: Arc::default(), reported: 0, format };
+            log.write_all(line.as_bytes()).unwrap();
+            String::from_utf8(log.out).unwrap()
+        };
+        let body = format!("MC4CAQAwBQYDK2VwBCIEI{}", "SECRET7".repeat(6));
+        let pem = format!("-----BEGIN PRIVATE KEY-----\n{body}");
+        for key in [pem, format!("\n{body}"), "AGE-SECRET-KEY-1SECRET7".to_owned()] {
+            for text in [format!("cannot read \"{key}\""), format!("cannot read {key:?}")] {
+                let event = serde_json::json!({ "message": text, "spans": [{ "path": text }], "target": "a\rb" });
+                let json = written(LogFormat::Json, &format!("{event}\n"));
+                assert_eq!(serde_json::from_str::<serde_json::Value>(&json).unwrap()["target"], "a\rb");
+                for line in [json, written(LogFormat::Text, &format!("{text}\n"))] {
+                    assert!(
+                        line.contains("cannot read") && line.ends_with('\n') && !line.contains("SECRET7"),
+                        "{line}"
+                    );
+                }
+            }
+        }
     }
 
     #[test]

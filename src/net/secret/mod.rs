@@ -124,7 +124,11 @@ pub(crate) fn has_secret(text: &str) -> bool {
 /// Returns the offset of the first private key in `text`: a PEM section, an age key, or either in base64.
 pub(crate) fn private_key_start(text: &str) -> Option<usize> {
     let bytes = text.as_bytes();
-    let starts_word = |at: &usize| *at == 0 || !bytes[at - 1].is_ascii_alphanumeric();
+    let starts_word = |at: &usize| match bytes[..*at] {
+        // `Debug` writes white space as an escape sequence that ends in a letter.
+        [] | [.., b'\\', b'n' | b'r' | b't'] => true,
+        [.., before] => !before.is_ascii_alphanumeric(),
+    };
     let encoded = (0..bytes.len()).filter(starts_word).find(|at| starts_with_encoded_key(&bytes[*at..]));
     [text.find("PRIVATE KEY-----"), text.find("AGE-SECRET-KEY-"), encoded].into_iter().flatten().min()
 }
