@@ -113,6 +113,9 @@ fn a_change_that_breaks_a_policy_needs_consent_and_fails_doctor() {
         told(&cluster.operate("doctor").await.expect(1).out, &["fail  policies", "order:"]);
         cluster.operate("policy add --prefix order: --write all").await.expect(0);
         told(&cluster.operate("doctor").await.expect(0).out, &["ok    policies"]);
+        let shrink =
+            format!("layout members {} --remove-only --yes --keep-policies", cluster.local.addresses()[..2].join(" "));
+        cluster.operate(&shrink).await.fails(2, &["apart:", "Nothing was changed"]);
         cluster.stop(3).await;
         let same_members = format!("layout members {} --wait-timeout 1s", cluster.local.addresses().join(" "));
         cluster.run(&same_members).await.fails(1, &["down: n3"]);

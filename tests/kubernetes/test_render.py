@@ -57,6 +57,9 @@ class Render(unittest.TestCase):
         names = [re.search(r"tidewater-members-\w+", render("members", values))[0] for values in changes]
         self.assertEqual((names[0], len(set(names))), (names[1], 4))
 
+    def test_a_shrink_does_not_consent_to_breaking_a_policy(self):
+        self.assertRegex(render("hooks"), r"--yes\W+--keep-policies")
+
     def test_surplus_members_are_always_removed_first(self):
         self.assertRegex(render("hooks", "waitBeforeUpgrade=false"), r"(?s)pre-upgrade,pre-rollback.*--remove-only")
 

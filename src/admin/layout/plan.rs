@@ -57,7 +57,7 @@ pub(crate) struct LayoutPlan {
     /// The policies, levels and zone failures that the new layout cannot meet or survive, one sentence each.
     pub warnings: Vec<String>,
     /// True if the new layout cannot meet a policy that the old one meets.
-    breaks_policy: bool,
+    pub breaks_policy: bool,
 }
 
 /// One node's part in a [`LayoutPlan`]. Sizes are estimates of bytes on disk.

@@ -181,7 +181,10 @@ pub(in crate::cli) struct MembersArgs {
     /// Add no node, and only remove the members that have another address in the layout
     #[arg(long, conflicts_with_all = ["adopt_zones", "replicas"])]
     pub remove_only: bool,
-    /// Do not ask before removing a member or lowering the replica count
+    /// Refuse a change that breaks a policy, even with --yes
+    #[arg(long)]
+    pub keep_policies: bool,
+    /// Do not ask before removing a member, lowering the replica count or breaking a policy
     #[arg(long, short)]
     pub yes: bool,
     /// Fail if the cluster does not have these members after this time [default: no limit]

@@ -6,6 +6,7 @@ use super::confirm::confirm;
 use super::{Failure, Session, plan, show};
 use crate::admin::layout::{ChangeProgress, MemberList, Survey};
 use crate::admin::progress::ShareProgress;
+use crate::cli::CliError;
 use crate::cli::args::layout::MembersArgs;
 use crate::net::entropy;
 
@@ -24,7 +25,7 @@ impl Session {
         let (began, mut logged) = (entropy::instant(), String::new());
         let time_left = || args.wait_timeout.map(|longest| longest.saturating_sub(began.elapsed()));
         loop {
-            match self.try_members(&list, args.yes, time_left()).await {
+            match self.try_members(&list, args, time_left()).await {
                 Err(Failure::Change(error)) if error.is_temporary() && time_left() != Some(Duration::ZERO) => {
                     if error.to_string() != logged {
                         logged = error.to_string();
@@ -38,12 +39,24 @@ impl Session {
     }
 
     /// Applies the change that `list` needs, if any, waits for its end for at most `longest`, and prints the layout.
-    async fn try_members(&mut self, list: &MemberList, yes: bool, longest: Option<Duration>) -> Result<(), Failure> {
+    async fn try_members(
+        &mut self,
+        list: &MemberList,
+        args: &MembersArgs,
+        longest: Option<Duration>,
+    ) -> Result<(), Failure> {
         let mut survey = self.operator.survey().await?;
         let plan = self.operator.plan_members(&survey, list).await?;
         if let Some(plan) = &plan {
+            if plan.breaks_policy && args.keep_policies {
+                let advice =
+                    "Change or remove the policy first, or run `tidewater layout members` without --keep-policies.";
+                return Err(
+                    CliError::usage(format!("{}\nNothing was changed. {advice}", plan::consequences(plan))).into()
+                );
+            }
             if plan.is_destructive() {
-                confirm(&plan::consequences(plan), yes)?;
+                confirm(&plan::consequences(plan), args.yes)?;
             }
             self.operator.apply(&survey, plan).await?;
             self.note(&plan::consequences(plan))?;

@@ -56,6 +56,6 @@ metadata:
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-{{- $_ := set $job "words" (concat (include "tidewater.membersWords" . | fromJsonArray) (list "--remove-only" "--yes")) }}
+{{- $_ := set $job "words" (concat (include "tidewater.membersWords" . | fromJsonArray) (list "--remove-only" "--yes" "--keep-policies")) }}
 spec: {{- include "tidewater.commandJob" (set $job "script" (include "tidewater.shrinkScript" .)) | nindent 2 }}
 {{- end }}
