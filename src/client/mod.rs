@@ -60,6 +60,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 
 pub use answer::{Answer, ListPage, Page, Siblings};
 use calls::Calls;
@@ -76,6 +77,7 @@ use crate::data::id::{Namespace, NodeId, OpId, Partition};
 use crate::data::op::{
     Condition, DeadlineCondition, Key, KeyLocation, Kind, Op, Reply, Request, ScanPage, ScanRequest, SetExpiry,
 };
+use crate::data::scan_rounds::{NARROW_ROUND, OrderedScan};
 pub use crate::data::terms::{Proof, TermsError};
 pub use crate::data::token::SessionToken;
 use crate::data::types::Type;
@@ -566,13 +568,13 @@ impl Client {
     /// majority of its partition's owners.
     pub fn scan(&self, page: u32) -> Scan {
         let partitions = self.calls.map().layout.partitions;
+        let width_max = (self.calls.in_flight_max() / 2).min(NARROW_ROUND.into()) as u16;
         Scan {
             client: self.clone(),
             namespace: Some(self.settings.namespace),
             limit: page.max(1),
-            partition: 0,
-            partitions,
-            after: None,
+            seen: 0,
+            pages: OrderedScan::new(0..partitions, None, width_max),
         }
     }
 
@@ -701,29 +703,31 @@ pub struct Scan {
     /// `None` selects every namespace.
     namespace: Option<Namespace>,
     limit: u32,
-    partition: u16,
-    partitions: u16,
-    after: Option<u64>,
+    /// The number of keys returned so far.
+    seen: usize,
+    pages: OrderedScan,
 }
 
 impl Scan {
     /// Returns the next page of keys with their types, or `None` after the last partition. A page may be empty. After
     /// an error, calling this again retries the same page.
     pub async fn next_page(&mut self) -> Result<Option<Vec<(Key, Kind)>>, ClientError> {
-        if self.partition >= self.partitions {
-            return Ok(None);
+        if let Some(round) = self.pages.next_round(self.seen, self.limit as usize) {
+            // The requests leave together, so each node runs its share as one round.
+            let read =
+                |number| self.client.scan_page_of(self.namespace, Partition(number), self.pages.after, self.limit);
+            let mut results = join_all(round.map(read)).await.into_iter();
+            let first = results.next().transpose()?;
+            self.pages.accept(first.into_iter().chain(results.map_while(Result::ok)).collect());
         }
-        let page = self.client.scan_page_of(self.namespace, Partition(self.partition), self.after, self.limit).await?;
-        self.after = page.next;
-        if page.next.is_none() {
-            self.partition += 1;
-        }
-        Ok(Some(page.keys))
+        let keys = self.pages.take_page();
+        self.seen += keys.as_ref().map_or(0, Vec::len);
+        Ok(keys)
     }
 
     /// Returns the number of finished partitions and the total number of partitions.
     pub fn progress(&self) -> (u16, u16) {
-        (self.partition, self.partitions)
+        (self.pages.rest.start, self.pages.rest.end)
     }
 }
 

@@ -46,6 +46,7 @@ mod proofs;
 pub(crate) mod provenance;
 pub(crate) mod rerun;
 pub mod row;
+pub(crate) mod scan_rounds;
 pub(crate) mod shared_bytes;
 pub mod sorted;
 pub(crate) mod step;

@@ -35,11 +35,6 @@ pub(super) enum Arrival {
     },
     /// A client with requests in flight has disconnected.
     Left,
-    Scan {
-        scan: ScanRequest,
-        reply: ScanReplyTo,
-        arrived_us: u64,
-    },
     /// The lane's share of one round of a key scan.
     ScanRound {
         scans: Vec<(ScanRequest, ScanReplyTo)>,

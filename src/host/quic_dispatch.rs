@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use crate::data::id::NodeId;
+use crate::data::op::ScanRequest;
 use crate::data::terms::Terms;
 use crate::host::access::quic as access;
 use crate::host::clock;
@@ -32,6 +33,9 @@ use crate::wire::trace::TracedTicket;
 
 /// The approximate memory a decoded message needs beyond its encoded size.
 const MESSAGE_BYTES: usize = 512;
+
+/// The scans that a client has sent together, with their tickets.
+type Round = Vec<(u64, ScanRequest)>;
 
 /// Routes a node's incoming QUIC traffic. Frames that arrive before the node is ready or after it has stopped are
 /// dropped.
@@ -107,7 +111,7 @@ impl QuicDispatcher {
     }
 
     /// Decodes and handles one frame from a client link. Returns the reason if the frame is not acceptable.
-    fn handle_client_frame(&self, handle: &Handle, link: &Link, frame: &[u8]) -> Result<(), String> {
+    fn handle_client_frame(&self, handle: &Handle, link: &Link, frame: &[u8], round: &mut Round) -> Result<(), String> {
         if codec::is_v6(frame) && link.protocol().is_v6() {
             match codec::decode_v6(frame, self.frame_bytes_max).map_err(|error| error.to_string())? {
                 AdminFrame::Request { ticket, request } => {
@@ -126,7 +130,7 @@ impl QuicDispatcher {
         } else if link.peer().role() == Role::Client {
             let message = codec::decode(frame, self.frame_bytes_max).map_err(|error| error.to_string())?;
             if access::admit(handle.access(), link, &message) {
-                self.handle_client_message(handle, link, message);
+                self.handle_client_message(handle, link, message, round);
             }
         } else {
             return Err("a node certificate allows only admin requests on a client link".to_owned());
@@ -134,17 +138,21 @@ impl QuicDispatcher {
         Ok(())
     }
 
-    fn handle_client_message(&self, handle: &Handle, link: &Link, message: ClientMessage) {
+    fn start_round(&self, handle: Handle, link: &Link, round: Round) {
+        if link.user().is_some() {
+            self.runtime.spawn(access::scan_for_user(handle, link.clone(), round));
+        } else {
+            let with_reply = |(ticket, scan)| (scan, ScanReplyTo::Native { link: link.clone(), ticket });
+            handle.offer_round(round.into_iter().map(with_reply).collect());
+        }
+    }
+
+    fn handle_client_message(&self, handle: &Handle, link: &Link, message: ClientMessage, round: &mut Round) {
         match message {
             ClientMessage::Request { ticket, request } => {
                 handle.submit_to(request, link.clone(), ticket);
             }
-            ClientMessage::Scan { ticket, scan } if link.user().is_some() => {
-                self.runtime.spawn(access::scan_for_user(handle.clone(), link.clone(), ticket, scan));
-            }
-            ClientMessage::Scan { ticket, scan } => {
-                handle.scan_to(scan, ScanReplyTo::Native { link: link.clone(), ticket });
-            }
+            ClientMessage::Scan { ticket, scan } => round.push((ticket, scan)),
             ClientMessage::Where { ticket, key } => {
                 send_to_client(link, &ServerMessage::Where { ticket, whereabouts: handle.whereabouts(&key) });
             }
@@ -230,14 +238,18 @@ impl Inbound for QuicDispatcher {
 
     fn on_client_frames(&self, link: &Link, frames: Vec<Bytes>) {
         let Some(handle) = self.handle() else { return };
+        let mut round = Round::new();
         for frame in frames {
-            if let Err(error) = self.handle_client_frame(&handle, link, &frame) {
+            if let Err(error) = self.handle_client_frame(&handle, link, &frame, &mut round) {
                 if let Some(refused) = self.refuse() {
                     let client = link.peer().name();
                     tracing::warn!(client, remote = %link.remote(), refused, %error, "cannot decode a client's frame");
                 }
                 return link.close(CloseCode::BadFrame, &error);
             }
+        }
+        if !round.is_empty() {
+            self.start_round(handle, link, round);
         }
     }
 

@@ -56,7 +56,7 @@ impl LaneInput {
                 Arrival::Request { request, requester: Requester { reply, terms: None }, bytes }
             }
             Self::Left => Arrival::Left,
-            Self::Scan { scan, reply } => Arrival::Scan { scan, reply, arrived_us },
+            Self::Scan { scan, reply } => Arrival::ScanRound { scans: vec![(scan, reply)], arrived_us },
             Self::Messages { from, messages, bytes } => {
                 let messages = messages.into_iter().map(Message::from).collect();
                 Arrival::Messages(PeerMessages { from, epoch: 0, messages, traced: None, bytes, arrived_us })
@@ -76,8 +76,10 @@ impl LaneInput {
         match arrival {
             Arrival::Request { request, requester, bytes } => Self::Request { request, reply: requester.reply, bytes },
             Arrival::Left => Self::Left,
-            Arrival::ScanRound { .. } => unreachable!("only a handle sends rounds, and only to its own lanes"),
-            Arrival::Scan { scan, reply, .. } => Self::Scan { scan, reply },
+            Arrival::ScanRound { mut scans, .. } => {
+                let (scan, reply) = scans.pop().expect("`into_arrival` makes a round of one scan");
+                Self::Scan { scan, reply }
+            }
             Arrival::Messages(PeerMessages { from, messages, bytes, .. }) => {
                 Self::Messages { from, messages: messages.iter().filter_map(Message::data).cloned().collect(), bytes }
             }

@@ -164,6 +164,11 @@ impl Calls {
         }
     }
 
+    /// Returns the most requests that one link may have in flight.
+    pub fn in_flight_max(&self) -> usize {
+        self.options.in_flight_max
+    }
+
     /// Fetches one page of a partition's keys, with retries.
     pub async fn scan(self: &Arc<Self>, mut scan: ScanRequest, timeout: Duration) -> Result<ScanPage, ClientError> {
         let mut tries = Attempts::begin(self, timeout, false);

@@ -97,9 +97,11 @@ pub(in crate::host) fn admit_admin(access: &Access, link: &Link, ticket: u64, re
     is_allowed
 }
 
-/// Runs a scan, and sends only the keys that the certificate's user may read.
-pub(in crate::host) async fn scan_for_user(handle: Handle, link: Link, ticket: u64, scan: ScanRequest) {
-    let page = handle.scan(scan).await;
-    let page = submit::check_page(&handle.access().link(&link).running("scan"), page);
-    send_to_client(&link, &ServerMessage::ScanPage { ticket, page });
+/// Runs a round of scans, and sends only the keys that the certificate's user may read.
+pub(in crate::host) async fn scan_for_user(handle: Handle, link: Link, round: Vec<(u64, ScanRequest)>) {
+    let (tickets, scans): (Vec<_>, Vec<_>) = round.into_iter().unzip();
+    for (page, ticket) in handle.scan_round(scans).await.into_iter().zip(tickets) {
+        let page = submit::check_page(&handle.access().link(&link).running("scan"), page);
+        send_to_client(&link, &ServerMessage::ScanPage { ticket, page });
+    }
 }

@@ -364,15 +364,7 @@ impl Handle {
     }
 
     pub fn scan_to(&self, scan: ScanRequest, reply: ScanReplyTo) {
-        let lane = self.lane(scan.partition);
-        if let Some(error) = self.refusal(lane) {
-            return reply.answer(Err(error));
-        }
-        if let Err(Arrival::Scan { reply, .. }) =
-            lane.offer(Arrival::Scan { scan, reply, arrived_us: clock::mono_us() })
-        {
-            reply.answer(Err(RequestError::Overloaded("the lane's queue is full".into())));
-        }
+        self.offer_round(vec![(scan, reply)]);
     }
 
     fn refusal(&self, lane: &LaneSender) -> Option<RequestError> {

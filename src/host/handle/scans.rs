@@ -10,26 +10,26 @@ use crate::host::inbox::Arrival;
 use crate::host::reply::ScanReplyTo;
 
 impl Handle {
-    /// Returns the pages for `scans`, in the same order. Each lane gets its share as one input.
+    /// Returns the pages for `scans`, in the same order.
     pub(crate) async fn scan_round(&self, scans: Vec<ScanRequest>) -> Vec<Result<ScanPage, RequestError>> {
         if self.has_departed() {
             let proxied: Vec<_> = scans.into_iter().map(|scan| self.scan(scan)).collect();
             return join_all(proxied).await;
         }
         let mut pages = Vec::with_capacity(scans.len());
-        for answer in self.offer_round(scans) {
+        let (replies, answers): (Vec<_>, Vec<_>) = scans.iter().map(|_| oneshot::channel()).unzip();
+        self.offer_round(scans.into_iter().zip(replies.into_iter().map(ScanReplyTo::Door)).collect());
+        for answer in answers {
             pages.push(answer.await.unwrap_or_else(|_| Err(self.stopping())));
         }
         pages
     }
 
-    fn offer_round(&self, scans: Vec<ScanRequest>) -> Vec<oneshot::Receiver<Result<ScanPage, RequestError>>> {
+    /// Gives each lane its share of `scans` as one input.
+    pub(in crate::host) fn offer_round(&self, scans: Vec<(ScanRequest, ScanReplyTo)>) {
         let mut shares: Vec<Vec<(ScanRequest, ScanReplyTo)>> = self.lanes().iter().map(|_| Vec::new()).collect();
-        let mut answers = Vec::with_capacity(scans.len());
-        for scan in scans {
-            let (reply, answer) = oneshot::channel();
-            shares[self.lane_map().lane_of(scan.partition)].push((scan, ScanReplyTo::Door(reply)));
-            answers.push(answer);
+        for (scan, reply) in scans {
+            shares[self.lane_map().lane_of(scan.partition)].push((scan, reply));
         }
         let arrived_us = clock::mono_us();
         for (lane, scans) in self.lanes().iter().zip(shares).filter(|(_, scans)| !scans.is_empty()) {
@@ -42,6 +42,5 @@ impl Handle {
             };
             refused.into_iter().for_each(|(_, reply)| reply.answer(Err(error.clone())));
         }
-        answers
     }
 }

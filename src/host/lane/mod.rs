@@ -484,12 +484,6 @@ impl Lane {
                 let left = self.replies.iter().filter(|(_, running)| running.is_cancelled()).map(|(ticket, _)| *ticket);
                 self.core.handle(now, Event::Left(left.collect_tree()), overlay, out)?;
             }
-            Arrival::Scan { scan, reply, arrived_us } => {
-                match self.find_miss(None, |shard| shard.scan_extents(&scan)) {
-                    Some(miss) => self.park(miss, Waiting::Scan(scan, reply, arrived_us), 0),
-                    None => self.start_scan(now, scan, reply, arrived_us, overlay, out)?,
-                }
-            }
             Arrival::ScanRound { scans, arrived_us } => self.start_scan_round(now, scans, arrived_us, overlay, out)?,
             Arrival::Messages(PeerMessages { from, epoch, messages, traced, bytes, arrived_us }) => {
                 let (bytes_each, messages) = (bytes / messages.len().max(1), messages.into_iter());

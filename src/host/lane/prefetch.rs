@@ -10,11 +10,11 @@ use super::Lane;
 use super::background::Done;
 use super::key_queues::KeyQueues;
 use crate::data::clock::Now;
-use crate::data::op::{Key, Request, ScanRequest};
+use crate::data::op::{Key, Request};
 use crate::data::path::key_hash;
 use crate::host::clock;
 use crate::host::inbox::Arrival;
-use crate::host::reply::{Requester, ScanReplyTo};
+use crate::host::reply::Requester;
 use crate::node::effects::Effects;
 use crate::node::event::{Event, News, OwnPage, Received};
 use crate::node::replica::Overlay;
@@ -40,8 +40,6 @@ const BURST_US: u64 = 5_000;
 /// A parked input.
 pub(super) enum Waiting {
     Request(Request, Requester),
-    /// A key scan, and the monotonic time of its arrival.
-    Scan(ScanRequest, ScanReplyTo, u64),
     OwnPage(OwnPage),
     /// A peer's message, and the traces of its frame.
     Message(Received, Option<Arc<[TracedTicket]>>),
@@ -223,7 +221,6 @@ impl Lane {
         self.taken += 1;
         let result = match input {
             Waiting::Request(request, requester) => self.admit_client(now, request, requester, overlay, out),
-            Waiting::Scan(scan, reply, arrived_us) => self.start_scan(now, scan, reply, arrived_us, overlay, out),
             Waiting::OwnPage(page) => self.core.handle(now, Event::OwnPage(page), overlay, out),
             Waiting::Message(received, traced) => self.start_message(now, received, traced.as_deref(), overlay, out),
         };

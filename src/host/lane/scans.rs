@@ -15,19 +15,6 @@ use crate::storage::StoreError;
 const PAGES_MAX: usize = 64 << 10;
 
 impl Lane {
-    pub(super) fn start_scan(
-        &mut self,
-        now: Now,
-        scan: ScanRequest,
-        reply: ScanReplyTo,
-        arrived_us: u64,
-        overlay: &mut Overlay,
-        out: &mut Effects,
-    ) -> Result<(), StoreError> {
-        let Some((ticket, scan)) = self.admit_scan(now, scan, reply, arrived_us) else { return Ok(()) };
-        self.core.handle(now, Event::Scan { ticket, scan }, overlay, out)
-    }
-
     pub(super) fn start_scan_round(
         &mut self,
         now: Now,

@@ -1,11 +1,11 @@
 //! `GET /v1/keys`: one page of the cluster's keys, in the order of their partitions and hashes.
 
 use std::fmt;
+use std::time::Duration;
 
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use futures_util::stream::{FuturesOrdered, StreamExt};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -15,15 +15,15 @@ use super::output::memory_bytes;
 use super::problem::Problem;
 use super::query::{self, CURSOR, LIMIT, MATCH, SCAN_READ, TYPE};
 use crate::api::resp::commands::keys::kind_name;
+use crate::api::resp::keys::scanner::Scanner;
 use crate::api::resp::protocol::glob::Matcher;
 use crate::data::failure::Failure;
-use crate::data::id::Partition;
-use crate::data::op::{Kind, Op, RequestError, ScanPage, ScanRequest};
+use crate::data::op::{Key, Kind, Op, RequestError};
+use crate::data::scan_rounds::OrderedScan;
 use crate::data::types::Type;
-use crate::host::submit;
 
-/// The most partitions that one request scans at once.
-const SCANS_IN_FLIGHT_MAX: usize = 16;
+/// The most types that one request reads at once.
+const READS_IN_FLIGHT_MAX: usize = 16;
 /// A page ends once its keys take this much memory.
 const PAGE_MEMORY_MAX: usize = 12 << 20;
 /// A scan reports all of these types as hashes, so the listing reads the type of each such key.
@@ -77,24 +77,26 @@ pub(super) async fn respond(call: &Call) -> Result<Response, Problem> {
     // A scan that finds few keys returns its cursor after half of the timeout, so that it always makes progress.
     let (first, reserve_us) = (cursor, call.time_left_us()? / 2);
     let (mut keys, mut memory, mut matcher) = (Vec::new(), 0, Matcher::default());
-    let (mut scans, mut width) = (FuturesOrdered::new(), 1);
+    let needs_majority = call.query.text(&SCAN_READ).is_some_and(|level| level == "quorum");
+    let mut scanner = Scanner::in_namespace(&call.api.node, call.namespace, needs_majority, call.time_left_us()?);
+    scanner.caller = Some(call.caller().map_err(|denial| RequestError::from(Failure::Denied(denial)))?);
+    let mut scan = OrderedScan::new(cursor.partition..partitions, cursor.after, scanner.width_max());
     while cursor.partition < partitions && keys.len() < limit as usize && memory < PAGE_MEMORY_MAX {
         if cursor != first && call.time_left_us().unwrap_or(0) < reserve_us {
             break;
         }
-        // `scans` holds the page at the cursor, and then the first pages of the following partitions.
-        while scans.len() < width.min(usize::from(partitions - cursor.partition)) {
-            let ahead = Cursor { partition: cursor.partition + scans.len() as u16, after: None };
-            scans.push_back(scan(call, if scans.is_empty() { cursor } else { ahead }, limit));
+        if let Some(round) = scan.next_round(keys.len(), limit as usize - keys.len()) {
+            let pages = scanner.pages(round, scan.after, limit);
+            if cursor == first {
+                scan.accept(pages.await?);
+            } else {
+                let time_left = Duration::from_micros(call.time_left_us().unwrap_or(0));
+                // The client gets the error when its cursor reaches the partition that has failed.
+                let Ok(Ok(pages)) = tokio::time::timeout(time_left, pages).await else { break };
+                scan.accept(pages);
+            }
         }
-        let page = match scans.next().await {
-            Some(Ok(page)) => page,
-            // The client gets the error when it asks for the next page.
-            Some(Err(_)) if cursor != first => break,
-            Some(Err(error)) => return Err(error.into()),
-            None => break,
-        };
-        let next = page.next;
+        let Some(page) = scan.take_page() else { break };
         let found = match listed(call, page, &mut matcher).await {
             Ok(found) => found,
             Err(problem) if problem.retryable && cursor != first => break,
@@ -107,35 +109,22 @@ pub(super) async fn respond(call: &Call) -> Result<Response, Problem> {
         call.charge.grow(more)?;
         memory += more;
         keys.extend(found);
-        if next.is_some() {
-            (cursor.after, scans, width) = (next, FuturesOrdered::new(), 1);
-        } else {
-            cursor = Cursor { partition: cursor.partition + 1, after: None };
-            width = (width + 1).min(SCANS_IN_FLIGHT_MAX);
-        }
+        cursor = Cursor { partition: scan.rest.start, after: scan.after };
     }
     Ok(call.respond_json(&KeyPage { keys, next: (cursor.partition < partitions).then(|| cursor.to_string()) }))
 }
 
-async fn scan(call: &Call, at: Cursor, limit: u32) -> Result<ScanPage, RequestError> {
-    let majority = call.query.text(&SCAN_READ).is_some_and(|level| level == "quorum");
-    let (partition, timeout_us) = (Partition(at.partition), call.time_left_us()?);
-    let scan = ScanRequest { partition, after: at.after, limit, timeout_us, majority };
-    let page = call.api.node.scan(scan.in_namespace(call.namespace)).await;
-    submit::check_page(call.caller().map_err(Failure::Denied)?, page)
-}
-
 /// Returns the keys of `page` that the request asks for.
-async fn listed(call: &Call, page: ScanPage, matcher: &mut Matcher) -> Result<Vec<ListedKey>, Problem> {
+async fn listed(call: &Call, page: Vec<(Key, Kind)>, matcher: &mut Matcher) -> Result<Vec<ListedKey>, Problem> {
     let wanted = call.query.text(&TYPE);
     let is_wanted = |name: &str| wanted.as_ref().is_none_or(|wanted| wanted == name);
-    let matching = matcher.filter(call.query.bytes(&MATCH), page.keys, |(key, _)| &key.bytes);
+    let matching = matcher.filter(call.query.bytes(&MATCH), page, |(key, _)| &key.bytes);
     let mut matching = matching.map_err(|refusal| Problem::unprocessable(refusal.trim_start_matches("ERR ")))?;
     if !STORED_AS_HASHES.iter().any(|stored| is_wanted(stored.name())) {
         matching.retain(|(_, kind)| *kind != Kind::Hash);
     }
     let mut found = Vec::new();
-    for chunk in matching.chunks(SCANS_IN_FLIGHT_MAX) {
+    for chunk in matching.chunks(READS_IN_FLIGHT_MAX) {
         let mut reads = Vec::new();
         for (key, kind) in chunk {
             reads.push(with_type(call, key.bytes.clone(), *kind));

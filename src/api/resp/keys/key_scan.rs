@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::api::backend::Backend;
 use crate::api::resp::keys::scan_types::TypeFilter;
-use crate::api::resp::keys::scanner::{NARROW_ROUND, Scanner};
+use crate::api::resp::keys::scanner::Scanner;
 use crate::api::resp::limits::budget::{self, Budget};
 use crate::api::resp::plan::{Goal, KeyScan, RequestOptions};
 use crate::api::resp::protocol::error::Refusal;
@@ -14,6 +14,7 @@ use crate::api::resp::protocol::outcome::Answer;
 use crate::data::id::mix64;
 use crate::data::op::{Key, Kind, ScanPage};
 use crate::data::path::key_hash;
+use crate::data::scan_rounds::{NARROW_ROUND, round_width};
 use crate::wire::carriers::scan::unpack_count;
 
 /// A `SCAN` call starts no further round after this many partitions, so that it returns promptly even if it finds no keys.
@@ -111,8 +112,7 @@ async fn page<B: Backend>(
 
 /// Returns the number of further partitions that probably fill a page of `wanted` keys, if `visited` partitions had `seen` keys.
 fn next_width(visited: usize, seen: usize, wanted: usize) -> usize {
-    let estimate = ((wanted - seen) * visited).checked_div(seen).unwrap_or(usize::MAX);
-    estimate.saturating_add(1).min(visited * usize::from(NARROW_ROUND))
+    round_width(visited, seen, wanted - seen)
 }
 
 /// Returns the keys that match the scan's pattern.

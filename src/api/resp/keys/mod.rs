@@ -11,4 +11,4 @@ pub(super) mod keyspace;
 pub mod paged_read;
 pub(super) mod paged_removal;
 pub(super) mod scan_types;
-mod scanner;
+pub(in crate::api) mod scanner;

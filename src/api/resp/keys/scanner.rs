@@ -13,12 +13,12 @@ use crate::api::resp::plan::{RequestOptions, Scope};
 use crate::data::flush::Cutoff;
 use crate::data::id::{Namespace, Partition};
 use crate::data::op::{RequestError, ScanPage, ScanRequest};
+use crate::data::scan_rounds::NARROW_ROUND;
 use crate::host::access::Caller;
 use crate::host::submit;
 use crate::wire::carriers::scan::{FULL_PAGE_KEYS, ScanMode, cutoff_in};
 
-/// The most partitions in a round of full pages, and in a round of short pages.
-pub(super) const NARROW_ROUND: u16 = 32;
+/// The most partitions in a round of short pages.
 const WIDE_ROUND: u16 = 1_024;
 /// The most keys that a round of short pages asks for.
 const ROUND_KEYS: u32 = NARROW_ROUND as u32 * FULL_PAGE_KEYS;
@@ -27,7 +27,7 @@ const FIRST_PAGE_KEYS: u32 = 4;
 const GROWTH: u32 = 16;
 
 /// Reads pages of the keys within one [`Scope`].
-pub(super) struct Scanner<'a, B> {
+pub(in crate::api) struct Scanner<'a, B> {
     pub backend: &'a B,
     namespace: Option<Namespace>,
     /// For each partition, whether the scope includes it. `None` if it includes all.
@@ -45,7 +45,7 @@ pub(super) struct Scanner<'a, B> {
 }
 
 impl<'a, B: Backend> Scanner<'a, B> {
-    pub fn new(backend: &'a B, scope: Scope, terms: &RequestOptions) -> Self {
+    pub(super) fn new(backend: &'a B, scope: Scope, terms: &RequestOptions) -> Self {
         let included = scope.has_own_slots_only.then(|| {
             let placement = Placement::of(backend);
             let up = failover::advertised_liveness(&placement, &terms.consistency);
@@ -63,6 +63,13 @@ impl<'a, B: Backend> Scanner<'a, B> {
             owners: terms.consistency.read.needed(layout.replicas),
             has_modes: backend.has_version_9(),
         }
+    }
+
+    /// Returns a scanner for all keys of one namespace.
+    pub fn in_namespace(backend: &'a B, namespace: Namespace, needs_majority: bool, timeout_us: u64) -> Self {
+        let scope = Scope { namespace: Some(namespace), has_own_slots_only: false, needs_majority };
+        let terms = RequestOptions { consistency: Default::default(), timeout_us, op_id: None };
+        Self { owners: 0, ..Self::new(backend, scope, &terms) }
     }
 
     /// Returns the most partitions that one round may cover.
@@ -90,7 +97,7 @@ impl<'a, B: Backend> Scanner<'a, B> {
     }
 
     /// Reads `pages` concurrently, and returns them in the same order.
-    pub async fn round(&self, pages: &[NextPage]) -> Result<Vec<ScanPage>, RequestError> {
+    pub(super) async fn round(&self, pages: &[NextPage]) -> Result<Vec<ScanPage>, RequestError> {
         let mode = if pages.len() > usize::from(NARROW_ROUND) { ScanMode::Short } else { ScanMode::Full };
         self.ask_all(pages, mode).await
     }
@@ -123,7 +130,7 @@ impl<'a, B: Backend> Scanner<'a, B> {
     }
 
     /// Starts a scan of all keys of `partitions`.
-    pub fn sweep(&self, partitions: impl IntoIterator<Item = u16>) -> Sweep {
+    pub(super) fn sweep(&self, partitions: impl IntoIterator<Item = u16>) -> Sweep {
         Sweep::new(partitions, if self.has_modes { FIRST_PAGE_KEYS } else { FULL_PAGE_KEYS })
     }
 
