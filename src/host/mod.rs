@@ -93,7 +93,7 @@ use crate::net::task;
 use crate::net::tls::{Identity, PeerIdentity, TlsError};
 use crate::node::backup::STORE_ID_KEY;
 use crate::node::clock_sync::Clocks;
-use crate::node::control::{ControlState, FounderMark, LISTEN_US, SupersededMark};
+use crate::node::control::{ControlState, FounderMark, LISTEN_US, ListedAddress, SupersededMark};
 use crate::node::io::ShardOptions;
 use crate::node::membership::Membership;
 use crate::node::replica::Overlay;
@@ -213,6 +213,7 @@ impl Host {
         let tail_lost = quick.is_none() && !start.first;
         let is_founder = FounderMark::renew(&*store, start.starts)?;
         let was_superseded = SupersededMark::exists(&*store)?;
+        let successor = ListedAddress::load_mark(&*store)?;
         let state = control::initial_state(config, settings, &identity, &folder, &*store, &*launcher, stop).await?;
         let evidence =
             Evidence { me, start, folder: &folder, store: &*store, record: &state.record, identity: &identity };
@@ -305,7 +306,9 @@ impl Host {
         let folder = Arc::new(folder);
         let is_new_cluster = settings.is_new_cluster && start.first;
         let age = StoreAge { is_first_start: start.first, is_founder, was_superseded, is_new_cluster };
-        let control = ControlTasks::start(
+        let mut successor_check =
+            control::SuccessorCheck::start(handle.clone(), shared.clone(), store_id, successor).await;
+        let mut control = ControlTasks::start(
             (config, settings, launcher),
             state,
             control_inputs,
@@ -331,6 +334,10 @@ impl Host {
         while (is_founding() || !handle.knows_record() || lacks_users()) && clock::mono_us() < until_us {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
+        if !start.first {
+            successor_check.ask_witnesses().await;
+        }
+        control.watch(successor_check);
         let lanes = lanes.into_iter().map(Lane::start).collect();
         handle.start_accepting();
         task::spawn(handle.downgrade().watch_catch_up());

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::backup::{BackupReply, BackupRequest};
 use super::users::{UsersReply, UsersRequest};
-use crate::data::id::{Incarnation, NodeId, Partition};
+use crate::data::id::{Incarnation, NodeId, Partition, StoreId};
 use crate::ring::layout::{Layout, Member};
 use crate::ring::record::{Command, CommandError, Record};
 
@@ -44,6 +44,18 @@ pub(crate) enum AdminRequest {
     ConfirmDots(DotClaim),
     /// Asks for the members for which the node stores hints. This needs a client link of version 7.
     Hints,
+    /// Asks whether the sender's store has a successor. This needs a node certificate and cluster version 9.
+    Successor(StoreId),
+}
+
+/// A member's report that another store has run under the asking node's name, at the layout's address.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) struct Succession {
+    pub epoch: u64,
+    /// The QUIC address of that name in the member's record.
+    pub address: String,
+    /// True if the member's link for that name leads to another address.
+    pub is_linked_elsewhere: bool,
 }
 
 /// A restarting node's statement of the dots that its previous incarnation has allocated.
@@ -78,6 +90,7 @@ pub(crate) enum AdminReply {
         by: Option<NodeId>,
     },
     HintsFor(Vec<String>),
+    Successor(Option<Succession>),
 }
 
 /// One node's copy of the cluster record (agreed layout and protocol version), and its progress in a layout change.

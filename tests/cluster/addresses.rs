@@ -16,6 +16,12 @@ const LONGEST: Duration = Duration::from_secs(150);
 fn a_replaced_machine_that_wakes_up_or_restarts_serves_nothing_and_its_successor_keeps_serving() {
     run_test(LONGEST, async {
         let mut cluster = start(3).await;
+        // This copy never meets the successor, so only the members can report the replacement to it.
+        let (store, unaware) = (cluster.node(3).store.clone(), cluster.path().join("unaware"));
+        cluster.stop(3).await;
+        cluster.copy_store(3, &unaware);
+        cluster.restart(3).await;
+        cluster.until_all_see_each_other().await;
         cluster.pause(3);
         let (old, port) = (cluster.node(3), free_ports(1));
         let former = old.quic.clone();
@@ -51,7 +57,36 @@ fn a_replaced_machine_that_wakes_up_or_restarts_serves_nothing_and_its_successor
         }
         assert_keys_are_kept(&cluster).await;
         successor.kill().await.unwrap();
+
+        // The members first have links to the dead successor. After their restart, they have only their stored evidence.
+        for members_restart in [false, true] {
+            if members_restart {
+                for number in [1, 2] {
+                    cluster.kill(number).await;
+                }
+                assert_starts_as_replaced(&mut cluster).await;
+                for number in [1, 2] {
+                    cluster.restart(number).await;
+                }
+            }
+            fs::remove_dir_all(&store).unwrap();
+            assert!(Command::new("cp").arg("-a").args([&unaware, &store]).status().await.unwrap().success());
+            assert_starts_as_replaced(&mut cluster).await;
+        }
+
+        // The old store serves again once it runs at the layout's address.
+        cluster.edit_settings(3, &former, &address);
+        cluster.restart(3).await;
+        assert_keys_are_kept(&cluster).await;
     });
+}
+
+/// Starts n3, checks that it refuses its very first write and gives the reason, and kills it.
+async fn assert_starts_as_replaced(cluster: &mut Cluster) {
+    cluster.restart(3).await;
+    assert_ne!(cluster.resp(3).await.line("TW.WITH WRITE one -- SET old value").await, "+OK");
+    told(&cluster.page(3, "/ready").await.1, &["this machine has been replaced"]);
+    cluster.kill(3).await;
 }
 
 /// Returns a shell that runs `script` with its own network, mounts and processes. They all end with the shell.

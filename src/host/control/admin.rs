@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use super::port::AdminCaller;
+use super::witness;
 use crate::data::id::Partition;
 use crate::host::clock;
 use crate::host::handle::Handle;
@@ -102,6 +103,7 @@ impl AdminTask {
                 });
             }
             AdminRequest::ConfirmDots(claim) => confirm_dots(&self.handle, &self.shared, &caller.link, claim).await,
+            AdminRequest::Successor(store) => witness::answer(&self.handle, &self.shared, &caller.link, store).await,
             AdminRequest::Backup(request) => {
                 let link = caller.link.clone();
                 return self.handle.control().backups().ask(&self.handle, &link, request, |reply| caller.reply(reply));

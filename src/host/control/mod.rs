@@ -17,6 +17,7 @@ mod seeds;
 mod startup;
 mod task;
 mod waiting;
+mod witness;
 
 use std::sync::Arc;
 
@@ -32,6 +33,7 @@ use crate::node::control::ControlState;
 use crate::storage::DataFolder;
 
 pub(super) use port::{ControlInputs, ControlPort};
+pub(super) use replaced::SuccessorCheck;
 pub(super) use startup::{
     StoreAge, initial_state, is_store_empty, may_take_another_layout, overrides_configured_layout,
 };
@@ -47,8 +49,8 @@ pub(crate) const SUPERSEDED: &str = "this node has served as a cluster of its ow
      `tidewater export`; then empty its data directory and start it with `join`. If the former \
      cluster is obsolete, stop its nodes and restart this one";
 
-/// The reason given to clients and in the log once this node has found another process at its address in the layout.
-pub(crate) const REPLACED: &str = "another node with this name runs at the address in the layout, so this machine has been \
+/// The reason given to clients and in the log once this node has learned of its successor.
+pub(crate) const REPLACED: &str = "another node with this name has run at the address in the layout, so this machine has been \
      replaced; stop this node for good, or empty its data directory and add it under a new name";
 
 /// The running control and admin tasks.
@@ -56,7 +58,7 @@ pub(super) struct ControlTasks {
     /// Dropping these senders stops the tasks.
     stop_signals: [oneshot::Sender<()>; 2],
     tasks: [JoinHandle<()>; 2],
-    /// The task that looks for a successor of this node.
+    /// The tasks that record the members' stores and look for a successor of this node.
     watcher: JoinSet<()>,
 }
 
@@ -80,8 +82,13 @@ impl ControlTasks {
         let tasks =
             [spawn(control.run(messages, commands, control_stopped)), spawn(admin.run(requests, admin_stopped))];
         let mut watcher = JoinSet::new();
-        watcher.spawn(boxed(replaced::watch(handle.clone(), shared.clone())));
+        watcher.spawn(boxed(witness::record_stores(handle.clone(), shared.clone())));
         Self { stop_signals: [stop_control, stop_admin], tasks, watcher }
+    }
+
+    /// Repeats `check` until the node stops.
+    pub(super) fn watch(&mut self, check: SuccessorCheck) {
+        self.watcher.spawn(boxed(check.watch()));
     }
 
     /// Stops both tasks after their current store calls, which must not outlive the store.

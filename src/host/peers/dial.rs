@@ -106,7 +106,6 @@ async fn dial(peers: &Arc<Inner>, peer: &Peer) -> u64 {
                 *trouble = text;
             }
             drop(trouble);
-            peers.duplicates.on_dial_failed(&error);
             let random = clock::random_u64();
             let mut breaker = lock(&peer.breaker);
             breaker.fail(clock::mono_us(), random);

@@ -8,10 +8,9 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use tokio::sync::Notify;
-
-use super::peer::{Peer, is_same_address};
+use super::peer::{Peer, PeerReport, is_same_address};
 use super::{Inner, Peers};
+use crate::data::id::NodeId;
 use crate::host::clock;
 use crate::host::locks::lock;
 use crate::net::endpoint::{Arrival, NetError};
@@ -28,8 +27,8 @@ const REPORT_US: u64 = 10_000_000;
 pub(super) struct Duplicates {
     /// [`SAME_NAME`] and a random number that identifies this process.
     own_refusal: String,
-    /// Signalled when a member refuses this node with [`NAME_IN_USE`].
-    refused: Notify,
+    /// True once this node has given up its links to its successor.
+    pub(super) has_withdrawn: AtomicBool,
     /// True while this node dials its own address, so that it does not report itself.
     is_dialling: AtomicBool,
     /// The address and the time of the latest dial by another process with this node's name.
@@ -40,15 +39,9 @@ impl Duplicates {
     pub(super) fn new() -> Self {
         Self {
             own_refusal: format!("{SAME_NAME}{:016x}", clock::random_u64()),
-            refused: Notify::new(),
+            has_withdrawn: AtomicBool::new(false),
             is_dialling: AtomicBool::new(false),
             latest: Mutex::new(None),
-        }
-    }
-
-    pub(super) fn on_dial_failed(&self, error: &NetError) {
-        if matches!(error, NetError::Refused { why, .. } if why == NAME_IN_USE) {
-            self.refused.notify_one();
         }
     }
 
@@ -81,23 +74,47 @@ impl Inner {
     }
 }
 
+/// The process that answers under this node's name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(in crate::host) enum Namesake {
+    ThisProcess,
+    OtherProcess,
+}
+
+impl PeerReport {
+    /// Returns true if the member refuses this node because its name is in use.
+    pub(in crate::host) fn disputes_name(&self) -> bool {
+        !self.connected && self.trouble.ends_with(NAME_IN_USE)
+    }
+}
+
 impl Peers {
-    /// Waits until a member refuses this node because its name is in use. Returns the addresses of the members that are
-    /// known to run.
-    pub(in crate::host) async fn until_name_is_disputed(&self) -> Vec<String> {
-        self.0.duplicates.refused.notified().await;
-        let running = self.report().into_iter().filter(|peer| peer.connected || peer.trouble.ends_with(NAME_IN_USE));
-        running.map(|peer| peer.addr).collect()
+    /// Closes the links to all members for the rest of this run.
+    pub(in crate::host) fn withdraw(&self) {
+        self.0.duplicates.has_withdrawn.store(true, Ordering::SeqCst);
+        self.set_members([]);
     }
 
-    /// Returns true if another process with this node's name answers at `address`. That process then reports this one.
-    pub(in crate::host) async fn dial_duplicate(&self, address: &str) -> bool {
+    /// Returns whether the link to `node` leads to its address in the layout, or `None` without a link.
+    pub(in crate::host) async fn is_at_listed_address(&self, node: NodeId) -> Option<bool> {
+        let peer = self.0.peer(node)?;
+        let link = peer.current()?;
+        if link.dialled() {
+            return Some(true);
+        }
+        let listed = self.0.endpoint.resolve(&peer.member.addr).await;
+        Some(listed.iter().any(|address| is_same_address(*address, link.remote())))
+    }
+
+    /// Returns the process with this node's name that answers at `address`. Another process then reports this one.
+    pub(in crate::host) async fn dial_namesake(&self, address: &str) -> Option<Namesake> {
         let Inner { endpoint, duplicates, .. } = &*self.0;
         duplicates.is_dialling.store(true, Ordering::SeqCst);
         let outcome = endpoint.dial(address, endpoint.identity().bearer().name(), self.0.clone()).await;
         duplicates.is_dialling.store(false, Ordering::SeqCst);
-        let Err(NetError::Refused { why, .. }) = outcome else { return false };
-        why.starts_with(SAME_NAME) && why != duplicates.own_refusal
+        let Err(NetError::Refused { why, .. }) = outcome else { return None };
+        let namesake = if why == duplicates.own_refusal { Namesake::ThisProcess } else { Namesake::OtherProcess };
+        why.starts_with(SAME_NAME).then_some(namesake)
     }
 
     /// Returns the address of another process with this node's name that has dialled this node recently.

@@ -45,6 +45,7 @@ use crate::wire::frame::Class;
 use crate::wire::validity::Validity;
 
 use duplicates::Duplicates;
+pub(super) use duplicates::Namesake;
 use layouts::Layouts;
 use non_members::NonMembers;
 use peer::Peer;
@@ -162,6 +163,9 @@ impl Peers {
             .collect_tree();
         let mut gone = Vec::new();
         let mut peers = self.0.peers.write().expect("no code panics under the lock");
+        if self.0.duplicates.has_withdrawn.load(Ordering::SeqCst) {
+            wanted.clear();
+        }
         peers.retain(|id, peer| {
             let stays = wanted.get(id) == Some(&peer.member);
             if stays {

@@ -299,16 +299,21 @@ async fn the_process_at_the_layouts_address_gets_and_keeps_the_link() {
             listed.peers.set_members([a.member.clone()]);
         }
         for _ in 0..2 {
-            let running = timeout(Duration::from_secs(15), old.peers.until_name_is_disputed()).await.unwrap();
-            assert_eq!(running, [a.member.addr.as_str()]);
+            let before = old.peers.report()[0].dials_failed;
+            let refused = async {
+                while !old.peers.report().iter().any(|peer| peer.disputes_name() && peer.dials_failed > before) {
+                    tokio::time::sleep(Duration::from_millis(10)).await;
+                }
+            };
+            timeout(Duration::from_secs(15), refused).await.unwrap();
         }
         let remotes = a.peers.remotes(old.member.id);
         assert!(!remotes.is_empty() && remotes.iter().all(|remote| remote.to_string() == listed.member.addr));
 
-        assert!(!listed.peers.dial_duplicate(&listed.member.addr).await, "it reaches itself");
-        assert!(!old.peers.dial_duplicate(&a.member.addr).await, "that node has another name");
+        assert_eq!(listed.peers.dial_namesake(&listed.member.addr).await, Some(super::Namesake::ThisProcess));
+        assert_eq!(old.peers.dial_namesake(&a.member.addr).await, None, "that node has another name");
         assert_eq!(listed.peers.duplicate(), None);
-        assert!(old.peers.dial_duplicate(&listed.member.addr).await);
+        assert_eq!(old.peers.dial_namesake(&listed.member.addr).await, Some(super::Namesake::OtherProcess));
         assert_eq!(listed.peers.duplicate(), old.member.addr.parse().ok());
     }
 }

@@ -18,6 +18,7 @@ mod paxos;
 mod proposer;
 mod sole_member;
 mod state;
+mod succession;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -36,6 +37,7 @@ use paxos::{Proposal, Quorum};
 use sole_member::Listening;
 pub(crate) use sole_member::{LISTEN_US, SupersededMark};
 pub(crate) use state::ControlState;
+pub(crate) use succession::{ListedAddress, StoreHistory};
 use survey::MemberPoll;
 
 /// The caller must call [`Control::tick`] at about this interval.

@@ -21,7 +21,7 @@ use crate::data::context::Context;
 use crate::data::failure::{Code, Failure, Feature, Invalid};
 use crate::data::flush::{Cutoff, FlushOp, KeyPart};
 use crate::data::hyperloglog::{Sketch, SketchOp};
-use crate::data::id::{Dot, Incarnation, Namespace, NodeId, Partition};
+use crate::data::id::{Dot, Incarnation, Namespace, NodeId, Partition, StoreId};
 use crate::data::list::{End, ListOp};
 use crate::data::op::{Condition, Key, Op, Reply, Request, RequestError, Response, ScanRequest};
 use crate::data::row::{Generation, Row, Sibling};
@@ -33,7 +33,7 @@ use crate::ring::circle::Fallbacks;
 use crate::ring::policy::Policy;
 use crate::ring::record::tests::layout;
 use crate::ring::record::{Change, Command, CommandError, Phase, Record};
-use crate::wire::admin::{AdminReply, AdminRequest};
+use crate::wire::admin::{AdminReply, AdminRequest, Succession};
 use crate::wire::backup::{BackupReply, BackupRequest, BackupStep, BackupSummary, JobStatus};
 use crate::wire::carriers::op::finish_delete;
 use crate::wire::carriers::scan::ScanMode;
@@ -349,6 +349,12 @@ fn command_steps() -> String {
     pin("Op", steps.map(StepOp::into_op))
 }
 
+fn successors() -> String {
+    let succession = Succession { epoch: 3, address: "a".into(), is_linked_elsewhere: true };
+    pin("AdminRequest", [AdminRequest::Successor(StoreId(2))])
+        + &pin("AdminReply", [AdminReply::Successor(Some(succession))])
+}
+
 fn encrypted_backup() -> String {
     let step = BackupStep::BeginEncrypted { member: "n".into(), origin: 1, epoch: 2, key_id: "k".into() };
     pin("AdminRequest", [AdminRequest::Backup(BackupRequest::Step { id: "i".into(), step })])
@@ -356,7 +362,7 @@ fn encrypted_backup() -> String {
 
 #[test]
 fn the_samples_of_version_9_keep_their_encodings() {
-    let groups = [encrypted_backup(), command_steps(), flushes(), scan_round()];
+    let groups = [encrypted_backup(), command_steps(), flushes(), scan_round(), successors()];
     let (actual, golden) = (groups.concat(), super::read(Path::new("tests/compat/version-9/messages.txt")));
     assert!(actual == golden, "an encoding has changed; this build writes:\n{actual}");
 }
