@@ -315,7 +315,10 @@ impl Handle {
         let refusal = refusal.or_else(|| self.envelope_error(&request.op, &requester.reply));
         // A local frontend reads reserved keys to recover a pop. Its clients can name only numbered namespaces.
         let is_own_read = request.key.namespace == REPLIES
-            && matches!((&request.op, &requester.reply), (Op::Get, ReplyTo::Door { sole: true, .. }));
+            && matches!(
+                (&request.op, &requester.reply),
+                (Op::Get | Op::HashPage { .. }, ReplyTo::Door { sole: true, .. })
+            );
         let refusal = refusal.or_else(|| self.check_namespace(request.key.namespace).err().filter(|_| !is_own_read));
         let compared = requester.terms.as_ref().and_then(|terms| terms.if_equal.as_ref());
         let payload_bytes = request.op.payload_bytes() + compared.map_or(0, |value| value.len());
