@@ -10,7 +10,6 @@ use super::{Coordinator, HEARS_US, RequestContext};
 use crate::data::id::NodeId;
 use crate::data::op::RequestError;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::replica::cache::recent_ops::Known;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
 
@@ -30,13 +29,7 @@ impl Coordinator {
             self.wake(cx, ticket, running)?;
         }
         self.ask_about_unanswered(cx);
-        for (op_id, partition, dot) in
-            cx.replica.recent.forwarded.take_due(cx.now.mono_us, |it| self.peers.heard_us(it))
-        {
-            if cx.view.is_holder(partition, cx.options.me) {
-                cx.replica.store_op_id(cx.overlay, partition, op_id, Known { dot, tally: true })?;
-            }
-        }
+        self.store_increment_ids(cx)?;
         self.advance_unit_locks(cx)
     }
 

@@ -137,10 +137,8 @@ impl Shard {
                     let known = self.replica.known_op(overlay, partition, op_id)?;
                     dots.extend(known.filter(|known| known.tally).map(|known| (op_id, known.dot)));
                 }
-                // The peer knows of a second attempt, which may arrive after the ID has left the cache.
-                let incarnation = self.replica.incarnation;
-                let own = dots.iter().filter(|(_, dot)| dot.incarnation == incarnation);
-                self.replica.recent.forwarded.recover(own.map(|(op_id, dot)| (*op_id, partition, *dot)));
+                // The peer suspects a second attempt, which may arrive after the ID has left the cache.
+                self.replica.recent.forwarded.recover(dots.iter().map(|(op_id, dot)| (*op_id, partition, *dot)));
                 reply(out, from, partition, Body::Tallied { ticket, dots: Some(dots) });
             }
             Body::Tallied { ticket, dots } => {

@@ -48,6 +48,25 @@ fn an_increment_counts_once_if_a_short_cut_repeats_it_and_the_hint_is_late() {
 }
 
 #[test]
+fn an_increment_counts_once_if_its_first_coordinator_loses_its_disk_during_a_long_cut() {
+    let mut cluster = Cluster::of(&["z"; 4], 1);
+    let increment = Op::Increment { by: Decimal::from_integer(1), integer: true };
+    let request = cluster.request("k", increment, Consistency { write: Level::Any, ..Consistency::ONE });
+    cluster.cut.insert((0, 3));
+    let ticket = cluster.submit(3, Request { timeout_us: 850_000, ..request }, Terms::default());
+    cluster.isolated = Some(3);
+    cluster.answer(ticket).0.result.unwrap();
+    cluster.cut.clear();
+    cluster.wait(90);
+    cluster.wipe(0);
+    cluster.wait(10);
+    cluster.isolate(None);
+    cluster.wait(15);
+    assert_eq!(cluster.key_rows(1), 2, "both attempts have arrived");
+    assert_eq!(cluster.run(1, "k", Op::Get), text("1"));
+}
+
+#[test]
 fn an_abandoned_attempt_needs_a_quorum_that_lacks_the_acknowledged_one() {
     let push = ListOp::Push { end: End::Right, values: vec!["a".into()], if_exists: false }.into_op();
     let increment = Op::Increment { by: Decimal::from_integer(1), integer: true };

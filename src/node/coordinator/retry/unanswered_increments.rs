@@ -2,7 +2,8 @@
 //!
 //! The second attempt may stay a hint for long, for example during a backup, and counts once only if the owner still knows the
 //! ID. This node therefore asks about that ID for as long as the owner watches for its silence (`forwarded_tallies`). Either a
-//! question arrives or the owner notices the silence, so the replies do not matter.
+//! question arrives or the owner notices the silence, so the replies do not matter. The owner then asks the other holders in turn,
+//! so that the ID outlives its disk.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,12 +12,16 @@ use crate::data::id::{NodeId, OpId, Partition};
 use crate::node::coordinator::request::InFlightRequest;
 use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::replica::cache::forwarded_tallies::CONTACT_US;
+use crate::node::replica::cache::recent_ops::Known;
 use crate::node::types::needs::Handling;
+use crate::storage::StoreError;
 use crate::wire::message::Body;
 
 const INTERVAL_US: u64 = 500_000;
 /// The most increments about which one shard asks. A further one replaces the oldest.
 const INCREMENTS_MAX: usize = 65_536;
+
+type Questions = BTreeMap<(NodeId, Partition), Vec<OpId>>;
 
 struct Unanswered {
     owner: NodeId,
@@ -56,12 +61,39 @@ impl Coordinator {
         if self.unanswered.due_us().is_none_or(|due_us| now_us < due_us) {
             return;
         }
-        let mut questions: BTreeMap<(NodeId, Partition), Vec<OpId>> = BTreeMap::new();
-        for increment in self.unanswered.increments.iter().filter(|it| cx.view.is_up(it.owner)) {
+        let mut questions = Questions::new();
+        for increment in &self.unanswered.increments {
             questions.entry((increment.owner, increment.partition)).or_default().push(increment.op_id);
         }
         self.unanswered.increments.retain(|increment| now_us < increment.until_us);
         self.unanswered.next_us = now_us + INTERVAL_US;
+        self.ask_about_ids(cx, questions);
+    }
+
+    /// Stores the IDs that are due, and makes the other holders store those of this node's own increments.
+    #[inline]
+    pub(in crate::node::coordinator) fn store_increment_ids(
+        &mut self,
+        cx: &mut RequestContext,
+    ) -> Result<(), StoreError> {
+        let due = cx.replica.recent.forwarded.take_due(cx.now.mono_us, |it| self.peers.heard_us(it));
+        if due.is_empty() {
+            return Ok(());
+        }
+        let (me, view, mut questions) = (cx.options.me, cx.view, Questions::new());
+        for (op_id, partition, dot) in due.into_iter().filter(|(_, partition, _)| view.is_holder(*partition, me)) {
+            cx.replica.store_op_id(cx.overlay, partition, op_id, Known { dot, tally: true })?;
+            for node in view.holders(partition).filter(|node| *node != me && dot.incarnation == cx.replica.incarnation)
+            {
+                questions.entry((node, partition)).or_default().push(op_id);
+            }
+        }
+        self.ask_about_ids(cx, questions);
+        Ok(())
+    }
+
+    fn ask_about_ids(&mut self, cx: &mut RequestContext, mut questions: Questions) {
+        questions.retain(|(owner, _), _| cx.view.is_up(*owner));
         for ((owner, partition), op_ids) in questions {
             for page in op_ids.chunks(OPERATIONS_MAX) {
                 let body = Body::AskTallied { ticket: self.ticket(), op_ids: page.to_vec() };
