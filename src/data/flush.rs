@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::context::Context;
 use super::id::{Dot, Incarnation};
+use super::row::Row;
 
 /// The last dot counter of each writer of one partition, at the start of a flush. A writer counts upward, so every later
 /// write is beyond the cutoff, whatever the clocks show.
@@ -32,6 +33,36 @@ impl Cutoff {
 
     pub fn covers(&self, dot: Dot) -> bool {
         self.0.get(&dot.incarnation).is_some_and(|last| dot.counter <= *last)
+    }
+
+    /// Returns the part of `row` that the cutoff covers.
+    pub fn covered(&self, row: &Row) -> Option<Row> {
+        self.part(row.clone(), true)
+    }
+
+    /// Returns the part of `row` that remains after the flush.
+    pub fn spared(&self, row: Row) -> Option<Row> {
+        self.part(row, false)
+    }
+
+    /// A writer's sum of increments cannot be split, so its last increment decides. An expiry belongs to both parts.
+    fn part(&self, row: Row, wants_covered: bool) -> Option<Row> {
+        let is_covered = match &row {
+            Row::Counter { tally, .. } => {
+                tally.is_some_and(|tally| self.covers(Dot { counter: tally.last_increment(), ..tally.dot }))
+            }
+            Row::Retried(retried) => retried.dots.iter().any(|dot| self.covers(*dot)),
+            _ => {
+                let others: Vec<Dot> =
+                    row.removable().into_iter().filter(|dot| self.covers(*dot) != wants_covered).collect();
+                return row.without(&others);
+            }
+        };
+        (is_covered == wants_covered).then_some(row)
+    }
+
+    pub fn spare(&mut self, writer: Incarnation) {
+        self.0.remove(&writer);
     }
 
     pub fn is_empty(&self) -> bool {

@@ -11,6 +11,7 @@ use crate::data::op::{Key, Request, ScanRequest};
 use crate::host::reply::{Requester, ScanReplyTo};
 use crate::host::request_metrics::RequestMetrics;
 use crate::node::event::News;
+use crate::node::flush::FlushOrder;
 use crate::node::shard::ShardStatus;
 use crate::wire::shard_message::Message;
 use crate::wire::status::KeyStatus;
@@ -39,6 +40,10 @@ pub(super) enum Arrival {
     ScanRound {
         scans: Vec<(ScanRequest, ScanReplyTo)>,
         arrived_us: u64,
+    },
+    Flush {
+        order: Arc<FlushOrder>,
+        reply: ScanReplyTo,
     },
     Messages(PeerMessages),
     News(News),

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use super::reply::{AwaitedReply, HungUp, Reply};
@@ -9,8 +10,9 @@ use super::telemetry::{Promise, note_consistency, scoped_reply};
 use super::wakeups::{Place, Wakeups};
 use crate::data::choices::{Choices, KeyPolicy, Rule};
 use crate::data::consistency::{Consistency, Level};
-use crate::data::op::{Key, Op, Request, Response};
+use crate::data::op::{Key, Op, Request, RequestError, Response, ScanPage};
 use crate::data::terms::{Proof, Terms, UnitAction};
+use crate::node::flush::FlushOrder;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::policies::{self, Sources};
 use crate::ring::view::View;
@@ -33,6 +35,9 @@ pub(crate) trait Member: Send + Sync {
 
     /// Returns the response to a request that a stopping lane has dropped.
     fn lost(&self, mutation: bool) -> Response;
+
+    /// Passes a flush to every lane, and returns their replies.
+    fn flush(&self, order: Arc<FlushOrder>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>>;
 
     fn wakeups(&self) -> &Arc<Wakeups>;
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use super::flush::FlushOrder;
 use super::io::RequestTicket;
 use super::repair::Outcome;
 use crate::data::id::NodeId;
@@ -28,6 +29,10 @@ pub(crate) enum Event {
     ScanRound(Vec<(RequestTicket, ScanRequest)>),
     /// The lane has time to read this replica's page for a round.
     OwnPage(OwnPage),
+    Flush {
+        ticket: RequestTicket,
+        order: Arc<FlushOrder>,
+    },
     Peer(Received),
     News(News),
     /// The lane's worker thread has finished a job.

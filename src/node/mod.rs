@@ -42,6 +42,7 @@ pub mod coordinator;
 pub(crate) mod effects;
 pub(crate) mod event;
 pub mod fence;
+pub(crate) mod flush;
 pub(crate) mod freshness;
 mod gc;
 pub mod gc_watermark;

@@ -92,8 +92,6 @@ exemptions! {
     FoldedToken = "folded_token", Manual("consistency.md", "Sessions");
     /// A transaction or script that is not serial fails, or is not isolated.
     DefaultUnit = "default_unit", Manual("transactions-and-scripts.md", "Default transactions and scripts");
-    /// A flush ends early, because its node stops.
-    FlushStopped = "flush_stopped", Manual("redis-compatibility.md", "Databases");
     /// A restore undoes the serial writes after its backup.
     Restore = "restore", Manual("backup.md", "Contents of a backup");
     /// A write fails while an owner receives a full sync, and no fallback node exists.

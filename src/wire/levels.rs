@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::flush::FlushNews;
 use super::message::{Body, Ticket};
 use super::serial::SerialBody;
 use crate::data::clock::Stamp;
@@ -62,6 +63,11 @@ pub(crate) enum LevelBody {
     },
     /// Needs cluster version 8.
     EarlyReply(EarlyReply),
+    /// Needs cluster version 9.
+    Flush {
+        id: u64,
+        news: FlushNews,
+    },
 }
 
 /// The response to a forwarded write, which holds once its receiver has stored the write's dots.

@@ -15,6 +15,7 @@ pub(crate) mod control;
 pub mod counters;
 pub mod fault;
 #[doc(hidden)]
+pub(crate) mod flush;
 pub mod frame;
 pub(crate) mod interest;
 pub(crate) mod levels;

@@ -83,6 +83,21 @@ fn a_flush_outlasts_its_client_and_an_outage_and_spares_later_writes() {
     let cluster = Cluster::start_with_faults("");
     cluster.operate("policy add --prefix serial: --serial");
     let mut resp = cluster.patient(2);
+    // Each second command follows the early reply, through another node, and must find an empty key.
+    let script = "EVAL return(redis.call('INCR',KEYS[1])) 1";
+    let (plain, serial) = (format!("{script} lua"), format!("{script} serial:lua"));
+    let firsts = ["PFADD p a", "SADD s a", "INCR c", "APPEND a x", "SETNX n v", "INCR serial:c", &plain, &serial];
+    for _ in 0..2 {
+        resp.check(&firsts.map(|line| (line, ":1")));
+        resp.check(&[
+            ("MULTI", "+OK"),
+            ("INCR unit", "+QUEUED"),
+            ("EXEC", "[:1]"),
+            ("TTL s", ":-1"),
+            ("EXPIRE s 900", ":1"),
+        ]);
+        assert_eq!(cluster.patient(1).line("FLUSHDB ASYNC"), "+OK");
+    }
     // These keys share a partition, so the flush needs several rounds.
     fill(&mut resp, "{tag}", 1_500);
     let writes = ["SET %t @", "SADD %s @", "HSET %h @ 1", "ZADD %z 1 @", "RPUSH %l @", "PFADD %p @"];
@@ -110,7 +125,7 @@ fn a_flush_outlasts_its_client_and_an_outage_and_spares_later_writes() {
     until("n1 is alone", || cluster.resp(1).line("GET a").starts_with("-NOREPLICAS"));
     until("the others have a leader", || resp.line("EXISTS serial:{tag}t").starts_with(':'));
     write(&mut resp, kept, "new");
-    assert!(resp.line("DBSIZE")[1..].parse::<u32>().expect("a count") > 12, "the reply has preceded the end");
+    resp.check(&[("DBSIZE", ":12"), ("EXISTS brief", ":0")]);
     cluster.operate("faults heal");
 
     until("only the new keys remain", || resp.line("DBSIZE") == ":12");

@@ -165,7 +165,7 @@ pub struct Server {
     pub(super) awaited_keys: Arc<Semaphore>,
     /// Each pop holds a permit until its elements have been delivered or put back.
     pub(super) pops: Arc<Semaphore>,
-    /// Each flush holds a permit until its end, which may come after its reply.
+    /// Each flush holds a permit until its reply.
     pub(super) flushes: Arc<Semaphore>,
     /// The key counts of the whole cluster and of this node's own slots.
     key_counters: [Arc<KeyCounter>; 2],
@@ -214,10 +214,6 @@ impl Server {
     pub(crate) fn allowing_flushes(mut self) -> Self {
         self.settings.allows_flush = true;
         self
-    }
-
-    pub(crate) fn is_flushing(&self) -> bool {
-        self.flushes.available_permits() < FLUSHES_MAX
     }
 
     /// Connects the server to the node that it runs on, so that its subscribers receive other nodes' messages.

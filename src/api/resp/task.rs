@@ -15,6 +15,7 @@ use super::protocol::outcome::ErrorReply;
 use super::pubsub::{self, Change};
 use super::scripts::CacheCommand;
 use crate::data::id::Namespace;
+pub(super) use crate::node::flush::FlushMode;
 
 pub(super) enum Task {
     Plan(Plan),
@@ -43,13 +44,6 @@ pub(super) enum Task {
     Flush((Option<Namespace>, FlushMode)),
     /// A login, or a change to users.
     Deferred(Deferred),
-}
-
-/// Whether the client waits for the end of a long flush.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum FlushMode {
-    Sync,
-    Async,
 }
 
 /// Turns the plan that a command's handler has returned into the command's task.

@@ -3,13 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use futures_util::future::BoxFuture;
+
 use super::Handle;
 use crate::data::consistency::Level;
-use crate::data::op::{Request, RequestError, Response};
+use crate::data::op::{Request, RequestError, Response, ScanPage};
 use crate::data::terms::Terms;
 use crate::host::member::Member;
 use crate::host::reply::Reply;
 use crate::host::wakeups::{Place, Wakeups};
+use crate::node::flush::FlushOrder;
 use crate::ring::view::View;
 
 impl Member for Handle {
@@ -35,6 +38,10 @@ impl Member for Handle {
 
     fn lost(&self, mutation: bool) -> Response {
         Handle::lost(self, mutation)
+    }
+
+    fn flush(&self, order: Arc<FlushOrder>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>> {
+        Box::pin(self.flush_lanes(order))
     }
 
     fn wakeups(&self) -> &Arc<Wakeups> {

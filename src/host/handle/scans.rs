@@ -1,4 +1,6 @@
-//! Divides one round of a key scan among the lanes.
+//! Divides one round of a key scan, or a flush, among the lanes.
+
+use std::sync::Arc;
 
 use futures_util::future::join_all;
 use tokio::sync::oneshot;
@@ -8,6 +10,7 @@ use crate::data::op::{RequestError, ScanPage, ScanRequest};
 use crate::host::clock;
 use crate::host::inbox::Arrival;
 use crate::host::reply::ScanReplyTo;
+use crate::node::flush::FlushOrder;
 
 impl Handle {
     /// Returns the pages for `scans`, in the same order.
@@ -23,6 +26,19 @@ impl Handle {
             pages.push(answer.await.unwrap_or_else(|_| Err(self.stopping())));
         }
         pages
+    }
+
+    pub(super) async fn flush_lanes(&self, order: Arc<FlushOrder>) -> Vec<Result<ScanPage, RequestError>> {
+        if let Some(error) = self.outage() {
+            return vec![Err(error)];
+        }
+        let mut answers = Vec::new();
+        for lane in self.lanes() {
+            let (reply, answer) = oneshot::channel();
+            lane.notify(Arrival::Flush { order: order.clone(), reply: ScanReplyTo::Door(reply) });
+            answers.push(answer);
+        }
+        join_all(answers).await.into_iter().map(|answer| answer.unwrap_or_else(|_| Err(self.stopping()))).collect()
     }
 
     /// Gives each lane its share of `scans` as one input.

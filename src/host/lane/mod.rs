@@ -484,6 +484,11 @@ impl Lane {
                 let left = self.replies.iter().filter(|(_, running)| running.is_cancelled()).map(|(ticket, _)| *ticket);
                 self.core.handle(now, Event::Left(left.collect_tree()), overlay, out)?;
             }
+            Arrival::Flush { order, reply } => {
+                let ticket = self.ticket();
+                self.scans.insert(ticket, reply);
+                self.core.handle(now, Event::Flush { ticket, order }, overlay, out)?;
+            }
             Arrival::ScanRound { scans, arrived_us } => self.start_scan_round(now, scans, arrived_us, overlay, out)?,
             Arrival::Messages(PeerMessages { from, epoch, messages, traced, bytes, arrived_us }) => {
                 let (bytes_each, messages) = (bytes / messages.len().max(1), messages.into_iter());

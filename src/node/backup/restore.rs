@@ -47,6 +47,7 @@ pub(crate) fn restore_batch(store: &dyn Storage, record: Record) -> Result<Batch
     let mut batch = ControlState::new(record).batch(store);
     batch.delete(Space::Meta, STORE_ID_KEY);
     batch.delete(Space::Meta, LAST_BACKUP_KEY);
+    crate::node::flush::store::spare_serial_writes(store, &mut batch)?;
     fence::delete_all(&mut batch);
     serial::distrust_votes(store, &mut batch)?;
     Ok(batch)

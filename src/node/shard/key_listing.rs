@@ -16,6 +16,7 @@ use crate::node::replica::{Overlay, corrupt, decode, try_scan, upper_bound};
 use crate::node::replies::REPLIES;
 use crate::storage::{Extent, Space, StoreError};
 use crate::wire::carriers::scan::{FULL_PAGE_KEYS, ScanMode};
+use crate::wire::flush::FlushRecord;
 use crate::wire::message::PAGE_BYTES;
 
 /// A page ends after this many rows or bytes have been examined, even if it contains no live key yet.
@@ -54,6 +55,7 @@ pub(super) struct KeyLister {
 /// A page that is being filled.
 struct Page<'a> {
     scan: &'a ScanRequest,
+    flushes: &'a [&'a FlushRecord],
     page: ScanPage,
     last_hash: Option<u64>,
     rows: usize,
@@ -68,8 +70,15 @@ impl KeyLister {
         Self { large: BTreeMap::new(), free_bytes: bytes_max as usize }
     }
 
-    /// Lists one page of the live keys in the namespaces that `scan` selects, in key-hash order.
-    pub(super) fn page(&mut self, overlay: &Overlay, scan: &ScanRequest, as_of: AsOf) -> Result<ScanPage, StoreError> {
+    /// Lists one page of the live keys in the namespaces that `scan` selects, in key-hash order. The entries that
+    /// `flushes` will remove do not count.
+    pub(super) fn page(
+        &mut self,
+        overlay: &Overlay,
+        scan: &ScanRequest,
+        as_of: AsOf,
+        flushes: &[&FlushRecord],
+    ) -> Result<ScanPage, StoreError> {
         let (start, page) = (scan.partition.0.to_be_bytes(), ScanPage { keys: Vec::new(), next: None });
         let mut from = match scan.after {
             None => start.to_vec(),
@@ -77,8 +86,10 @@ impl KeyLister {
             Some(after) => [&start[..], &(after + 1).to_be_bytes()[..]].concat(),
         };
         let end = upper_bound(&start);
-        let mut page = Page { scan, page, last_hash: None, rows: 0, read_bytes: 0, key_bytes: 0, large: Vec::new() };
-        let is_settled = |prefix: &[u8]| !as_of.is_behind() && !overlay.touches(Space::Rows, prefix);
+        let mut page =
+            Page { scan, flushes, page, last_hash: None, rows: 0, read_bytes: 0, key_bytes: 0, large: Vec::new() };
+        let is_settled =
+            |prefix: &[u8]| flushes.is_empty() && !as_of.is_behind() && !overlay.touches(Space::Rows, prefix);
         for (prefix, listed) in self.large.range::<[u8], _>((Included(&from[..]), Excluded(&end[..]))) {
             page.read(overlay, std::mem::replace(&mut from, prefix.clone()), prefix, as_of)?;
             if page.ends_before(listed.hash) {
@@ -141,7 +152,7 @@ impl Page<'_> {
     /// Ends the page if it is full, unless the next key has the same `hash` as the last. Returns true if it has ended.
     fn ends_before(&mut self, hash: u64) -> bool {
         let keys = self.scan.page_keys();
-        let divisor = if self.scan.mode() == ScanMode::Short { FULL_PAGE_KEYS.div_ceil(keys) as usize } else { 1 };
+        let divisor = if self.scan.mode() != ScanMode::Full { FULL_PAGE_KEYS.div_ceil(keys) as usize } else { 1 };
         let is_full = self.page.keys.len() >= keys as usize
             || self.rows * divisor >= SCAN_ROWS_MAX
             || self.read_bytes * divisor > SCAN_BYTES_MAX
@@ -194,7 +205,12 @@ impl Page<'_> {
                 if as_of.is_behind() {
                     row.end_by(as_of);
                 }
-                next = match scanned.add(Path::new(component, member.to_vec()), row) {
+                let mut flushes = self.flushes.iter().filter(|flush| flush.selects(&scanned.listed.key));
+                let resume = match flushes.try_fold(row, |row, flush| flush.cutoff.spared(row)) {
+                    Some(row) => scanned.add(Path::new(component, member.to_vec()), row),
+                    None => scanned.skip_flushed(),
+                };
+                next = match resume {
                     Resume::NextKey => Some(upper_bound(prefix)),
                     Resume::Members => Some([prefix, &[Component::Member as u8]].concat()),
                     Resume::NextRow => None,
@@ -230,6 +246,12 @@ enum Resume {
 }
 
 impl ScannedKey {
+    /// Counts a row that a flush will remove. A write after the flush would have removed it, so a large key is skipped.
+    fn skip_flushed(&mut self) -> Resume {
+        self.looked += 1;
+        if self.looked > SCAN_ROWS_MAX || self.bytes > SCAN_BYTES_MAX { Resume::NextKey } else { Resume::NextRow }
+    }
+
     /// Adds one row of the key and decides which rows can be skipped.
     fn add(&mut self, path: Path, row: Row) -> Resume {
         let (component, valid_ms) = (path.component, &mut self.listed.valid_ms);

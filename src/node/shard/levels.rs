@@ -126,6 +126,11 @@ impl Shard {
                 let attachment = if epoch == self.view.epoch() { Attachment::Voucher(seen) } else { Attachment::None };
                 return self.coordinate(now, Origin::Peer { node: from, ticket }, *request, attachment, overlay, out);
             }
+            LevelBody::Flush { id, news } => {
+                return self.with_flushes(now, overlay, out, |flushes, cx| {
+                    flushes.handle_news(cx, from, (partition, id), news)
+                });
+            }
             LevelBody::EarlyReply(early) => {
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
                 return coordinator.take_early_reply(&mut cx, (from, partition), early);

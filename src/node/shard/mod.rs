@@ -8,6 +8,7 @@
 //! | `dispatch` | handles messages from peers |
 //! | `levels`, `serial` | pass on the requests and messages of the levels that do not just count replicas |
 //! | `undecided` | delays the messages and scans that must not miss an undecided serial write |
+//! | `flushes` | runs the requests of flushes, and those that they have held back |
 //! | `replay` | keeps a partition out of quorums while it replays its writes after a snapshot |
 //! | `view` | reacts to peers going down, returning or losing their disk |
 //! | `status` | reports statistics, alarms and per-key diagnostics |
@@ -15,6 +16,7 @@
 //! | `scans`, `key_listing` | list the keys of a partition |
 
 mod dispatch;
+mod flushes;
 mod key_listing;
 mod levels;
 mod replay;
@@ -43,6 +45,7 @@ use super::context::{ShardContext, Tickets};
 use super::coordinator::{Coordinator, RequestContext};
 use super::event::{Event, News, Received};
 use super::fence::Fences;
+use super::flush::Flushes;
 use super::gc::Gc;
 use super::handover::Handover;
 use super::hints::Hints;
@@ -99,6 +102,7 @@ struct Background {
     gc: Gc,
     scrubber: Scrubber,
     handover: Handover,
+    flushes: Flushes,
 }
 
 impl Shard {
@@ -160,6 +164,7 @@ impl Shard {
                 gc: Gc::new(&options),
                 scrubber: Scrubber::default(),
                 handover: Handover::default(),
+                flushes: Flushes::new(tickets ^ options.me.0),
             },
             fences,
             fenced_out: false,
@@ -177,6 +182,7 @@ impl Shard {
         let (background, cx) = &mut shard.split_background(now, overlay, out);
         background.handover.plan(cx)?;
         background.scrubber.load(cx)?;
+        background.flushes.load(cx)?;
         Ok(shard)
     }
 
@@ -212,10 +218,15 @@ impl Shard {
             return Ok(());
         }
         match event {
-            Event::Request(request) => self.handle_request(now, request, overlay, out),
+            Event::Request(call) if self.background.flushes.is_idle() => self.handle_request(now, call, overlay, out),
+            Event::Request(call) => self.with_flushes(now, overlay, out, |flushes, cx| flushes.admit(cx, call)),
+            Event::Flush { ticket, order } => {
+                self.with_flushes(now, overlay, out, |flushes, cx| flushes.accept(cx, ticket, &order))
+            }
             Event::Left(tickets) => {
                 self.coordinator.handle_left(&tickets);
                 self.serial.handle_left(&tickets);
+                self.background.flushes.handle_left(&tickets, out);
                 Ok(())
             }
             Event::Scan { ticket, scan } => match self.pass_scan(now, ticket, scan) {
@@ -237,13 +248,17 @@ impl Shard {
                 let (Background { repair, .. }, cx) = &mut self.split_background(now, overlay, out);
                 repair.handle_outcome(cx, *outcome)
             }
-            Event::News(News::View(view)) => self.handle_view(now, view, overlay, out),
+            Event::News(News::View(view)) => {
+                self.background.flushes.hurry();
+                self.handle_view(now, view, overlay, out)
+            }
             Event::News(News::Scrub) => {
                 let (Background { scrubber, .. }, cx) = &mut self.split_background(now, overlay, out);
                 scrubber.begin(cx, now.mono_us);
                 Ok(())
             }
             Event::News(News::LinkUp(node)) => {
+                self.background.flushes.hurry();
                 self.handle_peer_up(now, node, overlay, out);
                 Ok(())
             }
@@ -280,6 +295,10 @@ impl Shard {
         if self.fenced_out {
             return Ok(());
         }
+        self.background.flushes.collect(out);
+        if self.background.flushes.due_us <= now.mono_us {
+            self.with_flushes(now, overlay, out, Flushes::step)?;
+        }
         let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
         coordinator.handle_deadlines(&mut cx)?;
         if self.serial.due_us() <= now.mono_us {
@@ -296,9 +315,10 @@ impl Shard {
     /// Returns the monotonic time at which [`Shard::handle_deadlines`] should next be called.
     pub(crate) fn deadlines_due_us(&self) -> u64 {
         let requests = self.scans.values().map(PendingScan::due_us).chain(self.coordinator.poll_timeout());
-        let due_us = requests.chain(self.replica.recent.forwarded.due_us()).min();
+        let due_us =
+            requests.chain(self.replica.recent.forwarded.due_us()).fold(self.background.flushes.due_us, u64::min);
         let levels_due_us = self.serial.due_us().min(self.coordinator.freshness.due_us()).min(self.held.due_us());
-        if self.fenced_out { u64::MAX } else { due_us.unwrap_or(u64::MAX).min(levels_due_us).min(self.replay_due_us()) }
+        if self.fenced_out { u64::MAX } else { due_us.min(levels_due_us).min(self.replay_due_us()) }
     }
 
     pub(crate) fn options(&self) -> &ShardOptions {
@@ -335,6 +355,7 @@ impl Shard {
     /// Ends a batch. Call it once after the batch's last input and before the commit.
     pub(super) fn end_batch(&mut self, overlay: &mut Overlay, out: &mut Effects) {
         self.apply_scan_lookups(out);
+        self.background.flushes.collect(out);
         self.key_lister.finish(overlay);
         self.background.scrubber.save(&self.options, &self.replica.share, &self.view, overlay);
         self.replica.finish(overlay);
@@ -346,7 +367,8 @@ impl Shard {
         self.coordinator.fail_requests(&self.view, out, now, &error);
         self.serial.fail_all(out, &error);
         self.held.fail_all(out, &error(false));
-        self.fail_scans(out, error);
+        self.fail_scans(out, &error);
+        self.background.flushes.fail_all(out, &error(false));
     }
 
     /// Returns true if some partition may still lack writes that this node acknowledged just before an unclean
@@ -477,7 +499,7 @@ fn reply(out: &mut Effects, to: NodeId, partition: Partition, body: Body) {
 pub(super) fn refuse(event: Event, name: &str, refusal: Refusal, out: &mut Effects) {
     match event {
         Event::Request(request) => out.refuse(request.ticket, refusal.error(name)),
-        Event::Scan { ticket, .. } => out.pages.push((ticket, Err(refusal.error(name)))),
+        Event::Scan { ticket, .. } | Event::Flush { ticket, .. } => out.pages.push((ticket, Err(refusal.error(name)))),
         Event::ScanRound(scans) => {
             let error = refusal.error(name);
             out.pages.extend(scans.into_iter().map(|(ticket, _)| (ticket, Err(error.clone()))));

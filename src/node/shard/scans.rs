@@ -6,7 +6,7 @@ use crate::data::consistency::{Consistency, Level};
 use crate::data::context::Context;
 use crate::data::flush::Cutoff;
 use crate::data::id::NodeId;
-use crate::data::op::{Key, Op, Request, RequestError, ScanPage, ScanRequest};
+use crate::data::op::{Key, Kind, Op, Request, RequestError, ScanPage, ScanRequest};
 use crate::data::types::Type;
 use crate::node::coordinator::{Attachment, Origin};
 use crate::node::effects::Effects;
@@ -207,7 +207,11 @@ impl Shard {
             return Ok(());
         }
         let owners = pages.len() as u8;
-        let merged = merge(pages);
+        let mut merged = merge(pages);
+        if scanning.scan.mode() == ScanMode::Stored {
+            // A flush must also complete a removal that too few owners have. Its last pass ignores the listed type.
+            merged.keys.iter_mut().for_each(|(_, kind)| *kind = kind.or(Some(Kind::String)));
+        }
         let disputed: Vec<(usize, Key)> = merged
             .keys
             .iter()
@@ -357,7 +361,11 @@ impl Shard {
             let as_of = self.replica.as_of(overlay, now, scan.partition)?;
             let page = match scan.mode() {
                 ScanMode::Cutoff => cutoff_page(&Cutoff::of(&self.replica.state(overlay, scan.partition)?.seen)),
-                ScanMode::Full | ScanMode::Short => self.key_lister.page(overlay, scan, as_of)?,
+                ScanMode::Stored => self.key_lister.page(overlay, scan, as_of, &[])?,
+                ScanMode::Full | ScanMode::Short => {
+                    let flushes: Vec<_> = self.background.flushes.records(scan.partition).collect();
+                    self.key_lister.page(overlay, scan, as_of, &flushes)?
+                }
             };
             return Ok(Ok(ToldPage { page, novice: is_bootstrapping }));
         }

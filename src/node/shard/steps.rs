@@ -126,7 +126,7 @@ impl Shard {
     }
 
     fn due_us(&self, task: Task) -> u64 {
-        let Background { repair, handoff, gc, scrubber, handover } = &self.background;
+        let Background { repair, handoff, gc, scrubber, handover, .. } = &self.background;
         let pulls = &repair.anti_entropy;
         let due_us = match task {
             _ if self.fenced_out => None,
@@ -153,7 +153,7 @@ impl Shard {
         let epoch = self.view.epoch();
         let has_older = matches!(task, Task::Handover)
             && (self.coordinator.has_requests_before(epoch) || self.scans.values().any(|scan| scan.epoch < epoch));
-        let (Background { repair, handoff, gc, scrubber, handover }, cx) =
+        let (Background { repair, handoff, gc, scrubber, handover, .. }, cx) =
             &mut self.split_background(now, overlay, out);
         match task {
             Task::Round => {

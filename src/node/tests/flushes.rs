@@ -1,15 +1,23 @@
-//! The cutoff of a flush, and the modes of key scans.
+//! Flushes, and the modes of key scans.
+
+use std::sync::Arc;
 
 use super::{Cluster, put, text};
+use crate::data::consistency::Consistency;
 use crate::data::decimal::Decimal;
 use crate::data::flush::{Cutoff, FlushOp, KeyPart};
-use crate::data::id::{NodeId, Partition};
-use crate::data::op::{Op, Reply, ScanPage, ScanRequest};
+use crate::data::id::{Incarnation, NodeId, Partition};
+use crate::data::op::{Condition, DeadlineCondition, Op, Reply, ScanPage, ScanRequest, SetExpiry};
+use crate::data::terms::Terms;
 use crate::node::effects::{Effects, Outgoing};
 use crate::node::event::{Event, Received};
+use crate::node::flush::{FlushMode, FlushOrder};
+use crate::node::io::ShardOptions;
 use crate::node::replica::Overlay;
-use crate::storage::Storage;
+use crate::node::shard::Shard;
+use crate::storage::{Space, Storage};
 use crate::wire::carriers::scan::{ScanMode, cutoff_in};
+use crate::wire::flush::FlushRecord;
 use crate::wire::peer_frame::{MessageBatch, PeerFrame};
 
 fn scan(cluster: &mut Cluster, mode: ScanMode, owners: u8) -> ScanPage {
@@ -31,11 +39,153 @@ fn flush(cluster: &mut Cluster, key: &str, cutoff: &Cutoff) {
     }
 }
 
+/// Sends `FLUSHALL ASYNC` to the first node, and waits for the reply.
+fn flush_async(cluster: &mut Cluster) {
+    let record = FlushRecord {
+        namespace: None,
+        consistency: Consistency::default(),
+        timeout_us: 1_000_000,
+        cutoff: cutoff(cluster),
+    };
+    let order = FlushOrder { id: cluster.events, mode: FlushMode::Async, records: vec![(Partition(0), record)] };
+    cluster.deliver(0, Event::Flush { ticket: 0, order: Arc::new(order) });
+    for _ in 0..1_000 {
+        if cluster.pages.pop().is_some() {
+            return;
+        }
+        cluster.tick(5);
+    }
+    panic!("the flush has not replied");
+}
+
+fn restart(cluster: &mut Cluster, node: usize, options: ShardOptions) {
+    let (id, shard, store) = &mut cluster.nodes[node];
+    let (view, mut overlay) = (Arc::new(cluster.view.clone()), Overlay::new(store as &dyn Storage));
+    *shard = Shard::start(options, view, Incarnation(id.0 ^ cluster.events), cluster.now, &mut overlay).unwrap();
+    store.commit(&overlay.into_batch(), false).unwrap();
+}
+
+fn has_stored_keys(cluster: &mut Cluster) -> bool {
+    !scan(cluster, ScanMode::Stored, 2).keys.is_empty()
+}
+
+fn stored_flushes(cluster: &Cluster) -> [usize; 3] {
+    [0, 1, 2].map(|node| cluster.stored(node, Space::Meta, b'X').0)
+}
+
+fn add(member: &'static str) -> Op {
+    Op::SetAdd { members: vec![member.into()] }
+}
+
+fn increment() -> Op {
+    Op::Increment { by: Decimal::parse(b"1").unwrap(), integer: true }
+}
+
+fn expire(cluster: &mut Cluster, node: usize, after_ms: u64) {
+    let at_ms = Some(cluster.now.wall_ms + after_ms);
+    cluster.run(node, "k", Op::SetDeadline { at_ms, condition: DeadlineCondition::Always });
+}
+
+#[test]
+fn a_command_after_an_early_reply_finds_an_empty_key_at_every_node() {
+    let if_absent = Op::Set { value: "new".into(), expiry: SetExpiry::Never, condition: Condition::Absent, old: false };
+    for (old, new, read, expected) in [
+        (add("old"), add("new"), Op::SetMembers, Reply::Members(vec!["new".into()])),
+        (increment(), increment(), Op::Get, text("1")),
+        (put("old"), Op::Append { value: "new".into() }, Op::Get, text("new")),
+        (put("old"), if_absent, Op::Get, text("new")),
+        (add("old"), increment(), Op::Get, text("1")),
+        (put("old"), Op::Get, Op::Get, Reply::Value(None)),
+    ] {
+        for node in 0..4 {
+            let mut cluster = Cluster::of(&["z"; 4], 1);
+            let on_empty_key = cluster.run(node, "other", new.clone());
+            cluster.run(node, "k", old.clone());
+            expire(&mut cluster, node, 2_000);
+            flush_async(&mut cluster);
+            assert!(has_stored_keys(&mut cluster) && scan(&mut cluster, ScanMode::Full, 2).keys.is_empty());
+            assert_eq!(cluster.run(node, "k", new.clone()), on_empty_key, "{new:?} at {node}");
+            cluster.wait(3);
+            assert_eq!((cluster.run(1, "k", read.clone()), stored_flushes(&cluster)), (expected.clone(), [0; 3]));
+        }
+    }
+}
+
+#[test]
+fn held_commands_keep_their_order_and_a_second_flush_applies_again() {
+    let mut cluster = Cluster::distant();
+    cluster.run(0, "k", put("old"));
+    for _ in 0..2 {
+        flush_async(&mut cluster);
+        let tickets = ["a", "b", "c"].map(|value| {
+            let request = cluster.request("k", Op::Append { value: value.into() }, Consistency::default());
+            cluster.submit(0, request, Terms::default())
+        });
+        assert_eq!(tickets.map(|ticket| cluster.answer(ticket).0.result.unwrap()), [1, 2, 3].map(Reply::Integer));
+    }
+}
+
+#[test]
+fn a_flush_of_which_a_member_cannot_learn_replies_at_its_end() {
+    let mut cluster = Cluster::of(&["z"; 4], 1);
+    cluster.run(0, "k", put("old"));
+    cluster.cut.insert((0, 3));
+    flush_async(&mut cluster);
+    assert!(!has_stored_keys(&mut cluster));
+}
+
+#[test]
+fn a_flush_outlasts_the_loss_of_its_node_and_a_restart_of_the_others() {
+    let mut cluster = Cluster::new();
+    for key in ["k", "gone"] {
+        cluster.run(1, key, put("old"));
+    }
+    flush_async(&mut cluster);
+    cluster.wipe(0);
+    for node in [1, 2] {
+        let options = ShardOptions::new(cluster.nodes[node].0);
+        restart(&mut cluster, node, options);
+    }
+    assert_eq!((cluster.run(2, "k", Op::Get), has_stored_keys(&mut cluster)), (Reply::Value(None), true));
+    cluster.wait(15);
+    assert_eq!((has_stored_keys(&mut cluster), stored_flushes(&cluster)), (false, [0; 3]));
+}
+
+#[test]
+fn a_key_that_cannot_be_removed_does_not_end_a_flush() {
+    let mut cluster = Cluster::new();
+    let keys: Vec<String> = (0..20).map(|number| format!("k{number}")).chain(["a long key".into()]).collect();
+    for key in &keys {
+        cluster.run(1, key, put("old"));
+    }
+    let options = ShardOptions { key_size_max: 5, ..ShardOptions::new(cluster.nodes[0].0) };
+    restart(&mut cluster, 0, options);
+    flush_async(&mut cluster);
+    cluster.wait(5);
+    let left: Vec<_> = keys.iter().filter(|key| cluster.run(1, key, Op::Exists) == Reply::Bool(true)).collect();
+    assert_eq!((left, stored_flushes(&cluster)), (vec![&keys[20]], [0; 3]));
+    assert!(cluster.nodes[0].1.take_alarms().iter().any(|alarm| alarm.contains("a flush has left a key")));
+}
+
+#[test]
+fn a_flush_removes_a_write_that_an_expiry_has_relocated() {
+    for write in [add("m"), increment()] {
+        let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+        cluster.run(2, "k", write.clone());
+        cluster.isolate(Some(2));
+        expire(&mut cluster, 0, 100);
+        cluster.isolate(None);
+        assert!(cluster.run_with(2, "k", write, Terms::default()).0.receipt.stamped_again);
+        flush_async(&mut cluster);
+        cluster.repairs = true;
+        cluster.wait(10);
+        assert_eq!([0, 1, 2].map(|node| cluster.run(node, "k", Op::Exists)), [false; 3].map(Reply::Bool));
+    }
+}
+
 #[test]
 fn a_flush_removes_the_writes_before_its_cutoff_whatever_the_clocks_show() {
-    let add = |member: &'static str| Op::SetAdd { members: vec![member.into()] };
     let set = |field: &'static str| Op::HashSet { fields: vec![(field.into(), "v".into())], absent_only: false };
-    let increment = || Op::Increment { by: Decimal::parse(b"1").unwrap(), integer: true };
     for (old, new, read, expected) in [
         (put("old"), put("new"), Op::Get, text("new")),
         (put("10"), increment(), Op::Get, text("1")),

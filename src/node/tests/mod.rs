@@ -291,6 +291,7 @@ impl Cluster {
         for ClientReply { ticket, response, proof } in out.replies {
             self.answers.insert(ticket, (response, *proof.unwrap_or_default()));
         }
+        out.own_pages.into_iter().for_each(|page| self.schedule(self.now.mono_us, node, Some(Event::OwnPage(page))));
         self.pages.extend(out.pages.into_iter().map(|(_, page)| page.unwrap()));
         for Outgoing { to, epoch, traffic, message } in out.sends {
             let is_lost = matches!(&message, Message::Handover(handover) if match handover.body {

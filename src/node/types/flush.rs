@@ -3,8 +3,8 @@
 use super::needs::{Handling, OwnRows, PreRead};
 use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces, page};
 use crate::data::clock::{Hlc, Stamp};
-use crate::data::flush::{Cutoff, FlushOp, KeyPart};
-use crate::data::id::{Dot, Incarnation};
+use crate::data::flush::{FlushOp, KeyPart};
+use crate::data::id::Incarnation;
 use crate::data::object::Object;
 use crate::data::op::{Reply, RequestError};
 use crate::data::row::{Put, Row};
@@ -33,7 +33,7 @@ impl DataType for FlushOp {
 
     fn plan(&self, out: &mut Mutations, facts: &Facts) -> Result<Reply, RequestError> {
         let rows = facts.object.rows.iter();
-        let old = Object::new(rows.filter_map(|(path, row)| Some((path.clone(), covered(row, &self.cutoff)?))));
+        let old = Object::new(rows.filter_map(|(path, row)| Some((path.clone(), self.cutoff.covered(row)?))));
         out.remove_all(&old);
         for effect in out.list.iter_mut().flat_map(|mutation| &mut mutation.effects) {
             if let Some(Put::Register { stamp, .. }) = &mut effect.put
@@ -47,21 +47,6 @@ impl DataType for FlushOp {
 
     fn duplicate_reply(&self, _: &Found, _: &Traces) -> Option<Reply> {
         Some(Reply::MemberPage { members: Vec::new(), next: (self.part != KeyPart::Rest).then_some(self.from) })
-    }
-}
-
-/// Returns the part of `row` that `cutoff` covers. A writer's sum of increments cannot be split, so one later increment
-/// keeps all of it.
-fn covered(row: &Row, cutoff: &Cutoff) -> Option<Row> {
-    match row {
-        Row::Counter { tally, .. } => tally
-            .is_some_and(|tally| cutoff.covers(Dot { counter: tally.last_increment(), ..tally.dot }))
-            .then(|| row.clone()),
-        Row::Retried(retried) => retried.dots.iter().any(|dot| cutoff.covers(*dot)).then(|| row.clone()),
-        _ => {
-            let later: Vec<Dot> = row.removable().into_iter().filter(|dot| !cutoff.covers(*dot)).collect();
-            row.clone().without(&later)
-        }
     }
 }
 

@@ -18,7 +18,6 @@ use crate::data::types::Type;
 use crate::sim::history::Call;
 use crate::sim::ledger::Change;
 use crate::sim::world::World;
-use crate::wire::carriers::op::is_flush;
 
 /// The writes of the native clients and of the Redis frontends.
 pub(super) type Writes<'a> = BTreeMap<OpId, &'a Call>;
@@ -167,10 +166,11 @@ impl<'a> Evidence<'a> {
     /// Returns a removal or an expiry because of which the observation must not show `copy`.
     pub fn certain_end(&self, copy: &'a Change) -> Option<&'a Change> {
         // The tombstone of a flush is older than its mutation, so only a stored row shows which values it replaces.
+        // Only the removals of a flush have no client.
         let has_known_effect = |removal: &&Change| {
             !removal.log.puts
                 || self.look.world.ghost.ledger.content(removal).is_some()
-                || !self.writer(removal).is_some_and(|write| is_flush(write.op()))
+                || self.writer(removal).is_some()
         };
         self.removals(copy)
             .filter(has_known_effect)

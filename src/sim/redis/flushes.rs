@@ -1,16 +1,15 @@
 //! A client that fills a database, flushes it and writes to it again, and the checker of the result.
 //!
-//! 1. An accepted flush removes every write that a strict quorum had acknowledged, unless the flush's node stops first.
+//! 1. An accepted flush removes every write that a strict quorum had acknowledged, also if the flush's node stops.
 //! 2. A flush removes no write that began after its reply, even if that reply is an error.
+//! 3. No write that follows the reply `OK` builds on flushed data.
 //!
 //! Each database is flushed once, so the final state shows that flush's effect. Clock faults get no exemption.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::client::{Client, Effect, Value};
-use super::node::Frontend;
 use super::workloads::number;
 use crate::data::id::Namespace;
 use crate::data::op::{Key, Op};
@@ -40,7 +39,10 @@ const KEYS: usize = 4;
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Promise {
     Nothing,
+    /// The flush will finish.
     Accepted,
+    /// Besides, every member applies the flush before a command.
+    Announced,
     Finished,
 }
 
@@ -52,8 +54,6 @@ struct Probe {
     commands: [&'static str; 2],
     began_us: u64,
     promise: Promise,
-    /// True if fallback nodes may complete the quorums of the flush.
-    is_sloppy: bool,
     old: Effect,
     new: Effect,
     ended_us: u64,
@@ -65,10 +65,6 @@ struct Probe {
 pub(super) struct Flushes {
     has_cutoffs: bool,
     probes: Vec<Probe>,
-    /// The databases that each process is flushing, or was when it stopped, by node and process number.
-    unfinished: BTreeMap<(usize, u64), BTreeSet<u16>>,
-    /// The latest simulated time at which each database was being flushed.
-    active_us: BTreeMap<u16, u64>,
 }
 
 /// Uses one database after the other, spread over the `load_us` of the workload. The other clients use database 0.
@@ -96,7 +92,6 @@ async fn flush_between_writes(client: &mut Client, database: u16) -> Vec<Probe> 
             commands: *client.random.pick(&TYPES),
             began_us,
             promise: Promise::Nothing,
-            is_sloppy,
             old: Effect::NotApplied,
             new: Effect::NotApplied,
             ended_us: began_us,
@@ -116,7 +111,7 @@ async fn flush_between_writes(client: &mut Client, database: u16) -> Vec<Probe> 
         Value::Lost => return Vec::new(),
         Value::Error(text) if text.contains("continues in the background") => Promise::Accepted,
         Value::Error(_) => Promise::Nothing,
-        _ if mode == "ASYNC" => Promise::Accepted,
+        _ if mode == "ASYNC" => Promise::Announced,
         _ => Promise::Finished,
     };
     for probe in &mut probes {
@@ -174,9 +169,9 @@ impl Probe {
     fn keeps_old(&self) -> bool {
         let is_old = |found: &u64| match self.promise {
             Promise::Nothing => false,
-            // An increment carries the old value forward until the flush reaches its key.
+            // An increment carries the old value forward at a node that has not learned of the flush.
             Promise::Accepted => *found < NEW,
-            Promise::Finished => !found.is_multiple_of(NEW),
+            Promise::Announced | Promise::Finished => !found.is_multiple_of(NEW),
         };
         self.old == Effect::Applied && self.found.iter().any(is_old)
     }
@@ -191,20 +186,15 @@ impl Flushes {
         self.probes.is_empty()
     }
 
-    /// Records which flushes the running nodes have not finished.
-    pub fn follow(&mut self, world: &World, frontends: &BTreeMap<usize, Frontend>) {
+    pub fn follow(&mut self, world: &World) {
         self.has_cutoffs = world.placement().version() >= PROVENANCE_VERSION;
-        for (at, frontend) in frontends {
-            let before = self.unfinished.insert((*at, frontend.number), frontend.flushing.clone());
-            self.active_us.extend(before.into_iter().flatten().map(|database| (database, world.now_us)));
-        }
     }
 
     pub fn check(&self, world: &World) -> Result<(), String> {
-        self.probes.iter().try_for_each(|probe| self.check_key(world, probe))
+        self.probes.iter().try_for_each(|probe| Self::check_key(world, probe))
     }
 
-    fn check_key(&self, world: &World, probe: &Probe) -> Result<(), String> {
+    fn check_key(world: &World, probe: &Probe) -> Result<(), String> {
         if !probe.keeps_old() && !probe.lacks_new() {
             return Ok(());
         }
@@ -223,7 +213,7 @@ impl Flushes {
         }
         // A later request can miss the old write if an owner has lost it, or if a second coordinator has run it too.
         let may_miss_old = || {
-            let until_us = probe.ended_us.max(self.active_us.get(&probe.database).copied().unwrap_or(0));
+            let until_us = probe.ended_us.max(world.last_flushing_us(key.namespace));
             let ran_twice = writes().filter(|call| !call.op().only_removes()).any(|call| {
                 let writers = || world.ghost.ledger.changes_of(call.op_id()).map(|change| change.dot.1.incarnation);
                 writers().min() != writers().max()
@@ -235,12 +225,14 @@ impl Flushes {
         if probe.lacks_new() && !(probe.is_string() && probe.old == Effect::Applied && may_miss_old()) {
             return Err(format!("a flush has removed a write that began after its reply: {probe:?}"));
         }
-        let has_stopped = self.unfinished.values().any(|databases| databases.contains(&probe.database));
-        let has_fallback_nodes = world.nodes.len() > usize::from(world.plan.replicas);
-        let is_right = !probe.keeps_old()
-            || exempts(Exemption::FlushStopped, probe.promise == Promise::Accepted && has_stopped)
-            || exempts(Exemption::UnseenWrite, probe.is_sloppy && has_fallback_nodes)
-            || may_miss_old();
+        // The node that received the increment has lost the cutoff with its disk.
+        let has_forgotten = probe.promise == Promise::Announced
+            && probe.found.iter().all(|found| *found > NEW)
+            && writes().any(|call| {
+                let mut losses = world.ghost.losses.iter();
+                losses.any(|(at_us, node)| *node == call.client && (probe.began_us..=call.begun_us).contains(at_us))
+            });
+        let is_right = !probe.keeps_old() || exempts(Exemption::ForgottenState, has_forgotten) || may_miss_old();
         if is_right { Ok(()) } else { Err(format!("an accepted flush has left an earlier write: {probe:?}")) }
     }
 }

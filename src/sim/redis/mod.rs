@@ -130,7 +130,7 @@ impl Redis {
             }
         }
         while self.clients.run(self.now) | self.run_frontends(world) {}
-        lock(&self.flushes).follow(world, &self.frontends);
+        lock(&self.flushes).follow(world);
         for line in std::mem::take(&mut lock(&self.network).lines) {
             world.trace.mark(&[world.now_us, 8, hash64(line.as_bytes())]);
             world.trace.line(|| format!("{:>10} {line}", world.now_us));
@@ -144,7 +144,7 @@ impl Redis {
     pub fn is_busy(&self) -> bool {
         !self.clients.is_finished()
             || self.now.mono_us < self.active_us + QUIET_US
-            || self.frontends.values().any(|it| it.has_requests() || it.serves() && !it.flushing.is_empty())
+            || self.frontends.values().any(Frontend::has_requests)
     }
 
     pub fn read_final_state(&mut self) {

@@ -1,6 +1,6 @@
 //! The Redis frontend of one simulated node, and the backend through which it reaches the node's lanes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use futures_util::future::BoxFuture;
@@ -12,7 +12,7 @@ use crate::api::resp::session::Server;
 use crate::api::resp::{RespOptions, connection};
 use crate::data::clock::Now;
 use crate::data::collect::CollectTree;
-use crate::data::id::{Namespace, NodeId, OpId, Partition};
+use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::data::path::key_hash;
 use crate::data::terms::Terms;
@@ -25,6 +25,7 @@ use crate::host::stall_detector::Absence;
 use crate::host::wakeups::{Place, Wakeups};
 use crate::node::coordinator::AWAITED_US;
 use crate::node::effects::ClientReply;
+use crate::node::flush::FlushOrder;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::layout::Layout;
 use crate::ring::view::View;
@@ -44,10 +45,8 @@ pub(super) struct Frontend {
     server: Arc<Server>,
     stop: watch::Sender<bool>,
     running: BTreeMap<u64, Running>,
-    /// The rounds of key scans, each with the tickets of its pages.
+    /// The rounds of key scans and the flushes, each with the tickets of its pages.
     rounds: Vec<(Vec<u64>, oneshot::Sender<Pages>)>,
-    /// The databases that the frontend has scanned since it last ran no flush.
-    pub flushing: BTreeSet<u16>,
     /// The replies that have arrived while the process was paused.
     arrived: Vec<ClientReply>,
     /// The operation IDs of the requests that the node may repeat under their ID.
@@ -71,6 +70,7 @@ impl Frontend {
             random,
             queued: Vec::new(),
             rounds: Vec::new(),
+            flushes: Vec::new(),
             has_left: false,
         };
         Self {
@@ -84,7 +84,6 @@ impl Frontend {
             stop: watch::Sender::new(false),
             running: BTreeMap::new(),
             rounds: Vec::new(),
-            flushing: BTreeSet::new(),
             arrived: Vec::new(),
             pops: Vec::new(),
         }
@@ -118,11 +117,6 @@ impl Frontend {
         !self.running.is_empty()
     }
 
-    /// Returns true if the node is a working member of the cluster.
-    pub fn serves(&self) -> bool {
-        self.node.takes_requests() && self.node.failure().is_none()
-    }
-
     pub fn receive(&mut self, reply: ClientReply) {
         self.arrived.push(reply);
     }
@@ -152,13 +146,10 @@ impl Frontend {
         let has_run = self.tasks.run(self.now);
         let state = &mut *lock(&self.node.0.state);
         for (scans, reply) in state.rounds.drain(..) {
-            let key_in = |database| Key { namespace: Namespace(database), ..Key::new("") };
-            self.flushing
-                .extend((0..Namespace::COUNT).filter(|it| scans.iter().any(|scan| scan.selects(&key_in(*it)))));
             self.rounds.push((world.submit_round(self.at, scans), reply));
         }
-        if !self.server.is_flushing() {
-            self.flushing.clear();
+        for (order, reply) in state.flushes.drain(..) {
+            self.rounds.push((world.submit_flush(self.at, &order), reply));
         }
         for Queued { request, terms, reply, sole } in state.queued.drain(..) {
             let written = (!request.op.is_read() && !request.op.only_removes()).then(|| key_hash(&request.key));
@@ -210,6 +201,7 @@ struct State {
     random: Random,
     queued: Vec<Queued>,
     rounds: Vec<(Vec<ScanRequest>, oneshot::Sender<Pages>)>,
+    flushes: Vec<(Arc<FlushOrder>, oneshot::Sender<Pages>)>,
     /// True if a client has disconnected with requests in flight.
     has_left: bool,
 }
@@ -241,6 +233,12 @@ impl Member for Node {
     fn lost(&self, mutation: bool) -> Response {
         let node = self.view().name_of(self.0.me).into();
         Response { result: Err(RequestError::Disconnected { node, mutation }), receipt: Default::default() }
+    }
+
+    fn flush(&self, order: Arc<FlushOrder>) -> BoxFuture<'_, Pages> {
+        let (reply, pages) = oneshot::channel();
+        lock(&self.0.state).flushes.push((order, reply));
+        Box::pin(async { pages.await.expect("a frontend outlives its tasks") })
     }
 
     fn wakeups(&self) -> &Arc<Wakeups> {

@@ -186,6 +186,7 @@ impl World {
                 .entry(ticket)
                 .and_modify(|due_us| *due_us = (*due_us).max(self.now_us + PARKED_US_MAX));
         }
+        self.note_flushes(at, lane);
         self.start_sync(at, lane);
         self.start_jobs(at, lane);
         self.flush((at, lane), out);

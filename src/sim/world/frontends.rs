@@ -207,10 +207,11 @@ impl World {
     /// Lets the frontends finish their work, after the faults have ended.
     pub(crate) fn await_frontends(&mut self) {
         let until_us = self.now_us + FINISHED_WITHIN_US;
-        while self.violation.is_none() && self.frontends.frontends.as_ref().is_some_and(|frontends| frontends.is_busy())
+        while self.violation.is_none()
+            && self.frontends.frontends.as_ref().is_some_and(|frontends| frontends.is_busy() || self.is_flushing())
         {
             if self.now_us > until_us {
-                self.violate("redis", "a client or a frontend does not finish".into());
+                self.violate("redis", "a client, a frontend or a flush does not finish".into());
             }
             self.run_until(self.now_us + 100_000);
         }

@@ -151,7 +151,9 @@ impl World {
                 }
                 return;
             }
-            Input::Peer(_) | Input::Left(_) | Input::Job(_) => unreachable!("these inputs have their own events"),
+            Input::Peer(_) | Input::Left(_) | Input::Job(_) | Input::Flush { .. } => {
+                unreachable!("these inputs have their own events")
+            }
         };
         if let Some(lane) = self.nodes[to].lane_of(partition) {
             self.nodes[to].lanes[lane].inbox.push_back(input);

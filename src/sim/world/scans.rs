@@ -1,13 +1,15 @@
 //! The key-scan workload: requests random pages from random nodes during the fault phase.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::World;
 use super::events::Event;
-use crate::data::id::Partition;
+use crate::data::id::{Namespace, Partition};
 use crate::data::op::{RequestError, ScanPage, ScanRequest};
 use crate::data::path::key_hash;
 use crate::node::event::Event as Input;
+use crate::node::flush::FlushOrder;
 use crate::sim::check::scans;
 use crate::sim::random::Random;
 
@@ -25,6 +27,8 @@ pub struct Scans {
     asked: BTreeMap<u64, Scan>,
     /// The scans of the Redis frontends, each with its reply once that has arrived. Their clients check the results.
     of_frontends: BTreeMap<u64, Option<Result<ScanPage, RequestError>>>,
+    /// The latest simulated time at which a node had an unfinished flush of each database.
+    flushing_us: BTreeMap<Option<Namespace>, u64>,
 }
 
 /// One request for a page of keys, with its reply once that has arrived.
@@ -36,7 +40,13 @@ pub struct Scan {
 
 impl Scans {
     pub(super) fn new(random: Random) -> Self {
-        Self { random, next: FIRST_TICKET, asked: BTreeMap::new(), of_frontends: BTreeMap::new() }
+        Self {
+            random,
+            next: FIRST_TICKET,
+            asked: BTreeMap::new(),
+            of_frontends: BTreeMap::new(),
+            flushing_us: BTreeMap::new(),
+        }
     }
 }
 
@@ -92,6 +102,36 @@ impl World {
         }
         shares.into_values().for_each(|share| self.push_input(at, Input::ScanRound(share)));
         (first..self.scans.next).collect()
+    }
+
+    /// Passes a flush to every lane of node `at`, and returns the tickets of their replies.
+    pub(crate) fn submit_flush(&mut self, at: usize, order: &Arc<FlushOrder>) -> Vec<u64> {
+        self.trace.line(|| format!("{:>10} frontend {at} orders {order:?}", self.now_us));
+        let first = self.scans.next;
+        for lane in 0..self.nodes[at].lanes.len() {
+            let ticket = self.scans.next;
+            self.scans.next += 1;
+            self.scans.of_frontends.insert(ticket, None);
+            self.nodes[at].lanes[lane].inbox.push_back(Input::Flush { ticket, order: order.clone() });
+            self.want_batch(at, lane);
+        }
+        (first..self.scans.next).collect()
+    }
+
+    pub(super) fn note_flushes(&mut self, at: usize, lane: usize) {
+        for database in self.nodes[at].lanes[lane].core.shard.flushing() {
+            self.scans.flushing_us.insert(database, self.now_us);
+        }
+    }
+
+    pub(crate) fn last_flushing_us(&self, database: Namespace) -> u64 {
+        self.scans.flushing_us.get(&Some(database)).copied().unwrap_or(0)
+    }
+
+    /// Returns true if a working member has an unfinished flush.
+    pub(super) fn is_flushing(&self) -> bool {
+        let members = self.nodes.iter().filter(|node| !node.failed && self.placement().takes_requests(node.id));
+        members.flat_map(|node| &node.lanes).any(|lane| lane.core.shard.flushing().next().is_some())
     }
 
     /// Returns the pages of a round once all have arrived.

@@ -30,6 +30,8 @@ pub(crate) enum ScanMode {
     Short = 0xa,
     /// The partition's [`Cutoff`] in place of its keys.
     Cutoff = 0xb,
+    /// A short page of the keys that any owner stores, including those that a flush has yet to remove.
+    Stored = 0xc,
 }
 
 /// Returns an owner's reply to [`ScanMode::Cutoff`]: a page whose only key is the encoded cutoff.
@@ -84,7 +86,7 @@ impl ScanRequest {
     /// Returns the mode, the number of owners and the selection of namespaces, if `limit` carries them.
     fn options(&self) -> Option<(ScanMode, u8, u8)> {
         let [top, selection, ..] = self.limit.to_be_bytes();
-        let mut modes = [ScanMode::Full, ScanMode::Short, ScanMode::Cutoff].into_iter();
+        let mut modes = [ScanMode::Full, ScanMode::Short, ScanMode::Cutoff, ScanMode::Stored].into_iter();
         let (mode, owners) = match top {
             SELECTS => (ScanMode::Full, 0),
             _ => (modes.find(|mode| *mode as u8 == top >> 4)?, top & 0xf),

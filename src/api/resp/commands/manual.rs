@@ -71,10 +71,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("randomkey", "Not uniform."),
     ("object", "Only `ENCODING` and `REFCOUNT`, with one fixed answer per type."),
     ("select", "A cluster has [16 databases](redis-compatibility.md#databases)."),
-    (
-        "flushdb flushall",
-        "Needs `resp.allow_flush`. [Deletes key by key](redis-compatibility.md#databases), so keys can outlast the reply to `ASYNC`.",
-    ),
+    ("flushdb flushall", "Needs `resp.allow_flush`. [Deletes key by key](redis-compatibility.md#databases)."),
     ("flushdb flushall subscribe psubscribe ssubscribe", "Not in a transaction."),
     ("unsubscribe punsubscribe sunsubscribe", "Not in a transaction."),
     ("publish spublish pubsub", "[Counts the whole cluster](redis-cluster-clients.md#counting-subscribers)."),

@@ -42,6 +42,7 @@ use crate::wire::carriers::stretch::{Outline, Stretch};
 use crate::wire::client::{ServerMessage, ServerMessageV7};
 use crate::wire::codec;
 use crate::wire::control::{Ballot, ControlBody, HandoverBody, RoundResult};
+use crate::wire::flush::{FlushNews, FlushRecord};
 use crate::wire::interest::{Announcement, Interest};
 use crate::wire::levels::{EarlyReply, LevelBody};
 use crate::wire::message::{Body, PeerMessage};
@@ -326,11 +327,16 @@ fn the_samples_of_version_8_keep_their_encodings() {
 fn flushes() -> String {
     let flush = |part| FlushOp { cutoff: Cutoff::of(&context(3)), part, from: 5, limit: 6 }.into_op();
     let scan = ScanRequest { partition: Partition(2), after: Some(3), limit: 4, timeout_us: 5, majority: true };
+    let (namespace, cutoff) = (Some(Namespace(3)), Cutoff::of(&context(3)));
+    let record = FlushRecord { namespace, consistency: Default::default(), timeout_us: 5, cutoff };
+    let news = [FlushNews::Running(Box::new(record)), FlushNews::Stored, FlushNews::Finished];
     pin("Op", [KeyPart::Members, KeyPart::Fields, KeyPart::Rest].map(flush))
         + &pin(
             "ScanRequest",
-            [ScanMode::Full, ScanMode::Short, ScanMode::Cutoff].map(|mode| scan.clone().in_mode(mode, 2)),
+            [ScanMode::Full, ScanMode::Short, ScanMode::Cutoff, ScanMode::Stored]
+                .map(|mode| scan.clone().in_mode(mode, 2)),
         )
+        + &pin("LevelBody", news.map(|news| LevelBody::Flush { id: 7, news }))
 }
 
 fn scan_round() -> String {

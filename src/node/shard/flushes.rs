@@ -1,0 +1,33 @@
+//! Lends the shard's state to `node::flush`, and runs its requests.
+
+use super::Shard;
+use crate::data::clock::Now;
+use crate::data::id::Namespace;
+use crate::node::context::ShardContext;
+use crate::node::effects::Effects;
+use crate::node::flush::{Flushes, Ready};
+use crate::node::replica::Overlay;
+use crate::storage::StoreError;
+
+impl Shard {
+    /// Calls `run`, and then starts the requests that have become ready.
+    #[cold]
+    pub(super) fn with_flushes(
+        &mut self,
+        now: Now,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+        run: impl FnOnce(&mut Flushes, &mut ShardContext),
+    ) -> Result<(), StoreError> {
+        let (background, cx) = &mut self.split_background(now, overlay, out);
+        run(&mut background.flushes, cx);
+        let Ready { calls, scans } = background.flushes.take_ready();
+        self.handle_scan_round(now, scans, overlay, out)?;
+        calls.into_iter().try_for_each(|call| self.handle_request(now, call, overlay, out))
+    }
+
+    /// Returns the database of each unfinished flush of a partition. `None` stands for all databases.
+    pub(crate) fn flushing(&self) -> impl Iterator<Item = Option<Namespace>> {
+        self.background.flushes.namespaces()
+    }
+}
