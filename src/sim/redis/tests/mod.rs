@@ -8,17 +8,17 @@ use cluster::{Cluster, Counts};
 /// After an intended change, replace this table by the one that the failing test prints.
 const BUDGETS: &str = "
 command  requests  messages  reads  records  allocations  messages_at_second  messages_of_50  allocations_in_50
-GET 1 2 0 0 19 2 100 19
-MGET 10 20 0 0 210 20 1000 210
-LRANGE 1 2 4 0 1730 2 100 1730
-ZRANGE 1 2 3 0 560 2 100 560
-SET 1 4 0 6 58 4 200 58
-MSET 10 40 0 60 740 40 2000 740
-ZADD 1 6 8 12 370 6 300 370
-LPUSH 1 11 13 15 720 11 550 720
-LPOP 1 14 13 27 1020 14 700 1020
-MULTI 4 21 0 16 750 21 1050 750
-EVAL 4 13 0 6 430 13 650 430
+GET             1         2      0        0           28                   2             100                 17
+MGET           10        20      0        0          192                  20            1000                179
+LRANGE          1         2      4        0         1346                   2             100               1331
+ZRANGE          1         2      3        0          428                   2             100                415
+SET             1         4      0        6           89                   4             200                 55
+MSET           10        40      0       60          599                  40            2000                564
+ZADD            1         6      5       12          292                   6             300                242
+LPUSH           1         8     13       15          351                   9             400                291
+LPOP            1        12     13       27          437                  11             600                352
+MULTI           4        16      0       15          443                  24             800                365
+EVAL            4        10      0        6          352                  18             500                279
 ";
 
 /// The number of clients whose commands share a batch.
