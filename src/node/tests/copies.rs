@@ -164,8 +164,8 @@ fn a_returning_owner_receives_only_the_rows_that_differ() {
     cluster.isolate(None);
     cluster.wait(3);
     let (rows, values_bytes) = cluster.stored(RECEIVER, Space::Rows, 0);
-    // The removal has missed an owner, and so has left one note.
-    assert_eq!((rows, cluster.nodes[RECEIVER].1.seen(PARTITION)), (19_900 + 1, cluster.nodes[0].1.seen(PARTITION)));
+    // The removal has missed an owner, and so has left one note and its expiry row.
+    assert_eq!((rows, cluster.nodes[RECEIVER].1.seen(PARTITION)), (19_900 + 2, cluster.nodes[0].1.seen(PARTITION)));
     assert_eq!(cluster.count("syncs_done_total"), 1);
     let (sent, stored) = (cluster.count("sync_bytes_total") as usize, values_bytes + rows * 100);
     assert!(sent * 10 <= stored, "{sent} of {stored} bytes");
