@@ -119,6 +119,8 @@ fn generation_0_is_reopened_only_by_a_round_that_began_after_its_last_removal() 
         let mut cluster = Cluster::new().with_bug_everywhere(planted);
         cluster.run(0, "k", add("old"));
         expire(&mut cluster, 0);
+        // The GC index rounds the expiry up by as much as a second.
+        cluster.wait(1);
         // The first round removes the member. The second has already begun then, so other owners may still have it.
         let now_ms = cluster.now.wall_ms;
         assert_eq!([now_ms, now_ms, now_ms + 1].map(|began_ms| collect(&mut cluster, began_ms)), expected);
