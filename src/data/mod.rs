@@ -22,6 +22,7 @@ pub(crate) mod acl;
 mod aliases;
 pub(crate) mod choices;
 pub mod clock;
+mod closing;
 pub(crate) mod collect;
 pub mod consistency;
 pub mod context;

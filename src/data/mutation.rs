@@ -127,7 +127,7 @@ impl Delta {
             matches!(
                 effect.put,
                 None | Some(Put::Register { payload: None, .. } | Put::Floor { .. } | Put::RetriedRemoved { .. })
-            )
+            ) || effect.closes_generation()
         };
         self.mutations.iter().all(|one| one.effects.iter().all(takes))
     }

@@ -438,9 +438,10 @@ impl Object {
         })
     }
 
-    /// Returns the live entry that expires last.
+    /// Returns the live entry that expires last, preferring the generations that no `DEL` has closed.
     pub fn last_visible(&self, wall_ms: u64) -> Option<Entry> {
-        self.visible_entries(wall_ms)
-            .max_by_key(|entry| (self.deadline_of(entry.life, None).unwrap_or(u64::MAX), entry.life, entry.dot))
+        self.visible_entries(wall_ms).max_by_key(|entry| {
+            (!self.is_closed(entry.life), self.deadline_of(entry.life, None).unwrap_or(u64::MAX), entry.life, entry.dot)
+        })
     }
 }

@@ -194,7 +194,9 @@ impl Replica {
         }
         let mut newest = None;
         for effect in mutation.effects.iter().filter(|effect| Some(effect.path.component) != except) {
-            let Some(stamp) = effect.put.as_ref().and_then(Put::stamp) else { continue };
+            let Some(stamp) = effect.put.as_ref().and_then(Put::stamp).filter(|stamp| !stamp.closes()) else {
+                continue;
+            };
             let row = self.row(overlay, &row_key(prefix, &effect.path))?;
             newest = newest.max(row.as_ref().and_then(Row::stamp).filter(|existing| *existing > stamp));
         }
@@ -224,6 +226,9 @@ impl Replica {
         state.newest =
             state.newest.max(written).max(Hlc::from_wall_ms(effect.provenance().map_or(0, |it| it.written_ms)));
         let before = if blind || stored.is_some() { stored } else { self.fetch_row(overlay, &at)? };
+        let dropped = self.partitions[partition.0 as usize].as_ref().map_or(Hlc(0), |state| state.dropped);
+        let stamp = effect.put.as_ref().and_then(Put::stamp);
+        let dead = dead || before.is_none() && stamp.is_some_and(|stamp| stamp.closes_collected(&effect.path, dropped));
         if matches!(effect.put, Some(Put::Retried { .. })) {
             self.mark_retries(partition);
         }
@@ -251,7 +256,6 @@ impl Replica {
             unobserved.iter().all(|held| applied.row.as_ref().is_some_and(|row| row.holds(*held))),
             "invariant 5: a removal must delete only the dots that it observed"
         );
-        let dropped = self.partitions[partition.0 as usize].as_ref().map_or(Hlc(0), |state| state.dropped);
         // A write older than a garbage-collected tombstone would lose on any replica that still has the tombstone.
         let put = effect.put.as_ref().filter(|_| effect.path.component == Component::Register);
         let stale = put.and_then(Put::stamp).filter(|stamp| stamp.hlc <= dropped);
@@ -272,7 +276,7 @@ impl Replica {
             // A removal that precedes its row changes what a read of a list reports.
             None => self.partitions[partition.0 as usize].iter_mut().for_each(|state| state.rows_version += 1),
         }
-        Ok(newer)
+        Ok(newer.filter(|_| !effect.closes_generation()))
     }
 
     /// Records that the partition holds a retried increment, which turns on increment deduplication for it.

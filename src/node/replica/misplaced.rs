@@ -128,6 +128,8 @@ impl Replica {
             object.end_by(as_of);
         }
         let mut beside: Vec<Entry> = object.visible_entries(now.wall_ms).collect();
+        // A coordinator for which the closed row is no news has a later one.
+        beside.retain(|entry| !object.is_closed(entry.life) || entry.life == generation && news.is_none());
         // Other misplaced writes look like survivors until they are moved too. Only a TTL makes survivors worth joining.
         let (ended, successor) = (news.is_some() && has_ended, generation.successor());
         if ended {

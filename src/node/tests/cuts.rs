@@ -513,6 +513,41 @@ fn an_addition_starts_a_window_if_a_missed_ttl_has_passed_by_its_coordinators_cl
 }
 
 #[test]
+fn an_addition_after_a_deletion_inherits_no_ttl_from_a_misplaced_entry() {
+    let counter: (Add, Op) = (|_| increment(), Op::Get);
+    for ((add, count), has_deletion) in
+        collections().into_iter().chain([counter]).flat_map(|it| [(it.clone(), true), (it, false)])
+    {
+        let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+        cluster.run(0, "k", add(names("old", 1)));
+        cluster.expire_after(0, 30_000);
+        cluster.isolate(Some(0));
+        cluster.run(1, "k", Op::Delete);
+        // No owner checks this addition, so it stays in the deleted generation.
+        cluster.run(0, "k", add(names("misplaced", 1)));
+        cluster.repairs = has_deletion;
+        cluster.heal();
+        cluster.run(0, "k", add(names("new", 1)));
+        cluster.repairs = true;
+        cluster.wait(30);
+        cluster.each_owner_answers(&count, &if count == Op::Get { text("1") } else { Reply::Integer(1) });
+    }
+}
+
+#[test]
+fn a_deletion_does_not_override_a_persist_that_it_has_missed() {
+    let mut cluster = Cluster::new();
+    cluster.run(0, "k", Op::SetAdd { members: names("old", 1) });
+    cluster.expire_after(0, 10_000);
+    cluster.isolate(Some(2));
+    cluster.run(2, "k", Op::SetAdd { members: names("new", 1) });
+    cluster.run(2, "k", Op::SetDeadline { at_ms: None, condition: DeadlineCondition::Always });
+    cluster.run(0, "k", Op::Delete);
+    cluster.heal();
+    cluster.each_owner_answers(&Op::SetLength, &Reply::Integer(1));
+}
+
+#[test]
 fn a_watch_ignores_the_deletions_of_a_missing_key() {
     let mut cluster = Cluster::new();
     let node = cluster.nodes[0].0;

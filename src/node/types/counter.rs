@@ -75,11 +75,14 @@ pub(super) fn add_increment(out: &mut Mutations, facts: &Facts, field: Option<&[
     let generations =
         || object.tallies(field, wall_ms).filter_map(|(path, ..)| object.generation_of_count(path, &object.rows[path]));
     let counted = || {
-        generations().max_by_key(|generation| (object.deadline_of(*generation, None).unwrap_or(u64::MAX), *generation))
+        generations()
+            .filter(|generation| !object.is_closed(*generation))
+            .max_by_key(|generation| (object.deadline_of(*generation, None).unwrap_or(u64::MAX), *generation))
     };
     let stands = object
         .register(field, wall_ms)
         .and_then(|register| object.generation_of_entry(register.written()))
+        .filter(|generation| !object.is_closed(*generation))
         .or_else(counted);
     let generation = match stands.filter(|_| facts.joins.is_none()) {
         Some(generation) => generation,

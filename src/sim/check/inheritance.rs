@@ -1,13 +1,15 @@
 //! Checks that an entry does not expire with the TTL that its key had before a `DEL`.
 //!
-//! An addition adopts the TTL of a live entry, its anchor. That is right if an entry has outlived the `DEL`, or was added
+//! No addition may join a generation that a `DEL` has closed, if it has asked an owner that knew this.
+//!
+//! Otherwise an addition adopts the TTL of a live entry, its anchor. That is right if an entry has outlived the `DEL`, or was added
 //! after it. It is wrong if the owners that the addition has asked knew the TTL, and knew every anchor to be removed.
 
 use std::collections::BTreeMap;
 use std::iter::successors;
 
 use super::attempts::is_acknowledged;
-use super::entries::{Entry, Evidence};
+use super::entries::{Entry, Evidence, path, string_path};
 use super::{has_lost_copy, must_have_seen, owners_read};
 use crate::data::op::{Key, Op};
 use crate::data::operation::{HashOp, Operation, SetOp};
@@ -43,6 +45,20 @@ impl<'a> Inheritance<'a> {
     /// Checks a `copy` of `write` that `expiry` has ended. Returns false if it needs an exemption.
     pub fn check(&self, evidence: &Evidence<'a>, write: &Call, copy: &Change, expiry: &Change) -> Result<bool, String> {
         let (world, key) = (evidence.look.world, &write.request.key);
+        let is_duplicate = write.receipt.as_ref().is_some_and(|receipt| receipt.duplicate);
+        let is_repeated =
+            || world.exempts(Exemption::RepeatedWrite, write, is_duplicate || !is_acknowledged(world, write, copy));
+        if world.ghost.ledger.stamp(expiry).closes() && *path(copy) != string_path() {
+            if evidence.writer(expiry).is_none_or(|it| it.end != End::Acked || it.ended_us >= write.begun_us) {
+                return Ok(true);
+            }
+            if world.exempts(Exemption::UnseenDeletion, write, !must_know(evidence, write, copy, expiry))
+                || is_repeated()
+            {
+                return Ok(false);
+            }
+            return Err(format!("an entry has joined a generation that {expiry:?} had closed"));
+        }
         let is_between = |deletion: &&&Call| expiry.at_us < deletion.begun_us && deletion.ended_us < write.begun_us;
         let Some(deletion) = self.deletions.get(key).and_then(|all| all.iter().find(is_between)) else {
             return Ok(true);
@@ -67,10 +83,9 @@ impl<'a> Inheritance<'a> {
                 && evidence.writer(anchor).is_some_and(|other| other.ended_us >= write.begun_us)
         };
         let is_unseen = !is_known(expiry) || anchors.iter().any(|anchor| anchor.at_us <= copy.at_us);
-        let is_duplicate = write.receipt.as_ref().is_some_and(|receipt| receipt.duplicate);
         if world.exempts(Exemption::InheritedExpiry, write, anchors.iter().any(is_rival))
             || world.exempts(Exemption::UnseenDeletion, write, is_unseen)
-            || world.exempts(Exemption::RepeatedWrite, write, is_duplicate || !is_acknowledged(world, write, copy))
+            || is_repeated()
         {
             return Ok(false);
         }

@@ -11,6 +11,7 @@ use crate::data::lifetime::ExpiryCopy;
 use crate::data::mutation::{Basis, Delta, Effect, Entry, Mutation};
 use crate::data::object::Object;
 use crate::data::op::{Reply, Request, RequestError};
+use crate::data::operation::{KeyOp, Operation};
 use crate::data::path::Component;
 use crate::data::row::{Put, Row};
 use crate::node::coordinator::admit::check_op_id;
@@ -219,6 +220,13 @@ impl Coordinator {
             planted: cx.options.planted,
         };
         let (operation, narrowed) = (running.decoded.operation(&request.op), &running.paging.narrowed);
+        let deletes = match operation {
+            Operation::Key(KeyOp::Delete) => with_expiry.is_visible(wall_ms),
+            Operation::Key(KeyOp::DeleteRest | KeyOp::FinishDelete) => true,
+            _ => false,
+        };
+        let closures =
+            (deletes && running.provenance(cx).is_some()).then(|| with_expiry.closures(wall_ms, || !knows_all()));
         let mut planned = Ok(Reply::Bool(false));
         let make = |mint: &mut DotAllocator| {
             let mut out = Mutations { pool, ..Mutations::new(mint) };
@@ -230,6 +238,7 @@ impl Coordinator {
                 out.push(vec![effect.clone()]);
             }
             out.list.extend(expiry_copy.map(|copy| copy.mutation(out.mint.dot())));
+            out.list.extend(closures.iter().flatten().map(|closure| closure.mutation(out.mint.dot())));
             planned = match narrowed {
                 Some(narrowed) => narrowed.plan(&mut out, &facts),
                 None => operation.plan(&mut out, &facts),

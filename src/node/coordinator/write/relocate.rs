@@ -52,6 +52,10 @@ pub fn decide(
         }
         _ => strays.ended,
     };
+    // No live entry justifies a write to a generation that a `DEL` has closed.
+    let latest = strays.news.max(here.expiry(generation).map(|held| held.stamp));
+    let closed = unknown && latest.is_some_and(|stamp| stamp.closes());
+    let is_open = |other| if other == generation { !closed } else { !here.is_closed(other) };
     let stands_beside = Object::new(delta.left_out(here.rows.clone()));
     let effects = || delta.mutations.iter().flat_map(|one| one.effects.iter().map(move |effect| (one.dot, effect)));
     let replaced = || effects().flat_map(|(_, effect)| effect.removed().iter().copied());
@@ -71,7 +75,7 @@ pub fn decide(
     let ends = ended || unknown || here.deadline_of(generation, None).is_some();
     // An owner that reports the expiry lists its survivors only if they have a TTL of their own.
     let successor = generation.successor();
-    let may_join = |entry: &Entry| entry.life != successor || ended && strays.ended;
+    let may_join = |entry: &Entry| is_open(entry.life) && (entry.life != successor || ended && strays.ended);
     if let Some(entry) =
         strays.beside.iter().find(|entry| !is_gone(entry) && may_join(entry) && !is_provisional(entry.dot))
     {
@@ -79,7 +83,7 @@ pub fn decide(
         let valued = delta.counts_a_string() && entry.path.component == Component::Register;
         let missed = ended || unknown || strays.gone || valued || !knows(entry.dot);
         let ends_ms = |generation| here.deadline_of(generation, None);
-        let apart = strays.apart || ends_ms(generation) != ends_ms(entry.life);
+        let apart = closed || strays.apart || ends_ms(generation) != ends_ms(entry.life);
         return (missed && apart && generation != entry.life).then_some(Move {
             joins: TargetGeneration::Life(entry.life),
             ended,
@@ -93,7 +97,7 @@ pub fn decide(
     let joins = || {
         let news = stands_beside.visible_entries(wall_ms).filter(|entry| !strays.seen.contains(entry.dot));
         let generations = news.map(|entry| entry.life).filter(|other| ![generation, successor].contains(other));
-        generations.max().map_or(TargetGeneration::New, TargetGeneration::Life)
+        generations.filter(|other| is_open(*other)).max().map_or(TargetGeneration::New, TargetGeneration::Life)
     };
     if ended {
         return Some(Move { joins: joins(), ended, ends });
@@ -124,7 +128,7 @@ pub fn decide(
         }
         Some(_) => witnesses.all(|dot| strays.seen.contains(dot)),
     };
-    missed.then(|| Move { joins: if alone { TargetGeneration::New } else { joins() }, ended, ends })
+    (missed || closed).then(|| Move { joins: if alone { TargetGeneration::New } else { joins() }, ended, ends })
 }
 
 /// Returns true if this node has added later increments to the per-node counter total that contains `delta`. `here`

@@ -411,6 +411,9 @@ impl Replica {
                     Some(_) if generation != Generation(0) => NoteAction::Close(key, generation, CloseMode::Drop),
                     // For generation 0, "never expires" is the same as having no expiry row.
                     None if generation == Generation(0) => {
+                        let state = self.state(overlay, partition)?;
+                        state.dropped = state.dropped.max(deadline.stamp.hlc);
+                        self.schedule_checkpoint(partition);
                         overlay.delete(Space::Rows, at.to_vec());
                         collected.deadlines += 1;
                         NoteAction::Delete

@@ -144,6 +144,7 @@ impl Replica {
         let theirs = row.and_then(|row| row.not_gone(mine.as_ref(), |dot| state.knows(dot)));
         let after = match (mine, theirs) {
             (Some(mine), Some(theirs)) => Some(mine.joined(theirs)),
+            (None, Some(Row::Deadline(late))) if late.stamp.closes_collected(path, state.dropped) => None,
             (mine, theirs) => mine.or(theirs),
         };
         self.put_row(overlay, partition, at, path, before, after)
