@@ -156,7 +156,12 @@ fn a_wait_for_a_question_that_has_long_expired_is_not_taken_for_a_stall() {
 
 #[test]
 fn a_transaction_does_not_inherit_a_deleted_ttl_through_a_write_in_flight() {
-    for (bug, survivors) in [(InjectedBug::None, 2), (InjectedBug::DoubtfulAnchorsTrusted, 1)] {
+    let remove = || Op::SetRemove { members: vec!["deleted".into()] };
+    for (bug, removal, survivors) in [
+        (InjectedBug::None, Op::Delete, 2),
+        (InjectedBug::None, remove(), 2),
+        (InjectedBug::DoubtfulAnchorsTrusted, remove(), 1),
+    ] {
         let mut cluster = Cluster::distant_with_bug(bug);
         let add = |member: &'static str| Op::SetAdd { members: vec![member.into()] };
         let at_ms = Some(cluster.now.wall_ms + 5_000);
@@ -164,7 +169,7 @@ fn a_transaction_does_not_inherit_a_deleted_ttl_through_a_write_in_flight() {
         cluster.wait(1);
         (cluster.cut, cluster.repairs) = ([(0, 2), (1, 2)].into(), false);
         cluster.run(0, "k", Op::SetDeadline { at_ms, condition: DeadlineCondition::Always });
-        cluster.run(0, "k", Op::Delete);
+        cluster.run(0, "k", removal);
         cluster.tick(100);
         cluster.cut.clear();
 
