@@ -85,6 +85,15 @@ impl ExpiryCopy {
     }
 }
 
+impl Effect {
+    /// Returns true if the effect copies or closes an existing expiry. Such a row is meant to lose to every later change of
+    /// the TTL, so an owner does not report that change as a newer write.
+    pub(crate) fn repeats_expiry(&self) -> bool {
+        self.closes_generation()
+            || matches!(self.put, Some(Put::Deadline { stamp, at_ms: Some(_) }) if stamp.hlc == ExpiryCopy::TIME)
+    }
+}
+
 impl Object {
     pub(crate) fn expiry(&self, generation: Generation) -> Option<&Deadline> {
         if let Row::Deadline(deadline) = self.rows.get(&Path::deadline(generation))? { Some(deadline) } else { None }

@@ -8,7 +8,6 @@ use super::keys::{dead_key, log_key};
 use super::{LogEntry, Overlay, Replica};
 use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::id::{Dot, Incarnation, Partition};
-use crate::data::lifetime::ExpiryCopy;
 use crate::data::mutation::{Delta, Effect, Mutation, apply};
 use crate::data::path::{Component, key_prefix, row_key};
 use crate::data::row::{Put, Row};
@@ -66,7 +65,7 @@ impl Replica {
         let me = self.incarnation;
         let mut outcome = ApplyOutcome::default();
         // A newer expiry on the same TTL generation does not mean that the value lost to a newer write.
-        let except = (delta.puts_a_value() || ExpiryCopy::stamp_in(delta).is_some()).then_some(Component::Deadline);
+        let except = delta.puts_a_value().then_some(Component::Deadline);
         if let Some(journal) = &mut self.journal {
             journal.push(delta.clone());
         }
@@ -194,7 +193,7 @@ impl Replica {
         }
         let mut newest = None;
         for effect in mutation.effects.iter().filter(|effect| Some(effect.path.component) != except) {
-            let Some(stamp) = effect.put.as_ref().and_then(Put::stamp).filter(|stamp| !stamp.closes()) else {
+            let Some(stamp) = effect.put.as_ref().and_then(Put::stamp).filter(|_| !effect.repeats_expiry()) else {
                 continue;
             };
             let row = self.row(overlay, &row_key(prefix, &effect.path))?;
@@ -276,7 +275,7 @@ impl Replica {
             // A removal that precedes its row changes what a read of a list reports.
             None => self.partitions[partition.0 as usize].iter_mut().for_each(|state| state.rows_version += 1),
         }
-        Ok(newer.filter(|_| !effect.closes_generation()))
+        Ok(newer.filter(|_| !effect.repeats_expiry()))
     }
 
     /// Records that the partition holds a retried increment, which turns on increment deduplication for it.

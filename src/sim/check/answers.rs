@@ -3,7 +3,7 @@
 //! 1. A member that stores a hint for a partition neither promises a GC watermark for it (a time below which no write
 //!    can still appear) nor claims to store no hints.
 //! 2. An owner that holds a newer write reports it when acknowledging an older one. A differing expiry is reported
-//!    separately and not checked here.
+//!    separately and not checked here. A row that only repeats an expiry is meant to lose, and needs no report.
 //! 3. A ticket (the ID that matches a reply to its request) is never reused after the node restarts.
 //!
 //! A batch handles several inputs, so only state that is on disk both before and after the batch is checked, and rule 2
@@ -68,7 +68,7 @@ impl Facts {
                     let valued = delta.puts_a_value();
                     for mutation in &delta.mutations {
                         for effect in &mutation.effects {
-                            if valued && effect.path.component == Component::Deadline {
+                            if valued && effect.path.component == Component::Deadline || effect.repeats_expiry() {
                                 continue;
                             }
                             let Some(stamp) = effect.put.as_ref().and_then(|put| put.stamp()) else { continue };
