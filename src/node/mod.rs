@@ -69,6 +69,7 @@ pub mod scrub;
 pub(crate) mod serial;
 pub(crate) mod session;
 pub mod shard;
+pub(crate) mod shortcuts;
 pub(crate) mod types;
 pub(crate) mod users;
 

@@ -61,6 +61,7 @@ use crate::data::op::Key;
 use crate::data::path::{Component, Path, key_prefix, parse_row_key, split_row_key};
 use crate::data::row::Row;
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::shortcuts::Shortcuts;
 use crate::ring::lanes::{LaneMap, LaneShare};
 use crate::ring::record::FIRST_VERSION;
 use crate::ring::slot;
@@ -146,6 +147,7 @@ pub struct Replica {
     pub began_ms: Option<u64>,
     /// The bug injected by a simulator test, if any.
     pub planted: InjectedBug,
+    pub(crate) shortcuts: Shortcuts,
     /// How long an operation ID is kept for deduplicating retries, in milliseconds.
     pub op_id_window_ms: u64,
     /// The cluster version, which determines the encoding of checkpoints.
@@ -180,6 +182,7 @@ impl Replica {
             now_us: 0,
             began_ms: None,
             planted: InjectedBug::None,
+            shortcuts: Shortcuts::default(),
             op_id_window_ms: 600_000,
             cluster_version: FIRST_VERSION,
             journal: None,

@@ -10,6 +10,7 @@ use crate::node::effects::Effects;
 use crate::node::event::ClientRequest;
 use crate::node::io::{RequestTicket, Traffic};
 use crate::node::replica::Overlay;
+use crate::node::shortcuts::Shortcuts;
 use crate::node::{freshness, serial, session};
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::storage::StoreError;
@@ -20,6 +21,10 @@ impl Shard {
     /// Makes the session tokens of this shard's replies fold at `count` entries, so that short tests reach the floor.
     pub(crate) fn limit_session_entries(&mut self, count: usize) {
         self.coordinator.session_entries_max = count;
+    }
+
+    pub(crate) fn set_shortcuts(&mut self, shortcuts: Shortcuts) {
+        self.replica.shortcuts = shortcuts;
     }
 
     /// Makes this shard forget the operation IDs in its memory after `keep_us`, so that short outages outlast them.

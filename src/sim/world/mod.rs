@@ -171,6 +171,8 @@ pub struct World {
     load: Random,
     identity: Random,
     lanes: Random,
+    /// Decides how often the nodes decline each shortcut.
+    shortcut_seed: u64,
     scans: Scans,
     frontends: frontends::Link,
     pub(super) checks: Checks,
@@ -279,6 +281,7 @@ impl World {
             chaos,
             load: random.fork("load"),
             lanes: random.fork("lanes"),
+            shortcut_seed: random.fork("shortcuts").draw(),
             scans: Scans::new(random.fork("scans")),
             frontends: Default::default(),
             checks: Checks::All,

@@ -16,6 +16,7 @@ use crate::node::replica::Overlay;
 use crate::node::scheduler::Budget;
 use crate::node::serial::distrust_votes;
 use crate::node::shard::Shard;
+use crate::node::shortcuts::Shortcuts;
 use crate::ring::lanes::LaneMap;
 use crate::sim::check::{receipts, rows};
 use crate::sim::disk::Broken;
@@ -87,6 +88,7 @@ impl World {
                 .expect("a node starts on a disk that works");
             shard.limit_log(log_bytes_max);
             shard.pace_replays(pace);
+            shard.set_shortcuts(Shortcuts::declining(self.shortcut_seed, incarnation.0 ^ (u64::from(lane) << 32)));
             if let Some(keep_us) = self.plan.short_id_cache_us() {
                 shard.limit_recent_operations(keep_us);
             }
