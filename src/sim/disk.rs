@@ -140,6 +140,15 @@ impl Storage for SimDisk {
         Ok(())
     }
 
+    fn scan_back(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
+        if self.is_hidden() {
+            return Ok(());
+        }
+        self.check_broken("scanning", true)?;
+        self.live.borrow().scan_back(space, from, to, visit);
+        Ok(())
+    }
+
     fn commit(&self, batch: &Batch, sync: bool) -> Result<(), StoreError> {
         self.check_broken("committing", false)?;
         self.commits.set(self.commits.get() + 1);

@@ -209,6 +209,19 @@ pub trait Storage {
     /// engine may hold a lock. After an error, the entries already visited are valid but incomplete.
     fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError>;
 
+    /// Works like [`Storage::scan`], but in descending order. The default buffers the whole range, so a store that serves
+    /// requests should override it.
+    #[doc(hidden)]
+    fn scan_back(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
+        let mut entries = Vec::new();
+        self.scan(space, from, to, &mut |key, value| {
+            entries.push((key.to_vec(), value.to_vec()));
+            true
+        })?;
+        entries.iter().rev().all(|(key, value)| visit(key, value));
+        Ok(())
+    }
+
     /// Works like [`Storage::scan`], but adds nothing to the engine's cache.
     #[doc(hidden)]
     fn scan_once(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
@@ -331,6 +344,9 @@ macro_rules! forward_storage {
             }
             fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
                 (**self).scan(space, from, to, visit)
+            }
+            fn scan_back(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
+                (**self).scan_back(space, from, to, visit)
             }
             fn scan_once(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
                 (**self).scan_once(space, from, to, visit)

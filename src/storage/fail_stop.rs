@@ -99,6 +99,10 @@ impl<S: Storage> Storage for FailStop<S> {
         self.guard(|storage| storage.scan(space, from, to, visit))
     }
 
+    fn scan_back(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
+        self.guard(|storage| storage.scan_back(space, from, to, visit))
+    }
+
     fn scan_once(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
         self.guard(|storage| storage.scan_once(space, from, to, visit))
     }

@@ -53,6 +53,14 @@ impl Storage for MemoryStore {
         Ok(())
     }
 
+    fn scan_back(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
+        if from >= to {
+            return Ok(());
+        }
+        self.read()?.scan_back(space, from, to, visit);
+        Ok(())
+    }
+
     fn commit(&self, batch: &Batch, _sync: bool) -> Result<(), StoreError> {
         batch.check()?;
         self.write()?.commit(batch);
@@ -77,6 +85,12 @@ impl Contents {
     pub(crate) fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) {
         if from < to {
             self.spaces[space.index()].range::<[u8], _>(within(from, to)).all(|(key, value)| visit(key, value));
+        }
+    }
+
+    pub(crate) fn scan_back(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) {
+        if from < to {
+            self.spaces[space.index()].range::<[u8], _>(within(from, to)).rev().all(|(key, value)| visit(key, value));
         }
     }
 

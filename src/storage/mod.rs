@@ -15,7 +15,7 @@
 //! - `fail_stop`: stops the store at its first error.
 //! - `damage`: keeps a corrupt store stopped across restarts.
 //! - `memory`, `rocks`: the engines. `tests/suites` runs the same cases against both.
-//! - `sparse_cache`: spares RocksDB scans the tombstones of deleted rows.
+//! - `sparse_cache`: spares RocksDB scans the tombstones of deleted rows and index entries.
 //! - `torn_log`: repairs RocksDB's write-ahead logs before they are replayed.
 //! - `folder`: the data directory's owner, its lock and the clean-shutdown marker.
 //! - `wipe`: simulates disk loss for fault injection.
@@ -64,6 +64,9 @@ pub use overlay::Overlay;
 pub(crate) use rocks::snapshot::ReadOnlyStore;
 #[cfg(feature = "rocks")]
 pub use rocks::{RocksOptions, RocksStore};
+
+/// The first byte of the keys in [`Space::Meta`] that requests scan like rows. Their partition's number follows it.
+pub(crate) const INDEX_TAG: u8 = b'z';
 
 /// Called by a compaction after each short part of its work, and may sleep. The argument is true if the store has a
 /// backlog, in which case a pause would soon stall writes.

@@ -95,6 +95,18 @@ impl<'a, S: Storage + ?Sized> Overlay<'a, S> {
 
     /// Works like [`Storage::scan`], but merges the buffered writes into the store's entries as it goes.
     pub fn scan(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
+        self.scan_in_order(space, from, to, false, visit)
+    }
+
+    /// Like [`Self::scan`], in descending order if `reverse` is set.
+    pub(crate) fn scan_in_order(
+        &self,
+        space: Space,
+        from: &[u8],
+        to: &[u8],
+        reverse: bool,
+        visit: Visitor,
+    ) -> Result<(), StoreError> {
         if from >= to {
             return Ok(());
         }
@@ -103,13 +115,19 @@ impl<'a, S: Storage + ?Sized> Overlay<'a, S> {
             visit(key, value)
         };
         let pending = &self.spaces[space.index()];
-        let mut written = pending.written.range::<[u8], _>(within(from, to)).peekable();
+        let mut range = pending.written.range::<[u8], _>(within(from, to));
+        let mut written = std::iter::from_fn(|| if reverse { range.next_back() } else { range.next() }).peekable();
+        let scan_store = |visit: Visitor| match reverse {
+            true => self.store.scan_back(space, from, to, visit),
+            false => self.store.scan(space, from, to, visit),
+        };
+        let precedes = |one: &[u8], other: &[u8]| if reverse { one > other } else { one < other };
         if written.peek().is_none() && pending.ranges.is_empty() {
-            return self.store.scan(space, from, to, visit);
+            return scan_store(visit);
         }
         let mut keep_going = true;
-        self.store.scan(space, from, to, &mut |key, value| {
-            while let Some((new_key, new_value)) = written.next_if(|(new_key, _)| new_key.as_ref() < key) {
+        scan_store(&mut |key: &[u8], value: &[u8]| {
+            while let Some((new_key, new_value)) = written.next_if(|(new_key, _)| precedes(new_key, key)) {
                 if let Some(new_value) = new_value
                     && !visit(new_key, new_value)
                 {
@@ -311,6 +329,9 @@ mod tests {
                         let seen = page(*limit, |visit| overlay.scan(space, from, to, visit));
                         let expected = page(*limit, |visit| direct.scan(space, from, to, visit));
                         prop_assert_eq!(seen, expected);
+                        let seen = page(*limit, |visit| overlay.scan_in_order(space, from, to, true, visit));
+                        let all = page(usize::MAX, |visit| direct.scan(space, from, to, visit));
+                        prop_assert_eq!(seen, Vec::from_iter(all.into_iter().rev().take(*limit)));
                     }
                 }
             }

@@ -8,6 +8,8 @@
 //! copied into this cache, and later scans of that range do not touch the engine. Commits keep the copy current, so
 //! further churn in the range costs readers nothing.
 //!
+//! One instance serves the rows. Another serves the indexes, in which a stack or a priority queue leaves the same trail.
+//!
 //! Invariants:
 //! 1. Within a cached range, the cache has exactly the keys that the engine has.
 //! 2. A partition's lock is held throughout every scan of it and every commit to it, so a scan sees all of a batch or
@@ -22,6 +24,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
+use super::INDEX_TAG;
 use super::contract::{Batch, Op, Space, StoreError, Visitor, prefix_end};
 use super::memory::within;
 
@@ -44,11 +47,20 @@ const ENTRY_BYTES: usize = 96;
 /// The number of separately locked slots in the cache: one for each partition of the largest possible cluster.
 const SLOTS: usize = 16_384;
 
-/// Read access to the engine's [`Space::Rows`].
+/// The keys that one cache serves: those of `space` that start with `tag`, which a partition's number follows.
+#[derive(Clone, Copy)]
+pub(super) struct Region {
+    space: Space,
+    tag: &'static [u8],
+}
+
+/// Read access to the space of a [`Region`] in the engine.
 pub(super) trait Rows {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError>;
 
     fn scan(&self, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError>;
+
+    fn scan_back(&self, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError>;
 
     /// Returns a running count of the entries, live or dead, that scans on this thread have stepped over.
     fn steps(&self) -> u64;
@@ -56,6 +68,7 @@ pub(super) trait Rows {
 
 /// An in-memory copy of the key ranges in which the engine holds far more dead entries than rows.
 pub(super) struct SparseCache {
+    region: Region,
     slots: Box<[Mutex<Slot>]>,
     bytes: AtomicUsize,
     bytes_max: usize,
@@ -89,8 +102,9 @@ struct Chunk {
 
 impl SparseCache {
     /// Creates a cache that uses about `bytes_max` bytes at most.
-    pub(super) fn new(bytes_max: usize) -> Self {
+    pub(super) fn new(region: Region, bytes_max: usize) -> Self {
         Self {
+            region,
             slots: (0..SLOTS).map(|_| Mutex::default()).collect(),
             bytes: AtomicUsize::new(0),
             bytes_max,
@@ -101,15 +115,46 @@ impl SparseCache {
     /// Scans rows like [`Storage::scan`](super::Storage::scan), reading cached ranges from memory and the rest from
     /// `engine`. A scan that spans partitions bypasses the cache.
     pub(super) fn scan(&self, engine: &impl Rows, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
-        if !is_within_partition(from, to) {
+        if !self.region.is_within_partition(from, to) {
             return engine.scan(from, to, visit);
         }
-        let mut slot = self.lock(slot_of(from));
+        let mut slot = self.lock(self.region.slot_of(from));
         let mut next = Some(from.to_vec());
         while let Some(at) = next.filter(|at| at.as_slice() < to) {
             next = match slot.as_deref().and_then(|cached| Some((cached, cached.range_end(&at)?))) {
-                Some((cached, end)) => cached.scan(engine, &at, end.min(to), visit)?,
+                Some((cached, end)) => {
+                    let end = end.min(to);
+                    visit_cached(engine, cached.rows.range::<[u8], _>(within(&at, end)), visit)?.then(|| end.to_vec())
+                }
                 None => self.scan_engine(&mut slot, engine, at, to, visit)?,
+            };
+        }
+        drop(slot);
+        self.evict();
+        Ok(())
+    }
+
+    /// Like [`Self::scan`], in descending order.
+    pub(super) fn scan_back(
+        &self,
+        engine: &impl Rows,
+        from: &[u8],
+        to: &[u8],
+        visit: Visitor,
+    ) -> Result<(), StoreError> {
+        if !self.region.is_within_partition(from, to) {
+            return engine.scan_back(from, to, visit);
+        }
+        let mut slot = self.lock(self.region.slot_of(from));
+        let mut next = Some(to.to_vec());
+        while let Some(at) = next.filter(|at| at.as_slice() > from) {
+            next = match slot.as_deref().and_then(|cached| Some((cached, cached.range_before(&at)?))) {
+                Some((cached, (start, end))) if *end >= at => {
+                    let start = start.as_slice().max(from);
+                    visit_cached(engine, cached.rows.range::<[u8], _>(within(start, &at)).rev(), visit)?
+                        .then(|| start.to_vec())
+                }
+                _ => self.scan_engine_back(&mut slot, engine, from, &at, visit)?,
             };
         }
         drop(slot);
@@ -119,7 +164,7 @@ impl SparseCache {
 
     /// Calls `write`, which must commit `batch` to the engine, and applies the batch to the cached ranges.
     pub(super) fn commit<E>(&self, batch: &Batch, write: impl FnOnce() -> Result<(), E>) -> Result<(), E> {
-        let mut touched: Vec<usize> = batch.ops().filter_map(slots_of).flatten().collect();
+        let mut touched: Vec<usize> = batch.ops().filter_map(|op| self.region.slots_of(op)).flatten().collect();
         // Locking in ascending order rules out deadlock.
         touched.sort_unstable();
         touched.dedup();
@@ -130,7 +175,7 @@ impl SparseCache {
             slots.iter_mut().for_each(|slot| self.clear(slot));
         } else if slots.iter().any(|slot| slot.is_some()) {
             for op in batch {
-                for index in slots_of(op).into_iter().flatten() {
+                for index in self.region.slots_of(op).into_iter().flatten() {
                     self.apply(&mut slots[touched.partition_point(|other| *other < index)], op);
                 }
             }
@@ -178,6 +223,41 @@ impl SparseCache {
         // Each gap between cached ranges costs a scan one more seek. Charging for it closes the small gaps.
         let extra_steps = if next_range.is_some() { 2 * STEPS_PER_SEEK } else { 0 };
         self.insert_if_sparse(slot, &chunk, end, engine.steps() + extra_steps);
+        Ok(next_range)
+    }
+
+    /// Like [`Self::scan_engine`], from `to` down to the previous cached range or to `from`.
+    fn scan_engine_back(
+        &self,
+        slot: &mut Slot,
+        engine: &impl Rows,
+        from: &[u8],
+        to: &[u8],
+        visit: Visitor,
+    ) -> Result<Option<Vec<u8>>, StoreError> {
+        let previous = slot.as_deref().and_then(|cached| cached.range_before(to));
+        let next_range = previous.map(|(_, end)| end).filter(|end| end.as_slice() > from).cloned();
+        let start = next_range.as_deref().unwrap_or(from);
+        // A chunk's start is known only when the chunk ends.
+        let (mut chunk, mut end, mut keep_going) = (Chunk::new(Vec::new(), engine.steps()), to.to_vec(), true);
+        engine.scan_back(start, to, &mut |key, value| {
+            chunk.push(key, value);
+            keep_going = visit(key, value);
+            if !keep_going || chunk.is_full() {
+                let steps = engine.steps();
+                chunk.from = key.to_vec();
+                self.insert_if_sparse(slot, &chunk, &end, steps);
+                end = std::mem::take(&mut chunk.from);
+                chunk.restart(Vec::new(), steps);
+            }
+            keep_going
+        })?;
+        if !keep_going {
+            return Ok(None);
+        }
+        chunk.from = start.to_vec();
+        let extra_steps = if next_range.is_some() { 2 * STEPS_PER_SEEK } else { 0 };
+        self.insert_if_sparse(slot, &chunk, &end, engine.steps() + extra_steps);
         Ok(next_range)
     }
 
@@ -249,18 +329,9 @@ impl Cached {
         self.ranges.range::<[u8], _>(within(from, to)).next().map(|(start, _)| start.as_slice())
     }
 
-    /// Visits the rows in `from..to`, which lies in one cached range. Returns `to`, or `None` if the visitor stopped.
-    fn scan(&self, engine: &impl Rows, from: &[u8], to: &[u8], visit: Visitor) -> Result<Option<Vec<u8>>, StoreError> {
-        for (key, value) in self.rows.range::<[u8], _>(within(from, to)) {
-            let keep_going = match value {
-                Some(value) => visit(key, value),
-                None => engine.get(key)?.is_none_or(|value| visit(key, &value)),
-            };
-            if !keep_going {
-                return Ok(None);
-            }
-        }
-        Ok(Some(to.to_vec()))
+    /// Returns the last cached range that starts before `key`.
+    fn range_before(&self, key: &[u8]) -> Option<(&Vec<u8>, &Vec<u8>)> {
+        self.ranges.range::<[u8], _>((Unbounded, Excluded(key))).next_back()
     }
 
     /// Caches the range from the chunk's start to `to`, merging it with adjacent ranges. It must overlap no cached one.
@@ -272,7 +343,7 @@ impl Cached {
             self.put(key, value_bytes.map(|_| value));
             data = rest;
         }
-        let previous = self.ranges.range::<[u8], _>((Unbounded, Excluded(chunk.from.as_slice()))).next_back();
+        let previous = self.range_before(&chunk.from);
         let start = previous.filter(|(_, end)| **end == chunk.from).map_or(&chunk.from, |(start, _)| start).clone();
         self.remove_range(&start);
         let end = self.remove_range(to).unwrap_or_else(|| to.to_vec());
@@ -334,28 +405,58 @@ fn row_bytes(key: &[u8], value: Option<&[u8]>) -> usize {
     ENTRY_BYTES + key.len() + value.map_or(0, <[u8]>::len)
 }
 
-/// Returns the index of the cache slot for a row key's partition. A greater key never has a lower slot.
-fn slot_of(key: &[u8]) -> usize {
-    let byte = |at: usize| key.get(at).copied().unwrap_or(0);
-    usize::from(u16::from_be_bytes([byte(0), byte(1)])).min(SLOTS - 1)
-}
-
-/// Returns the cache slots (one per partition) whose rows `op` may change, or `None` if `op` does not write to
-/// [`Space::Rows`].
-fn slots_of(op: &Op) -> Option<RangeInclusive<usize>> {
-    match op {
-        Op::Put { space: Space::Rows, key, .. } | Op::Delete { space: Space::Rows, key } => {
-            Some(slot_of(key)..=slot_of(key))
+/// Visits cached rows. Returns false if the visitor stopped.
+fn visit_cached<'a>(
+    engine: &impl Rows,
+    rows: impl Iterator<Item = (&'a Vec<u8>, &'a Option<Vec<u8>>)>,
+    visit: Visitor,
+) -> Result<bool, StoreError> {
+    for (key, value) in rows {
+        let keep_going = match value {
+            Some(value) => visit(key, value),
+            None => engine.get(key)?.is_none_or(|value| visit(key, &value)),
+        };
+        if !keep_going {
+            return Ok(false);
         }
-        Op::DeleteRange { space: Space::Rows, from, to } => Some(slot_of(from)..=slot_of(to)),
-        _ => None,
     }
+    Ok(true)
 }
 
-/// Returns true if all keys in `from..to` start with the same two bytes, the partition number.
-fn is_within_partition(from: &[u8], to: &[u8]) -> bool {
-    let Some(partition) = from.get(..2) else { return false };
-    to.starts_with(partition) || prefix_end(partition).is_some_and(|end| to <= end.as_slice())
+impl Region {
+    pub const ROWS: Self = Self { space: Space::Rows, tag: &[] };
+    pub const INDEXES: Self = Self { space: Space::Meta, tag: &[INDEX_TAG] };
+
+    pub fn contains(self, space: Space, key: &[u8]) -> bool {
+        space == self.space && key.starts_with(self.tag)
+    }
+
+    /// Returns the index of the cache slot for a key's partition. A greater key never has a lower slot.
+    fn slot_of(self, key: &[u8]) -> usize {
+        let Some(rest) = key.strip_prefix(self.tag) else { return if key < self.tag { 0 } else { SLOTS - 1 } };
+        let byte = |at: usize| rest.get(at).copied().unwrap_or(0);
+        usize::from(u16::from_be_bytes([byte(0), byte(1)])).min(SLOTS - 1)
+    }
+
+    /// Returns the cache slots (one per partition) whose entries `op` may change, if any.
+    fn slots_of(self, op: &Op) -> Option<RangeInclusive<usize>> {
+        match op {
+            Op::Put { space, key, .. } | Op::Delete { space, key } => {
+                self.contains(*space, key).then(|| self.slot_of(key)..=self.slot_of(key))
+            }
+            Op::DeleteRange { space, from, to } => {
+                (*space == self.space && to[..] > *self.tag).then(|| self.slot_of(from)..=self.slot_of(to))
+            }
+        }
+    }
+
+    /// Returns true if all keys in `from..to` start with the tag and the same two bytes, the partition number.
+    fn is_within_partition(self, from: &[u8], to: &[u8]) -> bool {
+        let Some(partition) = from.get(..self.tag.len() + 2).filter(|it| it.starts_with(self.tag)) else {
+            return false;
+        };
+        to.starts_with(partition) || prefix_end(partition).is_some_and(|end| to <= end.as_slice())
+    }
 }
 
 #[cfg(test)]
@@ -388,6 +489,11 @@ mod tests {
                 self.steps.set(self.steps.get() + self.steps_per_row.get());
                 visit(key, value)
             })
+        }
+
+        fn scan_back(&self, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
+            self.steps.set(self.steps.get() + self.steps_per_scan.get());
+            self.store.scan_back(Space::Rows, from, to, visit)
         }
 
         fn steps(&self) -> u64 {
@@ -441,11 +547,11 @@ mod tests {
     proptest! {
         #[test]
         fn scans_equal_the_engines_and_memory_is_bounded(
-            steps in proptest::collection::vec(step(), 1..120),
+            steps in proptest::collection::vec((step(), any::<bool>()), 1..120),
             bytes_max in proptest::sample::select(vec![1 << 10, 1 << 20, 1 << 20]),
         ) {
-            let (engine, cache) = (Engine::default(), SparseCache::new(bytes_max));
-            for step in steps {
+            let (engine, cache) = (Engine::default(), SparseCache::new(Region::ROWS, bytes_max));
+            for (step, reverse) in steps {
                 match step {
                     StoreAction::Commit(ops, fails) => {
                         let mut batch = Batch::new();
@@ -462,6 +568,11 @@ mod tests {
                         });
                         prop_assert_eq!(result.is_err(), fails);
                     }
+                    StoreAction::Scan(from, to, limit, is_sparse) if reverse => {
+                        engine.steps_per_scan.set(if is_sparse { 1_000 } else { 0 });
+                        let expected = page(limit, |visit| engine.store.scan_back(Space::Rows, &from, &to, visit));
+                        prop_assert_eq!(page(limit, |visit| cache.scan_back(&engine, &from, &to, visit)), expected);
+                    }
                     StoreAction::Scan(from, to, limit, is_sparse) => {
                         engine.steps_per_scan.set(if is_sparse { 1_000 } else { 0 });
                         let expected = page(limit, |visit| engine.store.scan(Space::Rows, &from, &to, visit));
@@ -476,7 +587,7 @@ mod tests {
 
     #[test]
     fn only_sparse_ranges_are_cached_and_adjacent_chunks_are_joined() {
-        let (engine, cache) = (Engine::default(), SparseCache::new(1 << 20));
+        let (engine, cache) = (Engine::default(), SparseCache::new(Region::ROWS, 1 << 20));
         let mut batch = Batch::new();
         for number in 0..1_000_u32 {
             batch.put(Space::Rows, number.to_be_bytes().to_vec(), "value");

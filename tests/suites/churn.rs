@@ -17,7 +17,7 @@ use tidewater::node::replica::Turn;
 use tidewater::node::shard::{Shard, run_turn};
 use tidewater::ring::layout::{Layout, Member};
 use tidewater::ring::view::View;
-use tidewater::storage::{RocksOptions, RocksStore, Space, Storage};
+use tidewater::storage::{Batch, RocksOptions, RocksStore, Space, Storage};
 
 /// The number of members or fields that stay in a collection.
 const LIVE: usize = 10;
@@ -269,4 +269,35 @@ fn keys_expired_in_bulk() {
     assert!(node.dead_entries() >= EXPIRING as u64);
     let after = steps(|| assert_eq!(node.count_keys(), LIVE));
     assert!(after <= 3 * fresh, "{after} steps, but {fresh} before the keys were written");
+}
+
+#[test]
+fn a_stack_in_an_index_costs_the_same_after_any_number_of_pops() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = RocksStore::open(directory.path(), RocksOptions::default()).unwrap();
+    let skipped = || PerfContext::default().metric(PerfMetric::InternalDeleteSkippedCount);
+    for reverse in [false, true] {
+        let start = [b'z', 0, u8::from(reverse)];
+        let key = |number: u32| [&start[..], &(if reverse { number } else { !number }).to_be_bytes()].concat();
+        let end = [&start[..], &[u8::MAX; 5]].concat();
+        for top in 0..500 {
+            let mut batch = Batch::new();
+            batch.put(Space::Meta, key(top), "element");
+            if top > 1 {
+                batch.delete(Space::Meta, key(top - 1));
+            }
+            store.commit(&batch, false).unwrap();
+            let (before, mut found) = (skipped(), Vec::new());
+            let visit = &mut |at: &[u8], _: &[u8]| {
+                found.push(at.to_vec());
+                true
+            };
+            match reverse {
+                true => store.scan_back(Space::Meta, &start, &[key(top), vec![0]].concat(), visit).unwrap(),
+                false => store.scan(Space::Meta, &key(top), &end, visit).unwrap(),
+            }
+            assert_eq!(found, if top == 0 { vec![key(0)] } else { vec![key(top), key(0)] });
+            assert!(skipped() - before < 50, "element {top}, reverse: {reverse}");
+        }
+    }
 }

@@ -40,7 +40,7 @@ use super::bulk::{Staging, Tables};
 use super::caching::Extent;
 use super::contract::{Batch, SharedStorage, Space, Storage, StoreError, Visitor, prefix_end};
 use super::engine_stats::EngineStats;
-use super::sparse_cache::{self, SparseCache};
+use super::sparse_cache::{self, Region, SparseCache};
 use super::torn_log::cut_torn_logs;
 use files::{BLOB_BYTES, BLOB_GARBAGE_BYTES, space_property};
 use pacing::Pacing;
@@ -91,6 +91,7 @@ pub struct RocksStore {
     table_list: Mutex<()>,
     limits: CompactionLimits,
     sparse: SparseCache,
+    sparse_indexes: SparseCache,
     staging_room: Arc<staging::MemoryRoom>,
     path: PathBuf,
     /// True if RocksDB was throttling writes at the last attempt.
@@ -171,7 +172,8 @@ impl RocksStore {
             space_options: Arc::new(space_options),
             table_list: Mutex::new(()),
             limits,
-            sparse: SparseCache::new(sparse_bytes),
+            sparse: SparseCache::new(Region::ROWS, sparse_bytes - sparse_bytes / 4),
+            sparse_indexes: SparseCache::new(Region::INDEXES, sparse_bytes / 4),
             staging_room: staging::MemoryRoom::new(memory_bytes),
             path: path.to_owned(),
             throttled: AtomicBool::new(false),
@@ -192,6 +194,29 @@ impl RocksStore {
     /// Scans a key range with a RocksDB iterator.
     fn iterate(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
         self.iterate_with(ReadOptions::default(), space, from, to, visit).map_err(unscannable)
+    }
+
+    fn iterate_back(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
+        if from >= to {
+            return Ok(());
+        }
+        let mut options = ReadOptions::default();
+        options.set_iterate_lower_bound(from);
+        options.set_iterate_upper_bound(to);
+        options.set_total_order_seek(true);
+        let mut rows = self.db.raw_iterator_cf_opt(self.family(space), options);
+        rows.seek_to_last();
+        while rows.item().is_some_and(|(key, value)| visit(key, value)) {
+            rows.prev();
+        }
+        rows.status().map_err(unscannable)
+    }
+
+    /// Returns the sparse-range cache for a scan that starts at `from`, with its access to the engine.
+    fn sparse_for(&self, space: Space, from: &[u8]) -> Option<(&SparseCache, CountedRows<'_>)> {
+        let caches = [(Region::ROWS, &self.sparse), (Region::INDEXES, &self.sparse_indexes)];
+        let (_, cache) = caches.into_iter().find(|(region, _)| region.contains(space, from))?;
+        Some((cache, CountedRows { store: self, space, counters: PerfContext::default() }))
     }
 
     fn iterate_with(
@@ -278,11 +303,16 @@ impl Storage for RocksStore {
         if from >= to {
             return Ok(());
         }
-        match space {
-            Space::Rows => {
-                self.sparse.scan(&CountedRows { store: self, counters: PerfContext::default() }, from, to, visit)
-            }
-            _ => self.iterate(space, from, to, visit),
+        match self.sparse_for(space, from) {
+            Some((cache, engine)) => cache.scan(&engine, from, to, visit),
+            None => self.iterate(space, from, to, visit),
+        }
+    }
+
+    fn scan_back(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
+        match self.sparse_for(space, from) {
+            Some((cache, engine)) => cache.scan_back(&engine, from, to, visit),
+            None => self.iterate_back(space, from, to, visit),
         }
     }
 
@@ -435,17 +465,22 @@ impl Storage for RocksStore {
 /// Lets the sparse-range cache read a [`RocksStore`]'s rows and count the entries that its scans step over.
 struct CountedRows<'a> {
     store: &'a RocksStore,
+    space: Space,
     /// RocksDB's per-thread counters, which are enabled by default.
     counters: PerfContext,
 }
 
 impl sparse_cache::Rows for CountedRows<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.store.get(Space::Rows, key)
+        self.store.get(self.space, key)
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), StoreError> {
-        self.store.iterate(Space::Rows, from, to, visit)
+        self.store.iterate(self.space, from, to, visit)
+    }
+
+    fn scan_back(&self, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
+        self.store.iterate_back(self.space, from, to, visit)
     }
 
     fn steps(&self) -> u64 {

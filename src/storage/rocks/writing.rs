@@ -40,7 +40,7 @@ impl RocksStore {
                 Op::DeleteRange { space, from, to } => writes.delete_range_cf(family(*space), from, to),
             }
         }
-        self.sparse.commit(batch, || self.db.write_opt(writes, writing))?;
+        self.sparse.commit(batch, || self.sparse_indexes.commit(batch, || self.db.write_opt(writes, writing)))?;
         self.last_bytes.store(batch.bytes(), Ordering::Relaxed);
         Ok(())
     }
@@ -130,6 +130,7 @@ impl RocksStore {
         // One space may have been ingested even if another has failed.
         let ingested = staging::ingest(&self.db, files);
         self.sparse.clear_all();
+        self.sparse_indexes.clear_all();
         let noted = self.write_when_accepted(&waiting, note.len(), false, &|writing| {
             let mut batch = WriteBatch::default();
             batch.put_log_data(note);

@@ -74,6 +74,11 @@ impl Storage for CountingStore {
         self.store.scan(space, from, to, visit)
     }
 
+    fn scan_back(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
+        self.reads.set(self.reads.get() + 1);
+        self.store.scan_back(space, from, to, visit)
+    }
+
     fn commit(&self, batch: &Batch, sync: bool) -> Result<(), StoreError> {
         self.store.commit(batch, sync)
     }
