@@ -95,6 +95,7 @@ use crate::node::backup::STORE_ID_KEY;
 use crate::node::clock_sync::Clocks;
 use crate::node::control::{ControlState, FounderMark, LISTEN_US, ListedAddress, SupersededMark};
 use crate::node::io::ShardOptions;
+use crate::node::log_records;
 use crate::node::membership::Membership;
 use crate::node::replica::Overlay;
 use crate::node::shard::Shard;
@@ -545,7 +546,12 @@ fn memory_shares(config: &NodeConfig) -> MemoryShares {
     // Allocator overhead adds about an eighth.
     let caches_bytes = config.memory_bytes.saturating_sub(WORKING_BYTES) / 8 * 7;
     let objects_bytes = (caches_bytes / 4).min(caches_bytes.saturating_sub(STORE_BYTES_MIN)).max(OBJECTS_BYTES_MIN);
-    MemoryShares { objects_bytes, store_bytes: caches_bytes.saturating_sub(objects_bytes).max(STORE_BYTES_MIN) }
+    MemoryShares {
+        objects_bytes,
+        store_bytes: caches_bytes
+            .saturating_sub(objects_bytes + log_records::memory_bytes(objects_bytes))
+            .max(STORE_BYTES_MIN),
+    }
 }
 
 /// Returns the store's ID, generating a random one if the store is new. Wiping the store therefore changes its ID.

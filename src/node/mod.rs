@@ -16,6 +16,7 @@
 //!                   ├── fence          excludes members that were down too long
 //!                   ├── conditions     degraded states, logged when they start and end
 //!                   └── scrub          compares stored rows between owners
+//! batches ────── log_records          stores a batch's log entries as one record
 //! durations ──── scheduler            decides when background work may run
 //! commands ───── control              agrees on the cluster record and advances layout changes
 //! ACL changes ── users                replicates the users and their rights
@@ -52,6 +53,7 @@ mod in_turn;
 pub mod injected_bugs;
 pub mod io;
 pub(crate) mod lane;
+pub(crate) mod log_records;
 pub mod membership;
 pub(crate) mod policies;
 pub mod read_repair;

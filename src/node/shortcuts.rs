@@ -11,6 +11,8 @@ pub(crate) enum Shortcut {
     BatchedWrite,
     /// A transaction or script runs as one call in its lane.
     UnitCall,
+    /// A batch's log entries share one record.
+    LogRecord,
 }
 
 /// The rates, in sixteenths, from which a seed picks one for each shortcut. Half of the seeds never decline it.

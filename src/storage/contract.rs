@@ -146,6 +146,12 @@ impl Batch {
         other.bytes = 0;
     }
 
+    /// Calls `keep` for each operation in order, and removes those for which it returns false.
+    pub(crate) fn retain(&mut self, keep: impl FnMut(&Op) -> bool) {
+        self.ops.retain(keep);
+        self.bytes = self.ops.iter().map(Op::bytes).sum();
+    }
+
     /// Returns the number of operations.
     pub fn len(&self) -> usize {
         self.ops.len()

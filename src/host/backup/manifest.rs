@@ -19,8 +19,8 @@ use crate::node::backup::restored_record;
 use crate::ring::circle::Fallbacks;
 use crate::ring::layout::Layout;
 use crate::ring::policy::{self, Policy};
-use crate::ring::record::{LATEST_VERSION, RECORD_VERSION, Record};
-use crate::storage::folder::format_at;
+use crate::ring::record::{LATEST_VERSION, PROVENANCE_VERSION, RECORD_VERSION, Record};
+use crate::storage::folder::{FORMAT_WITH_PROVENANCE, format_at};
 use crate::wire::backup::{BackupFile, BackupSummary, MemberFiles};
 use crate::wire::codec::MESSAGE_BYTES_MAX;
 
@@ -124,7 +124,9 @@ impl Manifest {
 
     fn validate(&self) -> Result<(), String> {
         let (format, version) = (self.store_format, self.cluster_version);
-        if !(RECORD_VERSION..=LATEST_VERSION).contains(&version) || format != format_at(version) {
+        let is_known =
+            format == format_at(version) || (format, version) == (FORMAT_WITH_PROVENANCE, PROVENANCE_VERSION);
+        if !(RECORD_VERSION..=LATEST_VERSION).contains(&version) || !is_known {
             return Err(format!(
                 "it has store format {format} and cluster version {version}; use the release that wrote it"
             ));

@@ -50,6 +50,7 @@ use crate::node::conditions::NodeCondition;
 use crate::node::effects::Effects;
 use crate::node::event::{Event, OwnPage, Received};
 use crate::node::lane::{self, Placed};
+use crate::node::log_records::LogRecords;
 use crate::node::replica::Overlay;
 use crate::node::scheduler::Work;
 use crate::node::shard::Shard;
@@ -143,6 +144,7 @@ struct Incoming {
 pub struct Lane {
     number: usize,
     core: lane::Lane,
+    log: LogRecords,
     shared: Arc<LaneShared>,
     /// `None` if the lane runs outside a [`Host`](super::Host).
     control: Option<Arc<ControlPort>>,
@@ -177,6 +179,7 @@ impl Lane {
             background: Background::new(),
             core: lane::Lane::new(shard, shared.name.clone()),
             shared,
+            log: LogRecords::default(),
             control: None,
             observer: None,
             inputs,
@@ -341,10 +344,16 @@ impl Lane {
     ) -> (Result<Batch, StoreError>, Effects) {
         let shared = self.shared.clone();
         let _call = shared.lane_calls[self.number].enter();
-        let (mut overlay, now) = (Overlay::new(&*shared.store as &dyn Storage), clock::now());
+        // `run` needs the whole lane while the overlay reads the log.
+        let mut log = std::mem::take(&mut self.log);
+        let store = log.view(&*shared.store);
+        let (mut overlay, now) = (Overlay::new(&store as &dyn Storage), clock::now());
         let mut out = self.core.begin(now, !shared.disk.low.load(Ordering::Relaxed));
         let result = run(self, now, &mut overlay, &mut out).map(|()| self.core.end(&mut overlay, &mut out));
-        (result.map(|()| overlay.into_batch()), out)
+        let batch = overlay.into_batch();
+        let batch = result.and_then(|()| log.pack(&*shared.store, batch, self.core.shard.packing()));
+        self.log = log;
+        (batch, out)
     }
 
     async fn commit(&mut self, batch: Result<Batch, StoreError>) -> Result<(), StoreError> {

@@ -14,6 +14,7 @@ use crate::data::row::Row;
 use crate::node::coordinator::plan;
 use crate::node::fence;
 use crate::node::hints::inspect_hint;
+use crate::node::log_records::LogView;
 use crate::node::replica::sync::own_writes::dots_in_pages;
 use crate::node::replica::sync::snapshot::is_installing;
 use crate::node::replica::{decode, inspect, upper_bound};
@@ -72,6 +73,7 @@ impl Inventory {
         as_of_ms: u64,
         rest: &dyn Fn(),
     ) -> Result<Self, StoreError> {
+        let store: &dyn Storage = &LogView::replay(store)?;
         let id = store.get(Space::Meta, STORE_ID_KEY)?.and_then(|bytes| <[u8; 8]>::try_from(&bytes[..]).ok());
         let partitions = (0..partitions).map(|partition| read_partition(store, Partition(partition), as_of_ms, rest));
         Ok(Self {

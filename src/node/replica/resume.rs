@@ -14,6 +14,7 @@ use super::sync::snapshot;
 use super::{Overlay, PartitionState, STORED_BYTES_MAX, checkpoint, decode, gc, state};
 use crate::data::context::Context;
 use crate::data::id::{Dot, Incarnation, Partition};
+use crate::node::log_records::LogView;
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::ring::view::View;
 use crate::storage::{Batch, Space, Storage, StoreError};
@@ -50,6 +51,7 @@ pub(crate) fn claim(
     if view.version() < SNAPSHOTS_VERSION {
         return Ok(None);
     }
+    let store: &dyn Storage = &LogView::replay(store)?;
     let (mut last_counters, mut contexts) = (Vec::new(), Vec::new());
     for partition in (0..view.layout.partitions).map(Partition) {
         let seen = state::inspect_quickly(store, partition)?.seen;
@@ -63,14 +65,15 @@ pub(crate) fn claim(
 /// Returns true if the member with this store and view is certain that it holds no dot beyond the claim, and that the
 /// claiming node has forgotten no write on which garbage collection has relied.
 ///
-/// The member keeps running. A dot moves from a hint or the pre-removed dots to the log, and from there to the
-/// checkpoint, so reading in that order misses none.
+/// The member keeps running. A dot can move from a hint to the log, so this reads the hints before it pins the rest.
 pub(crate) fn confirms(store: &dyn Storage, view: &View, claim: &DotClaim) -> Result<bool, StoreError> {
     // With another cluster record, the claiming node may not know every member.
     let is_current = claim.epoch == view.epoch() && claim.last_counters.len() == usize::from(view.layout.partitions);
     if !is_current || !covers_hints(store, claim)? {
         return Ok(false);
     }
+    let pinned = store.snapshot();
+    let store: &dyn Storage = &LogView::replay(pinned.as_ref().map_or(store, |pinned| pinned as &dyn Storage))?;
     for (partition, counter) in (0..view.layout.partitions).map(Partition).zip(claim.last_counters.iter().copied()) {
         let last = Dot { incarnation: claim.incarnation, counter };
         if snapshot::is_installing(store, partition)?

@@ -12,6 +12,7 @@ use super::{LogEntry, Overlay, RECENT_US, Replica, checkpoint, corrupt, decode, 
 use crate::data::clock::Hlc;
 use crate::data::context::{Context, Interval};
 use crate::data::id::{Dot, Incarnation, Partition};
+use crate::node::log_records::LogView;
 use crate::storage::{Space, Storage, StoreError};
 
 /// Loading a partition reads at least this many of each incarnation's newest log entries.
@@ -291,6 +292,7 @@ pub(super) fn inspect_quickly(store: &dyn Storage, partition: Partition) -> Resu
 }
 
 fn inspect_part(store: &dyn Storage, partition: Partition, part: LogPart) -> Result<PartitionState, StoreError> {
+    let store: &dyn Storage = &LogView::replay(store)?;
     Ok(Replica::new(Incarnation(0), 0, Objects::new(0, 0)).load(&Overlay::new(store), partition, part)?.0)
 }
 

@@ -34,6 +34,7 @@ use crate::data::clock::Now;
 use crate::data::id::{Incarnation, NodeId, Partition, mix64};
 use crate::data::op::RequestError;
 use crate::ring::lanes::LaneMap;
+use crate::ring::record::PROVENANCE_VERSION;
 use crate::ring::view::View;
 use crate::storage::{StoreError, Tables};
 use crate::wire::message::{Body, PeerMessage, Refusal, Ticket};
@@ -51,12 +52,14 @@ use super::handover::Handover;
 use super::hints::Hints;
 use super::hints::handoff::Handoff;
 use super::injected_bugs::InjectedBug;
+use super::log_records::{self, Packing};
 pub use super::released::run_turn;
 use super::repair::{Job, Repair};
 use super::replica::cache::object_cache::Objects;
 use super::replica::{Overlay, Replica};
 use super::scrub::scrubber::Scrubber;
 use super::serial::Serial;
+use super::shortcuts::Shortcut;
 use crate::node::effects::Effects;
 use crate::node::io::{ShardOptions, Stats, Traffic};
 use scans::PendingScan;
@@ -107,7 +110,7 @@ struct Background {
 
 impl Shard {
     /// Creates a shard over a store that may hold earlier data, and loads the state of every partition that it owns.
-    /// The caller must commit `overlay`, which holds writes if a crash has interrupted the installation of a snapshot.
+    /// The caller must commit `overlay`, which holds the writes of its recovery, before it starts the next shard.
     pub fn start(
         options: ShardOptions,
         view: Arc<View>,
@@ -128,6 +131,7 @@ impl Shard {
         now: Now,
         overlay: &mut Overlay,
     ) -> Result<Self, StoreError> {
+        log_records::unpack(overlay)?;
         let share = lanes.share(options.lane);
         let partitions = view.layout.partitions;
         let mut replica = Replica::new(incarnation, partitions, Objects::new(options.objects_bytes, options.seed));
@@ -319,6 +323,14 @@ impl Shard {
             requests.chain(self.replica.recent.forwarded.due_us()).fold(self.background.flushes.due_us, u64::min);
         let levels_due_us = self.serial.due_us().min(self.coordinator.freshness.due_us()).min(self.held.due_us());
         if self.fenced_out { u64::MAX } else { due_us.min(levels_due_us).min(self.replay_due_us()) }
+    }
+
+    /// Returns the settings for the log record of the current batch.
+    pub(crate) fn packing(&mut self) -> Packing {
+        let ShardOptions { lane, lanes, objects_bytes, planted, .. } = self.options;
+        let bytes_max = log_records::memory_bytes(objects_bytes.saturating_mul(lanes.into())) / u64::from(lanes);
+        let packs = self.view.version() >= PROVENANCE_VERSION && self.replica.shortcuts.allows(Shortcut::LogRecord);
+        Packing { lane, bytes_max: if packs { bytes_max as usize } else { 0 }, bug: planted }
     }
 
     pub(crate) fn options(&self) -> &ShardOptions {

@@ -113,7 +113,9 @@ impl World {
         let node = &mut self.nodes[at];
         // Only errors of this batch may fail it.
         node.disk.take_error();
-        let (core, mut overlay) = (&mut node.lanes[lane].core, Overlay::new(&node.disk as &dyn Storage));
+        let held = &mut node.lanes[lane];
+        let store = held.log.view(&node.disk);
+        let (core, mut overlay) = (&mut held.core, Overlay::new(&store as &dyn Storage));
         let epoch_before = core.shard.epoch();
         let mut out = Effects::new(epoch_before);
         run(core, now, &mut overlay, &mut out)?;
@@ -136,11 +138,16 @@ impl World {
             return None;
         }
         if !batch.is_empty() || sync {
-            if let Err(error) = self.nodes[at].disk.commit(&batch, sync) {
+            // The disk gets the packed batch, and the checkers get one row per log entry.
+            let node = &mut self.nodes[at];
+            let held = &mut node.lanes[lane];
+            let packed = held.log.pack(&node.disk, batch.clone(), held.core.shard.packing());
+            let packed = packed.inspect_err(|error| self.fail(at, error)).ok()?;
+            if let Err(error) = self.nodes[at].disk.commit(&packed, sync) {
                 // A commit that reports an error may still have been written.
                 if self.chaos.chance(500_000) {
                     self.nodes[at].disk.set_broken(Broken::Nothing);
-                    self.nodes[at].disk.commit(&batch, false).expect("injected errors are disabled");
+                    self.nodes[at].disk.commit(&packed, false).expect("injected errors are disabled");
                     self.note_commit(at, incarnation, &batch, false);
                     self.nodes[at].disk.set_broken(Broken::Everything);
                 }

@@ -9,12 +9,14 @@ use crate::data::id::{Incarnation, NodeId, Partition, StoreId};
 use crate::node::event::Event;
 use crate::node::handover::Progress;
 use crate::node::lane;
+use crate::node::log_records::LogRecords;
 use crate::node::repair::Job;
 use crate::node::shard::{Shard, ShardStatus};
 use crate::storage::Staging;
 
 pub(super) struct Lane {
     pub core: lane::Lane,
+    pub log: LogRecords,
     /// The writer ID under which this shard allocates dots: the node's at first, and a new one if it detects data loss.
     pub incarnation: Incarnation,
     pub inbox: VecDeque<Event>,
@@ -36,6 +38,7 @@ impl Lane {
         Self {
             progress: core.shard.progress(),
             core,
+            log: LogRecords::default(),
             incarnation,
             inbox: VecDeque::new(),
             commit_to_sync: 0,

@@ -11,6 +11,7 @@ use crate::node::effects::{ClientReply, Effects};
 use crate::node::event::{Event as Input, News};
 use crate::node::io::ShardOptions;
 use crate::node::lane;
+use crate::node::log_records;
 use crate::node::repair::ReplayPace;
 use crate::node::replica::Overlay;
 use crate::node::scheduler::Budget;
@@ -80,6 +81,7 @@ impl World {
         // In the plans that limit the log's entries, its bytes sometimes reach their limit first.
         let log_bytes_max = self.plan.log_entries_max.saturating_mul(self.lanes.between(20, 200));
         let pace = self.draw_replay_pace();
+        self.unpack_log(at);
         for lane in 0..options.lanes {
             let node = &mut self.nodes[at];
             let mut overlay = Overlay::new(&node.disk as &dyn Storage);
@@ -325,6 +327,18 @@ impl World {
             self.trace.line(|| format!("{:>10} {at} is restored from a backup, losing {lost} batches", self.now_us));
             self.note_lost(at, &before);
             self.distrust_serial_votes(at);
+        }
+    }
+
+    /// Unpacks the log's records before the first shard would, so that the checkers do not take their entries for new ones.
+    fn unpack_log(&mut self, at: usize) {
+        let disk = &self.nodes[at].disk;
+        let mut overlay = Overlay::new(disk as &dyn Storage);
+        log_records::unpack(&mut overlay).expect("a node starts on a disk that works");
+        let batch = overlay.into_batch();
+        if !batch.is_empty() {
+            disk.commit(&batch, false).expect("a node starts on a disk that works");
+            self.note_commit(at, self.nodes[at].incarnation, &Batch::new(), false);
         }
     }
 

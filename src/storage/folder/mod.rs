@@ -54,8 +54,10 @@ pub(crate) const FORMAT_WITH_RECORD: u64 = 7;
 pub(crate) const FORMAT_WITH_INTERVALS: u64 = 8;
 /// The format of a directory whose cluster has finalized version 8. Its stored replies identify their commands.
 const FORMAT_WITH_OUTCOMES: u64 = 9;
-/// The format of a directory whose cluster has finalized version 9. Its entries have a provenance.
-pub(crate) const LATEST_FORMAT: u64 = 10;
+/// The first format of cluster version 9, whose entries have a provenance. A start raises it to the latest one.
+pub(crate) const FORMAT_WITH_PROVENANCE: u64 = 10;
+/// The format of a directory whose cluster has finalized version 9. Its log has records that hold several entries.
+pub(crate) const LATEST_FORMAT: u64 = 11;
 
 /// Returns the format of a data directory whose cluster runs at this version.
 pub(crate) fn format_at(cluster_version: u16) -> u64 {

@@ -19,6 +19,7 @@ use crate::node::event::{ClientRequest, Event, Received};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
 use crate::node::lane::Lane;
+use crate::node::log_records::LogRecords;
 use crate::node::replica::Overlay;
 use crate::node::scheduler::SliceStep;
 use crate::node::shard::Shard;
@@ -29,7 +30,7 @@ use crate::ring::view::View;
 use crate::sim::random::Random;
 use crate::sim::redis::node::{Frontend, Queued};
 use crate::sim::world::frontends::Process;
-use crate::storage::{Batch, MemoryStore, Space, Storage, StoreError, Visitor};
+use crate::storage::{self, Batch, MemoryStore, Space, Storage, StoreError, Visitor};
 use crate::wire::codec::MESSAGE_BYTES_MAX;
 use crate::wire::peer_frame::{MessageBatch, PeerFrame};
 
@@ -98,6 +99,7 @@ struct Node {
     /// True if the frontend has received bytes or replies since it last ran.
     has_input: bool,
     lane: Lane,
+    log: LogRecords,
     inbox: Vec<Event>,
     store: CountingStore,
 }
@@ -111,7 +113,15 @@ impl Node {
         store.commit(&overlay.into_batch(), false).unwrap();
         let process = Process { number: 1, now, view: view.clone(), paused_until_us: 0, failure: None };
         let frontend = Frontend::new((at, id), InjectedBug::None, &process, Random::new(id.0));
-        Self { id, frontend, has_input: false, lane: Lane::new(shard, format!("n{at}")), inbox: Vec::new(), store }
+        Self {
+            id,
+            frontend,
+            has_input: false,
+            lane: Lane::new(shard, format!("n{at}")),
+            log: LogRecords::default(),
+            inbox: Vec::new(),
+            store,
+        }
     }
 }
 
@@ -235,13 +245,18 @@ impl Cluster {
     ) {
         let (now, node) = (self.now, &mut self.nodes[at]);
         let (batch, out) = self.allocations.count(|| {
-            let (mut overlay, mut out) = (Overlay::new(&node.store as &dyn Storage), node.lane.begin(now, true));
+            let store = node.log.view(&node.store);
+            let (mut overlay, mut out) = (Overlay::new(&store as &dyn Storage), node.lane.begin(now, true));
             run(&mut node.lane, &mut overlay, &mut out).unwrap();
             node.lane.end(&mut overlay, &mut out);
-            (overlay.into_batch(), out)
+            let batch = overlay.into_batch();
+            (node.log.pack(&node.store, batch, node.lane.shard.packing()).unwrap(), out)
         });
         node.store.commit(&batch, out.needs_sync()).unwrap();
-        self.counts.records += batch.len();
+        // The budgets exclude the batch's log record.
+        let is_log_record =
+            |op: &&storage::Op| matches!(op, storage::Op::Put { space: Space::Log, key, .. } if key[0] == 0xff);
+        self.counts.records += batch.len() - batch.ops().filter(is_log_record).count();
         for ClientReply { ticket, response, proof } in out.replies {
             let mut reply = self.unanswered.remove(&ticket).expect("a request gets one reply");
             proof.into_iter().for_each(|proof| reply.record_proof(*proof));
