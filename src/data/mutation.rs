@@ -72,7 +72,7 @@ pub struct Delta {
     /// The coordinator's HLC time when it built the delta.
     pub made: Hlc,
     /// The coordinator's assumption about the key's expiry. Set if the coordinator wrote without reading other
-    /// replicas, so that they can check the assumption.
+    /// replicas, so that they can check the assumption. From cluster version 9, it can also carry the write's reply.
     pub basis: Option<Basis>,
     /// The mutations, in the order of their dots.
     pub mutations: Vec<Mutation>,
@@ -201,7 +201,10 @@ impl Delta {
                     _ => 0,
                 }
         };
+        let anchor = self.basis.as_ref().and_then(|basis| basis.beside.as_deref());
+        let reply = anchor.filter(|it| it.path.component == Component::Deadline).map_or(0, |it| it.path.member.len());
         self.key.bytes.len()
+            + reply
             + self
                 .mutations
                 .iter()

@@ -3,6 +3,9 @@
 //! A client may retry for minutes, so its reply is *stored*: it is an expiring string in a reserved namespace, in the
 //! partition of the written key, and is replicated, repaired, moved and collected like any other value. A node retries for
 //! its client only within the request's timeout, so memory is enough for that reply ([`RecentReplies`]).
+//!
+//! Most pops are never retried. The first attempt of one therefore stores a small reply in the record of its operation ID, and only
+//! a retry turns it into a string.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::LazyLock;
@@ -16,12 +19,12 @@ use super::replica::{DotAllocator, RECENT_US};
 use super::types::mutations::Mutations;
 use crate::data::clock::Stamp;
 use crate::data::failure::{Failure, Invalid};
-use crate::data::id::{Namespace, OpId, hash64};
+use crate::data::id::{Dot, Namespace, OpId, hash64};
 use crate::data::mutation::{Delta, Mutation};
 use crate::data::object::Object;
 use crate::data::op::{Condition, Key, Op, Reply, Request, RequestError, SetExpiry};
 use crate::data::path::{Component, Path, key_hash};
-use crate::data::row::{Put, Row};
+use crate::data::row::{Generation, Put, Row};
 use crate::ring::record::OUTCOMES_VERSION;
 use crate::ring::slot::{SLOTS, slot, slots_of};
 use crate::ring::view::View;
@@ -144,17 +147,11 @@ impl ReplyRow {
         Op::Set { value, expiry, condition: Condition::Always, old: false }
     }
 
-    /// Returns the mutations that have the effect of [`ReplyRow::store`].
-    pub fn mutations(
-        &self,
-        reply: &StoredReply,
-        popped: &[Removed],
-        dots: &mut DotAllocator,
-        request: &Request,
-        options: &ShardOptions,
-        wall_ms: u64,
-    ) -> Vec<Mutation> {
-        expiring_string(dots, reply.encode_with(self.fingerprint, popped, options), until_ms(request, options, wall_ms))
+    /// Returns a row that stands for a reply from the record of an operation ID. It answers a retry, and is never stored.
+    pub fn of_record((stamp, value): (Stamp, Bytes)) -> (Path, Row) {
+        let put = Put::Register { stamp, life: Generation(0), deadline_ms: None, payload: Some(value) };
+        let dot = Dot { incarnation: stamp.incarnation, counter: 0 };
+        (Path::new(Component::Register, Bytes::new()), Row::born(put, dot, &[]))
     }
 
     /// Decodes the result of a `GET` of the row's key.
@@ -181,7 +178,7 @@ pub(super) fn expiring_string(dots: &mut DotAllocator, value: Bytes, until_ms: u
 }
 
 /// Returns the time at which the stored reply to `request` expires.
-fn until_ms(request: &Request, options: &ShardOptions, wall_ms: u64) -> u64 {
+pub(super) fn until_ms(request: &Request, options: &ShardOptions, wall_ms: u64) -> u64 {
     match request.op_id.filter(|_| request.remember) {
         Some(op_id) => op_id.wall_ms() + options.op_id_window_ms + options.settle_us / 1_000,
         None => wall_ms + RECENT_US / 1_000,
@@ -245,6 +242,11 @@ impl NewestReply {
 
     pub fn add(&mut self, copy: Option<(Stamp, Bytes)>) {
         self.0 = self.0.take().max(copy);
+    }
+
+    /// Returns the encoded reply unless it comes from a string. Only a string's timestamp is a time, and not a round.
+    pub fn recorded(&self) -> Option<Bytes> {
+        self.0.clone().filter(|(stamp, _)| stamp.hlc.wall_ms() == 0).map(|(_, value)| value)
     }
 
     pub fn is_missing(&self) -> bool {

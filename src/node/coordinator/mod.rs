@@ -60,7 +60,6 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{RequestTicket, ShardOptions, Stats, Traffic};
 use crate::node::read_repair::RepairQueue;
 use crate::node::replica::{Overlay, Replica};
-use crate::node::replies::RecentReplies;
 use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::message::{Body, PeerMessage, Ticket};
@@ -173,7 +172,6 @@ pub struct Coordinator {
     peers: PeerLatency,
     next: Ticket,
     forwards: ForwardDedup,
-    recent_replies: RecentReplies,
     rivals: retry::irreversible::Rivals,
     unanswered: retry::unanswered_increments::UnansweredIncrements,
     /// Since when removals have left notes on account of each peer that has not been heard since.
@@ -209,7 +207,6 @@ impl Coordinator {
             peers: PeerLatency::default(),
             next: first,
             forwards: ForwardDedup::default(),
-            recent_replies: RecentReplies::default(),
             rivals: Default::default(),
             unanswered: Default::default(),
             unheard_since_us: BTreeMap::new(),

@@ -15,6 +15,7 @@ use crate::node::replica::{OPERATION_BYTES, Replica, operation_digests};
 use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
 use crate::ring::view::View;
 use crate::storage::StoreError;
+use crate::wire::carriers::first_reply::{pack_operations, unpack_operations};
 use crate::wire::control::{HandoverBody, HandoverState};
 use crate::wire::message::Ticket;
 
@@ -184,7 +185,7 @@ impl Repair {
         from: NodeId,
         partition: Partition,
         ticket: Ticket,
-        mut page: HandoverState,
+        page: HandoverState,
     ) -> Result<(), StoreError> {
         let comparison = self.operation_sync.comparisons.get_mut(&partition).and_then(|all| all.get_mut(&from));
         let Some(comparison) = comparison.filter(|comparison| comparison.ticket == Some(ticket)) else { return Ok(()) };
@@ -194,8 +195,9 @@ impl Repair {
         self.limit_rate(cx, page.operations.len() * OPERATION_BYTES);
         // With the ID of a write that it lacks, the replica would acknowledge a retry without holding its effect.
         let seen = &cx.replica.state(cx.overlay, partition)?.seen;
-        page.operations.retain(|(_, dot, _)| seen.contains(*dot));
-        cx.replica.store_operations(cx.overlay, partition, &page.operations)
+        let applied: Vec<_> =
+            unpack_operations(&page.operations).filter(|((_, dot, _), _)| seen.contains(*dot)).collect();
+        cx.replica.store_operations(cx.overlay, partition, &pack_operations(&applied))
     }
 }
 

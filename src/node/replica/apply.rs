@@ -134,6 +134,7 @@ impl Replica {
         }
         let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded above");
         state.newest = state.newest.max(delta.made);
+        self.keep_carried_reply(overlay, now, partition, delta)?;
         self.regroup(overlay, now)?;
         Ok(outcome)
     }
@@ -245,7 +246,7 @@ impl Replica {
             }
             _ => {}
         }
-        let had = before.is_some();
+        let (had, noted_ms) = (before.is_some(), self.pending_expiry_ms(before.as_ref()));
         let mut unobserved = Vec::new();
         if cfg!(debug_assertions) && effect.put.is_none() && self.planted == InjectedBug::None {
             unobserved.extend(before.iter().flat_map(Row::removable).filter(|held| !effect.removes.contains(held)));
@@ -261,7 +262,10 @@ impl Replica {
         let newer = applied.newer.or(stale.map(|_| Stamp { hlc: dropped, incarnation: Incarnation(0) }));
         match applied.row {
             Some(row) => {
-                self.index_for_gc(overlay, partition, &at, &effect.path, &row)?;
+                // The GC note of an expiry that only moves later reschedules itself when it falls due.
+                if noted_ms.is_none() || self.pending_expiry_ms(Some(&row)) < noted_ms {
+                    self.index_for_gc(overlay, partition, &at, &effect.path, &row)?;
+                }
                 if effect.put.is_some() {
                     self.note_entries(overlay, partition, prefix, &effect.path, &row)?;
                 }
@@ -276,6 +280,13 @@ impl Replica {
             None => self.partitions[partition.0 as usize].iter_mut().for_each(|state| state.rows_version += 1),
         }
         Ok(newer.filter(|_| !effect.repeats_expiry()))
+    }
+
+    /// Returns the time in an expiry row, unless it has passed.
+    #[inline]
+    fn pending_expiry_ms(&self, row: Option<&Row>) -> Option<u64> {
+        let Row::Deadline(expiry) = row? else { return None };
+        expiry.at_ms.filter(|at_ms| *at_ms > self.clock.last().wall_ms())
     }
 
     /// Records that the partition holds a retried increment, which turns on increment deduplication for it.

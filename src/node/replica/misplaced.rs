@@ -48,7 +48,7 @@ impl Replica {
         now: Now,
         delta: &Delta,
     ) -> Result<Option<Box<PlacementReport>>, StoreError> {
-        let (Some(basis), Some(generation)) = (&delta.basis, delta.generation()) else { return Ok(None) };
+        let (Some(basis), Some(generation)) = (delta.expiry_basis(), delta.generation()) else { return Ok(None) };
         if self.planted == InjectedBug::StraysNotTold {
             return Ok(None);
         }

@@ -2,6 +2,7 @@
 //!
 //! Every ID goes into an in-memory cache (`recent_ops`). An ID whose request asked for it is also stored on disk, for
 //! the whole deduplication window. So is the ID of an increment that a peer may have repeated (`forwarded_tallies`).
+//! A reply that a delta carries is kept in the same place as its ID.
 
 use super::cache::recent_ops::Known;
 use super::keys::{log_key, op_key};
@@ -9,12 +10,14 @@ use super::log::log_entry;
 use super::{LogEntry, Overlay, Replica, decode};
 use crate::data::clock::Now;
 use crate::data::id::{Dot, OpId, Partition};
+use crate::data::mutation::Delta;
 use crate::data::path::Component;
 use crate::data::row::Tally;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replies::REPLIES;
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::storage::{Space, Storage, StoreError};
+use crate::wire::carriers::first_reply::ReplyCopy;
 use crate::wire::codec;
 use crate::wire::message::LogRow;
 
@@ -38,7 +41,7 @@ impl Replica {
             return Ok(Some(known));
         }
         match overlay.get(Space::Meta, &op_key(partition, op_id))? {
-            Some(bytes) => decode(&bytes, "an operation id").map(Some),
+            Some(bytes) => Ok(Some(decode_record(&bytes)?.0)),
             None => Ok(None),
         }
     }
@@ -161,10 +164,60 @@ impl Replica {
         op_id: OpId,
         known: Known,
     ) -> Result<(), StoreError> {
-        overlay.put(Space::Meta, op_key(partition, op_id), codec::encode(&known));
+        self.store_record(overlay, partition, op_id, known, None)
+    }
+
+    /// Keeps the reply that `delta` carries, if it has one. The caller has applied a delta whose ID goes to disk.
+    #[inline]
+    pub(crate) fn keep_carried_reply(
+        &mut self,
+        overlay: &mut Overlay,
+        now: Now,
+        partition: Partition,
+        delta: &Delta,
+    ) -> Result<(), StoreError> {
+        let (Some(copy), Some(op_id), Some(last)) = (delta.carried_reply(), delta.op_id, delta.mutations.last()) else {
+            return Ok(());
+        };
+        if !delta.remember {
+            self.recent.replies.insert(op_id, copy, now.mono_us);
+        } else if self.state(overlay, partition)?.seen.contains(last.dot) {
+            self.store_record(overlay, partition, op_id, Known { dot: last.dot, tally: false }, Some(&copy))?;
+        }
+        Ok(())
+    }
+
+    /// Returns the reply that is stored with an operation ID.
+    pub(crate) fn recorded_reply(
+        overlay: &Overlay,
+        partition: Partition,
+        op_id: OpId,
+    ) -> Result<Option<ReplyCopy>, StoreError> {
+        overlay.get(Space::Meta, &op_key(partition, op_id))?.map_or(Ok(None), |bytes| Ok(decode_record(&bytes)?.1))
+    }
+
+    /// Replaces the record of an operation ID. A later attempt may thus drop a reply, but it has stored its own.
+    pub(super) fn store_record(
+        &mut self,
+        overlay: &mut Overlay,
+        partition: Partition,
+        op_id: OpId,
+        known: Known,
+        reply: Option<&ReplyCopy>,
+    ) -> Result<(), StoreError> {
+        let value = reply.map_or_else(|| codec::encode(&known), |copy| codec::encode(&(known, copy)));
+        overlay.put(Space::Meta, op_key(partition, op_id), value);
         let state = self.state(overlay, partition)?;
         state.op_first_ms = state.op_first_ms.min(op_id.wall_ms());
         Ok(())
+    }
+}
+
+/// Decodes the record of an operation ID, in which a reply may follow the dot.
+pub(super) fn decode_record(bytes: &[u8]) -> Result<(Known, Option<ReplyCopy>), StoreError> {
+    match codec::decode(bytes, codec::MESSAGE_BYTES_MAX) {
+        Ok(known) => Ok((known, None)),
+        Err(_) => decode(bytes, "an operation id").map(|(known, copy)| (known, Some(copy))),
     }
 }
 
@@ -181,4 +234,20 @@ pub(crate) fn count_operations(store: &dyn Storage, partition: Partition) -> Res
         true
     })?;
     Ok(count)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::clock::{Hlc, Stamp};
+    use crate::data::id::Incarnation;
+
+    #[test]
+    fn a_record_is_read_with_and_without_a_reply() {
+        let record = [5, 1, 2, 0, 3, 4, 1, b'r'];
+        let known = Known { dot: Dot { incarnation: Incarnation(1), counter: 2 }, tally: false };
+        let copy: ReplyCopy = (Stamp { hlc: Hlc(3), incarnation: Incarnation(4) }, "r".into());
+        assert_eq!(decode_record(&record).unwrap(), (known, Some(copy)));
+        assert_eq!(decode_record(&record[..4]).unwrap(), (known, None));
+    }
 }

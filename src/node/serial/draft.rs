@@ -133,6 +133,8 @@ impl Draft {
                 if let Some(old) = ReplyRow::of_version_7(request) {
                     first = old.read(&self.execute(cx, Request::new(old.key.clone(), Op::Get))?);
                 }
+                let recorded = Replica::recorded_reply(cx.overlay, self.partition, op_id)?;
+                first = first.or_else(|| StoredReply::decode(&recorded?.1, row.fingerprint));
                 first.get_or_insert(StoredReply { result: Err(reply_lost()), unchanged: true, place: None });
             }
             if let Some(first) = first {

@@ -11,6 +11,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Traffic;
 use crate::node::replica::cache::packed::digest;
 use crate::node::replica::{Overlay, Replica};
+use crate::node::replies::{REPLIES, ReplyRow};
 use crate::node::scrub::scrubber::read_once;
 use crate::storage::StoreError;
 use crate::wire::control::{HandoverBody, HandoverMessage};
@@ -271,6 +272,9 @@ impl Shard {
             if !self.view.takes_requests(self.options.me) || self.view.is_outside_circle(partition, self.options.me) {
                 return Ok(Err(Refusal::NotOwner { layout: self.view.layout.version }));
             }
+            if !delta.remember {
+                self.replica.keep_carried_reply(overlay, now, partition, delta)?;
+            }
             let limit = self.options.hint_bytes_max;
             let kept = self.options.planted == InjectedBug::HintsNotKept
                 || self.hints.keep(overlay, partition, std::iter::once(owner), delta, limit)?;
@@ -324,6 +328,11 @@ impl Shard {
         overlay: &mut Overlay,
     ) -> Result<Reading, StoreError> {
         let owner = self.view.is_holder(partition, self.options.me);
+        // A retry that reads its reply's string also gets the reply in the record of its ID.
+        let (op_id, recorded) = match op_id.filter(|_| key.namespace == REPLIES) {
+            Some(op_id) => (None, Replica::recorded_reply(overlay, partition, op_id)?.map(ReplyRow::of_record)),
+            None => (op_id, None),
+        };
         let op_known = match op_id {
             Some(op_id) => self.replica.earlier_attempt(overlay, partition, op_id, owner)?,
             None => None,
@@ -338,7 +347,7 @@ impl Shard {
                     Rows::Same
                 } else {
                     let context = self.replica.state(overlay, partition)?.knowledge();
-                    Rows::Held { rows: object.rows.into_iter().collect(), context }
+                    Rows::Held { rows: object.rows.into_iter().chain(recorded).collect(), context }
                 }
             }
         } else {

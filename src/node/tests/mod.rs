@@ -2,6 +2,7 @@
 
 mod availability;
 mod busy_key;
+mod carried_replies;
 mod circles;
 mod confirmations;
 mod copies;

@@ -13,12 +13,14 @@
 //! | `stretch` | a part of a list, and its outline | the same |
 //! | `expired` | the expiry rows by which those two reads skip entries | further TTL generations in their lists |
 //! | `attempt` | an earlier attempt with an unknown outcome | `Request::alike` together with `Request::mixes` |
+//! | `first_reply` | the reply to a write, for its retries | a delta's anchor, a log entry's row, or further operation IDs |
 //! | `scan` | the namespace of a key scan; `SCAN TYPE zset` | the top bytes of the limit; the top bit of the count |
 //! | `error` | a denial, a feature that is not finalized, or invalid input | the text of `RequestError::BadConsistency` |
 
 mod attempt;
 mod error;
 pub(crate) mod expired;
+pub(crate) mod first_reply;
 pub(crate) mod op;
 mod reply;
 pub(crate) mod scan;

@@ -1,7 +1,7 @@
 //! Gives a retry the reply of the first attempt.
 //!
-//! The coordinator sends the reply (`node::replies`) along with the write, to the same nodes, and waits for no
-//! acknowledgement of it. A node that acknowledges the write therefore normally has the reply too.
+//! A small reply (`node::replies`) travels inside the write's delta, unless it becomes a string. The coordinator sends any other
+//! reply just ahead of the write, and waits for no acknowledgement. A node that acknowledges the write thus normally has the reply too.
 
 use std::sync::Arc;
 
@@ -10,15 +10,18 @@ use bytes::Bytes;
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
 use crate::data::mutation::Delta;
-use crate::data::op::Reply;
+use crate::data::op::{Key, Reply};
 use crate::node::coordinator::node_set::NodeSet;
-use crate::node::coordinator::request::{InFlightRequest, Stage};
+use crate::node::coordinator::request::{InFlightRequest, Payload, Stage};
 use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::replies::{NewestReply, ReplyRow, StoredReply, id_reused, reply_lost};
+use crate::node::replica::Replica;
+use crate::node::replies::{NewestReply, ReplyRow, StoredReply, expiring_string, id_reused, reply_lost, until_ms};
+use crate::node::shortcuts::Shortcut;
 use crate::node::types::needs::Handling;
-use crate::ring::record::{OUTCOMES_VERSION, SNAPSHOTS_VERSION};
+use crate::ring::record::{OUTCOMES_VERSION, PROVENANCE_VERSION, SNAPSHOTS_VERSION};
 use crate::storage::StoreError;
+use crate::wire::carriers::first_reply::CARRIED_BYTES_MAX;
 use crate::wire::levels::{LevelBody, RecentReply};
 use crate::wire::message::{Body, Role, Rows, Scope, Ticket};
 
@@ -124,34 +127,67 @@ impl InFlightRequest {
     }
 }
 
+/// Builds the delta that stores the encoded reply `value` as the string `key`.
+fn reply_delta(
+    cx: &mut RequestContext,
+    running: &InFlightRequest,
+    key: &Key,
+    value: Bytes,
+) -> Result<Delta, StoreError> {
+    let until_ms = until_ms(&running.request, cx.options, cx.now.wall_ms);
+    cx.replica.build_delta(cx.overlay, cx.now, key, None, false, Hlc(0), |dots| expiring_string(dots, value, until_ms))
+}
+
 impl Coordinator {
-    /// Keeps the reply to a write that is about to be replicated, and sends it to the holders of the partition. `round`
-    /// counts the earlier rounds of the write.
+    /// Keeps the reply to a write that is stored here, and puts it into `payload` or sends it to the holders of the partition.
+    /// `round` counts the earlier rounds of the write.
     pub(in crate::node::coordinator) fn keep_reply(
         &mut self,
         cx: &mut RequestContext,
         running: &mut InFlightRequest,
+        payload: &mut Payload,
         keeping: Keeping,
         reply: &Reply,
         round: u8,
     ) -> Result<(), StoreError> {
-        let is_duplicate = matches!(running.first_reply, Some(FirstReply::Wanted(_)));
-        let Some(op_id) = running.request.op_id.filter(|_| !is_duplicate) else { return Ok(()) };
-        let (view, options, now) = (cx.view, cx.options, cx.now);
+        if let Some(FirstReply::Wanted(recall)) = &mut running.first_reply {
+            // The duplicate may have found the first attempt only as a hint.
+            if let Payload::Delta(hint) = payload
+                && hint.remember == (keeping == Keeping::Row)
+            {
+                recall.found.add(hint.carried_reply());
+            }
+            return Ok(());
+        }
+        let (view, options, now, request) = (cx.view, cx.options, cx.now, &running.request);
+        let Some(op_id) = request.op_id else { return Ok(()) };
+        let owner = view.is_owner(running.partition, options.me);
+        let row = if keeping == Keeping::Memory { None } else { ReplyRow::of(request, None, view) };
         let reply = StoredReply { result: Ok(reply.clone()), unchanged: false, place: None };
-        if keeping == Keeping::Memory {
-            let copy =
-                (Stamp { hlc: Hlc(round.into()), incarnation: cx.replica.incarnation }, reply.encode(None, options));
-            self.recent_replies.insert(op_id, copy.clone(), now.mono_us);
-            running.first_reply = Some(FirstReply::Recent(Box::new(RecentReply::Keep { op_id, copy })));
-        } else if let Some(row) = ReplyRow::of(&running.request, None, view) {
-            let delta = cx.replica.build_delta(cx.overlay, now, &row.key, None, false, Hlc(0), |dots| {
-                row.mutations(&reply, &running.popped, dots, &running.request, options, now.wall_ms)
-            })?;
-            if !self.store_locally(cx, running, &delta, view.is_owner(running.partition, options.me))? {
+        let value = reply.encode_with(row.as_ref().and_then(|row| row.fingerprint), &running.popped, options);
+        // The string of any later attempt has a later timestamp than this one.
+        let stamp = Stamp { hlc: Hlc(round.into()), incarnation: cx.replica.incarnation };
+        let is_first_pop = owner && request.remember && request.fresh && running.operation().is_pop();
+        if (row.is_none() || is_first_pop)
+            && value.len() <= CARRIED_BYTES_MAX
+            && view.version() >= PROVENANCE_VERSION
+            && let Payload::Delta(delta) = payload
+            && cx.replica.shortcuts.allows(Shortcut::CarriedReply)
+        {
+            Arc::make_mut(delta).carry_reply((stamp, value));
+            running.first_reply = None;
+            return cx.replica.keep_carried_reply(cx.overlay, now, running.partition, delta);
+        }
+        if let Some(row) = row {
+            let delta = reply_delta(cx, running, &row.key, value)?;
+            if !self.store_locally(cx, running, &delta, owner)? {
                 return Ok(());
             }
             running.first_reply = Some(FirstReply::Stored(Arc::new(delta)));
+        } else {
+            let copy = (stamp, value);
+            cx.replica.recent.replies.insert(op_id, copy.clone(), now.mono_us);
+            running.first_reply = Some(FirstReply::Recent(Box::new(RecentReply::Keep { op_id, copy })));
         }
         for node in view.holders(running.partition).filter(|node| *node != options.me && view.is_up(*node)) {
             self.send_first_reply(cx, running, node, Role::Owner);
@@ -187,9 +223,9 @@ impl Coordinator {
         message: RecentReply,
     ) -> Result<(), StoreError> {
         match message {
-            RecentReply::Keep { op_id, copy } => self.recent_replies.insert(op_id, copy, cx.now.mono_us),
+            RecentReply::Keep { op_id, copy } => cx.replica.recent.replies.insert(op_id, copy, cx.now.mono_us),
             RecentReply::Ask { ticket, op_id } => {
-                let copy = self.recent_replies.get(op_id);
+                let copy = cx.replica.recent.replies.get(op_id);
                 cx.out.send_level(from, partition, LevelBody::RecentReply(RecentReply::Found { ticket, copy }));
             }
             RecentReply::Found { ticket, copy } => return self.hear_recent(cx, from, ticket, copy),
@@ -287,12 +323,16 @@ impl Coordinator {
         };
         let Some(ReplyRow { key, fingerprint }) = row else { return Ok(()) };
         recall.fingerprint = fingerprint;
+        let op_id = running.request.op_id.filter(|_| fingerprint.is_some());
+        if let Some(op_id) = op_id {
+            recall.found.add(Replica::recorded_reply(cx.overlay, running.partition, op_id)?);
+        }
         recall.found.add_hints(&cx.hints.of_key(cx.overlay, running.partition, &key)?);
         if cx.view.is_owner(running.partition, cx.options.me) {
             recall.found.add_rows(&cx.replica.read(cx.overlay, &key, &Scope::Text)?);
         }
         for node in recall.awaited.iter() {
-            let body = Body::Read { ticket, key: key.clone(), scope: Scope::Text, digest: None, op_id: None };
+            let body = Body::Read { ticket, key: key.clone(), scope: Scope::Text, digest: None, op_id };
             self.send(cx, node, running.partition, body);
         }
         Ok(())
@@ -310,13 +350,16 @@ impl Coordinator {
             return Ok(None);
         }
         let mut found = NewestReply::default();
-        found.add(request.op_id.and_then(|op_id| self.recent_replies.get(op_id)));
+        found.add(request.op_id.and_then(|op_id| cx.replica.recent.replies.get(op_id)));
         let mut first = found.decode(None);
         let rows = [ReplyRow::of_version_8(request, None, cx.view), ReplyRow::of_version_7(request)];
         let is_owner = cx.view.is_owner(running.partition, cx.options.me);
         for ReplyRow { key, fingerprint } in rows.into_iter().flatten().filter(|_| is_owner) {
             let mut found = NewestReply::default();
             found.add_rows(&cx.replica.read(cx.overlay, &key, &Scope::Text)?);
+            if let Some(op_id) = request.op_id.filter(|_| fingerprint.is_some()) {
+                found.add(Replica::recorded_reply(cx.overlay, running.partition, op_id)?);
+            }
             first = first.or(found.decode(fingerprint));
         }
         Ok(first.and_then(|first| first.result.ok()))
@@ -330,7 +373,7 @@ impl Coordinator {
         op_id: OpId,
         recall: &mut Recall,
     ) {
-        recall.found.add(self.recent_replies.get(op_id));
+        recall.found.add(cx.replica.recent.replies.get(op_id));
         for node in recall.awaited.iter() {
             cx.out.send_level(node, partition, LevelBody::RecentReply(RecentReply::Ask { ticket, op_id }));
         }
@@ -379,8 +422,18 @@ impl Coordinator {
         running: Box<InFlightRequest>,
         Recall { reconstructed, fingerprint, found, .. }: Recall,
     ) -> Result<(), StoreError> {
+        let recorded = found.recorded().filter(|_| fingerprint.is_some());
         let result = match found.decode(fingerprint).map(|first| first.result) {
-            Some(Ok(reply)) => Ok(reply),
+            Some(Ok(reply)) => {
+                // The retry has replicated the ID without the reply, and the recovery of a pop can read only a string.
+                if let Some(value) = recorded
+                    && let Some(row) = ReplyRow::of(&running.request, None, cx.view)
+                {
+                    let delta = reply_delta(cx, &running, &row.key, value)?;
+                    self.spread(cx, &running, delta)?;
+                }
+                Ok(reply)
+            }
             Some(Err(error)) if error == id_reused() => Err(error),
             _ => reconstructed.filter(|reply| running.is_exact(reply)).ok_or_else(reply_lost),
         };

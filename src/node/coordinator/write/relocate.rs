@@ -70,7 +70,8 @@ pub fn decide(
         (floored || knows(entry.dot) && !stands) && !replaced().any(|dot| dot == entry.dot)
     };
     // If the coordinator missed a deletion, its provisional writes are no evidence that the generation is live.
-    let beside = delta.basis.as_ref().and_then(|basis| basis.beside.as_ref());
+    let basis = delta.expiry_basis();
+    let beside = basis.as_ref().and_then(|basis| basis.beside.as_ref());
     let is_provisional = |dot: Dot| (strays.gone || unknown && beside.is_none()) && is_provisional(dot);
     let ends = ended || unknown || here.deadline_of(generation, None).is_some();
     // An owner that reports the expiry lists its survivors only if they have a TTL of their own.

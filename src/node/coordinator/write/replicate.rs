@@ -41,7 +41,7 @@ impl Coordinator {
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
-        payload: Payload,
+        mut payload: Payload,
         reply: Reply,
         rounds: u8,
     ) -> Result<(), StoreError> {
@@ -49,7 +49,7 @@ impl Coordinator {
             running.note_written(cx, &payload);
         }
         if let Some(keeping) = running.reply_keeping(cx) {
-            self.keep_reply(cx, &mut running, keeping, &reply, rounds)?;
+            self.keep_reply(cx, &mut running, &mut payload, keeping, &reply, rounds)?;
         }
         let me = cx.options.me;
         let partition = running.partition;
@@ -361,7 +361,7 @@ impl Coordinator {
         // An owner that has not replied may know of a TTL on the shared generation, so the value gets its own
         // generation.
         if replaced
-            && matches!(&replicating.payload, Payload::Delta(delta) if delta.basis.is_some() && delta.shares_generation())
+            && matches!(&replicating.payload, Payload::Delta(delta) if delta.has_basis() && delta.shares_generation())
             && running.needs.replaces()
             && cx.replica.state(cx.overlay, running.partition)?.ends
             && !running.client_may_have_moved_on(cx)
@@ -424,7 +424,7 @@ impl Coordinator {
         strays: &PlacementReport,
     ) -> Result<Option<(Move, Option<Entry>)>, StoreError> {
         let Payload::Delta(delta) = &replicating.payload else { return Ok(None) };
-        if delta.basis.is_none()
+        if !delta.has_basis()
             || replicating.rounds >= ROUNDS_MAX
             || strays.beside.len() > BESIDE_MAX
             || !cx.view.is_owner(running.partition, cx.options.me)

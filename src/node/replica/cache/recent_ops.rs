@@ -11,6 +11,7 @@ use super::forwarded_tallies::ForwardedTallies;
 use super::object_cache::Seeded;
 use crate::data::id::{Dot, OpId, Partition};
 use crate::node::replica::RECENT_US;
+use crate::node::replies::RecentReplies;
 
 /// The number of operation IDs in one generation (one hash table) of the cache. A hash table reallocates when more than
 /// 7/8 full, so this is the most that 4,096 slots can hold.
@@ -69,6 +70,7 @@ pub struct RecentOps {
     older_ms: u64,
     hasher: Seeded,
     pub(crate) forwarded: ForwardedTallies,
+    pub(crate) replies: RecentReplies,
 }
 
 impl RecentOps {
@@ -81,6 +83,7 @@ impl RecentOps {
             older_ms: 0,
             hasher,
             forwarded: Default::default(),
+            replies: Default::default(),
         }
     }
 

@@ -228,6 +228,13 @@ impl Replica {
                             }
                         }
                     }
+                    if let Some(op_id) =
+                        one.op_id.filter(|_| one.remember && self.planted != InjectedBug::RepliesLeftBehind)
+                        && let Some(copy) = Self::recorded_reply(overlay, partition, op_id)?
+                    {
+                        bytes += copy.1.len();
+                        one.carry_reply(&copy);
+                    }
                     page.entries.push(one);
                 }
                 if bytes > whole_max {

@@ -2,22 +2,24 @@
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::data::id::{Dot, OpId, Partition};
+use crate::data::id::{OpId, Partition};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::cache::recent_ops::Known;
 use crate::node::replica::keys::{op_key, tagged, upper_bound};
-use crate::node::replica::{Overlay, Replica, corrupt, decode, gc, try_scan};
+use crate::node::replica::operations::decode_record;
+use crate::node::replica::{Overlay, Replica, corrupt, gc, try_scan};
 use crate::storage::{Space, StoreError};
-use crate::wire::codec;
+use crate::wire::carriers::first_reply::{Operation, ReplyCopy, pack_operations, unpack_operations};
 use crate::wire::control::{HandoverState, OperationDigests};
 
 /// The approximate size of one operation ID with its dot in a message.
 pub(crate) const OPERATION_BYTES: usize = 40;
 /// The maximum number of operation ID ranges hashed for one request. The peer returns every range that differs.
 const RANGES_MAX: usize = 16;
+/// A page of operation IDs ends once its replies have this many bytes.
+const REPLY_BYTES_MAX: usize = 128 << 10;
 
-/// A stored operation ID, its dot, and whether the operation is an increment included in a per-node counter total.
-type Operation = (OpId, Dot, bool);
+type Record = (Operation, Option<ReplyCopy>);
 
 /// Returns up to `count_max` stored operation IDs in `from..to`, and the next one if there are more.
 fn operations(
@@ -25,17 +27,18 @@ fn operations(
     partition: Partition,
     (from, to): (OpId, Option<OpId>),
     count_max: usize,
-) -> Result<(Vec<Operation>, Option<OpId>), StoreError> {
+) -> Result<(Vec<Record>, Option<OpId>), StoreError> {
     let prefix = tagged(b'o', partition);
     let to = to.map_or_else(|| upper_bound(&prefix), |to| op_key(partition, to));
-    let (mut found, mut next) = (Vec::new(), None);
+    let (mut found, mut next, mut reply_bytes) = (Vec::new(), None, 0);
     try_scan(overlay, Space::Meta, &op_key(partition, from), &to, |key, value| {
         let op_id = key[prefix.len()..].try_into().map(OpId).map_err(|_| corrupt("an operation ID's key"))?;
-        let Known { dot, tally } = decode(value, "an operation id")?;
-        if found.len() >= count_max {
+        let (Known { dot, tally }, reply) = decode_record(value)?;
+        if found.len() >= count_max || reply_bytes >= REPLY_BYTES_MAX {
             next = Some(op_id);
         } else {
-            found.push((op_id, dot, tally));
+            reply_bytes += reply.as_ref().map_or(0, |(_, value)| value.len());
+            found.push(((op_id, dot, tally), reply));
         }
         Ok(next.is_none())
     })?;
@@ -48,8 +51,10 @@ fn page_length(bytes_max: usize) -> usize {
 }
 
 /// Hashes operation IDs without their dots, because owners may have recorded different dots of one operation.
-fn digest(operations: &[Operation]) -> u64 {
-    operations.iter().fold(0, |sum, (op_id, _, tally)| xxh3_64_with_seed(&op_id.0, u64::from(*tally)).wrapping_add(sum))
+fn digest(records: &[Record]) -> u64 {
+    records.iter().fold(0, |sum, ((op_id, _, tally), reply)| {
+        xxh3_64_with_seed(&op_id.0, u64::from(*tally) + 2 * u64::from(reply.is_some())).wrapping_add(sum)
+    })
 }
 
 /// Reads the stored operation IDs starting at `from`, about half as many as fit in `bytes_max` bytes, splits them into
@@ -62,7 +67,7 @@ pub(crate) fn operation_digests(
 ) -> Result<OperationDigests, StoreError> {
     let range_length = page_length(bytes_max).div_ceil(2 * RANGES_MAX);
     let (own, end) = operations(overlay, partition, (from, None), range_length * RANGES_MAX)?;
-    let ends = own.chunks(range_length).skip(1).map(|next| Some(next[0].0)).chain([end]);
+    let ends = own.chunks(range_length).skip(1).map(|next| Some(next[0].0.0)).chain([end]);
     let digests = own.chunks(range_length).map(digest).chain([digest(&[])]);
     Ok(OperationDigests { from, ranges: ends.zip(digests).collect() })
 }
@@ -100,8 +105,8 @@ impl Replica {
             next_operation: None,
         };
         if let Some(from) = operations_from {
-            (handover.operations, handover.next_operation) =
-                operations(overlay, partition, (from, None), page_length(bytes_max))?;
+            let (records, next) = operations(overlay, partition, (from, None), page_length(bytes_max))?;
+            (handover.operations, handover.next_operation) = (pack_operations(&records), next);
         }
         Ok(handover)
     }
@@ -120,9 +125,9 @@ impl Replica {
         let mut rest = own.as_slice();
         for (end, their_digest) in &theirs.ranges {
             let range;
-            (range, rest) = rest.split_at(rest.partition_point(|(op_id, ..)| end.is_none_or(|end| *op_id < end)));
+            (range, rest) = rest.split_at(rest.partition_point(|((op_id, ..), _)| end.is_none_or(|end| *op_id < end)));
             if digest(range) != *their_digest {
-                handover.operations.extend_from_slice(range);
+                handover.operations.extend(pack_operations(range));
             }
         }
         handover.next_operation = next.or(end);
@@ -152,14 +157,11 @@ impl Replica {
         partition: Partition,
         operations: &[Operation],
     ) -> Result<(), StoreError> {
-        let state = self.state(overlay, partition)?;
-        for (op_id, dot, tally) in operations.iter().copied() {
-            let key = op_key(partition, op_id);
-            let stored = overlay.get(Space::Meta, &key)?.map(|bytes| decode::<Known>(&bytes, "an operation id"));
+        for ((op_id, dot, tally), reply) in unpack_operations(operations) {
+            let stored = overlay.get(Space::Meta, &op_key(partition, op_id))?.map(|bytes| decode_record(&bytes));
             // The record that a running total contains the operation prevents a retry from counting again.
-            if stored.transpose()?.is_none_or(|stored| tally && !stored.tally) {
-                overlay.put(Space::Meta, key, codec::encode(&Known { dot, tally }));
-                state.op_first_ms = state.op_first_ms.min(op_id.wall_ms());
+            if stored.transpose()?.is_none_or(|(known, kept)| !known.tally && (tally || reply > kept)) {
+                self.store_record(overlay, partition, op_id, Known { dot, tally }, reply.as_ref())?;
             }
         }
         Ok(())

@@ -31,6 +31,7 @@ use crate::data::op::Key;
 use crate::data::path::{Component, Path, key_prefix, parse_row_key, row_key, row_prefix};
 use crate::data::row::{Generation, Row, merge};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::cache::recent_ops::Known;
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 use crate::wire::message::{LogRow, RepairRow};
@@ -72,7 +73,8 @@ impl Replica {
         let me = self.incarnation;
         let mut brought = Vec::new();
         let mut joined: BTreeMap<Vec<u8>, Option<Row>> = BTreeMap::new();
-        for entry in entries {
+        for mut entry in entries {
+            let reply = entry.take_reply();
             let state = self.state(overlay, partition)?;
             let known = state.seen.contains(entry.dot);
             if !known && entry.dot.incarnation == me && entry.dot.counter > state.spent {
@@ -115,6 +117,15 @@ impl Replica {
             } else {
                 self.note_received(partition, &noted);
                 self.log_dot(overlay, now, partition, entry.dot, &noted)?;
+            }
+            if let Some((op_id, copy)) = noted.op_id.zip(reply) {
+                self.store_record(
+                    overlay,
+                    partition,
+                    op_id,
+                    Known { dot: entry.dot, tally: noted.tally },
+                    Some(&copy),
+                )?;
             }
             self.deduplicate_entry(overlay, now, partition, entry.dot, &noted, again)?;
         }

@@ -1,0 +1,92 @@
+//! The reply to a pop travels and ends with its operation ID.
+
+use super::Cluster;
+use crate::data::consistency::Consistency;
+use crate::data::id::Partition;
+use crate::data::list::{End, ListOp};
+use crate::data::op::{DeadlineCondition, Op, Reply, Request};
+use crate::data::terms::Terms;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::Replica;
+use crate::node::replies::id_reused;
+use crate::storage::Space;
+
+/// Pushes an element of `size` bytes and pops it at the first owner. Returns the pop's retry and its reply.
+fn pop(cluster: &mut Cluster, size: usize) -> (Request, Reply) {
+    let values = vec![vec![b'v'; size].into()];
+    cluster.run(0, "k", ListOp::Push { end: End::Right, values, if_exists: false }.into_op());
+    let op = ListOp::Pop { end: End::Left, count: 1 }.into_op();
+    let first = Request { remember: true, ..cluster.request("k", op, Consistency::default()) };
+    let reply = cluster.call(0, first.clone(), Terms::default()).0.result.unwrap();
+    (Request { fresh: false, ..first }, reply)
+}
+
+fn has_reply(cluster: &mut Cluster, node: usize, pop: &Request) -> bool {
+    let op_id = pop.op_id.unwrap();
+    cluster.with_replica(node, |_, overlay| Replica::recorded_reply(overlay, Partition(0), op_id).unwrap().is_some())
+}
+
+#[test]
+fn only_a_large_reply_needs_a_row_and_a_retry_gets_either() {
+    for (size, rows) in [(100, 0), (5_000, 1)] {
+        let mut cluster = Cluster::of(&["z"; 4], 1);
+        let (retry, reply) = pop(&mut cluster, size);
+        assert_eq!(cluster.rows(1) - cluster.key_rows(1), rows);
+        cluster.wait(90);
+        cluster.isolate(Some(0));
+        let other = Request { op: Op::GetDelete, ..retry.clone() };
+        assert_eq!(cluster.call(1, other, Terms::default()).0.result, Err(id_reused()));
+        assert_eq!(cluster.call(3, retry, Terms::default()).0.result, Ok(reply));
+        cluster.isolate(None);
+        (0..1_000).for_each(|_| cluster.tick(1_000));
+        assert_eq!((cluster.rows(1), cluster.stored(1, Space::Meta, b'o').0), (0, 0));
+    }
+}
+
+#[test]
+fn an_owner_that_has_missed_a_pop_fetches_its_reply_for_a_retry() {
+    let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+    cluster.isolate(Some(1));
+    let (retry, reply) = pop(&mut cluster, 100);
+    cluster.isolate(Some(0));
+    assert_eq!(cluster.call(1, retry, Terms::default()).0.result, Ok(reply));
+}
+
+#[test]
+fn a_log_page_carries_the_reply() {
+    for planted in [InjectedBug::None, InjectedBug::RepliesLeftBehind] {
+        let mut cluster = Cluster::distant_with_bug(planted);
+        cluster.isolate(Some(2));
+        let (retry, _) = pop(&mut cluster, 100);
+        cluster.isolate(Some(1));
+        cluster.wait(5);
+        assert_eq!(cluster.stored(2, Space::Meta, b'o').0, 1);
+        assert_eq!(has_reply(&mut cluster, 2, &retry), planted == InjectedBug::None);
+    }
+}
+
+#[test]
+fn a_comparison_of_ids_carries_the_reply() {
+    let mut cluster = Cluster { compares_ids: true, ..Cluster::new() };
+    let (retry, _) = pop(&mut cluster, 100);
+    cluster.wait(30);
+    cluster.wipe(2);
+    cluster.wait(60);
+    assert!(has_reply(&mut cluster, 2, &retry));
+}
+
+#[test]
+fn an_expiry_that_moves_later_keeps_one_gc_note_and_is_still_collected() {
+    let mut cluster = Cluster::new();
+    cluster.run(0, "k", Op::SetAdd { members: vec!["a".into()] });
+    let notes = [20, 60, 100, 5_000, 80].map(|seconds| {
+        let at_ms = Some(cluster.now.wall_ms + seconds * 1_000);
+        cluster.run(0, "k", Op::SetDeadline { at_ms, condition: DeadlineCondition::Always });
+        cluster.stored(1, Space::Meta, b'g').0
+    });
+    assert_eq!(notes.map(|count| count - notes[0]), [0, 0, 0, 0, 1]);
+    let at_ms = Some(cluster.now.wall_ms + 300_000);
+    cluster.run(0, "k", Op::SetDeadline { at_ms, condition: DeadlineCondition::Always });
+    (0..1_000).for_each(|_| cluster.tick(1_000));
+    assert_eq!([0, 1, 2].map(|node| cluster.rows(node)), [0; 3]);
+}
