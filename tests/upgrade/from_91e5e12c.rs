@@ -34,6 +34,7 @@ async fn a_cluster_with_level_policies_and_circles_is_upgraded_and_rolled_back_u
     check(&cluster, 1).await;
 
     upgrade_half(&mut cluster, &load, check).await;
+    units_need_no_retry(&cluster).await;
     let newest = cluster.newest_versions().await;
     let raises_version = newest.cluster > RELEASED.cluster;
     assert!(raises_version || newest == RELEASED, "{newest:?} differs from the release without a higher version");
@@ -76,5 +77,29 @@ async fn check_record(cluster: &Cluster, node: u16) {
         resp.expect(&[(line, reply)]).await;
         let receipt = resp.call("TW.RECEIPT").await;
         assert!(receipt.contains("policy cache:") && receipt.contains(needed), "`{line}` at n{node}: {receipt}");
+    }
+}
+
+/// Checks that transactions and scripts succeed at their first attempt, although a new owner declines the groups, deferred
+/// writes and script offers of an old node. The tags are many, so that each node meets first owners of both releases.
+async fn units_need_no_retry(cluster: &Cluster) {
+    const SCRIPT: &str = "return{redis.call('APPEND',KEYS[1],'s'),redis.call('GET',KEYS[1])}";
+    for node in NODES {
+        let mut resp = cluster.resp(node).await;
+        resp.expect(&[("TW.CONSISTENCY OWNERS yes TIMEOUT 10000", "OK")]).await;
+        for tag in 0..12 {
+            let (key, other) = (format!("{{{tag}}}:n{node}"), format!("other:{tag}:n{node}"));
+            for (second, replies) in [(&key, "OK 2"), (&other, "OK 1")] {
+                let (set, append) = (format!("SET {key} a"), format!("APPEND {second} b"));
+                resp.expect(&[
+                    ("MULTI", "OK"),
+                    (set.as_str(), "QUEUED"),
+                    (append.as_str(), "QUEUED"),
+                    ("EXEC", replies),
+                ])
+                .await;
+            }
+            resp.expect(&[(format!("EVAL {SCRIPT} 1 {key}").as_str(), "2 as")]).await;
+        }
     }
 }

@@ -16,6 +16,8 @@ use crate::failover::Failover;
 enum Unit {
     /// Each command has an operation ID, so a repeated transaction counts once.
     Transaction,
+    /// Without operation IDs, a node of protocol 8 sends the commands as a group. A repetition may count again.
+    PlainTransaction,
     /// The script increments only if the member is new. It is atomic, so a repetition counts once.
     SerialScript,
     /// A repetition of this script may count again.
@@ -23,7 +25,10 @@ enum Unit {
 }
 
 /// Each client's unit, set and counter. The test sets policies for the prefixes `serial:` and `levels:`.
-const CLIENTS: [(Unit, &str, &str); 7] = [
+const CLIENTS: [(Unit, &str, &str); 10] = [
+    (Unit::PlainTransaction, "{group}:set", "{group}:counter"),
+    (Unit::PlainTransaction, "{other-group}:set", "{other-group}:counter"),
+    (Unit::PlainTransaction, "{first-group}:set", "{second-group}:counter"),
     (Unit::Transaction, "{one-slot}:set", "{one-slot}:counter"),
     (Unit::Transaction, "{first-slot}:set", "{second-slot}:counter"),
     (Unit::Transaction, "serial:{transaction}:set", "serial:{transaction}:counter"),
@@ -49,6 +54,9 @@ impl Unit {
             Self::Transaction => {
                 let (add, count) = (once(format!("SADD {set} {round}")), once(format!("INCR {counter}")));
                 vec![options, "MULTI".into(), add, count, "EXEC".into()]
+            }
+            Self::PlainTransaction => {
+                vec![options, "MULTI".into(), format!("SADD {set} {round}"), format!("INCR {counter}"), "EXEC".into()]
             }
             Self::SerialScript => vec![options, script("new")],
             Self::Script => vec![options, script("1")],
@@ -106,7 +114,7 @@ impl UnitLoad {
             members.sort_unstable();
             assert_eq!(members, Vec::from_iter(0..units), "{set}");
             let count: usize = resp.call(&format!("GET {counter}")).await.parse().expect(counter);
-            let allowed = units..=if unit == Unit::Script { attempts } else { units };
+            let allowed = units..=if matches!(unit, Unit::Script | Unit::PlainTransaction) { attempts } else { units };
             assert!(allowed.contains(&count), "{counter} is {count}, not in {allowed:?}");
         }
     }
