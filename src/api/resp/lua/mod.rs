@@ -1,7 +1,7 @@
 //! Runs one Lua 5.1 script in a sandbox. This module is the only user of `mlua`, and knows nothing of keys or nodes.
 //!
 //! An interpreter serves another run only if the last one has changed no table that scripts share (`pool`), so no script
-//! can leave state for another. The functions here block, and must run on a thread of their own.
+//! can leave state for another. The functions here block, so they need a thread of their own or a [`Meter::brief`].
 //!
 //! A run ends early through its [`Meter`], which an instruction hook consults. `sandbox.lua` removes or replaces every
 //! library function that could ignore the hook's error or run for long without executing an instruction.
@@ -50,6 +50,9 @@ const HOOK_INSTRUCTIONS: u32 = 100;
 /// The number of steps of the pattern matcher between two checkpoints.
 const MATCHER_STEPS: u64 = 256;
 
+/// Runs one command for a script. `None` ends the script.
+type Command<'a> = &'a mut dyn FnMut(Vec<Bytes>) -> Option<Frame>;
+
 /// A script with its inputs and limits.
 pub(super) struct Job {
     pub id: ScriptId,
@@ -93,11 +96,11 @@ pub(super) fn check(source: &[u8], meter: &Meter) -> Result<(), Failure> {
 }
 
 /// Runs a script and returns its reply. `call` runs one command for the script; `None` ends the script.
-pub(super) fn run(job: &Job, call: impl Fn(Vec<Bytes>) -> Option<Frame> + Send + 'static) -> Result<Frame, Failure> {
-    let run = Run { meter: job.meter.clone(), call: Box::new(call), random: Generator::new(random_u64()) };
+pub(super) fn run(job: &Job, mut call: impl FnMut(Vec<Bytes>) -> Option<Frame>) -> Result<Frame, Failure> {
+    let run = Run { meter: job.meter.clone(), random: Generator::new(random_u64()) };
     let result = job.pool.take().map_or_else(new_interpreter, Ok).and_then(|mut interpreter| {
         interpreter.lua.set_app_data(run);
-        let result = interpret(&mut interpreter, job)?;
+        let result = interpret(&mut interpreter, job, &mut call)?;
         interpreter.lua.remove_app_data::<Run>();
         if !job.meter.is_stopped() {
             job.pool.keep(interpreter);
@@ -106,7 +109,12 @@ pub(super) fn run(job: &Job, call: impl Fn(Vec<Bytes>) -> Option<Frame> + Send +
     });
     let result = result.map_err(failure).and_then(|result| result);
     job.meter.finish(result.as_ref().map_or(0, Frame::weight));
-    match (job.meter.is_denied(), job.meter.is_stopped()) {
+    let may_report = match &result {
+        Err(Failure::OutOfMemory) => job.meter.may_report(NO_MEMORY),
+        Err(Failure::Raised(text)) => job.meter.may_report(text),
+        _ => true,
+    };
+    match (job.meter.is_denied(), job.meter.is_stopped() || !may_report) {
         (true, _) => Err(Failure::Overloaded),
         (false, true) => Err(Failure::Stopped),
         (false, false) => result,
@@ -120,7 +128,7 @@ fn new_interpreter() -> mlua::Result<Interpreter> {
     Ok(Interpreter { lua, protected_call, reset, compiled: Default::default() })
 }
 
-fn interpret(interpreter: &mut Interpreter, job: &Job) -> mlua::Result<Result<Frame, Failure>> {
+fn interpret(interpreter: &mut Interpreter, job: &Job, call: Command) -> mlua::Result<Result<Frame, Failure>> {
     let Interpreter { lua, protected_call, compiled, .. } = interpreter;
     // The memory that the interpreter holds from earlier runs, such as compiled scripts, does not count against the limit.
     lua.set_memory_limit(job.meter.bytes_max.saturating_add(lua.used_memory()))?;
@@ -139,9 +147,12 @@ fn interpret(interpreter: &mut Interpreter, job: &Job) -> mlua::Result<Result<Fr
     }
     let meter = job.meter.clone();
     lua.set_global_hook(HookTriggers::new().every_nth_instruction(HOOK_INSTRUCTIONS), move |lua, _| {
-        meter.checkpoint(lua, 0).map(|()| VmState::Continue)
+        meter.advance(lua, HOOK_INSTRUCTIONS.into()).map(|()| VmState::Continue)
     })?;
-    let (is_ok, value): (bool, Value) = protected_call.call(script)?;
+    let (is_ok, value): (bool, Value) = lua.scope(|scope| {
+        let native = move |lua: &Lua, arguments: (Table, usize)| run_command(lua, arguments, &job.meter, &mut *call);
+        protected_call.call((script, scope.create_function_mut(native)?))
+    })?;
     lua.remove_global_hook();
     if is_ok {
         let mut capacity = job.meter.bytes_max;
@@ -156,6 +167,23 @@ fn interpret(interpreter: &mut Interpreter, job: &Job) -> mlua::Result<Result<Fr
         Some(text) => Failure::Raised(format!("{code}{text}")),
         None => Failure::Raised("ERR the script raised an error that has no message".into()),
     }))
+}
+
+/// Implements `redis.pcall`.
+fn run_command(lua: &Lua, (arguments, count): (Table, usize), meter: &Meter, call: Command) -> mlua::Result<Value> {
+    let reply = match convert::to_arguments(&arguments, count, meter.bytes_max)? {
+        Ok(arguments) => {
+            meter.pause(lua, arguments.iter().map(Bytes::len).sum())?;
+            call(arguments)
+        }
+        Err(text) => Some(Frame::error(text)),
+    };
+    let Some(reply) = reply else {
+        meter.stop();
+        return Err(stopped());
+    };
+    let reply_bytes = reply.weight();
+    convert::to_value(lua, reply, &|| meter.checkpoint(lua, reply_bytes))
 }
 
 fn compile(lua: &Lua, source: &[u8]) -> mlua::Result<Function> {
@@ -175,24 +203,10 @@ fn natives(lua: &Lua) -> mlua::Result<Table> {
     // As in Redis, each part of the version takes one byte.
     let parts = REDIS_VERSION.split('.').filter_map(|part| part.parse::<u32>().ok());
     natives.raw_set("version_number", parts.fold(0, |number, part| number << 8 | part))?;
-    let call = |lua: &Lua, (arguments, count): (Table, usize)| -> mlua::Result<Value> {
-        let Run { meter, call, .. } = &*Run::of(lua);
-        let reply = match convert::to_arguments(&arguments, count, meter.bytes_max)? {
-            Ok(arguments) => {
-                meter.pause(lua, arguments.iter().map(Bytes::len).sum())?;
-                call(arguments)
-            }
-            Err(text) => Some(Frame::error(text)),
-        };
-        let Some(reply) = reply else {
-            meter.stop();
-            return Err(stopped());
-        };
-        let reply_bytes = reply.weight();
-        convert::to_value(lua, reply, &|| meter.checkpoint(lua, reply_bytes))
-    };
-    natives.raw_set("call", lua.create_function(call)?)?;
+    natives.raw_set("count_equal", pool::count_equal(lua)?)?;
     natives.raw_set("is_stopped", lua.create_function(|lua, ()| Ok(Run::of(lua).meter.is_stopped()))?)?;
+    let may_catch = |lua: &Lua, text: LuaString| Ok(Run::of(lua).meter.may_report(&message(&text.as_bytes())));
+    natives.raw_set("may_catch", lua.create_function(may_catch)?)?;
     natives.raw_set("find", lua.create_function(|lua, arguments| find(lua, arguments, &Run::of(lua).meter))?)?;
     let sha1hex = |_: &Lua, text: LuaString| Ok(hex::encode(digest(&text.as_bytes())));
     natives.raw_set("sha1hex", lua.create_function(sha1hex)?)?;
@@ -236,7 +250,7 @@ fn find(lua: &Lua, (text, pattern, start, is_plain): FindArguments, meter: &Mete
     let steps = Cell::new(0_u64);
     let is_stopped = || {
         steps.set(steps.get() + 1);
-        meter.is_stopped() || steps.get().is_multiple_of(MATCHER_STEPS) && meter.checkpoint(lua, 0).is_err()
+        meter.is_stopped() || steps.get().is_multiple_of(MATCHER_STEPS) && meter.advance(lua, MATCHER_STEPS).is_err()
     };
     let found = pattern::find(&text, &pattern, start.clamp(0, length) as usize, is_plain == Some(true), &is_stopped);
     let mut values = Variadic::new();

@@ -33,6 +33,7 @@ local function caught(is_ok, ...)
   if is_ok then return true, ... end
   if is_stopped() then error("the script was stopped", 0) end
   local problem = plain_error((...))
+  if type(problem) == "string" and not natives.may_catch(problem) then error(problem, 0) end
   if type(problem) == "table" and type(rawget(problem, "err")) == "string" then problem = rawget(problem, "err") end
   return false, problem
 end
@@ -168,8 +169,11 @@ end
 
 -- Redis's libraries --------------------------------------------------------------------------------------------------
 
+-- Each run brings the Rust function that executes its commands.
+local run_command
+
 local function call(...)
-  return natives.call({ ... }, select("#", ...))
+  return run_command({ ... }, select("#", ...))
 end
 
 redis = {
@@ -205,7 +209,7 @@ cjson = { encode = natives.encode, decode = natives.decode, null = natives.null 
 -- State between runs ---------------------------------------------------------------------------------------------------
 
 local globals, getmetatable, next, rawequal, rawset = _G, getmetatable, next, rawequal, rawset
-local ipairs, checked_unpack = ipairs, unpack
+local ipairs, checked_unpack, count_equal = ipairs, unpack, natives.count_equal
 
 -- A copy of each table that every run can reach. A script cannot reach the upvalues of any function.
 local originals = {}
@@ -213,18 +217,11 @@ local originals = {}
 local function remember(shared)
   local entries = {}
   for key, value in next, shared do entries[key] = value end
-  originals[shared] = { entries = entries, metatable = getmetatable(shared) }
+  originals[shared] = { entries = entries, count = count_equal(shared, entries), metatable = getmetatable(shared) }
 end
 
 local function is_unchanged(shared, original)
-  local entries = original.entries
-  for key, value in next, shared do
-    if not rawequal(entries[key], value) then return false end
-  end
-  for key in next, entries do
-    if rawget(shared, key) == nil then return false end
-  end
-  return rawequal(getmetatable(shared), original.metatable)
+  return count_equal(shared, original.entries) == original.count and rawequal(getmetatable(shared), original.metatable)
 end
 
 -- Removes the inputs of a run. Returns false if the run has changed a shared table.
@@ -242,7 +239,9 @@ setmetatable(_G, {
     local library = type(name) == "string" and natives.library(name, ipairs, select, checked_unpack)
     if library then
       remember(library)
-      originals[globals].entries[name] = library
+      local original = originals[globals]
+      original.entries[name] = library
+      original.count = count_equal(original.entries, original.entries)
       return rawset(globals, name, library)[name]
     end
     error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
@@ -256,7 +255,8 @@ for _, value in next, globals do
   if type(value) == "table" then remember(value) end
 end
 
-local function protected_call(script)
+local function protected_call(script, command)
+  run_command = command
   local is_ok, value = raw_pcall(script)
   if is_ok then return true, value end
   return false, plain_error(value)

@@ -414,3 +414,24 @@ fn every_byte_of_a_long_string_is_hashed() {
         return count";
     assert_eq!(reply(source), ":200");
 }
+
+#[test]
+fn a_brief_run_stops_at_its_limits_and_cannot_catch_them() {
+    let brief = |source: &str, until_us| {
+        run(&Job { meter: Arc::new(Meter::brief(MEMORY_BYTES, budget(), until_us)), ..job(source) }, echo)
+    };
+    assert_eq!(brief("pcall(error, 'own') for i = 1, 1e4 do end return redis.call('ok')", u64::MAX), Ok(Frame::OK));
+    assert_eq!(brief("return 1", 0), Err(Failure::Stopped));
+    for body in [
+        "for i = 1, 1e5 do end",
+        "string.find(string.rep('a', 20), string.rep('a*', 5) .. 'b')",
+        "string.rep('x', 2^21)",
+        "cjson.decode('[' .. string.rep('[],', 30000) .. '1]')",
+        "local s, t = string.rep('x', 2^16), {} for i = 1, 20 do t[i] = s end cjson.encode(t)",
+    ] {
+        for source in [format!("{body} return 1"), format!("return pcall(function() {body} end)")] {
+            assert_eq!(brief(&source, u64::MAX), Err(Failure::Stopped), "{source}");
+            assert_eq!(reply(&source), ":1");
+        }
+    }
+}
