@@ -136,6 +136,12 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, Deco
     decode_as(PROTOCOL_VERSION, bytes, limit)
 }
 
+/// Decodes the first fields of a stored value, which may borrow from `bytes`.
+pub(crate) fn decode_start<'a, T: serde::Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, DecodeError> {
+    let (body, config) = (body(PROTOCOL_VERSION, bytes, MESSAGE_BYTES_MAX)?, bincode::config::standard());
+    bincode::serde::borrow_decode_from_slice(body, config).map(|(value, _)| value).map_err(convert_error)
+}
+
 /// Decodes the output of [`encode_v6`], with the limits of [`decode`].
 pub(crate) fn decode_v6<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
     decode_as(VERSION_6, bytes, limit)

@@ -12,7 +12,7 @@
 use bytes::Bytes;
 
 use super::cache::lookup::with_changes;
-use super::cache::object_cache::{Held, Mask, SMALL_BYTES};
+use super::cache::object_cache::{Held, Mask, STRING_BYTES};
 use super::cache::packed::{Packed, Piece};
 use super::cache::small_object::{covers, unpack};
 use super::keys::{after_components, component_start, upper_bound};
@@ -21,10 +21,11 @@ use crate::data::clock::AsOf;
 use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, field_prefix, key_prefix, place_start, row_key};
-use crate::data::row::Row;
+use crate::data::row::{Register, Row};
 use crate::storage::{Space, StoreError};
 use crate::wire::carriers::scope::Window;
 use crate::wire::carriers::stretch::Stretch;
+use crate::wire::codec;
 use crate::wire::message::{GLANCE, PAGE_BYTES, Scope, row_bytes};
 
 impl Replica {
@@ -244,7 +245,7 @@ impl Replica {
         if !touched {
             let mask = if bytes.is_some() { Mask::of(path.component) } else { Mask::default() };
             let held = match &bytes {
-                Some(bytes) if bytes.len() > SMALL_BYTES => Held::TooMuch,
+                Some(bytes) if bytes.len() > STRING_BYTES => Held::TooMuch,
                 bytes => Held::All(Packed::default().with(path.component, &path.member, bytes.as_deref())),
             };
             self.objects.remember(prefix, mask, held);
@@ -310,13 +311,16 @@ pub fn unpack_all(packed: &Packed) -> Result<Vec<(Path, Row)>, StoreError> {
     unpack(packed, &Scope::Everything)
 }
 
-/// Returns the unexpired string value of a cached object that has at most a register row.
+/// Returns the unexpired string value of a cached object that has at most a register row. The value shares
+/// the memory of the cache.
 pub fn text(packed: &Packed, as_of: AsOf) -> Result<Option<Bytes>, StoreError> {
     let Some(piece) = packed.pieces().next() else { return Ok(None) };
-    match decode(piece.row, "a row")? {
-        Row::Register(register) => Ok(register.into_text(as_of)),
-        _ => Err(corrupt("a register")),
-    }
+    // These are the variant `Row::Register` and all but the last of its fields.
+    let Ok((0_u32, dot, stamp, life, deadline_ms, payload)) = codec::decode_start(piece.row) else {
+        return Err(corrupt("a register"));
+    };
+    let payload = Option::map(payload, |value: &[u8]| packed.share(value));
+    Ok(Register { dot, stamp, life, deadline_ms, payload, removes: Vec::new() }.into_text(as_of))
 }
 
 fn range(

@@ -34,6 +34,8 @@ const OBJECT_BYTES: usize = 128;
 pub const SMALL_ROWS: usize = 8;
 /// The maximum size of an object that is cached whole, in bytes. The number of its rows does not matter.
 pub const SMALL_BYTES: usize = 4 << 10;
+/// The same limit for the row of a plain string, once it has been read. It allows a value of 32 KiB.
+pub(in crate::node::replica) const STRING_BYTES: usize = 33 << 10;
 /// One in this many cache misses checks whether a key that was too large has shrunk. The number is prime, so that a
 /// client that cycles through its keys has each of them checked.
 pub(super) const RESCAN_MISSES: u64 = 127;
@@ -94,11 +96,11 @@ impl Held {
             Held::All(rows) => rows,
             unknown => return unknown,
         };
-        if row.is_some_and(|row| row.len() > SMALL_BYTES) {
+        if row.is_some_and(|row| row.len() > STRING_BYTES) {
             return Held::Nothing;
         }
         let rows = rows.with(component, member, row);
-        if rows.bytes() <= SMALL_BYTES { Held::All(rows) } else { Held::Nothing }
+        if rows.bytes() <= SMALL_BYTES || rows.is_plain() { Held::All(rows) } else { Held::Nothing }
     }
 }
 
@@ -403,7 +405,9 @@ mod tests {
             objects.changed(b"b", Component::Register, b"", Some(b"row"), false);
             assert_eq!(held(&objects, b"b"), None);
             objects.remember(b"b", Mask::of(Component::Register), register(b"row"));
-            objects.changed(b"b", Component::Register, b"", Some(&[0; SMALL_BYTES]), false);
+            objects.changed(b"b", Component::Register, b"", Some(&vec![0; STRING_BYTES]), false);
+            assert!(held(&objects, b"b").is_some(), "a string may be larger than other objects");
+            objects.changed(b"b", Component::Register, b"", Some(&vec![0; STRING_BYTES + 1]), false);
             assert_eq!(held(&objects, b"b"), None, "too large");
         }
         objects.changed(b"c", Component::Register, b"", None, true);

@@ -12,6 +12,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::data::path::{Component, Path};
@@ -20,9 +21,9 @@ use crate::wire::codec;
 
 const HEAD_BYTES: usize = 1 + 4 + 4;
 
-/// The rows of one object in a single buffer. Only this module builds the buffer, so it is always well formed.
+/// The rows of one object in a single buffer. Only this module builds the buffer, so it is always well formed. Clones share it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Packed(Box<[u8]>);
+pub struct Packed(Bytes);
 
 /// One row within a [`Packed`] buffer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -62,6 +63,11 @@ impl Packed {
         Pieces(&self.0)
     }
 
+    /// Returns `part`, which must lie within one of the pieces, without copying it. The result keeps all rows in memory.
+    pub(crate) fn share(&self, part: &[u8]) -> Bytes {
+        self.0.slice_ref(part)
+    }
+
     /// Returns the row at this path.
     pub(in crate::node::replica) fn get(&self, component: Component, member: &[u8]) -> Option<&[u8]> {
         self.pieces().find(|piece| piece.order() == (component, member)).map(|piece| piece.row)
@@ -98,7 +104,10 @@ impl Packed {
         if held.is_none_or(|piece| piece.row.len() != row.len()) {
             return false;
         }
-        self.0[end - row.len()..end].copy_from_slice(row);
+        // This copies the buffer only if a clone or a reply still uses it.
+        let mut buffer = BytesMut::from(std::mem::take(&mut self.0));
+        buffer[end - row.len()..end].copy_from_slice(row);
+        self.0 = buffer.freeze();
         true
     }
 
@@ -126,7 +135,7 @@ impl Builder {
 
     pub fn finish(self) -> Packed {
         if Pieces(&self.0).is_sorted_by(|one, two| one.order() < two.order()) {
-            return Packed(self.0.into());
+            return Packed(self.0.into_boxed_slice().into());
         }
         let mut pieces: Vec<Piece> = Pieces(&self.0).collect();
         pieces.sort_unstable_by(|one, two| one.order().cmp(&two.order()));

@@ -172,6 +172,32 @@ mod tests {
     }
 
     #[test]
+    fn a_long_string_is_served_without_a_copy_and_a_later_write_spares_the_reply() {
+        use crate::data::clock::{Hlc, Now, Stamp};
+        use crate::data::row::Register;
+        use crate::node::replica::read::text;
+
+        let (mut one, dot) = (OneKey::new(), Dot { incarnation: Incarnation(1), counter: 1 });
+        let at = row_key(&key_prefix(Partition(0), &one.key), &Path::new(Component::Register, ""));
+        let values = [1, 2].map(|byte| Some(Bytes::from(vec![byte; 32 << 10])));
+        let replies = values.clone().map(|payload| {
+            let (stamp, life) = (Stamp { hlc: Hlc(1), incarnation: dot.incarnation }, Generation(0));
+            let row = Row::Register(Register { dot, stamp, life, deadline_ms: None, payload, removes: vec![dot] });
+            let mut overlay = Overlay::new(&one.store as &dyn Storage);
+            let as_of = one.replica.as_of(&overlay, Now::default(), Partition(0)).unwrap();
+            overlay.put(Space::Rows, at.clone(), codec::encode(&row));
+            one.replica.finish(&mut overlay);
+            one.store.commit(&overlay.into_batch(), false).unwrap();
+            one.read(&Scope::Text);
+            let cached = one.replica.plain_text(&Overlay::new(&one.store as &dyn Storage), &one.key).unwrap();
+            let [first, second] = [(); 2].map(|()| text(cached, as_of).unwrap().unwrap());
+            assert_eq!(first.as_ptr(), second.as_ptr());
+            Some(first)
+        });
+        assert!(replies == values);
+    }
+
+    #[test]
     fn a_key_that_has_shrunk_is_cached_again() {
         for (path, scope) in KINDS {
             let mut one = OneKey::new();
