@@ -8,8 +8,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Request, ScanRequest};
+use crate::host::call::Part;
 use crate::host::reply::{Requester, ScanReplyTo};
-use crate::host::request_metrics::RequestMetrics;
+use crate::host::request_metrics::{InFlight, RequestMetrics};
 use crate::node::event::News;
 use crate::node::flush::FlushOrder;
 use crate::node::shard::ShardStatus;
@@ -34,6 +35,8 @@ pub(super) enum Arrival {
         requester: Requester,
         bytes: usize,
     },
+    /// The lane's share of a call.
+    Call(Vec<(Request, Part, InFlight)>),
     /// A client with requests in flight has disconnected.
     Left,
     /// The lane's share of one round of a key scan.

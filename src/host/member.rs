@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
+use super::call::Part;
 use super::reply::{AwaitedReply, HungUp, Reply};
 use super::telemetry::{Promise, note_consistency, scoped_reply};
 use super::wakeups::{Place, Wakeups};
@@ -32,6 +33,9 @@ pub(crate) trait Member: Send + Sync {
 
     /// Queues a request for its lane. `sole` is as in `ReplyTo::Door`.
     fn enter_with(&self, request: Request, terms: Option<Box<Terms>>, reply: Reply, sole: bool);
+
+    /// Queues the requests of a call, as one input for each lane. None may be serial, or belong to a transaction or script.
+    fn enter_call(&self, parts: Vec<(Request, Part)>);
 
     /// Returns the response to a request that a stopping lane has dropped.
     fn lost(&self, mutation: bool) -> Response;

@@ -20,6 +20,7 @@ pub(crate) mod admission;
 pub(crate) mod backup;
 pub mod blocking;
 pub mod breaker;
+pub(crate) mod call;
 pub mod clock;
 pub(crate) mod control;
 pub mod disk_monitor;

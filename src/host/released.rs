@@ -76,7 +76,9 @@ impl LaneInput {
         match arrival {
             Arrival::Request { request, requester, bytes } => Self::Request { request, reply: requester.reply, bytes },
             Arrival::Left => Self::Left,
-            Arrival::Flush { .. } => unreachable!("only a handle sends flushes, and only to its own lanes"),
+            Arrival::Call(_) | Arrival::Flush { .. } => {
+                unreachable!("only a handle sends these, and only to its own lanes")
+            }
             Arrival::ScanRound { mut scans, .. } => {
                 let (scan, reply) = scans.pop().expect("`into_arrival` makes a round of one scan");
                 Self::Scan { scan, reply }

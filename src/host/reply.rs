@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
+use super::call::Part;
 use super::handle::Handle;
 use super::request_metrics::InFlight;
 use super::telemetry::Phases;
@@ -200,6 +201,11 @@ pub(super) struct Requester {
 }
 
 impl Requester {
+    /// Returns the sender of a call's request that is admitted by itself.
+    pub fn of_part(part: Part, under_way: InFlight) -> Self {
+        Self { reply: ReplyTo::Door { reply: Box::new(part), under_way, sole: true }, terms: None }
+    }
+
     /// Delivers the response and records it in the request metrics. `now_us` is monotonic time.
     pub fn answer(self, response: Response, proof: Option<Box<Proof>>, now_us: u64) {
         match self.reply {
@@ -277,9 +283,7 @@ impl ReplyTo {
     /// side.
     pub fn is_given_up(&self) -> bool {
         match self {
-            ReplyTo::Door { reply, under_way, .. } => {
-                reply.hung_up_us().is_some_and(|at_us| under_way.waited_us(at_us) >= AWAITED_US)
-            }
+            ReplyTo::Door { reply, under_way, .. } => has_given_up(&**reply, under_way),
             ReplyTo::Native { .. } => false,
             ReplyTo::Delete { reply, .. } => reply.is_given_up(),
         }
@@ -341,6 +345,11 @@ impl ReplyTo {
             ReplyTo::Delete { reply, .. } => reply.waited_us(now_us),
         }
     }
+}
+
+/// See [`ReplyTo::is_given_up`].
+pub(super) fn has_given_up(reply: &dyn Answered, in_flight: &InFlight) -> bool {
+    reply.hung_up_us().is_some_and(|at_us| in_flight.waited_us(at_us) >= AWAITED_US)
 }
 
 impl ScanReplyTo {

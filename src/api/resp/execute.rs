@@ -15,6 +15,8 @@ use crate::data::consistency::Receipt;
 use crate::data::failure::{Applied, Code, Failure};
 use crate::data::id::{OpId, hash64, mix64};
 use crate::data::op::{self, Key, Op, Reply, Request, RequestError, Response};
+use crate::host::call::Call;
+use crate::host::member::Member;
 use crate::host::submit;
 use crate::wire::unit;
 
@@ -176,8 +178,7 @@ fn with_command_outcome(part: Part, has_changed: bool) -> Part {
     part.map_err(|error| if has_changed { error.in_part() } else { error })
 }
 
-/// Runs one request of a command; `number` is its index among the command's requests. After the client disconnects,
-/// further requests of a multi-request `SPOP` are not started, because the removed members would be lost.
+/// Runs one request of a command; `number` is its index among the command's requests.
 async fn submit<B: Backend>(
     backend: &B,
     (key, op): (Key, Op),
@@ -190,17 +191,26 @@ async fn submit<B: Backend>(
         let request = request(backend, key, op, &RequestOptions { op_id: None, ..*terms }, number);
         return backend.submit(request, &budget.hung_up).await;
     }
+    match refusal_of_step(&key, &op, terms, number, budget) {
+        Some(response) => response,
+        None => paged_read::submit(backend, request(backend, key, op, terms, number), budget).await,
+    }
+}
+
+/// Returns the response to request `number` of a command, if that request must not start. After the client disconnects,
+/// further requests of a multi-request `SPOP` are not started, because the removed members would be lost.
+fn refusal_of_step(key: &Key, op: &Op, terms: &RequestOptions, number: u64, budget: &Budget) -> Option<Response> {
     // A first read was checked with its command, whose rights may differ from the request's: `STRLEN` sends a `GET`.
     let is_checked = number == 0 && op.is_read();
-    if !is_checked && let Some(response) = refusal(&key, &op, terms, budget) {
-        return response;
+    if !is_checked && let Some(response) = refusal(key, op, terms, budget) {
+        return Some(response);
     }
     let takes = matches!(op, Op::SetPick { remove: true, .. });
     if takes && number > 0 && budget.hung_up.has_begun() {
         let error = RequestError::Timeout { needed: 0, got: 0, missing: Vec::new(), mutation: false };
-        return Response { result: Err(error), receipt: Receipt::default() };
+        return Some(Response { result: Err(error), receipt: Receipt::default() });
     }
-    paged_read::submit(backend, request(backend, key, op, terms, number), budget).await
+    None
 }
 
 /// Runs a command on a whole collection as one request. Returns `None`, and changes nothing, if it needs several.
@@ -237,7 +247,16 @@ async fn submit_all<B: Backend>(
     first: u64,
     budget: &Budget,
 ) -> Vec<(usize, Response)> {
-    let mut answers = Vec::with_capacity(parts.len());
+    let is_simple =
+        |(key, op): &(Key, Op)| !paged_read::is_whole(op) && !declined::is_confirmation(op) && !backend.is_serial(key);
+    let node = backend.member().filter(|_| parts.iter().all(|(_, part)| is_simple(part)));
+    let (mut answers, mut parts) = (Vec::with_capacity(parts.len()), parts.into_iter());
+    if let Some(node) = node {
+        submit_calls((backend, node), &mut parts, (terms, first), budget, &mut answers).await;
+    }
+    if parts.as_slice().is_empty() {
+        return answers;
+    }
     let mut running = FuturesUnordered::new();
     for (at, part) in parts {
         while running.len() >= budget.room_for(&part.1).min(PARTS_AT_ONCE) {
@@ -256,6 +275,48 @@ async fn submit_all<B: Backend>(
         }
     }
     answers
+}
+
+/// Like [`submit_all`], but sends one call after the other. Leaves the remaining `parts` after a failure of the cluster,
+/// because each further call could wait for a whole timeout.
+async fn submit_calls<B: Backend>(
+    (backend, node): (&B, &dyn Member),
+    parts: &mut std::vec::IntoIter<(usize, (Key, Op))>,
+    (terms, first): (&RequestOptions, u64),
+    budget: &Budget,
+    answers: &mut Vec<(usize, Response)>,
+) {
+    let mut is_healthy = true;
+    while is_healthy && !budget.is_spent() && !parts.as_slice().is_empty() {
+        let ops = parts.as_slice().iter().take(PARTS_AT_ONCE).map(|(_, (_, op))| op);
+        let size = ops.enumerate().take_while(|(earlier, op)| *earlier < budget.room_for(op)).count().max(1);
+        let (call, mut requests) = (Call::new(size, budget.hung_up.clone()), Vec::with_capacity(size));
+        let mut writes = Vec::new();
+        for (at, (key, op)) in parts.by_ref().take(size) {
+            let number = first + at as u64;
+            writes.extend((!op.is_read()).then_some(at));
+            match refusal_of_step(&key, &op, terms, number, budget) {
+                Some(response) => answers.push((at, response)),
+                None => requests.push((request(backend, key, op, terms, number), call.part(at))),
+            }
+        }
+        node.enter_call(requests);
+        while !budget.is_spent()
+            && let Some(arrived) = call.receive().await
+        {
+            for (at, response) in arrived {
+                let is_write = writes.binary_search(&at).is_ok();
+                let response = response.unwrap_or_else(|| node.lost(is_write));
+                match &response.result {
+                    // The result of a write must reach the client however large it is.
+                    Ok(_) if is_write => {}
+                    Ok(reply) => budget.take_reply(reply),
+                    Err(error) => is_healthy &= !error.retryable(),
+                }
+                answers.push((at, response));
+            }
+        }
+    }
 }
 
 /// Builds request `number` of a command. Every write gets an operation ID: a new one, or one derived from the client's

@@ -9,6 +9,7 @@ use super::Handle;
 use crate::data::consistency::Level;
 use crate::data::op::{Request, RequestError, Response, ScanPage};
 use crate::data::terms::Terms;
+use crate::host::call::Part;
 use crate::host::member::Member;
 use crate::host::reply::Reply;
 use crate::host::wakeups::{Place, Wakeups};
@@ -34,6 +35,10 @@ impl Member for Handle {
 
     fn enter_with(&self, request: Request, terms: Option<Box<Terms>>, reply: Reply, sole: bool) {
         Handle::enter_with(self, request, terms, reply, sole);
+    }
+
+    fn enter_call(&self, parts: Vec<(Request, Part)>) {
+        Handle::enter_call(self, parts);
     }
 
     fn lost(&self, mutation: bool) -> Response {

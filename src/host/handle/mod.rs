@@ -1,6 +1,7 @@
 //! The entry point through which frontends submit requests to a node.
 
 pub(crate) mod broadcast;
+mod calls;
 mod http;
 mod interest;
 mod machine;

@@ -5,17 +5,19 @@ use std::mem::discriminant;
 use std::sync::Arc;
 
 use super::outbound::{LARGE_CLASS, reply_payload_bytes};
+use super::prefetch::Waiting;
 use super::{BATCH_INPUTS_MAX, BATCH_US_MAX, Lane};
 use crate::data::clock::Now;
 use crate::data::id::{NodeId, OpId};
 use crate::data::op::{Key, Request, RequestError, Response};
 use crate::data::terms::Terms;
 use crate::host::admission::{ClientKind, ClientQueue, ConcurrencyLimit, LARGE_BYTES, LargeReads, Slot};
+use crate::host::call::Part;
 use crate::host::clock;
 use crate::host::fast_hash::{FastHasher, FastMap};
-use crate::host::reply::{Requester, reply_bytes};
-use crate::host::request_metrics::RequestMetrics;
-use crate::node::effects::Effects;
+use crate::host::reply::{Answered, Requester, has_given_up, reply_bytes};
+use crate::host::request_metrics::{InFlight, RequestMetrics};
+use crate::node::effects::{ClientReply, Effects};
 use crate::node::event::{ClientRequest, Event, Received};
 use crate::node::io::Traffic;
 use crate::node::lane::EXPIRED;
@@ -40,6 +42,8 @@ const REPLICA_READ_WAIT_US: u64 = 2_000_000;
 /// The reply bytes reserved for a peer's read are released if the read has had no reply for this long, as happens to a
 /// duplicate that the shard ignored.
 const PEER_READ_US_MAX: u64 = 30_000_000;
+/// This many requests of a call share one place under the concurrency limit.
+const PARTS_PER_SLOT: usize = 16;
 
 const SHED: &str = "the node is overloaded and the request waited too long; it was not executed";
 pub(super) const TOO_MANY_LARGE_READS: &str = "too many large values are being read; the request was not executed";
@@ -77,14 +81,19 @@ enum LargeRead {
 
 /// A client request that the shard is running.
 pub(super) struct RunningRequest {
-    pub(super) requester: Requester,
+    recipient: Recipient,
     /// The monotonic time at which the batch that started the request began.
-    pub(super) started_us: u64,
+    started_us: u64,
     /// The request's place under the shard's concurrency limit. `None` for a read with a large expected reply, which is
     /// limited by reply bytes instead.
     slot: Option<Slot>,
     /// The state that tracks and reserves a read's reply size. `None` for a mutation.
     read: Option<RunningRead>,
+}
+
+enum Recipient {
+    Single(Requester),
+    Call(Part, InFlight),
 }
 
 #[derive(Clone, Copy)]
@@ -101,7 +110,11 @@ impl Pending {
 
 impl RunningRequest {
     pub(super) fn is_cancelled(&self) -> bool {
-        self.requester.is_cancelled(self.read.is_some())
+        match &self.recipient {
+            Recipient::Single(requester) => requester.is_cancelled(self.read.is_some()),
+            Recipient::Call(part, _) if self.read.is_some() => part.is_gone(),
+            Recipient::Call(part, in_flight) => has_given_up(part, in_flight),
+        }
     }
 }
 
@@ -147,14 +160,14 @@ impl Admission {
     }
 
     /// Releases the resources of a client request finished by the batch that began at `batch_us`.
-    pub(super) fn finish(&mut self, running: RunningRequest, response: &Response, batch_us: u64) -> Requester {
+    fn finish(&mut self, running: RunningRequest, response: &Response, batch_us: u64) -> Recipient {
         if let Some(slot) = running.slot {
             self.limit.release(slot, response.result.is_ok(), batch_us);
         }
         if let Some(read) = running.read {
             self.finish_read(read, response.result.as_ref().ok().map(reply_bytes));
         }
-        running.requester
+        running.recipient
     }
 
     /// If `message`, sent to the peer `to`, answers a read by that peer, releases the reply bytes reserved for the
@@ -213,6 +226,67 @@ impl Lane {
         let queue_time_us = self.admission.queue_time_us(now.mono_us);
         self.admission.queue.push(kind, client, timeout_us, queue_time_us);
         Ok(())
+    }
+
+    /// Starts the requests of a call in this batch. One that must wait, or is traced, continues as a single request.
+    pub(super) fn admit_call(
+        &mut self,
+        now: Now,
+        parts: Vec<(Request, Part, InFlight)>,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
+        let is_ordinary = self.core.failure().is_none()
+            && parts.first().is_some_and(|(_, part, _)| part.trace().is_none() && part.hung_up_us().is_none());
+        let mut started = 0_usize;
+        self.taken += parts.len();
+        for (request, part, in_flight) in parts {
+            if let Some(miss) = self.find_miss(Some(&request.key), |shard| shard.replica().request_extents(&request)) {
+                self.park(miss, Waiting::Request(request, Requester::of_part(part, in_flight)), 0);
+                continue;
+            }
+            let read = request_fingerprint(&request).map(|fingerprint| RunningRead { fingerprint, reserved_bytes: 0 });
+            let needs_slot = started.is_multiple_of(PARTS_PER_SLOT);
+            let must_wait = !self.admission.queue.is_empty()
+                || needs_slot && !self.admission.limit.has_free_slot()
+                || read.is_some_and(|read| self.admission.large.is_large(read.fingerprint));
+            if must_wait || !is_ordinary {
+                self.admit_client(now, request, Requester::of_part(part, in_flight), overlay, out)?;
+                continue;
+            }
+            started += 1;
+            let (ticket, slot) = (self.ticket(), needs_slot.then(|| self.admission.limit.acquire(now.mono_us)));
+            self.observer.iter().for_each(|observer| observer.sample_key(ticket, &request.key, now.mono_us));
+            self.additions.start(ticket, &request, None, now.mono_us);
+            let recipient = Recipient::Call(part, in_flight);
+            self.replies.insert(ticket, RunningRequest { recipient, started_us: now.mono_us, slot, read });
+            let event = Event::Request(ClientRequest { ticket, request, terms: None, sole: true });
+            self.run_measured(now, event, read, overlay, out)?;
+        }
+        Ok(())
+    }
+
+    /// Passes the shard's reply to its client.
+    #[inline]
+    pub(super) fn answer_client(&mut self, ClientReply { ticket, response, proof }: ClientReply, now_us: u64) {
+        let Some(running) = self.replies.remove(&ticket) else { return };
+        let started_us = running.started_us;
+        self.background.record_request(now_us.saturating_sub(started_us));
+        match self.admission.finish(running, &response, self.began_us) {
+            Recipient::Single(mut requester) => {
+                if let Some(observer) = &mut self.observer {
+                    observer.finish_client(ticket, &mut requester.reply, &response, started_us, now_us);
+                }
+                requester.answer(response, proof, now_us);
+            }
+            Recipient::Call(mut part, in_flight) => {
+                let phases =
+                    self.observer.as_ref().and_then(|it| it.phases(&response, in_flight.since_us, started_us, now_us));
+                phases.into_iter().for_each(|phases| part.record_phases(phases));
+                in_flight.end(&response.result, now_us);
+                part.send(response);
+            }
+        }
     }
 
     /// Starts a request that the concurrency limit allows and that has been queued for `queued_us`. A read with a large
@@ -281,7 +355,10 @@ impl Lane {
         let call = ClientRequest { ticket: self.ticket(), request, terms, sole: reply.is_sole() };
         let trace = self.observer.as_mut().and_then(|it| it.start_client(&call, is_serial, reply, now.mono_us, out));
         self.additions.start(call.ticket, &call.request, call.terms.as_deref(), now.mono_us);
-        self.replies.insert(call.ticket, RunningRequest { requester, started_us: now.mono_us, slot, read });
+        self.replies.insert(
+            call.ticket,
+            RunningRequest { recipient: Recipient::Single(requester), started_us: now.mono_us, slot, read },
+        );
         self.run_measured(now, Event::Request(call), read, overlay, out)?;
         self.attribute_sends(trace, out);
         Ok(())

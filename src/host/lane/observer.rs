@@ -18,7 +18,7 @@ use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Key, Request, Response};
 use crate::host::clock;
 use crate::host::reply::ReplyTo;
-use crate::host::telemetry::{BatchHistory, BatchTime, Span, SpanKind, Telemetry, op_name};
+use crate::host::telemetry::{BatchHistory, BatchTime, Phases, Span, SpanKind, Telemetry, op_name};
 use crate::node::effects::{Effects, Outgoing};
 use crate::node::event::{ClientRequest, Received};
 use crate::node::io::RequestTicket;
@@ -111,6 +111,17 @@ impl Observer {
         self.coordinate(Origin::Client(*ticket), span, (request, is_serial), batch_us, out)
     }
 
+    pub(super) fn sample_key(&self, ticket: RequestTicket, key: &Key, batch_us: u64) {
+        self.telemetry.sample_key(ticket, key, batch_us);
+    }
+
+    /// Returns where a request has spent its time, if it was slow enough to matter.
+    #[inline]
+    pub(super) fn phases(&self, response: &Response, arrived_us: u64, started_us: u64, now_us: u64) -> Option<Phases> {
+        let is_timed = now_us.saturating_sub(arrived_us) >= self.telemetry.slow_log().threshold_us() / TIMED_DIVISOR;
+        is_timed.then(|| self.batches.phases(arrived_us, started_us, now_us, response.receipt.fsynced() > 0))
+    }
+
     /// Observes the response to a client's request, whose first batch began at `started_us`.
     #[inline]
     pub(super) fn finish_client(
@@ -121,10 +132,8 @@ impl Observer {
         started_us: u64,
         now_us: u64,
     ) {
-        let arrived_us = reply.arrived_us();
-        if now_us.saturating_sub(arrived_us) >= self.telemetry.slow_log().threshold_us() / TIMED_DIVISOR {
-            let is_durable = response.receipt.acks.iter().any(|ack| ack.fsynced);
-            reply.record_phases(self.batches.phases(arrived_us, started_us, now_us, is_durable));
+        if let Some(phases) = self.phases(response, reply.arrived_us(), started_us, now_us) {
+            reply.record_phases(phases);
         }
         if !self.served.is_empty() {
             self.end_served(Origin::Client(ticket), Outcome::Response(response), now_us);

@@ -13,7 +13,7 @@ use crate::host::clock;
 use crate::host::peers::SendError;
 use crate::host::reply::{ANSWER_BYTES_MAX, reply_bytes};
 use crate::net::link::Route;
-use crate::node::effects::{ClientReply, Effects, Outgoing};
+use crate::node::effects::{Effects, Outgoing};
 use crate::node::io::Traffic;
 use crate::node::scheduler::Work;
 use crate::wire::frame::{Class, FrameError};
@@ -57,15 +57,7 @@ impl Lane {
         // A client's next command must not find its key remembered as empty.
         replies.iter().for_each(|reply| self.additions.finish(reply.ticket));
         self.additions.flush(now_us);
-        for ClientReply { ticket, response, proof } in replies {
-            if let Some(mut running) = self.replies.remove(&ticket) {
-                if let Some(observer) = &mut self.observer {
-                    observer.finish_client(ticket, &mut running.requester.reply, &response, running.started_us, now_us);
-                }
-                self.background.record_request(now_us.saturating_sub(running.started_us));
-                self.admission.finish(running, &response, self.began_us).answer(response, proof, now_us);
-            }
-        }
+        replies.into_iter().for_each(|reply| self.answer_client(reply, now_us));
         for (ticket, page) in pages {
             if let Some(reply) = self.scans.remove(&ticket) {
                 reply.answer(page);

@@ -65,6 +65,22 @@ impl Scope {
         Arc::new(Self { trace, slowest, promise, consistency, summary })
     }
 
+    /// Returns the scope of the calling future.
+    pub(in crate::host) fn current() -> Option<Arc<Self>> {
+        CURRENT.try_with(Clone::clone).ok().flatten()
+    }
+
+    pub(in crate::host) fn trace(&self) -> Option<TraceContext> {
+        self.trace
+    }
+
+    pub(in crate::host) fn record_phases(&self, phases: Phases) {
+        let mut slowest = lock(&self.slowest);
+        if phases.total_us() > slowest.total_us() {
+            *slowest = phases;
+        }
+    }
+
     /// The timing of the slowest request so far.
     pub(crate) fn phases(&self) -> Phases {
         *lock(&self.slowest)
@@ -91,7 +107,7 @@ pub(crate) fn in_scope<F: Future>(scope: Option<Arc<Scope>>, future: F) -> impl 
 
 /// Keeps the calling future's scope for a `future` that runs as another task.
 pub(crate) fn in_current_scope<F: Future>(future: F) -> impl Future<Output = F::Output> {
-    in_scope(CURRENT.try_with(Clone::clone).ok().flatten(), future)
+    in_scope(Scope::current(), future)
 }
 
 /// Records in the calling future's scope, if it has one, the consistency at which its command runs.
@@ -160,9 +176,6 @@ impl Answered for ScopedReply {
     }
 
     fn record_phases(&mut self, phases: Phases) {
-        let mut slowest = lock(&self.scope.slowest);
-        if phases.total_us() > slowest.total_us() {
-            *slowest = phases;
-        }
+        self.scope.record_phases(phases);
     }
 }

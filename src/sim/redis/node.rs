@@ -16,6 +16,7 @@ use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Key, KeyLocation, Request, RequestError, Response, ScanPage, ScanRequest};
 use crate::data::path::key_hash;
 use crate::data::terms::Terms;
+use crate::host::call::Part;
 use crate::host::clock;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::member::Member;
@@ -69,6 +70,7 @@ impl Frontend {
             failure: None,
             random,
             queued: Vec::new(),
+            calls: Vec::new(),
             rounds: Vec::new(),
             flushes: Vec::new(),
             has_left: false,
@@ -151,6 +153,7 @@ impl Frontend {
         for (order, reply) in state.flushes.drain(..) {
             self.rounds.push((world.submit_flush(self.at, &order), reply));
         }
+        state.queued.extend(state.calls.drain(..).flatten().map(Queued::of_part));
         for Queued { request, terms, reply, sole } in state.queued.drain(..) {
             let written = (!request.op.is_read() && !request.op.only_removes()).then(|| key_hash(&request.key));
             self.pops.extend(request.op_id.filter(|_| request.op.only_removes() && request.fresh));
@@ -200,6 +203,7 @@ struct State {
     failure: Option<RequestError>,
     random: Random,
     queued: Vec<Queued>,
+    calls: Vec<Vec<(Request, Part)>>,
     rounds: Vec<(Vec<ScanRequest>, oneshot::Sender<Pages>)>,
     flushes: Vec<(Arc<FlushOrder>, oneshot::Sender<Pages>)>,
     /// True if a client has disconnected with requests in flight.
@@ -211,6 +215,12 @@ pub(super) struct Queued {
     pub terms: Option<Box<Terms>>,
     pub reply: Reply,
     pub sole: bool,
+}
+
+impl Queued {
+    fn of_part((request, part): (Request, Part)) -> Self {
+        Self { request, terms: None, reply: Box::new(part), sole: true }
+    }
 }
 
 impl Member for Node {
@@ -228,6 +238,10 @@ impl Member for Node {
 
     fn enter_with(&self, request: Request, terms: Option<Box<Terms>>, reply: Reply, sole: bool) {
         lock(&self.0.state).queued.push(Queued { request, terms, reply, sole });
+    }
+
+    fn enter_call(&self, parts: Vec<(Request, Part)>) {
+        lock(&self.0.state).calls.push(parts);
     }
 
     fn lost(&self, mutation: bool) -> Response {
@@ -353,10 +367,11 @@ impl Frontend {
         self.tasks.run(now);
     }
 
-    /// The queue keeps its capacity, so that it adds nothing to the allocations of the tasks.
-    pub fn take_requests(&self) -> Vec<Queued> {
-        let mut requests = Vec::new();
-        requests.append(&mut lock(&self.node.0.state).queued);
-        requests
+    /// Returns the requests of each call. A single request counts as one. The queues keep their capacity, so that they add
+    /// nothing to the allocations of the tasks.
+    pub fn take_calls(&self) -> Vec<Vec<Queued>> {
+        let state = &mut *lock(&self.node.0.state);
+        let calls = state.calls.drain(..).map(|parts| parts.into_iter().map(Queued::of_part).collect());
+        state.queued.drain(..).map(|request| vec![request]).chain(calls).collect()
     }
 }

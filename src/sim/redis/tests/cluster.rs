@@ -212,8 +212,9 @@ impl Cluster {
         if std::mem::take(&mut node.has_input) || node.frontend.is_due(now) {
             self.allocations.count(|| node.frontend.run_tasks(now));
         }
-        for Queued { request, terms, reply, sole } in node.frontend.take_requests() {
-            self.counts.requests += 1;
+        let calls = node.frontend.take_calls();
+        self.counts.requests += calls.len();
+        for Queued { request, terms, reply, sole } in calls.into_iter().flatten() {
             self.tickets += 1;
             self.unanswered.insert(self.tickets, reply);
             node.inbox.push(Event::Request(ClientRequest { ticket: self.tickets, request, terms, sole }));
