@@ -1,7 +1,7 @@
 //! Decodes the values of replicated writes as slices of their frame, instead of as copies.
 //!
-//! A slice keeps the whole frame in memory. Only the payloads of a `Put` are decoded this way, because a replica drops
-//! them as soon as it has stored the write. Keys and members can outlive their message, so they are copied.
+//! A slice keeps the whole frame in memory. Only the payloads of a `Put` and the keys of batched writes are decoded this
+//! way, because a replica drops them as soon as it has stored the write. Other keys and members can outlive their message.
 
 use std::cell::RefCell;
 
@@ -26,7 +26,7 @@ pub(crate) fn within<T>(frame: &Bytes, decode: impl FnOnce() -> T) -> T {
     decode()
 }
 
-pub(super) fn payload<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
+pub(crate) fn payload<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
     FRAME.with_borrow(|frame| match frame {
         Some(frame) => <&[u8]>::deserialize(deserializer).map(|slice| {
             // A nested encoding may have been copied out of the frame.

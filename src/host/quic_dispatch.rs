@@ -289,9 +289,13 @@ impl<'a> Sorted<'a> {
         // Peers usually have the same number of lanes and each lane builds its own frames, so a frame rarely splits.
         let each_bytes = frame_bytes / messages.len().max(1) + MESSAGE_BYTES;
         for message in messages {
-            let share = &mut self.by_lane[self.map.lane_of(message.partition())];
-            share.messages.push(message);
-            share.bytes += each_bytes;
+            let mut rest = Some(message);
+            while let Some(mut message) = rest {
+                rest = message.split_off_other_lanes(|partition| self.map.lane_of(partition));
+                let share = &mut self.by_lane[self.map.lane_of(message.partition())];
+                share.messages.push(message);
+                share.bytes += each_bytes;
+            }
         }
     }
 }

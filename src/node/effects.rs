@@ -2,16 +2,23 @@
 //!
 //! None of it may leave before the batch is committed, and some of it must also wait for an fsync (`lane::parked`).
 
+use std::sync::Arc;
+
 use super::event::OwnPage;
 use super::handover::Progress;
 use super::io::{RequestTicket, Traffic};
 use crate::data::id::{NodeId, Partition};
+use crate::data::mutation::Delta;
 use crate::data::op::{Reply, RequestError, Response, ScanPage};
 use crate::data::terms::Proof;
 use crate::wire::control::{HandoverBody, HandoverMessage};
 use crate::wire::levels::{LevelBody, LevelMessage};
 use crate::wire::message::{Body, PeerMessage, Ticket};
 use crate::wire::shard_message::Message;
+use crate::wire::write_batch::WriteBatch;
+
+/// A write looks for its peer's batch among this many of the latest messages.
+const SEARCHED_MAX: usize = 256;
 
 /// The output that must wait until a batch is fsynced.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -89,6 +96,27 @@ impl Effects {
 
     pub fn send_level(&mut self, to: NodeId, partition: Partition, body: LevelBody) {
         self.send(to, Traffic::Foreground, LevelMessage { partition, body });
+    }
+
+    /// Adds a write to the batch for the owner `to`. Returns false if the write must be sent alone, to stay behind another
+    /// such write of its partition. That may be its marker or its stored reply.
+    pub fn send_write(&mut self, to: NodeId, partition: Partition, ticket: Ticket, delta: &Arc<Delta>) -> bool {
+        let epoch = self.epoch;
+        for send in self.sends.iter_mut().rev().take(SEARCHED_MAX).filter(|send| send.to == to && send.epoch == epoch) {
+            if let Some(batch) = send.message.write_batch_mut() {
+                if batch.add(ticket, partition, delta) {
+                    return true;
+                }
+                break;
+            }
+            if matches!(send.message.body(), Some(Body::Replicate { .. })) && send.message.partition() == partition {
+                return false;
+            }
+        }
+        let mut batch = WriteBatch::new(ticket);
+        batch.add(ticket, partition, delta);
+        self.send_level(to, partition, LevelBody::Writes(batch));
+        true
     }
 
     pub fn send_handover(&mut self, to: NodeId, partition: Partition, ticket: Ticket, body: HandoverBody) {

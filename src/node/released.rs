@@ -93,6 +93,7 @@ impl Outbox {
         let result = run(&mut out);
         self.sync |= out.needs_sync();
         for Outgoing { to, traffic, message, .. } in out.sends {
+            self.sends.extend(message.singles().into_iter().map(|single| (to, traffic, single)));
             if let Message::Data { message, .. } = message {
                 self.sends.push((to, traffic, *message));
             }

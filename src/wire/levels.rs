@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::flush::FlushNews;
 use super::message::{Body, Ticket};
 use super::serial::SerialBody;
+use super::write_batch::{SharedAck, WriteBatch};
 use crate::data::clock::Stamp;
 use crate::data::context::Context;
 use crate::data::id::{Dot, OpId, Partition};
@@ -68,6 +69,9 @@ pub(crate) enum LevelBody {
         id: u64,
         news: FlushNews,
     },
+    /// Needs cluster version 9, like its answer `Acknowledged`.
+    Writes(WriteBatch),
+    Acknowledged(SharedAck),
 }
 
 /// The response to a forwarded write, which holds once its receiver has stored the write's dots.

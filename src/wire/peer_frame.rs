@@ -6,7 +6,7 @@
 //! their causal contexts as intervals. The first byte tells the three forms apart.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::codec::{self, DecodeError};
 use super::control::{ControlMessage, HandoverMessage};
@@ -15,6 +15,7 @@ use super::message::{Body, PeerMessage, Ticket};
 use super::plain_acks::PlainAcks;
 use super::relay::RelayMessage;
 use super::scan_round::ScanRound;
+use super::sequence;
 use super::shard_message::Message;
 use super::trace::TracedTicket;
 use super::users::UsersMessage;
@@ -51,7 +52,7 @@ pub(crate) enum PeerFrame {
         messages: DataMessages,
         contexts: Vec<ReadContext>,
     },
-    /// Like `Data`, with `acks` following the messages. Needs cluster version 7.
+    /// Like `Data`, with `acks` following the messages. Only nodes of protocols 7 and 8 send it.
     WithAcks {
         epoch: u64,
         messages: DataMessages,
@@ -60,12 +61,14 @@ pub(crate) enum PeerFrame {
     /// Messages of serial, bounded-staleness and session requests. Needs cluster version 7.
     Levels {
         epoch: u64,
-        messages: Vec<LevelMessage>,
+        #[serde(serialize_with = "encode_levels", deserialize_with = "decode_levels")]
+        messages: Vec<Message>,
     },
     /// Like `Levels`, when some of the messages belong to sampled traces. Needs cluster version 8.
     TracedLevels {
         epoch: u64,
-        messages: Vec<LevelMessage>,
+        #[serde(serialize_with = "encode_levels", deserialize_with = "decode_levels")]
+        messages: Vec<Message>,
         traced: Vec<TracedTicket>,
     },
     /// The requests of key scans. Needs cluster version 9.
@@ -73,6 +76,18 @@ pub(crate) enum PeerFrame {
         epoch: u64,
         rounds: Vec<ScanRound>,
     },
+}
+
+/// Encodes messages that are all of the kind [`Message::Level`].
+fn encode_levels<S: Serializer>(messages: &[Message], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(messages.iter().map(|message| match message {
+        Message::Level(message) => message,
+        _ => unreachable!("a frame holds one kind of message"),
+    }))
+}
+
+fn decode_levels<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Message>, D::Error> {
+    sequence::decode(deserializer, Vec::with_capacity, |all: &mut Vec<Message>, one: LevelMessage| all.push(one.into()))
 }
 
 /// The messages of one shard that share a frame.
@@ -110,7 +125,13 @@ impl PeerFrame {
     /// Returns the shortest frame that a cluster at this version can read. The batch's messages must agree with
     /// [`MessageBatch::takes`].
     pub(crate) fn of(MessageBatch { epoch, messages: all, traced }: MessageBatch, cluster_version: u16) -> Self {
-        let (mut messages, mut levels, mut contexts) = (Vec::with_capacity(all.len()), Vec::new(), Vec::new());
+        if matches!(all.first(), Some(Message::Level(_))) {
+            return match traced.is_empty() || cluster_version < OUTCOMES_VERSION {
+                true => Self::Levels { epoch, messages: all },
+                false => Self::TracedLevels { epoch, messages: all, traced },
+            };
+        }
+        let (mut messages, mut contexts) = (Vec::with_capacity(all.len()), Vec::new());
         for message in all {
             match message {
                 Message::Data { message, context } => {
@@ -119,17 +140,11 @@ impl PeerFrame {
                     }
                     messages.push(message);
                 }
-                Message::Level(message) => levels.push(*message),
+                Message::Level(_) => unreachable!("a frame holds one kind of message"),
                 Message::Handover(message) => return Self::Handover { epoch, message },
             }
         }
-        if !levels.is_empty() {
-            debug_assert!(messages.is_empty(), "a frame holds one kind of message");
-            return match traced.is_empty() || cluster_version < OUTCOMES_VERSION {
-                true => Self::Levels { epoch, messages: levels },
-                false => Self::TracedLevels { epoch, messages: levels, traced },
-            };
-        } else if !traced.is_empty() {
+        if !traced.is_empty() {
             return Self::Traced { epoch, messages, traced };
         } else if !contexts.is_empty() {
             return Self::WithContexts { epoch, messages, contexts };
@@ -138,18 +153,13 @@ impl PeerFrame {
         {
             return Self::Scans { epoch, rounds };
         }
-        let mut acks = PlainAcks::default();
-        if cluster_version >= SNAPSHOTS_VERSION {
-            messages.retain(|message| !acks.add(message));
-        }
-        if acks.is_empty() { Self::Data { epoch, messages } } else { Self::WithAcks { epoch, messages, acks } }
+        Self::Data { epoch, messages }
     }
 
     /// Returns the messages between shards that the frame carries. Other frames give an empty batch.
     pub(crate) fn into_batch(self) -> MessageBatch {
         let plain = |message| Message::Data { message, context: None };
         let data = |messages: DataMessages| messages.into_iter().map(plain).collect();
-        let levels = |messages: Vec<LevelMessage>| messages.into_iter().map(Message::from).collect();
         let (epoch, messages, traced) = match self {
             Self::Data { epoch, messages } => (epoch, data(messages), Vec::new()),
             Self::Traced { epoch, messages, traced } => (epoch, data(messages), traced),
@@ -170,8 +180,8 @@ impl PeerFrame {
             Self::Scans { epoch, rounds } => {
                 (epoch, data(rounds.into_iter().flat_map(ScanRound::into_messages).map(Box::new).collect()), Vec::new())
             }
-            Self::Levels { epoch, messages } => (epoch, levels(messages), Vec::new()),
-            Self::TracedLevels { epoch, messages, traced } => (epoch, levels(messages), traced),
+            Self::Levels { epoch, messages } => (epoch, messages, Vec::new()),
+            Self::TracedLevels { epoch, messages, traced } => (epoch, messages, traced),
             Self::Handover { epoch, message } => (epoch, vec![Message::Handover(message)], Vec::new()),
             Self::Control(_) | Self::Relay(_) | Self::Users(_) => return MessageBatch::default(),
         };
@@ -218,42 +228,9 @@ mod tests {
     use crate::data::op::Key;
     use crate::data::path::{Component, Path};
     use crate::data::row::{Generation, Put};
-    use crate::wire::message::{Counted, Kept, Refusal, Role, Scope};
+    use crate::wire::message::{Role, Scope};
 
     const STAMP: Stamp = Stamp { hlc: Hlc(5), incarnation: Incarnation(1) };
-
-    fn batch(messages: &[Box<PeerMessage>]) -> MessageBatch {
-        MessageBatch {
-            epoch: 9,
-            messages: messages.iter().map(|message| Message::from(*message.clone())).collect(),
-            traced: Vec::new(),
-        }
-    }
-
-    #[test]
-    fn only_plain_acknowledgements_are_shortened_and_all_arrive_unchanged() {
-        let plain = || Kept { fsynced: false, newer: None, strays: None, counted: None };
-        let report =
-            |by, more| Ok(Kept { counted: Some(Counted { more, ..Counted::nothing(Incarnation(by)) }), ..plain() });
-        let results = [
-            Ok(plain()),
-            report(1, false),
-            report(2, false),
-            report(1, true),
-            Ok(Kept { fsynced: true, ..plain() }),
-            Ok(Kept { newer: Some(STAMP), ..plain() }),
-            Ok(Kept { strays: Some(Box::default()), ..plain() }),
-            Err(Refusal::Syncing),
-        ];
-        let ack =
-            |(result, ticket)| PeerMessage { partition: Partition(3), body: Body::ReplicateAck { ticket, result } };
-        let mut messages: DataMessages = results.into_iter().zip(0..).map(ack).map(Box::new).collect();
-        assert_eq!(PeerFrame::of(batch(&messages), 6), PeerFrame::Data { epoch: 9, messages: messages.clone() });
-        let frame = PeerFrame::of(batch(&messages), 7);
-        assert!(matches!(&frame, PeerFrame::WithAcks { messages: others, .. } if *others == messages[2..]));
-        messages.rotate_left(2);
-        assert_eq!(PeerFrame::decode(&frame.encode_for(7), usize::MAX).unwrap().into_batch(), batch(&messages));
-    }
 
     #[test]
     fn each_read_keeps_its_own_context() {

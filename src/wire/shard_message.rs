@@ -154,6 +154,9 @@ impl Message {
             Self::Handover(_) => return None,
         };
         match body {
+            LevelBody::Writes(batch) => {
+                Some(LevelMessage { partition, body: LevelBody::Acknowledged(batch.refused(refusal)) }.into())
+            }
             LevelBody::DecidedRead(body) => {
                 PeerMessage { partition, body: *body }.refused(name, refusal).map(Self::from)
             }

@@ -22,6 +22,7 @@ use crate::wire::control::{
 };
 use crate::wire::message::{Body, Counted, Kept, PeerMessage};
 use crate::wire::peer_frame::{PeerFrame, ReadContext};
+use crate::wire::plain_acks::PlainAcks;
 use crate::wire::relay::{Publication, RelayMessage};
 use crate::wire::snapshot::{Chunk, Cursor, SnapshotBody};
 use crate::wire::trace::{TraceContext, TracedTicket};
@@ -229,17 +230,12 @@ fn version_7_keeps_its_encodings() {
     let contexts = vec![ReadContext { ticket: 7, digest: 8 }];
     let frame = PeerFrame::WithContexts { epoch: 9, messages: Vec::new(), contexts };
     let _ = writeln!(actual, "with-contexts {:x}", frame.encode_for(7));
+    let acks = PlainAcks { incarnation: Some(Incarnation(3)), acks: vec![(Partition(2), 7, true)] };
+    let frame = PeerFrame::WithAcks { epoch: 9, messages: Vec::new(), acks };
+    let _ = writeln!(actual, "with-acks {:x}", frame.encode_for(7));
     let kept = Kept { fsynced: false, newer: None, strays: None, counted: Some(Counted::nothing(Incarnation(3))) };
     let ack = PeerMessage { partition: Partition(2), body: Body::ReplicateAck { ticket: 7, result: Ok(kept) } };
-    let _ = writeln!(
-        actual,
-        "with-acks {:x}",
-        PeerFrame::of(
-            crate::wire::peer_frame::MessageBatch { epoch: 9, messages: vec![ack.into()], traced: Vec::new() },
-            7
-        )
-        .encode_for(7)
-    );
+    assert_eq!(frame.into_batch().messages[0].data(), Some(&ack));
     let contexts = vec![(Partition(2), "c".into())];
     let claim = DotClaim { epoch: 9, incarnation: Incarnation(3), last_counters: vec![4], contexts };
     let request = AdminFrame::Request { ticket: 7, request: AdminRequest::ConfirmDots(claim) };

@@ -564,7 +564,12 @@ impl Handle {
 /// refusals, and the messages that expect no reply.
 fn split_refusals(name: &str, messages: Vec<Message>) -> (Vec<PeerMessage>, Vec<Message>) {
     let (mut refusals, mut rest) = (Vec::new(), Vec::new());
-    for message in messages {
+    for mut message in messages {
+        if message.write_batch_mut().is_some() {
+            let refuse = |write: PeerMessage| write.refused(name, Refusal::Busy { cause: STARTING.into() });
+            refusals.extend(message.singles().into_iter().filter_map(refuse));
+            continue;
+        }
         match message.data().and_then(|data| data.clone().refused(name, Refusal::Busy { cause: STARTING.into() })) {
             Some(refusal) => refusals.push(refusal),
             None => rest.push(message),

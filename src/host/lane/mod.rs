@@ -420,7 +420,7 @@ impl Lane {
             if matches!(message, Message::Handover(_)) {
                 self.background.charge_bytes(Work::Transfer, bytes_each);
             }
-            let received = match self.core.receive(Received { from, epoch, arrived_us, message }, bytes_each) {
+            let mut received = match self.core.receive(Received { from, epoch, arrived_us, message }, bytes_each) {
                 Placed::Foreground(received) => received,
                 Placed::Backlog => continue,
                 Placed::Dropped => {
@@ -429,7 +429,23 @@ impl Lane {
                 }
             };
             self.taken += 1;
-            if let Some(miss) = self.find_message_miss(&received.message) {
+            if let Some(batch) = received.message.write_batch_mut() {
+                let first = batch.first;
+                self.taken += batch.writes.len().saturating_sub(1);
+                // A write that must wait for the disk leaves its batch.
+                batch.writes.retain(|write| {
+                    let key = Some(&write.delta.key);
+                    let miss = self.find_miss(key, |shard| shard.replica().message_extents(&write.alone(first).body));
+                    let Some(miss) = miss else { return true };
+                    let alone = Received { from, epoch, arrived_us, message: write.alone(first).into() };
+                    self.park(
+                        miss,
+                        Waiting::Message(alone, None),
+                        std::mem::take(&mut frame_bytes).max(write.delta.bytes()),
+                    );
+                    false
+                });
+            } else if let Some(miss) = self.find_message_miss(&received.message) {
                 let input = Waiting::Message(received, incoming.traced.clone());
                 self.park(miss, input, std::mem::take(&mut frame_bytes).max(bytes_each));
                 continue;

@@ -211,6 +211,26 @@ impl Observer {
         }
     }
 
+    /// Takes the writes of traced requests out of their batches, because a trace context belongs to one message.
+    #[inline]
+    pub(super) fn separate_traced_writes(&self, sends: &mut Vec<Outgoing>) {
+        if self.op_ids.is_empty() {
+            return;
+        }
+        let mut traced = Vec::new();
+        sends.retain_mut(|&mut Outgoing { to, epoch, traffic, ref mut message }| {
+            let Some(batch) = message.write_batch_mut() else { return true };
+            let first = batch.first;
+            batch.writes.retain(|write| {
+                let is_traced = write.delta.op_id.is_some_and(|op_id| self.op_ids.contains_key(&op_id));
+                traced.extend(is_traced.then(|| Outgoing { to, epoch, traffic, message: write.alone(first).into() }));
+                !is_traced
+            });
+            !batch.writes.is_empty()
+        });
+        sends.append(&mut traced);
+    }
+
     /// Observes the messages of a frame for `to`, and returns the trace contexts that the frame should carry.
     #[inline]
     pub(super) fn send(&mut self, to: NodeId, messages: &[Message]) -> Option<Vec<TracedTicket>> {

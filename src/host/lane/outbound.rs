@@ -43,8 +43,11 @@ struct Frame {
 }
 
 impl Lane {
-    pub(super) fn flush(&mut self, Effects { sends, replies, pages, own_pages, greets, progress, .. }: Effects) {
+    pub(super) fn flush(&mut self, Effects { mut sends, replies, pages, own_pages, greets, progress, .. }: Effects) {
         self.own_pages.extend(own_pages);
+        if let Some(observer) = &self.observer {
+            observer.separate_traced_writes(&mut sends);
+        }
         let answered = self.observer.as_ref().and_then(|observer| observer.answered_peers(&sends));
         let mut frames = self.pack(sends);
         while let Some(frame) = frames.pop_front() {
@@ -189,6 +192,11 @@ pub(super) fn reply_payload_bytes(message: &Message) -> Option<usize> {
 
 /// Estimates the encoded size of a message, for packing frames.
 fn encoded_size(message: &Message) -> usize {
+    match message.level() {
+        Some(LevelBody::Writes(batch)) => return batch.writes.iter().map(|write| 64 + write.delta.bytes()).sum(),
+        Some(LevelBody::Acknowledged(_)) => return 64,
+        _ => {}
+    }
     let reply_size = || 1024 + reply_payload_bytes(message).unwrap_or(0);
     let Some(body) = message.body() else {
         let command = message.serial().and_then(SerialBody::forwarded).and_then(Forwarded::request);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use smallvec::SmallVec;
 
 use super::node_set::NodeMap;
-use crate::data::consistency::{Ack, Consistency, Level};
+use crate::data::consistency::{Ack, Consistency, Level, Receipt};
 use crate::data::id::NodeId;
 
 /// The owners of a partition, each with its zone.
@@ -80,6 +80,17 @@ impl Quorum {
         };
         let first = of(self);
         self.joint.as_deref().map(of).filter(|second| strength(second) < strength(&first)).unwrap_or(first)
+    }
+
+    /// Stores the [`Self::summary`] in `receipt`, and reuses the receipt's memory.
+    pub(crate) fn summarize(&self, acks: &NodeMap<Ack>, receipt: &mut Receipt) {
+        if self.joint.is_some() {
+            (receipt.needed, receipt.acks) = self.summary(acks);
+            return;
+        }
+        receipt.needed = self.needed();
+        receipt.acks.clear();
+        receipt.acks.extend(acks.values().filter(|ack| self.counts(ack)).cloned());
     }
 
     /// Returns true if the acknowledgement comes from one of this quorum's owners, or from a fallback node for one of

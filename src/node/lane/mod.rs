@@ -28,7 +28,7 @@ use crate::wire::shard_message::Message;
 use parked::Parked;
 
 pub(crate) const EXPIRED: &str = "the request expired or was cancelled in the queue; it was not executed";
-const DISK_LOW: &str = "the disk is nearly full: free some space";
+pub(super) const DISK_LOW: &str = "the disk is nearly full: free some space";
 
 /// A shard, with the queues and the conditions that decide when its inputs run and its outputs leave.
 pub(crate) struct Lane {
@@ -132,7 +132,7 @@ impl Lane {
             return Some(Obstacle::Refused(Refusal::StoreFailed { cause: cause.clone() }));
         }
         let lacks_room = match event {
-            Event::Peer(Received { from, epoch, message, .. }) if !self.shard.admits(*from, *epoch, message.body()) => {
+            Event::Peer(Received { from, epoch, message, .. }) if !self.shard.admits(*from, *epoch, message) => {
                 return Some(Obstacle::Outdated);
             }
             _ if self.shard.has_room => false,

@@ -107,6 +107,7 @@ fn is_plain(Outgoing { traffic, message, .. }: &Outgoing) -> bool {
             LevelBody::Probe(_) | LevelBody::ProbeReply(_) => true,
             LevelBody::AskContext { .. } | LevelBody::Context { .. } => true,
             LevelBody::VouchedForward { .. } | LevelBody::EarlyReply(_) => true,
+            LevelBody::Writes(_) | LevelBody::Acknowledged(_) => true,
             LevelBody::Flush { .. } => false,
         },
         Message::Handover(_) => false,

@@ -109,10 +109,7 @@ impl Shard {
                 out.sync_if(sync && result.is_ok() && self.options.planted != InjectedBug::FsyncClaimed);
                 let result = result.map(|kept| Kept { fsynced: sync, ..kept });
                 reply(out, from, partition, Body::ReplicateAck { ticket, result });
-                if let Some((sender, early)) = self.coordinator.early_reply_to(partition, &delta) {
-                    let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
-                    coordinator.take_early_reply(&mut cx, (sender, partition), early)?;
-                }
+                self.pass_early_reply(now, partition, &delta, overlay, out)?;
             }
             Body::ReplicateAck { ticket, result } if handoff.awaits(ticket) => {
                 handoff.handle_ack(cx, from, ticket, result.is_ok())?
@@ -250,8 +247,22 @@ impl Shard {
         Ok(())
     }
 
+    /// Answers a forwarded request whose reply has arrived before its write, `delta`.
+    pub(super) fn pass_early_reply(
+        &mut self,
+        now: Now,
+        partition: Partition,
+        delta: &Delta,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
+        let Some((sender, early)) = self.coordinator.early_reply_to(partition, delta) else { return Ok(()) };
+        let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
+        coordinator.take_early_reply(&mut cx, (sender, partition), early)
+    }
+
     /// Handles a coordinator's write: applies it as an owner, or stores it as a hint for an unreachable owner.
-    fn replicate(
+    pub(super) fn replicate(
         &mut self,
         now: Now,
         partition: Partition,

@@ -103,10 +103,11 @@ impl Shard {
         overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
-        if self.view.version() < SNAPSHOTS_VERSION
+        let is_unwanted = self.view.version() < SNAPSHOTS_VERSION
             || partition.0 >= self.view.layout.partitions
-            || self.fences.refuses(&self.view, from)
-        {
+            || self.fences.refuses(&self.view, from);
+        // A node that has lost its disk stores writes before it learns the cluster version, and a fenced sender is told so.
+        if is_unwanted && !matches!(body, LevelBody::Writes(_)) {
             return Ok(());
         }
         self.coordinator.heard(from, now.mono_us);
@@ -135,6 +136,13 @@ impl Shard {
                 return self.with_flushes(now, overlay, out, |flushes, cx| {
                     flushes.handle_news(cx, from, (partition, id), news)
                 });
+            }
+            LevelBody::Writes(batch) => return self.handle_writes(now, (from, partition), batch, overlay, out),
+            LevelBody::Acknowledged(ack) => {
+                let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
+                return ack
+                    .tickets()
+                    .try_for_each(|ticket| coordinator.take_write_ack(&mut cx, from, ticket, ack.result.clone()));
             }
             LevelBody::EarlyReply(early) => {
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);

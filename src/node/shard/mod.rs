@@ -5,7 +5,7 @@
 //!
 //! | Submodule | Job |
 //! |---|---|
-//! | `dispatch` | handles messages from peers |
+//! | `dispatch`, `write_batches` | handle messages from peers |
 //! | `levels`, `serial` | pass on the requests and messages of the levels that do not just count replicas |
 //! | `undecided` | delays the messages and scans that must not miss an undecided serial write |
 //! | `flushes` | runs the requests of flushes, and those that they have held back |
@@ -26,6 +26,7 @@ mod status;
 mod steps;
 mod undecided;
 mod view;
+mod write_batches;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

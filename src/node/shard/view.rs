@@ -12,7 +12,9 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Overlay;
 use crate::ring::view::View;
 use crate::storage::StoreError;
+use crate::wire::levels::LevelBody;
 use crate::wire::message::Body;
+use crate::wire::shard_message::Message;
 
 use super::{Background, FENCED_OUT, Shard};
 
@@ -109,15 +111,21 @@ impl Shard {
     }
 
     /// Returns true if a message may be passed to this shard. `epoch` is the revision of the cluster record (the agreed
-    /// layout) under which `from` sent it. If `body` is `None`, the message is treated as a request, not a reply.
+    /// layout) under which `from` sent it.
     ///
     /// Requests from an outdated epoch are ignored, because a sender that has lost its cluster record would act on an
     /// old layout. Replies are accepted from any epoch, because they only describe the sender's stored data.
-    pub(crate) fn admits(&self, from: NodeId, epoch: u64, body: Option<&Body>) -> bool {
-        let is_reply = matches!(
-            body,
-            Some(Body::ReplicateAck { .. } | Body::ReadReply { .. } | Body::ForwardReply { .. } | Body::Tallied { .. })
-        );
+    pub(crate) fn admits(&self, from: NodeId, epoch: u64, message: &Message) -> bool {
+        let is_reply = matches!(message.level(), Some(LevelBody::Acknowledged(_)))
+            || matches!(
+                message.body(),
+                Some(
+                    Body::ReplicateAck { .. }
+                        | Body::ReadReply { .. }
+                        | Body::ForwardReply { .. }
+                        | Body::Tallied { .. }
+                )
+            );
         let bug = self.options.planted;
         (self.view.is_active(from) || bug == InjectedBug::EvictedNodesHeard)
             && self.view.is_active(self.options.me)

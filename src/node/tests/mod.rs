@@ -34,6 +34,7 @@ mod sessions;
 mod vouchers;
 mod wear;
 mod whole_retries;
+mod write_batches;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -321,7 +322,11 @@ impl Cluster {
         for _ in 0..1_000 {
             for (_, event) in self.queue.values() {
                 if let Some(Event::Peer(Received { from, epoch, message, .. })) = event
-                    && matches!(message, Message::Data { message, .. } if matches!(message.body, Body::Replicate { .. }))
+                    && message
+                        .singles()
+                        .iter()
+                        .chain(message.data())
+                        .any(|it| matches!(it.body, Body::Replicate { .. }))
                 {
                     return Event::Peer(Received {
                         from: *from,

@@ -55,7 +55,10 @@ impl Facts {
     pub(crate) fn before(disk: &dyn Storage, inputs: &[Event]) -> Result<Self, StoreError> {
         let mut facts = Self::default();
         for input in inputs {
-            let Event::Peer(Received { from, message: Message::Data { message, .. }, .. }) = input else { continue };
+            let Event::Peer(Received { from, message, .. }) = input else { continue };
+            // As with several inputs, one write of a batch may change the rows that the next one meets.
+            let singles = message.singles();
+            let Some(message) = message.data().or(singles.first()) else { continue };
             match &message.body {
                 Body::Ask { question: Question::Floor { .. } | Question::Hints { .. }, .. } => {
                     facts.hints.insert(message.partition, hints(disk, message.partition)?);
@@ -92,7 +95,10 @@ impl Facts {
     }
 
     pub(crate) fn judge_effects(&self, disk: &dyn Storage, out: &Effects) -> Result<(), String> {
-        self.judge_sends(disk, out.sends.iter().filter_map(|send| Some((&send.to, send.message.data()?))))
+        out.sends.iter().try_for_each(|send| {
+            let singles = send.message.singles();
+            self.judge_sends(disk, singles.iter().chain(send.message.data()).map(|message| (&send.to, message)))
+        })
     }
 
     fn judge_sends<'a>(

@@ -67,7 +67,10 @@ impl World {
     }
 
     /// Passes a message to its lane.
-    pub(super) fn deliver(&mut self, Packet { from, store, epoch, process, to, message }: Packet) {
+    pub(super) fn deliver(&mut self, Packet { from, store, epoch, process, to, mut message }: Packet) {
+        if let Some(message) = message.split_off_other_lanes(|partition| self.nodes[to].lane_of(partition)) {
+            self.deliver(Packet { from, store, epoch, process, to, message });
+        }
         let (sender, node) = (self.nodes[from].id, &self.nodes[to]);
         let Some(lane) = node.lane_of(message.partition()) else { return };
         let is_handover = matches!(message, Message::Handover(_));

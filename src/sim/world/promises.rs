@@ -219,6 +219,7 @@ impl World {
         match message {
             Message::Data { message, .. } => self.check_sent_data(from, message),
             Message::Level(_) => {
+                message.singles().iter().for_each(|single| self.check_sent_data(from, single));
                 if let Some(body) = message.serial() {
                     self.check_votes(|votes, world| votes.sent(world, (from, to), epoch, message.partition(), body));
                 }

@@ -23,6 +23,7 @@ use crate::data::flush::{Cutoff, FlushOp, KeyPart};
 use crate::data::hyperloglog::{Sketch, SketchOp};
 use crate::data::id::{Dot, Incarnation, Namespace, NodeId, Partition, StoreId};
 use crate::data::list::{End, ListOp};
+use crate::data::mutation::Delta;
 use crate::data::op::{Condition, Key, Op, Reply, Request, RequestError, Response, ScanRequest};
 use crate::data::row::{Generation, Row, Sibling};
 use crate::data::sorted::{Position, Range, ScoreChange, ScoreRule, Selection, SortedOp};
@@ -45,13 +46,14 @@ use crate::wire::control::{Ballot, ControlBody, HandoverBody, RoundResult};
 use crate::wire::flush::{FlushNews, FlushRecord};
 use crate::wire::interest::{Announcement, Interest};
 use crate::wire::levels::{EarlyReply, LevelBody};
-use crate::wire::message::{Body, PeerMessage};
+use crate::wire::message::{Body, PeerMessage, Refusal};
 use crate::wire::peer_frame::{MessageBatch, PeerFrame};
 use crate::wire::proxy::ProxyMessage;
 use crate::wire::relay::{Audience, Publication, Question, RelayMessage, Topic, WakeUp};
 use crate::wire::row_digests::{RowDigests, SyncPage};
 use crate::wire::unit::{Action, Claim, Envelope, LockId, Place};
 use crate::wire::users::{UsersMessage, UsersReply, UsersRequest};
+use crate::wire::write_batch::WriteBatch;
 
 /// Returns a line `name hex` for each sample, and checks that the sample can be decoded again.
 fn pin<T>(name: &str, samples: impl IntoIterator<Item = T>) -> String
@@ -345,6 +347,15 @@ fn scan_round() -> String {
     pin("PeerFrame", [PeerFrame::of(MessageBatch { epoch: 7, messages, traced: Vec::new() }, 9)])
 }
 
+fn write_batch() -> String {
+    let delta =
+        Delta { key: Key::new("k"), op_id: None, remember: false, made: Hlc(5), basis: None, mutations: Vec::new() };
+    let mut batch = WriteBatch::new(7);
+    batch.add(8, Partition(2), &delta.into());
+    let ack = batch.refused(Refusal::Syncing);
+    pin("LevelBody", [LevelBody::Writes(batch), LevelBody::Acknowledged(ack)])
+}
+
 fn command_steps() -> String {
     let steps = [
         StepOp::ConfirmKey,
@@ -368,7 +379,7 @@ fn encrypted_backup() -> String {
 
 #[test]
 fn the_samples_of_version_9_keep_their_encodings() {
-    let groups = [encrypted_backup(), command_steps(), flushes(), scan_round(), successors()];
+    let groups = [encrypted_backup(), command_steps(), flushes(), scan_round(), write_batch(), successors()];
     let (actual, golden) = (groups.concat(), super::read(Path::new("tests/compat/version-9/messages.txt")));
     assert!(actual == golden, "an encoding has changed; this build writes:\n{actual}");
 }

@@ -251,7 +251,7 @@ fn the_messages_of_version_8_keep_their_encodings() {
         RecentReply::Found { ticket: 7, copy: Some(copy) },
     ];
     pin(&mut actual, "level", replies.map(LevelBody::RecentReply).into());
-    let messages = vec![LevelMessage { partition: Partition(3), body: LevelBody::Serial(SerialBody::Ping) }];
+    let messages = vec![LevelMessage { partition: Partition(3), body: LevelBody::Serial(SerialBody::Ping) }.into()];
     pin(&mut actual, "frame", vec![PeerFrame::TracedLevels { epoch: 2, messages, traced: Vec::new() }]);
     let asked = LevelBody::AskContext { ticket: 7, key: Key::new("k"), op_id: None };
     pin(&mut actual, "context", vec![asked, LevelBody::Context { ticket: 7, seen: Some(context()) }]);

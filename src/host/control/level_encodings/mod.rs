@@ -31,7 +31,7 @@ fn policies_terms_and_proofs_keep_their_encodings() {
     let response = Response { result: Err(RequestError::WrongType), receipt: Default::default() };
     let error = Some(TermsError::NotFinalized);
     let proof = Proof { position: Some(2), age_ms: Some(3), session: None, time_ms: Some(4), error, policy: None };
-    let messages = vec![LevelMessage { partition: Partition(3), body: LevelBody::Serial(SerialBody::Ping) }];
+    let messages = vec![LevelMessage { partition: Partition(3), body: LevelBody::Serial(SerialBody::Ping) }.into()];
     let lines = [
         ("record", codec::encode(&record)),
         ("add-policy", codec::encode_v6(&AdminRequest::Run(Command::AddPolicy(policy.clone())))),

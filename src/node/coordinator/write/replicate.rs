@@ -24,17 +24,22 @@ use crate::node::coordinator::retry::first_reply::FirstReply;
 use crate::node::coordinator::{Coordinator, Origin, ROUNDS_MAX, RequestContext, ack, write_quorum};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
+use crate::node::shortcuts::Shortcut;
 use crate::node::types::facts::{Facts, Reach};
 use crate::node::types::generation::TargetGeneration;
 use crate::node::types::needs::{Handling, Needs};
-use crate::ring::record::Phase;
+use crate::ring::record::{PROVENANCE_VERSION, Phase};
 use crate::storage::StoreError;
 use crate::wire::message::{BESIDE_MAX, Body, Counted, Kept, LogRow, PlacementReport, Refusal, Role, Scope, Ticket};
+use crate::wire::write_batch::WRITES_MAX;
 
 /// How long the coordinator waits, after the quorum is met, for an owner whose acknowledgement could force a correction
 /// of the write. This is less than [`AWAITED_US`](crate::node::coordinator::AWAITED_US), the time for which the client certainly still
 /// waits, so a corrected write may still be sent afterwards.
 pub(super) const EXTRA_WAIT_US: u64 = 25_000;
+
+/// A larger write gets a message of its own.
+const BATCHED_BYTES_MAX: usize = 4 << 10;
 
 impl Coordinator {
     pub(in crate::node::coordinator) fn replicate(
@@ -147,6 +152,9 @@ impl Coordinator {
     ) {
         let body = match &replicating.payload {
             Payload::Delta(delta) => {
+                if !replicating.sync && may_join_batch(cx, delta) && cx.out.send_write(to, partition, ticket, delta) {
+                    return;
+                }
                 Body::Replicate { ticket, delta: delta.clone(), role: Role::Owner, sync: replicating.sync }
             }
             Payload::ExistingState(existing) => Body::Repair {
@@ -549,7 +557,7 @@ impl Coordinator {
         replicating: Box<Replicating>,
     ) -> Result<(), StoreError> {
         debug_assert!(replicating.quorum.met(&replicating.acks), "a write must meet its quorum before it succeeds");
-        (running.receipt.needed, running.receipt.acks) = replicating.quorum.summary(&replicating.acks);
+        replicating.quorum.summarize(&replicating.acks, &mut running.receipt);
         if let Some(FirstReply::Wanted(recall)) = running.first_reply.take() {
             return self.recall_reply(cx, running, recall);
         }
@@ -567,7 +575,7 @@ impl Coordinator {
             let ticket = self.ticket();
             return self.replicate_at_lower_level(cx, ticket, running, replicating);
         }
-        (running.receipt.needed, running.receipt.acks) = replicating.quorum.summary(&replicating.acks);
+        replicating.quorum.summarize(&replicating.acks, &mut running.receipt);
         let short = timeout(cx, &running, replicating.quorum.needed(), &replicating.acks, true);
         let error = match replicating.refused {
             Some(refused) => refused_among(short, refused),
@@ -575,6 +583,13 @@ impl Coordinator {
         };
         self.finish(cx, running, Err(error))
     }
+}
+
+/// Returns true if the write may share its message. A full batch then stays well below the limit for messages.
+fn may_join_batch(cx: &mut RequestContext, delta: &Delta) -> bool {
+    cx.view.version() >= PROVENANCE_VERSION
+        && delta.bytes() <= BATCHED_BYTES_MAX.min(cx.options.message_bytes_max / (4 * usize::from(WRITES_MAX)))
+        && cx.replica.shortcuts.allows(Shortcut::BatchedWrite)
 }
 
 /// Applies a write locally during a layout change, on a coordinator that owns the key only in the layout that is not

@@ -1,0 +1,79 @@
+//! The writes of a batch share their messages, and each still meets its own quorum.
+
+use super::*;
+use crate::data::consistency::Level;
+use crate::ring::record::OUTCOMES_VERSION;
+use crate::wire::levels::LevelBody;
+
+/// Runs a `SET` at `all` for each key in one batch of the first node. The tickets count from 1,000.
+fn set_together(cluster: &mut Cluster, keys: &[String]) {
+    let all = Consistency { write: Level::All, ..Consistency::default() };
+    let requests = Vec::from_iter(keys.iter().map(|key| cluster.request(key, put("new"), all)));
+    let (from, shard, store) = &mut cluster.nodes[0];
+    let (from, mut overlay, mut out) = (*from, Overlay::new(store as &dyn Storage), Effects::new(shard.epoch()));
+    shard.begin(cluster.now);
+    for (request, ticket) in requests.into_iter().zip(1_000..) {
+        let event = Event::Request(ClientRequest { ticket, request, terms: None, sole: true });
+        shard.handle_event(cluster.now, event, &mut overlay, &mut out).unwrap();
+    }
+    shard.end_batch(&mut overlay, &mut out);
+    store.commit(&overlay.into_batch(), false).unwrap();
+    for Outgoing { to, epoch, message, .. } in out.sends {
+        cluster.send(0, to, Event::Peer(Received { from, epoch, arrived_us: 0, message }));
+    }
+}
+
+/// Counts the messages in flight that carry writes or their acknowledgements.
+fn in_flight(cluster: &Cluster) -> usize {
+    let counts = |message: &Message| {
+        matches!(message.body(), Some(Body::Replicate { .. } | Body::ReplicateAck { .. }))
+            || matches!(message.level(), Some(LevelBody::Writes(_) | LevelBody::Acknowledged(_)))
+    };
+    cluster.queue.values().filter(|(_, event)| matches!(event, Some(Event::Peer(it)) if counts(&it.message))).count()
+}
+
+fn keys(count: u64) -> Vec<String> {
+    (0..count).map(|number| format!("k{number}")).collect()
+}
+
+#[test]
+fn a_batch_takes_one_message_per_owner_in_each_direction_from_cluster_version_9() {
+    for (version, count, messages) in [(LATEST_VERSION, 50, 2), (LATEST_VERSION, 129, 4), (OUTCOMES_VERSION, 50, 100)] {
+        let mut cluster = Cluster::distant();
+        cluster.set_version(version);
+        set_together(&mut cluster, &keys(count));
+        for _ in 0..2 {
+            assert_eq!(in_flight(&cluster), messages);
+            cluster.tick(ROUND_TRIP_US / 2_000);
+        }
+        assert!((1_000..1_000 + count).all(|ticket| cluster.answers[&ticket].0.receipt.acks.len() == 3));
+    }
+}
+
+#[test]
+fn only_the_write_that_loses_to_a_later_timestamp_is_repeated() {
+    for (planted, winner) in [(InjectedBug::None, "new"), (InjectedBug::ExceptionsAcknowledged, "fast clock")] {
+        let mut cluster = Cluster::new().with_bug_everywhere(planted);
+        (cluster.repairs, cluster.isolated, cluster.ahead_ms) = (false, Some(2), Some((2, 300)));
+        cluster.run(2, "k1", put("fast clock"));
+        cluster.isolated = None;
+        set_together(&mut cluster, &keys(3));
+        let repeated = [1_000, 1_001, 1_002].map(|ticket| cluster.answer(ticket).0.receipt.stamped_again);
+        assert_eq!(repeated, [false, planted == InjectedBug::None, false]);
+        assert_eq!(cluster.run(2, "k1", Op::Get), text(winner));
+    }
+}
+
+#[test]
+fn each_write_of_a_lost_or_refused_batch_gets_a_fallback_node() {
+    for is_lost in [true, false] {
+        let mut cluster = Cluster::of(&["z"; 4], 1);
+        cluster.cut.extend(is_lost.then_some((0, 2)));
+        cluster.full.extend((!is_lost).then_some(2));
+        set_together(&mut cluster, &keys(3));
+        for ticket in 1_000..1_003 {
+            let Response { result, receipt } = cluster.answer(ticket).0;
+            assert_eq!((result, receipt.missing), (Ok(Reply::Bool(true)), vec![cluster.nodes[2].0]));
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! One message for a batch's writes to an owner, and one for the acknowledgements that they share. Both need cluster version 9.
+//!
+//! Each write keeps a ticket, which it states as an offset from the batch's first. Any node may therefore take a write
+//! out of the batch and treat it as a `Body::Replicate`, or answer it with a `Body::ReplicateAck`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use smallvec::SmallVec;
+
+use super::levels::{LevelBody, LevelMessage};
+use super::message::{Body, Kept, PeerMessage, Refusal, Role, Ticket};
+use super::sequence;
+use super::shard_message::Message;
+use crate::data::id::Partition;
+use crate::data::mutation::Delta;
+use crate::data::op::Key;
+use crate::data::shared_bytes;
+
+/// The number of consecutive tickets that one message covers, and so its most writes.
+pub(crate) const WRITES_MAX: u8 = u128::BITS as u8;
+
+type Writes = SmallVec<[Write; 2]>;
+
+/// Writes that the receiver stores as an owner, without an fsync. One shard coordinates all of them.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct WriteBatch {
+    pub first: Ticket,
+    #[serde(serialize_with = "encode_writes", deserialize_with = "decode_writes")]
+    pub writes: Writes,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Write {
+    offset: u8,
+    pub partition: Partition,
+    #[serde(deserialize_with = "decode_delta")]
+    pub delta: Arc<Delta>,
+}
+
+/// One result for several writes of a [`WriteBatch`].
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct SharedAck {
+    pub first: Ticket,
+    /// The union of the writes' [`Write::bit`]s.
+    pub writes: u128,
+    pub result: Result<Kept, Refusal>,
+}
+
+impl WriteBatch {
+    pub fn new(first: Ticket) -> Self {
+        Self { first, writes: Writes::new() }
+    }
+
+    /// Adds a write. Returns false if its ticket is out of the batch's range.
+    pub fn add(&mut self, ticket: Ticket, partition: Partition, delta: &Arc<Delta>) -> bool {
+        let offset = u8::try_from(ticket.wrapping_sub(self.first)).ok().filter(|offset| *offset < WRITES_MAX);
+        let Some(offset) = offset else { return false };
+        self.writes.push(Write { offset, partition, delta: delta.clone() });
+        true
+    }
+
+    pub fn refused(&self, refusal: Refusal) -> SharedAck {
+        let writes = self.writes.iter().fold(0, |bits, write| bits | write.bit());
+        SharedAck { first: self.first, writes, result: Err(refusal) }
+    }
+}
+
+impl Write {
+    pub fn bit(&self) -> u128 {
+        1_u128.checked_shl(self.offset.into()).unwrap_or(0)
+    }
+
+    pub fn ticket(&self, first: Ticket) -> Ticket {
+        first.wrapping_add(self.offset.into())
+    }
+
+    /// Returns the write as a message of its own.
+    pub fn alone(&self, first: Ticket) -> PeerMessage {
+        let body =
+            Body::Replicate { ticket: self.ticket(first), delta: self.delta.clone(), role: Role::Owner, sync: false };
+        PeerMessage { partition: self.partition, body }
+    }
+}
+
+impl SharedAck {
+    pub fn tickets(&self) -> impl Iterator<Item = Ticket> {
+        let offsets = (0..u128::BITS - self.writes.leading_zeros()).filter(|offset| (self.writes >> *offset) & 1 == 1);
+        offsets.map(|offset| self.first.wrapping_add(offset.into()))
+    }
+}
+
+impl Message {
+    #[inline]
+    pub fn write_batch_mut(&mut self) -> Option<&mut WriteBatch> {
+        if let LevelBody::Writes(batch) = self.bodies_mut().1? { Some(batch) } else { None }
+    }
+
+    /// Returns the single writes or acknowledgements for which the message stands, if it joins several.
+    pub fn singles(&self) -> Vec<PeerMessage> {
+        match self.level() {
+            Some(LevelBody::Writes(batch)) => batch.writes.iter().map(|write| write.alone(batch.first)).collect(),
+            Some(LevelBody::Acknowledged(ack)) => {
+                let bodies = ack.tickets().map(|ticket| Body::ReplicateAck { ticket, result: ack.result.clone() });
+                bodies.map(|body| PeerMessage { partition: self.partition(), body }).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// Moves the writes that belong to other lanes than this message into a new one, which may have to be split again. A
+    /// receiver's lanes need not divide the partitions as the sender's do.
+    #[inline]
+    pub fn split_off_other_lanes<L: PartialEq>(&mut self, lane_of: impl Fn(Partition) -> L) -> Option<Self> {
+        let partition = self.partition();
+        let (batch, lane) = (self.write_batch_mut()?, lane_of(partition));
+        let partition = batch.writes.iter().map(|write| write.partition).find(|other| lane_of(*other) != lane)?;
+        let (own, writes): (Writes, Writes) =
+            batch.writes.drain(..).partition(|write| lane_of(write.partition) == lane);
+        batch.writes = own;
+        Some(LevelMessage { partition, body: LevelBody::Writes(WriteBatch { first: batch.first, writes }) }.into())
+    }
+}
+
+fn encode_writes<S: Serializer>(writes: &Writes, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(writes)
+}
+
+fn decode_writes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Writes, D::Error> {
+    sequence::decode(deserializer, Writes::with_capacity, Writes::push)
+}
+
+/// Decodes a delta whose key is a slice of the frame, like its values. An owner keeps neither once it has stored the write.
+fn decode_delta<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<Delta>, D::Error> {
+    #[derive(Deserialize)]
+    struct Name(#[serde(deserialize_with = "shared_bytes::payload")] Bytes);
+    let (namespace, Name(bytes), op_id, remember, made, basis, mutations) = Deserialize::deserialize(deserializer)?;
+    Ok(Arc::new(Delta { key: Key { namespace, bytes }, op_id, remember, made, basis, mutations }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::clock::Hlc;
+    use crate::data::id::OpId;
+    use crate::wire::peer_frame::{MessageBatch, PeerFrame};
+
+    #[test]
+    fn each_write_reaches_its_lane_and_is_refused_under_its_own_ticket() {
+        let (key, op_id) = (Key::new("k"), Some(OpId::new(3, [4; 10])));
+        let delta = Arc::new(Delta { key, op_id, remember: true, made: Hlc(5), basis: None, mutations: Vec::new() });
+        let mut batch = WriteBatch::new(300);
+        let added =
+            [300, 301, 299, 305, 427, 428].map(|ticket: u16| batch.add(ticket.into(), Partition(ticket), &delta));
+        assert_eq!(added, [true, true, false, true, true, false]);
+        let sent = Message::from(LevelMessage { partition: Partition(300), body: LevelBody::Writes(batch) });
+        let frame = PeerFrame::of(MessageBatch { epoch: 1, messages: vec![sent.clone()], traced: Vec::new() }, 9);
+        let mut rest = PeerFrame::decode_shared(&frame.encode_for(9), usize::MAX).unwrap().into_batch().messages.pop();
+        assert_eq!(rest, Some(sent));
+        let mut lanes = Vec::new();
+        while let Some(mut message) = rest {
+            rest = message.split_off_other_lanes(|partition| partition.0 % 3);
+            let refusal = message.refused("n", Refusal::Syncing).unwrap();
+            let Some(LevelBody::Acknowledged(ack)) = refusal.level() else { panic!("{refusal:?}") };
+            lanes.push((refusal.partition().0 % 3, Vec::from_iter(ack.tickets())));
+        }
+        assert_eq!(lanes, [(0, vec![300]), (1, vec![301, 427]), (2, vec![305])]);
+    }
+}
