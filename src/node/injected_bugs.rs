@@ -225,6 +225,7 @@ injected_bugs! {
         "a write follows the writes that its coordinator has stored during its pre-read";
     ContextsUncompared = 241, "contexts_uncompared": "a replica answers for a quorum only if it has all of that quorum's dots";
     StepsUnordered = 242, "steps_unordered": "commands that a transaction sends together run in their order";
+    IndexHeadsKept = 147, "index_heads_kept": "the cached header of a list follows its index";
     CountsUnchanged = 243, "counts_unchanged": "the kept count of a collection follows its rows";
     AcceptedWritesUnawaited = 244, "accepted_writes_unawaited":
         "an owner answers a serial read only after it has applied what a majority has accepted";

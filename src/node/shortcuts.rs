@@ -11,6 +11,8 @@ pub(crate) enum Shortcut {
     BatchedWrite,
     /// A transaction or script runs as one call in its lane.
     UnitCall,
+    /// A read is answered from encoded rows or from an index.
+    DirectAnswer,
     /// A write's reply travels inside its delta.
     CarriedReply,
     /// A batch's log entries share one record.

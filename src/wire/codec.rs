@@ -152,6 +152,12 @@ pub(crate) fn decode_v7<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Resu
     with_interval_encoding(|| decode_as(VERSION_7, bytes, limit))
 }
 
+/// Decodes the start of a stored value without copying it. `T` must not allocate, because no memory budget applies.
+pub(crate) fn peek<'a, T: serde::Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
+    let body = bytes.strip_prefix(&[PROTOCOL_VERSION])?;
+    bincode::serde::borrow_decode_from_slice(body, bincode::config::standard()).ok().map(|(value, _)| value)
+}
+
 fn decode_as<T: DeserializeOwned>(expected: u8, bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
     let body = body(expected, bytes, limit)?;
     let config = bincode::config::standard().with_limit::<BUDGET_MAX>();

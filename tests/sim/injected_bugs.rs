@@ -38,6 +38,7 @@ const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
     InjectedBug::LateEntriesTrusted,
     InjectedBug::ReplayingOwnersAnswer,
     InjectedBug::RepairsAmidBackup,
+    InjectedBug::IndexHeadsKept,
     InjectedBug::ExceptionsAcknowledged,
     InjectedBug::LifeReopenedEarly,
     InjectedBug::HintLeaseIgnored,

@@ -229,6 +229,7 @@ impl Replica {
         let dropped = self.partitions[partition.0 as usize].as_ref().map_or(Hlc(0), |state| state.dropped);
         let stamp = effect.put.as_ref().and_then(Put::stamp);
         let dead = dead || before.is_none() && stamp.is_some_and(|stamp| stamp.closes_collected(&effect.path, dropped));
+        self.scores.note_former_row(overlay, &at, &effect.path, before.as_ref());
         if matches!(effect.put, Some(Put::Retried { .. })) {
             self.mark_retries(partition);
         }

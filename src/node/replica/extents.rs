@@ -113,13 +113,12 @@ impl Prediction {
         }
     }
 
-    /// Adds the first rows of a sorted set, and both ends of its order.
+    /// Adds the first rows of a sorted set, and the start of its order.
     fn add_score_index(&mut self) {
         self.add_components(&[Component::Field, Component::FieldCounter], 0, GLANCE);
-        for section in [false, true].map(|reverse| sorted_section(&self.prefix, reverse)) {
-            let end = upper_bound(&section);
-            self.extents.push(Extent::range(Space::Meta, section, end, HEAD_ROWS));
-        }
+        let section = sorted_section(&self.prefix);
+        let end = upper_bound(&section);
+        self.extents.push(Extent::range(Space::Meta, section, end, HEAD_ROWS));
     }
 
     fn add_scope(&mut self, scope: &Scope) {

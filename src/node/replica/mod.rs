@@ -35,6 +35,7 @@ pub(crate) mod cache;
 mod checkpoint;
 mod context_digest;
 mod counter_dedup;
+mod direct;
 mod extents;
 mod fork;
 pub mod gc;

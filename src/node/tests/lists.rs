@@ -55,7 +55,10 @@ fn both_ends_cost_the_same_at_any_length_and_after_any_traffic() {
                 let push = ListOp::Push { end, values: values(0..1), if_exists: false };
                 [push, ListOp::Length, ListOp::Pop { end, count: 1 }, ListOp::Pop { end, count: 1 }]
             });
-            ops.map(|op| cluster.list_cost(op, &terms).1).max().unwrap()
+            // A pop meets no tombstone. A push puts those of its end inside the list, where the store passes them once.
+            let pops = [End::Left, End::Right].map(|end| cluster.list_cost(ListOp::Pop { end, count: 1 }, &terms).1);
+            ops.clone().for_each(|op| drop(cluster.list_cost(op, &terms)));
+            ops.map(|op| cluster.list_cost(op, &terms).1).chain(pops).max().unwrap()
         });
         assert!(short < 100 && long <= short + 10 && worn <= short + 10, "{short}, {long}, {worn} with {terms:?}");
     }

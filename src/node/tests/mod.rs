@@ -14,6 +14,7 @@ mod first_owner;
 mod flushes;
 mod freshness;
 mod groups;
+mod indexes;
 mod late_attempts;
 mod limits;
 mod lists;
@@ -69,8 +70,19 @@ pub(super) struct Counting {
     store: MemoryStore,
     pub read: Cell<usize>,
     /// The deleted keys of the derived indexes, and how many of them the scans of an LSM engine would have stepped over.
+    /// Each counts once, because the engine then caches its range.
     tombstones: RefCell<BTreeSet<Vec<u8>>>,
     stepped_over: Cell<usize>,
+}
+
+impl Counting {
+    fn step_over(&self, space: Space, from: &[u8], to: &[u8]) {
+        if space == Space::Meta && from < to {
+            let passed = Vec::from_iter(self.tombstones.borrow().range(from.to_vec()..to.to_vec()).cloned());
+            self.stepped_over.set(self.stepped_over.get() + passed.len());
+            passed.iter().for_each(|key| _ = self.tombstones.borrow_mut().remove(key));
+        }
+    }
 }
 
 impl Storage for Counting {
@@ -89,9 +101,21 @@ impl Storage for Counting {
             }
             goes_on
         })?;
-        if space == Space::Meta && from < to {
-            self.stepped_over.set(self.stepped_over.get() + self.tombstones.borrow().range(from.to_vec()..end).count());
-        }
+        self.step_over(space, from, &end);
+        Ok(())
+    }
+
+    fn scan_back(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
+        let mut start = from.to_vec();
+        self.store.scan_back(space, from, to, &mut |key, value| {
+            self.read.set(self.read.get() + 1);
+            let goes_on = visit(key, value);
+            if !goes_on {
+                start = key.to_vec();
+            }
+            goes_on
+        })?;
+        self.step_over(space, &start, to);
         Ok(())
     }
 

@@ -31,7 +31,7 @@ use crate::data::row::Row;
 use crate::data::sorted::{self, Position, Range, Scored, Selection, SortedOp};
 use crate::data::types::Type;
 use crate::node::coordinator::plan;
-use crate::node::replica::ordered::score_index;
+use crate::node::replica::ordered::{legacy, score_index};
 use crate::sim::exemption::Exemption;
 use crate::storage::{Space, Storage};
 use crate::wire::carriers::op::Decoded;
@@ -299,9 +299,11 @@ fn indexes(world: &World) -> Result<(), String> {
         }
         let implied: BTreeMap<Vec<u8>, Vec<u8>> =
             objects.iter().flat_map(|(prefix, object)| score_index::implied_by(prefix, object)).collect_tree();
-        let mut stored = BTreeMap::new();
+        let mut stored: BTreeMap<Vec<u8>, Vec<u8>> = BTreeMap::new();
         let scanned = node.disk.scan(Space::Meta, &[score_index::TAG], &[score_index::TAG + 1], &mut |key, value| {
-            stored.insert(key.to_vec(), value.to_vec());
+            let wanted = implied.get(key).map(Vec::as_slice);
+            let value = if legacy::is_earlier_form(key, value, wanted) { wanted } else { Some(value) };
+            stored.extend(value.map(|value| (key.to_vec(), value.to_vec())));
             true
         });
         scanned.map_err(|error| error.to_string())?;

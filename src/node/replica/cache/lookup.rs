@@ -139,6 +139,9 @@ impl Replica {
         overlay: &Overlay,
         at: &[u8],
     ) -> Result<Option<Row>, StoreError> {
+        if let Some(row) = self.element_from_index(overlay, at)? {
+            return Ok(row);
+        }
         let is_uncached_counter = |(prefix, kind, _)| kind == Component::Counter && self.objects.get(prefix).is_none();
         let row = match self.remembered_row(overlay, at) {
             // A new counter is usually incremented again, so its row gets a place in the cache.

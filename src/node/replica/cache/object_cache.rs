@@ -15,6 +15,7 @@
 //!    finding its entries would stop the lane for a walk through the whole cache.
 
 use std::hash::{BuildHasher, Hasher};
+use std::sync::Arc;
 
 use quick_cache::Weighter;
 use quick_cache::unsync::{Cache, DefaultLifecycle};
@@ -24,6 +25,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::packed::{self, Packed};
 use crate::data::id::Partition;
 use crate::data::path::Component;
+use crate::node::replica::ordered::heads::Head;
 
 /// The estimated overhead of a cache entry besides its key and rows. It is a constant so that eviction is the same on
 /// every machine.
@@ -113,6 +115,8 @@ pub struct Known {
     single: Packed,
     /// A lower bound on the number of the key's committed field and member rows.
     pub(in crate::node::replica) entries_min: u32,
+    /// Set in the separate entry for the head of one of a key's indexes.
+    head: Option<Arc<Head>>,
     era: u32,
     bytes: usize,
 }
@@ -120,7 +124,7 @@ pub struct Known {
 impl Known {
     fn new(prefix: &[u8], era: u32, mask: Mask, held: Held, single: Packed) -> Self {
         let bytes = OBJECT_BYTES + prefix.len() + held.bytes() + single.bytes();
-        Self { bytes, era, mask, held, single, entries_min: 0 }
+        Self { bytes, era, mask, held, single, entries_min: 0, head: None }
     }
 
     /// Returns the committed row at a path, or `Some(None)` if that row is absent. Returns `None` if it is not cached.
@@ -225,6 +229,18 @@ impl Objects {
         if let Some(mut known) = self.cache.peek_mut(prefix) {
             known.entries_min = known.entries_min.max(count.try_into().unwrap_or(u32::MAX));
         }
+    }
+
+    /// Returns the head of the key's index that starts at `section`. Its entry has a name that no row can have.
+    pub(in crate::node::replica) fn head(&self, prefix: &[u8], section: u8) -> Option<Arc<Head>> {
+        self.get(&separate_name(prefix, Component::Register, &[section]))?.head.clone()
+    }
+
+    pub(in crate::node::replica) fn set_head(&mut self, prefix: &[u8], section: u8, head: Option<Arc<Head>>) {
+        let name = separate_name(prefix, Component::Register, &[section]);
+        let empty = Known::new(&name, self.era(prefix), Mask::default(), Held::Nothing, Packed::default());
+        let bytes = empty.bytes + head.as_ref().map_or(0, |head| head.bytes());
+        self.cache.insert(name, Known { head, bytes, ..empty });
     }
 
     /// Like [`Known::row`], for a member or field that has a cache entry of its own.

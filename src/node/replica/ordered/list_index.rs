@@ -1,36 +1,43 @@
 //! The list index: a replica's own record of each list's length and order.
 //!
-//! Like the score index, whose key space it shares, it is derived from the rows at the end of each batch. The elements
-//! form a doubly linked chain, so both ends are reached by point lookups. A scan would step over the storage engine's
-//! tombstones of all popped elements.
+//! Like the score index, whose key space it shares, it is derived from the rows at the end of each batch. Its keys are in
+//! list order. A scan starts at an ID from the header, and so skips the tombstones that a queue leaves beyond its ends.
 //!
 //! ```text
 //! Meta key: 'z' | key prefix | section | ...                   value
 //!   HEADER                                                     the key's chains: length, digest, first and last ID
-//!   LINKS     number of generations u32 | generations | ID     the neighbours' IDs, and a hash of the element's dots
+//!   ENTRIES   number of generations u32 | generations | ID     0 | hash of the element's dots u64 | its row, if small
 //! ```
 //!
 //! Elements with the same TTL generations share a chain, so a read skips an expired list without visiting it. An element
 //! has several generations only after concurrent writes. An empty list has no entry.
 
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
-use super::score_index::{LIST_HEADER, LIST_LINKS, section_start};
+use super::heads::Head;
+use super::legacy;
+use super::score_index::{LIST_ENTRIES, LIST_HEADER, TAG, section_start};
 use crate::data::id::mix64;
 use crate::data::list::{self, End};
 use crate::data::object::Object;
-use crate::data::path::row_key;
+use crate::data::path::{Path, row_key};
 use crate::data::row::{Generation, Row};
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::replica::{Overlay, corrupt, decode, get_row};
+use crate::node::replica::{Overlay, Replica, corrupt, decode};
+use crate::ring::record::PROVENANCE_VERSION;
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;
 
-/// A read from the left that wants more elements than this scans the links instead of following them.
-const FOLLOWED_MAX: usize = 64;
+/// The first byte of an entry's value. A value with links starts with the codec's version instead.
+const UNLINKED: u8 = 0;
+/// The largest row that an entry copies. The entry then has 256 bytes, which the store's cache of sparse ranges still keeps.
+const COPY_BYTES_MAX: usize = 247;
+
+pub(super) type IndexKey = SmallVec<[u8; 128]>;
 
 /// The part of an element's row that the index records.
 pub(in crate::node::replica) struct Indexed {
@@ -54,209 +61,207 @@ impl Indexed {
     }
 }
 
-/// The elements of a list that have the same TTL generations. This type and [`Link`] are part of the store format.
-#[derive(Serialize, Deserialize)]
+/// The elements of a list that have the same TTL generations. This type is part of the store format.
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(in crate::node::replica) struct Chain {
     pub generations: Vec<Generation>,
     pub length: u64,
     /// The exclusive or of the elements' hashes.
     pub digest: u64,
     /// The outermost IDs, indexed by [`End`].
-    ends: [Option<Bytes>; 2],
+    pub ends: [Option<Bytes>; 2],
 }
 
-#[derive(Serialize, Deserialize)]
-pub(in crate::node::replica) struct Link {
-    /// The adjacent IDs, indexed by [`End`].
-    neighbours: [Option<Bytes>; 2],
-    pub hash: u64,
+/// One element's entry in the index.
+#[derive(Clone)]
+pub(super) struct ListEntry {
+    pub id: Bytes,
+    pub value: Bytes,
+}
+
+impl ListEntry {
+    pub fn new(id: &[u8], value: &[u8]) -> Self {
+        let mut both = Bytes::from([id, value].concat());
+        Self { id: both.split_to(id.len()), value: both }
+    }
+}
+
+fn entry_value(hash: u64, row: &[u8]) -> Vec<u8> {
+    let copy: &[u8] = if row.len() <= COPY_BYTES_MAX { row } else { &[] };
+    [&[UNLINKED][..], &hash.to_be_bytes()[..], copy].concat()
+}
+
+/// Returns the hash of the element's dots in an entry's value.
+pub(super) fn hash_in(value: &[u8]) -> Result<u64, StoreError> {
+    let Some(rest) = value.strip_prefix(&[UNLINKED]) else { return legacy::hash_in_link(value) };
+    rest.first_chunk().map(|hash| u64::from_be_bytes(*hash)).ok_or_else(|| corrupt("a list's entry"))
+}
+
+/// Returns the encoded row in an entry's value, if the entry has a copy.
+pub(super) fn row_in(value: &[u8]) -> Option<&[u8]> {
+    value.strip_prefix(&[UNLINKED])?.get(8..).filter(|row| !row.is_empty())
 }
 
 impl Chain {
-    fn key(&self, prefix: &[u8], id: &[u8]) -> Vec<u8> {
-        let mut key = section_start(prefix, LIST_LINKS);
+    pub(super) fn key(&self, prefix: &[u8], id: &[u8]) -> IndexKey {
+        let mut key = IndexKey::from_slice(&[TAG]);
+        key.extend_from_slice(prefix);
+        key.push(LIST_ENTRIES);
         key.extend((self.generations.len() as u32).to_be_bytes());
         key.extend(self.generations.iter().flat_map(|generation| generation.0.to_be_bytes()));
         key.extend_from_slice(id);
         key
     }
 
-    fn is_beyond(&self, end: End, id: &[u8]) -> bool {
+    pub fn is_beyond(&self, end: End, id: &[u8]) -> bool {
         self.ends[end as usize].as_ref().is_none_or(|outermost| end.precedes(id, outermost))
     }
 
-    /// Returns the link of `id`, if that element is in this chain.
-    pub fn find(&self, overlay: &Overlay, prefix: &[u8], id: &[u8]) -> Result<Option<Link>, StoreError> {
-        if self.is_beyond(End::Left, id) || self.is_beyond(End::Right, id) {
-            return Ok(None);
-        }
-        overlay.get(Space::Meta, &self.key(prefix, id))?.map(|bytes| decode(&bytes, "a list's link")).transpose()
-    }
-
-    fn link(&self, overlay: &Overlay, prefix: &[u8], id: &[u8]) -> Result<Link, StoreError> {
-        self.find(overlay, prefix, id)?.ok_or_else(|| corrupt("a list's index"))
-    }
-
-    /// Visits the IDs from `first` to the right end, until `visit` returns false.
-    fn scan(
+    /// Visits the IDs and values of the entries from the end `from`, or from beyond `after`, until `visit` returns false.
+    pub fn scan(
         &self,
         overlay: &Overlay,
         prefix: &[u8],
-        first: &[u8],
-        mut visit: impl FnMut(Bytes) -> bool,
+        (from, after): (End, Option<&[u8]>),
+        mut visit: impl FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), StoreError> {
-        let Some(last) = &self.ends[End::Right as usize] else { return Ok(()) };
-        let (from, to) = (self.key(prefix, first), [self.key(prefix, last), vec![0]].concat());
+        let [Some(first), Some(last)] = &self.ends else { return Ok(()) };
+        let behind = |id: &[u8]| {
+            let mut key = self.key(prefix, id);
+            key.push(0);
+            key
+        };
+        let (mut low, mut high) = (self.key(prefix, first), behind(last));
+        let id_start = low.len() - first.len();
+        match after {
+            Some(after) if from == End::Left => low = low.max(behind(after)),
+            Some(after) => high = high.min(self.key(prefix, after)),
+            None => {}
+        }
         overlay
-            .scan(Space::Meta, &from, &to, &mut |at, _| visit(Bytes::copy_from_slice(&at[from.len() - first.len()..])))
+            .scan_in_order(Space::Meta, &low, &high, from == End::Right, &mut |at, value| visit(&at[id_start..], value))
     }
 
-    /// Returns the IDs on both sides of `id`, which need not be in the chain.
-    fn around(&self, overlay: &Overlay, prefix: &[u8], id: &[u8]) -> Result<[Option<Bytes>; 2], StoreError> {
-        let [first, last] = self.ends.clone();
-        if self.is_beyond(End::Left, id) {
-            return Ok([None, first]);
-        }
-        if self.is_beyond(End::Right, id) {
-            return Ok([last, None]);
-        }
-        let mut next = Bytes::new();
-        self.scan(overlay, prefix, id, |found| {
-            next = found;
-            false
-        })?;
-        let [left, right] = self.link(overlay, prefix, &next)?.neighbours;
-        Ok([left, if next == id { right } else { Some(next) }])
-    }
-
-    /// Returns up to `limit` IDs for which `is_wanted` holds, starting at the end `from` or beyond `after`.
-    pub fn ids(
+    /// Returns the first `count` entries that [`Self::scan`] visits, or at least one.
+    pub(super) fn entries(
         &self,
         overlay: &Overlay,
         prefix: &[u8],
-        (from, after): (End, Option<&Bytes>),
-        limit: usize,
-        is_wanted: impl Fn(&Bytes) -> bool,
-    ) -> Result<Vec<Bytes>, StoreError> {
-        let (mut ids, onward) = (Vec::new(), from.opposite() as usize);
-        let mut visit = |id: Bytes| {
-            ids.extend(Some(id).filter(&is_wanted));
-            ids.len() < limit
-        };
-        let mut next = match after {
-            Some(after) => self.around(overlay, prefix, after)?[onward].take(),
-            None => self.ends[from as usize].clone(),
-        };
-        if let Some(first) = next.take_if(|_| from == End::Left && limit.min(self.length as usize) > FOLLOWED_MAX) {
-            self.scan(overlay, prefix, &first, &mut visit)?;
-        }
-        while let Some(id) = next.filter(|id| visit(id.clone())) {
-            next = self.link(overlay, prefix, &id)?.neighbours[onward].take();
-        }
-        Ok(ids)
+        start: (End, Option<&[u8]>),
+        count: usize,
+    ) -> Result<Vec<ListEntry>, StoreError> {
+        let mut entries = Vec::new();
+        self.scan(overlay, prefix, start, |id, value| {
+            entries.push(ListEntry::new(id, value));
+            entries.len() < count
+        })?;
+        Ok(entries)
     }
+}
 
-    /// Makes each of two `neighbours`, or the chain's end where there is none, point inward to its item of `targets`.
-    fn connect(
+/// Counts an element in the chain of its generations, and returns the key and the value of its entry.
+fn add(
+    chains: &mut Vec<Chain>,
+    prefix: &[u8],
+    id: &[u8],
+    Indexed { generations, hash }: Indexed,
+    row: &[u8],
+) -> (Vec<u8>, Vec<u8>) {
+    let at = chains.partition_point(|chain| chain.generations < generations);
+    if chains.get(at).is_none_or(|chain| chain.generations != generations) {
+        chains.insert(at, Chain { generations, length: 0, digest: 0, ends: [None, None] });
+    }
+    let chain = &mut chains[at];
+    (chain.length, chain.digest) = (chain.length + 1, chain.digest ^ hash);
+    for end in [End::Left, End::Right] {
+        if chain.is_beyond(end, id) {
+            chain.ends[end as usize] = Some(Bytes::copy_from_slice(id));
+        }
+    }
+    (chain.key(prefix, id).to_vec(), entry_value(hash, row))
+}
+
+impl Replica {
+    /// Re-indexes the elements of one list that the current batch has changed. `changed` is sorted by ID.
+    pub(super) fn index_list(
         &mut self,
         overlay: &mut Overlay,
         prefix: &[u8],
-        neighbours: &[Option<Bytes>; 2],
-        targets: [Option<Bytes>; 2],
+        changed: &[(Bytes, Path)],
+        rules: &Object,
     ) -> Result<(), StoreError> {
-        for (side, target) in targets.into_iter().enumerate() {
-            let Some(neighbour) = &neighbours[side] else {
-                self.ends[side] = target;
-                continue;
-            };
-            let mut link = self.link(overlay, prefix, neighbour)?;
-            link.neighbours[1 - side] = target;
-            overlay.put(Space::Meta, self.key(prefix, neighbour), codec::encode(&link));
-        }
-        Ok(())
-    }
-
-    fn insert(&mut self, overlay: &mut Overlay, prefix: &[u8], id: &Bytes, hash: u64) -> Result<(), StoreError> {
-        let neighbours = self.around(overlay, prefix, id)?;
-        self.connect(overlay, prefix, &neighbours, [Some(id.clone()), Some(id.clone())])?;
-        overlay.put(Space::Meta, self.key(prefix, id), codec::encode(&Link { neighbours, hash }));
-        (self.length, self.digest) = (self.length + 1, self.digest ^ hash);
-        Ok(())
-    }
-
-    /// Removes `id` from the chain. Returns false if the chain does not have it.
-    fn remove(&mut self, overlay: &mut Overlay, prefix: &[u8], id: &[u8]) -> Result<bool, StoreError> {
-        let Some(Link { neighbours, hash }) = self.find(overlay, prefix, id)? else { return Ok(false) };
-        let [left, right] = neighbours.clone();
-        self.connect(overlay, prefix, &neighbours, [right, left])?;
-        overlay.delete(Space::Meta, self.key(prefix, id));
-        (self.length, self.digest) = (self.length.saturating_sub(1), self.digest ^ hash);
-        Ok(true)
-    }
-}
-
-/// Returns the chains of the key with this row-key prefix, sorted by their generations.
-pub(super) fn chains(overlay: &Overlay, prefix: &[u8]) -> Result<Vec<Chain>, StoreError> {
-    let header = overlay.get(Space::Meta, &section_start(prefix, LIST_HEADER))?;
-    header.map_or(Ok(Vec::new()), |bytes| decode(&bytes, "a list's header"))
-}
-
-/// Re-indexes the elements `ids` of one list, which the current batch has changed. `ids` is sorted.
-pub(super) fn update(
-    overlay: &mut Overlay,
-    prefix: &[u8],
-    ids: &[Bytes],
-    rules: &Object,
-    bug: InjectedBug,
-) -> Result<(), StoreError> {
-    let mut chains = chains(overlay, prefix)?;
-    let mut added: BTreeMap<Vec<Generation>, Vec<(&Bytes, u64)>> = BTreeMap::new();
-    for id in ids {
-        let row = get_row(overlay, &row_key(prefix, &list::path(id)))?;
+        let mut chains = self.list_head(overlay, prefix)?.chains().to_vec();
         for chain in &mut chains {
-            let is_replaced = chain.remove(overlay, prefix, id)? && row.is_some();
-            chain.length += u64::from(is_replaced && bug == InjectedBug::ListCountStale);
+            self.unindex(overlay, prefix, chain, changed)?;
         }
-        if let Some(Indexed { generations, hash }) = row.and_then(|row| Indexed::of(&row, rules)) {
-            added.entry(generations).or_default().push((id, hash));
+        for (id, path) in changed {
+            if let Some(row) = overlay.get(Space::Rows, &row_key(prefix, path))?
+                && let Some(indexed) = Indexed::of(&decode(&row, "a row")?, rules)
+            {
+                let (key, value) = add(&mut chains, prefix, id, indexed, &row);
+                overlay.put(Space::Meta, key, value);
+            }
         }
-    }
-    for (generations, mut elements) in added {
-        let at = chains.partition_point(|chain| chain.generations < generations);
-        if chains.get(at).is_none_or(|chain| chain.generations != generations) {
-            chains.insert(at, Chain { generations, length: 0, digest: 0, ends: [None, None] });
+        chains.retain(|chain| chain.ends[0].is_some());
+        if self.cluster_version < PROVENANCE_VERSION {
+            chains.iter().try_for_each(|chain| legacy::link(overlay, prefix, chain, changed))?;
         }
-        // In this order each pushed element is the outermost one, and needs no search.
-        let on_the_left = elements.partition_point(|(id, _)| chains[at].is_beyond(End::Left, id));
-        elements[..on_the_left].reverse();
-        elements.into_iter().try_for_each(|(id, hash)| chains[at].insert(overlay, prefix, id, hash))?;
+        match section_start(prefix, LIST_HEADER) {
+            header if chains.is_empty() => overlay.delete(Space::Meta, header),
+            header => overlay.put(Space::Meta, header, codec::encode(&chains)),
+        }
+        if self.planted != InjectedBug::IndexHeadsKept {
+            self.objects.set_head(prefix, LIST_HEADER, Some(Arc::new(Head::List(chains))));
+        }
+        Ok(())
     }
-    chains.retain(|chain| chain.ends[0].is_some());
-    match section_start(prefix, LIST_HEADER) {
-        header if chains.is_empty() => overlay.delete(Space::Meta, header),
-        header => overlay.put(Space::Meta, header, codec::encode(&chains)),
+
+    /// Removes the `changed` elements from one chain.
+    fn unindex(
+        &mut self,
+        overlay: &mut Overlay,
+        prefix: &[u8],
+        chain: &mut Chain,
+        changed: &[(Bytes, Path)],
+    ) -> Result<(), StoreError> {
+        // All reads come first, because the remembered ends must hold only committed entries.
+        let mut removed = SmallVec::<[_; 4]>::new();
+        for (id, path) in changed {
+            if let Some(value) = self.scores.ends.find(overlay, prefix, chain, id)? {
+                removed.push((id, path, hash_in(&value)?));
+            }
+        }
+        let stays = |id: &[u8]| changed.binary_search_by(|(other, _)| other[..].cmp(id)).is_err();
+        for end in [End::Left, End::Right] {
+            if chain.ends[end as usize].as_deref().is_none_or(stays) {
+                continue;
+            }
+            let known = self.scores.ends.known(prefix, chain, end).iter().find(|entry| stays(&entry.id));
+            let mut next = known.map(|entry| entry.id.clone());
+            if next.is_none() && chain.length > removed.len() as u64 {
+                chain.scan(overlay, prefix, (end, None), |id, _| {
+                    next = stays(id).then(|| Bytes::copy_from_slice(id));
+                    next.is_none()
+                })?;
+            }
+            chain.ends[end as usize] = next;
+        }
+        for (id, path, hash) in removed {
+            let is_counted = self.planted == InjectedBug::ListCountStale
+                && overlay.get(Space::Rows, &row_key(prefix, path))?.is_some();
+            (chain.length, chain.digest) = (chain.length.saturating_sub(u64::from(!is_counted)), chain.digest ^ hash);
+            overlay.delete(Space::Meta, chain.key(prefix, id).to_vec());
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 /// Returns the index entries that the rows of one key imply, for the simulator to compare with the stored ones.
 pub(super) fn implied_by(prefix: &[u8], object: &Object) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let mut grouped: BTreeMap<Vec<Generation>, Vec<(Bytes, u64)>> = BTreeMap::new();
-    for (id, row) in object.rows.iter().filter_map(|(path, row)| Some((list::id_at(path)?, Indexed::of(row, object)?)))
-    {
-        grouped.entry(row.generations).or_default().push((id, row.hash));
-    }
-    let (mut chains, mut entries) = (Vec::new(), Vec::new());
-    for (generations, all) in grouped {
-        let id_at = |at: usize| all.get(at).map(|(id, _)| id.clone());
-        let digest = all.iter().fold(0, |digest, (_, hash)| digest ^ hash);
-        let chain = Chain { generations, length: all.len() as u64, digest, ends: [0, all.len() - 1].map(id_at) };
-        for (at, (id, hash)) in all.iter().enumerate() {
-            let link = Link { neighbours: [at.wrapping_sub(1), at + 1].map(id_at), hash: *hash };
-            entries.push((chain.key(prefix, id), codec::encode(&link).to_vec()));
-        }
-        chains.push(chain);
-    }
+    let mut chains = Vec::new();
+    let mut entries = Vec::from_iter(object.rows.iter().filter_map(|(path, row)| {
+        Some(add(&mut chains, prefix, &list::id_at(path)?, Indexed::of(row, object)?, &codec::encode(row)))
+    }));
     entries.extend((!chains.is_empty()).then(|| (section_start(prefix, LIST_HEADER), codec::encode(&chains).to_vec())));
     entries
 }

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::list_index::{Indexed, chains};
+use super::heads::END_ENTRIES_MAX;
+use super::list_index::{Indexed, ListEntry, hash_in, row_in};
 use crate::data::collect::CollectTree;
 use crate::data::context::{Context, Interval};
 use crate::data::id::Dot;
@@ -17,7 +18,7 @@ use crate::data::types::Type;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::keys::component_start;
 use crate::node::replica::log::log_entry;
-use crate::node::replica::{Overlay, Replica};
+use crate::node::replica::{Overlay, Replica, decode};
 use crate::storage::{Space, StoreError};
 use crate::wire::carriers::stretch::{Change, Outline, Stretch};
 use crate::wire::message::{PAGE_BYTES, row_bytes};
@@ -41,18 +42,18 @@ impl Replica {
         self.deadlines(overlay, &prefix, mask, &mut reply)?;
         let rules = &Object::new(reply.clone());
         let stretch = &Stretch { expired: self.skipped(&stretch.expired, rules), ..stretch.clone() };
-        let (ids, mut outline) = self.first_ids(overlay, &prefix, stretch, rules)?;
+        let (entries, mut outline) = self.first_entries(overlay, &prefix, stretch, rules)?;
         let (mut rows, mut bytes) = (BTreeMap::new(), 0);
-        for (id, count) in ids.iter().zip(1..) {
+        for (ListEntry { id, value }, count) in entries.iter().zip(1..) {
             if !stretch.counts_only
-                && let Some((path, row)) = self.element(overlay, &prefix, id, stretch, rules)?
+                && let Some((path, row)) = self.element(overlay, &prefix, id, row_in(value), stretch, rules)?
             {
                 bytes += row_bytes(&path, &row);
                 rows.insert(path, row);
             }
             outline.count = count;
             if count >= u64::from(stretch.limit) || bytes >= PAGE_BYTES {
-                outline.end = (count < ids.len() as u64).then(|| id.clone());
+                outline.end = (count < entries.len() as u64).then(|| id.clone());
                 break;
             }
         }
@@ -62,7 +63,7 @@ impl Replica {
         }
         let mut changed_bytes = 0;
         for Change { id, .. } in outline.changes.iter().flatten() {
-            let element = self.element(overlay, &prefix, id, stretch, rules)?;
+            let element = self.element(overlay, &prefix, id, None, stretch, rules)?;
             changed_bytes += id.len() + element.as_ref().map_or(0, |(path, row)| row_bytes(path, row));
             if changed_bytes > PAGE_BYTES {
                 break;
@@ -75,54 +76,66 @@ impl Replica {
         Ok(reply)
     }
 
-    /// Returns the IDs in `stretch` and at least one more if the list goes on, with the list's length and digest. The
+    /// Returns the entries in `stretch` and at least one more if the list goes on, with the list's length and digest. The
     /// index does not reflect the current batch yet, so the rows decide for the elements that the batch has changed.
-    fn first_ids(
-        &self,
+    fn first_entries(
+        &mut self,
         overlay: &Overlay,
         prefix: &[u8],
         stretch: &Stretch,
         rules: &Object,
-    ) -> Result<(Vec<Bytes>, Outline), StoreError> {
+    ) -> Result<(Vec<ListEntry>, Outline), StoreError> {
         let fields = component_start(prefix, Component::Field as u8);
         let names = overlay.written_keys(Space::Rows, &fields).filter_map(split_row_key);
         let changed: BTreeSet<Bytes> =
             names.filter_map(|(.., name)| Type::List.entry(&Bytes::copy_from_slice(name))).collect_tree();
-        let (mut ids, mut length, mut digest) = (Vec::new(), 0, 0);
-        for chain in chains(overlay, prefix)?.iter().filter(|chain| is_live(&chain.generations, stretch)) {
+        let (mut entries, mut length, mut digest) = (Vec::new(), 0, 0);
+        let head = self.list_head(overlay, prefix)?;
+        for chain in head.chains().iter().filter(|chain| is_live(&chain.generations, stretch)) {
             (length, digest) = (length + chain.length, digest ^ chain.digest);
+            let mut count = stretch.limit.max(1) as usize + 1;
             for id in &changed {
-                if let Some(link) = chain.find(overlay, prefix, id)? {
-                    (length, digest) = (u64::saturating_sub(length, 1), digest ^ link.hash);
+                if let Some(value) = self.scores.ends.find(overlay, prefix, chain, id)? {
+                    (length, digest, count) = (u64::saturating_sub(length, 1), digest ^ hash_in(&value)?, count + 1);
                 }
             }
-            let (start, limit) = ((stretch.from, stretch.after.as_ref()), stretch.limit.max(1) as usize + 1);
-            ids.extend(chain.ids(overlay, prefix, start, limit, |id| !changed.contains(id))?);
-        }
-        for id in changed {
-            if let Some((_, row)) = self.element(overlay, prefix, &id, stretch, rules)? {
-                (length, digest) = (length + 1, digest ^ Indexed::of(&row, rules).map_or(0, |indexed| indexed.hash));
-                ids.extend(stretch.contains(&id, None).then_some(id));
+            let is_current = |entry: &ListEntry| !changed.contains(&entry.id);
+            if stretch.after.is_none() && count <= END_ENTRIES_MAX {
+                let outermost = self.scores.ends.read(overlay, prefix, chain, stretch.from, count)?;
+                entries.extend(outermost.iter().take(count).filter(|entry| is_current(entry)).cloned());
+            } else {
+                let start = (stretch.from, stretch.after.as_deref());
+                entries.extend(chain.entries(overlay, prefix, start, count)?.into_iter().filter(is_current));
             }
         }
-        ids.sort();
-        if stretch.from == End::Right {
-            ids.reverse();
+        for id in changed {
+            if let Some((_, row)) = self.element(overlay, prefix, &id, None, stretch, rules)? {
+                (length, digest) = (length + 1, digest ^ Indexed::of(&row, rules).map_or(0, |indexed| indexed.hash));
+                entries.extend(stretch.contains(&id, None).then_some(ListEntry { id, value: Bytes::new() }));
+            }
         }
-        Ok((ids, Outline { length, digest, count: 0, end: None, changes: None }))
+        entries.sort_by(|one, other| one.id.cmp(&other.id));
+        if stretch.from == End::Right {
+            entries.reverse();
+        }
+        Ok((entries, Outline { length, digest, count: 0, end: None, changes: None }))
     }
 
-    /// Returns the row of an element, unless the element is absent, superseded or expired.
+    /// Returns the row of an element, unless the element is absent, superseded or expired. `copy` is from its entry.
     fn element(
         &self,
         overlay: &Overlay,
         prefix: &[u8],
         id: &[u8],
+        copy: Option<&[u8]>,
         stretch: &Stretch,
         rules: &Object,
     ) -> Result<Option<(Path, Row)>, StoreError> {
         let path = list::path(id);
-        let row = self.row(overlay, &row_key(prefix, &path))?;
+        let row: Option<Row> = match copy {
+            Some(copy) => Some(decode(copy, "a row")?),
+            None => self.row(overlay, &row_key(prefix, &path))?,
+        };
         Ok(row
             .filter(|row| {
                 stretch.expired.is_empty() && rules.rows.is_empty()

@@ -1,8 +1,12 @@
 //! The indexes of the ordered collections, whose rows are not stored in the order in which clients read them.
 //!
 //! Each replica derives its own indexes from its rows. `list_index` and `score_index` update them in the batch that changes
-//! a row, and `list_read` and `score_read` use them to find the rows of a range.
+//! a row, and `list_read` and `score_read` use them to find the rows of a range. `heads` keeps in memory what every such
+//! access needs first, `direct` answers a read from an index alone, and `legacy` has the entries that only earlier releases read.
 
+mod direct;
+pub(super) mod heads;
+pub(crate) mod legacy;
 mod list_index;
 mod list_read;
 pub(crate) mod score_index;

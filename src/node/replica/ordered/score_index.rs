@@ -7,13 +7,13 @@
 //! ```text
 //! Meta key: 'z' | key prefix | section | ...                                           value
 //!   ASCENDING   generation u64 | score u64 | escaped member                            empty, or 1 if tentative
-//!   DESCENDING  generation u64 | the same score and member with all bits inverted      empty, or 1 if tentative
+//!   DESCENDING  see `legacy`
 //!   UNSORTED    member                                                                 empty
 //!   SKETCH      block u8 (marks the key as a HyperLogLog)                              empty
-//!   LIST_HEADER and LIST_LINKS: see `list_index`
+//!   LIST_HEADER and LIST_ENTRIES: see `list_index`
 //! ```
 //!
-//! The store scans in one direction only, hence the two sections. Entries are grouped by TTL generation, so a read
+//! Entries are grouped by TTL generation, so a read
 //! skips an expired generation without visiting it. If a member has rows in several generations, its score depends on
 //! which of them have expired. Such a member has a *tentative* entry for each possible score, which a read checks
 //! against the rows.
@@ -22,7 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::list_index;
+use super::heads::ListEnds;
+use super::{legacy, list_index};
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::collect::CollectTree;
 use crate::data::id::{Dot, Incarnation, Partition};
@@ -36,17 +37,18 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::keys::{tagged, upper_bound};
 use crate::node::replica::regroup::Rules;
 use crate::node::replica::{Overlay, Replica, corrupt, decode, get_row};
-use crate::storage::{Space, StoreError};
+use crate::ring::record::PROVENANCE_VERSION;
+use crate::storage::{INDEX_TAG, Space, StoreError};
 
 /// The first byte of the index's keys in the metadata space.
-pub(crate) const TAG: u8 = b'z';
+pub(crate) const TAG: u8 = INDEX_TAG;
 
-const ASCENDING: u8 = 0;
-const DESCENDING: u8 = 1;
+pub(super) const ASCENDING: u8 = 0;
+pub(super) const DESCENDING: u8 = 1;
 const UNSORTED: u8 = 2;
 const SKETCH: u8 = 3;
 pub(super) const LIST_HEADER: u8 = 4;
-pub(super) const LIST_LINKS: u8 = 5;
+pub(super) const LIST_ENTRIES: u8 = 5;
 
 /// Marks an index entry whose score depends on which of the member's rows have expired, so a read must check the rows.
 pub(super) const TENTATIVE: &[u8] = &[1];
@@ -55,44 +57,25 @@ pub(super) const TENTATIVE: &[u8] = &[1];
 /// score, so every read checks its rows. The number of possible scores doubles with each generation.
 const GENERATIONS_MAX: usize = 4;
 
-/// The maximum number of index key ranges cached as empty. To bound their size, each range's end key is truncated to
-/// `GAP_END_BYTES` more bytes than its start key.
-const GAPS_MAX: usize = 1_024;
-const GAP_END_BYTES: usize = 64;
-
 /// The in-memory state of the score index, the stored list of each sorted set's members in score order.
 #[derive(Default)]
 pub(in crate::node::replica) struct ScoreIndex {
     /// For each partition that was examined: false if it certainly has no reserved field.
     in_use: BTreeMap<Partition, bool>,
-    /// Index key ranges known to be empty, as start and end. A sorted set used as a queue keeps deleting its first
-    /// entries, and every read would otherwise step over their tombstones until the storage engine compacts them.
-    gaps: BTreeMap<Vec<u8>, Vec<u8>>,
+    pub(super) ends: ListEnds,
+    /// The committed rows of the members that the current batch has changed, by storage key, where the write has read them.
+    former_rows: BTreeMap<Vec<u8>, Option<Row>>,
+    /// No descending entry of this lane precedes this key.
+    pub(super) cleaned_upto: Vec<u8>,
     /// The error that interrupted an update. The index is then incomplete, and must not answer reads.
     pub failure: Option<StoreError>,
 }
 
 impl ScoreIndex {
-    /// Returns the first key in `from..to`, which lie within one section of one key's index.
-    pub fn first_entry(&mut self, overlay: &Overlay, from: &[u8], to: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
-        let first = first_key(overlay, self.gaps.get(from).map_or(from, Vec::as_slice), to)?;
-        let end = first.as_deref().unwrap_or(to);
-        if self.gaps.len() >= GAPS_MAX {
-            self.gaps.clear();
-        }
-        self.gaps.insert(from.to_vec(), end[..end.len().min(from.len() + GAP_END_BYTES)].to_vec());
-        Ok(first)
-    }
-
-    /// Shortens each cached empty range that contains the new index entry `key`. `prefix` is its set's row-key prefix.
-    fn fill_gaps(&mut self, prefix: &[u8], key: &[u8]) {
-        for (from, end) in self.gaps.range_mut(section_start(prefix, ASCENDING)..) {
-            if from.as_slice() > key {
-                break;
-            }
-            if end.as_slice() > key {
-                *end = key[..key.len().min(from.len() + GAP_END_BYTES)].to_vec();
-            }
+    /// Keeps `row`, which a write is about to replace at the storage key `at`, so that the index need not read it again.
+    pub fn note_former_row(&mut self, overlay: &Overlay, at: &[u8], path: &Path, row: Option<&Row>) {
+        if Type::of_path(path) == Some(Type::SortedSet) && !overlay.touches(Space::Rows, at) {
+            self.former_rows.insert(at.to_vec(), row.cloned());
         }
     }
 
@@ -102,10 +85,10 @@ impl ScoreIndex {
         Self { in_use: in_use.into_iter().collect_tree(), ..Self::default() }
     }
 
-    /// Drops the cached facts about `partitions`, whose index entries were replaced, and all cached empty ranges.
+    /// Drops the cached facts about `partitions`, whose index entries were replaced.
     pub fn forget(&mut self, partitions: &[Partition]) {
         self.in_use.retain(|partition, _| !partitions.contains(partition));
-        self.gaps.clear();
+        (self.ends, self.former_rows, self.cleaned_upto) = Default::default();
     }
 
     /// Marks the partition as having reserved fields if the row being written at `path` belongs to one, so
@@ -135,17 +118,14 @@ impl Replica {
     /// Writes the index changes that follow from the batch's row changes.
     pub(in crate::node::replica) fn update_score_index(&mut self, overlay: &mut Overlay) {
         let changed = pending(overlay, &[]);
-        if changed.is_empty() {
-            return;
-        }
-        let mut lists: BTreeMap<Vec<u8>, Vec<Bytes>> = BTreeMap::new();
+        let mut lists: BTreeMap<Vec<u8>, Vec<(Bytes, Path)>> = BTreeMap::new();
         let mut rules: (Vec<u8>, Rules) = Default::default();
         for ((prefix, field), paths) in changed {
             if let Some(partition) = prefix.first_chunk() {
                 self.scores.in_use.insert(Partition(u16::from_be_bytes(*partition)), true);
             }
             if let Some(id) = Type::List.entry(&field) {
-                lists.entry(prefix).or_default().push(id);
+                lists.entry(prefix).or_default().push((id, Path::new(Component::Field, field)));
                 continue;
             }
             if rules.0 != prefix {
@@ -159,10 +139,11 @@ impl Replica {
         }
         for (prefix, ids) in lists {
             let rules = self.rules_to_index(overlay, &prefix);
-            if let Err(error) = list_index::update(overlay, &prefix, &ids, &rules.current, self.planted) {
+            if let Err(error) = self.index_list(overlay, &prefix, &ids, &rules.current) {
                 self.scores.failure = Some(error);
             }
         }
+        (self.scores.ends, self.scores.former_rows) = Default::default();
     }
 
     fn rules_to_index(&mut self, overlay: &Overlay, prefix: &[u8]) -> Rules {
@@ -179,36 +160,43 @@ impl Replica {
         rules: &Rules,
     ) -> Result<(), StoreError> {
         let may_count = paths.iter().any(|path| path.component.counts())
-            || self.objects.get(prefix).is_none_or(|known| known.mask.has_any(&FIELD_COMPONENTS[1..]));
+            || self.known_mask(overlay, prefix).is_none_or(|mask| mask.has_any(&FIELD_COMPONENTS[1..]));
         let mut object = member_rows(overlay, prefix, field, may_count)?;
         let new = entries(prefix, field, &rules.current.regrouped(object.clone()));
         for path in paths {
-            match overlay.store().get(Space::Rows, &row_key(prefix, &path))? {
-                Some(bytes) => object.rows.insert(path, decode(&bytes, "a row")?),
+            let at = row_key(prefix, &path);
+            let former = match self.scores.former_rows.remove(&at) {
+                Some(row) => row,
+                None => get_row(&Overlay::new(overlay.store()), &at)?,
+            };
+            match former {
+                Some(row) => object.rows.insert(path, row),
                 None => object.rows.remove(&path),
             };
         }
         let old = entries(prefix, field, &rules.committed().regrouped(object));
+        let is_legacy = self.cluster_version < PROVENANCE_VERSION;
+        let twin = |key: &[u8]| if is_legacy { legacy::descending(prefix, key) } else { None };
         let keeps_old = self.planted == InjectedBug::OldScoresIndexed;
         for key in old.keys().filter(|key| !new.contains_key(*key) && !keeps_old) {
-            overlay.delete(Space::Meta, key.clone());
+            twin(key).into_iter().chain([key.clone()]).for_each(|key| overlay.delete(Space::Meta, key));
         }
         // A partition that was discarded in this batch has lost its entries, although the store still has its rows.
         let was_discarded = overlay.deleted_ranges(Space::Rows).next().is_some();
         for (key, value) in new.into_iter().filter(|(key, value)| was_discarded || old.get(key) != Some(value)) {
-            self.scores.fill_gaps(prefix, &key);
-            overlay.put(Space::Meta, key, value);
+            self.note_sorted_entry(prefix, &key);
+            twin(&key).into_iter().chain([key]).for_each(|key| overlay.put(Space::Meta, key, value));
         }
         Ok(())
     }
 }
 
-fn has_entries(overlay: &Overlay, prefix: &[u8]) -> Result<bool, StoreError> {
+pub(super) fn has_entries(overlay: &Overlay, prefix: &[u8]) -> Result<bool, StoreError> {
     Ok(first_key(overlay, prefix, &upper_bound(prefix))?.is_some())
 }
 
 /// Returns the first key of the index in `from..to`.
-fn first_key(overlay: &Overlay, from: &[u8], to: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+pub(super) fn first_key(overlay: &Overlay, from: &[u8], to: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
     let mut first = None;
     overlay.scan(Space::Meta, from, to, &mut |key, _| {
         first = Some(key.to_vec());
@@ -278,6 +266,13 @@ pub(super) fn position_without(rows: &Object, field: &Bytes, expired: &[Generati
 
 /// Returns the index entries for one sorted-set member or HyperLogLog block, which is stored as the hash field `field`.
 fn entries(prefix: &[u8], field: &Bytes, rows: &Object) -> BTreeMap<Vec<u8>, &'static [u8]> {
+    // Nearly every member is one written score.
+    if let (1, Some(Row::Field(written))) = (rows.rows.len(), rows.rows.values().next())
+        && let ([only], Some(member)) = (&written[..], Type::SortedSet.entry(field))
+        && let Some(score) = only.payload.as_deref().and_then(sorted::decode_score)
+    {
+        return BTreeMap::from([(sorted_key(prefix, only.life, &Position::new(score, member)), &[] as &[u8])]);
+    }
     let mut generations = BTreeSet::new();
     for (path, row) in &rows.rows {
         match row {
@@ -304,10 +299,7 @@ fn entries(prefix: &[u8], field: &Bytes, rows: &Object) -> BTreeMap<Vec<u8>, &'s
         let (Some((generation, _)), Some(position)) = (those(1).next(), position_without(rows, field, &expired)) else {
             continue;
         };
-        for reverse in [false, true] {
-            let start = [&sorted_section(prefix, reverse)[..], &generation.0.to_be_bytes()[..]].concat();
-            entries.insert([start, encode_position(&position, reverse)].concat(), value);
-        }
+        entries.insert(sorted_key(prefix, *generation, &position), value);
     }
     entries
 }
@@ -328,9 +320,17 @@ pub(super) fn section_start(prefix: &[u8], section: u8) -> Vec<u8> {
     [&[TAG][..], prefix, &[section][..]].concat()
 }
 
-/// Returns the start of the keys that list a sorted set's members in ascending or descending order.
-pub(in crate::node::replica) fn sorted_section(prefix: &[u8], reverse: bool) -> Vec<u8> {
-    section_start(prefix, if reverse { DESCENDING } else { ASCENDING })
+/// Returns the start of the keys that list a sorted set's members in order.
+pub(in crate::node::replica) fn sorted_section(prefix: &[u8]) -> Vec<u8> {
+    section_start(prefix, ASCENDING)
+}
+
+pub(super) fn generation_start(prefix: &[u8], generation: Generation) -> Vec<u8> {
+    [&[TAG][..], prefix, &[ASCENDING][..], &generation.0.to_be_bytes()[..]].concat()
+}
+
+fn sorted_key(prefix: &[u8], generation: Generation, position: &Position) -> Vec<u8> {
+    [generation_start(prefix, generation), encode_position(position)].concat()
 }
 
 /// Returns the index key prefix of the members that are listed without a score, because they have too many expiries.
@@ -338,11 +338,11 @@ pub(super) fn unsorted_section(prefix: &[u8]) -> Vec<u8> {
     section_start(prefix, UNSORTED)
 }
 
-/// Encodes a position so that byte order is ascending order, or descending order if `reverse` is set.
+/// Encodes a position so that byte order is ascending order.
 ///
 /// A zero byte in the name is followed by 0xff, and the name ends with two zero bytes. No encoding is then a prefix of
 /// another, so inverting the bits reverses the order.
-pub(super) fn encode_position(position: &Position, reverse: bool) -> Vec<u8> {
+pub(super) fn encode_position(position: &Position) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(10 + position.member.len());
     bytes.extend_from_slice(&position.order.to_be_bytes());
     for byte in position.member.iter().copied() {
@@ -350,21 +350,18 @@ pub(super) fn encode_position(position: &Position, reverse: bool) -> Vec<u8> {
         bytes.extend((byte == 0).then_some(u8::MAX));
     }
     bytes.extend_from_slice(&[0, 0]);
-    if reverse {
-        bytes.iter_mut().for_each(|byte| *byte = !*byte);
-    }
     bytes
 }
 
-pub(super) fn decode_position(bytes: &[u8], reverse: bool) -> Option<Position> {
+pub(super) fn decode_position(bytes: &[u8]) -> Option<Position> {
     let (order, escaped) = bytes.split_first_chunk::<8>()?;
     let order = u64::from_be_bytes(*order);
-    let mut escaped = escaped.iter().map(|byte| if reverse { !*byte } else { *byte });
-    let mut member = Vec::with_capacity(escaped.len());
+    let mut escaped = escaped.iter().copied();
+    let mut member = Vec::with_capacity(escaped.len().saturating_sub(2));
     loop {
         let byte = escaped.next()?;
         if byte == 0 && escaped.next()? == 0 {
-            return Some(Position { order: if reverse { !order } else { order }, member: member.into() });
+            return Some(Position { order, member: member.into() });
         }
         member.push(byte);
     }
@@ -387,7 +384,8 @@ mod tests {
         let keys: Vec<Vec<u8>> = entries(b"KEY", &field, &rows).into_keys().collect();
         let ascending = b"zKEY\x00\0\0\0\0\0\0\0\x05\xc0\0\0\0\0\0\0\0a\x00\xff\x00\x00";
         let descending = b"zKEY\x01\0\0\0\0\0\0\0\x05\x3f\xff\xff\xff\xff\xff\xff\xff\x9e\xff\x00\xff\xff";
-        assert_eq!(keys, [ascending.to_vec(), descending.to_vec()]);
+        assert_eq!(keys, [ascending.to_vec()]);
+        assert_eq!(legacy::descending(b"KEY", ascending), Some(descending.to_vec()));
     }
 
     fn position() -> impl Strategy<Value = Position> {
@@ -397,10 +395,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn encoded_positions_keep_their_order(one in position(), two in position(), reverse: bool) {
-            let (first, second) = (encode_position(&one, reverse), encode_position(&two, reverse));
-            prop_assert_eq!(first < second, one.precedes(&two, reverse));
-            prop_assert_eq!(decode_position(&first, reverse), Some(one));
+        fn encoded_positions_keep_their_order(one in position(), two in position()) {
+            let (first, second) = (encode_position(&one), encode_position(&two));
+            prop_assert_eq!(first < second, one < two);
+            prop_assert_eq!(decode_position(&first), Some(one));
         }
     }
 }

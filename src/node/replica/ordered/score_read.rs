@@ -6,7 +6,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::score_index::{
-    TENTATIVE, decode_position, encode_position, member_rows, pending, position_without, sorted_section,
+    TENTATIVE, decode_position, encode_position, generation_start, member_rows, pending, position_without,
     unsorted_section,
 };
 use crate::data::collect::CollectTree;
@@ -14,7 +14,7 @@ use crate::data::id::hash64;
 
 use crate::data::op::Key;
 use crate::data::path::{Path, key_prefix};
-use crate::data::row::{Generation, Row};
+use crate::data::row::Row;
 use crate::data::sorted::{self, Position, Range};
 use crate::data::types::FIELD_COMPONENTS;
 use crate::node::replica::keys::upper_bound;
@@ -32,12 +32,12 @@ const MISSES_MAX: usize = 16;
 
 /// The index entries that a read has found.
 #[derive(Default)]
-struct Found {
-    positions: Vec<Position>,
+pub(super) struct Found {
+    pub positions: Vec<Position>,
     /// The field names of the members whose score must be read from their rows, because the index may not have it.
-    unsure: BTreeSet<Bytes>,
+    pub unsure: BTreeSet<Bytes>,
     /// For each scan that stopped before the end of the window, the last position that it examined.
-    ends: Vec<Position>,
+    pub ends: Vec<Position>,
 }
 
 impl Replica {
@@ -58,21 +58,17 @@ impl Replica {
         // Members that the current batch has changed may have left the window, so the scan lists as many more.
         let wider = Window { limit: window.limit.saturating_add(changed.len() as u32), ..window.clone() };
         let mut found = Found { unsure: changed, ..Found::default() };
-        let section = sorted_section(&prefix, window.reverse);
-        let (mut from, to) = (section.clone(), upper_bound(&section));
-        while let Some(first) = self.scores.first_entry(overlay, &from, &to)? {
-            let generation = first[section.len()..].first_chunk::<8>().ok_or_else(|| corrupt("a score index key"))?;
-            let subsection = [&section[..], &generation[..]].concat();
-            if !expired.contains(&Generation(u64::from_be_bytes(*generation))) {
-                found.scan(overlay, &subsection, first, &wider)?;
-            }
-            from = upper_bound(&subsection);
+        let head = self.sorted_head(overlay, &prefix)?;
+        for generation in head.generations().iter().filter(|generation| !expired.contains(generation)) {
+            found.scan(overlay, &generation_start(&prefix, *generation), &wider)?;
         }
-        let unsorted = unsorted_section(&prefix);
-        overlay.scan(Space::Meta, &unsorted, &upper_bound(&unsorted), &mut |at, _| {
-            found.unsure.insert(sorted::field(&at[unsorted.len()..]));
-            true
-        })?;
+        if head.has_unsorted() {
+            let unsorted = unsorted_section(&prefix);
+            overlay.scan(Space::Meta, &unsorted, &upper_bound(&unsorted), &mut |at, _| {
+                found.unsure.insert(sorted::field(&at[unsorted.len()..]));
+                true
+            })?;
+        }
         let Found { mut positions, unsure, ends } = found;
         if !unsure.is_empty() {
             positions.retain(|position| !unsure.contains(&sorted::field(&position.member)));
@@ -105,44 +101,38 @@ impl Replica {
 
 impl Found {
     /// Scans the index of one TTL generation and records the entries in `window`, until a count or size limit is hit.
-    /// `generation` is the prefix of that generation's index keys, and `first` is the lowest such key.
-    fn scan(
-        &mut self,
-        overlay: &Overlay,
-        generation: &[u8],
-        first: Vec<u8>,
-        window: &Window,
-    ) -> Result<(), StoreError> {
+    /// `generation` is the prefix of that generation's index keys.
+    pub fn scan(&mut self, overlay: &Overlay, generation: &[u8], window: &Window) -> Result<(), StoreError> {
         let reverse = window.reverse;
-        let key_of = |position: &Position| [generation, &encode_position(position, reverse)[..]].concat();
-        let score_start = |order: u64| [generation, &(if reverse { !order } else { order }).to_be_bytes()[..]].concat();
+        let key_of = |position: &Position| [generation, &encode_position(position)[..]].concat();
+        let score_start = |order: u64| [generation, &order.to_be_bytes()[..]].concat();
         let (mut from, mut to) = (generation.to_vec(), upper_bound(generation));
         if let Range::Score(min, max) = &window.range {
             let start = |score: f64| score_start(Position::new(score, Bytes::new()).order);
-            let (near, far) = if reverse { (max, min) } else { (min, max) };
-            match *near {
+            match *min {
                 Bound::Included(score) => from = start(score),
                 Bound::Excluded(score) => from = upper_bound(&start(score)),
                 Bound::Unbounded => {}
             }
-            match *far {
+            match *max {
                 Bound::Included(score) => to = upper_bound(&start(score)),
                 Bound::Excluded(score) => to = start(score),
                 Bound::Unbounded => {}
             }
         }
-        if let Some(after) = &window.after {
-            from = from.max(upper_bound(&key_of(after)));
+        let (below, above) = if reverse { (&window.before, &window.after) } else { (&window.after, &window.before) };
+        if let Some(below) = below {
+            from = from.max(upper_bound(&key_of(below)));
         }
-        if let Some(before) = &window.before {
-            to = to.min(key_of(before));
+        if let Some(above) = above {
+            to = to.min(key_of(above));
         }
         let (mut listed, mut examined, mut bytes, mut is_damaged) = (0, 0, 0, false);
-        let mut next = Some(from.max(first));
-        while let Some(from) = next.take() {
+        let mut next = Some((from, to));
+        while let Some((from, to)) = next.take() {
             let mut misses = 0;
-            overlay.scan(Space::Meta, &from, &to, &mut |at, value| {
-                let Some(position) = decode_position(&at[generation.len()..], reverse) else {
+            overlay.scan_in_order(Space::Meta, &from, &to, reverse, &mut |at, value| {
+                let Some(position) = decode_position(&at[generation.len()..]) else {
                     is_damaged = true;
                     return false;
                 };
@@ -159,8 +149,10 @@ impl Found {
                     self.ends.push(position.clone());
                 } else if !is_admitted && misses >= MISSES_MAX {
                     next = Some(match first_name(window, &position) {
-                        Some(start) => key_of(&start).max(upper_bound(at)),
-                        None => upper_bound(&score_start(position.order)),
+                        Some(start) if reverse => (from.clone(), upper_bound(&key_of(&start)).min(at.to_vec())),
+                        None if reverse => (from.clone(), score_start(position.order)),
+                        Some(start) => (key_of(&start).max(upper_bound(at)), to.clone()),
+                        None => (upper_bound(&score_start(position.order)), to.clone()),
                     });
                 }
                 if is_admitted && value == TENTATIVE {
@@ -191,7 +183,7 @@ mod tests {
     use crate::data::id::{Dot, Incarnation};
     use crate::data::object::Object;
     use crate::data::path::{Component, row_key};
-    use crate::data::row::Put;
+    use crate::data::row::{Generation, Put};
     use crate::node::replica::cache::object_cache::Objects;
     use crate::node::tests::Counting;
     use crate::storage::Storage;

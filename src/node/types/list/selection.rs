@@ -8,8 +8,8 @@ use crate::data::object::Object;
 use crate::data::row::Row;
 use crate::wire::message::{PAGE_BYTES, PAGE_PLACES};
 
-/// Skipping an element from the right costs about this many times as much as from the left, where the index is scanned.
-const RIGHT_SKIP_COST: u64 = 8;
+/// Skipping an element from the right costs about this many times as much as from the left, because the store scans faster forward.
+const RIGHT_SKIP_COST: u64 = 2;
 
 /// One traversal of a list from one end. In a search by value, `skip` and `take` count only the matching elements.
 #[derive(Clone, Copy, Debug)]

@@ -1,0 +1,128 @@
+//! Answers a read of a list or a sorted set with one scan of its index, and without reading a row.
+
+use bytes::Bytes;
+
+use super::list_index::row_in;
+use super::score_index::{generation_start, has_entries, sorted_section};
+use super::score_read::Found;
+use crate::data::clock::AsOf;
+use crate::data::list::{End, ListOp};
+use crate::data::object::Object;
+use crate::data::op::{Key, Reply};
+use crate::data::path::{Component, key_prefix, split_row_key};
+use crate::data::sorted::{Range, Selection};
+use crate::data::types::Type;
+use crate::node::replica::direct::only_value;
+use crate::node::replica::{Overlay, Replica};
+use crate::storage::{Space, StoreError};
+use crate::wire::carriers::scope::Window;
+
+/// The most entries that a direct answer skips and returns. A longer read takes a walk, which lets other requests run.
+const ENTRIES_MAX: u64 = 1_024;
+
+impl Replica {
+    /// Returns the key's expiry rows as they apply, or the error that has left the indexes incomplete.
+    fn expiries(&mut self, overlay: &Overlay, key: &Key, prefix: &[u8], as_of: AsOf) -> Result<Object, StoreError> {
+        self.scores.failure.clone().map_or(Ok(()), Err)?;
+        let (mask, mut rows) = (self.mask(overlay, key)?, Vec::new());
+        self.deadlines(overlay, prefix, mask, &mut rows)?;
+        let mut expiries = Object::new(rows);
+        expiries.end_by(as_of);
+        Ok(expiries)
+    }
+
+    pub(in crate::node::replica) fn answer_from_list_index(
+        &mut self,
+        overlay: &Overlay,
+        key: &Key,
+        op: &ListOp,
+        as_of: AsOf,
+    ) -> Result<Option<Reply>, StoreError> {
+        let range = match *op {
+            ListOp::Range { start, stop } => Some(Range::Rank(start, stop)),
+            ListOp::Index { index } => Some(Range::Rank(index, index)),
+            ListOp::Length => None,
+            _ => return Ok(None),
+        };
+        let prefix = key_prefix(self.partition_of(key), key);
+        let (expiries, head) = (self.expiries(overlay, key, &prefix, as_of)?, self.list_head(overlay, &prefix)?);
+        let mut live = head
+            .chains()
+            .iter()
+            .filter(|chain| chain.generations.iter().any(|it| expiries.is_alive(*it, None, as_of.wall_ms)));
+        let (Some(chain), None) = (live.next(), live.next()) else { return Ok(None) };
+        let Some(range) = range else { return Ok(Some(Reply::Integer(chain.length as i64))) };
+        let ranks = Selection::new(range).ranks(chain.length);
+        let (take, behind) = (ranks.end - ranks.start, chain.length - ranks.end);
+        let (from, mut skip) = if ranks.start <= behind { (End::Left, ranks.start) } else { (End::Right, behind) };
+        if take == 0 || skip + take > ENTRIES_MAX {
+            return Ok(None);
+        }
+        let (mut buffer, mut lengths) = (Vec::new(), Vec::with_capacity(take as usize));
+        chain.scan(overlay, &prefix, (from, None), |_, entry| {
+            if skip > 0 {
+                skip -= 1;
+                return true;
+            }
+            let Some(value) = row_in(entry).and_then(only_value) else { return false };
+            buffer.extend_from_slice(value);
+            lengths.push(value.len());
+            lengths.len() < take as usize
+        })?;
+        if lengths.len() < take as usize {
+            return Ok(None);
+        }
+        let mut buffer = Bytes::from(buffer);
+        let mut values: Vec<Bytes> = lengths.into_iter().map(|length| buffer.split_to(length)).collect();
+        if from == End::Right {
+            values.reverse();
+        }
+        Ok(Some(if matches!(op, ListOp::Index { .. }) { Reply::Value(values.pop()) } else { Reply::Members(values) }))
+    }
+
+    pub(in crate::node::replica) fn answer_from_score_index(
+        &mut self,
+        overlay: &Overlay,
+        key: &Key,
+        selection: &Selection,
+        as_of: AsOf,
+    ) -> Result<Option<Reply>, StoreError> {
+        let needs_length = matches!(selection.range, Range::Rank(start, stop) if start < 0 || stop < -1);
+        let ranks = selection.ranks(u64::MAX);
+        if needs_length || ranks.is_empty() || ranks.start >= ENTRIES_MAX {
+            return Ok(None);
+        }
+        let prefix = key_prefix(self.partition_of(key), key);
+        let (expiries, head) = (self.expiries(overlay, key, &prefix, as_of)?, self.sorted_head(overlay, &prefix)?);
+        let mut live = head.generations().iter().filter(|it| expiries.is_alive(**it, None, as_of.wall_ms));
+        let (Some(generation), None, false) = (live.next(), live.next(), head.has_unsorted()) else { return Ok(None) };
+        let (range, reverse, limit) = (selection.range.clone(), selection.reverse, ranks.end.min(ENTRIES_MAX) as u32);
+        let window =
+            Window { range, reverse, after: None, before: None, expired: Vec::new(), limit, counts_only: false };
+        let mut found = Found::default();
+        found.scan(overlay, &generation_start(&prefix, *generation), &window)?;
+        let Found { positions, unsure, ends } = found;
+        let is_complete = ends.is_empty() || positions.len() as u64 == ranks.end;
+        if !is_complete || !unsure.is_empty() || positions.is_empty() {
+            return Ok(None);
+        }
+        let mut scores = Bytes::from_iter(positions.iter().flat_map(|position| position.score().to_be_bytes()));
+        let mut pairs = Vec::from_iter(positions.into_iter().map(|position| (position.member, scores.split_to(8))));
+        pairs.drain(..pairs.len().min(ranks.start as usize));
+        Ok(Some(Reply::Pairs(pairs)))
+    }
+
+    /// Returns true if the index proves that the key has a live member of a sorted set. False proves nothing.
+    pub(crate) fn has_sorted_member(&mut self, overlay: &Overlay, key: &Key) -> Result<bool, StoreError> {
+        let prefix = key_prefix(self.partition_of(key), key);
+        if self.mask(overlay, key)?.has_any(&[Component::Deadline]) || self.journal.is_some() {
+            return Ok(false);
+        }
+        // Any change but a new score may have removed the members that the index still lists.
+        if let Some(at) = overlay.written_keys(Space::Rows, &prefix).next() {
+            let is_score = matches!(split_row_key(at), Some((_, Component::Field, name)) if Type::of_field(name) == Type::SortedSet);
+            return Ok(is_score && overlay.get(Space::Rows, at)?.is_some());
+        }
+        has_entries(overlay, &sorted_section(&prefix))
+    }
+}

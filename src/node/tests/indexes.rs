@@ -1,0 +1,139 @@
+//! Direct answers equal those from the rows, and the indexes survive the change of their format.
+
+use std::ops::Bound::{Excluded, Included};
+
+use bytes::Bytes;
+
+use super::{Cluster, put};
+use crate::data::clock::{AsOf, Hlc};
+use crate::data::list::{End, ListOp};
+use crate::data::object::Object;
+use crate::data::op::{DeadlineCondition, Key, Op, Reply};
+use crate::data::path::key_prefix;
+use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
+use crate::node::coordinator::plan;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::cache::object_cache::Objects;
+use crate::node::replica::{Overlay, Replica};
+use crate::ring::record::{OUTCOMES_VERSION, PROVENANCE_VERSION};
+use crate::storage::{Space, Storage};
+use crate::wire::carriers::op::Decoded;
+use crate::wire::codec;
+use crate::wire::message::Scope;
+
+fn names(count: usize) -> Vec<Bytes> {
+    (0..count).map(|number| format!("v{number}").into()).collect()
+}
+
+fn push(end: End, count: usize) -> Op {
+    ListOp::Push { end, values: names(count), if_exists: false }.into_op()
+}
+
+fn zadd(count: usize) -> Op {
+    let members = names(count).into_iter().zip((0..7).map(f64::from).cycle()).collect();
+    SortedOp::Add { members, rule: ScoreRule::ALWAYS, counts_changes: false }.into_op()
+}
+
+impl Cluster {
+    /// Returns the direct answer from the first owner's store, and the answer from all of the key's rows.
+    fn both_answers(&self, op: &Op) -> (Option<Reply>, Reply) {
+        let (overlay, key) = (Overlay::new(&self.nodes[0].2 as &dyn Storage), Key::new("k"));
+        let mut replica = Replica::new(crate::data::id::Incarnation(1), 1, Objects::new(1 << 20, 7));
+        let object = Object::new(replica.read(&overlay, &key, &Scope::Everything).unwrap());
+        let (decoded, as_of) = (Decoded::new(op), AsOf { wall_ms: self.now.wall_ms, floor: Hlc(0) });
+        let direct = replica.answer_directly(&overlay, &key, decoded.operation(op), as_of).unwrap();
+        (direct, plan::answer(op, &key, &object, None, as_of.wall_ms))
+    }
+
+    /// Returns one section of the first owner's index, without the common start of its keys.
+    fn index_section(&self, section: u8) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let (prefix, mut entries) = (key_prefix(self.view.partition_of(b"k"), &Key::new("k")), Vec::new());
+        let [from, to] = [section, section + 1].map(|section| [&b"z"[..], &prefix[..], &[section][..]].concat());
+        let mut visit = |at: &[u8], value: &[u8]| {
+            entries.push((at[from.len()..].to_vec(), value.to_vec()));
+            true
+        };
+        self.nodes[0].2.scan(Space::Meta, &from, &to, &mut visit).unwrap();
+        entries
+    }
+}
+
+#[test]
+fn a_direct_answer_equals_the_one_from_the_rows_and_ends_with_the_ttl() {
+    let ranges = [(0, -1), (3, 9), (-5, -2), (-99, 2), (35, 99)].map(|(start, stop)| ListOp::Range { start, stop });
+    let of_list = ranges.into_iter().chain([ListOp::Length, ListOp::Index { index: -3 }]).map(|op| op.into_op());
+    let by_name = Range::Name(Included("v3".into()), Excluded("v35".into()));
+    let ranges = [Range::ALL, Range::Rank(2, 9), Range::Score(Excluded(1.0), Included(4.0)), by_name];
+    let of_sorted = ranges.into_iter().flat_map(|range| {
+        [(false, 0, None), (true, 0, None), (true, 2, Some(3))].map(|(reverse, offset, limit)| {
+            SortedOp::Range { selection: Selection { range: range.clone(), reverse, offset, limit } }.into_op()
+        })
+    });
+    let hash = Op::HashSet { fields: names(12).into_iter().zip(names(12)).collect(), absent_only: false };
+    for (write, reads) in [
+        (put("v"), vec![Op::Get]),
+        (Op::SetAdd { members: names(12) }, vec![Op::SetMembers]),
+        (hash, vec![Op::HashAll, Op::HashGet { fields: names(13) }]),
+        (push(End::Left, 40), of_list.collect()),
+        (zadd(200), of_sorted.collect()),
+    ] {
+        let mut cluster = Cluster::new();
+        cluster.run(0, "k", write);
+        for read in &reads {
+            let (direct, expected) = cluster.both_answers(read);
+            assert_eq!(direct, Some(expected), "{read:?}");
+        }
+        let at_ms = Some(cluster.now.wall_ms + 500);
+        cluster.run(0, "k", Op::SetDeadline { at_ms, condition: DeadlineCondition::Always });
+        cluster.wait(1);
+        assert!(reads.iter().all(|read| cluster.both_answers(read).0.is_none()), "{reads:?}");
+    }
+}
+
+#[test]
+fn a_list_has_links_until_the_cluster_is_finalized_and_keeps_its_order_afterwards() {
+    let mut cluster = Cluster::new();
+    for version in [OUTCOMES_VERSION, PROVENANCE_VERSION] {
+        cluster.set_version(version);
+        for op in [
+            push(End::Right, 9),
+            push(End::Left, 4),
+            ListOp::Insert { before: true, pivot: "v6".into(), value: vec![7; 300].into() }.into_op(),
+            ListOp::Remove { count: 0, value: "v1".into() }.into_op(),
+            ListOp::Set { index: 0, value: "new".into() }.into_op(),
+            ListOp::Trim { start: 2, stop: -2 }.into_op(),
+        ] {
+            cluster.run(0, "k", op);
+            let all = ListOp::Range { start: 0, stop: -1 }.into_op();
+            assert_eq!(cluster.run(0, "k", all.clone()), cluster.both_answers(&all).1);
+            let entries = cluster.index_section(5);
+            for (at, (_, link)) in entries.iter().enumerate().filter(|_| version == OUTCOMES_VERSION) {
+                let (neighbours, _): ([Option<Vec<u8>>; 2], u64) = codec::decode(link, 1 << 10).unwrap();
+                assert_eq!(neighbours, [at.wrapping_sub(1), at + 1].map(|at| Some(entries.get(at)?.0[12..].to_vec())));
+            }
+        }
+    }
+}
+
+#[test]
+fn the_descending_section_is_kept_until_the_cluster_is_finalized() {
+    let mut cluster = Cluster::new();
+    cluster.set_version(OUTCOMES_VERSION);
+    cluster.run(0, "k", zadd(3_000));
+    cluster.run(0, "k", SortedOp::Remove { members: names(10) }.into_op());
+    cluster.wait(3);
+    assert_eq!([0, 1].map(|section| cluster.index_section(section).len()), [2_990; 2]);
+    cluster.set_version(PROVENANCE_VERSION);
+    cluster.wait(3);
+    assert_eq!([0, 1].map(|section| cluster.index_section(section).len()), [2_990, 0]);
+}
+
+#[test]
+fn the_cached_header_of_a_list_follows_each_push() {
+    for bug in [InjectedBug::None, InjectedBug::IndexHeadsKept] {
+        let mut cluster = Cluster::distant_with_bug(bug);
+        (0..2).for_each(|_| drop(cluster.run(0, "k", push(End::Right, 2))));
+        let (indexed, _) = cluster.both_answers(&ListOp::Length.into_op());
+        assert_eq!(indexed, Some(Reply::Integer(if bug == InjectedBug::None { 4 } else { 2 })));
+    }
+}
