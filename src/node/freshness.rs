@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::injected_bugs::InjectedBug;
 use super::io::ShardOptions;
+use super::probes::{self, PeerLanes};
 use super::replica::{PartitionState, Replica};
 use super::serial::Serial;
 use crate::data::clock::Now;
@@ -22,8 +23,6 @@ pub(crate) const WATCH_US: u64 = 10_000_000;
 const INTERVAL_US_MIN: u64 = 100_000;
 /// The number of rounds whose replies are still accepted.
 const ROUNDS_MAX: usize = 32;
-/// The most partitions in one message.
-const PARTITIONS_MAX: usize = 128;
 /// A shard with this many watched partitions probes all that it owns. Reads of random keys would otherwise start with
 /// one quorum read for each partition.
 const WATCHES_FOR_ALL: usize = 16;
@@ -36,8 +35,7 @@ pub(crate) struct Freshness {
     /// The latest rounds of probes, each with the time before it was sent.
     rounds: VecDeque<(Ticket, Now)>,
     next_round: Ticket,
-    /// Each peer's `ProbeReply::lanes`. One message can only list partitions of one shard.
-    peer_lanes: BTreeMap<NodeId, u16>,
+    peer_lanes: PeerLanes,
     due_us: Option<u64>,
 }
 
@@ -86,7 +84,7 @@ impl Freshness {
             evidence: BTreeMap::new(),
             rounds: VecDeque::new(),
             next_round: first_round,
-            peer_lanes: BTreeMap::new(),
+            peer_lanes: PeerLanes::default(),
             due_us: None,
         }
     }
@@ -100,7 +98,7 @@ impl Freshness {
     pub fn change_epoch(&mut self) {
         self.evidence.clear();
         self.rounds.clear();
-        self.peer_lanes.clear();
+        self.peer_lanes = PeerLanes::default();
         self.due_us = self.due_us.map(|_| 0);
     }
 
@@ -143,7 +141,7 @@ impl Freshness {
             self.rounds.pop_front();
         }
         self.rounds.push_back((round, now));
-        let mut lists: BTreeMap<(NodeId, u16), Vec<_>> = BTreeMap::new();
+        let mut lists: BTreeMap<NodeId, Vec<_>> = BTreeMap::new();
         let is_watched = |at: &Partition| self.watches.len() >= WATCHES_FOR_ALL || self.watches.contains_key(at);
         let served = replica.share.partitions(view.layout.partitions);
         for partition in served.filter(is_watched).filter(|at| view.is_owner(*at, options.me)) {
@@ -152,15 +150,14 @@ impl Freshness {
                 let evidence = Evidence { resets: state.forgotten, first_round: round, peers: BTreeMap::new() };
                 self.evidence.insert(partition, evidence);
             }
-            let digest = digest(replica, partition);
+            let digest = replica.context_digest(partition);
             for peer in view.owners(partition).filter(|peer| *peer != options.me && view.is_up(*peer)) {
-                let lanes = self.peer_lanes.get(&peer).copied().unwrap_or(options.lanes);
-                lists.entry((peer, partition.0 % lanes)).or_default().push((partition, digest));
+                lists.entry(peer).or_default().push((partition, digest));
             }
         }
         let mut messages = Vec::new();
-        for ((peer, _), list) in lists {
-            for digests in list.chunks(PARTITIONS_MAX) {
+        for (peer, mut list) in lists {
+            for digests in self.peer_lanes.divide(peer, options.lanes, &mut list) {
                 let body = LevelBody::Probe(Probe { round, digests: digests.to_vec() });
                 messages.push((peer, LevelMessage { partition: digests[0].0, body }));
             }
@@ -172,7 +169,7 @@ impl Freshness {
     pub fn handle_reply(&mut self, now: Now, from: NodeId, reply: ProbeReply, replica: &Replica, serial: &Serial) {
         let Some((_, sent)) = self.rounds.iter().find(|(round, _)| *round == reply.round) else { return };
         let asked = if replica.planted == InjectedBug::AgeFromReply { now } else { *sent };
-        self.peer_lanes.insert(from, reply.lanes.max(1));
+        self.peer_lanes.learn(from, &reply);
         for (partition, context) in reply.contexts {
             let evidence = self.evidence.get_mut(&partition).filter(|evidence| evidence.first_round <= reply.round);
             let Some(peer) = evidence.map(|evidence| evidence.peers.entry(from).or_default()) else { continue };
@@ -197,18 +194,14 @@ pub(crate) fn answer(
     replica: &mut Replica,
     serial: &Serial,
 ) -> ProbeReply {
-    let mut contexts = Vec::new();
-    for (partition, theirs) in probe.digests {
-        if !replica.share.contains(partition) || !view.is_owner(partition, options.me) {
-            continue;
-        }
-        let differs = theirs.is_none() || theirs != digest(replica, partition);
-        let Some(state) = replica.loaded(partition) else { continue };
-        if !is_bootstrapping(state) || options.planted == InjectedBug::BootstrappingPeersVouch {
-            contexts.push((partition, with_undecided(differs.then(|| state.seen.clone()), serial, partition)));
-        }
+    let mut reply = probes::answer(&probe, view, options, replica, |replica, partition| {
+        !replica.loaded(partition).is_some_and(is_bootstrapping)
+            || options.planted == InjectedBug::BootstrappingPeersVouch
+    });
+    for (partition, context) in &mut reply.contexts {
+        *context = with_undecided(context.take(), serial, *partition);
     }
-    ProbeReply { round: probe.round, lanes: replica.share.modulus(), contexts }
+    reply
 }
 
 /// Adds the serial writes that this owner has accepted but not applied, because their leader may have acknowledged them.
@@ -217,10 +210,6 @@ fn with_undecided(mut context: Option<Context>, serial: &Serial, partition: Part
         context.get_or_insert_default().insert(mutation.dot);
     }
     context
-}
-
-fn digest(replica: &mut Replica, partition: Partition) -> Option<u64> {
-    replica.context_digest(partition).map(|digest| digest as u64)
 }
 
 fn is_bootstrapping(state: &PartitionState) -> bool {

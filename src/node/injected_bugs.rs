@@ -265,6 +265,7 @@ injected_bugs! {
     LogRecordsDroppedEarly = 197, "log_records_dropped_early": "a log record stays until all its entries are trimmed";
     RepliesLeftBehind = 194, "replies_left_behind": "a log page carries the reply that is stored with an operation ID";
     ExceptionsAcknowledged = 191, "exceptions_acknowledged": "a shared acknowledgement covers only writes with nothing to report";
+    SentRoundsJoined = 187, "sent_rounds_joined": "a request uses only a question that was sent after its arrival";
     TurnsUnordered = 210, "turns_unordered": "a unit waits for its declared keys in one fixed order";
     CyclesKept = 211, "cycles_kept": "units that wait for each other's computed keys break the cycle";
     WatchedWritesMissed = 212, "watched_writes_missed": "a write to a watched key aborts a default transaction";

@@ -56,6 +56,7 @@ pub(crate) mod lane;
 pub(crate) mod log_records;
 pub mod membership;
 pub(crate) mod policies;
+mod probes;
 pub mod read_repair;
 mod released;
 pub(crate) mod removal_notes;

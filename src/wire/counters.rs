@@ -198,7 +198,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("pulls_total", "anti-entropy pulls requested"),
     ("read_repairs_left_total", "read repairs left to anti-entropy because the repair queue was full"),
     ("read_repairs_total", "read repairs sent to owners"),
-    ("reads_confirmed_by_context_total", "reads that this owner confirmed by its causal context, without a lookup"),
+    ("reads_confirmed_by_context_total", "reads that other owners confirmed by their causal contexts"),
     ("reads_doubted_total", "reads that re-read owners in full although their digests matched"),
     ("reads_total", "read requests received from clients"),
     ("repairs_taken_total", "read repairs received from other nodes"),

@@ -44,19 +44,18 @@ pub(crate) enum LevelBody {
     DecidedRead(Box<Body>),
     /// Needs cluster version 8.
     RecentReply(RecentReply),
-    /// Asks an owner for its causal context, with which the sender confirms its own copy of `key`. Needs cluster version 8.
+    /// Asks an owner for its causal context. Only nodes of protocol 8 send it, and they read rows if they get none.
     AskContext {
         ticket: Ticket,
         key: Key,
         op_id: Option<OpId>,
     },
-    /// Answers `AskContext`. The context is `None` if it may not show all that the owner has acknowledged for the key, or if
-    /// the owner knows the operation.
+    /// Answers `AskContext`.
     Context {
         ticket: Ticket,
         seen: Option<Context>,
     },
-    /// Like `Body::Forward`, with the context that the sender would give in answer to `AskContext`. Needs cluster version 8.
+    /// Like `Body::Forward`, with the context that the sender would give in answer to a `Round`. Needs cluster version 8.
     VouchedForward {
         ticket: Ticket,
         request: Box<Request>,
@@ -72,6 +71,26 @@ pub(crate) enum LevelBody {
     /// Needs cluster version 9, like its answer `Acknowledged`.
     Writes(WriteBatch),
     Acknowledged(SharedAck),
+    /// Asks an owner for the causal contexts with which the sender confirms its copies for one batch. Needs cluster version 9.
+    Round {
+        probe: Probe,
+        operations: Vec<AskedOperation>,
+    },
+    /// Omits each partition whose context may not show all that the owner has acknowledged. `known` lists the operations
+    /// that the owner has applied.
+    RoundReply {
+        reply: ProbeReply,
+        known: Vec<OpId>,
+    },
+}
+
+/// A write that must not run on a confirmed copy if another owner has applied it.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct AskedOperation {
+    pub partition: Partition,
+    pub op_id: OpId,
+    /// False for a first attempt. Any other attempt of it is so recent that the owner has its ID in memory.
+    pub is_retry: bool,
 }
 
 /// The response to a forwarded write, which holds once its receiver has stored the write's dots.
@@ -100,7 +119,7 @@ pub(crate) struct Bounds {
     pub session: Option<SessionToken>,
 }
 
-/// Asks another owner for its causal contexts, to prove the sender's freshness.
+/// Asks another owner for its causal contexts (see `node::probes`).
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Probe {
     pub round: Ticket,

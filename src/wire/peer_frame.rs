@@ -46,7 +46,7 @@ pub(crate) enum PeerFrame {
         messages: DataMessages,
         traced: Vec<TracedTicket>,
     },
-    /// Like `Data`, when an owner may confirm some of the reads by its causal context. Needs cluster version 7.
+    /// Like `Data`. Only nodes of protocols 7 and 8 send it, and the receiver ignores the contexts.
     WithContexts {
         epoch: u64,
         messages: DataMessages,
@@ -131,23 +131,16 @@ impl PeerFrame {
                 false => Self::TracedLevels { epoch, messages: all, traced },
             };
         }
-        let (mut messages, mut contexts) = (Vec::with_capacity(all.len()), Vec::new());
+        let mut messages = Vec::with_capacity(all.len());
         for message in all {
             match message {
-                Message::Data { message, context } => {
-                    if let (Body::Read { ticket, .. }, Some(digest)) = (&message.body, context) {
-                        contexts.push(ReadContext { ticket: *ticket, digest });
-                    }
-                    messages.push(message);
-                }
+                Message::Data { message } => messages.push(message),
                 Message::Level(_) => unreachable!("a frame holds one kind of message"),
                 Message::Handover(message) => return Self::Handover { epoch, message },
             }
         }
         if !traced.is_empty() {
             return Self::Traced { epoch, messages, traced };
-        } else if !contexts.is_empty() {
-            return Self::WithContexts { epoch, messages, contexts };
         } else if cluster_version >= PROVENANCE_VERSION
             && let Some(rounds) = ScanRound::join(&messages)
         {
@@ -158,24 +151,16 @@ impl PeerFrame {
 
     /// Returns the messages between shards that the frame carries. Other frames give an empty batch.
     pub(crate) fn into_batch(self) -> MessageBatch {
-        let plain = |message| Message::Data { message, context: None };
+        let plain = |message| Message::Data { message };
         let data = |messages: DataMessages| messages.into_iter().map(plain).collect();
         let (epoch, messages, traced) = match self {
-            Self::Data { epoch, messages } => (epoch, data(messages), Vec::new()),
+            Self::Data { epoch, messages } | Self::WithContexts { epoch, messages, .. } => {
+                (epoch, data(messages), Vec::new())
+            }
             Self::Traced { epoch, messages, traced } => (epoch, data(messages), traced),
             Self::WithAcks { epoch, mut messages, acks } => {
                 messages.extend(acks.into_messages().map(Box::new));
                 (epoch, data(messages), Vec::new())
-            }
-            Self::WithContexts { epoch, messages, contexts } => {
-                // The contexts are in the order of their reads.
-                let mut contexts = contexts.into_iter().peekable();
-                let attach = |message: Box<PeerMessage>| {
-                    let is_own =
-                        |one: &ReadContext| matches!(message.body, Body::Read { ticket, .. } if ticket == one.ticket);
-                    Message::Data { context: contexts.next_if(is_own).map(|context| context.digest), message }
-                };
-                (epoch, messages.into_iter().map(attach).collect(), Vec::new())
             }
             Self::Scans { epoch, rounds } => {
                 (epoch, data(rounds.into_iter().flat_map(ScanRound::into_messages).map(Box::new).collect()), Vec::new())
@@ -233,14 +218,12 @@ mod tests {
     const STAMP: Stamp = Stamp { hlc: Hlc(5), incarnation: Incarnation(1) };
 
     #[test]
-    fn each_read_keeps_its_own_context() {
-        let read = |(ticket, context)| {
-            let body = Body::Read { ticket, key: Key::new("k"), scope: Scope::Text, digest: Some(1), op_id: None };
-            Message::Data { message: Box::new(PeerMessage { partition: Partition(3), body }), context }
-        };
-        let messages = [(5, None), (4, Some(40)), (6, None), (2, Some(20))].map(read).into();
-        let batch = MessageBatch { epoch: 9, messages, traced: Vec::new() };
-        assert_eq!(PeerFrame::of(batch.clone(), 7).into_batch(), batch);
+    fn the_read_of_an_older_node_arrives_without_its_context() {
+        let body = Body::Read { ticket: 4, key: Key::new("k"), scope: Scope::Text, digest: Some(1), op_id: None };
+        let (read, contexts) =
+            (PeerMessage { partition: Partition(3), body }, vec![ReadContext { ticket: 4, digest: 5 }]);
+        let frame = PeerFrame::WithContexts { epoch: 9, messages: vec![Box::new(read.clone())], contexts };
+        assert_eq!(frame.into_batch().messages, [Message::from(read)]);
     }
 
     #[test]

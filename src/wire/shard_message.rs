@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::control::{HandoverBody, HandoverMessage};
-use super::levels::{LevelBody, LevelMessage};
+use super::levels::{LevelBody, LevelMessage, ProbeReply};
 use super::message::{Body, PeerMessage, Refusal};
 use super::serial::SerialBody;
 use super::snapshot::SnapshotBody;
@@ -15,12 +15,7 @@ use crate::data::op::{Request, Response};
 /// Every kind is boxed, because a message is moved a dozen times between the shard and the socket.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub(crate) enum Message {
-    Data {
-        message: Box<PeerMessage>,
-        /// For a read, the digest of the causal context under which the coordinator read its own rows. It is only a
-        /// shortcut: an owner that gets none, or has another context, compares the rows.
-        context: Option<u128>,
-    },
+    Data { message: Box<PeerMessage> },
     Level(Box<LevelMessage>),
     Handover(Box<HandoverMessage>),
 }
@@ -28,7 +23,7 @@ pub(crate) enum Message {
 impl From<PeerMessage> for Message {
     #[inline]
     fn from(message: PeerMessage) -> Self {
-        Self::Data { message: Box::new(message), context: None }
+        Self::Data { message: Box::new(message) }
     }
 }
 
@@ -156,6 +151,10 @@ impl Message {
         match body {
             LevelBody::Writes(batch) => {
                 Some(LevelMessage { partition, body: LevelBody::Acknowledged(batch.refused(refusal)) }.into())
+            }
+            LevelBody::Round { probe, .. } => {
+                let reply = ProbeReply { round: probe.round, lanes: 0, contexts: Vec::new() };
+                Some(LevelMessage { partition, body: LevelBody::RoundReply { reply, known: Vec::new() } }.into())
             }
             LevelBody::DecidedRead(body) => {
                 PeerMessage { partition, body: *body }.refused(name, refusal).map(Self::from)

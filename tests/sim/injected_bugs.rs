@@ -28,6 +28,7 @@ const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
     InjectedBug::LogRecordsDroppedEarly,
     InjectedBug::TrimmedRetriesNotSent,
     InjectedBug::AttemptsUnasked,
+    InjectedBug::SentRoundsJoined,
     InjectedBug::UnsharedWritesIgnored,
     InjectedBug::DeferredWritesUnawaited,
     InjectedBug::OldVouchersTrusted,

@@ -50,8 +50,8 @@ struct Served {
     started_us: u64,
     key: Option<Key>,
     op_id: Option<OpId>,
-    /// The partition of a serial command that this lane leads or forwards.
-    serial: Option<Partition>,
+    /// The partition of a request that this lane coordinates, leads or forwards, and true if the request is serial.
+    place: Option<(Partition, bool)>,
 }
 
 /// A traced message that awaits a peer's reply.
@@ -168,7 +168,7 @@ impl Observer {
         if let Some(Body::Replicate { role: Role::StandInFor(owner), .. }) = message.body() {
             span.set("tidewater.hint_for", self.telemetry.view().name_of(*owner));
         }
-        self.serve(origin, Served { span, started_us: batch_us, key: asked.key.cloned(), op_id: None, serial: None });
+        self.serve(origin, Served { span, started_us: batch_us, key: asked.key.cloned(), op_id: None, place: None });
         None
     }
 
@@ -184,8 +184,8 @@ impl Observer {
         let partition = self.telemetry.view().partition_of(&request.key.bytes);
         span.set("tidewater.partition", u64::from(partition.0));
         self.telemetry.describe_key(&mut span, &request.key.bytes);
-        let (key, serial) = (Some(request.key.clone()), is_serial.then_some(partition));
-        let served = Served { span, started_us: batch_us, key, op_id: request.op_id, serial };
+        let (key, place) = (Some(request.key.clone()), Some((partition, is_serial)));
+        let served = Served { span, started_us: batch_us, key, op_id: request.op_id, place };
         self.serve(origin, served).then_some(Cause { origin, sends: out.sends.len() })
     }
 
@@ -256,7 +256,7 @@ impl Observer {
             return Some(call.span.context());
         }
         let origin = self.tickets.get(&asked.ticket).or_else(|| self.op_ids.get(&asked.op_id?));
-        let origin = *origin.or_else(|| self.serial_origin(asked))?;
+        let origin = *origin.or_else(|| self.serial_origin(asked)).or_else(|| self.round_origin(asked))?;
         let parent = self.served.get(&origin)?.span.context();
         if self.calls.len() >= OPEN_MAX {
             self.telemetry.count_dropped_span();
@@ -270,11 +270,19 @@ impl Observer {
         Some(context)
     }
 
+    /// Returns the newest traced request about whose partition a round asks.
+    fn round_origin(&self, asked: &Asked<'_>) -> Option<&Origin> {
+        let is_for =
+            |served: &Served| asked.probed.iter().any(|(partition, _)| served.place == Some((*partition, false)));
+        let requests = self.served.iter().filter(|(_, served)| is_for(served));
+        requests.max_by_key(|(_, served)| served.started_us).map(|(origin, _)| origin)
+    }
+
     /// Returns the oldest traced serial command for which `asked` may have been sent.
     fn serial_origin(&self, asked: &Asked<'_>) -> Option<&Origin> {
         let is_for = |served: &Served| {
             asked.is_serial
-                && served.serial == Some(asked.partition)
+                && served.place == Some((asked.partition, true))
                 && asked.key.is_none_or(|key| served.key.as_ref() == Some(key) && served.op_id == asked.op_id)
         };
         let commands = self.served.iter().filter(|(_, served)| is_for(served));

@@ -118,7 +118,7 @@ impl Lane {
     /// Like [`Lane::find_miss`], for a peer's message.
     #[inline]
     pub(super) fn find_message_miss(&mut self, message: &Message) -> Option<Miss> {
-        let Message::Data { message: data, context } = message else {
+        let Message::Data { message: data } = message else {
             // The step of a serial unit must not wait, because the unit blocks its partition.
             let request = match message.serial().and_then(SerialBody::forwarded) {
                 Some(command) => {
@@ -140,7 +140,6 @@ impl Lane {
             _ => return None,
         };
         self.find_miss(key, |shard| match &data.body {
-            Body::Read { .. } if shard.can_confirm(data.partition, *context) => Vec::new(),
             Body::Scan { scan, .. } => shard.scan_extents(scan),
             body => shard.replica().message_extents(body),
         })

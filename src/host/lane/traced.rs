@@ -20,6 +20,8 @@ pub(super) struct Asked<'a> {
     /// The request, if the receiver coordinates it.
     pub forwarded: Option<&'a Request>,
     pub is_serial: bool,
+    /// The partitions about which the question of a batch's round asks.
+    pub probed: &'a [(Partition, Option<u64>)],
     /// The names of the sender's span and of the receiver's.
     pub names: (&'static str, &'static str),
 }
@@ -27,8 +29,16 @@ pub(super) struct Asked<'a> {
 impl<'a> Asked<'a> {
     pub fn of(message: &'a Message) -> Option<Self> {
         let (partition, is_serial) = (message.partition(), message.serial().is_some());
-        let asked =
-            |ticket, key, op_id, names| Self { ticket, partition, key, op_id, forwarded: None, is_serial, names };
+        let asked = |ticket, key, op_id, names| Self {
+            ticket,
+            partition,
+            key,
+            op_id,
+            forwarded: None,
+            is_serial,
+            probed: &[],
+            names,
+        };
         let forward = |ticket, request: &'a Request| Self {
             forwarded: Some(request),
             ..asked(ticket, Some(&request.key), request.op_id, ("forward", "coordinate"))
@@ -37,6 +47,12 @@ impl<'a> Asked<'a> {
             Message::Data { message, .. } => &message.body,
             Message::Level(message) => match &message.body {
                 LevelBody::DecidedRead(body) => body,
+                LevelBody::Round { probe, .. } => {
+                    return Some(Self {
+                        probed: &probe.digests,
+                        ..asked(probe.round, None, None, ("read", "replica read"))
+                    });
+                }
                 LevelBody::Forward { ticket, request, .. } | LevelBody::VouchedForward { ticket, request, .. } => {
                     return Some(forward(*ticket, request));
                 }
@@ -86,6 +102,7 @@ impl<'a> Outcome<'a> {
     pub fn of(message: &'a Message) -> Option<(Ticket, Self)> {
         if let Message::Level(message) = message {
             return Some(match &message.body {
+                LevelBody::RoundReply { reply, .. } => (reply.round, Self::Read { rows: "contexts compared" }),
                 LevelBody::ForwardReply { ticket, response, .. } => (*ticket, Self::Response(response)),
                 LevelBody::Serial(SerialBody::Answer { ticket, answer }) => {
                     (ticket ^ SERIAL_TICKET, Self::Response(&answer.response))

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::confirm::bounds::Bounded;
 use super::confirm::confirmation::Confirmation;
+use super::confirm::light_read::AfterRound;
 use super::lower_level::LowerLevel;
 use super::node_set::NodeSet;
 use super::read::level::Breadth;
@@ -22,7 +23,6 @@ use crate::storage::StoreError;
 use crate::wire::carriers::op::Decoded;
 use crate::wire::levels::Bounds;
 use crate::wire::message::Ticket;
-use crate::wire::unit::Action;
 
 /// The number of recently received forwarded writes that each shard's coordinator remembers, to drop duplicates.
 const FORWARDS_REMEMBERED: usize = 8192;
@@ -66,6 +66,8 @@ pub(crate) enum Attachment {
     Fallback(Level, Option<Bounds>),
     /// The causal context of the owner that has forwarded the request.
     Voucher(Context),
+    /// The request is a read that has already waited in a round.
+    AfterRound(AfterRound),
 }
 
 impl Coordinator {
@@ -79,28 +81,39 @@ impl Coordinator {
         undecided: Option<u64>,
     ) -> Result<(), StoreError> {
         if let (Origin::Peer { node, ticket }, Some(op_id)) = (origin, request.op_id)
+            && !matches!(attachment, Attachment::AfterRound(_))
             && !self.forwards.first(node, ticket, op_id)
         {
             return Ok(());
         }
         cx.replica.began_ms.get_or_insert(cx.now.wall_ms);
         let partition = cx.view.partition_of(&request.key.bytes);
-        let started_us = cx.now.mono_us;
+        let started_us =
+            if let Attachment::AfterRound(after) = &attachment { after.started_us } else { cx.now.mono_us };
         let remaining_us = match origin {
             Origin::Peer { ticket, .. } => expiry::remaining_us(ticket, cx.now.wall_ms),
             _ => None,
         };
-        let ((decoded, action), invalid) = match Decoded::open(&request.op) {
+        let ((mut decoded, action), invalid) = match Decoded::open(&request.op) {
             Ok(opened) => (opened, None),
             Err(error) => (Default::default(), Some(error)),
         };
         let needs = decoded.operation(&request.op).needs();
+        let is_plain = matches!(attachment, Attachment::None) && action.is_none() && undecided.is_none();
+        if needs.is_read() && !needs.seeks_confirmation() && is_plain && invalid.is_none() {
+            let left_us = request.timeout_us.min(cx.options.settle_us).min(remaining_us.unwrap_or(u64::MAX));
+            let Some(read) = self.read_lightly(cx, (origin, partition), (request, decoded), left_us)? else {
+                return Ok(());
+            };
+            (request, decoded) = read;
+        }
         // A transaction or script acts on an increment's result, which must include increments that this replica missed.
         let numeric_recheck = action.is_some() && needs.handling == Handling::Increments;
         let (bounds, fallback, confirmation) = match attachment {
             Attachment::None => (None, None, Confirmation::Unasked),
             Attachment::Bounds(bounds) => (Some(bounds), None, Confirmation::Unasked),
             Attachment::Fallback(level, bounds) => (bounds, Some(level), Confirmation::Unasked),
+            Attachment::AfterRound(after) => (None, None, after.confirmation),
             Attachment::Voucher(seen) => (None, None, Confirmation::Vouched(Arc::new(seen))),
         };
         let earlier = match request.take_unknown_attempt() {
@@ -116,9 +129,9 @@ impl Coordinator {
             started_us,
             // Garbage collection assumes that no request lives longer than `settle_us`.
             deadline_us: started_us.saturating_add(request.timeout_us.min(cx.options.settle_us)),
-            abandoned_us: remaining_us.map_or(u64::MAX, |remaining_us| started_us + remaining_us),
+            abandoned_us: remaining_us.map_or(u64::MAX, |remaining_us| cx.now.mono_us + remaining_us),
             wake_us: 0,
-            asked_us: started_us,
+            asked_us: cx.now.mono_us,
             receipt: Receipt { coordinator: Some(cx.options.me), layout: cx.view.layout.version, ..Receipt::default() },
             holds_key_lock: false,
             skips_key_lock: false,
@@ -161,7 +174,7 @@ impl Coordinator {
             cx.stats.add(if needs.is_read() { "reads_total" } else { "writes_total" }, 1);
             self.level_counts.add(&running);
         }
-        if let Err(error) = self.admit(cx, &running) {
+        if let Err(error) = self.admit(cx, &running.request, &running.decoded) {
             return self.finish(cx, running, Err(error));
         }
         if running.bounded.is_some()
@@ -186,8 +199,8 @@ impl Coordinator {
         self.begin(cx, running)
     }
 
-    fn admit(&self, cx: &RequestContext, running: &InFlightRequest) -> Result<(), RequestError> {
-        let (options, request) = (cx.options, &running.request);
+    pub(super) fn admit(&self, cx: &RequestContext, request: &Request, decoded: &Decoded) -> Result<(), RequestError> {
+        let options = cx.options;
         if !cx.view.takes_requests(options.me) {
             return Err(not_in_layout(cx.view, options.me));
         }
@@ -195,15 +208,13 @@ impl Coordinator {
         if size > options.key_size_max {
             return Err(RequestError::KeyTooLarge { size, limit: options.key_size_max });
         }
-        running.decoded.check(&request.op, cx.view.version())?;
-        running.operation().check(options)?;
+        decoded.check(&request.op, cx.view.version())?;
+        decoded.operation(&request.op).check(options)?;
         request.consistency.check_zones(cx.view.zone_names().len()).map_err(RequestError::BadConsistency)?;
         request.consistency.check(cx.view.layout.replicas).map_err(RequestError::BadConsistency)?;
         check_op_id(options, request, cx.now.wall_ms)?;
-        // The commands that follow a `Take` wait beside it, and must find room. Its driver can wait with one `Lock` instead.
-        let is_take = matches!(running.unit.action.as_deref(), Some(Action::Take { .. }));
-        if self.running.len() >= options.requests_max / if is_take { 2 } else { 1 } {
-            return Err(RequestError::Overloaded(format!("{} requests are in flight", self.running.len())));
+        if self.under_way() >= options.requests_max {
+            return Err(RequestError::Overloaded(format!("{} requests are in flight", self.under_way())));
         }
         Ok(())
     }

@@ -25,9 +25,15 @@ impl LevelCounts {
     /// Counts a request once. A maximum age takes precedence over a session, and a session over a number of replicas.
     pub(super) fn add(&mut self, running: &InFlightRequest) {
         let consistency = &running.request.consistency;
-        let level = if running.needs.is_read() { consistency.read } else { consistency.write };
+        if running.bounded.is_some() {
+            self.0[9 + usize::from(running.has_max_age())] += 1;
+        } else {
+            self.add_level(if running.needs.is_read() { consistency.read } else { consistency.write });
+        }
+    }
+
+    pub(super) fn add_level(&mut self, level: Level) {
         let index = match level {
-            _ if running.bounded.is_some() => 9 + usize::from(running.has_max_age()),
             Level::Any => 0,
             Level::Count(count) => usize::from(count.clamp(1, 4)),
             Level::Quorum => 5,

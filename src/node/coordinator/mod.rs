@@ -166,6 +166,7 @@ pub struct Coordinator {
     deferred: unit::deferral::DeferredWrites,
     prepared: unit::preparation::Prepared,
     questions: confirm::confirmation::Questions,
+    rounds: confirm::round::Rounds,
     vouchers: confirm::voucher::Vouchers,
     /// The requests that wait for the decision about a serial write to their key.
     awaiting_decisions: Vec<Ticket>,
@@ -202,6 +203,7 @@ impl Coordinator {
             deferred: Default::default(),
             prepared: Default::default(),
             questions: Default::default(),
+            rounds: Default::default(),
             vouchers: Default::default(),
             awaiting_decisions: Vec::new(),
             peers: PeerLatency::default(),
@@ -220,7 +222,7 @@ impl Coordinator {
     }
 
     pub fn under_way(&self) -> usize {
-        self.running.len()
+        self.running.len() + self.rounds.reads
     }
 
     /// Returns true if a request that was admitted before the cluster configuration reached `epoch` is still in flight.
@@ -230,7 +232,11 @@ impl Coordinator {
 
     pub fn poll_timeout(&self) -> Option<u64> {
         let units = if self.groups.is_due() { Some(0) } else { self.units.poll_timeout() };
-        self.wakes.first().map(|(at_us, _)| *at_us).into_iter().chain(units).chain(self.unanswered.due_us()).min()
+        self.first_wake_us().into_iter().chain(units).chain(self.unanswered.due_us()).min()
+    }
+
+    fn first_wake_us(&self) -> Option<u64> {
+        self.wakes.first().map(|(at_us, _)| *at_us).into_iter().chain(self.rounds.due_us()).min()
     }
 
     /// Records that a message arrived from a peer, which makes the peer responsive again.
@@ -276,6 +282,7 @@ impl Coordinator {
             running.receipt.missing = missing(view, running.partition, &running.receipt.acks);
             push_answer(out, running.origin, running.partition, Response { result, receipt: running.receipt });
         }
+        self.fail_rounds(out, &error(false));
         self.wakes.clear();
         self.busy.clear();
         (self.units, self.groups, self.deferred, self.prepared, self.questions) = Default::default();

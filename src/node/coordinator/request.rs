@@ -303,8 +303,8 @@ pub enum Stage {
     AwaitingStep,
     /// The request waits until this node's clock has reached the time of its session token, or for a serial decision.
     AwaitingClock,
-    /// The request waits for the answers to the question with this ticket.
-    Confirming(Ticket),
+    /// The request waits for the answers of a round.
+    Confirming,
     /// The request waits for the deferred writes of its script.
     Settling,
     Forwarded {
@@ -345,7 +345,7 @@ impl Stage {
     pub fn awaited(&self) -> Vec<NodeId> {
         match self {
             Stage::Starting | Stage::Queued(_) | Stage::AwaitingUnit { .. } | Stage::AwaitingClock => Vec::new(),
-            Stage::AwaitingStep | Stage::Confirming(_) | Stage::Settling => Vec::new(),
+            Stage::AwaitingStep | Stage::Confirming | Stage::Settling => Vec::new(),
             Stage::Recalling(recall) => recall.awaited.iter().collect(),
             Stage::Forwarded { to, .. } => vec![*to],
             Stage::Reading(reads) => reads.awaited().collect(),

@@ -18,6 +18,7 @@ const STALL_US: u64 = 100_000;
 
 impl Coordinator {
     pub(crate) fn handle_deadlines(&mut self, cx: &mut RequestContext) -> Result<(), StoreError> {
+        self.wake_rounds(cx)?;
         while let Some((at_us, ticket)) = self.wakes.first().copied() {
             if at_us > cx.now.mono_us {
                 break;
@@ -41,11 +42,12 @@ impl Coordinator {
     /// out. No request is extended beyond `settle_us`, the maximum lifetime that garbage collection relies on.
     pub fn stood_still(&mut self, now_us: u64, settle_us: u64) -> bool {
         self.batch_us = now_us;
-        let Some((since_us, _)) = self.wakes.first().copied() else { return false };
+        let Some(since_us) = self.first_wake_us() else { return false };
         if now_us < since_us.saturating_add(STALL_US) {
             return false;
         }
         let lost_us = now_us - since_us + HEARS_US;
+        self.postpone_light_reads(now_us, lost_us);
         let waits = |running: &InFlightRequest| running.is_sole();
         for (ticket, running) in self.running.iter_mut().filter(|(_, running)| waits(running)) {
             let longest_us = running.request.timeout_us.saturating_add(lost_us).min(settle_us);
@@ -147,10 +149,6 @@ impl Coordinator {
             Stage::Replicating(replicating) if replicating.quorum.met(&replicating.acks) => {
                 self.acknowledged(cx, ticket, running, replicating)
             }
-            Stage::Confirming(question) => {
-                self.park(ticket, running);
-                self.end_question(cx, question)
-            }
             Stage::Queued(reads) => self.stop_awaiting_key(cx, ticket, running, reads),
             Stage::Replicating(replicating) => self.replace_slow_nodes(cx, ticket, running, replicating),
             stage => {
@@ -174,7 +172,7 @@ impl Coordinator {
         let (needed, acks, mutation) = match std::mem::replace(&mut running.stage, Stage::Starting) {
             Stage::Reading(reads) if reads.is_behind() => return self.fail_behind(cx, running, &reads),
             Stage::Recalling(recall) => return self.finish_recall(cx, running, *recall),
-            Stage::AwaitingClock | Stage::AwaitingStep | Stage::Confirming(_) => (0, NodeMap::default(), false),
+            Stage::AwaitingClock | Stage::AwaitingStep | Stage::Confirming => (0, NodeMap::default(), false),
             Stage::Reading(reads) => (reads.quorum.needed(), reads.acks, false),
             Stage::Deduplicating(dedup) => return self.finish_dedup(cx, running, *dedup),
             Stage::Replicating(replicating) => (replicating.quorum.needed(), replicating.acks, true),
@@ -191,6 +189,7 @@ impl Coordinator {
     }
 
     pub(crate) fn lose_link(&mut self, cx: &mut RequestContext, node: NodeId) -> Result<(), StoreError> {
+        self.leave_out_of_rounds(cx, node)?;
         let concerned: Vec<Ticket> = self
             .running
             .iter()

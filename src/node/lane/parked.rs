@@ -105,6 +105,7 @@ fn is_plain(Outgoing { traffic, message, .. }: &Outgoing) -> bool {
             LevelBody::ForwardReply { response, .. } => !lists_fsync(response),
             LevelBody::Forward { .. } | LevelBody::DecidedRead(_) | LevelBody::RecentReply(_) => true,
             LevelBody::Probe(_) | LevelBody::ProbeReply(_) => true,
+            LevelBody::Round { .. } | LevelBody::RoundReply { .. } => true,
             LevelBody::AskContext { .. } | LevelBody::Context { .. } => true,
             LevelBody::VouchedForward { .. } | LevelBody::EarlyReply(_) => true,
             LevelBody::Writes(_) | LevelBody::Acknowledged(_) => true,

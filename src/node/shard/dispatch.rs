@@ -38,7 +38,6 @@ impl Shard {
         now: Now,
         from: NodeId,
         message: Box<PeerMessage>,
-        context: Option<u128>,
         overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
@@ -73,23 +72,7 @@ impl Shard {
             return Ok(());
         }
         let Some(message) = self.pass_message(now, from, message) else { return Ok(()) };
-        if let Body::Read { ticket, digest: Some(_), op_id: None, .. } = message.body
-            && self.can_confirm(partition, context)
-        {
-            self.stats.add("reads_confirmed_by_context_total", 1);
-            let is_bootstrapping = self.replica.loaded(partition).is_none_or(|state| state.novice || state.tail_lost);
-            let result = Ok(Reading { rows: Rows::Same, op_known: None, novice: is_bootstrapping, mixed: false });
-            reply(out, from, partition, Body::ReadReply { ticket, result });
-            return Ok(());
-        }
         self.dispatch(now, from, partition, message.body, overlay, out)
-    }
-
-    /// Returns true if a coordinator has read its rows under this replica's causal context, whose digest is `context`.
-    pub(crate) fn can_confirm(&mut self, partition: Partition, context: Option<u128>) -> bool {
-        context.is_some()
-            && self.view.is_holder(partition, self.options.me)
-            && context == self.replica.context_digest(partition)
     }
 
     /// Passes an accepted peer message to the component that handles it.

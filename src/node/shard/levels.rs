@@ -2,8 +2,8 @@
 
 use super::Shard;
 use crate::data::clock::Now;
-use crate::data::id::NodeId;
-use crate::data::op::{Request, Response};
+use crate::data::id::{NodeId, Partition};
+use crate::data::op::{Key, Request, Response};
 use crate::data::terms::{Proof, Terms, TermsError};
 use crate::node::coordinator::{Attachment, Origin};
 use crate::node::effects::Effects;
@@ -11,11 +11,11 @@ use crate::node::event::ClientRequest;
 use crate::node::io::{RequestTicket, Traffic};
 use crate::node::replica::Overlay;
 use crate::node::shortcuts::Shortcuts;
-use crate::node::{freshness, serial, session};
+use crate::node::{freshness, probes, serial, session};
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::storage::StoreError;
-use crate::wire::levels::{Bounds, LevelBody, LevelMessage};
-use crate::wire::message::PeerMessage;
+use crate::wire::levels::{AskedOperation, Bounds, LevelBody, LevelMessage, Probe};
+use crate::wire::message::{PeerMessage, Ticket};
 
 impl Shard {
     /// Makes the session tokens of this shard's replies fold at `count` entries, so that short tests reach the floor.
@@ -157,27 +157,14 @@ impl Shard {
                 return coordinator.handle_recent_reply(&mut cx, from, partition, message);
             }
             LevelBody::DecidedRead(body) => {
-                return self.handle_message(
-                    now,
-                    from,
-                    Box::new(PeerMessage { partition, body: *body }),
-                    None,
-                    overlay,
-                    out,
-                );
+                return self.handle_message(now, from, Box::new(PeerMessage { partition, body: *body }), overlay, out);
             }
-            LevelBody::AskContext { ticket, key, op_id } => {
-                let attempt = op_id.map(|op_id| self.replica.earlier_attempt(overlay, partition, op_id, true));
-                let may_vouch = attempt.transpose()?.flatten().is_none()
-                    && epoch == self.view.epoch()
-                    && self.view.is_owner(partition, self.options.me)
-                    && self.undecided_for(now, &key).is_none();
-                let seen = if may_vouch { self.replica.complete_context(overlay, partition)?.cloned() } else { None };
-                LevelBody::Context { ticket, seen }
-            }
-            LevelBody::Context { ticket, seen } => {
+            LevelBody::AskContext { ticket, .. } => LevelBody::Context { ticket, seen: None },
+            LevelBody::Context { .. } => return Ok(()),
+            LevelBody::Round { probe, operations } => self.answer_round(epoch, &probe, &operations, overlay)?,
+            LevelBody::RoundReply { reply, known } => {
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
-                return coordinator.take_context(&mut cx, from, ticket, seen);
+                return coordinator.take_round_reply(&mut cx, (from, partition), reply, known);
             }
             // In another epoch, the two nodes may count different majorities.
             LevelBody::Probe(_) | LevelBody::ProbeReply(_) if epoch != self.view.epoch() => return Ok(()),
@@ -195,6 +182,41 @@ impl Shard {
         };
         out.send_level(from, partition, reply);
         Ok(())
+    }
+
+    /// Answers the question of a round that a peer has sent in `epoch`.
+    fn answer_round(
+        &mut self,
+        epoch: u64,
+        probe: &Probe,
+        operations: &[AskedOperation],
+        overlay: &Overlay,
+    ) -> Result<LevelBody, StoreError> {
+        let Self { view, options, replica, serial, .. } = self;
+        let reply = probes::answer(probe, view, options, replica, |replica, partition| {
+            // The leader may have acknowledged a serial write that this owner has only accepted.
+            let accepted = if serial.is_idle() { None } else { serial.undecided_position(partition, None) };
+            epoch == view.epoch()
+                && replica.may_vouch(partition)
+                && !accepted.is_some_and(|position| serial.is_undecided(replica, partition, None, position))
+        });
+        let mut known = Vec::new();
+        for &AskedOperation { partition, op_id, is_retry } in operations {
+            if replica.knows_recent(op_id) || is_retry && replica.known_op(overlay, partition, op_id)?.is_some() {
+                known.push(op_id);
+            }
+        }
+        Ok(LevelBody::RoundReply { reply, known })
+    }
+
+    /// Returns true if this replica would vouch for a causal context with this digest.
+    pub(crate) fn has_context(&mut self, partition: Partition, digest: u64) -> bool {
+        self.replica.may_vouch(partition) && self.replica.context_digest(partition) == Some(digest)
+    }
+
+    /// Returns the key of a read of `partition` that waits for the answers of a round.
+    pub(crate) fn key_in_round(&self, round: Ticket, partition: Partition) -> Option<&Key> {
+        self.coordinator.key_in_round(round, partition)
     }
 
     /// Asks the other owners for the contexts of the partitions whose age reads have recently needed.

@@ -245,7 +245,7 @@ impl Shard {
                 Ok(())
             }
             Event::Peer(Received { from, epoch, message, .. }) => match message {
-                Message::Data { message, context } => self.handle_message(now, from, message, context, overlay, out),
+                Message::Data { message } => self.handle_message(now, from, message, overlay, out),
                 Message::Level(message) => self.handle_level_message(now, (from, epoch), *message, overlay, out),
                 Message::Handover(message) => self.dispatch_handover(now, from, *message, overlay, out),
             },
@@ -372,6 +372,7 @@ impl Shard {
         self.key_lister.finish(overlay);
         self.background.scrubber.save(&self.options, &self.replica.share, &self.view, overlay);
         self.replica.finish(overlay);
+        self.coordinator.send_rounds(&mut self.replica, self.options.lanes, out);
     }
 
     /// Fails every in-flight request and scan, because the store failed or the node is stopping. The argument of

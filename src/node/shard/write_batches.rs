@@ -33,7 +33,7 @@ impl Shard {
                 || partition.0 >= self.view.layout.partitions
                 || self.undecided_for(now, &delta.key).is_some()
             {
-                self.handle_message(now, from, Box::new(write.alone(first)), None, overlay, out)?;
+                self.handle_message(now, from, Box::new(write.alone(first)), overlay, out)?;
                 continue;
             } else {
                 let result = self.replicate(now, partition, delta, Role::Owner, overlay, out)?;

@@ -173,8 +173,7 @@ fn two_attempts_of_a_pop_that_overlap_take_at_most_one_element() {
                 partition: cluster.view.partition_of(b"k"),
                 body: Body::Forward { ticket: 1, request },
             });
-            let (from, epoch, message) =
-                (cluster.nodes[2].0, cluster.nodes[2].1.epoch(), Message::Data { message, context: None });
+            let (from, epoch, message) = (cluster.nodes[2].0, cluster.nodes[2].1.epoch(), Message::Data { message });
             cluster.deliver(node, Event::Peer(Received { from, epoch, arrived_us: 0, message }));
             (0..delay_ms).for_each(|_| cluster.tick(1));
         }

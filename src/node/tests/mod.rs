@@ -25,6 +25,7 @@ mod rare_bugs;
 mod read_one;
 mod replacements;
 mod retries;
+mod rounds;
 mod serial;
 mod serial_backups;
 mod serial_reads;

@@ -170,7 +170,7 @@ impl Needs {
         self.is_conditional() || self.is_plain_removal() || alike && self.handling == Handling::Increments
     }
 
-    /// Returns true if an owner first tries to confirm its copy, and reads no other replica if that succeeds. This pays for a
+    /// Returns true if an owner tries to confirm its copy even after that has recently failed. This pays for a
     /// count, and for a conditional write to a collection, which may need several read phases to select its entries.
     pub fn seeks_confirmation(self) -> bool {
         let selects = matches!(self.rows, OwnRows::Of(Type::List | Type::SortedSet | Type::Set));

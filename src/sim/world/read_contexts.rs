@@ -3,50 +3,67 @@
 use std::collections::BTreeMap;
 
 use super::World;
-use crate::data::id::NodeId;
+use crate::data::id::{NodeId, Partition};
 use crate::data::object::Object;
+use crate::data::op::Key;
 use crate::data::path::{Path, key_prefix, parse_row_key};
 use crate::data::row::Row;
 use crate::node::replica::upper_bound;
 use crate::sim::disk::Broken;
 use crate::storage::{Space, Storage};
 use crate::wire::codec;
-use crate::wire::message::{Body, PeerMessage, Ticket};
+use crate::wire::levels::LevelBody;
+use crate::wire::message::Ticket;
 use crate::wire::shard_message::Message;
 
 /// Owners drop expired rows at different times, so the check compares the rows that are still live at this time.
 const AFTER_EVERY_EXPIRY_MS: u64 = u64::MAX / 2;
 
-/// The live rows of each read that was sent with a digest, by coordinator and ticket. A read is missing if the coordinator
-/// changed its context before it sent the read.
-pub(super) type SentContexts = BTreeMap<(NodeId, Ticket), Vec<(Path, Row)>>;
+type LiveRows = Vec<(Path, Row)>;
+
+/// One key that a round reads in each of its partitions, with its live rows, by coordinator and round. A partition is missing
+/// if the coordinator changed its context before it sent the question.
+pub(super) type SentContexts = BTreeMap<(NodeId, Ticket, Partition), (Key, LiveRows)>;
 
 impl World {
-    /// Records the rows behind the context digest of a read that node `at` is sending.
+    /// Records the rows behind the context digests of a round that node `at` is sending.
     pub(super) fn note_context(&mut self, at: usize, message: &Message) {
-        if let Some((ticket, rows)) = self.confirmed_rows(at, message) {
-            self.sent_contexts.insert((self.nodes[at].id, ticket), rows);
+        let Some(LevelBody::Round { probe, .. }) = message.level() else { return };
+        for &(partition, digest) in &probe.digests {
+            let key =
+                self.nodes[at].shard(partition).and_then(|shard| shard.key_in_round(probe.round, partition)).cloned();
+            if let Some(key) = key
+                && let Some(rows) = self.confirmed_rows(at, (partition, digest), &key)
+            {
+                self.sent_contexts.insert((self.nodes[at].id, probe.round, partition), (key, rows));
+            }
         }
     }
 
-    /// Compares the rows of node `at` with those of the coordinator `from`, if the node is about to confirm its read.
+    /// Compares the rows of node `at` with those of the coordinator `from`, if the node is about to confirm its reads.
     pub(super) fn check_context(&mut self, at: usize, from: NodeId, message: &Message) {
-        if let Some((ticket, mine)) = self.confirmed_rows(at, message)
-            && let Some(theirs) = self.sent_contexts.get(&(from, ticket))
-            && let Some(row) = (0..mine.len().max(theirs.len())).find(|row| mine.get(*row) != theirs.get(*row))
-        {
-            let (mine, theirs) = (mine.get(row), theirs.get(row).cloned());
-            self.violate("contexts", format!("node {at} would confirm {theirs:?} for {message:?}, but holds {mine:?}"));
+        let Some(LevelBody::Round { probe, .. }) = message.level() else { return };
+        for &(partition, digest) in &probe.digests {
+            if let Some((key, theirs)) = self.sent_contexts.get(&(from, probe.round, partition)).cloned()
+                && let Some(mine) = self.confirmed_rows(at, (partition, digest), &key)
+                && let Some(row) = (0..mine.len().max(theirs.len())).find(|row| mine.get(*row) != theirs.get(*row))
+            {
+                let (mine, theirs) = (mine.get(row), theirs.get(row));
+                self.violate("contexts", format!("node {at} would confirm {theirs:?} of {key:?}, but holds {mine:?}"));
+            }
         }
     }
 
-    /// Returns the ticket of a read and the live rows of its key on node `at`, if that node has the read's context digest.
-    fn confirmed_rows(&mut self, at: usize, message: &Message) -> Option<(Ticket, Vec<(Path, Row)>)> {
-        let Message::Data { message, context } = message else { return None };
-        let PeerMessage { partition, body: Body::Read { ticket, key, .. } } = &**message else { return None };
-        let (node, partition) = (&mut self.nodes[at], *partition);
+    /// Returns the live rows of a key on node `at`, if that node has a context with this digest.
+    fn confirmed_rows(
+        &mut self,
+        at: usize,
+        (partition, digest): (Partition, Option<u64>),
+        key: &Key,
+    ) -> Option<LiveRows> {
+        let node = &mut self.nodes[at];
         let lane = node.lane_of(partition).filter(|_| !node.failed)?;
-        if !node.lanes[lane].core.shard.can_confirm(partition, *context) {
+        if !node.lanes[lane].core.shard.has_context(partition, digest?) {
             return None;
         }
         let (prefix, mut object) = (key_prefix(partition, key), Object::default());
@@ -63,6 +80,6 @@ impl World {
         }
         let live =
             |(path, row): (&Path, &Row)| Some((path.clone(), object.essential(path, row, AFTER_EVERY_EXPIRY_MS)?));
-        Some((*ticket, object.rows.iter().filter_map(live).collect()))
+        Some(object.rows.iter().filter_map(live).collect())
     }
 }

@@ -21,7 +21,7 @@ use crate::data::context::Context;
 use crate::data::failure::{Code, Failure, Feature, Invalid};
 use crate::data::flush::{Cutoff, FlushOp, KeyPart};
 use crate::data::hyperloglog::{Sketch, SketchOp};
-use crate::data::id::{Dot, Incarnation, Namespace, NodeId, Partition, StoreId};
+use crate::data::id::{Dot, Incarnation, Namespace, NodeId, OpId, Partition, StoreId};
 use crate::data::list::{End, ListOp};
 use crate::data::mutation::Delta;
 use crate::data::op::{Condition, Key, Op, Reply, Request, RequestError, Response, ScanRequest};
@@ -45,7 +45,7 @@ use crate::wire::codec;
 use crate::wire::control::{Ballot, ControlBody, HandoverBody, RoundResult};
 use crate::wire::flush::{FlushNews, FlushRecord};
 use crate::wire::interest::{Announcement, Interest};
-use crate::wire::levels::{EarlyReply, LevelBody};
+use crate::wire::levels::{AskedOperation, EarlyReply, LevelBody, Probe, ProbeReply};
 use crate::wire::message::{Body, PeerMessage, Refusal};
 use crate::wire::peer_frame::{MessageBatch, PeerFrame};
 use crate::wire::proxy::ProxyMessage;
@@ -356,6 +356,14 @@ fn write_batch() -> String {
     pin("LevelBody", [LevelBody::Writes(batch), LevelBody::Acknowledged(ack)])
 }
 
+fn round() -> String {
+    let (partition, op_id) = (Partition(2), OpId([1; 16]));
+    let probe = Probe { round: 7, digests: vec![(partition, Some(3))] };
+    let reply = ProbeReply { round: 7, lanes: 8, contexts: vec![(partition, None)] };
+    let operations = vec![AskedOperation { partition, op_id, is_retry: true }];
+    pin("LevelBody", [LevelBody::Round { probe, operations }, LevelBody::RoundReply { reply, known: vec![op_id] }])
+}
+
 fn command_steps() -> String {
     let steps = [
         StepOp::ConfirmKey,
@@ -379,7 +387,7 @@ fn encrypted_backup() -> String {
 
 #[test]
 fn the_samples_of_version_9_keep_their_encodings() {
-    let groups = [encrypted_backup(), command_steps(), flushes(), scan_round(), write_batch(), successors()];
+    let groups = [encrypted_backup(), command_steps(), flushes(), scan_round(), write_batch(), round(), successors()];
     let (actual, golden) = (groups.concat(), super::read(Path::new("tests/compat/version-9/messages.txt")));
     assert!(actual == golden, "an encoding has changed; this build writes:\n{actual}");
 }

@@ -1,10 +1,11 @@
 //! Confirms in one round trip (a *question*) that an owner's copy of a key is up to date, so that requests can run on
 //! that copy without reading the other replicas.
 //!
-//! The owner asks the others for their causal contexts. If it has applied all dots of a quorum, then merging that quorum's
+//! The question joins the batch's `round`, which asks the other owners for their causal contexts.
+//! If it has applied all dots of a quorum, then merging that quorum's
 //! rows would give its own. For example, n2 answers `A1..A7` and n1 has `A1..A9`, so n1 can count a set by itself.
 //!
-//! Counts, transactions, and the writes that select entries of a collection use a confirmation. Many pops of one key therefore
+//! Reads, transactions, and most writes with a pre-read use a confirmation. Many pops of one key therefore
 //! wait for their questions at the same time, and each then runs all of its read phases in one step.
 //!
 //! A confirmation is only a shortcut. A request that gets none reads the other replicas, which also brings in fallback nodes.
@@ -12,22 +13,24 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
+use super::round::{Round, TIME_PARTS, acks_of, fewest};
 use crate::data::consistency::{Ack, Consistency};
 use crate::data::context::Context;
-use crate::data::id::{NodeId, Partition};
+use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::Key;
-use crate::node::coordinator::node_set::{NodeMap, NodeSet};
+use crate::node::coordinator::node_set::NodeMap;
 use crate::node::coordinator::quorum::Quorum;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
-use crate::node::coordinator::{Coordinator, Origin, RequestContext, ack, owners};
+use crate::node::coordinator::{Coordinator, Origin, RequestContext, owners};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::types::needs::Handling;
 use crate::ring::record::OUTCOMES_VERSION;
 use crate::storage::StoreError;
-use crate::wire::levels::LevelBody;
+use crate::wire::levels::AskedOperation;
 use crate::wire::message::Ticket;
 
-/// A question may last for its request's remaining time, divided by this number.
-const TIME_PARTS: u64 = 8;
 /// The commands of a transaction or script use a confirmation for this long. A slow script must notice other writes.
 const UNIT_US: u64 = 200_000;
 /// A write that has completed more read phases than this asks other replicas in its further ones, so that the shard serves
@@ -50,7 +53,7 @@ pub(in crate::node::coordinator) enum Confirmation {
 pub(in crate::node::coordinator) struct Confirmed {
     pub acks: NodeMap<Ack>,
     /// The dots that all of these owners have. `None` if this node is the only one.
-    pub shared: Option<Context>,
+    pub shared: Option<Arc<Context>>,
     asked: Asked,
     ends_us: u64,
 }
@@ -75,25 +78,23 @@ enum Asker {
     Unit(u64),
 }
 
-struct Question {
+/// A request or a lock that waits for the answers of a round.
+struct Waiter {
     key: Key,
     partition: Partition,
-    /// The owners that a read needs, and those that the question waits for.
+    /// The owners that a read needs, and those that the waiter waits for.
     needed: Quorum,
     wanted: Quorum,
-    asked: Asked,
-    awaited: NodeSet,
-    contexts: NodeMap<Context>,
-    /// True once an owner has answered without a context.
-    is_declined: bool,
-    asked_us: u64,
-    until_us: u64,
-    waiting: Vec<Ticket>,
+    by: Asker,
+    op_id: Option<OpId>,
+    /// True if reading rows would cost more than asking the remaining owners.
+    insists: bool,
+    waiting: SmallVec<[Ticket; 2]>,
 }
 
-/// The open questions. Each belongs to a request or a lock, and ends within a fraction of a request timeout.
+/// The waiters of all rounds.
 #[derive(Default)]
-pub(in crate::node::coordinator) struct Questions(BTreeMap<Ticket, Question>);
+pub(in crate::node::coordinator) struct Questions(BTreeMap<Ticket, Waiter>);
 
 impl Questions {
     pub fn is_open(&self, question: Ticket) -> bool {
@@ -111,17 +112,16 @@ fn quorums(cx: &RequestContext, running: &InFlightRequest) -> [Quorum; 2] {
 
 /// Returns the acknowledgements of this node and of the owner `other`, if the write needs both and no further one.
 fn pair_of(cx: &RequestContext, running: &InFlightRequest, other: NodeId) -> Option<NodeMap<Ack>> {
-    let acks_of = |nodes: &[NodeId]| nodes.iter().map(|node| (*node, ack(cx, *node, None, false))).collect();
-    let ([read, write], alone, both): (_, NodeMap<Ack>, NodeMap<Ack>) =
-        (quorums(cx, running), acks_of(&[cx.options.me]), acks_of(&[cx.options.me, other]));
+    let ([read, write], alone, both) = (quorums(cx, running), acks_of(cx, &[]), acks_of(cx, &[other]));
     (read.met(&both) && write.met(&both) && !read.met(&alone)).then_some(both)
 }
 
-fn may_confirm(cx: &mut RequestContext, partition: Partition) -> Result<bool, StoreError> {
-    Ok(cx.view.version() >= OUTCOMES_VERSION
-        && !cx.view.is_changing()
-        && cx.view.is_owner(partition, cx.options.me)
-        && cx.replica.complete_context(cx.overlay, partition)?.is_some())
+pub(super) fn may_confirm(cx: &mut RequestContext, partition: Partition) -> Result<bool, StoreError> {
+    if cx.view.version() < OUTCOMES_VERSION || cx.view.is_changing() || !cx.view.is_owner(partition, cx.options.me) {
+        return Ok(false);
+    }
+    cx.replica.state(cx.overlay, partition)?;
+    Ok(cx.replica.may_vouch(partition))
 }
 
 impl Confirmation {
@@ -145,17 +145,40 @@ impl Confirmation {
 }
 
 impl InFlightRequest {
+    /// Returns true if the request asks for a confirmation of its own. A `DEL` does not, because it reads more nodes than
+    /// its quorum (`write::tombstone`).
+    #[inline]
+    fn wants_confirmation(&self) -> bool {
+        self.needs.seeks_confirmation()
+            || self.takes_voucher()
+                && self.request.fresh
+                && self.needs.handling != Handling::DeletesAll
+                && !self.may_fall_back()
+    }
+
     /// Returns true if the request may get a confirmation, or has used one that must be checked again.
     #[inline]
     pub(in crate::node::coordinator) fn may_be_confirmed(&self) -> bool {
         self.unit.action.is_some()
-            || self.needs.seeks_confirmation()
+            || self.wants_confirmation()
             || self.confirmed.is_some()
             || !matches!(self.confirmation, Confirmation::Unasked)
     }
 }
 
 impl Confirmed {
+    /// Returns the confirmation that the owners in `acks` have given in a round.
+    pub(super) fn for_read(round: &Round, partition: Partition, acks: NodeMap<Ack>) -> Self {
+        let subject = round.subject(partition);
+        let asked = Asked { epoch: round.epoch, resets: subject.resets, by: Asker::Read };
+        Self { shared: subject.shared(&acks), acks, asked, ends_us: u64::MAX }
+    }
+
+    fn given_to(self, by: Asker, now_us: u64) -> Confirmation {
+        let ends_us = if matches!(by, Asker::Unit(_)) { now_us + UNIT_US } else { u64::MAX };
+        Confirmation::Given(Arc::new(Self { asked: Asked { by, ..self.asked }, ends_us, ..self }))
+    }
+
     /// Returns true if the question was that of one write, and not of a transaction or script.
     pub fn is_for_one_write(&self) -> bool {
         matches!(self.asked.by, Asker::Write | Asker::Retry)
@@ -180,94 +203,52 @@ impl Confirmed {
     }
 }
 
-impl Question {
-    fn unit(&self) -> Option<u64> {
-        if let Asker::Unit(id) = self.asked.by { Some(id) } else { None }
-    }
-
-    /// Returns acknowledgements for this owner, and for each owner whose reported context the local one covers.
-    fn covered(&self, cx: &mut RequestContext) -> Result<NodeMap<Ack>, StoreError> {
-        let is_trusting = cx.options.planted == InjectedBug::ContextsUncompared;
-        let Some(seen) = cx.replica.complete_context(cx.overlay, self.partition)? else {
-            return Ok(NodeMap::default());
-        };
-        let covered = self.contexts.iter().filter(|(_, theirs)| seen.covers(theirs) || is_trusting);
-        let nodes: Vec<NodeId> = covered.map(|(node, _)| node).chain([cx.options.me]).collect();
-        Ok(nodes.into_iter().map(|node| (node, ack(cx, node, None, false))).collect())
-    }
-
-    fn outcome(&self, acks: NodeMap<Ack>, now_us: u64) -> Confirmation {
-        if !self.needed.met(&acks) || self.asked.by == Asker::Retry && (self.is_declined || !self.awaited.is_empty()) {
-            return Confirmation::Refused;
-        }
-        let contexts = acks.nodes().filter_map(|node| self.contexts.get(node)).cloned();
-        let shared = contexts.reduce(|one, other| one.intersection(&other));
-        let ends_us = if self.unit().is_some() { now_us + UNIT_US } else { u64::MAX };
-        Confirmation::Given(Arc::new(Confirmed { acks, shared, asked: self.asked, ends_us }))
-    }
-}
-
 impl Coordinator {
-    /// Asks the other owners for their contexts, for `running` itself or for the `unit` on whose behalf it runs.
+    /// Joins the batch's round, for `running` itself or for the `unit` on whose behalf it runs.
     pub(in crate::node::coordinator) fn ask_contexts(
         &mut self,
         cx: &mut RequestContext,
         running: &InFlightRequest,
         unit: Option<u64>,
     ) -> Result<Confirmation, StoreError> {
-        let (me, partition, now_us) = (cx.options.me, running.partition, cx.now.mono_us);
-        if !may_confirm(cx, partition)? {
+        let (partition, now_us) = (running.partition, cx.now.mono_us);
+        let insists = running.unit.action.is_some() || running.needs.seeks_confirmation();
+        let is_contested = self.rounds.is_contested(partition, now_us);
+        if is_contested && !insists || !may_confirm(cx, partition)? {
             return Ok(Confirmation::Refused);
         }
-        let ([needed, write], patience_us) = (quorums(cx, running), running.remaining_us(cx) / TIME_PARTS);
-        let answers = |node: &NodeId| {
-            *node != me && cx.view.is_up(*node) && self.peers.answers_within(*node, now_us, patience_us)
-        };
-        let mut awaited = NodeSet::default();
-        awaited.extend(cx.view.owners(partition).filter(answers));
-        let acks_of =
-            |nodes: &NodeSet| nodes.iter().chain([me]).map(|node| (node, ack(cx, node, None, false))).collect();
-        let (alone, possible): (NodeMap<Ack>, NodeMap<Ack>) = (acks_of(&NodeSet::default()), acks_of(&awaited));
-        // A level that asks no other owner relies on the owners' reports about its writes.
-        if !needed.met(&possible) || needed.met(&alone) && cx.view.owner_count() > 1 {
-            return Ok(Confirmation::Refused);
-        }
-        let (key, resets) = (running.request.key.clone(), cx.replica.state(cx.overlay, partition)?.forgotten);
         let by = match unit {
             Some(id) => Asker::Unit(id),
             None if running.needs.is_read() => Asker::Read,
-            None if awaited.is_empty() || !write.met(&possible) => return Ok(Confirmation::Refused),
             None if running.request.fresh => Asker::Write,
             None => Asker::Retry,
         };
-        let question = Question {
-            key,
-            partition,
-            wanted: if by != Asker::Read && write.met(&possible) { write } else { needed.clone() },
-            needed,
-            asked: Asked { epoch: cx.view.epoch(), resets, by },
-            awaited,
-            contexts: NodeMap::default(),
-            is_declined: false,
-            asked_us: now_us,
-            until_us: now_us + patience_us,
-            waiting: Vec::new(),
+        let ([needed, write], alone) = (quorums(cx, running), acks_of(cx, &[]));
+        let is_write = matches!(by, Asker::Write | Asker::Retry);
+        if needed.met(&alone) {
+            // A level that asks no other owner relies on the owners' reports about its writes.
+            if is_write || cx.view.owner_count() > 1 {
+                return Ok(Confirmation::Refused);
+            }
+            let asked =
+                Asked { epoch: cx.view.epoch(), resets: cx.replica.state(cx.overlay, partition)?.forgotten, by };
+            return Ok(Confirmed { acks: alone, shared: None, asked, ends_us: u64::MAX }.given_to(by, now_us));
+        }
+        let patience_us = running.remaining_us(cx) / TIME_PARTS;
+        let peers = self.round_peers(cx, partition, &needed, patience_us);
+        let waits_for_writes = is_write || by != Asker::Read && write.met(&acks_of(cx, &peers));
+        let wanted = if waits_for_writes { write } else { needed.clone() };
+        let Some(enough) = fewest(cx, &peers, |acks| needed.met(acks) && wanted.met(acks)) else {
+            return Ok(Confirmation::Refused);
         };
-        if question.awaited.is_empty() {
-            return Ok(question.outcome(alone, now_us));
-        }
-        let is_over = |question: &Question| {
-            question.until_us <= now_us && !question.waiting.iter().any(|it| self.running.contains_key(it))
-        };
-        while self.questions.0.first_entry().filter(|first| is_over(first.get())).map(|first| first.remove()).is_some()
-        {
-        }
-        let is_write = matches!(by, Asker::Write | Asker::Retry) && cx.options.planted != InjectedBug::AttemptsUnasked;
-        let (ticket, op_id) = (self.ticket(), running.request.op_id.filter(|_| is_write));
-        for node in question.awaited.iter() {
-            cx.out.send_level(node, partition, LevelBody::AskContext { ticket, key: question.key.clone(), op_id });
-        }
-        self.questions.0.insert(ticket, question);
+        let asked = if is_contested || by == Asker::Retry { &peers[..] } else { enough };
+        let op_id = running.request.op_id.filter(|_| is_write && cx.options.planted != InjectedBug::AttemptsUnasked);
+        let (ticket, key) = (self.ticket(), running.request.key.clone());
+        let round = self.join_round(cx, partition, asked, patience_us);
+        round.operations.extend(op_id.map(|op_id| AskedOperation { partition, op_id, is_retry: by == Asker::Retry }));
+        round.questions.push_back(ticket);
+        let waiter = Waiter { key, partition, needed, wanted, by, op_id, insists, waiting: SmallVec::new() };
+        self.questions.0.insert(ticket, waiter);
         Ok(Confirmation::Asked(ticket))
     }
 
@@ -276,7 +257,7 @@ impl Coordinator {
         &self,
         cx: &mut RequestContext,
         running: &InFlightRequest,
-        theirs: &Context,
+        theirs: &Arc<Context>,
     ) -> Result<Confirmation, StoreError> {
         let Origin::Peer { node, .. } = running.origin else { return Ok(Confirmation::Unasked) };
         let Some(acks) = pair_of(cx, running, node) else { return Ok(Confirmation::Unasked) };
@@ -294,39 +275,53 @@ impl Coordinator {
         Ok(Confirmation::Given(Arc::new(Confirmed { acks, shared: Some(theirs.clone()), asked, ends_us: u64::MAX })))
     }
 
-    /// Handles an owner's answer. `seen` is `None` if the owner cannot vouch for the key.
-    pub(crate) fn take_context(
-        &mut self,
-        cx: &mut RequestContext,
-        from: NodeId,
-        ticket: Ticket,
-        seen: Option<Context>,
-    ) -> Result<(), StoreError> {
-        let Some(question) = self.questions.0.get_mut(&ticket) else { return Ok(()) };
-        if question.awaited.remove(from) {
-            self.peers.answered(from, cx.now.mono_us.saturating_sub(question.asked_us));
-            let seen = seen.filter(|_| cx.now.mono_us < question.until_us);
-            question.is_declined |= seen.is_none();
-            question.contexts.extend(seen.map(|seen| (from, seen)));
+    /// Ends the questions that the round's answers decide, in order of arrival.
+    pub(super) fn advance_questions(&mut self, cx: &mut RequestContext, round: &mut Round) -> Result<(), StoreError> {
+        for _ in 0..round.questions.len() {
+            let Some(ticket) = round.questions.pop_front() else { break };
+            match self.outcome(cx, round, ticket) {
+                Some(outcome) => self.end_question(cx, ticket, outcome)?,
+                None => round.questions.push_back(ticket),
+            }
         }
-        let acks = question.covered(cx)?;
-        let is_met = question.asked.by != Asker::Retry && question.needed.met(&acks) && question.wanted.met(&acks);
-        let is_settled = is_met || question.awaited.is_empty();
-        if is_settled { self.end_question(cx, ticket) } else { Ok(()) }
+        Ok(())
     }
 
-    /// Ends a question with the answers so far, and continues the requests that wait for it, in order of arrival.
-    pub(in crate::node::coordinator) fn end_question(
+    /// Returns `None` while the question waits for further answers.
+    fn outcome(&mut self, cx: &RequestContext, round: &mut Round, ticket: Ticket) -> Option<Confirmation> {
+        let is_new = |waiter: &&Waiter| waiter.op_id.is_none_or(|op_id| !round.known.contains(&op_id));
+        let Some(waiter) = self.questions.0.get(&ticket).filter(is_new) else { return Some(Confirmation::Refused) };
+        let (partition, now_us) = (waiter.partition, cx.now.mono_us);
+        let standing = round.standing(cx, partition, |_| true);
+        let lacks_owner = waiter.by == Asker::Retry && (standing.is_awaiting || standing.has_refusal);
+        let may_read = waiter.needed.met(&standing.acks) && !lacks_owner;
+        if !(may_read && waiter.wanted.met(&standing.acks)) {
+            let mut waits = standing.is_awaiting;
+            if standing.has_dissent {
+                self.rounds.contest(round, partition, now_us);
+                waits = waiter.insists && (round.widen(cx, &self.peers, partition) || waits);
+            }
+            if waits && now_us < round.until_us {
+                return None;
+            }
+        }
+        Some(match may_read {
+            true => {
+                Confirmed::for_read(round, partition, standing.acks).given_to(waiter.by, now_us.min(round.until_us))
+            }
+            false => Confirmation::Refused,
+        })
+    }
+
+    /// Continues the requests that wait for a question, in order of arrival.
+    fn end_question(
         &mut self,
         cx: &mut RequestContext,
         ticket: Ticket,
+        outcome: Confirmation,
     ) -> Result<(), StoreError> {
         let Some(question) = self.questions.0.remove(&ticket) else { return Ok(()) };
-        if cx.now.mono_us >= question.until_us {
-            question.awaited.iter().for_each(|node| self.peers.missed(node, question.asked_us, cx.now.mono_us));
-        }
-        let outcome = question.outcome(question.covered(cx)?, cx.now.mono_us.min(question.until_us));
-        if let Some(unit) = question.unit() {
+        if let Asker::Unit(unit) = question.by {
             let kept = [self.units.confirmation(&question.key, unit), self.prepared.get_mut(unit, &question.key)];
             let asking =
                 kept.into_iter().flatten().filter(|it| matches!(it, Confirmation::Asked(asked) if *asked == ticket));
@@ -334,7 +329,7 @@ impl Coordinator {
         }
         for waiting in question.waiting {
             let Some(mut running) = self.unpark(waiting) else { continue };
-            match question.asked.by {
+            match question.by {
                 // The client may have retried at another node during the wait, and the owners were not asked about that.
                 Asker::Unit(_) => running.request.fresh &= running.needs.is_read() || running.is_waited_for(cx),
                 Asker::Read | Asker::Write | Asker::Retry => running.confirmation = outcome.clone(),
@@ -350,7 +345,7 @@ impl Coordinator {
         let ticket = self.ticket();
         let question = self.questions.0.get_mut(&asked).expect("the question is open");
         question.waiting.push(ticket);
-        (running.stage, running.wake_us) = (Stage::Confirming(asked), question.until_us.min(running.deadline_us));
+        (running.stage, running.wake_us) = (Stage::Confirming, running.deadline_us);
         self.park(ticket, running);
     }
 
@@ -367,11 +362,10 @@ impl Coordinator {
             confirmation =
                 self.units.confirmation(&running.request.key, lock_id.unit).map_or(confirmation, |held| held.clone());
         }
-        let needs = running.needs;
+        let (needs, is_wanted) = (running.needs, running.wants_confirmation());
         // The owner that has left this very request unanswered gets its chance to reply only in a read phase.
         let may_ask = !has_demand && running.unit.step.is_none() && running.unanswered_forward.is_none();
-        let is_unasked =
-            |confirmation: &Confirmation| matches!(confirmation, Confirmation::Unasked) && needs.seeks_confirmation();
+        let is_unasked = |confirmation: &Confirmation| matches!(confirmation, Confirmation::Unasked) && is_wanted;
         if may_ask && (is_unasked(&confirmation) || matches!(confirmation, Confirmation::Vouched(_))) {
             if let Confirmation::Vouched(theirs) = &confirmation {
                 confirmation = self.redeem(cx, &running, theirs)?;

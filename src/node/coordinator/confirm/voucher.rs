@@ -64,7 +64,7 @@ impl InFlightRequest {
     /// Returns true for a write with a pre-read, outside any transaction, script or session. A write such as `HSETNX`
     /// takes no voucher, because the other owners may have to correct the expiry that it adopts from another write in
     /// flight.
-    fn takes_voucher(&self) -> bool {
+    pub(super) fn takes_voucher(&self) -> bool {
         self.needs.has_pre_read()
             && !self.needs.is_relocatable()
             && self.unit.action.is_none()

@@ -22,16 +22,13 @@ use crate::node::coordinator::request::{InFlightRequest, ProbeState, Stage};
 use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::{Coordinator, ENTRIES_BYTES_MAX, RequestContext, ack, owners};
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::io::Traffic;
 use crate::node::replica::read;
 use crate::node::types::facts::Reach;
 use crate::node::types::needs::Handling;
-use crate::ring::record::{OUTCOMES_VERSION, SNAPSHOTS_VERSION};
+use crate::ring::record::OUTCOMES_VERSION;
 use crate::storage::StoreError;
 use crate::wire::levels::LevelBody;
-use crate::wire::message::PeerMessage;
 use crate::wire::message::{Body, Reading, Refusal, Rows, Scope, Ticket};
-use crate::wire::shard_message::Message;
 
 /// A request that no other owner can coordinate checks at this interval whether the local replay has ended.
 const REPLAY_POLL_MS: u64 = 10;
@@ -374,9 +371,7 @@ impl Coordinator {
         if running.needs_majority_writes() && cx.view.version() < OUTCOMES_VERSION {
             return cx.out.send_level(to, running.partition, LevelBody::DecidedRead(Box::new(body)));
         }
-        let context = reads.local.as_ref().and_then(|local| local.context).filter(|_| digest.is_some());
-        let message = Box::new(PeerMessage { partition: running.partition, body });
-        cx.out.send(to, Traffic::Foreground, Message::Data { message, context });
+        self.send(cx, to, running.partition, body);
     }
 
     /// Chooses further owners to read from, responsive and nearby ones first, and records them as asked. Also returns
@@ -681,7 +676,6 @@ fn read_locally(
     // A read that needs no other replica has already tried the cache above.
     let plain = if is_get && !alone { cx.replica.plain_text(cx.overlay, key).cloned() } else { None };
     cx.replica.objects.hits += u64::from(plain.is_some());
-    let misses = cx.replica.objects.misses;
     let rows = if plain.is_some() { Vec::new() } else { cx.replica.read(cx.overlay, key, scope)? };
     let digest = match &plain {
         Some(rows) => Some(rows.digest()),
@@ -692,12 +686,7 @@ fn read_locally(
     let state = cx.replica.state(cx.overlay, partition)?;
     let (resets, seen) = (state.forgotten, (!alone && plain.is_none()).then(|| state.seen.clone()));
     let held = ReplicaRows::new(rows, Default::default());
-    // A key that is cached here is probably cached on the other owners too, where its rows are as cheap to compare, unless
-    // an index must find them. A write's pre-read needs more than live rows: it also acts on tombstones and operation IDs.
-    let is_costly = cx.replica.objects.misses != misses || running.paging.walk.is_some();
-    let by_context = is_costly && !alone && running.needs.is_read() && cx.view.version() >= SNAPSHOTS_VERSION;
-    let context = if by_context { cx.replica.context_digest(partition) } else { None };
-    Ok(LocalRead { held, plain, digest, context, seen, version, resets })
+    Ok(LocalRead { held, plain, digest, seen, version, resets })
 }
 
 /// Returns true if the key has several owners and a reply from any one of them satisfies `quorum`. Always false for

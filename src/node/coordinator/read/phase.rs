@@ -80,8 +80,6 @@ pub struct LocalRead {
     pub plain: Option<Packed>,
     /// The digest of the key's local rows, if the object cache could supply one.
     pub digest: Option<u128>,
-    /// The digest of the causal context under which the rows were read, if other owners may confirm the read by it.
-    pub context: Option<u128>,
     /// The causal context under which the rows were read. `None` for a plain string, or if no other owner is asked.
     pub seen: Option<Context>,
     /// The partition's change counter at the time of the local read, to detect later changes to the key's rows.

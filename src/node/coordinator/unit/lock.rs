@@ -191,6 +191,12 @@ impl KeyLock {
 }
 
 impl UnitLocks {
+    /// Returns true if no transaction or script holds `key` or waits for it.
+    #[inline]
+    pub(in crate::node::coordinator) fn is_free(&self, key: &Key) -> bool {
+        !self.keys.contains_key(key)
+    }
+
     pub(in crate::node::coordinator) fn poll_timeout(&self) -> Option<u64> {
         self.due.first().map(|(at_us, _)| *at_us)
     }

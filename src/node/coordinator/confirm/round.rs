@@ -1,0 +1,423 @@
+//! Asks the other owners for their causal contexts once per batch.
+//!
+//! The requests of a batch that want a confirmation join its *round*. At the end of the batch, the round sends each peer that
+//! they need one question about all their partitions. For example, 50 `GET`s at `quorum` cost two messages and one timer.
+//!
+//! A request joins only a round that has not been sent, so every answer is newer than the request. `light_read` and
+//! `confirmation` decide what the answers mean for their requests.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+
+use super::light_read::LightRead;
+use crate::data::consistency::Ack;
+use crate::data::context::Context;
+use crate::data::id::{NodeId, OpId, Partition};
+use crate::node::coordinator::node_set::{NodeMap, NodeSet};
+use crate::node::coordinator::peer_latency::PeerLatency;
+use crate::node::coordinator::quorum::Quorum;
+use crate::node::coordinator::{Coordinator, RequestContext, ack};
+use crate::node::effects::Effects;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::probes::{PeerLanes, Probed};
+use crate::node::replica::Replica;
+use crate::node::shortcuts::Shortcut;
+use crate::ring::record::PROVENANCE_VERSION;
+use crate::storage::StoreError;
+use crate::wire::levels::{AskedOperation, LevelBody, Probe, ProbeReply};
+use crate::wire::message::Ticket;
+
+/// A round lasts for at most the remaining time of any of its requests, divided by this number.
+pub(super) const TIME_PARTS: u64 = 8;
+/// A partition that a round has failed to confirm counts as contested for this many times the round's duration, within the
+/// limits below. Failed rounds thus take a small share of its time on any network.
+const CONTESTED_FACTOR: u64 = 50;
+const CONTESTED_US_MIN: u64 = 10_000;
+const CONTESTED_US_MAX: u64 = 1_000_000;
+/// The most finished rounds whose memory a shard keeps for later ones.
+const SPARES_MAX: usize = 8;
+
+/// What a round knows about one peer's context of one partition.
+#[derive(PartialEq)]
+enum Answer {
+    Unsent,
+    /// The question is addressed to this partition, and so is its reply.
+    Awaited(Partition),
+    Equal,
+    Differs(Context),
+    Declined,
+}
+
+/// One partition of a round.
+pub(super) struct Subject {
+    partition: Partition,
+    /// The value of `PartitionState::forgotten` for which the answers hold.
+    pub resets: u64,
+    /// The local context when the round was sent, with its digest.
+    own: Option<(u64, Arc<Context>)>,
+    answers: SmallVec<[(NodeId, Answer); 2]>,
+}
+
+/// The answers about one partition, compared with the local replica.
+#[derive(Default)]
+pub(super) struct Standing {
+    /// This owner, and those that confirm its copy. Empty if the local replica can no longer be confirmed.
+    pub acks: NodeMap<Ack>,
+    pub is_awaiting: bool,
+    /// True if an owner has declined, or has answered without confirming the copy.
+    pub has_dissent: bool,
+    pub has_refusal: bool,
+}
+
+impl Subject {
+    fn ask(&mut self, node: NodeId) -> bool {
+        let is_new = self.answers.iter().all(|(asked, _)| *asked != node);
+        self.answers.extend(is_new.then_some((node, Answer::Unsent)));
+        is_new
+    }
+
+    /// Returns the local context as of the question.
+    pub fn own(&self) -> Option<&Context> {
+        self.own.as_ref().map(|(_, context)| &**context)
+    }
+
+    /// Returns true if the local replica has applied no write since the question.
+    pub fn is_unchanged(&self, replica: &mut Replica) -> bool {
+        self.own.as_ref().is_some_and(|(digest, _)| replica.context_digest(self.partition) == Some(*digest))
+    }
+
+    /// Returns the dots that all the other owners in `acks` have.
+    pub fn shared(&self, acks: &NodeMap<Ack>) -> Option<Arc<Context>> {
+        let contexts = self.answers.iter().filter(|(node, _)| acks.contains(*node)).filter_map(|(_, it)| match it {
+            Answer::Differs(theirs) => Some(Arc::new(theirs.clone())),
+            _ => self.own.as_ref().map(|(_, own)| own.clone()),
+        });
+        contexts.reduce(|one, other| if one == other { one } else { Arc::new(one.intersection(&other)) })
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Round {
+    pub epoch: u64,
+    asked_us: u64,
+    /// The time at which the round asks the remaining owners too.
+    hedge_us: u64,
+    pub until_us: u64,
+    /// In ascending order of their partitions.
+    subjects: Vec<Subject>,
+    peers: NodeSet,
+    pub operations: Vec<AskedOperation>,
+    /// The operations that a peer has reported as applied.
+    pub known: Vec<OpId>,
+    pub reads: VecDeque<LightRead>,
+    /// The round's entries in `Coordinator::questions`.
+    pub questions: VecDeque<Ticket>,
+}
+
+impl Round {
+    fn due_us(&self) -> u64 {
+        self.hedge_us.min(self.until_us)
+    }
+
+    fn place(&self, partition: Partition) -> Result<usize, usize> {
+        self.subjects.binary_search_by_key(&partition, |subject| subject.partition)
+    }
+
+    pub fn subject(&self, partition: Partition) -> &Subject {
+        &self.subjects[self.place(partition).expect("a request has added its partition")]
+    }
+
+    /// Evaluates the answers about a partition. An owner with another context confirms the local copy if the local replica
+    /// has all its dots, and its context passes `suffices`.
+    pub fn standing(&self, cx: &RequestContext, partition: Partition, suffices: impl Fn(&Context) -> bool) -> Standing {
+        let (subject, me) = (self.subject(partition), cx.options.me);
+        let is_current = self.epoch == cx.view.epoch() && cx.replica.may_vouch(partition);
+        let mut standing = Standing::default();
+        let Some(state) = cx.replica.loaded(partition).filter(|it| is_current && it.forgotten == subject.resets) else {
+            return standing;
+        };
+        let is_trusting = cx.options.planted == InjectedBug::ContextsUncompared;
+        let confirms = |theirs: &Context| state.seen.covers(theirs) && suffices(theirs) || is_trusting;
+        standing.acks.insert(me, ack(cx, me, None, false));
+        for (node, answer) in &subject.answers {
+            match answer {
+                Answer::Unsent | Answer::Awaited(_) => standing.is_awaiting = true,
+                Answer::Declined => (standing.has_dissent, standing.has_refusal) = (true, true),
+                Answer::Differs(theirs) if !confirms(theirs) => standing.has_dissent = true,
+                Answer::Equal | Answer::Differs(_) => {
+                    standing.acks.insert(*node, ack(cx, *node, None, false));
+                }
+            }
+        }
+        standing
+    }
+
+    /// Asks the partition's remaining responsive owners too. Returns false if none is left.
+    pub fn widen(&mut self, cx: &RequestContext, latency: &PeerLatency, partition: Partition) -> bool {
+        let (Ok(at), mut has_grown) = (self.place(partition), false) else { return false };
+        let responds = |node| cx.view.is_up(node) && !latency.is_silent(node, cx.now.mono_us);
+        for node in cx.view.owners(partition).filter(|node| *node != cx.options.me && responds(*node)) {
+            has_grown |= self.subjects[at].ask(node);
+            self.peers.insert(node);
+        }
+        has_grown
+    }
+
+    fn answers(&self) -> impl Iterator<Item = &(NodeId, Answer)> {
+        self.subjects.iter().flat_map(|subject| &subject.answers)
+    }
+
+    fn answer_mut(&mut self, partition: Partition, peer: NodeId) -> Option<&mut Answer> {
+        let at = self.place(partition).ok()?;
+        self.subjects[at].answers.iter_mut().find(|(node, _)| *node == peer).map(|(_, answer)| answer)
+    }
+
+    /// Stops waiting for `peer` to answer the question that was addressed to `only`, or any question.
+    fn give_up(&mut self, peer: NodeId, only: Option<Partition>) {
+        for (node, answer) in self.subjects.iter_mut().flat_map(|subject| &mut subject.answers) {
+            if *node == peer && matches!(*answer, Answer::Awaited(to) if only.is_none_or(|only| only == to)) {
+                *answer = Answer::Declined;
+            }
+        }
+    }
+}
+
+/// The rounds of one shard. Each has a request or a lock that waits for it, and ends within a fraction of a request timeout.
+#[derive(Default)]
+pub(in crate::node::coordinator) struct Rounds {
+    /// The round of the current batch.
+    joining: Option<Round>,
+    sent: BTreeMap<Ticket, Round>,
+    timers: BTreeSet<(u64, Ticket)>,
+    /// The rounds that have questions to send at the end of the batch.
+    unsent: Vec<Ticket>,
+    /// The time until which each partition counts as contested.
+    contested_us: BTreeMap<Partition, u64>,
+    /// The number of light reads in all rounds.
+    pub reads: usize,
+    lanes: PeerLanes,
+    spares: Vec<Round>,
+    scratch: Vec<Probed>,
+}
+
+impl Rounds {
+    pub fn due_us(&self) -> Option<u64> {
+        self.timers.first().map(|(at_us, _)| *at_us)
+    }
+
+    pub(super) fn is_contested(&self, partition: Partition, now_us: u64) -> bool {
+        self.contested_us.get(&partition).is_some_and(|until_us| now_us < *until_us)
+    }
+
+    pub(super) fn contest(&mut self, round: &Round, partition: Partition, now_us: u64) {
+        let for_us = now_us.saturating_sub(round.asked_us).saturating_mul(CONTESTED_FACTOR);
+        self.contested_us.insert(partition, now_us + for_us.clamp(CONTESTED_US_MIN, CONTESTED_US_MAX));
+    }
+
+    pub(super) fn all_mut(&mut self) -> impl Iterator<Item = &mut Round> {
+        self.sent.values_mut().chain(&mut self.joining)
+    }
+
+    pub(super) fn get(&self, ticket: Ticket) -> Option<&Round> {
+        self.sent.get(&ticket)
+    }
+
+    fn take(&mut self, ticket: Ticket) -> Option<Round> {
+        let round = self.sent.remove(&ticket)?;
+        self.timers.remove(&(round.due_us(), ticket));
+        Some(round)
+    }
+
+    /// Keeps a round for as long as a request waits for it.
+    fn keep(&mut self, ticket: Ticket, mut round: Round) {
+        if !round.reads.is_empty() || !round.questions.is_empty() {
+            self.unsent.extend(round.answers().any(|(_, answer)| *answer == Answer::Unsent).then_some(ticket));
+            self.timers.insert((round.due_us(), ticket));
+            self.sent.insert(ticket, round);
+        } else if self.spares.len() < SPARES_MAX {
+            round.subjects.clear();
+            round.operations.clear();
+            round.known.clear();
+            round.peers = NodeSet::default();
+            self.spares.push(round);
+        }
+    }
+}
+
+/// Returns the acknowledgements of this node and of `others`.
+pub(super) fn acks_of(cx: &RequestContext, others: &[NodeId]) -> NodeMap<Ack> {
+    others.iter().chain([&cx.options.me]).map(|node| (*node, ack(cx, *node, None, false))).collect()
+}
+
+/// Returns the shortest prefix of `peers` with which this node satisfies `is_met`.
+pub(super) fn fewest<'a>(
+    cx: &RequestContext,
+    peers: &'a [NodeId],
+    is_met: impl Fn(&NodeMap<Ack>) -> bool,
+) -> Option<&'a [NodeId]> {
+    (0..=peers.len()).map(|count| &peers[..count]).find(|some| is_met(&acks_of(cx, some)))
+}
+
+impl Coordinator {
+    /// Returns the other owners that a round may ask and that usually answer within `patience_us`, best first. A peer that
+    /// the batch asks anyway costs no further message.
+    pub(super) fn round_peers(
+        &self,
+        cx: &mut RequestContext,
+        partition: Partition,
+        quorum: &Quorum,
+        patience_us: u64,
+    ) -> SmallVec<[NodeId; 4]> {
+        if cx.view.version() < PROVENANCE_VERSION || !cx.replica.shortcuts.allows(Shortcut::Round) {
+            return SmallVec::new();
+        }
+        let answers = |node: &NodeId| {
+            *node != cx.options.me
+                && cx.view.is_up(*node)
+                && self.peers.answers_within(*node, cx.now.mono_us, patience_us)
+        };
+        let is_asked = |node| self.rounds.joining.as_ref().is_some_and(|round| round.peers.contains(node));
+        let mut peers: SmallVec<[NodeId; 4]> = cx.view.owners(partition).filter(answers).collect();
+        peers.sort_by_key(|node| {
+            let is_late = self.peers.is_late(*node, cx.now.mono_us);
+            (quorum.is_far(*node), is_late, !is_asked(*node), self.peers.hedge_us([*node]))
+        });
+        peers
+    }
+
+    /// Makes the batch's round ask `peers` about a partition, and end within `patience_us`. The caller adds its request.
+    pub(super) fn join_round(
+        &mut self,
+        cx: &RequestContext,
+        partition: Partition,
+        peers: &[NodeId],
+        patience_us: u64,
+    ) -> &mut Round {
+        let (Rounds { joining, spares, sent, .. }, asked_us) = (&mut self.rounds, cx.now.mono_us);
+        if cx.options.planted == InjectedBug::SentRoundsJoined
+            && let Some(round) = sent.values_mut().find(|round| round.place(partition).is_ok())
+        {
+            return round;
+        }
+        let round = joining.get_or_insert_with(|| Round {
+            epoch: cx.view.epoch(),
+            asked_us,
+            until_us: u64::MAX,
+            ..spares.pop().unwrap_or_default()
+        });
+        round.until_us = round.until_us.min(asked_us + patience_us);
+        let at = round.place(partition).unwrap_or_else(|at| {
+            let resets = cx.replica.loaded(partition).map_or(0, |state| state.forgotten);
+            round.subjects.insert(at, Subject { partition, resets, own: None, answers: SmallVec::new() });
+            at
+        });
+        for node in peers {
+            round.subjects[at].ask(*node);
+            round.peers.insert(*node);
+        }
+        round
+    }
+
+    /// Sends the questions of the batch that ends. They must follow its writes, which their digests include.
+    pub(crate) fn send_rounds(&mut self, replica: &mut Replica, own_lanes: u16, out: &mut Effects) {
+        if let Some(mut round) = self.rounds.joining.take() {
+            round.subjects.iter_mut().for_each(|subject| subject.own = replica.context_snapshot(subject.partition));
+            round.hedge_us = round.asked_us + self.peers.hedge_us(round.peers.iter());
+            let ticket = self.ticket();
+            self.rounds.keep(ticket, round);
+        }
+        let Rounds { unsent, sent, lanes, scratch, .. } = &mut self.rounds;
+        for ticket in unsent.drain(..) {
+            let Some(round) = sent.get_mut(&ticket) else { continue };
+            for peer in round.peers.clone().iter() {
+                let due = round.subjects.iter().filter(|subject| subject.answers.contains(&(peer, Answer::Unsent)));
+                scratch.clear();
+                scratch.extend(due.map(|subject| (subject.partition, subject.own.as_ref().map(|own| own.0))));
+                for digests in lanes.divide(peer, own_lanes, scratch) {
+                    let address = digests[0].0;
+                    for (partition, _) in digests {
+                        *round.answer_mut(*partition, peer).expect("listed above") = Answer::Awaited(address);
+                    }
+                    let is_listed = |it: &&AskedOperation| digests.iter().any(|(listed, _)| *listed == it.partition);
+                    let operations = round.operations.iter().filter(is_listed).copied().collect();
+                    let probe = Probe { round: ticket, digests: digests.to_vec() };
+                    out.send_level(peer, address, LevelBody::Round { probe, operations });
+                }
+            }
+        }
+    }
+
+    /// Handles the reply to the question that was addressed to the partition `address`. It declines the partitions that it omits.
+    pub(crate) fn take_round_reply(
+        &mut self,
+        cx: &mut RequestContext,
+        (from, address): (NodeId, Partition),
+        reply: ProbeReply,
+        known: Vec<OpId>,
+    ) -> Result<(), StoreError> {
+        let (ticket, now_us) = (reply.round, cx.now.mono_us);
+        let Some(mut round) = self.rounds.take(ticket) else { return Ok(()) };
+        self.rounds.lanes.learn(from, &reply);
+        if !reply.contexts.is_empty() {
+            self.peers.answered(from, now_us.saturating_sub(round.asked_us));
+        }
+        round.known.extend(known);
+        // A late answer would not show that a write has since been retried at another node.
+        let is_in_time = now_us < round.until_us;
+        for (partition, context) in reply.contexts.into_iter().filter(|_| is_in_time) {
+            if let Some(answer) = round.answer_mut(partition, from).filter(|it| **it == Answer::Awaited(address)) {
+                *answer = context.map_or(Answer::Equal, Answer::Differs);
+            }
+        }
+        round.give_up(from, Some(address));
+        self.advance_round(cx, ticket, round)
+    }
+
+    /// Hedges the rounds whose peers are slow, and ends those whose time is over.
+    pub(in crate::node::coordinator) fn wake_rounds(&mut self, cx: &mut RequestContext) -> Result<(), StoreError> {
+        let now_us = cx.now.mono_us;
+        while let Some((_, ticket)) = self.rounds.timers.first().copied().filter(|(at_us, _)| *at_us <= now_us) {
+            let mut round = self.rounds.take(ticket).expect("a timer belongs to a sent round");
+            let mut slow = Vec::new();
+            for subject in &round.subjects {
+                for (node, _) in subject.answers.iter().filter(|(_, answer)| matches!(answer, Answer::Awaited(_))) {
+                    self.peers.missed(*node, round.asked_us, now_us);
+                    slow.push(subject.partition);
+                }
+            }
+            round.hedge_us = u64::MAX;
+            if now_us < round.until_us {
+                cx.stats.add("hedges_total", 1);
+                for partition in slow {
+                    round.widen(cx, &self.peers, partition);
+                }
+            }
+            self.advance_round(cx, ticket, round)?;
+        }
+        Ok(())
+    }
+
+    /// Stops waiting for a peer whose link has broken.
+    pub(in crate::node::coordinator) fn leave_out_of_rounds(
+        &mut self,
+        cx: &mut RequestContext,
+        peer: NodeId,
+    ) -> Result<(), StoreError> {
+        for ticket in self.rounds.sent.keys().copied().collect::<Vec<_>>() {
+            let Some(mut round) = self.rounds.take(ticket) else { continue };
+            round.give_up(peer, None);
+            self.advance_round(cx, ticket, round)?;
+        }
+        Ok(())
+    }
+
+    /// Continues the requests whose answers suffice, or can no longer suffice. The reads come first, while the writes have
+    /// not changed their partitions yet.
+    fn advance_round(&mut self, cx: &mut RequestContext, ticket: Ticket, mut round: Round) -> Result<(), StoreError> {
+        let result = self.advance_reads(cx, &mut round).and_then(|()| self.advance_questions(cx, &mut round));
+        self.rounds.keep(ticket, round);
+        result
+    }
+}

@@ -1,0 +1,102 @@
+//! The reads and pre-reads of a batch share one question per peer.
+
+use super::{Cluster, ROUND_TRIP_US, put, text};
+use crate::data::consistency::{Consistency, Level};
+use crate::data::op::{Op, Response};
+use crate::data::terms::Terms;
+use crate::node::effects::Effects;
+use crate::node::event::{ClientRequest, Event, Received};
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::Overlay;
+use crate::ring::record::OUTCOMES_VERSION;
+use crate::storage::Storage;
+
+const CONFIRMED: &str = "reads_confirmed_by_context_total";
+
+fn get(cluster: &mut Cluster) -> Response {
+    cluster.run_with(0, "k", Op::Get, Terms::default()).0
+}
+
+#[test]
+fn the_reads_of_a_batch_send_one_message_to_each_peer_that_their_level_needs() {
+    for (read, peers) in [(Level::Quorum, 1), (Level::All, 2)] {
+        let mut cluster = Cluster::of(&["z"; 3], 16);
+        let keys: Vec<String> = (0..50).map(|number| number.to_string()).collect();
+        keys.iter().for_each(|key| drop(cluster.run(1, key, put(key))));
+        let consistency = Consistency { read, ..Consistency::default() };
+        let requests: Vec<_> = keys.iter().map(|key| cluster.request(key, Op::Get, consistency)).collect();
+        let (from, shard, store) = &mut cluster.nodes[0];
+        let (from, mut overlay, mut out) = (*from, Overlay::new(store as &dyn Storage), Effects::new(shard.epoch()));
+        shard.begin(cluster.now);
+        for (request, ticket) in requests.into_iter().zip(1_000..) {
+            let event = Event::Request(ClientRequest { ticket, request, terms: None, sole: true });
+            shard.handle_event(cluster.now, event, &mut overlay, &mut out).unwrap();
+        }
+        shard.end_batch(&mut overlay, &mut out);
+        store.commit(&overlay.into_batch(), false).unwrap();
+        assert_eq!((out.sends.len(), out.replies.len()), (peers, 0));
+        for sent in out.sends {
+            let received = Received { from, epoch: sent.epoch, arrived_us: 0, message: sent.message };
+            cluster.send(0, sent.to, Event::Peer(received));
+        }
+        for (key, ticket) in keys.iter().zip(1_000..) {
+            let Response { result, receipt } = cluster.answer(ticket).0;
+            assert_eq!((result, receipt.owners(), receipt.is_degraded()), (Ok(text(key)), peers + 1, false));
+        }
+        assert_eq!((cluster.count(CONFIRMED), cluster.count("reads_total")), (50, 50));
+    }
+}
+
+#[test]
+fn a_read_uses_no_answer_from_before_its_arrival() {
+    for (planted, expected) in [(InjectedBug::None, "new"), (InjectedBug::SentRoundsJoined, "old")] {
+        let mut cluster = Cluster::distant_with_bug(planted);
+        cluster.run(0, "k", put("old"));
+        cluster.repairs = false;
+        let first = cluster.request("k", Op::Get, Consistency::default());
+        cluster.submit(0, first, Terms::default());
+        // The answer is on its way while the other owners acknowledge a write.
+        (0..35).for_each(|_| cluster.tick(1));
+        (cluster.delay_us, cluster.isolated) = (0, Some(0));
+        cluster.run(1, "k", put("new"));
+        cluster.isolated = None;
+        assert_eq!(get(&mut cluster).result, Ok(text(expected)));
+    }
+}
+
+#[test]
+fn owners_that_differ_compare_rows_and_then_skip_rounds_for_a_while() {
+    for writer in [0, 1] {
+        let mut cluster = Cluster { repairs: false, isolated: Some(0), ..Cluster::distant() };
+        cluster.run(writer, "k", put("v"));
+        cluster.isolated = None;
+        for round_trips in [2, 1] {
+            let Response { result, receipt } = get(&mut cluster);
+            assert_eq!((result, receipt.took_us / ROUND_TRIP_US), (Ok(text("v")), round_trips));
+            assert!(!receipt.disagreed.is_empty());
+        }
+        cluster.repairs = true;
+        cluster.wait(10);
+        assert_eq!((get(&mut cluster).receipt.took_us, cluster.count(CONFIRMED)), (ROUND_TRIP_US, 1));
+    }
+}
+
+#[test]
+fn a_round_asks_the_other_owner_if_one_is_slow() {
+    for lost in [1, 2] {
+        let mut cluster = Cluster::new();
+        cluster.run(0, "k", put("v"));
+        cluster.cut.insert((0, lost));
+        let Response { result, receipt } = get(&mut cluster);
+        assert_eq!((result, receipt.missing), (Ok(text("v")), vec![cluster.nodes[lost].0]));
+        assert_eq!(cluster.count(CONFIRMED), 1);
+    }
+}
+
+#[test]
+fn a_cluster_that_may_have_older_nodes_sends_no_round() {
+    let mut cluster = Cluster::new();
+    cluster.set_version(OUTCOMES_VERSION);
+    cluster.run(0, "k", put("v"));
+    assert_eq!((get(&mut cluster).result, cluster.count(CONFIRMED)), (Ok(text("v")), 0));
+}
