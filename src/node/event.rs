@@ -7,7 +7,7 @@ use super::flush::FlushOrder;
 use super::io::RequestTicket;
 use super::repair::Outcome;
 use crate::data::id::NodeId;
-use crate::data::op::{Request, ScanRequest};
+use crate::data::op::{Op, Request, ScanRequest};
 use crate::data::terms::Terms;
 use crate::ring::view::View;
 use crate::wire::message::Ticket;
@@ -61,6 +61,21 @@ pub(crate) struct ClientRequest {
     /// True if the client never resends this operation ID to another node. The coordinator may then assume that no other
     /// copy of the request exists, however long it was queued, unless the request itself is marked as a retry.
     pub sole: bool,
+}
+
+/// Marks the ticket of a request that belongs to the same command as the ticket before it. A command keeps only its weakest
+/// receipt, so the response may have an empty one in place of a receipt that is no weaker. The released `Origin` has no
+/// field for this.
+const SHARES_RECEIPT: RequestTicket = 1 << 59;
+
+/// Returns the ticket with this `number` for the request at `place` in a call. Other reads than `GET` may need their own receipt.
+pub(crate) fn ticket_in_call(number: RequestTicket, place: usize, request: &Request) -> RequestTicket {
+    if place > 0 && matches!(request.op, Op::Get) { number | SHARES_RECEIPT } else { number }
+}
+
+/// Returns true if the receipt of the request `earlier` can stand for that of `ticket`.
+pub(super) fn shares_receipt(earlier: RequestTicket, ticket: RequestTicket) -> bool {
+    ticket == (earlier | SHARES_RECEIPT).wrapping_add(1)
 }
 
 /// A page that a shard has yet to read for a scan that it coordinates.

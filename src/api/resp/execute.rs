@@ -100,7 +100,13 @@ pub(super) async fn run<B: Backend>(backend: B, mut plan: Plan, terms: RequestOp
                             unconfirmed.remove(&at);
                         }
                     }
-                    keep_weaker(&mut receipt, std::mem::take(&mut response.receipt));
+                    match &mut receipt {
+                        // An earlier response of the same call has the receipt.
+                        Some((_, count)) if response.result.is_ok() && response.receipt == Receipt::default() => {
+                            *count += 1
+                        }
+                        kept => keep_weaker(kept, std::mem::take(&mut response.receipt)),
+                    }
                     results[at] = response.result;
                 }
                 // The first write has the same ID in every attempt, whatever reads and overruled writes precede it.

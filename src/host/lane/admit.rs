@@ -18,7 +18,7 @@ use crate::host::fast_hash::{FastHasher, FastMap};
 use crate::host::reply::{Answered, Requester, has_given_up, reply_bytes};
 use crate::host::request_metrics::{InFlight, RequestMetrics};
 use crate::node::effects::{ClientReply, Effects};
-use crate::node::event::{ClientRequest, Event, Received};
+use crate::node::event::{ClientRequest, Event, Received, ticket_in_call};
 use crate::node::io::Traffic;
 use crate::node::lane::EXPIRED;
 use crate::node::replica::Overlay;
@@ -254,8 +254,9 @@ impl Lane {
                 self.admit_client(now, request, Requester::of_part(part, in_flight), overlay, out)?;
                 continue;
             }
+            let ticket = ticket_in_call(self.ticket(), started, &request);
+            let slot = needs_slot.then(|| self.admission.limit.acquire(now.mono_us));
             started += 1;
-            let (ticket, slot) = (self.ticket(), needs_slot.then(|| self.admission.limit.acquire(now.mono_us)));
             self.observer.iter().for_each(|observer| observer.sample_key(ticket, &request.key, now.mono_us));
             self.additions.start(ticket, &request, None, now.mono_us);
             let recipient = Recipient::Call(part, in_flight);

@@ -14,6 +14,8 @@ use crate::node::coordinator::node_set::NodeMap;
 use crate::node::coordinator::quorum::Quorum;
 use crate::node::coordinator::{Attachment, Coordinator, Origin, RequestContext, missing, owners, push_answer};
 use crate::node::effects::Effects;
+use crate::node::event::shares_receipt;
+use crate::node::io::RequestTicket;
 use crate::storage::StoreError;
 use crate::wire::carriers::op::Decoded;
 use crate::wire::message::Ticket;
@@ -69,6 +71,7 @@ impl Coordinator {
     }
 
     pub(super) fn advance_reads(&mut self, cx: &mut RequestContext, round: &mut Round) -> Result<(), StoreError> {
+        let mut last = None;
         for _ in 0..round.reads.len() {
             let Some(read) = round.reads.pop_front() else { break };
             let (partition, subject) = (read.partition, round.subject(read.partition));
@@ -85,7 +88,7 @@ impl Coordinator {
                 if subject.is_unchanged(cx.replica) && self.units.is_free(&read.request.key) {
                     let (operation, as_of) = (read.decoded.operation(&read.request.op), cx.as_of(partition)?);
                     if let Some(reply) = cx.replica.answer_directly(cx.overlay, &read.request.key, operation, as_of)? {
-                        self.answer_lightly(cx, &read, &standing.acks, reply);
+                        self.answer_lightly(cx, &read, &standing.acks, reply, &mut last);
                         continue;
                     }
                 }
@@ -101,10 +104,25 @@ impl Coordinator {
         Ok(())
     }
 
-    fn answer_lightly(&mut self, cx: &mut RequestContext, read: &LightRead, acks: &NodeMap<Ack>, reply: Reply) {
-        if matches!(read.origin, Origin::Door { .. }) {
+    /// `last` holds the ticket and the number of acknowledgements of the client's read that was answered before this one.
+    fn answer_lightly(
+        &mut self,
+        cx: &mut RequestContext,
+        read: &LightRead,
+        acks: &NodeMap<Ack>,
+        reply: Reply,
+        last: &mut Option<(RequestTicket, usize)>,
+    ) {
+        if let Origin::Door { ticket, .. } = read.origin {
             cx.stats.add("reads_total", 1);
             self.level_counts.add_level(read.request.consistency.read);
+            let count = acks.values().count();
+            if last
+                .replace((ticket, count))
+                .is_some_and(|(earlier, had)| shares_receipt(earlier, ticket) && had <= count)
+            {
+                return cx.out.answer(ticket, Response { result: Ok(reply), receipt: Receipt::default() }, None);
+            }
         }
         let acks: Vec<Ack> = acks.values().cloned().collect();
         let receipt = Receipt {

@@ -15,7 +15,7 @@ use crate::data::id::{Incarnation, NodeId};
 use crate::host::reply::Reply;
 use crate::host::runtime::allocations::AllocationCounter;
 use crate::node::effects::{ClientReply, Effects, Outgoing};
-use crate::node::event::{ClientRequest, Event, Received};
+use crate::node::event::{ClientRequest, Event, Received, ticket_in_call};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
 use crate::node::lane::Lane;
@@ -214,10 +214,13 @@ impl Cluster {
         }
         let calls = node.frontend.take_calls();
         self.counts.requests += calls.len();
-        for Queued { request, terms, reply, sole } in calls.into_iter().flatten() {
+        for (place, Queued { request, terms, reply, sole }) in
+            calls.into_iter().flat_map(|call| call.into_iter().enumerate())
+        {
             self.tickets += 1;
-            self.unanswered.insert(self.tickets, reply);
-            node.inbox.push(Event::Request(ClientRequest { ticket: self.tickets, request, terms, sole }));
+            let ticket = ticket_in_call(self.tickets, place, &request);
+            self.unanswered.insert(ticket, reply);
+            node.inbox.push(Event::Request(ClientRequest { ticket, request, terms, sole }));
         }
     }
 

@@ -149,3 +149,15 @@ fn commands_meet_their_budgets() {
     }
     assert!(misses.is_empty(), "the measured table above differs from BUDGETS:\n{}", misses.join("\n"));
 }
+
+#[test]
+fn each_call_keeps_the_order_of_its_keys_and_has_a_receipt() {
+    let mut cluster = Cluster::start();
+    let mut connections = [cluster.connect(), cluster.connect()];
+    cluster.exchange(&mut connections, &[encode(&format!("MSET {}", words(300, |at| format!("k{at} {at}"))))]);
+    let mget = encode(&format!("MGET {}", words(300, |at| format!("k{at}"))));
+    let (outputs, _) = cluster.exchange(&mut connections, &[mget.clone(), mget]);
+    assert_eq!(outputs, vec![encode(&words(300, |at| at.to_string())); 2]);
+    let (receipts, _) = cluster.exchange(&mut connections, &[encode("TW.RECEIPT"), encode("TW.RECEIPT")]);
+    assert!(receipts.iter().all(|receipt| receipt.contains("n0") && receipt.contains("300")), "{receipts:?}");
+}
