@@ -232,16 +232,15 @@ pub fn key_prefix(partition: Partition, key: &Key) -> KeyPrefix {
 
 /// Returns the on-disk key of the row at `path`, given its [`key_prefix`].
 pub fn row_key(prefix: &[u8], path: &Path) -> Vec<u8> {
-    let hash = path.name_hash();
-    // Allocate the exact size: converting a vector with spare capacity to `Bytes` costs a second allocation.
-    let mut key = Vec::with_capacity(prefix.len() + 1 + hash.map_or(0, |_| 8) + path.member.len());
-    key.extend_from_slice(prefix);
-    key.push(path.component as u8);
-    if let Some(hash) = hash {
-        key.extend_from_slice(&hash.to_be_bytes());
-    }
-    key.extend_from_slice(&path.member);
-    key
+    // This allocates the exact size: converting a vector with spare capacity to `Bytes` costs a second allocation.
+    join_row_key(prefix, path, |parts| parts.concat())
+}
+
+/// Passes the parts of a [`row_key`] to `join`.
+#[inline]
+pub(crate) fn join_row_key<T>(prefix: &[u8], path: &Path, join: impl FnOnce(&[&[u8]]) -> T) -> T {
+    let hash = path.name_hash().map(u64::to_be_bytes);
+    join(&[prefix, &[path.component as u8], hash.as_slice().as_flattened(), &path.member])
 }
 
 /// Returns the [`key_prefix`] part of a row key, or `None` if `bytes` is not a row key.

@@ -102,7 +102,9 @@ impl Contents {
         match op {
             Op::Put { space, key, value } => {
                 self.bytes += (key.len() + value.len()) as u64;
-                if let Some(old) = self.spaces[space.index()].insert(key.clone(), value.clone()) {
+                if let Some(old) =
+                    self.spaces[space.index()].insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))
+                {
                     self.bytes -= (key.len() + old.len()) as u64;
                 }
             }

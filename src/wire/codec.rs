@@ -83,12 +83,17 @@ thread_local! {
 /// assert_eq!(codec::decode::<Dot>(&bytes, 1024), Ok(dot));
 /// ```
 pub fn encode<T: Serialize>(value: &T) -> Bytes {
-    encode_as(PROTOCOL_VERSION, value)
+    encode_with(value, Bytes::copy_from_slice)
+}
+
+/// Like [`encode`], but `keep` provides the memory for a short encoding.
+pub(crate) fn encode_with<T: Serialize>(value: &T, mut keep: impl FnMut(&[u8]) -> Bytes) -> Bytes {
+    encode_as(PROTOCOL_VERSION, value, &mut keep)
 }
 
 /// Encodes a message that may be sent only on a link of protocol version 6.
 pub(crate) fn encode_v6<T: Serialize>(value: &T) -> Bytes {
-    encode_as(VERSION_6, value)
+    encode_as(VERSION_6, value, &mut Bytes::copy_from_slice)
 }
 
 /// Returns true if `bytes` come from [`encode_v6`].
@@ -98,7 +103,7 @@ pub(crate) fn is_v6(bytes: &[u8]) -> bool {
 
 /// Encodes a message or stored value with its causal contexts as intervals, which needs cluster version 7.
 pub(crate) fn encode_v7<T: Serialize>(value: &T) -> Bytes {
-    with_interval_encoding(|| encode_as(VERSION_7, value))
+    with_interval_encoding(|| encode_as(VERSION_7, value, &mut Bytes::copy_from_slice))
 }
 
 /// Returns true if `bytes` come from [`encode_v7`].
@@ -106,7 +111,7 @@ pub(crate) fn is_v7(bytes: &[u8]) -> bool {
     bytes.first() == Some(&VERSION_7)
 }
 
-fn encode_as<T: Serialize>(version: u8, value: &T) -> Bytes {
+fn encode_as<T: Serialize>(version: u8, value: &T, keep: &mut dyn FnMut(&[u8]) -> Bytes) -> Bytes {
     struct Append<'a>(&'a mut Vec<u8>);
     impl bincode::enc::write::Writer for Append<'_> {
         fn write(&mut self, bytes: &[u8]) -> Result<(), bincode::error::EncodeError> {
@@ -122,7 +127,7 @@ fn encode_as<T: Serialize>(version: u8, value: &T) -> Bytes {
         return Bytes::from(out);
     }
     // Copying costs one exactly sized allocation, instead of several as a new buffer grows.
-    let bytes = Bytes::copy_from_slice(&out);
+    let bytes = keep(&out);
     out.clear();
     SCRATCH.set(out);
     bytes

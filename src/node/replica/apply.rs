@@ -4,17 +4,16 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use super::keys::{dead_key, log_key};
+use super::keys::{dead_key, join_log_key};
 use super::{LogEntry, Overlay, Replica};
 use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::id::{Dot, Incarnation, Partition};
 use crate::data::mutation::{Delta, Effect, Mutation, apply};
-use crate::data::path::{Component, key_prefix, row_key};
+use crate::data::path::{Component, Path, join_row_key, key_prefix, row_key};
 use crate::data::row::{Put, Row};
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::storage::{Space, StoreError};
-use crate::wire::codec;
 
 /// A partition's state is checkpointed each time its log grows by this many entries, so start-up can skip older ones.
 const CHECKPOINT_ENTRIES: u64 = 256;
@@ -79,21 +78,24 @@ impl Replica {
         }
         for mutation in &delta.mutations {
             let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded above");
-            let entry = || LogEntry {
-                key: delta.key.clone(),
-                paths: mutation.effects.iter().map(|effect| effect.path.clone()).collect(),
-                removes: mutation.effects.iter().flat_map(|effect| effect.removed().iter().copied()).collect(),
-                puts: mutation.effects.iter().any(|effect| effect.put.is_some()),
-                op_id: delta.op_id,
-                remember: delta.remember,
-                tally: mutation.adds_to_a_tally(),
-                made: delta.made,
+            let entry = |mut paths: Vec<Path>| {
+                paths.extend(mutation.effects.iter().map(|effect| effect.path.clone()));
+                LogEntry {
+                    key: delta.key.clone(),
+                    paths,
+                    removes: mutation.effects.iter().flat_map(|effect| effect.removed().iter().copied()).collect(),
+                    puts: mutation.effects.iter().any(|effect| effect.put.is_some()),
+                    op_id: delta.op_id,
+                    remember: delta.remember,
+                    tally: mutation.adds_to_a_tally(),
+                    made: delta.made,
+                }
             };
             if state.seen.contains(mutation.dot) && self.planted != InjectedBug::SeenNotAsked {
                 debug_assert!(!minted || self.planted != InjectedBug::None, "invariant 2: a new dot is already in use");
                 outcome.newer = outcome.newer.max(self.newer_timestamp(overlay, &prefix, mutation, except)?);
                 if delta.op_id.is_some() {
-                    let entry = entry();
+                    let entry = entry(Vec::new());
                     let again = self.may_be_retry(now, partition, &entry);
                     self.attach_op_id(overlay, now, partition, mutation.dot, &entry)?;
                     self.deduplicate_entry(overlay, now, partition, mutation.dot, &entry, again)?;
@@ -119,7 +121,7 @@ impl Replica {
                 let newer = self.apply_effect(overlay, partition, &prefix, mutation.dot, effect, stored, dead)?;
                 outcome.newer = outcome.newer.max(newer.filter(|_| Some(effect.path.component) != except));
             }
-            let entry = entry();
+            let entry = entry(std::mem::take(&mut self.arena.paths));
             let again = self.may_be_retry(now, partition, &entry);
             self.log_dot(overlay, now, partition, mutation.dot, &entry)?;
             if !minted {
@@ -131,6 +133,8 @@ impl Replica {
                 "invariant 3: a dot must enter the causal context in the batch that applies its effects"
             );
             self.deduplicate_entry(overlay, now, partition, mutation.dot, &entry, again)?;
+            self.arena.paths = entry.paths;
+            self.arena.paths.clear();
         }
         let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded above");
         state.newest = state.newest.max(delta.made);
@@ -173,7 +177,8 @@ impl Replica {
         if state.log_entries.is_multiple_of(CHECKPOINT_ENTRIES) && is_compact() {
             self.schedule_checkpoint(partition);
         }
-        let (key, value) = (log_key(partition, dot), codec::encode(entry));
+        let key = join_log_key(partition, dot, |parts| self.arena.concat(parts));
+        let value = self.arena.encode(entry);
         self.log_size.add(partition, (key.len() + value.len()) as u64);
         overlay.put(Space::Log, key, value);
         self.record_op_id(overlay, now, partition, dot, entry)
@@ -215,7 +220,7 @@ impl Replica {
         stored: Option<Row>,
         dead: bool,
     ) -> Result<Option<Stamp>, StoreError> {
-        let at = row_key(prefix, &effect.path);
+        let at = join_row_key(prefix, &effect.path, |parts| self.arena.concat(parts));
         let state = self.partitions[partition.0 as usize].as_deref_mut().expect("loaded by the caller");
         // A register write later than every row in the partition cannot lose, so the old row is not read (invariant 3).
         let written = effect.put.as_ref().and_then(Put::stamp).map_or(Hlc(0), |stamp| stamp.hlc);
@@ -270,7 +275,7 @@ impl Replica {
                 if effect.put.is_some() {
                     self.note_entries(overlay, partition, prefix, &effect.path, &row)?;
                 }
-                overlay.put(Space::Rows, at, codec::encode(&row));
+                overlay.put(Space::Rows, at, self.arena.encode(&row));
                 if !had {
                     self.record_component(partition, prefix, effect.path.component);
                 }
@@ -319,7 +324,6 @@ impl Replica {
 mod tests {
     use super::*;
     use crate::data::op::Key;
-    use crate::data::path::Path;
     use crate::data::row::Generation;
     use crate::node::replica::cache::object_cache::Objects;
     use crate::storage::{MemoryStore, Storage};

@@ -63,10 +63,12 @@ pub(super) fn op_key(partition: Partition, op_id: OpId) -> Vec<u8> {
 }
 
 pub(super) fn log_key(partition: Partition, dot: Dot) -> Vec<u8> {
-    let mut key = Vec::with_capacity(18);
-    key.extend_from_slice(&partition.0.to_be_bytes());
-    key.extend_from_slice(&dot_bytes(dot));
-    key
+    join_log_key(partition, dot, |parts| parts.concat())
+}
+
+/// Passes the parts of a [`log_key`] to `join`.
+pub(super) fn join_log_key<T>(partition: Partition, dot: Dot, join: impl FnOnce(&[&[u8]]) -> T) -> T {
+    join(&[&partition.0.to_be_bytes(), &dot_bytes(dot)])
 }
 
 pub(super) fn log_range(partition: Partition) -> (Vec<u8>, Vec<u8>) {

@@ -30,6 +30,7 @@
 mod aliases;
 mod allocate;
 mod apply;
+mod arena;
 mod bulk_removal;
 pub(crate) mod cache;
 mod checkpoint;
@@ -155,6 +156,7 @@ pub struct Replica {
     pub(super) cluster_version: u16,
     /// The deltas that this replica has built, if it is a fork (see `fork`).
     journal: Option<Vec<Delta>>,
+    arena: arena::Arena,
 }
 
 impl Replica {
@@ -187,6 +189,7 @@ impl Replica {
             op_id_window_ms: 600_000,
             cluster_version: FIRST_VERSION,
             journal: None,
+            arena: Default::default(),
         }
     }
 
