@@ -300,7 +300,7 @@ impl Host {
             (access, telemetry, scheduler),
             limits,
         );
-        lanes.iter_mut().for_each(|lane| lane.report_additions_to(handle.wakeups().clone()));
+        lanes.iter_mut().for_each(|lane| lane.attach(&handle));
         let backups = Backups::start(config, &settings.backup, admin_identity, &handle, &shared)?;
         let disk_monitor = DiskMonitor::start(shared.clone(), gossip_sender.clone(), config.fsync_interval_ms)
             .map_err(HostError::Thread)?;

@@ -41,7 +41,8 @@ pub(crate) enum ProxyMessage {
     },
 }
 
-/// A message between the node that has received a script (the sender) and the owner that is to run it.
+/// A message between the node that has received a script (the sender) and the owner that is to run it. Only nodes
+/// of protocol 8 or earlier make offers, and later nodes decline them.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum ScriptMessage {
     Offer(ScriptId),
@@ -66,7 +67,8 @@ pub(crate) enum ScriptMessage {
     Failed(Box<ScriptOutcome>, Code, Applied),
 }
 
-/// A script with the state of its connection. The sender has checked the client's right to call it.
+/// A script with the state of its connection. The sender has checked the client's right to call it. The call in
+/// a bundle is never serial, and has no maximum age or session.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct ScriptCall {
     /// The script, unless the owner has it.

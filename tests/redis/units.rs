@@ -116,7 +116,36 @@ fn a_transaction_may_name_more_keys_than_a_unit_can_hold() {
 }
 
 #[test]
-fn a_script_keeps_the_state_of_its_connection_at_the_owner() {
+fn a_script_has_the_same_effect_in_a_lane_and_after_a_rollback() {
+    const BODY: &str = "local set, list = KEYS[1] .. 'set', KEYS[1] .. 'list' \
+        redis.call('DEL', set, list) redis.call('SADD', set, 'c', 'a', 'b') redis.call('RPUSH', list, 'x', 'y', 'x') \
+        local replies = {redis.call('INCR', KEYS[1]), redis.call('SMEMBERS', set), redis.call('SCARD', set), \
+        redis.call('LREM', list, 1, 'x'), redis.call('LMOVE', list, list, 'LEFT', 'RIGHT'), \
+        redis.call('LRANGE', list, 0, -1), redis.pcall('GET', set).err:sub(1, 9)}";
+    let (cluster, mut runs) = (Cluster::shared(), 0);
+    for number in 1..=3 {
+        let resp = &mut cluster.patient(number);
+        resp.check(&[("SELECT 6", "+OK"), ("TW.CONSISTENCY WRITE all", "+OK")]);
+        for ending in [
+            "",
+            "redis.call('GET', 'lane:elsewhere')",
+            "redis.call('PUBLISH', 'lane', 'x')",
+            "redis.call('LPOP', list)",
+            "for i = 1, 1e5 do end",
+            "assert(pcall(string.rep, 'x', 2^21))",
+        ] {
+            let id = resp.ask(&["SCRIPT", "LOAD", &format!("{BODY} {ending} return replies")]);
+            runs += 1;
+            let expected = format!("[:{runs}, [a, b, c], :3, :1, y, [x, y], WRONGTYPE]");
+            assert_eq!(resp.line(&format!("EVALSHA {id} 1 {{lane}}")), expected, "{ending}");
+            assert_eq!(resp.receipt_entry("needed"), Some(3), "{ending}");
+            assert_eq!(resp.line("GET {lane}"), runs.to_string());
+        }
+    }
+}
+
+#[test]
+fn a_script_keeps_the_state_of_its_connection() {
     let cluster = Cluster::shared();
     for number in 1..=3 {
         let resp = &mut cluster.patient(number);

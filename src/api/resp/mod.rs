@@ -59,6 +59,7 @@ pub(crate) use listener::serve_both;
 pub use listener::{Accept, Plain, serve};
 pub use options::RespOptions;
 pub(crate) use options::{ServerSettings, UnitSettings};
+pub(crate) use unit::lane_interpreter;
 
 // The released paths of modules in the subfolders.
 #[doc(hidden)]

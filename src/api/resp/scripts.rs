@@ -4,6 +4,7 @@
 //! copies new scripts to the *script directory*: a cache at the first reachable owner of one fixed key, which the other
 //! nodes ask on a miss. Nothing is stored on disk. As with Redis, a client must load a script again after `NOSCRIPT`.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -26,6 +27,10 @@ use crate::wire::unit::{Action, ScriptId};
 
 /// The maximum number of scripts that run on one node at once. Each has a thread.
 const RUNNING_MAX: usize = 64;
+/// A script that has not fitted into a lane runs on a thread for this long, because its next attempts would be wasted too.
+const UNFIT_US: u64 = 60_000_000;
+/// The most such scripts that a node remembers.
+const UNFIT_MAX: usize = 1_024;
 /// The key whose first reachable owner keeps the script directory. The key itself is never read or written.
 const DIRECTORY_KEY: &str = "tidewater:scripts";
 
@@ -33,6 +38,8 @@ const DIRECTORY_KEY: &str = "tidewater:scripts";
 pub(super) struct Scripts {
     settings: UnitSettings,
     cache: Mutex<ScriptCache>,
+    /// The scripts that skip the lanes, each with the monotonic time until which it does.
+    unfit: Mutex<BTreeMap<ScriptId, u64>>,
     threads: Arc<Semaphore>,
     slices: Arc<TimeSlices>,
     pub pool: Arc<Pool>,
@@ -57,6 +64,7 @@ impl Scripts {
         Self {
             settings,
             cache: Mutex::default(),
+            unfit: Mutex::default(),
             threads: Arc::new(Semaphore::new(RUNNING_MAX)),
             slices: Arc::default(),
             pool: Arc::default(),
@@ -67,6 +75,23 @@ impl Scripts {
     /// Returns the limits for one run of a script.
     pub(super) fn meter(&self) -> Meter {
         Meter::new(self.settings.script_memory_bytes as usize, self.memory.clone(), self.slices.clone())
+    }
+
+    /// Returns the limits for one run in a lane.
+    pub(super) fn brief_meter(&self, until_us: u64) -> Meter {
+        Meter::brief(self.settings.script_memory_bytes as usize, self.memory.clone(), until_us)
+    }
+
+    pub(super) fn may_use_lanes(&self, id: &ScriptId, now_us: u64) -> bool {
+        lock(&self.unfit).get(id).is_none_or(|until_us| *until_us <= now_us)
+    }
+
+    pub(super) fn keep_from_lanes(&self, id: ScriptId, now_us: u64) {
+        let mut unfit = lock(&self.unfit);
+        unfit.retain(|_, until_us| *until_us > now_us);
+        if unfit.len() < UNFIT_MAX {
+            unfit.insert(id, now_us + UNFIT_US);
+        }
     }
 
     pub(super) fn cache(&self) -> MutexGuard<'_, ScriptCache> {

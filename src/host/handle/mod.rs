@@ -4,6 +4,7 @@ pub(crate) mod broadcast;
 mod calls;
 mod http;
 mod interest;
+mod interpreters;
 mod machine;
 mod member;
 mod namespaces;
@@ -119,6 +120,7 @@ struct Inner {
     broadcasts: broadcast::Broadcasts,
     interests: interest::Interests,
     wakeups: Arc<Wakeups>,
+    interpreters: Vec<Arc<interpreters::InterpreterSlot>>,
     proxy: proxy::Proxy,
     probes: probes::Probes,
 }
@@ -140,6 +142,7 @@ impl Handle {
             me,
             incarnation,
             started_us: clock::mono_us(),
+            interpreters: lanes.iter().map(|_| Arc::default()).collect(),
             last_status: Mutex::new(vec![ShardStatus::default(); lanes.len()]),
             lanes,
             lane_map,

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::data::op::Request;
+use crate::data::op::{Op, Request};
 use crate::data::path::key_hash;
 use crate::data::terms::{Terms, UnitAction};
 use crate::host::fast_hash::FastMap;
 use crate::host::wakeups::Wakeups;
-use crate::wire::carriers::op::is_carrier;
+use crate::wire::carriers::op::{Decoded, is_carrier};
+use crate::wire::unit::{Action, Envelope};
 
 /// A serial unit that has not ended after this time can never commit.
 const UNIT_US_MAX: u64 = 30_000_000;
@@ -21,6 +22,8 @@ pub(super) struct Additions {
     running: FastMap<u64, Vec<u64>>,
     /// By open serial unit, with the time of its first addition. Its writes become visible only at its commit.
     drafted: FastMap<u64, (u64, BTreeSet<u64>)>,
+    /// The writes of transactions and scripts, by ticket. A bundle has further keys, which only a waiter makes worth decoding.
+    envelopes: FastMap<u64, Op>,
     answered: Vec<u64>,
 }
 
@@ -29,6 +32,7 @@ impl Additions {
     pub fn start(&mut self, ticket: u64, Request { key, op, .. }: &Request, terms: Option<&Terms>, now_us: u64) {
         // A needless wake-up costs less than decoding every operation. A value of another type ends a key's emptiness too.
         let may_add = (is_carrier(op) || self.wakeups.is_used()) && !op.is_read() && !op.only_removes();
+        self.envelopes.extend((may_add && Envelope::is_in(op)).then(|| (ticket, op.clone())));
         match terms.and_then(|terms| terms.step.as_ref()).map(|step| (step.unit, &step.action)) {
             None if may_add => drop(self.running.insert(ticket, vec![key_hash(key)])),
             Some((unit, UnitAction::Run)) if may_add => {
@@ -46,6 +50,12 @@ impl Additions {
     /// Records a response. An error counts too, because the write may have been applied.
     #[inline]
     pub fn finish(&mut self, ticket: u64) {
+        if let Some(op) = self.envelopes.remove(&ticket).filter(|_| self.wakeups.is_used())
+            && let Ok((_, Some(action))) = Decoded::open(&op)
+            && let Action::Bundle(bundle) = *action
+        {
+            self.answered.extend(bundle.work.keys().map(key_hash));
+        }
         if !self.running.is_empty() {
             self.answered.extend(self.running.remove(&ticket).unwrap_or_default());
         }

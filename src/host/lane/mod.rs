@@ -40,12 +40,12 @@ use crate::host::blocking::end_process;
 use crate::host::clock;
 use crate::host::control::ControlPort;
 use crate::host::fast_hash::FastMap;
+use crate::host::handle::Handle;
 use crate::host::inbox::{Arrival, Inbox, LaneSender, PeerMessages, queue};
 use crate::host::reply::ScanReplyTo;
 use crate::host::scheduler::Scheduler;
 use crate::host::shared::LaneShared;
 use crate::host::telemetry::{BatchTime, Telemetry};
-use crate::host::wakeups::Wakeups;
 use crate::node::conditions::NodeCondition;
 use crate::node::effects::Effects;
 use crate::node::event::{Event, OwnPage, Received};
@@ -214,9 +214,10 @@ impl Lane {
         Self { observer: Some(Observer::new(telemetry)), ..self }
     }
 
-    /// Makes the lane's writes wake blocked clients.
-    pub(super) fn report_additions_to(&mut self, wakeups: Arc<Wakeups>) {
-        self.additions.wakeups = wakeups;
+    /// Makes the lane's writes wake blocked clients, and lets the lane run scripts.
+    pub(super) fn attach(&mut self, node: &Handle) {
+        self.additions.wakeups = node.wakeups().clone();
+        self.core.shard.set_interpreter(node.interpreters()[self.number].clone());
     }
 
     /// Spawns the lane's task. The clock must be synchronised by now, because timestamps never decrease after the first

@@ -249,7 +249,7 @@ impl Wakeups {
 
     /// Wakes one waiter of each written key. Nodes of earlier releases pass no wake-up on, so until an upgrade is
     /// finalized, every waiting node gets its own.
-    pub(super) fn record_writes(&self, hashes: &[u64], now_us: u64) {
+    pub(crate) fn record_writes(&self, hashes: &[u64], now_us: u64) {
         if !self.is_used() {
             return;
         }

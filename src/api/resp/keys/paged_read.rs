@@ -112,15 +112,17 @@ async fn read_pages<B: Backend>(backend: &B, request: Request, budget: &Budget, 
             Err(error) => break Err(error),
         }
     };
-    let result = result.map(|mut reply| {
-        match &mut reply {
-            Reply::Members(members) if members.len() <= SORTED_MAX => members.sort_unstable(),
-            Reply::Pairs(pairs) if pairs.len() <= SORTED_MAX => pairs.sort_unstable(),
-            _ => {}
-        }
-        reply
-    });
-    Response { result, receipt: receipt.unwrap_or_default() }
+    Response { result: result.map(sorted), receipt: receipt.unwrap_or_default() }
+}
+
+/// Puts the entries of a whole set or hash into the order in which clients get them.
+pub(in crate::api::resp) fn sorted(mut reply: Reply) -> Reply {
+    match &mut reply {
+        Reply::Members(members) if members.len() <= SORTED_MAX => members.sort_unstable(),
+        Reply::Pairs(pairs) if pairs.len() <= SORTED_MAX => pairs.sort_unstable(),
+        _ => {}
+    }
+    reply
 }
 
 /// Reads a range of a list in pages, and adds their receipts to `receipt`.

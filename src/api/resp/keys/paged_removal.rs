@@ -46,11 +46,14 @@ fn may_page<B: Backend>(backend: &B, request: &Request) -> bool {
 
 /// Returns the request in the form that fails early if the command needs pages.
 pub(in crate::api::resp) fn first_attempt<B: Backend>(backend: &B, request: Request) -> Request {
-    match removal_in(&request.op).filter(|_| may_page(backend, &request)) {
-        Some(ListOp::Remove { count, value }) => {
-            Request { op: ListOp::QuickRemove { count, value }.into_op(), ..request }
-        }
-        _ => request,
+    if may_page(backend, &request) { Request { op: failing_early(request.op), ..request } } else { request }
+}
+
+/// Like [`first_attempt`], for the operation of a command that may use pages.
+pub(in crate::api::resp) fn failing_early(op: Op) -> Op {
+    match removal_in(&op) {
+        Some(ListOp::Remove { count, value }) => ListOp::QuickRemove { count, value }.into_op(),
+        _ => op,
     }
 }
 

@@ -11,6 +11,7 @@
 
 mod confinement;
 mod exec;
+mod interpreter;
 mod locks;
 mod opening;
 mod order;
@@ -49,8 +50,9 @@ use crate::host::runtime;
 use crate::node::injected_bugs::InjectedBug;
 pub(super) use confinement::may_compute_keys;
 use exec::Exec;
+pub(super) use interpreter::host_scripts;
+pub(crate) use interpreter::lane_interpreter;
 use order::{Order, common_slot};
-pub(super) use remote::host_scripts;
 use runner::{Isolation, Runner};
 pub(super) use step::guarantees_of;
 use step::{ReadyCommand, Work};

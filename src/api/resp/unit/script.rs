@@ -1,4 +1,5 @@
-//! Runs `EVAL` and its variants: the interpreter on a thread of its own, and the script's commands on the unit's task.
+//! Runs `EVAL` and its variants. Unless the owner of its keys runs a script (`remote`), the interpreter gets a thread of its
+//! own, and the script's commands run on the unit's task.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -7,11 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 
-use super::locks::{NEEDS_VERSION_7, Pace, has_multi_key_units};
+use super::locks::{NEEDS_VERSION_7, has_multi_key_units};
 use super::order::{self, Leeway, Order, SESSION_OUTSIDE_POLICY, common_slot, cross_slot, has_policy};
 use super::runner::{HeldMessage, Isolation, Runner};
 use crate::api::backend::has_bug;
-use crate::api::dyn_backend::DynBackend;
+use crate::api::resp::cluster::node_info::NodeInfo;
 use crate::api::resp::commands::scripting::{NO_SCRIPT, declared_keys};
 use crate::api::resp::dispatch::{self, Resolved};
 use crate::api::resp::flags::{ADMIN, MOVABLE, NOSCRIPT, WRITE};
@@ -68,7 +69,7 @@ pub(super) struct Invocation {
     /// True until the script has declared or used a key, or published. Until then, it can still become serial.
     is_undecided: bool,
     /// The session in which the script's commands run. It has the client's user and the call's consistency.
-    session: Session,
+    pub session: Session,
 }
 
 impl Invocation {
@@ -101,7 +102,7 @@ impl Invocation {
         })
     }
 
-    /// Prepares a call that another node has received from `client`.
+    /// Prepares a call that has arrived in a bundle for `client`.
     pub fn received(id: ScriptId, call: ScriptCall, client: Arc<Client>, server: &Server) -> Self {
         let ScriptCall { source, keys, arguments, is_read_only, namespace, consistency, timeout_us, .. } = call;
         let terms = RequestOptions { consistency, timeout_us, op_id: None };
@@ -122,11 +123,11 @@ impl Invocation {
     }
 
     /// Builds the task of one `redis.call`, with the same checks as a command from the client.
-    fn prepare(
+    pub fn prepare(
         &mut self,
         resolved: &Resolved,
         server: &Server,
-        backend: &DynBackend,
+        facts: &dyn NodeInfo,
     ) -> Result<(Task, RequestOptions), ErrorReply> {
         let command = resolved.command;
         let has_key = command.keys.0 > 0 || command.has(MOVABLE);
@@ -145,7 +146,7 @@ impl Invocation {
         if leaves_database {
             return Err(OTHER_DATABASE.into());
         }
-        dispatch::task(resolved, &mut self.session, server, backend)
+        dispatch::task(resolved, &mut self.session, server, facts)
     }
 }
 
@@ -178,7 +179,7 @@ impl Drop for StopOnDrop {
 }
 
 /// The commands that a script has completed.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct Progress {
     commands: usize,
     writes: usize,
@@ -193,10 +194,6 @@ impl Progress {
             Applied::No => "nothing further was applied",
             Applied::Unknown | Applied::InPart => "its next command may have been applied",
         };
-        self.incomplete(outcome, &cause)
-    }
-
-    fn incomplete(&self, outcome: &str, cause: &ErrorReply) -> ErrorReply {
         let (Self { commands, writes }, cause) = (self, cause.cause());
         ErrorReply::incomplete(&format!(
             "the script completed {commands} commands, {writes} of them writes; {outcome}: {cause}"
@@ -219,31 +216,25 @@ impl Runner {
         };
         let source = source.ok_or(NO_SCRIPT)?;
         invocation.is_read_only |= declares_no_writes(&source);
+        // A new script runs here, because this node must drop it from its cache if it does not compile.
+        if invocation.may_move
+            && !invocation.is_new
+            && matches!(isolation, Some(Isolation::Locks(_)))
+            && let Some(reply) = self.run_at_owner(&invocation, &source, &guarantees).await
+        {
+            return reply;
+        }
         let (client, is_in_serial_unit) = (self.client.clone(), self.is_serial());
         // A transaction holds its keys meanwhile, so its wait is limited.
         let holds_keys = is_in_serial_unit || self.locks.is_some();
         let limit = if holds_keys { Duration::from_micros(terms.timeout_us) } else { Duration::MAX };
         let _permit = client.state.script_permits.take(limit).await?;
-        // A new script runs here, because this node must drop it from its cache if it does not compile.
-        if invocation.may_move && !invocation.is_new {
-            let is_serial = matches!(isolation, Some(Isolation::Serial(_)));
-            if let Some(reply) = Box::pin(self.run_at_owner(&mut invocation, &source, is_serial, &guarantees)).await {
-                return reply;
-            }
-        }
         // The meter keeps the reply charged until this function returns.
         let meter = Arc::new(server.scripts.meter());
-        let mut settled = Progress::default();
-        let run = (isolation.as_ref(), &guarantees, &mut settled);
-        let reply = self.interpret(&mut invocation, source.clone(), &meter, run).await;
-        let mut reply = if is_in_serial_unit { reply } else { self.commit(reply).await };
-        // The next unit may have the keys while the last writes replicate.
-        if let Some(route) = self.locks.take_if(|_| !holds_keys).map(|locks| locks.route) {
-            if let Err(cause) = Box::pin(route.settle(&self.backend)).await {
-                reply = Err(settled.incomplete("its later commands may have been applied", &cause.into()));
-            }
-            route.settlement().take_receipt().into_iter().for_each(|receipt| self.keep_receipt(receipt, 1, true));
-        }
+        let run = self.interpret(&mut invocation, source.clone(), &meter, isolation.as_ref(), &guarantees);
+        let reply = Box::pin(run).await;
+        let reply = if is_in_serial_unit { reply } else { self.commit(reply).await };
+        self.locks.take_if(|_| !holds_keys);
         if invocation.is_new && server.scripts.cache().get(&id).is_some() {
             ask_directory(Action::StoreScript { id, source }, &self.backend, terms).await;
         }
@@ -358,10 +349,6 @@ impl Runner {
             request.publication().filter(|_| self.is_serial()).cloned()
         else {
             invocation.is_undecided = false;
-            // A subscriber must find what the script has written before its message.
-            if let Some(locks) = &self.locks {
-                Box::pin(locks.route.settle(&self.backend)).await?;
-            }
             return self.publish(request, terms).await;
         };
         if !self.budget.take(1, HELD_MESSAGE_BYTES + channel.len() + payload.len()) {
@@ -378,21 +365,17 @@ impl Runner {
         cause
     }
 
-    /// Runs the interpreter. `settled` receives the commands before the first write whose outcome is not known yet.
+    /// Runs the interpreter.
     async fn interpret(
         &mut self,
         invocation: &mut Invocation,
         source: Bytes,
         meter: &Arc<Meter>,
-        (isolation, guarantees, settled): (Option<&Isolation>, &Guarantees, &mut Progress),
+        isolation: Option<&Isolation>,
+        guarantees: &Guarantees,
     ) -> Answer {
         let (server, id) = (self.server.clone(), invocation.id);
         let permit = self.take_keys_and_thread(isolation, invocation.terms).await?;
-        // A transaction reports a failure at the command that met it, and a session needs the proof of each write.
-        let may_defer = matches!(isolation, Some(Isolation::Locks(_))) && guarantees.promise().is_none();
-        if let Some(locks) = self.locks.as_mut().filter(|_| may_defer) {
-            locks.route.pace = Pace::Stored;
-        }
         let _stop = StopOnDrop(meter.clone());
         let job = Job {
             id,
@@ -431,9 +414,6 @@ impl Runner {
             if progress.writes > 0 {
                 meter.record_write();
             }
-            if self.locks.as_ref().is_none_or(|locks| locks.route.settlement().is_settled()) {
-                *settled = progress;
-            }
             // The interpreter is waiting for this reply, unless its thread has failed.
             drop(answer.send(outcome::frame(reply)));
         };
@@ -441,8 +421,7 @@ impl Runner {
             Ok(Frame::Error(text)) if has_bug(&self.backend, InjectedBug::ScriptErrorsAreRefusals) => {
                 Err(self.interrupt(&progress, ErrorReply::new(Code::Overloaded, text)))
             }
-            Ok(Frame::Error(text)) => Err(ErrorReply::of_script(text)),
-            Ok(reply) => Ok(reply),
+            Ok(reply) => own_reply(reply),
             Err(failure) => {
                 let is_limit = matches!(failure, Failure::Stopped | Failure::OutOfMemory | Failure::Overloaded);
                 if matches!(failure, Failure::Syntax(_)) {
@@ -455,7 +434,12 @@ impl Runner {
     }
 }
 
-fn not_allowed(command: &str) -> ErrorReply {
+/// Returns the answer for the value that a script has returned.
+pub(super) fn own_reply(reply: Frame) -> Answer {
+    if let Frame::Error(text) = reply { Err(ErrorReply::of_script(text)) } else { Ok(reply) }
+}
+
+pub(super) fn not_allowed(command: &str) -> ErrorReply {
     format!("ERR This Redis command is not allowed from script: {command}").into()
 }
 

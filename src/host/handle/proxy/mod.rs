@@ -3,8 +3,6 @@
 //! The node starts this when reads move to the new layout, so that its lanes are idle before they refuse requests. It
 //! sends each request once. Native clients follow the layout by themselves.
 
-mod scripts;
-
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -25,9 +23,8 @@ use crate::ring::record::{OUTCOMES_VERSION, SNAPSHOTS_VERSION};
 use crate::ring::view::View;
 use crate::wire::frame::{Class, FrameError};
 use crate::wire::peer_frame::PeerFrame;
-use crate::wire::proxy::ProxyMessage;
+use crate::wire::proxy::{ProxyMessage, ScriptMessage};
 use crate::wire::relay::RelayMessage;
-pub(crate) use scripts::ScriptChannel;
 
 /// The allowed difference between two nodes' wall clocks. A request's deadline is later by this much, and its sender waits
 /// for this much longer again, so that no request runs after its client has received an error.
@@ -46,7 +43,6 @@ pub(super) struct Proxy {
     /// The requests that wait for a member's reply, by their random tickets; at most `limits.requests_max`.
     pending: Arc<Mutex<HashMap<u64, oneshot::Sender<ProxyMessage>>>>,
     wanted: Wanted,
-    scripts: scripts::ScriptChannels,
     runtime: tokio::runtime::Handle,
 }
 
@@ -58,7 +54,6 @@ impl Proxy {
             has_departed: AtomicBool::new(false),
             pending: Arc::default(),
             wanted: Arc::default(),
-            scripts: Default::default(),
             runtime,
         }
     }
@@ -238,7 +233,11 @@ impl Handle {
                 | ProxyMessage::Scan(_),
                 None,
             ) => {}
-            (ProxyMessage::Script(message), link) => self.receive_script_message(from, link, ticket, message),
+            // A node of protocol 8 or earlier offers its scripts, and runs them itself if the owner declines or is silent.
+            (ProxyMessage::Script(ScriptMessage::Offer(_) | ScriptMessage::Run(_)), Some(link)) => {
+                let _ = send(&link, ticket, ProxyMessage::Script(ScriptMessage::Declined));
+            }
+            (ProxyMessage::Script(_), _) => {}
             (ProxyMessage::Cancel, _) => {
                 lock(&self.inner.proxy.wanted).remove(&ticket);
                 self.left();

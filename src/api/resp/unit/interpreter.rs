@@ -1,0 +1,262 @@
+//! Runs the script of a bundle inside a lane. Each `redis.call` gets its reply at once, so the script needs no thread.
+//!
+//! The lane rolls a declined script back. Nothing here may therefore have an effect outside the lane, as a `PUBLISH` would.
+
+use std::sync::{Arc, Weak};
+
+use bytes::{Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
+
+use super::script::{Invocation, not_allowed};
+use crate::api::backend::Backend;
+use crate::api::resp::cluster::node_info;
+use crate::api::resp::keys::{paged_read, paged_removal};
+use crate::api::resp::lua::{self, Failure, Job, Pool};
+use crate::api::resp::plan::{Many, Part, Plan};
+use crate::api::resp::protocol::frame::{Frame, Version};
+use crate::api::resp::protocol::parser;
+use crate::api::resp::session::{Client, Server};
+use crate::api::resp::task::Task;
+use crate::api::resp::{declined, dispatch, namespace, retry};
+use crate::data::failure;
+use crate::data::id::{NodeId, Partition};
+use crate::data::op::{Key, KeyLocation, Op, Reply, Response};
+use crate::data::path::key_hash;
+use crate::host::access::Caller;
+use crate::host::clock::mono_us;
+use crate::host::handle::Handle;
+use crate::host::locks::lock_anyway as lock;
+use crate::host::submit;
+use crate::node::coordinator::unit::bundle::Interpreter;
+use crate::node::injected_bugs::InjectedBug;
+use crate::ring::layout::Layout;
+use crate::wire::bundle::Decline;
+use crate::wire::carriers::op::quick_length;
+use crate::wire::codec;
+use crate::wire::message::Collection;
+use crate::wire::proxy::ScriptCall;
+use crate::wire::unit::ScriptId;
+
+/// The longest time for which a script occupies a real lane. Nearly all reach their limit of instructions much sooner.
+const LANE_US_MAX: u64 = 50_000;
+
+/// The reply to a script's bundle. It travels between nodes, and is encoded by position.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct ScriptResult {
+    /// The script's reply or its own error, in RESP3.
+    pub reply: Bytes,
+    /// The number of requests that have changed no data, and of those that have.
+    pub reads: usize,
+    pub writes: usize,
+    /// The hashes of the keys to which the script may have added elements.
+    pub filled: Vec<u64>,
+}
+
+/// Gives each lane of `node` an interpreter with the commands and the limits of `server`.
+pub(in crate::api::resp) fn host_scripts(server: &Arc<Server>, node: &Handle) {
+    let limit_us = LANE_US_MAX.min(server.settings.units.script_timeout_ms.saturating_mul(1_000));
+    for slot in node.interpreters() {
+        let node = node.downgrade();
+        slot.fill(lane_interpreter(server, move || node.upgrade(), limit_us));
+    }
+}
+
+/// Returns the interpreter for one lane. `node` returns the lane's node while it runs, and `limit_us` is real time.
+pub(crate) fn lane_interpreter<B: Backend>(
+    server: &Arc<Server>,
+    node: impl Fn() -> Option<B> + Send + Sync + 'static,
+    limit_us: u64,
+) -> Arc<dyn Interpreter> {
+    Arc::new(LaneInterpreter { server: Arc::downgrade(server), node: Box::new(node), pool: Arc::default(), limit_us })
+}
+
+struct LaneInterpreter<B> {
+    server: Weak<Server>,
+    node: Box<dyn Fn() -> Option<B> + Send + Sync>,
+    pool: Arc<Pool>,
+    limit_us: u64,
+}
+
+impl<B: Backend> Interpreter for LaneInterpreter<B> {
+    fn run(
+        &self,
+        call: &Bytes,
+        _declared: &[Key],
+        wall_ms: u64,
+        request: &mut dyn FnMut(Key, Op) -> Option<Response>,
+    ) -> Result<Bytes, Decline> {
+        let (server, node) = self.server.upgrade().zip((self.node)()).ok_or(Decline::NotNow)?;
+        let (id, mut call): (ScriptId, ScriptCall) = codec::decode(call, call.len()).map_err(|_| Decline::Unfit)?;
+        if let Some(source) = &call.source {
+            server.scripts.cache().insert(id, source);
+        }
+        let source = server.scripts.cache().get(&id).ok_or(Decline::NoSource)?;
+        let client = Arc::new(Client::new(0, std::mem::take(&mut call.peer), String::new(), wall_ms));
+        let access = server.access.get_or_init(|| node.access().with_passwords(&server.options.passwords));
+        let caller = Caller::delegated(access, &call.login, client.origin()).ok_or(Decline::NotNow)?;
+        *lock(&client.login.caller) = Some(caller.clone());
+        client.select(call.namespace);
+        let job = Job {
+            id,
+            source,
+            keys: std::mem::take(&mut call.keys),
+            arguments: std::mem::take(&mut call.arguments),
+            meter: Arc::new(server.scripts.brief_meter(mono_us().saturating_add(self.limit_us))),
+            pool: self.pool.clone(),
+        };
+        let (invocation, facts) = (Invocation::received(id, call, client, &server), FixedTime { node: &node, wall_ms });
+        let mut run = Run { server: &server, facts, invocation, caller, request, result: ScriptResult::default() };
+        let reply = match lua::run(&job, |arguments| run.call(arguments)) {
+            Ok(reply) => reply,
+            Err(failure @ Failure::Raised(_)) => Frame::Error(server.scripts.describe(failure, id).text),
+            Err(Failure::Overloaded) => return Err(Decline::NotNow),
+            Err(_) => return Err(Decline::Unfit),
+        };
+        let mut encoded = BytesMut::new();
+        reply.encode(Version::Three, &mut encoded);
+        Ok(codec::encode(&ScriptResult { reply: encoded.freeze(), ..run.result }))
+    }
+}
+
+/// One run of a script. Its methods return `None` if the script cannot go on in the lane.
+struct Run<'a> {
+    server: &'a Server,
+    facts: FixedTime<'a>,
+    invocation: Invocation,
+    caller: Caller,
+    request: &'a mut dyn FnMut(Key, Op) -> Option<Response>,
+    result: ScriptResult,
+}
+
+impl Run<'_> {
+    /// Runs one `redis.call`.
+    fn call(&mut self, arguments: Vec<Bytes>) -> Option<Frame> {
+        let command = parser::Command { arguments, oversize: None };
+        let resolved = match dispatch::resolve(command, &self.invocation.session, &self.facts) {
+            // All commands of a bundle have the same options, and none is serial.
+            Ok(resolved) if !resolved.prefixes().is_empty() || resolved.error_unless_serial().is_some() => return None,
+            Ok(resolved) => resolved,
+            Err(refusal) => return Some(Frame::Error(refusal)),
+        };
+        match self.invocation.prepare(&resolved, self.server, &self.facts) {
+            Ok((Task::Plan(plan) | Task::Blocking(_, plan), _)) => {
+                self.plan(namespace::moved(plan, self.invocation.namespace))
+            }
+            Ok((Task::Publish(_), _)) => None,
+            Ok(_) => Some(Frame::Error(not_allowed(resolved.name()).text)),
+            Err(error) if error.is_cluster_failure() => None,
+            Err(error) => Some(Frame::Error(error.text)),
+        }
+    }
+
+    /// Runs a plan as `execute` does, but knows neither retries, pages nor failures of the cluster.
+    fn plan(&mut self, mut plan: Plan) -> Option<Frame> {
+        let (confirmations, writes_before, mut is_first) = (declined::confirmations(&plan), self.result.writes, true);
+        loop {
+            plan = match plan {
+                Plan::One(key, op, shape) => return Some(shape.frame(self.step(key, op, is_first)?)),
+                Plan::Many(many) => {
+                    let Many { parts, join, .. } = *many;
+                    let results = parts.into_iter().map(|(key, op)| self.step(key, op, std::mem::take(&mut is_first)));
+                    let results: Vec<Part> = results.collect::<Option<_>>()?;
+                    // Only `execute` can report a command that was applied in part.
+                    if self.result.writes > writes_before && results.iter().any(Result::is_err) {
+                        return None;
+                    }
+                    is_first = false;
+                    join(results)
+                }
+                Plan::Now(frame) => {
+                    if self.result.writes == writes_before && !matches!(frame, Frame::Error(_)) {
+                        for (key, op) in confirmations.into_values() {
+                            (self.request)(key, op)?.result.ok()?;
+                        }
+                    }
+                    return Some(frame);
+                }
+                Plan::Walk(_) | Plan::Status(_) => return None,
+            };
+        }
+    }
+
+    /// Runs one request of a plan. A first read was checked with its command.
+    fn step(&mut self, key: Key, op: Op, is_first: bool) -> Option<Part> {
+        if retry::is_placeholder(&op) {
+            return Some(Ok(Reply::Integer(0)));
+        }
+        let is_write = !op.is_read();
+        if (is_write || !is_first)
+            && let Err(denial) = submit::authorize(&self.caller, &key, &op, None)
+        {
+            return Some(Err(failure::Failure::Denied(denial).into()));
+        }
+        let filled = (is_write && !op.only_removes()).then(|| key_hash(&key));
+        let (is_count, is_whole) =
+            (matches!(op, Op::SetLength | Op::HashLength), matches!(op, Op::SetMembers | Op::HashAll));
+        let op = match op {
+            Op::SetLength => quick_length(Collection::Members),
+            Op::HashLength => quick_length(Collection::Fields),
+            op => paged_removal::failing_early(op),
+        };
+        let Response { result, receipt } = (self.request)(key, op)?;
+        if is_write && result.is_ok() && !receipt.unchanged {
+            self.result.writes += 1;
+            self.result.filled.extend(filled);
+        } else {
+            self.result.reads += 1;
+        }
+        match result {
+            // The collection must be counted in pages.
+            Ok(Reply::Value(None)) if is_count => None,
+            Ok(reply) if is_whole => Some(Ok(paged_read::sorted(reply))),
+            result => Some(result),
+        }
+    }
+}
+
+/// A node whose clock stands still, so that all commands of a script run at one time.
+struct FixedTime<'a> {
+    node: &'a dyn node_info::NodeInfo,
+    wall_ms: u64,
+}
+
+impl node_info::NodeInfo for FixedTime<'_> {
+    fn wall_ms(&self) -> u64 {
+        self.wall_ms
+    }
+
+    fn random_u64(&self) -> u64 {
+        self.node.random_u64()
+    }
+
+    fn whereabouts(&self, key: &Key) -> KeyLocation {
+        self.node.whereabouts(key)
+    }
+
+    fn layout(&self) -> (Arc<Layout>, Vec<bool>) {
+        self.node.layout()
+    }
+
+    fn owners(&self, partition: Partition) -> Vec<usize> {
+        self.node.owners(partition)
+    }
+
+    fn me(&self) -> NodeId {
+        self.node.me()
+    }
+
+    fn injected_bug(&self) -> InjectedBug {
+        self.node.injected_bug()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_result_keeps_the_encoding_of_version_9() {
+        let result = ScriptResult { reply: "_\r\n".into(), reads: 2, writes: 3, filled: vec![7] };
+        assert_eq!(&codec::encode(&result)[..], b"\x05\x03_\r\n\x02\x03\x01\x07");
+    }
+}
