@@ -266,6 +266,9 @@ injected_bugs! {
     RepliesLeftBehind = 194, "replies_left_behind": "a log page carries the reply that is stored with an operation ID";
     ExceptionsAcknowledged = 191, "exceptions_acknowledged": "a shared acknowledgement covers only writes with nothing to report";
     SentRoundsJoined = 187, "sent_rounds_joined": "a request uses only a question that was sent after its arrival";
+    RollbacksKeepDots = 132, "rollbacks_keep_dots": "a bundle that is rolled back leaves no dot";
+    OwnersNotProbed = 133, "owners_not_probed": "a bundle goes only to an owner that was just heard";
+    StampsIgnored = 134, "stamps_ignored": "transactions get all their keys in the order of their final stamps";
     TurnsUnordered = 210, "turns_unordered": "a unit waits for its declared keys in one fixed order";
     CyclesKept = 211, "cycles_kept": "units that wait for each other's computed keys break the cycle";
     WatchedWritesMissed = 212, "watched_writes_missed": "a write to a watched key aborts a default transaction";

@@ -25,7 +25,11 @@ pub struct Overlay<'a, S: ?Sized> {
     spaces: [Pending; Space::ALL.len()],
     bytes: usize,
     read_bytes: AtomicUsize,
+    undo_log: Option<Vec<Replaced>>,
 }
+
+/// A key that was written, and the buffered write that it had before, if any.
+type Replaced = (Space, Bytes, Option<Option<Bytes>>);
 
 /// The writes of an [`Overlay`] without its store, so that they can outlive a batch.
 #[derive(Default)]
@@ -49,7 +53,7 @@ impl<'a, S: Storage + ?Sized> Overlay<'a, S> {
 
     /// Layers writes that [`Overlay::suspend`] has set aside over `store`.
     pub(crate) fn resume(store: &'a S, Buffered { spaces, bytes }: Buffered) -> Self {
-        Self { store, spaces, bytes, read_bytes: AtomicUsize::new(0) }
+        Self { store, spaces, bytes, read_bytes: AtomicUsize::new(0), undo_log: None }
     }
 
     pub(crate) fn suspend(self) -> Buffered {
@@ -158,6 +162,7 @@ impl<'a, S: Storage + ?Sized> Overlay<'a, S> {
 
     /// Deletes every key with `from <= key < to`, both in the store and among the buffered writes.
     pub fn delete_range(&mut self, space: Space, from: impl Into<Bytes>, to: impl Into<Bytes>) {
+        debug_assert!(self.undo_log.is_none(), "a range delete cannot be undone");
         let (from, to) = (from.into(), to.into());
         if from >= to {
             return;
@@ -242,7 +247,31 @@ impl<'a, S: Storage + ?Sized> Overlay<'a, S> {
         self.take_batch()
     }
 
+    /// Lets [`Self::undo`] take back the puts and deletes that follow.
+    pub(crate) fn begin_undo_log(&mut self) {
+        self.undo_log = Some(Vec::new());
+    }
+
+    pub(crate) fn end_undo_log(&mut self) {
+        self.undo_log = None;
+    }
+
+    /// Takes back the logged writes, and ends the log. `visit` gets the space of each, and true for a delete.
+    pub(crate) fn undo(&mut self, mut visit: impl FnMut(Space, bool)) {
+        for (space, key, before) in self.undo_log.take().unwrap_or_default().into_iter().rev() {
+            let undone = self.spaces[space.index()].written.remove(&key).flatten();
+            visit(space, undone.is_none());
+            self.bytes -= key.len() + undone.map_or(0, |value| value.len());
+            if let Some(value) = before {
+                self.write(space, key, value);
+            }
+        }
+    }
+
     fn write(&mut self, space: Space, key: Bytes, value: Option<Bytes>) {
+        if let Some(log) = &mut self.undo_log {
+            log.push((space, key.clone(), self.spaces[space.index()].written.get(&key).cloned()));
+        }
         let key_len = key.len();
         self.bytes += value.as_ref().map_or(0, Bytes::len);
         match self.spaces[space.index()].written.insert(key, value) {
@@ -300,6 +329,12 @@ mod tests {
             let (store, direct) = (MemoryStore::new(), MemoryStore::new());
             let mut overlay = Overlay::new(&store);
             for step in steps {
+                overlay.begin_undo_log();
+                for (one, other, _) in &queries {
+                    overlay.put(Space::ALL[0], one.clone(), "undone");
+                    overlay.delete(Space::ALL[0], other.clone());
+                }
+                overlay.undo(|_, _| {});
                 let mut batch = Batch::new();
                 match step {
                     OverlayAction::Put(space, key, value) => {

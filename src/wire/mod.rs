@@ -6,6 +6,7 @@
 pub(crate) mod admin;
 #[doc(hidden)]
 pub(crate) mod backup;
+pub(crate) mod bundle;
 pub(crate) mod carriers;
 pub mod client;
 #[doc(hidden)]

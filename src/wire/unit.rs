@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::bundle::{Bundle, Turn};
 use crate::data::id::NodeId;
 use crate::data::op::Op;
 
@@ -33,7 +34,7 @@ pub(crate) enum Claim {
     Running,
 }
 
-/// The place of a request among those that a transaction sends together.
+/// The place of a request among those that a node of protocol 8 sends together.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct Place {
     /// The numbers of a transaction are consecutive, also from one group to the next.
@@ -42,7 +43,7 @@ pub(crate) struct Place {
 }
 
 /// A step of a transaction or script, or an operation on the stored scripts. It is sent in an [`Envelope`].
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum Action {
     /// Waits until the key is free and locks it. The receipt's coordinator is the node that granted the lock. From cluster
     /// version 7 on, units send `Lock` instead.
@@ -74,21 +75,22 @@ pub(crate) enum Action {
     Changed { node: NodeId, since: Bytes },
     /// Like `Lock`, and has the owner confirm its copy of the key when it grants the lock. Needs cluster version 8.
     LockAndConfirm { unit: u64, claim: Claim, waited_us: u64, wait_us: u64 },
-    /// Like `Run`, for a command that the driver sends without waiting for the requests before it. The owner declines it unless
-    /// it can keep their order. If it `is_last`, the owner releases the group's keys once the command has taken effect there. If
-    /// it `is_timed`, its TTL counts from the end of the group's wait for its keys. Needs cluster version 8.
+    /// Only a node of protocol 8 sends this. The owner declines it, and that node then sends `Run`.
     Step { lock_id: LockId, place: Place, is_last: bool, is_timed: bool },
-    /// Like `Run`, but the owner may answer a write as soon as it has stored it, with a receipt that lists no acknowledgement.
-    /// Needs cluster version 8.
+    /// Only a node of protocol 8 sends this. The owner treats it as `Run`.
     Defer(LockId),
-    /// Waits until the unit's deferred writes since its last `Settle` have ended. Fails unless they number `writes`, and all have
-    /// met their level. The receipt is their weakest. The unit may have released the key already. Needs cluster version 8.
+    /// Only a node of protocol 8 sends this, for writes that an earlier process of the owner has deferred. It fails.
     Settle { lock_id: LockId, writes: u32 },
-    /// Has the owner start the confirmation that the unit's `LockAndConfirm` or `Take` will need. Needs cluster version 8.
+    /// Does nothing at the owner that would grant a lock, so that the receipt names that owner. Needs cluster version 8.
     Prepare { unit: u64 },
-    /// Like a firm `LockAndConfirm` at `lock_id.node`, at the start of a group of `Step`s. If the key is refused, the owner releases
-    /// those that the group has taken. Needs cluster version 8.
+    /// Only a node of protocol 8 sends this. The owner declines it, and that node then sends `LockAndConfirm`.
     Take { lock_id: LockId, place: Place, waited_us: u64 },
+    /// The reply is a `Verdict`. This action and the following ones need cluster version 9.
+    Bundle(Box<Bundle>),
+    /// Queues a transaction for the key's lock, and returns the owner's stamp as an integer. Returns false if the key stays busy.
+    Propose { unit: u64 },
+    /// Reports the highest of the stamps that the owners have proposed.
+    Stamp { lock_id: LockId, stamp: u64 },
 }
 
 impl Action {
@@ -100,7 +102,11 @@ impl Action {
                 Some(*lock_id)
             }
             Action::Step { lock_id, .. } | Action::Defer(lock_id) | Action::Settle { lock_id, .. } => Some(*lock_id),
-            Action::Take { lock_id, .. } => Some(*lock_id),
+            Action::Take { lock_id, .. } | Action::Stamp { lock_id, .. } => Some(*lock_id),
+            Action::Bundle(bundle) => match bundle.turn {
+                Turn::Free { owner } => owner.map(|node| LockId { unit: 0, node }),
+                Turn::Held { lock_id, .. } => Some(lock_id),
+            },
             Action::Context { node } | Action::Changed { node, .. } => Some(LockId { unit: 0, node: *node }),
             _ => None,
         }
@@ -118,7 +124,7 @@ impl Action {
 }
 
 /// An action and the operation that it applies to. The actions that are not [commands](Action::is_command) carry
-/// [`Op::Exists`], so that they count as reads.
+/// [`Op::Exists`], and count as reads unless they are bundles that may write.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct Envelope {
     pub action: Action,

@@ -15,14 +15,15 @@ use super::unit::lock::UnitRole;
 use super::{Coordinator, Origin, RequestContext, expiry, not_in_layout};
 use crate::data::consistency::{Level, Receipt};
 use crate::data::context::Context;
-use crate::data::id::{NodeId, OpId};
+use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::{Request, RequestError};
 use crate::node::io::ShardOptions;
-use crate::node::types::needs::Handling;
+use crate::node::types::needs::{Handling, Needs};
 use crate::storage::StoreError;
 use crate::wire::carriers::op::Decoded;
 use crate::wire::levels::Bounds;
 use crate::wire::message::Ticket;
+use crate::wire::unit::Action;
 
 /// The number of recently received forwarded writes that each shard's coordinator remembers, to drop duplicates.
 const FORWARDS_REMEMBERED: usize = 8192;
@@ -70,6 +71,63 @@ pub(crate) enum Attachment {
     AfterRound(AfterRound),
 }
 
+impl InFlightRequest {
+    /// Returns a first attempt without bounds. `needs` is that of the decoded operation.
+    #[inline]
+    pub(super) fn new(
+        cx: &RequestContext,
+        (origin, partition, started_us): (Origin, Partition, u64),
+        request: Request,
+        (decoded, action): (Decoded, Option<Box<Action>>),
+        mut needs: Needs,
+    ) -> Box<Self> {
+        if let Some(Action::Bundle(bundle)) = action.as_deref() {
+            needs.access = bundle.access();
+        }
+        // A transaction or script acts on an increment's result, which must include increments that this replica missed.
+        let numeric_recheck = action.is_some() && needs.handling == Handling::Increments;
+        Box::new(Self {
+            origin,
+            partition,
+            epoch: cx.view.epoch(),
+            started_us,
+            // Garbage collection assumes that no request lives longer than `settle_us`.
+            deadline_us: started_us.saturating_add(request.timeout_us.min(cx.options.settle_us)),
+            abandoned_us: u64::MAX,
+            wake_us: 0,
+            asked_us: cx.now.mono_us,
+            receipt: Receipt { coordinator: Some(cx.options.me), layout: cx.view.layout.version, ..Receipt::default() },
+            holds_key_lock: false,
+            skips_key_lock: false,
+            has_reread_for_lock: false,
+            skips_digests: false,
+            skip_local_apply: false,
+            unanswered_forward: None,
+            earlier: Earlier::None,
+            breadth: Breadth::ReadLevel,
+            uncounted: Vec::new(),
+            cancelled: false,
+            timestamping: Timestamping::default(),
+            paging: Paging::default(),
+            probe: Probe { numeric_recheck, ..Probe::default() },
+            provisional: Provisional::default(),
+            counter_reset: CounterReset::default(),
+            unit: UnitRole::new(action),
+            confirmation: Confirmation::Unasked,
+            confirmed: None,
+            bounded: None,
+            undecided: None,
+            first_reply: None,
+            popped: Vec::new(),
+            lower_level: LowerLevel::None,
+            stage: Stage::Starting,
+            request,
+            decoded,
+            needs,
+        })
+    }
+}
+
 impl Coordinator {
     /// Starts a request. `undecided` is the position of a serial write to its key that this node has accepted and not applied.
     pub(crate) fn start(
@@ -107,8 +165,6 @@ impl Coordinator {
             };
             (request, decoded) = read;
         }
-        // A transaction or script acts on an increment's result, which must include increments that this replica missed.
-        let numeric_recheck = action.is_some() && needs.handling == Handling::Increments;
         let (bounds, fallback, confirmation) = match attachment {
             Attachment::None => (None, None, Confirmation::Unasked),
             Attachment::Bounds(bounds) => (Some(bounds), None, Confirmation::Unasked),
@@ -122,45 +178,10 @@ impl Coordinator {
             false => Earlier::Possible,
         };
         let bounded = bounds.map(|bounds| Bounded::new(bounds, undecided));
-        let mut running = Box::new(InFlightRequest {
-            origin,
-            partition,
-            epoch: cx.view.epoch(),
-            started_us,
-            // Garbage collection assumes that no request lives longer than `settle_us`.
-            deadline_us: started_us.saturating_add(request.timeout_us.min(cx.options.settle_us)),
-            abandoned_us: remaining_us.map_or(u64::MAX, |remaining_us| cx.now.mono_us + remaining_us),
-            wake_us: 0,
-            asked_us: cx.now.mono_us,
-            receipt: Receipt { coordinator: Some(cx.options.me), layout: cx.view.layout.version, ..Receipt::default() },
-            holds_key_lock: false,
-            skips_key_lock: false,
-            has_reread_for_lock: false,
-            skips_digests: false,
-            skip_local_apply: false,
-            unanswered_forward: None,
-            earlier,
-            breadth: Breadth::ReadLevel,
-            uncounted: Vec::new(),
-            cancelled: false,
-            timestamping: Timestamping::default(),
-            paging: Paging::default(),
-            probe: Probe { numeric_recheck, ..Probe::default() },
-            provisional: Provisional::default(),
-            counter_reset: CounterReset::default(),
-            unit: UnitRole::new(action),
-            confirmation,
-            confirmed: None,
-            bounded,
-            undecided,
-            first_reply: None,
-            popped: Vec::new(),
-            lower_level: LowerLevel::None,
-            stage: Stage::Starting,
-            request,
-            decoded,
-            needs,
-        });
+        let mut running = InFlightRequest::new(cx, (origin, partition, started_us), request, (decoded, action), needs);
+        running.abandoned_us = remaining_us.map_or(u64::MAX, |remaining_us| cx.now.mono_us + remaining_us);
+        (running.earlier, running.confirmation) = (earlier, confirmation);
+        (running.bounded, running.undecided) = (bounded, undecided);
         if let Some(error) = invalid {
             return self.finish(cx, running, Err(error));
         }
@@ -193,7 +214,7 @@ impl Coordinator {
         if !running.is_forwarded()
             && let Some(to) = self.route(cx, &running, &NodeSet::default())?
         {
-            return self.forward(cx, running, to, NodeSet::default());
+            return self.forward_first(cx, running, to);
         }
         running.stage = Stage::Starting;
         self.begin(cx, running)

@@ -70,10 +70,8 @@ pub(crate) use errors::{not_in_layout, removals_lost};
 use level_counts::LevelCounts;
 use peer_latency::PeerLatency;
 use request::{InFlightRequest, Stage};
-use unit::deferral::Deferral;
-pub(crate) use unit::lock::LOCK_TIMEOUT_US;
-use unit::lock::UnitLocks;
-pub(crate) use unit::steps::is_declined;
+pub(crate) use unit::lock::{LOCK_TIMEOUT_US, waited_too_long};
+use unit::lock::{Part, UnitLocks};
 use write::key_lock::KeyLock;
 use write::provisional::ProvisionalWrites;
 
@@ -162,9 +160,7 @@ pub struct Coordinator {
     busy: BTreeMap<Key, KeyLock>,
     /// The keys that transactions and scripts hold or wait for.
     units: UnitLocks,
-    groups: unit::steps::Groups,
-    deferred: unit::deferral::DeferredWrites,
-    prepared: unit::preparation::Prepared,
+    bundles: unit::bundle::Bundles,
     questions: confirm::confirmation::Questions,
     rounds: confirm::round::Rounds,
     vouchers: confirm::voucher::Vouchers,
@@ -199,9 +195,7 @@ impl Coordinator {
             batch_us: 0,
             busy: BTreeMap::new(),
             units: UnitLocks::default(),
-            groups: Default::default(),
-            deferred: Default::default(),
-            prepared: Default::default(),
+            bundles: Default::default(),
             questions: Default::default(),
             rounds: Default::default(),
             vouchers: Default::default(),
@@ -231,7 +225,7 @@ impl Coordinator {
     }
 
     pub fn poll_timeout(&self) -> Option<u64> {
-        let units = if self.groups.is_due() { Some(0) } else { self.units.poll_timeout() };
+        let units = self.units.poll_timeout();
         self.first_wake_us().into_iter().chain(units).chain(self.unanswered.due_us()).min()
     }
 
@@ -272,9 +266,11 @@ impl Coordinator {
         error: impl Fn(bool) -> RequestError,
     ) {
         let all = std::mem::take(&mut self.running).into_values();
-        for mut running in all.filter(|running| running.unit.deferral != Deferral::Answered) {
-            let started =
-                matches!(running.stage, Stage::Replicating(_) | Stage::Recalling(_) | Stage::Forwarded { .. });
+        for mut running in all.filter(|running| running.unit.part == Part::None).chain(self.bundles.take_settling()) {
+            let started = matches!(
+                running.stage,
+                Stage::Replicating(_) | Stage::Recalling(_) | Stage::Settling | Stage::Forwarded { .. }
+            );
             // An owner that left a forwarded write unanswered may have applied it.
             let started = started || running.unanswered_forward.is_some();
             let result = Err(error(started && !running.needs.is_read()));
@@ -285,7 +281,7 @@ impl Coordinator {
         self.fail_rounds(out, &error(false));
         self.wakes.clear();
         self.busy.clear();
-        (self.units, self.groups, self.deferred, self.prepared, self.questions) = Default::default();
+        (self.units, self.questions) = Default::default();
     }
 
     fn ticket(&mut self) -> Ticket {
@@ -317,7 +313,7 @@ impl Coordinator {
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
-        mut result: Result<Reply, RequestError>,
+        result: Result<Reply, RequestError>,
     ) -> Result<(), StoreError> {
         if running.falls_back_on(&result) {
             return self.restart_at_lower_level(cx, running);
@@ -326,16 +322,13 @@ impl Coordinator {
             running.lower_level.mark(cx, &mut running.receipt);
         }
         self.release_key(cx, &mut running)?;
-        if running.unit.step.is_some() {
-            self.finish_step(&mut running, &mut result, cx.now.mono_us);
-        }
         self.units.note_finished(&mut running, cx.now.mono_us);
         self.leaning.end(running.partition, &running.provisional.dots);
         running.receipt.took_us = cx.now.mono_us.saturating_sub(running.started_us);
         running.receipt.missing = missing(cx.view, running.partition, &running.receipt.acks);
         let result = result.map_err(|error| in_doubt(cx.view, &running, error));
-        if running.unit.deferral == Deferral::Answered {
-            return self.finish_deferred(cx, running, result);
+        if running.unit.part != Part::None {
+            return self.finish_part(cx, running.unit.part, Response { result, receipt: running.receipt });
         }
         if let Some(bounded) = running.bounded.take() {
             let proof = self.prove(cx, &running, *bounded, result.as_ref().err())?;

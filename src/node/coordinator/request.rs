@@ -200,8 +200,7 @@ impl InFlightRequest {
     /// back.
     pub fn is_waited_for(&self, cx: &RequestContext) -> bool {
         let waited_us = cx.now.mono_us.saturating_sub(self.started_us);
-        // The driver of a transaction waits for a step during the whole timeout.
-        let is_early = waited_us < self.request.timeout_us / 4 && (waited_us < AWAITED_US || self.unit.step.is_some());
+        let is_early = waited_us < self.request.timeout_us / 4 && waited_us < AWAITED_US;
         (self.is_sole() || is_early) && !self.has_expired(cx) || cx.options.planted == InjectedBug::StampedAgainLate
     }
 
@@ -299,13 +298,11 @@ pub enum Stage {
     AwaitingUnit {
         place_us: u64,
     },
-    /// The request waits for an earlier one that its transaction has sent together with it.
-    AwaitingStep,
     /// The request waits until this node's clock has reached the time of its session token, or for a serial decision.
     AwaitingClock,
     /// The request waits for the answers of a round.
     Confirming,
-    /// The request waits for the deferred writes of its script.
+    /// A bundle waits for the replication of its writes.
     Settling,
     Forwarded {
         to: NodeId,
@@ -345,7 +342,7 @@ impl Stage {
     pub fn awaited(&self) -> Vec<NodeId> {
         match self {
             Stage::Starting | Stage::Queued(_) | Stage::AwaitingUnit { .. } | Stage::AwaitingClock => Vec::new(),
-            Stage::AwaitingStep | Stage::Confirming | Stage::Settling => Vec::new(),
+            Stage::Confirming | Stage::Settling => Vec::new(),
             Stage::Recalling(recall) => recall.awaited.iter().collect(),
             Stage::Forwarded { to, .. } => vec![*to],
             Stage::Reading(reads) => reads.awaited().collect(),

@@ -172,7 +172,7 @@ impl Coordinator {
         let (needed, acks, mutation) = match std::mem::replace(&mut running.stage, Stage::Starting) {
             Stage::Reading(reads) if reads.is_behind() => return self.fail_behind(cx, running, &reads),
             Stage::Recalling(recall) => return self.finish_recall(cx, running, *recall),
-            Stage::AwaitingClock | Stage::AwaitingStep | Stage::Confirming => (0, NodeMap::default(), false),
+            Stage::AwaitingClock | Stage::Confirming => (0, NodeMap::default(), false),
             Stage::Reading(reads) => (reads.quorum.needed(), reads.acks, false),
             Stage::Deduplicating(dedup) => return self.finish_dedup(cx, running, *dedup),
             Stage::Replicating(replicating) => (replicating.quorum.needed(), replicating.acks, true),

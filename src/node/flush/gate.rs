@@ -16,6 +16,7 @@ use crate::node::effects::Effects;
 use crate::node::event::ClientRequest;
 use crate::node::io::RequestTicket;
 use crate::ring::view::View;
+use crate::wire::bundle::Turn;
 use crate::wire::carriers::op::Decoded;
 use crate::wire::unit::Action;
 
@@ -85,7 +86,7 @@ impl Held {
 
 /// Returns the source of a request and the keys that it observes. The commands under a lock need no removal, because the
 /// request for the lock has had one.
-fn subject(call: &ClientRequest) -> (Source, Vec<Key>) {
+fn subject(call: &ClientRequest, action: Option<&Action>) -> (Source, Vec<Key>) {
     let own = vec![call.request.key.clone()];
     if let Some(step) = call.terms.as_ref().and_then(|terms| terms.step.as_ref()) {
         return match &step.action {
@@ -96,12 +97,12 @@ fn subject(call: &ClientRequest) -> (Source, Vec<Key>) {
             UnitAction::Renew | UnitAction::Commit | UnitAction::Abort => (Source::Command, Vec::new()),
         };
     }
-    match Decoded::open(&call.request.op).ok().and_then(|(_, action)| action).as_deref() {
+    match action {
         None => (Source::Command, own),
         Some(
             Action::Lock { .. }
             | Action::LockAndConfirm { .. }
-            | Action::Prepare { .. }
+            | Action::Propose { .. }
             | Action::Visit { .. }
             | Action::Context { .. },
         ) => (Source::Unit, own),
@@ -155,7 +156,14 @@ fn too_late() -> RequestError {
 impl Flushes {
     /// Adds a client's request to the work that is ready, or holds it.
     pub fn admit(&mut self, cx: &mut ShardContext, call: ClientRequest) {
-        let (source, keys) = subject(&call);
+        // A bundle without locks may use any key of its slot. Its driver takes the locks instead.
+        let action = Decoded::open(&call.request.op).ok().and_then(|(_, action)| action);
+        if matches!(action.as_deref(), Some(Action::Bundle(bundle)) if matches!(bundle.turn, Turn::Free { .. }))
+            && self.records(cx.view.partition_of(&call.request.key.bytes)).next().is_some()
+        {
+            return cx.out.refuse(call.ticket, too_late());
+        }
+        let (source, keys) = subject(&call, action.as_deref());
         self.pass(cx, Held { call, source, keys, since_us: cx.now.mono_us, revision: self.gate.revision });
     }
 

@@ -51,6 +51,7 @@ pub mod read;
 mod regroup;
 mod replaced;
 pub(crate) mod resume;
+pub(crate) mod savepoint;
 mod state;
 pub mod sync;
 

@@ -1,10 +1,13 @@
 //! Passes each request and message to the component for its consistency level.
 
+use std::sync::Arc;
+
 use super::Shard;
 use crate::data::clock::Now;
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, Request, Response};
 use crate::data::terms::{Proof, Terms, TermsError};
+use crate::node::coordinator::unit::bundle::Interpreter;
 use crate::node::coordinator::{Attachment, Origin};
 use crate::node::effects::Effects;
 use crate::node::event::ClientRequest;
@@ -21,6 +24,10 @@ impl Shard {
     /// Makes the session tokens of this shard's replies fold at `count` entries, so that short tests reach the floor.
     pub(crate) fn limit_session_entries(&mut self, count: usize) {
         self.coordinator.session_entries_max = count;
+    }
+
+    pub(crate) fn set_interpreter(&mut self, interpreter: Arc<dyn Interpreter>) {
+        self.coordinator.set_interpreter(interpreter);
     }
 
     pub(crate) fn set_shortcuts(&mut self, shortcuts: Shortcuts) {
@@ -88,7 +95,7 @@ impl Shard {
         overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
-        let undecided = self.undecided_for(now, &request.key);
+        let undecided = self.undecided_for_request(now, &request);
         self.coordinator.set_room(self.has_room);
         let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
         coordinator.start(&mut cx, origin, request, attachment, undecided)

@@ -7,12 +7,14 @@
 use super::Shard;
 use crate::data::clock::Now;
 use crate::data::id::{NodeId, Partition};
-use crate::data::op::{Key, RequestError, ScanRequest};
+use crate::data::op::{Key, Request, RequestError, ScanRequest};
 use crate::node::effects::Effects;
 use crate::node::io::RequestTicket;
 use crate::node::replica::Overlay;
 use crate::storage::StoreError;
+use crate::wire::carriers::op::Decoded;
 use crate::wire::message::{Body, PeerMessage, Role};
+use crate::wire::unit::{Action, Envelope};
 
 /// The most inputs and bytes that one shard holds, and the longest wait. A message beyond a limit gets no reply.
 const HELD_MAX: usize = 1_024;
@@ -99,6 +101,17 @@ impl Shard {
             return None;
         }
         self.await_position(now, self.view.partition_of(&key.bytes), Some(key))
+    }
+
+    /// Like [`Self::undecided_for`], for a request. A bundle may use any key of its partition.
+    #[inline]
+    pub(super) fn undecided_for_request(&mut self, now: Now, request: &Request) -> Option<u64> {
+        if self.serial.is_idle() || !Envelope::is_in(&request.op) {
+            return self.undecided_for(now, &request.key);
+        }
+        let action = Decoded::open(&request.op).ok().and_then(|(_, action)| action);
+        let key = (!matches!(action.as_deref(), Some(Action::Bundle(_)))).then_some(&request.key);
+        self.await_position(now, self.view.partition_of(&request.key.bytes), key)
     }
 
     /// Returns a peer's message if it can be handled at once. Otherwise keeps it until the writes that are undecided at

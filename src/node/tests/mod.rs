@@ -1,6 +1,7 @@
 //! Tests of whole shards that need the private operations, with a harness that delays messages and counts store reads.
 
 mod availability;
+mod bundles;
 mod busy_key;
 mod carried_replies;
 mod circles;
@@ -13,7 +14,6 @@ mod fences;
 mod first_owner;
 mod flushes;
 mod freshness;
-mod groups;
 mod indexes;
 mod late_attempts;
 mod limits;

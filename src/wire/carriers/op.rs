@@ -89,11 +89,6 @@ impl Decoded {
         }
     }
 
-    /// Returns the expiry that the operation inside an envelope sets.
-    pub fn expiry_mut(&mut self) -> Option<&mut u64> {
-        if let Carried::Released(op) = self.0.as_deref_mut()? { op.expiry_mut() } else { None }
-    }
-
     /// Refuses an operation that is malformed, or that some node of a cluster at `cluster_version` may be unable to
     /// decode. `op` must be the `Op` from which this value was decoded.
     pub fn check(&self, op: &Op, cluster_version: u16) -> Result<(), RequestError> {

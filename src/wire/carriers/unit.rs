@@ -1,11 +1,13 @@
 //! Carries the [`Envelope`] of a transaction or script as an extended operation (`data::extended`).
 //!
 //! The payload is a flag byte, then the encoded envelope. The flag is 1 if the transaction or script has already begun.
+//! The [`Verdict`] on a bundle is an extended reply.
 
-use crate::data::extended::{Access, Extended, Tag};
-use crate::data::op::{Op, RequestError};
+use crate::data::extended::{self, Access, Extended, Tag};
+use crate::data::op::{Op, Reply, RequestError};
+use crate::wire::bundle::{Bundle, Verdict, Work};
 use crate::wire::codec;
-use crate::wire::unit::Envelope;
+use crate::wire::unit::{Action, Envelope};
 
 impl Envelope {
     /// Returns true if `op` is an encoded step of a transaction or script.
@@ -42,11 +44,40 @@ impl Envelope {
     }
 
     fn access(&self) -> Access {
-        match &self.op {
-            op if op.is_read() => Access::Read,
-            op if op.only_removes() => Access::Remove,
-            _ => Access::Write,
-        }
+        if let Action::Bundle(bundle) = &self.action { bundle.access() } else { access_of(&self.op) }
+    }
+}
+
+fn access_of(op: &Op) -> Access {
+    match op {
+        op if op.is_read() => Access::Read,
+        op if op.only_removes() => Access::Remove,
+        _ => Access::Write,
+    }
+}
+
+impl Bundle {
+    pub fn access(&self) -> Access {
+        let commands = self.work.commands().iter().map(|command| access_of(&command.op));
+        let script = matches!(self.work, Work::Script { is_read_only: false, .. }).then_some(Access::Write);
+        commands.chain(script).max_by_key(|access| *access as u8).unwrap_or(Access::Read)
+    }
+}
+
+impl Verdict {
+    pub fn to_reply(&self) -> Reply {
+        extended::reply(Tag::TRANSACTION, codec::encode(self))
+    }
+
+    /// Returns `None` if the reply would have more than `bytes_max` bytes.
+    pub fn to_reply_within(&self, bytes_max: usize) -> Option<Reply> {
+        let encoded = codec::encode(self);
+        (encoded.len() <= bytes_max).then(|| extended::reply(Tag::TRANSACTION, encoded))
+    }
+
+    pub fn of(reply: &Reply) -> Option<Self> {
+        let (_, encoded) = extended::reply_payload(reply).filter(|(tag, _)| *tag == Tag::TRANSACTION)?;
+        codec::decode(encoded, codec::MESSAGE_BYTES_MAX).ok()
     }
 }
 
@@ -54,7 +85,7 @@ impl Envelope {
 mod tests {
     use super::*;
     use crate::data::id::NodeId;
-    use crate::wire::unit::{Action, Claim, LockId, Place};
+    use crate::wire::unit::{Claim, LockId, Place};
 
     const LOCK_ID: LockId = LockId { unit: 7, node: NodeId(9) };
 

@@ -1,11 +1,11 @@
 //! Decides the isolation of a transaction, and runs its commands.
 
+use super::bundle::Remaining;
 use super::locks::has_multi_key_units;
 use super::order::{self, CANNOT_OPT_OUT, Leeway, Order, common_slot, cross_slot, has_policy};
 use super::runner::{HeldMessage, Isolation, Runner};
 use super::serial::SerialScope;
 use super::step::{ReadyCommand, Work};
-use super::together::Together;
 use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::booking::Booking;
 use crate::api::resp::guarantees::Guarantees;
@@ -157,14 +157,22 @@ impl Runner {
         let Exec { locked_keys, watches, booking, scope, serial_steps, steps, terms, own, .. } = exec;
         let (mut replies, is_first) = (vec![Frame::Null; serial_steps.len() + steps.len()], serial_steps.is_empty());
         let dispensable = dispensable(&locked_keys, &watches, &steps);
-        let mut together = Together::new(steps);
+        let mut remaining = Remaining::new(steps);
         let (booked, began_us) = (booking.and_then(Booking::redeem).filter(|_| !watches.is_empty()), mono_us());
         if !locked_keys.is_empty() {
-            let mut locks = self.declare(locked_keys.clone(), booked, terms);
+            let mut queued = None;
+            if watches.is_empty() && scope.is_none() {
+                self.check_client()?;
+                if Box::pin(self.run_whole(&mut remaining, &dispensable)).await {
+                    return self.steps(remaining, replies, is_first).await;
+                }
+                queued = Box::pin(self.take_stamp(&mut remaining, &locked_keys, terms)).await?;
+            }
+            let mut locks = queued.unwrap_or_else(|| self.declare(locked_keys.clone(), booked, terms));
             locks.route.dispensable = dispensable.into();
             let route = self.locks.insert(locks).route.clone();
-            if watches.is_empty() && scope.is_none() && Box::pin(self.open_together(&route, &mut together)).await? {
-                return self.steps(together, replies, is_first).await;
+            if remaining.stamp.is_some() {
+                return self.steps(remaining, replies, is_first).await;
             }
             Box::pin(route.acquire(&self.backend, &self.budget.hung_up)).await?;
             self.check_client()?;
@@ -181,22 +189,24 @@ impl Runner {
             if !self.open(Isolation::Serial(scope), terms).await? {
                 return Ok(Frame::NullArray);
             }
-            let reply = self.steps(Together::new(serial_steps), replies, true).await;
+            let reply = self.steps(Remaining::new(serial_steps), replies, true).await;
             replies = match self.commit(reply).await? {
                 Frame::Array(replies) => replies,
                 other => return Ok(other),
             };
         }
-        self.steps(together, replies, is_first).await
+        self.steps(remaining, replies, is_first).await
     }
 
     /// Runs commands in order, and puts their replies into `replies`. `is_first` is true if no command has run yet.
-    async fn steps(&mut self, mut together: Together, mut replies: Vec<Frame>, mut is_first: bool) -> Answer {
+    async fn steps(&mut self, mut remaining: Remaining, mut replies: Vec<Frame>, mut is_first: bool) -> Answer {
         loop {
-            Box::pin(self.send_together(&mut together)).await;
-            let (at, reply) = match together.answers.pop_front() {
+            if self.locks.is_some() {
+                Box::pin(self.run_held(&mut remaining)).await?;
+            }
+            let (at, reply) = match remaining.answers.pop_front() {
                 Some(answered) => answered,
-                None => match together.steps.pop_front() {
+                None => match remaining.steps.pop_front() {
                     Some((at, ReadyCommand { work: Work::Publish(request), terms, .. })) if self.is_serial() => {
                         self.held_messages.push(HeldMessage { request, terms, reply_at: Some(at) });
                         (at, Ok(Frame::Null))
@@ -218,7 +228,7 @@ impl Runner {
             if has_failed {
                 let skipped =
                     Frame::error(format!("ERR not executed, because command {} of the transaction failed", at + 1));
-                together.steps.drain(..).for_each(|(later, _)| replies[later] = skipped.clone());
+                remaining.steps.drain(..).for_each(|(later, _)| replies[later] = skipped.clone());
             }
         }
         Ok(Frame::Array(replies))

@@ -9,16 +9,13 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::sync::oneshot;
 
 use super::order::has_policy;
-use super::settlement::Settlement;
 use crate::api::backend::{Backend, injected_bug};
 use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::booking::Reservations;
-use crate::api::resp::execute::{action_request, send_action};
+use crate::api::resp::execute::send_action;
 use crate::api::resp::plan::RequestOptions;
-use crate::api::resp::pop::Source;
 use crate::data::collect::CollectTree;
-use crate::data::id::NodeId;
-use crate::data::op::{Key, Request, RequestError, Response};
+use crate::data::op::{Key, Reply, Request, RequestError, Response};
 use crate::host::clock::mono_us;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::reply::HungUp;
@@ -27,7 +24,8 @@ use crate::node::coordinator::LOCK_TIMEOUT_US;
 use crate::node::coordinator::unit::lock_set::{LockSet, TIMEOUTS_MAX};
 use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
 use crate::ring::slot::slot;
-use crate::wire::unit::{Action, LockId, Place};
+use crate::wire::bundle::Command;
+use crate::wire::unit::{Action, LockId};
 
 const RENEW_INTERVAL: Duration = Duration::from_micros(LOCK_TIMEOUT_US / 4);
 /// The most requests for locks or watched keys that one unit sends at once.
@@ -90,12 +88,11 @@ impl Locks {
     }
 
     fn start(backend: &DynBackend, lock_set: LockSet, confirmed_slots: BTreeSet<u16>, terms: RequestOptions) -> Self {
-        let ((reaching, settlement), grows) = (Default::default(), has_multi_key_units(backend));
-        let shared =
-            Arc::new(Shared { lock_set: Arc::new(Mutex::new(lock_set)), reaching, terms, confirmed_slots, settlement });
+        let (reaching, grows) = (Default::default(), has_multi_key_units(backend));
+        let shared = Arc::new(Shared { lock_set: Arc::new(Mutex::new(lock_set)), reaching, terms, confirmed_slots });
         let (renewing, released) = oneshot::channel();
         runtime::spawn(shared.clone().keep(backend.clone(), released));
-        let route = LockRoute { shared, grows, dispensable: Arc::default(), pace: Pace::Replicated };
+        let route = LockRoute { shared, grows, dispensable: Arc::default() };
         Self { route, _renewing: renewing }
     }
 }
@@ -108,16 +105,6 @@ pub(super) struct LockRoute {
     pub grows: bool,
     /// The sorted keys on which the unit continues without the lock if the owner that has granted it fails.
     pub dispensable: Arc<[Key]>,
-    pub pace: Pace,
-}
-
-/// When the writes of a command are answered.
-#[derive(Clone, Copy, PartialEq, Eq, Default)]
-pub(super) enum Pace {
-    #[default]
-    Replicated,
-    /// As soon as their owner has stored them, if it can (`settlement`).
-    Stored,
 }
 
 impl LockRoute {
@@ -126,29 +113,39 @@ impl LockRoute {
         self.shared.acquire(backend, hung_up).await
     }
 
-    /// Has the owner of the declared keys begin to confirm them, and returns that owner. Returns `None` if the keys are more than
-    /// `keys_max`, or have no common slot or owner.
-    pub async fn prepare(&self, backend: &DynBackend, keys_max: usize) -> Result<Option<NodeId>, RequestError> {
-        let requests = lock(&self.shared.lock_set).preparations();
-        if self.shared.confirmed_slots.len() != 1 || requests.len() > keys_max {
-            return Ok(None);
+    /// Queues the unit for `keys`, and raises `stamp` to the highest proposal. Returns a key that has stayed busy, if there is one.
+    pub async fn propose(
+        &self,
+        backend: &DynBackend,
+        keys: Vec<Key>,
+        stamp: &mut u64,
+    ) -> Result<Option<Key>, RequestError> {
+        let proposal = lock(&self.shared.lock_set).proposal();
+        let requests = keys.into_iter().map(|key| (key, proposal.clone())).collect();
+        let (mut replies, mut busy) = (self.shared.send(backend, requests), Ok(None));
+        while let Some((key, Response { result, receipt })) = replies.next().await {
+            if let Ok(Reply::Integer(proposed)) = result {
+                *stamp = (*stamp).max(proposed as u64);
+                let node = receipt.coordinator.unwrap_or_else(|| backend.me());
+                lock(&self.shared.lock_set).record(key, &Reply::Bool(true), node);
+            } else {
+                busy = busy.and(result.map(|_| Some(key)));
+            }
         }
-        let mut owners = BTreeSet::new();
-        for (_, Response { result, receipt }) in self.shared.send(backend, requests).collect::<Vec<_>>().await {
-            owners.insert(result.map(|_| receipt.coordinator.unwrap_or_else(|| backend.me()))?);
-        }
-        Ok(owners.pop_first().filter(|_| owners.is_empty()))
+        busy
     }
 
-    /// See [`LockSet::assume`].
-    pub fn assume(&self, node: NodeId, place: impl FnMut(usize) -> Place) -> Vec<Request> {
-        let takes = lock(&self.shared.lock_set).assume(node, place, mono_us());
-        takes.into_iter().map(|(key, action)| action_request(key, action, self.shared.terms)).collect()
+    /// Sends the unit's stamp to its keys, except those of the `commands` that carry it themselves.
+    pub fn announce(&self, backend: &DynBackend, stamp: u64, commands: &[Command]) {
+        let mut requests = lock(&self.shared.lock_set).for_locks(|lock_id| Action::Stamp { lock_id, stamp });
+        requests.retain(|(key, _)| commands.iter().all(|command| command.key != *key));
+        runtime::spawn(self.shared.send(backend, requests).count().map(drop));
     }
 
-    /// See [`LockSet::withdraw`].
-    pub fn withdraw(&self, holder: Option<u64>) -> Result<(), RequestError> {
-        lock(&self.shared.lock_set).withdraw(holder, mono_us())
+    /// Makes the unit use the sorted `keys` without their locks.
+    pub fn visit(&mut self, keys: &[Key]) {
+        lock(&self.shared.lock_set).visit(keys);
+        self.dispensable = keys.into();
     }
 
     pub fn is_dispensable(&self, key: &Key) -> bool {
@@ -170,47 +167,22 @@ impl LockRoute {
         lock(&self.shared.lock_set).forfeit(key);
     }
 
-    /// Returns the lock on `key` if commands may be sent together under it.
-    pub fn lock_for_steps(&self, key: &Key) -> Option<LockId> {
-        self.lock_id(key).filter(|_| self.shared.confirms(key))
-    }
-
     /// Returns true if the unit may release the keys of one slot before those of the others.
     pub fn may_release(&self, finished: u16) -> bool {
         lock(&self.shared.lock_set).may_release(|key| slot(&key.bytes) == finished)
     }
 
-    pub fn settlement(&self) -> &Settlement {
-        &self.shared.settlement
-    }
-
-    /// Waits for the unit's deferred writes. This works even after its locks were released.
-    pub async fn settle(&self, backend: &DynBackend) -> Result<(), RequestError> {
-        self.shared.settlement.settle(backend, self.shared.terms).await
-    }
-
     /// Returns the action under which `request` runs, or `None` if it runs as an ordinary request.
     pub async fn action_for(&self, backend: &DynBackend, request: &Request) -> Result<Option<Action>, RequestError> {
         let _reaching = self.shared.reaching.lock().await;
-        let (key, is_write) = (&request.key, !request.op.is_read());
+        let key = &request.key;
         // A policy makes the request serial, so it goes to its partition's leader.
         let (is_serial, held) = (has_policy(backend, key), || lock(&self.shared.lock_set).action_for(key));
         if !is_serial && self.grows && held().is_none() {
             lock(&self.shared.lock_set).reach(key.clone(), mono_us());
             Box::pin(self.shared.acquire(backend, &HungUp::default())).await?;
         }
-        let is_in_only_slot = self.shared.confirmed_slots.len() == 1 && self.shared.confirms(key);
-        let may_defer = is_write && self.pace == Pace::Stored && is_in_only_slot;
-        match held().filter(|_| !is_serial) {
-            Some(Action::Run(lock_id)) if may_defer && self.settlement().admits(lock_id) => {
-                // The node puts the elements of a failed pop back, so it must know that outcome before the script gets them.
-                Ok(Some(if Source::of(&request.op).is_some() { Action::Run(lock_id) } else { Action::Defer(lock_id) }))
-            }
-            action if is_write && !self.settlement().is_settled() => {
-                Box::pin(self.settle(backend)).await.map(|()| action)
-            }
-            action => Ok(action),
-        }
+        Ok(held().filter(|_| !is_serial))
     }
 }
 
@@ -221,7 +193,6 @@ struct Shared {
     terms: RequestOptions,
     /// The slots of the declared keys. An owner confirms each key of these slots once, instead of reading it for each command.
     confirmed_slots: BTreeSet<u16>,
-    settlement: Settlement,
 }
 
 impl Shared {

@@ -9,20 +9,19 @@
 //! A transaction, script or isolated command runs as a task of its own, so that a client that disconnects does not leave
 //! it half done.
 
+mod bundle;
 mod confinement;
 mod exec;
 mod interpreter;
 mod locks;
-mod opening;
 mod order;
 mod remote;
 mod route;
 mod runner;
 mod script;
 mod serial;
-mod settlement;
+mod stamps;
 mod step;
-mod together;
 pub(super) mod transaction;
 mod watch;
 

@@ -23,7 +23,7 @@ use crate::host::runtime;
 use crate::host::stall_detector::Absence;
 use crate::ring::layout::Layout;
 use crate::wire::status::NodeStatus;
-use crate::wire::unit::{Action, Envelope};
+use crate::wire::unit::Envelope;
 
 /// The longest time for each of two attempts of a write. The owners' logs keep its operation ID for longer than both.
 const RETRY_WITHIN_US: u64 = 4_000_000;
@@ -64,14 +64,10 @@ impl Routed {
             Ok(action) => action,
             Err(error) => return refused(error),
         };
-        let deferred =
-            if let Some(Action::Defer(lock_id)) = action { Some((request.key.clone(), lock_id)) } else { None };
         if let Some(action) = action {
             request.op = Envelope { action, op: request.op }.into_op();
         }
-        let (response, _) = self.sender.send(request, hung_up).await;
-        deferred.into_iter().for_each(|(key, lock_id)| locks.settlement().record(key, lock_id, &response));
-        response
+        self.sender.send(request, hung_up).await.0
     }
 
     /// Gives up a dispensable lock and sends the request again, if the cluster has failed its `first` attempt.

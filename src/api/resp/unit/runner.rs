@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use super::locks::{Locks, Pace};
+use super::locks::Locks;
 use super::route::{Route, Routed};
 use super::serial::{Ending, SerialScope, SerialUnit};
 use crate::api::backend::Backend;
@@ -56,8 +56,6 @@ pub(super) struct Runner {
     /// True if the unit is one ordinary command, which stops like any other when its client disconnects.
     is_one_command: bool,
     pub locks: Option<Locks>,
-    /// The unit ID for which another node has had the keys of this script confirmed. The first locks are taken under it.
-    pub prepared_unit: Option<u64>,
     /// The open serial unit. It may run under `locks`, but never waits for one, so it cannot deadlock.
     pub serial: Option<SerialUnit>,
     pub held_messages: Vec<HeldMessage>,
@@ -85,7 +83,6 @@ impl Runner {
             budget,
             is_one_command,
             locks: None,
-            prepared_unit: None,
             serial: None,
             held_messages: Vec::new(),
             findings: Arc::default(),
@@ -102,10 +99,6 @@ impl Runner {
 
     pub(super) fn evidence(&self) -> Evidence {
         lock(&self.findings).evidence.clone()
-    }
-
-    pub(super) fn set_evidence(&self, evidence: Evidence) {
-        lock(&self.findings).evidence = evidence;
     }
 
     pub(super) fn routed(&self, guarantees: Guarantees) -> Routed {
@@ -132,12 +125,9 @@ impl Runner {
         // A serial read is never stale.
         let reports_age = self.is_serial() && guarantees.max_age_ms.is_some();
         let mut routed = self.routed(guarantees);
-        match (&mut routed.route, &plan) {
-            // A scan asks for the types of the keys that it finds, and needs none of their locks.
-            (Route::Locks(locks), Plan::Walk(_)) => locks.grows = false,
-            // A command such as `LMOVE` removes data only after its copy is safe.
-            (Route::Locks(locks), Plan::Many(_)) => locks.pace = Pace::Replicated,
-            _ => {}
+        // A scan asks for the types of the keys that it finds, and needs none of their locks.
+        if let (Route::Locks(locks), Plan::Walk(_)) = (&mut routed.route, &plan) {
+            locks.grows = false;
         }
         let Outcome { answer, receipt, mutation } =
             Box::pin(execute::run(routed, plan, terms, self.command_budget())).await;
@@ -183,9 +173,8 @@ impl Runner {
         self.commit(reply).await
     }
 
-    pub(super) fn declare(&mut self, keys: Vec<Key>, booked: Option<Reservations>, terms: RequestOptions) -> Locks {
-        let unit = self.prepared_unit.take().unwrap_or_else(|| self.backend.random_u64());
-        Locks::declare(&self.backend, unit, keys, booked, terms)
+    pub(super) fn declare(&self, keys: Vec<Key>, booked: Option<Reservations>, terms: RequestOptions) -> Locks {
+        Locks::declare(&self.backend, self.backend.random_u64(), keys, booked, terms)
     }
 
     /// Isolates the following plans. Returns false if a watched key has changed. None of the plans may then run, nor after
@@ -247,10 +236,6 @@ impl Runner {
     /// that changed data count, because `WAIT` treats the kept receipt as the list of nodes that have those writes.
     pub(super) fn keep_receipt(&mut self, receipt: Receipt, requests: usize, mutation: bool) {
         self.mutation |= mutation;
-        // The settlement of a deferred write has its receipt.
-        if receipt.acks.is_empty() && self.locks.as_ref().is_some_and(|locks| !locks.route.settlement().is_settled()) {
-            return;
-        }
         let is_write = mutation && !receipt.unchanged;
         if is_write && !std::mem::replace(&mut self.has_write_receipt, true) {
             self.receipt = None;
@@ -259,7 +244,7 @@ impl Runner {
             keep_weaker(&mut self.receipt, receipt);
             self.receipt.iter_mut().for_each(|(_, count)| *count += requests - 1);
         }
-        // The reply may rest on a read that has settled for less, or on a deferred write whose own receipt does not show that.
+        // The reply may rest on a read that has settled for less.
         if let Some((kept, _)) = self.receipt.as_mut().filter(|_| lock(&self.findings).has_settled) {
             kept.needed = kept.needed.max(kept.owners() as u8 + 1);
         }

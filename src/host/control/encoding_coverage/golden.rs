@@ -17,6 +17,7 @@ use crate::data::sorted::SortedOp;
 use crate::data::terms::TermsError;
 use crate::ring::record::{Phase, Record};
 use crate::wire::admin::{AdminFrame, AdminReply, AdminRequest};
+use crate::wire::bundle::Verdict;
 use crate::wire::carriers::scope::{Summary, Window};
 use crate::wire::carriers::stretch::{Outline, Stretch};
 use crate::wire::client::{ClientMessage, ClientMessageV7, ServerMessage, ServerMessageV7};
@@ -50,7 +51,7 @@ fn decoder(name: &str) -> Option<Decoder> {
         Condition ControlBody DeadlineCondition Doom Envelope FaultOrder HandoverBody Kind Level LevelBody ListOp
         NetworkFault Op Outcome Outline PathAndRow PeerFrame Phases ProxyMessage Put Question Record Refusal
         RelayMessage Reply RequestError Role Row Rows ScanRequest Scope SerialBody ServerMessage ServerMessageV7
-        SetExpiry SketchOp SortedOp Stretch Summary TermsError UsersMessage Window
+        SetExpiry SketchOp SortedOp Stretch Summary TermsError UsersMessage Verdict Window
     }
 }
 

@@ -36,6 +36,7 @@ use crate::ring::record::tests::layout;
 use crate::ring::record::{Change, Command, CommandError, Phase, Record};
 use crate::wire::admin::{AdminReply, AdminRequest, Succession};
 use crate::wire::backup::{BackupReply, BackupRequest, BackupStep, BackupSummary, JobStatus};
+use crate::wire::bundle::{self, Bundle, Decline, Turn, Verdict, Work};
 use crate::wire::carriers::op::finish_delete;
 use crate::wire::carriers::scan::ScanMode;
 use crate::wire::carriers::scope::{Summary, Window};
@@ -374,6 +375,27 @@ fn command_steps() -> String {
     pin("Op", steps.map(StepOp::into_op))
 }
 
+fn bundles() -> String {
+    let (lock_id, key) = (LockId { unit: 2, node: NodeId(3) }, Key::new("k"));
+    let script = Work::Script { declared: vec![key.clone()], is_read_only: true, call: "c".into() };
+    let command =
+        bundle::Command { key, op: Op::Deadline, op_id: Some(OpId([9; 16])), is_timed: true, releases: false };
+    let bundle = |turn, work| Action::Bundle(Box::new(Bundle { turn, work }));
+    let actions = [
+        bundle(Turn::Free { owner: Some(NodeId(3)) }, script),
+        bundle(Turn::Held { lock_id, stamp: Some(4) }, Work::Commands(vec![command])),
+        Action::Propose { unit: 2 },
+        Action::Stamp { lock_id, stamp: 4 },
+    ];
+    let ran = [
+        Verdict::Results(vec![Ok(Reply::Bool(true)), Err(RequestError::NotFloat)]),
+        Verdict::Script { reply: "r".into(), failure: Some(RequestError::NotFloat) },
+    ];
+    let reasons = [Decline::OwnerUnheard, Decline::Queued, Decline::NoSource, Decline::NotNow, Decline::Unfit];
+    pin("Envelope", actions.map(|action| Envelope { action, op: Op::Exists }))
+        + &pin("Verdict", ran.into_iter().chain(reasons.map(Verdict::Declined)))
+}
+
 fn successors() -> String {
     let succession = Succession { epoch: 3, address: "a".into(), is_linked_elsewhere: true };
     pin("AdminRequest", [AdminRequest::Successor(StoreId(2))])
@@ -387,7 +409,8 @@ fn encrypted_backup() -> String {
 
 #[test]
 fn the_samples_of_version_9_keep_their_encodings() {
-    let groups = [encrypted_backup(), command_steps(), flushes(), scan_round(), write_batch(), round(), successors()];
+    let groups =
+        [encrypted_backup(), command_steps(), flushes(), scan_round(), write_batch(), round(), successors(), bundles()];
     let (actual, golden) = (groups.concat(), super::read(Path::new("tests/compat/version-9/messages.txt")));
     assert!(actual == golden, "an encoding has changed; this build writes:\n{actual}");
 }

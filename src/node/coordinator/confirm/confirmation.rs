@@ -19,10 +19,11 @@ use super::round::{Round, TIME_PARTS, acks_of, fewest};
 use crate::data::consistency::{Ack, Consistency};
 use crate::data::context::Context;
 use crate::data::id::{NodeId, OpId, Partition};
-use crate::data::op::Key;
+use crate::data::op::{Key, RequestError};
 use crate::node::coordinator::node_set::NodeMap;
 use crate::node::coordinator::quorum::Quorum;
 use crate::node::coordinator::request::{InFlightRequest, Stage};
+use crate::node::coordinator::unit::lock::Part;
 use crate::node::coordinator::{Coordinator, Origin, RequestContext, owners};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::types::needs::Handling;
@@ -125,12 +126,8 @@ pub(super) fn may_confirm(cx: &mut RequestContext, partition: Partition) -> Resu
 }
 
 impl Confirmation {
-    pub fn question(&self) -> Option<Ticket> {
-        if let Self::Asked(question) = self { Some(*question) } else { None }
-    }
-
     /// Returns true if a unit that begins at `now_us` could use the confirmation for only a small part of the usual time.
-    pub fn ends_soon(&self, now_us: u64) -> bool {
+    fn ends_soon(&self, now_us: u64) -> bool {
         matches!(self, Self::Given(confirmed) if confirmed.ends_us < now_us + UNIT_US / 4)
     }
 
@@ -322,14 +319,14 @@ impl Coordinator {
     ) -> Result<(), StoreError> {
         let Some(question) = self.questions.0.remove(&ticket) else { return Ok(()) };
         if let Asker::Unit(unit) = question.by {
-            let kept = [self.units.confirmation(&question.key, unit), self.prepared.get_mut(unit, &question.key)];
-            let asking =
-                kept.into_iter().flatten().filter(|it| matches!(it, Confirmation::Asked(asked) if *asked == ticket));
-            asking.for_each(|kept| *kept = outcome.clone());
+            let held = self.units.confirmation(&question.key, unit).into_iter();
+            let asking = held.filter(|it| matches!(it, Confirmation::Asked(asked) if *asked == ticket));
+            asking.for_each(|held| *held = outcome.clone());
         }
         for waiting in question.waiting {
             let Some(mut running) = self.unpark(waiting) else { continue };
             match question.by {
+                _ if running.bundle().is_some() => running.confirmation = outcome.clone(),
                 // The client may have retried at another node during the wait, and the owners were not asked about that.
                 Asker::Unit(_) => running.request.fresh &= running.needs.is_read() || running.is_waited_for(cx),
                 Asker::Read | Asker::Write | Asker::Retry => running.confirmation = outcome.clone(),
@@ -349,6 +346,33 @@ impl Coordinator {
         self.park(ticket, running);
     }
 
+    /// Returns a bundle once its confirmation is given or refused. Its voucher or its lock may save the question.
+    pub(in crate::node::coordinator) fn confirm_bundle(
+        &mut self,
+        cx: &mut RequestContext,
+        mut running: Box<InFlightRequest>,
+    ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
+        if let Confirmation::Vouched(theirs) = &running.confirmation {
+            running.confirmation = self.redeem(cx, &running, theirs)?;
+        }
+        if matches!(running.confirmation, Confirmation::Unasked) {
+            let unit = running.lock_id().map_or(0, |lock_id| lock_id.unit);
+            running.confirmation = match self.units.confirmation(&running.request.key, unit).cloned() {
+                Some(held @ (Confirmation::Asked(_) | Confirmation::Given(_))) if !held.ends_soon(cx.now.mono_us) => {
+                    held
+                }
+                _ => self.ask_contexts(cx, &running, Some(unit))?,
+            };
+        }
+        if let Confirmation::Asked(asked) = running.confirmation
+            && self.questions.is_open(asked)
+        {
+            self.await_question(running, asked);
+            return Ok(None);
+        }
+        Ok(Some(running))
+    }
+
     /// Returns the request if its read phase may begin, with `confirmed` set if that phase needs no other replica.
     /// `has_demand` is true if the request's session needs writes that the local replica may lack.
     pub(in crate::node::coordinator) fn pass_confirmation(
@@ -364,7 +388,7 @@ impl Coordinator {
         }
         let (needs, is_wanted) = (running.needs, running.wants_confirmation());
         // The owner that has left this very request unanswered gets its chance to reply only in a read phase.
-        let may_ask = !has_demand && running.unit.step.is_none() && running.unanswered_forward.is_none();
+        let may_ask = !has_demand && running.unit.part == Part::None && running.unanswered_forward.is_none();
         let is_unasked = |confirmation: &Confirmation| matches!(confirmation, Confirmation::Unasked) && is_wanted;
         if may_ask && (is_unasked(&confirmation) || matches!(confirmation, Confirmation::Vouched(_))) {
             if let Confirmation::Vouched(theirs) = &confirmation {
@@ -381,8 +405,7 @@ impl Coordinator {
                 running.timestamping.start = Some(cx.replica.clock.tick(cx.now, running.timestamping.min));
             }
         }
-        let gains =
-            needs.is_read() || needs.has_pre_read() || running.probe.numeric_recheck || running.unit.step.is_some();
+        let gains = needs.is_read() || needs.has_pre_read() || running.probe.numeric_recheck;
         running.confirmed = match confirmation {
             Confirmation::Given(confirmed) if !has_demand && confirmed.serves(cx, &running)? => Some(confirmed),
             Confirmation::Asked(asked) if gains && !has_demand && self.questions.is_open(asked) => {
@@ -391,11 +414,15 @@ impl Coordinator {
             }
             _ => None,
         };
+        if running.unit.part == Part::Tried && running.confirmed.is_none() {
+            let error = RequestError::Overloaded("the command must read other replicas".into());
+            return self.finish(cx, running, Err(error)).map(|()| None);
+        }
         if running.confirmed.as_ref().is_some_and(|it| it.is_for_one_write()) && !self.try_lock_key(&mut running) {
             self.await_key(cx, running, None);
             return Ok(None);
         }
         cx.stats.add("confirmed_requests_total", u64::from(running.confirmed.is_some()));
-        self.pass_step(cx, running)
+        Ok(Some(running))
     }
 }

@@ -73,7 +73,7 @@ impl InFlightRequest {
 
     /// Returns the context that goes along with this request, if this node could give it in answer to a question.
     pub(in crate::node::coordinator) fn voucher(&self, cx: &mut RequestContext) -> Result<Option<Context>, StoreError> {
-        let may_vouch = self.takes_voucher()
+        let may_vouch = (self.takes_voucher() || self.bundle().is_some())
             && self.request.fresh
             && self.undecided.is_none()
             && cx.view.version() >= OUTCOMES_VERSION

@@ -6,11 +6,13 @@
 //!
 //! The lock has a timeout, because the node that drives the unit may fail. Once a unit has lost the lock, all its further
 //! commands on that key are refused. `lock_set` decides in which order a unit asks for several keys.
+//!
+//! While transactions are queued for a key by their `stamps`, only they get its lock. A command waits for those that were queued
+//! when it arrived, and any other unit waits until the queue has drained.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::deferral::Deferral;
-use super::steps::{Job, Step};
+use super::stamps::StampQueue;
 use super::watch;
 use crate::data::id::{Dot, Partition};
 use crate::data::object::Object;
@@ -23,6 +25,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::RequestTicket;
 use crate::node::script_cache::{SCRIPT_BYTES_MAX, ScriptCache};
 use crate::storage::StoreError;
+use crate::wire::bundle::{Decline, Turn};
 use crate::wire::message::{Scope, Ticket};
 use crate::wire::unit::{Action, Claim, LockId};
 
@@ -43,6 +46,21 @@ const HEAD_START_US: u64 = 4_000_000;
 
 /// The error text that tells a forwarding node that its request is still queued. Nodes match on it: never change it.
 const STILL_WAITING: &str = "a transaction or script holds the key";
+/// The error text after which a node of protocol 8 sends the commands of a transaction one by one.
+const DECLINED: &str = "the command must wait for the one before it";
+
+/// The state of a request that runs one command of a bundle.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::node::coordinator) enum Part {
+    /// The request belongs to no bundle.
+    None,
+    /// The command may still be rolled back.
+    Tried,
+    Replicating {
+        bundle: Ticket,
+        index: usize,
+    },
+}
 
 /// A request's state with respect to the per-key lock of transactions and scripts.
 pub struct UnitRole {
@@ -52,9 +70,9 @@ pub struct UnitRole {
     pub(super) has_started: bool,
     /// True if this `Lock` asks for a confirmation.
     confirms: bool,
-    /// Set if the request was sent together with others, until it has taken effect.
-    pub(in crate::node::coordinator) step: Option<Box<Step>>,
-    pub(in crate::node::coordinator) deferral: Deferral,
+    pub(in crate::node::coordinator) part: Part,
+    /// The ticket under which a bundle has first waited for a key.
+    arrival: Option<Ticket>,
     /// This node's last dot before it granted the lock under which this `Run` runs. Its later writes to the key are the unit's.
     pub(in crate::node::coordinator) before_lock: Option<Dot>,
 }
@@ -62,29 +80,17 @@ pub struct UnitRole {
 impl UnitRole {
     /// Returns the role of a request, in which the variants of `Lock` and `Run` have their basic form.
     pub(in crate::node::coordinator) fn new(mut action: Option<Box<Action>>) -> Self {
-        let (mut confirms, mut step, mut deferral) = (false, None, Deferral::Forbidden);
+        let mut confirms = false;
         if let Some(action) = action.as_deref_mut() {
             match *action {
                 Action::LockAndConfirm { unit, claim, waited_us, wait_us } => {
                     (*action, confirms) = (Action::Lock { unit, claim, waited_us, wait_us }, claim != Claim::Reserved);
                 }
-                Action::Step { lock_id, place, is_last, is_timed } => {
-                    (*action, step) =
-                        (Action::Run(lock_id), Some(Step::new(lock_id, place, Job::Run { is_last, is_timed })));
-                }
-                Action::Take { lock_id, place, waited_us } => {
-                    step = Some(Step::new(lock_id, place, Job::Take { waited_us }))
-                }
-                Action::Defer(lock_id) => (*action, deferral) = (Action::Run(lock_id), Deferral::Allowed),
+                Action::Defer(lock_id) => *action = Action::Run(lock_id),
                 _ => {}
             }
         }
-        Self { action, has_started: false, confirms, step, deferral, before_lock: None }
-    }
-
-    /// Replaces a `Take` that has reached its owner and is due with `lock`.
-    pub(super) fn lock_and_confirm(&mut self, lock: Action) {
-        (self.action, self.confirms) = (Some(Box::new(lock)), true);
+        Self { action, has_started: false, confirms, part: Part::None, arrival: None, before_lock: None }
     }
 }
 
@@ -97,6 +103,8 @@ pub(in crate::node::coordinator) struct UnitLocks {
     due: BTreeSet<(u64, Key)>,
     /// A decaying maximum of the time for which recent transactions and scripts kept their keys locked.
     recent_lock_us: u64,
+    /// The highest stamp that this shard has proposed or learned.
+    stamp: u64,
     scripts: ScriptCache,
     /// The client requests that began in this batch to wait for a transaction or script, here or at another node.
     began_waiting: Vec<RequestTicket>,
@@ -119,6 +127,7 @@ struct KeyLock {
     claimants: BTreeMap<(u64, Ticket), (u64, Claim)>,
     /// The number of requests in `waiting` that precede all claimants, because they have already waited for one unit.
     overdue: usize,
+    queue: StampQueue,
     due_us: Option<u64>,
 }
 
@@ -126,6 +135,8 @@ struct Holder {
     unit: u64,
     since_us: u64,
     claim: Claim,
+    /// True if the holder has come from the queue of stamps.
+    is_stamped: bool,
     /// The unit for which the holder has last waited at another key.
     blocked_by: Option<u64>,
     confirmation: Confirmation,
@@ -135,13 +146,14 @@ struct Holder {
 
 impl KeyLock {
     fn grant(&mut self, unit: u64, claim: Claim, now_us: u64) {
-        let (blocked_by, confirmation, before) = Default::default();
-        self.holder = Some(Holder { unit, since_us: now_us, claim, blocked_by, confirmation, before });
+        let (is_stamped, blocked_by, confirmation, before) = Default::default();
+        self.holder = Some(Holder { unit, since_us: now_us, claim, is_stamped, blocked_by, confirmation, before });
         self.active_us = now_us;
     }
 
     fn vacate(&mut self) -> Option<Holder> {
-        self.overdue = self.waiting.len();
+        // The proposals that wait must not overtake the claimant for which the queue has drained.
+        self.overdue = if self.is_stamped() { 0 } else { self.waiting.len() };
         let holder = self.holder.take();
         if let Some((unit, active_us)) = self.lender.take() {
             self.grant(unit, Claim::Reserved, active_us);
@@ -149,18 +161,28 @@ impl KeyLock {
         holder
     }
 
+    fn is_stamped(&self) -> bool {
+        !self.queue.is_empty() || self.holder.as_ref().is_some_and(|holder| holder.is_stamped)
+    }
+
+    /// A queued transaction must wait for no unit that takes its keys in another order.
+    fn takes_proposals(&self) -> bool {
+        self.queue.has_room() && self.claimants.is_empty() && (self.holder.is_none() || self.is_stamped())
+    }
+
     fn is_reserved(&self) -> bool {
         self.holder.as_ref().is_some_and(|holder| holder.claim == Claim::Reserved)
     }
 
     /// Returns the place of a waiting request that may run although the key is reserved.
-    fn next_past_reservation(&self) -> Option<(u64, Ticket)> {
+    fn next_past_reservation(&self, is_command: impl Fn(Ticket) -> bool) -> Option<(u64, Ticket)> {
         let has_borrower = self.claimants.values().any(|(_, claim)| *claim == Claim::Running);
-        self.waiting.first().copied().filter(|_| self.is_reserved() && (self.overdue > 0 || !has_borrower))
+        let may_pass = self.is_reserved() && (self.overdue > 0 || !has_borrower);
+        self.waiting.iter().take_while(|_| may_pass).find(|(_, ticket)| is_command(*ticket)).copied()
     }
 
     fn is_wanted(&self) -> bool {
-        !self.waiting.is_empty() || !self.claimants.is_empty()
+        !self.waiting.is_empty() || !self.claimants.is_empty() || !self.queue.is_empty()
     }
 
     /// Returns the place of the request that gets the free key.
@@ -231,6 +253,9 @@ impl UnitLocks {
 
     /// Renews a unit's lock on `key` and returns it, or returns `None` if the unit has lost the lock.
     fn renew(&mut self, key: &Key, lock_id: LockId, now_us: u64) -> Option<&mut KeyLock> {
+        if let Some(queued) = self.keys.get_mut(key)?.queue.get_mut(lock_id.unit) {
+            queued.active_us = now_us;
+        }
         if let Some((_, active_us)) = self.keys.get_mut(key)?.lender.as_mut().filter(|(unit, _)| *unit == lock_id.unit)
         {
             *active_us = now_us;
@@ -250,7 +275,22 @@ impl UnitLocks {
         Some(&mut self.holder(key, unit)?.confirmation)
     }
 
-    pub(super) fn expiry_margin_us(&self) -> u64 {
+    /// Returns true if a bundle without locks may use `key` now.
+    pub(super) fn admits(&self, key: &Key, bundle: &InFlightRequest) -> bool {
+        let precedes = |queue: &StampQueue| bundle.unit.arrival.is_some_and(|ticket| ticket < queue.first_arrival());
+        self.keys.get(key).is_none_or(|lock| lock.holder.is_none() && (lock.queue.is_empty() || precedes(&lock.queue)))
+    }
+
+    /// Records the final stamp of a queued transaction, which all later proposals must exceed.
+    pub(super) fn finalize(&mut self, cx: &RequestContext, key: &Key, unit: u64, stamp: u64) {
+        self.stamp = self.stamp.max(stamp);
+        if let Some(lock) = self.keys.get_mut(key) {
+            lock.queue.finalize(unit, if cx.options.planted == InjectedBug::StampsIgnored { 0 } else { stamp });
+            self.schedule(key, Some(cx.now.mono_us));
+        }
+    }
+
+    fn expiry_margin_us(&self) -> u64 {
         (2 * self.recent_lock_us).clamp(EXPIRY_MARGIN_US_MIN, EXPIRY_MARGIN_US_MAX)
     }
 
@@ -263,6 +303,10 @@ impl UnitLocks {
 
     pub(super) fn release(&mut self, key: &Key, lock_id: LockId, now_us: u64) {
         self.forget_lender(key, lock_id.unit);
+        if let Some(lock) = self.keys.get_mut(key).filter(|lock| !lock.queue.is_empty()) {
+            lock.queue.remove(lock_id.unit);
+            self.schedule(key, Some(now_us));
+        }
         let Some(Holder { since_us, .. }) = self.renew(key, lock_id, now_us).and_then(KeyLock::vacate) else { return };
         let held_us = now_us.saturating_sub(since_us).min(EXPIRY_MARGIN_US_MAX);
         self.recent_lock_us = held_us.max(self.recent_lock_us - self.recent_lock_us / 16);
@@ -283,15 +327,12 @@ impl Coordinator {
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
     ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
-        if running.unit.has_started {
+        if running.unit.has_started || running.unit.part != Part::None {
             return Ok(Some(running));
         }
         let (key, now_us) = (&running.request.key, cx.now.mono_us);
         let (view, me) = (cx.view, cx.options.me);
-        let lost = || {
-            let node = view.name_of(me);
-            RequestError::Overloaded(format!("{node} no longer holds the key for this transaction or script"))
-        };
+        let lost = || lost_lock(view.name_of(me));
         let result = match running.unit.action.as_deref() {
             None | Some(Action::Visit { .. })
                 if !self.units.keys.contains_key(key) || cx.options.planted == InjectedBug::UnitsNotAwaited =>
@@ -316,8 +357,16 @@ impl Coordinator {
                 self.confirm_lock(cx, &running)?;
                 Ok(DONE)
             }
-            None | Some(Action::Begin { .. } | Action::Lock { .. } | Action::Visit { .. }) => {
-                self.wait_for_key(cx, running)?;
+            Some(&Action::Propose { unit }) if self.units.keys.get(key).is_none_or(KeyLock::takes_proposals) => {
+                Ok(self.propose(&running, unit, now_us))
+            }
+            Some(&Action::Stamp { lock_id, stamp }) => {
+                self.units.finalize(cx, key, lock_id.unit, stamp);
+                Ok(DONE)
+            }
+            Some(Action::Bundle(_)) => return self.begin_bundle(cx, running).map(|()| None),
+            None | Some(Action::Begin { .. } | Action::Lock { .. } | Action::Visit { .. } | Action::Propose { .. }) => {
+                self.wait_for_key(cx, running);
                 return Ok(None);
             }
             Some(Action::Run(lock_id)) => {
@@ -333,16 +382,12 @@ impl Coordinator {
                 }
                 Err(lost())
             }
-            Some(Action::LockAndConfirm { .. } | Action::Step { .. } | Action::Take { .. } | Action::Defer(_)) => {
-                unreachable!("a role holds the basic form")
+            Some(Action::LockAndConfirm { .. } | Action::Defer(_)) => unreachable!("a role holds the basic form"),
+            Some(Action::Step { .. } | Action::Take { .. }) => Err(RequestError::Overloaded(DECLINED.into())),
+            Some(Action::Settle { .. }) => {
+                Err(RequestError::Disconnected { node: view.name_of(me).to_string(), mutation: true })
             }
-            Some(&Action::Settle { lock_id, writes }) => {
-                return self.settle(cx, running, lock_id.unit, writes).map(|()| None);
-            }
-            Some(&Action::Prepare { unit }) => {
-                self.prepare(cx, &running, unit)?;
-                Ok(DONE)
-            }
+            Some(Action::Prepare { .. }) => Ok(DONE),
             Some(Action::Renew(lock_id)) => self.units.renew(key, *lock_id, now_us).map(|_| DONE).ok_or_else(lost),
             Some(Action::Blocked { lock_id, by }) => {
                 self.units.schedule(key, Some(now_us));
@@ -358,7 +403,6 @@ impl Coordinator {
             Some(Action::Changed { since, .. }) => Ok(watch::has_changed(cx, running.partition, key, since)?),
             Some(Action::End(lock_id)) => {
                 self.units.release(key, *lock_id, now_us);
-                self.groups.forget(lock_id.unit);
                 Ok(DONE)
             }
             Some(Action::StoreScript { source, .. }) if source.len() > SCRIPT_BYTES_MAX => {
@@ -399,21 +443,65 @@ impl Coordinator {
         Ok(true)
     }
 
-    fn wait_for_key(&mut self, cx: &mut RequestContext, mut running: Box<InFlightRequest>) -> Result<(), StoreError> {
-        if let Some(&Action::Lock { unit, .. }) = running.unit.action.as_deref().filter(|_| running.unit.confirms) {
-            self.prepare(cx, &running, unit)?;
-        }
-        let (ticket, key) = (self.ticket(), &running.request.key);
-        let lock = self.units.keys.entry(key.clone()).or_insert_with(|| {
+    /// Returns the lock of a request's key, and creates it if needed.
+    fn lock_of(&mut self, running: &InFlightRequest) -> &mut KeyLock {
+        let key = &running.request.key;
+        self.units.keys.entry(key.clone()).or_insert_with(|| {
             let same_partition = self.running.values().filter(|other| other.partition == running.partition);
             let started = same_partition.filter(|other| other.unit.has_started && other.request.key == *key);
             KeyLock { running: started.count(), ..KeyLock::default() }
-        });
+        })
+    }
+
+    /// Queues a transaction for the key of its request, and returns the proposed stamp.
+    fn propose(&mut self, running: &InFlightRequest, unit: u64, now_us: u64) -> Reply {
+        self.units.stamp = self.units.stamp.saturating_add(1);
+        let (stamp, arrival) = (self.units.stamp, self.ticket());
+        self.lock_of(running).queue.propose(unit, stamp, arrival, now_us);
+        self.units.schedule(&running.request.key, Some(now_us));
+        Reply::Integer(stamp as i64)
+    }
+
+    /// Returns a bundle if it may use all its known keys. Otherwise the bundle waits for one, or fails for a lost lock.
+    pub(super) fn pass_bundle_keys(
+        &mut self,
+        cx: &mut RequestContext,
+        mut running: Box<InFlightRequest>,
+    ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
+        let Some(bundle) = running.bundle() else { return Ok(Some(running)) };
+        let turn = bundle.turn;
+        let is_missing = |key: &&Key| match turn {
+            Turn::Free { .. } => !self.units.admits(key, &running),
+            Turn::Held { lock_id, .. } => {
+                let holder = self.units.renew(key, lock_id, cx.now.mono_us).and_then(|lock| lock.holder.as_mut());
+                holder.map(|holder| holder.claim = Claim::Running).is_none()
+            }
+        };
+        let missing = bundle.work.keys().find(is_missing).cloned();
+        let Some(key) = missing else { return Ok(Some(running)) };
+        if let Turn::Held { lock_id, .. } = turn
+            && self.units.keys.get_mut(&key).is_none_or(|lock| lock.queue.get_mut(lock_id.unit).is_none())
+        {
+            let error = lost_lock(cx.view.name_of(cx.options.me));
+            return self.finish(cx, running, Err(error)).map(|()| None);
+        }
+        // Any of its keys stands for the bundle.
+        running.request.key = key;
+        self.wait_for_key(cx, running);
+        Ok(None)
+    }
+
+    fn wait_for_key(&mut self, cx: &mut RequestContext, mut running: Box<InFlightRequest>) {
+        let ticket = self.ticket();
+        running.unit.arrival.get_or_insert(ticket);
+        let (lock, key) = (self.lock_of(&running), &running.request.key);
         let (now_us, mut place_us) = (cx.now.mono_us, running.deadline_us);
         let action = running.unit.action.as_deref();
         if let Some(&Action::Lock { unit, claim, waited_us, .. }) = action {
             place_us = now_us.saturating_sub(waited_us) + if claim == Claim::Running { 0 } else { HEAD_START_US };
             lock.claimants.insert((place_us, ticket), (unit, claim));
+        } else if let Some(Turn::Held { lock_id, .. }) = running.bundle().map(|bundle| bundle.turn) {
+            lock.queue.get_mut(lock_id.unit).into_iter().for_each(|queued| queued.bundle = Some(ticket));
         } else {
             lock.waiting.insert((place_us, ticket));
         }
@@ -422,12 +510,16 @@ impl Coordinator {
         let report_us = REPORT_AFTER_US.min(running.remaining_us(cx) / 2);
         running.wake_us = match action {
             Some(Action::Lock { wait_us, .. } | Action::Visit { wait_us }) => now_us + report_us.min(*wait_us),
+            // A bundle's writes must still count as first attempts. One whose time is over still gets a key that is due now.
+            Some(Action::Bundle(_)) => {
+                (now_us + 1).max(running.started_us + report_us.min(running.request.timeout_us / 8))
+            }
+            Some(Action::Propose { .. }) => now_us + report_us,
             _ if running.is_forwarded() => now_us + report_us,
             _ => running.deadline_us,
         };
         running.stage = Stage::AwaitingUnit { place_us };
         self.park(ticket, running);
-        Ok(())
     }
 
     /// Ends the wait of a request for a locked key. `place` is its entry in the lock's queue. The sender
@@ -441,9 +533,16 @@ impl Coordinator {
         let (key, now_us, margin_us) = (&running.request.key, cx.now.mono_us, self.units.expiry_margin_us());
         self.units.schedule(key, Some(now_us));
         let Some(lock) = self.units.keys.get_mut(key) else { return self.finish(cx, running, Err(waited_too_long())) };
-        let is_next = lock.holder.is_none() && lock.running == 0 && lock.next() == Some(place);
+        let is_next = lock.holder.is_none() && lock.queue.is_empty() && lock.running == 0 && lock.next() == Some(place);
         lock.dequeue(place);
+        if running.bundle().is_some_and(|bundle| matches!(bundle.turn, Turn::Held { .. })) {
+            return self.decline(cx, running, Decline::Queued);
+        }
+        // A request that comes again is a new arrival, which a long queue would keep out forever.
+        lock.queue.is_closed |= lock.is_stamped();
         let result = match running.unit.action.as_deref() {
+            Some(Action::Bundle(_)) => return self.decline(cx, running, Decline::NotNow),
+            Some(Action::Propose { .. }) => Ok(Reply::Bool(false)),
             Some(Action::Visit { .. }) => {
                 lock.running += 1;
                 // The holder's commands take all of this node's later writes to the key for their own.
@@ -472,11 +571,9 @@ impl Coordinator {
         &mut self,
         cx: &mut RequestContext,
     ) -> Result<(), StoreError> {
-        self.advance_groups(cx)?;
         while let Some((_, key)) = self.units.due.first().filter(|(at_us, _)| *at_us <= cx.now.mono_us).cloned() {
             self.units.schedule(&key, None);
             self.advance_unit_lock(cx, &key)?;
-            self.advance_groups(cx)?;
         }
         Ok(())
     }
@@ -487,9 +584,8 @@ impl Coordinator {
         let now_us = cx.now.mono_us;
         let margin_us = self.units.expiry_margin_us();
         let Some(lock) = self.units.keys.get_mut(key) else { return Ok(()) };
-        if let Some(place) = lock.next_past_reservation()
-            && self.running.get(&place.1).is_some_and(|next| next.is_command())
-        {
+        let is_command = |ticket| self.running.get(&ticket).is_some_and(|next| next.is_command());
+        if let Some(place) = lock.next_past_reservation(is_command) {
             lock.dequeue(place);
             lock.running += 1;
             self.units.schedule(key, Some(now_us));
@@ -512,6 +608,10 @@ impl Coordinator {
             cx.stats.add("unit_leases_expired_total", 1);
             return self.advance_unit_lock(cx, key);
         }
+        if !lock.queue.is_empty() {
+            return self.advance_queue(cx, key);
+        }
+        lock.queue.is_closed = false;
         let Some(place @ (_, ticket)) = lock.next() else {
             self.units.keys.remove(key);
             return Ok(());
@@ -526,12 +626,46 @@ impl Coordinator {
                 return Ok(());
             }
             lock.grant(*unit, lock.claimants.get(&place).map_or(Claim::Firm, |(_, claim)| *claim), now_us);
-        } else if next.is_some() {
+        } else if is_command(ticket) {
             lock.running += 1;
         }
         lock.dequeue(place);
         self.units.schedule(key, Some(now_us));
         self.unpark(ticket).map_or(Ok(()), |next| self.resume(cx, next))
+    }
+
+    /// Passes a key that no unit holds to a request that precedes all queued transactions, or else to the lowest of those.
+    fn advance_queue(&mut self, cx: &mut RequestContext, key: &Key) -> Result<(), StoreError> {
+        let (now_us, margin_us) = (cx.now.mono_us, self.units.expiry_margin_us());
+        let Some(lock) = self.units.keys.get_mut(key) else { return Ok(()) };
+        let Some(lowest) = lock.queue.lowest() else { return Ok(()) };
+        let precedes = |(_, ticket): &(u64, Ticket)| {
+            let action = || self.running.get(ticket).and_then(|next| next.unit.action.as_deref());
+            *ticket < lock.queue.first_arrival() && !matches!(action(), Some(Action::Begin { .. }))
+        };
+        let (earlier, ends_us) = (lock.waiting.iter().copied().find(precedes), lowest.active_us + LOCK_TIMEOUT_US);
+        let (mut next, mut due_us) = (None, now_us);
+        if let Some(place) = earlier {
+            lock.dequeue(place);
+            lock.running += usize::from(self.running.get(&place.1).is_some_and(|next| next.is_command()));
+            next = Some(place.1);
+        } else if now_us >= ends_us {
+            lock.queue.remove(lowest.unit);
+            cx.stats.add("unit_leases_expired_total", 1);
+        } else if !lowest.is_final || lock.running > 0 {
+            due_us = ends_us;
+        } else if let Some(wait_us) = expires_within(cx, cx.view.partition_of(&key.bytes), key, margin_us)? {
+            due_us += wait_us;
+        } else {
+            lock.queue.remove(lowest.unit);
+            lock.grant(lowest.unit, Claim::Running, now_us);
+            lock.holder.iter_mut().for_each(|holder| holder.is_stamped = true);
+            // The transactions of a failed driver expire together, and not one after another.
+            (lock.active_us, next) = (lowest.active_us, lowest.bundle);
+            cx.stats.add("units_total", 1);
+        }
+        self.units.schedule(key, Some(due_us));
+        next.and_then(|ticket| self.unpark(ticket)).map_or(Ok(()), |next| self.resume(cx, next))
     }
 
     /// Gives the lock that has just been granted to `running` the confirmation that this request has asked for.
@@ -541,7 +675,7 @@ impl Coordinator {
         if !matches!(self.units.confirmation(key, unit), Some(Confirmation::Unasked)) {
             return Ok(());
         }
-        let confirmation = self.take_prepared(cx, running, unit)?;
+        let confirmation = self.ask_contexts(cx, running, Some(unit))?;
         let incarnation = cx.replica.incarnation;
         let state = cx.replica.loaded(running.partition);
         let before = state.map(|state| Dot { incarnation, counter: state.seen.greatest(incarnation).max(state.spent) });
@@ -554,6 +688,13 @@ impl Coordinator {
     /// Starts a command that has waited, or tells a unit that it has got the key.
     fn resume(&mut self, cx: &mut RequestContext, mut next: Box<InFlightRequest>) -> Result<(), StoreError> {
         next.stage = Stage::Starting;
+        if next.bundle().is_some() {
+            return self.begin_bundle(cx, next);
+        }
+        if let Some(&Action::Propose { unit }) = next.unit.action.as_deref() {
+            let stamp = self.propose(&next, unit, cx.now.mono_us);
+            return self.finish(cx, next, Ok(stamp));
+        }
         if !next.is_command() {
             cx.stats.add("units_total", 1);
             self.confirm_lock(cx, &next)?;
@@ -574,7 +715,7 @@ const DONE: Reply = Reply::Bool(true);
 /// Keys can expire during a transaction or script. If the key expired between `SET key 0 NX PX 1000` and `INCR key`,
 /// the counter would be left without an expiry, and on a busy key nearly every expiry falls inside some transaction or
 /// script. A transaction or script therefore waits for an imminent expiry to pass before it begins.
-pub(super) fn expires_within(
+fn expires_within(
     cx: &mut RequestContext,
     partition: Partition,
     key: &Key,
@@ -594,6 +735,10 @@ pub(super) fn expires_within(
     Ok((1..=margin_us / 1_000).find(|ms| !is_live_in(*ms)).map(|ms| ms * 1_000))
 }
 
+fn lost_lock(node: &str) -> RequestError {
+    RequestError::Overloaded(format!("{node} no longer holds the key for this transaction or script"))
+}
+
 /// Returns the report that a forwarded request has not run, because it waits for its key.
 pub(in crate::node::coordinator) fn still_waiting() -> RequestError {
     RequestError::Overloaded(STILL_WAITING.into())
@@ -605,7 +750,7 @@ pub(super) fn is_still_waiting(error: &RequestError) -> bool {
 }
 
 /// Returns the error for a request whose deadline passed while it waited for its key.
-pub(super) fn waited_too_long() -> RequestError {
+pub(crate) fn waited_too_long() -> RequestError {
     let missing = vec!["its turn at the key, which other commands, transactions or scripts held".to_string()];
     RequestError::Timeout { needed: 0, got: 0, missing, mutation: false }
 }

@@ -8,11 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::lock::{REPORT_AFTER_US, waited_too_long};
-use crate::data::collect::CollectTree;
 use crate::data::id::NodeId;
 use crate::data::op::{Key, Reply, RequestError};
 use crate::node::injected_bugs::InjectedBug;
-use crate::wire::unit::{Action, Claim, LockId, Place};
+use crate::wire::unit::{Action, Claim, LockId};
 
 /// The most keys whose locks one unit takes. Each needs four renewals per second.
 const LOCKS_MAX: usize = 1_024;
@@ -123,24 +122,14 @@ impl LockSet {
         if self.held.is_empty() { self.declare(vec![key], now_us) } else { self.start(Phase::Reaching(key), now_us) }
     }
 
-    /// Returns the requests that have the owner confirm the declared keys.
-    pub fn preparations(&self) -> Vec<(Key, Action)> {
-        self.declared.iter().map(|key| (key.clone(), Action::Prepare { unit: self.unit })).collect()
+    /// Returns the request that queues the unit for a key. The caller records a key that has accepted it as granted.
+    pub fn proposal(&self) -> Action {
+        Action::Propose { unit: self.unit }
     }
 
-    /// Makes the unit act as if it had all declared keys at `node`, and returns the requests that take them, in order. `place`
-    /// gives the place of the request with an index.
-    pub fn assume(&mut self, node: NodeId, mut place: impl FnMut(usize) -> Place, now_us: u64) -> Vec<(Key, Action)> {
-        let (lock_id, waited_us) = (LockId { unit: self.unit, node }, now_us.saturating_sub(self.started_us));
-        (self.held, self.phase) = (self.declared.iter().map(|key| (key.clone(), node)).collect_tree(), Phase::Ready);
-        let take = |(at, key): (usize, &Key)| (key.clone(), Action::Take { lock_id, place: place(at), waited_us });
-        self.declared.iter().enumerate().map(take).collect()
-    }
-
-    /// Undoes [`Self::assume`]. `holder` is set if the first key was refused. Fails if the unit has waited for too long.
-    pub fn withdraw(&mut self, holder: Option<u64>, now_us: u64) -> Result<(), RequestError> {
-        (self.held, self.phase, self.refused_by) = (BTreeMap::new(), Phase::Opening, holder);
-        if holder.is_some() { self.advance(now_us) } else { Ok(()) }
+    /// Makes the unit use `keys` without their locks.
+    pub fn visit(&mut self, keys: &[Key]) {
+        self.visited.extend(keys.iter().cloned());
     }
 
     fn start(&mut self, phase: Phase, now_us: u64) {

@@ -4,13 +4,13 @@
 //! unit: it decides which key to ask for next. `routing` keeps a unit's requests at the owner that granted the lock, and
 //! `watch` detects the writes that fail a `WATCH`.
 //!
-//! The other files save round trips: `preparation` before a unit has its locks, `steps` for the commands of a transaction,
-//! and `deferral` for the writes of a script.
+//! `bundle` and `trial` run many commands as one request, which needs no lock if they are a whole unit. `stamps` orders the
+//! locks of transactions on several slots.
 
-pub(super) mod deferral;
+pub(crate) mod bundle;
 pub(super) mod lock;
 pub(crate) mod lock_set;
-pub(super) mod preparation;
 mod routing;
-pub(super) mod steps;
+mod stamps;
+pub(crate) mod trial;
 pub(crate) mod watch;

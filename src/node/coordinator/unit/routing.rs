@@ -49,7 +49,10 @@ impl Coordinator {
         tried: &NodeSet,
     ) -> Option<NodeId> {
         let action = running.unit.action.as_deref().filter(|_| self.units.lacks_room)?;
-        if !matches!(action, Action::Begin { .. } | Action::Lock { .. } | Action::Prepare { .. }) {
+        if !matches!(
+            action,
+            Action::Begin { .. } | Action::Lock { .. } | Action::Prepare { .. } | Action::Propose { .. }
+        ) {
             return None;
         }
         let (me, now_us) = (cx.options.me, cx.now.mono_us);

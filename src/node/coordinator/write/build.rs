@@ -24,6 +24,8 @@ use crate::node::coordinator::read::merge::MissedRemovals;
 use crate::node::coordinator::request::{ExistingState, InFlightRequest, Payload, ProbeState};
 use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::retry::attempts::Marker;
+use crate::node::coordinator::unit::lock::Part;
+use crate::node::coordinator::unit::trial::Done;
 use crate::node::coordinator::{Coordinator, ROUNDS_MAX, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
@@ -40,6 +42,25 @@ use crate::wire::message::{RepairRow, Scope};
 /// The maximum number of times that a write repeats its pre-read because a newer write arrived meanwhile. The limit
 /// ends the loop on a hot key. One repeat is too few, because the node may stall during that repeat.
 const REREADS_MAX: u8 = 3;
+
+/// A write that this node has stored, and has sent to no other.
+pub(in crate::node::coordinator) struct StoredWrite {
+    pub running: Box<InFlightRequest>,
+    pub reply: Reply,
+    change: Change,
+}
+
+enum Change {
+    /// A new delta, and the rows that were read for it.
+    New(Delta, Object),
+    None(Payload),
+}
+
+impl StoredWrite {
+    pub fn has_effect(&self) -> bool {
+        matches!(self.change, Change::New(..))
+    }
+}
 
 impl Coordinator {
     /// Builds the delta of a write, stores it locally and starts replication. `object` holds the rows that were read,
@@ -329,17 +350,15 @@ impl Coordinator {
         }
         // A transaction that repeats its commands must know which of them have certainly run before.
         running.receipt.duplicate = !running.request.fresh && running.unit.action.is_none();
-        self.release_key(cx, &mut running)?;
-        self.let_unit_continue(cx, &mut running, &reply);
-        self.replicate(cx, running, payload, reply, 0)
+        self.send_stored(cx, StoredWrite { running, reply, change: Change::None(payload) })
     }
 
     /// Stores a new delta and replicates it. `object` holds the rows that were read.
     fn commit(
         &mut self,
         cx: &mut RequestContext,
-        mut running: Box<InFlightRequest>,
-        mut object: Object,
+        running: Box<InFlightRequest>,
+        object: Object,
         owner: bool,
         delta: Delta,
         reply: Reply,
@@ -347,10 +366,38 @@ impl Coordinator {
         if !self.store_locally(cx, &running, &delta, owner)? {
             return self.finish(cx, running, Err(hints_full()));
         }
+        self.send_stored(cx, StoredWrite { running, reply, change: Change::New(delta, object) })
+    }
+
+    /// Replicates a stored write, unless its bundle may still be rolled back.
+    #[inline]
+    pub(in crate::node::coordinator) fn send_stored(
+        &mut self,
+        cx: &mut RequestContext,
+        write: StoredWrite,
+    ) -> Result<(), StoreError> {
+        if write.running.unit.part == Part::Tried {
+            self.bundles.done = Some(Done::Stored(write));
+            return Ok(());
+        }
+        let StoredWrite { mut running, reply, change } = write;
+        // A write on a confirmed copy is final, so the next unit may begin.
+        if running.confirmed.is_some() {
+            self.units.note_finished(&mut running, cx.now.mono_us);
+        }
+        let (delta, mut object) = match change {
+            Change::New(delta, object) => (delta, object),
+            Change::None(payload) => {
+                self.release_key(cx, &mut running)?;
+                return self.replicate(cx, running, payload, reply, 0);
+            }
+        };
         self.note_removal(cx, &mut running, &delta, &object)?;
         // Store the rows that received the TTL but have not reached this replica yet, so that the next addition here
         // joins their generation. This comes after the delta, because storing them may allocate dots.
-        if owner && matches!(running.needs.handling, Handling::SetsExpiry { stores_rows: true }) {
+        if running.needs.handling == (Handling::SetsExpiry { stores_rows: true })
+            && cx.view.is_owner(running.partition, cx.options.me)
+        {
             let state = cx.replica.state(cx.overlay, running.partition)?;
             object.rows.retain(|_, row| row.dots().into_iter().any(|dot| !state.seen.contains(dot)));
             if !is_syncing(cx, running.partition, object.rows.values().flat_map(Row::dots))? {
@@ -364,18 +411,7 @@ impl Coordinator {
         let rounds = if running.confirmed.is_some() { ROUNDS_MAX } else { 0 };
         running.counter_reset.applied |= running.confirmed.is_some();
         self.answer_early(cx, &running, &delta, &reply);
-        self.let_unit_continue(cx, &mut running, &reply);
         self.replicate(cx, running, Payload::Delta(Arc::new(delta)), reply, rounds)
-    }
-
-    /// Lets the next command of a transaction or script run, or the next unit begin, if the write has been stored on a confirmed copy.
-    #[inline]
-    fn let_unit_continue(&mut self, cx: &mut RequestContext, running: &mut InFlightRequest, reply: &Reply) {
-        if running.confirmed.is_some() {
-            self.units.note_finished(running, cx.now.mono_us);
-            self.complete_step(running, cx.now.mono_us);
-            self.defer(cx, running, reply);
-        }
     }
 
     /// Searches all local members and fields of the key for a live entry whose expiry an addition can adopt. Returns

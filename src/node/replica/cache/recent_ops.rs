@@ -114,6 +114,12 @@ impl RecentOps {
         Some((partition, Known { dot, tally }))
     }
 
+    /// Forgets an operation that was rolled back.
+    pub(in crate::node::replica) fn remove(&mut self, op_id: OpId) {
+        let holders = self.generations.iter_mut().filter(|generation| generation.may_have(op_id));
+        holders.for_each(|generation| _ = generation.known.remove(&op_id));
+    }
+
     /// Records an operation of the first partition.
     pub fn insert(&mut self, op_id: OpId, known: Known, at_us: u64) {
         self.record(op_id, Partition(0), known, at_us);

@@ -1,0 +1,274 @@
+//! Sends a script, or consecutive commands of a transaction, to the owner of their slot as one request (`wire::bundle`).
+//!
+//! No bundle removes or replaces a value after a read, so a `DEL` never removes data whose earlier read has got no reply.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::order::{Order, has_policy};
+use super::runner::Runner;
+use super::step::{ReadyCommand, Work};
+use crate::api::backend::{Backend, has_bug};
+use crate::api::resp::execute::{self, action_request, send_action};
+use crate::api::resp::guarantees::Guarantees;
+use crate::api::resp::keys::{paged_read, paged_removal};
+use crate::api::resp::plan::{Plan, RequestOptions};
+use crate::api::resp::pop::Source;
+use crate::api::resp::protocol::outcome::{Answer, ErrorReply, cluster_failure};
+use crate::data::choices::Choices;
+use crate::data::consistency::{Level, Receipt};
+use crate::data::op::{Key, Op, Outcome, Request, RequestError, Response};
+use crate::host::clock::mono_us;
+use crate::node::coordinator::unit::lock_set::TIMEOUTS_MAX;
+use crate::node::coordinator::waited_too_long;
+use crate::node::injected_bugs::InjectedBug;
+use crate::ring::slot::slot;
+use crate::wire::bundle::{self, Bundle, COMMANDS_MAX, Command, Decline, Turn, Verdict};
+use crate::wire::unit::Action;
+
+/// The most bytes of keys and values in the commands of one bundle.
+const COMMANDS_BYTES_MAX: usize = 256 << 10;
+
+/// The verdict on a bundle, or the error that leaves its outcome unknown.
+type Sent = (Result<Verdict, RequestError>, Receipt);
+
+/// The commands of a transaction that have yet to run, and the answers of those that have run in a bundle.
+pub(super) struct Remaining {
+    /// Each command comes with its index in the transaction, and so does each answer.
+    pub steps: VecDeque<(usize, ReadyCommand)>,
+    pub answers: VecDeque<(usize, Answer)>,
+    /// Set if the transaction is queued at its keys, and gets each with its first bundle there.
+    pub stamp: Option<u64>,
+    /// The commands with a lower index are sent one by one.
+    bundled_from: usize,
+}
+
+impl Remaining {
+    pub fn new(steps: Vec<(usize, ReadyCommand)>) -> Self {
+        Self { steps: steps.into(), answers: VecDeque::new(), stamp: None, bundled_from: 0 }
+    }
+}
+
+/// Returns the error of a write that has run, but whose effect depends on the command with the index `at`.
+fn in_doubt(what: &str, at: usize) -> RequestError {
+    let missing = vec![format!("the {what} of command {} of the transaction", at + 1)];
+    RequestError::Timeout { needed: 0, got: 0, missing, mutation: true }
+}
+
+impl Runner {
+    /// Returns the key and the operation of a command that a bundle may contain.
+    pub(super) fn bundled<'a>(&self, step: &'a ReadyCommand) -> Option<(&'a Key, &'a Op)> {
+        let (Work::Plan(Plan::One(key, op, _)) | Work::Timed(Plan::One(key, op, _), ..)) = &step.work else {
+            return None;
+        };
+        let is_plain =
+            step.order == Order::Eventual && step.guarantees.promise().is_none() && step.guarantees.if_equal.is_none();
+        // The owner confirms nothing at level `one`, nor for a possible retry.
+        let is_confirmed = step.terms.consistency.read != Level::Count(1) && step.terms.op_id.is_none();
+        let is_single = Source::of(op).is_none() && !(op.is_read() && paged_read::is_whole(op));
+        let may_run = self.backend.has_version_9()
+            && !has_policy(&self.backend, key)
+            && step.keeps_level(&self.backend, key)
+            && key.bytes.len() + op.payload_bytes() <= COMMANDS_BYTES_MAX;
+        (is_plain && is_confirmed && is_single && may_run).then_some((key, op))
+    }
+
+    /// Returns the next commands, as far as they may share a bundle.
+    fn next_commands(&self, remaining: &mut Remaining) -> Vec<Command> {
+        let (mut commands, budget) = (Vec::new(), self.command_budget());
+        let (mut common, mut has_read, mut bytes) = (None, false, 0);
+        for (_, step) in remaining.steps.iter_mut().take(COMMANDS_MAX) {
+            let is_planned = self.refresh(&mut step.work).is_ok();
+            let Some((key, op)) = self.bundled(step).filter(|_| is_planned) else { break };
+            let lock_id = self.locks.as_ref().and_then(|locks| locks.route.lock_id(key));
+            let own = (slot(&key.bytes), lock_id, step.terms.consistency, step.terms.timeout_us);
+            bytes += key.bytes.len() + op.payload_bytes();
+            if *common.get_or_insert(own) != own
+                || bytes > COMMANDS_BYTES_MAX
+                || has_read && (op.only_removes() || matches!(op, Op::Set { .. } | Op::HashSet { .. }))
+                || execute::refusal(key, op, &step.terms, &budget).is_some()
+            {
+                break;
+            }
+            has_read |= op.is_read();
+            let request = execute::request(&self.backend, key.clone(), op.clone(), &step.terms, 0);
+            let Request { key, op, op_id, .. } = paged_removal::first_attempt(&self.backend, request);
+            let is_timed =
+                matches!(step.work, Work::Timed(..)) && !has_bug(&self.backend, InjectedBug::TtlsCountFromQueueing);
+            commands.push(Command { key, op, op_id, is_timed, releases: false });
+        }
+        commands
+    }
+
+    async fn send_bundle(&self, turn: Turn, work: bundle::Work, terms: RequestOptions) -> Sent {
+        let declined = Ok(Verdict::Declined(Decline::NotNow));
+        let Some(key) = work.keys().next().cloned() else { return (declined, Receipt::default()) };
+        let mut request = action_request(key, Action::Bundle(Box::new(Bundle { turn, work })), terms);
+        (request.op_id, request.fresh, request.remember) =
+            ((!request.op.is_read()).then(|| self.backend.op_id()), true, false);
+        let Response { result, receipt } = self.backend.submit(request, &Arc::default()).await;
+        let verdict = match result {
+            Ok(reply) => Verdict::of(&reply).ok_or_else(|| RequestError::Protocol("a bundle got no verdict".into())),
+            Err(error) if error.outcome() == Outcome::Unknown => Err(error),
+            Err(_) => declined,
+        };
+        (verdict, receipt)
+    }
+
+    /// Returns the turn of a bundle at the first owner of `key` that answers.
+    async fn probe(&self, key: &Key, terms: RequestOptions) -> Option<Turn> {
+        let Response { result, receipt } = send_action(&self.backend, key, Action::Prepare { unit: 0 }, terms).await;
+        (result.is_ok() && self.check_client().is_ok()).then_some(Turn::Free { owner: receipt.coordinator })
+    }
+
+    /// Runs a script at the first reachable owner of its keys, without locks.
+    pub(super) async fn send_free(&self, work: bundle::Work, terms: RequestOptions) -> Sent {
+        let sent = self.send_bundle(Turn::Free { owner: None }, work.clone(), terms).await;
+        let key = work.keys().next().cloned();
+        if let (Ok(Verdict::Declined(Decline::OwnerUnheard)), Some(key)) = (&sent.0, key)
+            && let Some(turn) = Box::pin(self.probe(&key, terms)).await
+        {
+            return self.send_bundle(turn, work, terms).await;
+        }
+        sent
+    }
+
+    /// Runs a whole transaction as one bundle, without locks. Returns false if it has changed nothing. A failed command on one of
+    /// the `dispensable` keys is repeated.
+    pub(super) async fn run_whole(&mut self, remaining: &mut Remaining, dispensable: &[Key]) -> bool {
+        let mut next = Some(Turn::Free { owner: None });
+        while let Some(turn) = next.take() {
+            let (commands, sent_us) = (self.next_commands(remaining), mono_us());
+            if commands.is_empty() || commands.len() < remaining.steps.len() {
+                break;
+            }
+            let terms = remaining.steps[0].1.terms;
+            let sent = self.send_bundle(turn, bundle::Work::Commands(commands.clone()), terms).await;
+            match &sent.0 {
+                Ok(Verdict::Declined(Decline::OwnerUnheard)) => {
+                    next = Box::pin(self.probe(&commands[0].key, terms)).await;
+                    continue;
+                }
+                Ok(Verdict::Declined(_)) => break,
+                Ok(Verdict::Results(results)) if results.iter().all(Result::is_ok) => {}
+                _ => {
+                    let mut locks = self.declare(Vec::new(), None, terms);
+                    locks.route.visit(dispensable);
+                    self.locks = Some(locks);
+                }
+            }
+            self.take_results(remaining, commands, sent, sent_us).await;
+            return true;
+        }
+        false
+    }
+
+    /// Runs the next commands as a bundle under the transaction's locks, if all earlier answers were taken. Fails only if
+    /// the transaction has run no command.
+    pub(super) async fn run_held(&mut self, remaining: &mut Remaining) -> Result<(), ErrorReply> {
+        let Some(locks) = self.locks.as_ref().map(|locks| locks.route.clone()) else { return Ok(()) };
+        let Some((at, terms)) = remaining.steps.front().map(|(at, step)| (*at, step.terms)) else { return Ok(()) };
+        if at < remaining.bundled_from || !remaining.answers.is_empty() || self.is_serial() {
+            return Ok(());
+        }
+        let (began_us, stamp, mut announces) = (mono_us(), remaining.stamp, at == 0);
+        loop {
+            let (mut commands, sent_us) = (self.next_commands(remaining), mono_us());
+            let Some(lock_id) = commands.first().and_then(|first| locks.lock_id(&first.key)) else { return Ok(()) };
+            self.mark_releases(&mut commands, remaining);
+            match stamp {
+                Some(stamp) if announces => locks.announce(&self.backend, stamp, &commands),
+                None if matches!(&commands[..], [only] if !only.releases) => return Ok(()),
+                _ => {}
+            }
+            let work = bundle::Work::Commands(commands.clone());
+            match self.send_bundle(Turn::Held { lock_id, stamp }, work, terms).await {
+                // The transaction ahead may be waiting for a stamp that was lost.
+                (Ok(Verdict::Declined(Decline::Queued)), _) => announces = true,
+                (Ok(Verdict::Declined(_)), _) => {
+                    remaining.bundled_from = at + commands.len();
+                    return Ok(());
+                }
+                sent => {
+                    let released = commands.iter().filter(|command| command.releases && sent.0.is_ok());
+                    released.for_each(|command| locks.note_released(&command.key));
+                    self.take_results(remaining, commands, sent, sent_us).await;
+                    return Ok(());
+                }
+            }
+            if at == 0 {
+                self.check_client()?;
+                if mono_us() - began_us >= terms.timeout_us.saturating_mul(TIMEOUTS_MAX) {
+                    return Err(waited_too_long().into());
+                }
+            }
+        }
+    }
+
+    /// Marks the next `commands` after which the transaction needs neither their key nor one that it has yet to take. A `PUBLISH`
+    /// needs all keys, so that messages leave in the order of their transactions.
+    fn mark_releases(&self, commands: &mut [Command], remaining: &Remaining) {
+        let (Some(locks), Some(first), count) = (&self.locks, commands.first(), commands.len()) else { return };
+        let may_release = remaining.stamp.is_some() || locks.route.may_release(slot(&first.key.bytes));
+        for command in commands {
+            let is_finished = remaining.steps.iter().skip(count).all(|(_, later)| match &later.work {
+                Work::Plan(Plan::Now(_)) => true,
+                Work::Plan(Plan::One(key, ..)) | Work::Timed(Plan::One(key, ..), ..) => {
+                    *key != command.key && locks.route.lock_id(key).is_some()
+                }
+                _ => false,
+            });
+            command.releases = may_release && is_finished || has_bug(&self.backend, InjectedBug::KeysReleasedEarly);
+        }
+    }
+
+    /// Turns the results of a bundle that may have run into answers. After a failure, its final reads stay among the steps.
+    async fn take_results(&mut self, remaining: &mut Remaining, commands: Vec<Command>, sent: Sent, sent_us: u64) {
+        let (verdict, receipt) = sent;
+        let written = commands.iter().rposition(|command| !command.op.is_read()).map_or(0, |last| last + 1);
+        let results = match verdict {
+            Ok(Verdict::Results(results)) if results.len() == commands.len() => results,
+            Ok(_) => vec![Err(RequestError::Protocol("a bundle got the wrong verdict".into())); written],
+            Err(error) => vec![Err(error); written],
+        };
+        // The first command that has failed, and the writes that have run only in their second attempts.
+        let (mut failed, mut redone) = (None, Vec::<(usize, Key)>::new());
+        for (index, (Command { key, op, op_id, .. }, result)) in commands.into_iter().zip(results).enumerate() {
+            if failed.is_some() && index >= written {
+                return;
+            }
+            let (is_write, mut is_redone) = (!op.is_read(), false);
+            let mut response = Response { result, receipt: receipt.clone() };
+            let may_repeat = is_write && failed.is_none() && response.result.is_err();
+            let locks = self.locks.as_ref().filter(|locks| may_repeat && locks.route.is_dispensable(&key));
+            if let Some(locks) = locks.map(|locks| locks.route.clone()) {
+                let terms = remaining.steps[0].1.terms;
+                let request = Request { op_id, ..execute::request(&self.backend, key.clone(), op, &terms, 0) };
+                let routed =
+                    self.routed(Guarantees { own: Choices::exactly(terms.consistency), ..Guarantees::default() });
+                response = Box::pin(routed.repeat(&locks, request, response, sent_us, &Arc::default())).await;
+                is_redone = response.result.is_ok() && !response.receipt.duplicate;
+            }
+            if is_write && response.result.is_ok() {
+                let overtaken = redone.iter().find(|(_, written)| *written == key && !is_redone);
+                // The write may rest on one that too few replicas have, or has taken effect before an earlier one.
+                let doubt = failed.map(|at| in_doubt("replication", at));
+                if let Some(error) = doubt.or(overtaken.map(|(at, _)| in_doubt("first attempt", *at))) {
+                    response.result = Err(error);
+                }
+            }
+            let Some((
+                at,
+                ReadyCommand { work: Work::Plan(Plan::One(.., shape)) | Work::Timed(Plan::One(.., shape), ..), .. },
+            )) = remaining.steps.pop_front()
+            else {
+                unreachable!("the step has a request")
+            };
+            redone.extend(is_redone.then_some((at, key)));
+            self.keep_receipt(response.receipt, 1, is_write);
+            let answer = shape.answer(response.result);
+            failed = failed.or(cluster_failure(&answer).map(|_| at));
+            remaining.answers.push_back((at, answer));
+        }
+    }
+}

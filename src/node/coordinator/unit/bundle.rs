@@ -1,0 +1,196 @@
+//! Takes a bundle (`wire::bundle`) from its arrival to its verdict.
+//!
+//! The owner confirms its copy, waits for the keys, and runs all commands in one event (`trial`). The next unit may then use the keys,
+//! while the writes replicate. The verdict follows when each write has met its level or failed.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::lock::Part;
+use super::trial::{Done, Ran};
+use crate::data::id::NodeId;
+use crate::data::op::{Key, Op, Reply, RequestError, Response};
+use crate::node::coordinator::confirm::confirmation::Confirmation;
+use crate::node::coordinator::node_set::NodeSet;
+use crate::node::coordinator::request::{InFlightRequest, Stage};
+use crate::node::coordinator::{Coordinator, RequestContext};
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::shortcuts::Shortcut;
+use crate::storage::StoreError;
+use crate::wire::bundle::{Bundle, Decline, Turn, Verdict};
+use crate::wire::message::Ticket;
+use crate::wire::unit::Action;
+
+/// A bundle is sent only once, so its owner must have been heard within this time plus a round trip, or else be probed.
+const HEARD_US: u64 = 20_000;
+
+/// Runs scripts on the thread of a lane.
+pub(crate) trait Interpreter: Send + Sync {
+    /// Runs the script of `call` and returns its reply. The script must stop if `request` returns `None`.
+    fn run(
+        &self,
+        call: &Bytes,
+        declared: &[Key],
+        wall_ms: u64,
+        request: &mut dyn FnMut(Key, Op) -> Option<Response>,
+    ) -> Result<Bytes, Decline>;
+}
+
+/// A bundle whose writes are replicating.
+struct Settling {
+    running: Box<InFlightRequest>,
+    /// The encoded verdict.
+    reply: Reply,
+    open: usize,
+    has_write_receipt: bool,
+}
+
+/// The bundles of one shard.
+#[derive(Default)]
+pub(in crate::node::coordinator) struct Bundles {
+    pub(super) interpreter: Option<Arc<dyn Interpreter>>,
+    /// The end of the command that a trial has just started.
+    pub done: Option<Done>,
+    /// Each of these has a write in flight, whose deadline is the bundle's.
+    settling: BTreeMap<Ticket, Settling>,
+}
+
+impl Bundles {
+    pub fn take_settling(&mut self) -> impl Iterator<Item = Box<InFlightRequest>> + use<> {
+        std::mem::take(&mut self.settling).into_values().map(|settling| settling.running)
+    }
+}
+
+impl InFlightRequest {
+    #[inline]
+    pub(in crate::node::coordinator) fn bundle(&self) -> Option<&Bundle> {
+        if let Action::Bundle(bundle) = self.unit.action.as_deref()? { Some(bundle) } else { None }
+    }
+}
+
+impl Coordinator {
+    pub(crate) fn set_interpreter(&mut self, interpreter: Arc<dyn Interpreter>) {
+        self.bundles.interpreter = Some(interpreter);
+    }
+
+    /// Forwards a client's request. A bundle is thereby bound to that owner, or declined if the owner may have failed.
+    pub(in crate::node::coordinator) fn forward_first(
+        &mut self,
+        cx: &mut RequestContext,
+        mut running: Box<InFlightRequest>,
+        to: NodeId,
+    ) -> Result<(), StoreError> {
+        if let Some(Action::Bundle(bundle)) = running.unit.action.as_deref_mut()
+            && bundle.turn == (Turn::Free { owner: None })
+        {
+            bundle.turn = Turn::Free { owner: Some(to) };
+            let silence_us = cx.now.mono_us.saturating_sub(self.peers.heard_us(to));
+            if silence_us > HEARD_US + self.peers.hedge_us([to]) && cx.options.planted != InjectedBug::OwnersNotProbed {
+                return self.decline(cx, running, Decline::OwnerUnheard);
+            }
+        }
+        self.forward(cx, running, to, NodeSet::default())
+    }
+
+    /// Runs a bundle, or lets it wait for its confirmation or its keys, after which it begins again.
+    pub(in crate::node::coordinator) fn begin_bundle(
+        &mut self,
+        cx: &mut RequestContext,
+        running: Box<InFlightRequest>,
+    ) -> Result<(), StoreError> {
+        let Some(bundle) = running.bundle() else { return Ok(()) };
+        let turn = bundle.turn;
+        if let Turn::Held { lock_id, stamp: Some(stamp) } = turn {
+            bundle.work.keys().for_each(|key| self.units.finalize(cx, key, lock_id.unit, stamp));
+        }
+        let Some(running) = self.confirm_bundle(cx, running)? else { return Ok(()) };
+        let is_confirmed = matches!(running.confirmation, Confirmation::Given(_));
+        if matches!(turn, Turn::Free { .. }) && (!is_confirmed || self.units.lacks_room) {
+            return self.decline(cx, running, Decline::NotNow);
+        }
+        // The driver sends the commands of a declined bundle one by one, so a queued transaction must first get its keys.
+        let Some(mut running) = self.pass_bundle_keys(cx, running)? else { return Ok(()) };
+        if running.cancelled {
+            return self.finish(cx, running, Err(RequestError::given_up()));
+        }
+        // The driver of a transaction repeats its commands only after the whole timeout.
+        let is_early = cx.now.mono_us.saturating_sub(running.started_us) < running.request.timeout_us / 4;
+        let may_run = is_confirmed
+            && running.request.fresh
+            && (running.is_sole() || is_early)
+            && running.undecided.is_none()
+            && running.bounded.is_none()
+            && cx.replica.shortcuts.allows(Shortcut::UnitCall);
+        let tried = if may_run { self.try_bundle(cx, &running)? } else { Err(Decline::NotNow) };
+        let Ran { reply, receipt, writes } = match tried {
+            Ok(ran) => ran,
+            Err(reason) => return self.decline(cx, running, reason),
+        };
+        cx.stats.add("bundles_total", 1);
+        if let (Turn::Held { lock_id, .. }, Some(bundle)) = (turn, running.bundle()) {
+            let last_uses = bundle.work.commands().iter().filter(|command| command.releases);
+            last_uses.for_each(|command| self.units.release(&command.key, lock_id, cx.now.mono_us));
+        }
+        running.receipt = receipt.unwrap_or(running.receipt);
+        let ticket = self.ticket();
+        if writes.is_empty() || cx.options.planted == InjectedBug::DeferredWritesUnawaited {
+            self.finish(cx, running, Ok(reply))?;
+        } else {
+            running.stage = Stage::Settling;
+            let settling = Settling { running, reply, open: writes.len(), has_write_receipt: false };
+            self.bundles.settling.insert(ticket, settling);
+        }
+        for (index, mut write) in writes {
+            write.running.unit.part = Part::Replicating { bundle: ticket, index };
+            self.send_stored(cx, write)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn decline(
+        &mut self,
+        cx: &mut RequestContext,
+        running: Box<InFlightRequest>,
+        reason: Decline,
+    ) -> Result<(), StoreError> {
+        self.finish(cx, running, Ok(Verdict::Declined(reason).to_reply()))
+    }
+
+    /// Takes the response to one command of a bundle, and answers the bundle after its last write.
+    pub(in crate::node::coordinator) fn finish_part(
+        &mut self,
+        cx: &mut RequestContext,
+        part: Part,
+        response: Response,
+    ) -> Result<(), StoreError> {
+        let Part::Replicating { bundle, index } = part else {
+            self.bundles.done = Some(Done::Answered(response));
+            return Ok(());
+        };
+        let Some(settling) = self.bundles.settling.get_mut(&bundle) else { return Ok(()) };
+        // All writes have one level, so each receipt lists an fsync if the verdict must wait for one (`lane::parked`).
+        let is_first = !std::mem::replace(&mut settling.has_write_receipt, true);
+        if is_first || response.receipt.strength() < settling.running.receipt.strength() {
+            settling.running.receipt = response.receipt;
+        }
+        if let Err(error) = response.result
+            && let Some(mut verdict) = Verdict::of(&settling.reply)
+        {
+            match &mut verdict {
+                Verdict::Results(results) => results[index] = Err(error.in_part()),
+                Verdict::Script { failure, .. } => *failure = Some(error.in_part()),
+                Verdict::Declined(_) => {}
+            }
+            settling.reply = verdict.to_reply();
+        }
+        settling.open -= 1;
+        if settling.open == 0
+            && let Some(Settling { running, reply, .. }) = self.bundles.settling.remove(&bundle)
+        {
+            return self.finish(cx, running, Ok(reply));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,223 @@
+//! Runs the commands of a bundle under a savepoint, in one event and at one time.
+//!
+//! Each command is an ordinary request on a confirmed copy, except that a write stops once it is stored here. If a command would have to
+//! wait, or the owners could still correct it, the trial is rolled back. No dot, row, operation ID or message then remains.
+
+use super::lock::Part;
+use crate::data::consistency::Receipt;
+use crate::data::id::{OpId, hash64, mix64};
+use crate::data::op::{Key, Op, Reply, Request, RequestError, Response};
+use crate::node::coordinator::request::InFlightRequest;
+use crate::node::coordinator::write::build::StoredWrite;
+use crate::node::coordinator::{Coordinator, RequestContext};
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::savepoint::Savepoint;
+use crate::ring::slot::slot;
+use crate::storage::StoreError;
+use crate::wire::bundle::{BYTES_MAX, COMMANDS_MAX, Command, Decline, Verdict, Work};
+use crate::wire::carriers::op::Decoded;
+use crate::wire::unit::{Action, LockId};
+
+/// The end of one command within a trial.
+#[allow(clippy::large_enum_variant)]
+pub(in crate::node::coordinator) enum Done {
+    Answered(Response),
+    Stored(StoredWrite),
+}
+
+/// A trial that has reached its end.
+pub(super) struct Ran {
+    /// The encoded verdict, which holds if all writes meet their level.
+    pub reply: Reply,
+    /// The receipt of the commands that have stored nothing, all of which rest on one confirmation.
+    pub receipt: Option<Receipt>,
+    /// Each write comes with the index of its command.
+    pub writes: Vec<(usize, StoredWrite)>,
+}
+
+enum Stop {
+    Declined(Decline),
+    Failed(StoreError),
+}
+
+const NOT_NOW: Stop = Stop::Declined(Decline::NotNow);
+const UNFIT: Stop = Stop::Declined(Decline::Unfit);
+
+struct Trial<'a> {
+    coordinator: &'a mut Coordinator,
+    bundle: &'a InFlightRequest,
+    savepoint: Savepoint,
+    /// The number of commands so far, and how many of them were reads.
+    commands: usize,
+    reads: usize,
+    receipt: Option<Receipt>,
+    writes: Vec<(usize, StoredWrite)>,
+}
+
+impl Coordinator {
+    /// Runs a bundle that has its confirmation and its keys. The caller replicates the writes.
+    pub(super) fn try_bundle(
+        &mut self,
+        cx: &mut RequestContext,
+        running: &InFlightRequest,
+    ) -> Result<Result<Ran, Decline>, StoreError> {
+        let Some(bundle) = running.bundle() else { return Ok(Err(Decline::Unfit)) };
+        let (savepoint, sends) = (cx.replica.savepoint(cx.overlay, running.partition)?, cx.out.sends.len());
+        let (receipt, writes) = (None, Vec::new());
+        let mut trial = Trial { coordinator: self, bundle: running, savepoint, commands: 0, reads: 0, receipt, writes };
+        let reply_max = BYTES_MAX.min(cx.options.message_bytes_max / 2);
+        let reply = trial.run(cx, &bundle.work).and_then(|verdict| verdict.to_reply_within(reply_max).ok_or(UNFIT));
+        let Trial { savepoint, commands, reads, receipt, writes, .. } = trial;
+        debug_assert_eq!(sends, cx.out.sends.len(), "a trial must send no message");
+        match reply {
+            Ok(reply) => {
+                savepoint.keep(cx.overlay);
+                cx.stats.add("reads_total", reads as u64);
+                cx.stats.add("writes_total", (commands - reads) as u64);
+                cx.stats.add("deferred_writes_total", writes.len() as u64);
+                (0..commands).for_each(|_| self.level_counts.add(running));
+                Ok(Ok(Ran { reply, receipt, writes }))
+            }
+            Err(Stop::Declined(reason)) => {
+                let undone = writes.iter().map(|(_, write)| &write.running);
+                undone.clone().for_each(|write| self.leaning.end(write.partition, &write.provisional.dots));
+                cx.replica.roll_back(cx.overlay, savepoint, undone.filter_map(|write| write.request.op_id));
+                cx.stats.add("bundles_rolled_back_total", 1);
+                Ok(Err(reason))
+            }
+            Err(Stop::Failed(error)) => Err(error),
+        }
+    }
+}
+
+impl Trial<'_> {
+    fn run(&mut self, cx: &mut RequestContext, work: &Work) -> Result<Verdict, Stop> {
+        let Work::Script { declared, call, .. } = work else {
+            let mut commands = work.commands().iter();
+            let is_reversed = cx.options.planted == InjectedBug::StepsUnordered;
+            let commands = std::iter::from_fn(|| if is_reversed { commands.next_back() } else { commands.next() });
+            let results = commands.map(|command| self.run_command(cx, command));
+            return results.collect::<Result<_, _>>().map(Verdict::Results);
+        };
+        let interpreter = self.coordinator.bundles.interpreter.clone().ok_or(NOT_NOW)?;
+        let (wall_ms, mut stop) = (cx.now.wall_ms, None);
+        let reply = interpreter.run(call, declared, wall_ms, &mut |key, op| {
+            if stop.is_some() {
+                return None;
+            }
+            self.run_call(cx, declared, key, op).map_err(|cause| stop = Some(cause)).ok()
+        });
+        match stop {
+            Some(stop) => Err(stop),
+            None => Ok(Verdict::Script { reply: reply.map_err(Stop::Declined)?, failure: None }),
+        }
+    }
+
+    /// Runs a command of a transaction. The driver has planned its TTL, and will read one, as of the time of sending.
+    fn run_command(&mut self, cx: &mut RequestContext, command: &Command) -> Result<Result<Reply, RequestError>, Stop> {
+        let waited_ms = cx.now.mono_us.saturating_sub(self.bundle.started_us) / 1_000;
+        let (mut op, delay_ms) = (command.op.clone(), if command.is_timed { waited_ms } else { 0 });
+        op.expiry_mut().into_iter().for_each(|at_ms| *at_ms = at_ms.saturating_add(delay_ms));
+        let mut result = self.run_request(cx, command.key.clone(), op, command.op_id)?.result;
+        if let Ok(Reply::Deadline(Some(Some(at_ms)))) = &mut result {
+            *at_ms = at_ms.saturating_sub(delay_ms);
+        }
+        Ok(result)
+    }
+
+    /// Runs a request of a script, whose key may be computed. The bundle has the level of its first declared key.
+    fn run_call(&mut self, cx: &mut RequestContext, declared: &[Key], key: Key, op: Op) -> Result<Response, Stop> {
+        let policy = |key: &Key| cx.view.policy_of(key).map(|policy| policy.prefix.clone());
+        if policy(&key) != declared.first().and_then(policy) {
+            return Err(UNFIT);
+        }
+        if !self.coordinator.units.admits(&key, self.bundle) {
+            return Err(NOT_NOW);
+        }
+        let op_id = self.bundle.request.op_id.filter(|_| !op.is_read()).map(|id| derived(id, self.commands));
+        self.run_request(cx, key, op, op_id)
+    }
+
+    fn run_request(
+        &mut self,
+        cx: &mut RequestContext,
+        key: Key,
+        op: Op,
+        op_id: Option<OpId>,
+    ) -> Result<Response, Stop> {
+        let (bundle, index) = (self.bundle, self.commands);
+        if index >= COMMANDS_MAX
+            || slot(&key.bytes) != slot(&bundle.request.key.bytes)
+            || cx.view.is_serial(&key)
+            || bundle.needs.is_read() && !op.is_read()
+        {
+            return Err(UNFIT);
+        }
+        if self.coordinator.busy.contains_key(&key) || op_id.is_some_and(|op_id| cx.replica.knows_recent(op_id)) {
+            return Err(NOT_NOW);
+        }
+        (self.commands, self.reads) = (index + 1, self.reads + usize::from(op.is_read()));
+        let Request { consistency, timeout_us, .. } = bundle.request;
+        let request = Request { consistency, timeout_us, op_id, fresh: true, remember: false, ..Request::new(key, op) };
+        let response = match self.start(cx, request).map_err(Stop::Failed)?.ok_or(NOT_NOW)? {
+            Done::Answered(response) => self.take_response(cx, response)?,
+            Done::Stored(write) => self.take_write(index, write)?,
+        };
+        if self.savepoint.bytes_since(cx.overlay) > BYTES_MAX { Err(UNFIT) } else { Ok(response) }
+    }
+
+    /// Coordinates one request. Returns `None`, and drops the request, if it has begun to wait.
+    fn start(&mut self, cx: &mut RequestContext, request: Request) -> Result<Option<Done>, StoreError> {
+        let (coordinator, bundle) = (&mut *self.coordinator, self.bundle);
+        let action = Box::new(Action::Run(LockId { unit: 0, node: cx.options.me }));
+        let (decoded, arrival) = (Decoded::new(&request.op), (bundle.origin, bundle.partition, cx.now.mono_us));
+        let needs = decoded.operation(&request.op).needs();
+        let mut running = InFlightRequest::new(cx, arrival, request, (decoded, Some(action)), needs);
+        (running.deadline_us, running.abandoned_us) = (bundle.deadline_us, bundle.abandoned_us);
+        (running.confirmation, running.skips_key_lock) = (bundle.confirmation.clone(), true);
+        (running.unit.part, running.unit.before_lock) = (Part::Tried, Some(self.savepoint.last_dot));
+        let first = coordinator.next;
+        match coordinator.admit(cx, &running.request, &running.decoded) {
+            Ok(()) => coordinator.begin(cx, running)?,
+            Err(error) => coordinator.finish(cx, running, Err(error))?,
+        }
+        (first..coordinator.next).for_each(|ticket| drop(coordinator.unpark(ticket)));
+        Ok(coordinator.bundles.done.take())
+    }
+
+    fn take_response(&mut self, cx: &RequestContext, response: Response) -> Result<Response, Stop> {
+        match &response.result {
+            Err(error) if error.retryable() => return Err(NOT_NOW),
+            Err(RequestError::CollectionTooLarge { .. }) if cx.options.planted != InjectedBug::GroupsNotPaged => {
+                return Err(UNFIT);
+            }
+            _ => {}
+        }
+        let kept = self.receipt.get_or_insert_with(|| response.receipt.clone());
+        kept.unchanged |= response.receipt.unchanged;
+        Ok(response)
+    }
+
+    fn take_write(&mut self, index: usize, write: StoredWrite) -> Result<Response, Stop> {
+        let response = match &write.running {
+            // The anchor of the write is doubtful.
+            running if running.confirmed.is_none() => Err(NOT_NOW),
+            // Only the driver can put the elements back if the pop fails.
+            running if running.operation().is_pop() && write.has_effect() => Err(UNFIT),
+            _ => Ok(Response {
+                result: Ok(write.reply.clone()),
+                receipt: Receipt { unchanged: !write.has_effect(), ..Receipt::default() },
+            }),
+        };
+        self.writes.push((index, write));
+        response
+    }
+}
+
+/// Returns the operation ID of a script's request with this index. It has the time of the bundle's `id`.
+pub(crate) fn derived(id: OpId, index: usize) -> OpId {
+    let mut random = [0; 10];
+    random[2..].copy_from_slice(&mix64(hash64(&id.0) ^ index as u64).to_be_bytes());
+    random[..2].copy_from_slice(&id.0[14..]);
+    OpId::new(id.wall_ms(), random)
+}

@@ -1,0 +1,345 @@
+//! A script or transaction runs as one request at its owner, or leaves no trace. Stamps order the transactions on several slots.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{Cluster, ROUND_TRIP_US, put, text};
+use crate::data::consistency::{Consistency, Level};
+use crate::data::id::{OpId, Partition};
+use crate::data::op::{Condition, DeadlineCondition, Key, Op, Reply, Request, RequestError, Response, SetExpiry};
+use crate::data::terms::Terms;
+use crate::node::coordinator::unit::bundle::Interpreter;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::{RequestTicket, ShardOptions};
+use crate::wire::bundle::{Bundle, COMMANDS_MAX, Command, Decline, Turn, Verdict, Work};
+use crate::wire::unit::{Action, Claim, Envelope, LockId, Place};
+
+/// Another key in the slot of `k`.
+const NEAR: &str = "{k}a";
+const NOT_NOW: Verdict = Verdict::Declined(Decline::NotNow);
+
+fn append() -> Op {
+    Op::Append { value: "x".into() }
+}
+
+fn add(member: &'static str) -> Op {
+    Op::SetAdd { members: vec![member.into()] }
+}
+
+fn replies<const N: usize>(replies: [Reply; N]) -> Verdict {
+    Verdict::Results(replies.map(Ok).into())
+}
+
+/// A script that sends these requests.
+struct Fixed(Vec<(&'static str, Op)>);
+
+impl Interpreter for Fixed {
+    fn run(
+        &self,
+        _: &Bytes,
+        _: &[Key],
+        _: u64,
+        request: &mut dyn FnMut(Key, Op) -> Option<Response>,
+    ) -> Result<Bytes, Decline> {
+        self.0.iter().for_each(|(key, op)| drop(request(Key::new(*key), op.clone())));
+        Ok(Bytes::new())
+    }
+}
+
+impl Cluster {
+    fn lock_id(&self, unit: u64) -> LockId {
+        LockId { unit, node: self.nodes[0].0 }
+    }
+
+    fn probed(&self) -> Turn {
+        Turn::Free { owner: Some(self.nodes[0].0) }
+    }
+
+    fn next_op_id(&mut self) -> Option<OpId> {
+        self.requests += 1;
+        let mut random = [0; 10];
+        random[2..].copy_from_slice(&self.requests.to_be_bytes());
+        Some(OpId::new(self.now.wall_ms, random))
+    }
+
+    /// Sends an action from `driver` without letting time pass.
+    fn act(&mut self, driver: usize, key: &str, action: Action, op: Op) -> RequestTicket {
+        let request = Request::new(Key::new(key.to_string()), Envelope { action, op }.into_op());
+        let op_id = self.next_op_id().filter(|_| !request.op.is_read());
+        self.submit(driver, Request { op_id, ..request }, Terms::default())
+    }
+
+    fn act_and_wait(&mut self, key: &str, action: Action) -> Result<Reply, RequestError> {
+        let ticket = self.act(0, key, action, Op::Exists);
+        self.answer(ticket).0.result
+    }
+
+    fn bundle_of(&mut self, turn: Turn, commands: Vec<(&'static str, Op)>) -> Action {
+        let command = |(key, op): (&'static str, Op)| {
+            let op_id = self.next_op_id().filter(|_| !op.is_read());
+            Command { key: Key::new(key), op, op_id, is_timed: true, releases: true }
+        };
+        Action::Bundle(Box::new(Bundle { turn, work: Work::Commands(commands.into_iter().map(command).collect()) }))
+    }
+
+    fn send_bundle(&mut self, driver: usize, turn: Turn, commands: Vec<(&'static str, Op)>) -> RequestTicket {
+        let (key, action) = (commands[0].0, self.bundle_of(turn, commands));
+        self.act(driver, key, action, Op::Exists)
+    }
+
+    fn verdict(&mut self, ticket: RequestTicket) -> Verdict {
+        Verdict::of(&self.answer(ticket).0.result.unwrap()).unwrap()
+    }
+
+    fn run_bundle(&mut self, driver: usize, commands: Vec<(&'static str, Op)>) -> Verdict {
+        let ticket = self.send_bundle(driver, self.probed(), commands);
+        self.verdict(ticket)
+    }
+
+    fn send_script(&mut self, requests: Vec<(&'static str, Op)>) -> RequestTicket {
+        self.nodes[0].1.set_interpreter(Arc::new(Fixed(requests)));
+        let work = Work::Script { declared: vec![Key::new("k")], is_read_only: false, call: Bytes::new() };
+        self.act(0, "k", Action::Bundle(Box::new(Bundle { turn: self.probed(), work })), Op::Exists)
+    }
+
+    fn lock_firmly(&mut self, unit: u64, key: &str) -> Result<Reply, RequestError> {
+        self.act_and_wait(key, Action::Lock { unit, claim: Claim::Firm, waited_us: 0, wait_us: 0 })
+    }
+
+    /// Queues a transaction for `k`, and returns its turn.
+    fn queue_for_key(&mut self, unit: u64) -> Turn {
+        let Ok(Reply::Integer(stamp)) = self.act_and_wait("k", Action::Propose { unit }) else { panic!("refused") };
+        Turn::Held { lock_id: self.lock_id(unit), stamp: Some(stamp as u64) }
+    }
+}
+
+#[test]
+fn many_transactions_on_two_busy_keys_share_their_round_trips_through_any_node() {
+    for (driver, is_one_down) in [(0, false), (1, false), (2, false), (1, true)] {
+        let mut cluster = Cluster::distant();
+        cluster.isolate(is_one_down.then_some(2));
+        // The second wave has vouchers.
+        for (lengths, round_trips) in [(1..=50, if driver == 0 { 2 } else { 3 }), (51..=100, 2)] {
+            let (began_us, turn) = (cluster.now.mono_us, cluster.probed());
+            let send = |length| (length, cluster.send_bundle(driver, turn, vec![("k", append()), (NEAR, append())]));
+            for (length, ticket) in lengths.map(send).collect::<Vec<_>>() {
+                assert_eq!(cluster.verdict(ticket), replies([length; 2].map(Reply::Integer)));
+            }
+            assert_eq!((cluster.now.mono_us - began_us) / ROUND_TRIP_US, round_trips);
+        }
+    }
+}
+
+#[test]
+fn the_commands_run_in_order_and_past_their_own_errors() {
+    for bug in [InjectedBug::None, InjectedBug::StepsUnordered] {
+        let commands = vec![("k", put("v")), ("k", add("m")), ("k", append()), ("k", Op::Get)];
+        let expected = vec![Ok(Reply::Bool(true)), Err(RequestError::WrongType), Ok(Reply::Integer(2)), Ok(text("vx"))];
+        let verdict = Cluster::distant_with_bug(bug).run_bundle(1, commands);
+        assert_eq!(verdict == Verdict::Results(expected), bug == InjectedBug::None, "{verdict:?}");
+    }
+}
+
+#[test]
+fn a_rollback_leaves_no_dot_or_row() {
+    let pop = Op::SetPick { count: 1, repeat: false, remove: true, seed: 0 };
+    for (bug, last, reason) in [
+        (InjectedBug::None, vec![("far", Op::Get)], Decline::Unfit),
+        (InjectedBug::None, vec![(NEAR, Op::Get); COMMANDS_MAX], Decline::Unfit),
+        (InjectedBug::None, vec![("k", add("new")), ("k", pop)], Decline::Unfit),
+        (InjectedBug::None, vec![("{k}held", Op::Get)], Decline::NotNow),
+        (InjectedBug::RollbacksKeepDots, vec![("far", Op::Get)], Decline::Unfit),
+    ] {
+        let mut cluster = Cluster::distant_with_bug(bug);
+        cluster.run(0, "k", add("old"));
+        cluster.lock_firmly(5, "{k}held").unwrap();
+        let seen = |cluster: &Cluster| cluster.nodes[0].1.replica().loaded(Partition(0)).unwrap().seen.clone();
+        let before = seen(&cluster);
+        let ticket = cluster.send_script([vec![("k", Op::Delete), ("k", Op::Exists), (NEAR, put("v"))], last].concat());
+        assert_eq!(cluster.verdict(ticket), Verdict::Declined(reason));
+        assert_eq!(seen(&cluster) == before, bug == InjectedBug::None);
+        for node in 0..3 {
+            assert_eq!(cluster.run(node, "k", Op::SetMembers), Reply::Members(vec!["old".into()]));
+            assert_eq!(cluster.run(node, NEAR, Op::Get), Reply::Value(None));
+        }
+    }
+}
+
+#[test]
+fn a_bundle_is_declined_if_a_key_stays_held_or_the_owner_has_missed_a_write() {
+    let mut cluster = Cluster::new();
+    cluster.lock_firmly(5, "k").unwrap();
+    assert_eq!(cluster.run_bundle(1, vec![(NEAR, put("v")), ("k", put("v"))]), NOT_NOW);
+    assert_eq!(cluster.run(2, NEAR, Op::Get), Reply::Value(None));
+    (cluster.repairs, cluster.cut) = (false, [(1, 0)].into());
+    cluster.run(1, NEAR, put("missed"));
+    cluster.cut.clear();
+    assert_eq!(cluster.run_bundle(0, vec![(NEAR, Op::Get)]), NOT_NOW);
+}
+
+#[test]
+fn a_bundle_is_not_sent_to_an_owner_that_may_have_failed() {
+    for planted in [InjectedBug::None, InjectedBug::OwnersNotProbed] {
+        let mut cluster = Cluster::new();
+        cluster.nodes[1] = cluster.boot(ShardOptions { planted, ..ShardOptions::new(cluster.nodes[1].0) });
+        cluster.wait(5);
+        cluster.cut.extend([(0, 1), (1, 0)]);
+        cluster.tick(200);
+        let ticket = cluster.send_bundle(1, Turn::Free { owner: None }, vec![("k", append())]);
+        let verdict = cluster.answer(ticket).0.result.ok().and_then(|reply| Verdict::of(&reply));
+        assert_eq!(verdict, (planted == InjectedBug::None).then_some(Verdict::Declined(Decline::OwnerUnheard)));
+    }
+}
+
+#[test]
+fn a_script_fails_if_a_write_reaches_too_few_owners() {
+    for planted in [InjectedBug::None, InjectedBug::DeferredWritesUnawaited] {
+        let mut cluster = Cluster::distant_with_bug(planted);
+        let ticket = cluster.send_script(vec![("k", put("a"))]);
+        cluster.cut.extend([(0, 1), (0, 2)]);
+        let Verdict::Script { failure, .. } = cluster.verdict(ticket) else { panic!("declined") };
+        assert_eq!(failure.is_some(), planted == InjectedBug::None);
+    }
+}
+
+/// A lane holds a reply back for its fsync only if the receipt lists one.
+#[test]
+fn the_receipt_of_a_durable_bundle_lists_its_fsyncs() {
+    let mut cluster = Cluster::distant();
+    let op = cluster.bundle_of(cluster.probed(), vec![("k", Op::Get), ("k", append()), ("k", Op::Get)]).into_op();
+    let request = cluster.request("k", op, Consistency { durable: Some(Level::Quorum), ..Consistency::default() });
+    let acks = cluster.call(0, request, Terms::default()).0.receipt.acks;
+    assert!(acks.iter().filter(|ack| ack.fsynced).count() >= 2, "{acks:?}");
+}
+
+#[test]
+fn a_ttl_counts_from_the_end_of_the_wait_for_the_keys() {
+    let mut cluster = Cluster::new();
+    cluster.lock_firmly(5, "k").unwrap();
+    let at_ms = cluster.now.wall_ms + 60;
+    let set = Op::Set { value: "v".into(), expiry: SetExpiry::At(at_ms), condition: Condition::Absent, old: false };
+    let ticket = cluster.send_bundle(1, cluster.probed(), vec![("k", set), ("k", Op::Deadline)]);
+    cluster.tick(120);
+    cluster.act(0, "k", Action::End(cluster.lock_id(5)), Op::Exists);
+    // The driver subtracts its own time of sending from the reply.
+    assert_eq!(cluster.verdict(ticket), replies([Reply::Bool(true), Reply::Deadline(Some(Some(at_ms)))]));
+    assert_eq!(cluster.run(2, "k", Op::Deadline), Reply::Deadline(Some(Some(at_ms + 120))));
+}
+
+#[test]
+fn transactions_get_a_key_in_the_order_of_their_final_stamps() {
+    for (bug, lengths) in [(InjectedBug::None, [2, 1]), (InjectedBug::StampsIgnored, [1, 2])] {
+        let mut cluster = Cluster::distant_with_bug(bug);
+        let [_, second] = [1, 2].map(|unit| cluster.queue_for_key(unit));
+        let first = Turn::Held { lock_id: cluster.lock_id(1), stamp: Some(9) };
+        let tickets = [first, second].map(|turn| cluster.send_bundle(0, turn, vec![("k", append())]));
+        assert_eq!(tickets.map(|ticket| cluster.verdict(ticket)), lengths.map(|it| replies([Reply::Integer(it)])));
+        assert_eq!(cluster.act_and_wait("k", Action::Propose { unit: 3 }), Ok(Reply::Integer(10)));
+    }
+}
+
+#[test]
+fn a_command_waits_only_for_the_transactions_that_were_queued_before_it() {
+    let mut cluster = Cluster::new();
+    let earlier = cluster.queue_for_key(1);
+    let read = cluster.submit(0, Request::new(Key::new("k"), Op::Get), Terms::default());
+    let later = cluster.queue_for_key(2);
+    let tickets = [later, earlier].map(|turn| cluster.send_bundle(1, turn, vec![("k", append())]));
+    assert_eq!(cluster.answer(read).0.result, Ok(text("x")));
+    assert_eq!(tickets.map(|ticket| cluster.verdict(ticket)), [2, 1].map(|it| replies([Reply::Integer(it)])));
+}
+
+#[test]
+fn a_queue_excludes_other_locks_until_its_silent_driver_expires() {
+    let mut cluster = Cluster::new();
+    let [silent, next] = [1, 2].map(|unit| cluster.queue_for_key(unit));
+    let ticket = cluster.send_bundle(0, next, vec![("k", append())]);
+    assert_eq!(cluster.verdict(ticket), Verdict::Declined(Decline::Queued));
+    assert_eq!(cluster.lock_firmly(5, "k"), Ok(Reply::Integer(0)));
+    assert_eq!(cluster.run(0, "k", Op::Get), Reply::Value(None));
+    assert_eq!(cluster.lock_firmly(5, "k"), Ok(Reply::Bool(true)));
+    assert_eq!(cluster.act_and_wait("k", Action::Propose { unit: 3 }), Ok(Reply::Bool(false)));
+    let late = cluster.send_bundle(0, silent, vec![("k", append())]);
+    assert!(cluster.answer(late).0.result.is_err());
+}
+
+#[test]
+fn a_driver_of_protocol_8_is_made_to_send_its_commands_one_by_one() {
+    let mut cluster = Cluster::new();
+    let (lock_id, place) = (cluster.lock_id(7), Place { number: 1, is_first: true });
+    let declined = Err(RequestError::Overloaded("the command must wait for the one before it".into()));
+    assert_eq!(cluster.act_and_wait("k", Action::Take { lock_id, place, waited_us: 0 }), declined);
+    cluster.lock_firmly(7, "k").unwrap();
+    assert_eq!(cluster.act_and_wait("k", Action::Step { lock_id, place, is_last: true, is_timed: false }), declined);
+    let deferred = cluster.act(1, "k", Action::Defer(lock_id), append());
+    assert!(cluster.answer(deferred).0.receipt.owners() >= 2);
+    let settled = cluster.act_and_wait("k", Action::Settle { lock_id, writes: 1 });
+    assert!(matches!(settled, Err(RequestError::Disconnected { mutation: true, .. })));
+}
+
+#[test]
+fn a_transaction_does_not_inherit_a_deleted_ttl_through_a_write_in_flight() {
+    let remove = || Op::SetRemove { members: vec!["deleted".into()] };
+    for (bug, removal, survivors) in [
+        (InjectedBug::None, Op::Delete, 2),
+        (InjectedBug::None, remove(), 2),
+        (InjectedBug::DoubtfulAnchorsTrusted, remove(), 1),
+    ] {
+        let mut cluster = Cluster::distant_with_bug(bug);
+        let at_ms = Some(cluster.now.wall_ms + 5_000);
+        cluster.run(0, "k", add("deleted"));
+        cluster.wait(1);
+        (cluster.cut, cluster.repairs) = ([(0, 2), (1, 2)].into(), false);
+        cluster.run(0, "k", Op::SetDeadline { at_ms, condition: DeadlineCondition::Always });
+        cluster.run(0, "k", removal);
+        cluster.tick(100);
+        cluster.cut.clear();
+
+        let bundle = cluster.send_bundle(0, cluster.probed(), vec![("k", add("confirmed"))]);
+        (0..20).for_each(|_| cluster.tick(1));
+        // The third owner has missed the TTL and the deletion, so this member shares that TTL until it is relocated.
+        let misplaced = cluster.request("k", add("misplaced"), Consistency::default());
+        let misplaced = cluster.submit(2, misplaced, Terms::default());
+        (0..40).for_each(|_| cluster.tick(1));
+        if cluster.verdict(bundle) == NOT_NOW {
+            cluster.run(0, "k", add("confirmed"));
+        }
+        cluster.answer(misplaced).0.result.unwrap();
+
+        cluster.repairs = true;
+        cluster.wait(6);
+        let members = cluster.run(1, "k", Op::SetMembers);
+        assert!(matches!(&members, Reply::Members(members) if members.len() == survivors), "{bug:?}: {members:?}");
+    }
+}
+
+#[test]
+fn every_driver_gets_its_lock_from_the_first_owner_with_room_or_else_from_the_last() {
+    for (full, down, grantor) in
+        [(&[0][..], None, 1), (&[1], None, 0), (&[0, 1], None, 2), (&[0, 1, 2], None, 2), (&[0, 1], Some(2), 1)]
+    {
+        let mut cluster = Cluster::of(&["z"; 4], 1);
+        cluster.isolate(down);
+        cluster.full.extend(full);
+        let (unit, claim, node) = (7, Claim::Firm, cluster.nodes[grantor].0);
+        for driver in (0..4).filter(|driver| Some(*driver) != down) {
+            for action in [
+                Action::Prepare { unit },
+                Action::Begin { unit },
+                Action::Lock { unit, claim, waited_us: 0, wait_us: 0 },
+                Action::LockAndConfirm { unit, claim, waited_us: 0, wait_us: 0 },
+            ] {
+                let case = format!("{action:?} from {driver} while {full:?} are full");
+                let ticket = cluster.act(driver, "k", action, Op::Exists);
+                let response = cluster.answer(ticket).0;
+                assert_eq!(
+                    (response.result, response.receipt.coordinator),
+                    (Ok(Reply::Bool(true)), Some(node)),
+                    "{case}"
+                );
+                cluster.act(driver, "k", Action::End(LockId { unit, node }), Op::Exists);
+            }
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! A *bundle* is one request that carries a script, or consecutive commands of a transaction, to the owner of their slot.
+//!
+//! Bundles need cluster version 9. The types are encoded by position.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::unit::LockId;
+use crate::data::id::{NodeId, OpId};
+use crate::data::op::{Key, Op, Reply, RequestError};
+
+/// The most requests that one bundle runs.
+pub(crate) const COMMANDS_MAX: usize = 256;
+/// The most bytes that one bundle carries, and the most that it reads and writes at its owner.
+pub(crate) const BYTES_MAX: usize = 1 << 20;
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Bundle {
+    pub turn: Turn,
+    pub work: Work,
+}
+
+/// The condition under which the owner runs a bundle.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Turn {
+    /// No unit holds the keys. The bundle goes to the first reachable owner, unless a probe has already found the `owner`.
+    Free { owner: Option<NodeId> },
+    /// The bundle's transaction holds the keys. With a `stamp`, the transaction may still be queued for them.
+    Held { lock_id: LockId, stamp: Option<u64> },
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) enum Work {
+    Commands(Vec<Command>),
+    /// Only the interpreter decodes `call`. The script's writes get operation IDs that are derived from the request's.
+    Script {
+        declared: Vec<Key>,
+        is_read_only: bool,
+        call: Bytes,
+    },
+}
+
+/// A command of a transaction that needs one request.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct Command {
+    pub key: Key,
+    pub op: Op,
+    pub op_id: Option<OpId>,
+    /// True if the command's TTL counts from the end of the bundle's wait.
+    pub is_timed: bool,
+    /// True if the owner releases the key once the bundle is stored.
+    pub releases: bool,
+}
+
+/// The reply to a bundle. Its receipt is the weakest of the writes that changed data, or else of all commands.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) enum Verdict {
+    /// The result of each command.
+    Results(Vec<Result<Reply, RequestError>>),
+    /// The script has run to its end. With a `failure`, one of its writes has not met its level.
+    Script {
+        reply: Bytes,
+        failure: Option<RequestError>,
+    },
+    Declined(Decline),
+}
+
+/// The reason for which a bundle has left no trace.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(crate) enum Decline {
+    /// The bundle was not sent, because its owner may have failed. The driver probes the owners first.
+    OwnerUnheard,
+    /// A transaction with a lower stamp still needs a key. The driver sends the bundle again.
+    Queued,
+    /// The owner lacks the script's source.
+    NoSource,
+    /// The cause may soon pass, like a held key or an unconfirmed copy.
+    NotNow,
+    /// The work exceeds a limit, leaves its slot, or contains a command that no bundle runs.
+    Unfit,
+}
+
+impl Work {
+    /// Returns the keys that are known before the work runs. A key may occur several times.
+    pub fn keys(&self) -> impl Iterator<Item = &Key> {
+        let declared = if let Self::Script { declared, .. } = self { &declared[..] } else { &[] };
+        self.commands().iter().map(|command| &command.key).chain(declared)
+    }
+
+    pub fn commands(&self) -> &[Command] {
+        if let Self::Commands(commands) = self { commands } else { &[] }
+    }
+}
