@@ -16,6 +16,7 @@ use crate::ring::slot::slot;
 use crate::storage::StoreError;
 use crate::wire::bundle::{BYTES_MAX, COMMANDS_MAX, Command, Decline, Verdict, Work};
 use crate::wire::carriers::op::Decoded;
+use crate::wire::message::PAGE_PLACES;
 use crate::wire::unit::{Action, LockId};
 
 /// The end of one command within a trial.
@@ -150,6 +151,15 @@ impl Trial<'_> {
             || slot(&key.bytes) != slot(&bundle.request.key.bytes)
             || cx.view.is_serial(&key)
             || bundle.needs.is_read() && !op.is_read()
+        {
+            return Err(UNFIT);
+        }
+        // These reads have no limit of their own, because the frontends send them in pages.
+        if matches!(op, Op::SetMembers | Op::HashAll)
+            && cx
+                .replica
+                .has_more_entries(cx.overlay, &key, PAGE_PLACES as usize, BYTES_MAX / 2)
+                .map_err(Stop::Failed)?
         {
             return Err(UNFIT);
         }
