@@ -347,8 +347,9 @@ impl Lane {
             request.op_id = Some(OpId::new(now.wall_ms, clock::random_bytes()));
         }
         let is_large = read.is_some_and(|read| read.reserved_bytes > 0);
-        // Waiting for a key is not load, so it must not keep requests for other keys from starting.
-        let waits_for_key = Envelope::is_in(&request.op) && !Envelope::continues_unit(&request.op);
+        // Waiting for a key is not load, so it must not keep requests for other keys from starting. A bundle of writes is.
+        let waits_for_key =
+            Envelope::is_in(&request.op) && request.op.is_read() && !Envelope::continues_unit(&request.op);
         // Nor is waiting for a vote: one round serves all the serial commands that have reached the leader.
         let is_serial = terms.as_deref().and_then(Terms::is_serial);
         let is_serial = is_serial.unwrap_or_else(|| self.core.shard.view().is_serial(&request.key));
