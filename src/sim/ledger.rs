@@ -77,6 +77,11 @@ impl Ledger {
         self.changes.push(Change { dot, node, at_us, wall_ms: self.wall_ms, log });
     }
 
+    /// Returns the mutation with this position in the order of creation.
+    pub fn change(&self, index: usize) -> Option<&Change> {
+        self.changes.get(index)
+    }
+
     /// Records that the running batch admits or coordinates an operation.
     pub fn note_handled(&mut self, op_id: Option<OpId>) {
         self.old_operations.extend(op_id.filter(|_| self.version < PROVENANCE_VERSION));

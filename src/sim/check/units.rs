@@ -2,85 +2,68 @@
 //!
 //! Under any faults, that node coordinates all commands of the unit on a key, and no other command on that key in between.
 //!
-//! A unit that gets no reply to a `Take`, and has only read, discards what it has read and takes its keys again. Those reads do
-//! not count.
-//!
 //! Not checked: isolation from visits and from commands that other nodes coordinate, which is not promised.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::data::id::NodeId;
-use crate::data::op::{Key, Reply, Request, Response};
+use crate::data::op::{Key, Response};
+use crate::wire::bundle::{Bundle, Turn, Verdict};
 use crate::wire::unit::LockId;
 
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 struct Command {
     lock_id: Option<LockId>,
-    is_read: bool,
+    /// True if the command was sent while its unit may still have been queued for the key.
+    is_queued: bool,
     begun_us: u64,
     ended_us: u64,
 }
 
 #[derive(Default)]
 pub(crate) struct Isolation {
-    running: BTreeMap<u64, (Key, Command)>,
-    /// The holds that were asked for together with their first commands, each with the time at which its grant arrived.
-    granted_us: BTreeMap<(u64, Key), Option<u64>>,
-    taking: BTreeMap<u64, (u64, Key)>,
-    /// The units whose latest attempt to take their keys has ended in an error.
-    unanswered: BTreeSet<u64>,
+    running: BTreeMap<u64, (Vec<Key>, Command)>,
     /// The successful commands of each coordinator on each key, in the order of their replies.
     done: BTreeMap<(Option<NodeId>, Key), Vec<Command>>,
 }
 
 impl Isolation {
-    pub fn begin(&mut self, ticket: u64, request: &Request, lock_id: Option<LockId>, now_us: u64) {
-        let command = Command { lock_id, is_read: request.op.is_read(), begun_us: now_us, ended_us: now_us };
-        self.running.insert(ticket, (request.key.clone(), command));
+    pub fn begin(&mut self, ticket: u64, key: &Key, lock_id: Option<LockId>, now_us: u64) {
+        let command = Command { lock_id, is_queued: false, begun_us: now_us, ended_us: now_us };
+        self.running.insert(ticket, (vec![key.clone()], command));
     }
 
-    /// Records that a unit asks for a key. After a `Take` that has failed, the unit thereby starts over.
-    pub fn ask(&mut self, unit: u64) {
-        if self.unanswered.remove(&unit) {
-            let is_discarded =
-                |command: &Command| command.is_read && command.lock_id.is_some_and(|lock_id| lock_id.unit == unit);
-            self.done.values_mut().for_each(|done| done.retain(|command| !is_discarded(command)));
-        }
-    }
-
-    /// Records a request for the lock of `key` that the unit's commands follow without waiting for its reply.
-    pub fn take(&mut self, ticket: u64, key: Key, lock_id: LockId) {
-        self.ask(lock_id.unit);
-        self.granted_us.insert((lock_id.unit, key.clone()), None);
-        self.taking.insert(ticket, (lock_id.unit, key));
+    /// A bundle counts as a command on each key that it names.
+    pub fn begin_bundle(&mut self, ticket: u64, bundle: &Bundle, now_us: u64) {
+        let (lock_id, is_queued) = match bundle.turn {
+            Turn::Free { .. } => (None, false),
+            Turn::Held { lock_id, stamp } => (Some(lock_id), stamp.is_some()),
+        };
+        let command = Command { lock_id, is_queued, begun_us: now_us, ended_us: now_us };
+        self.running.insert(ticket, (bundle.work.keys().cloned().collect(), command));
     }
 
     pub fn end(&mut self, ticket: u64, response: &Response, now_us: u64) -> Result<(), String> {
-        match (self.taking.remove(&ticket), &response.result) {
-            (Some(name), Ok(Reply::Bool(true))) => drop(self.granted_us.insert(name, Some(now_us))),
-            (Some((unit, _)), Err(_)) => drop(self.unanswered.insert(unit)),
-            _ => {}
-        }
-        let Some((key, command)) = self.running.remove(&ticket).filter(|_| response.result.is_ok()) else {
-            return Ok(());
-        };
+        let has_run =
+            response.result.as_ref().is_ok_and(|reply| !matches!(Verdict::of(reply), Some(Verdict::Declined(_))));
+        let Some((keys, command)) = self.running.remove(&ticket).filter(|_| has_run) else { return Ok(()) };
         let (command, coordinator) = (Command { ended_us: now_us, ..command }, response.receipt.coordinator);
         if command.lock_id.is_some_and(|lock_id| Some(lock_id.node) != coordinator) {
-            return Err(format!("{command:?} on {key:?} ran at {coordinator:?}"));
+            return Err(format!("{command:?} on {keys:?} ran at {coordinator:?}"));
         }
-        let done = self.done.entry((coordinator, key.clone())).or_default();
-        if let Some((lock_id, first)) = command.lock_id.zip(done.iter().find(|other| other.lock_id == command.lock_id))
-        {
-            // A command that follows a `Take` is sent before its unit has the key.
-            let granted_us =
-                self.granted_us.get(&(lock_id.unit, key.clone())).map_or(0, |at| at.unwrap_or(first.ended_us));
-            let held_us = first.begun_us.max(granted_us);
-            let is_between = |it: &&Command| it.begun_us > held_us && it.ended_us < command.begun_us;
-            if let Some(other) = done.iter().filter(|other| other.lock_id != command.lock_id).find(is_between) {
-                return Err(format!("{other:?} on {key:?} ran between {first:?} and {command:?}"));
+        for key in keys {
+            let done = self.done.entry((coordinator, key.clone())).or_default();
+            if command.lock_id.is_some()
+                && let Some(first) = done.iter().find(|other| other.lock_id == command.lock_id)
+            {
+                let held_us = if first.is_queued { first.ended_us } else { first.begun_us };
+                let is_between = |it: &&Command| it.begun_us > held_us && it.ended_us < command.begun_us;
+                if let Some(other) = done.iter().filter(|other| other.lock_id != command.lock_id).find(is_between) {
+                    return Err(format!("{other:?} on {key:?} ran between {first:?} and {command:?}"));
+                }
             }
+            done.push(command);
         }
-        done.push(command);
         Ok(())
     }
 }

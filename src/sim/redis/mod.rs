@@ -79,7 +79,7 @@ impl Redis {
     }
 
     /// Starts and stops frontends with their nodes.
-    fn follow_nodes(&mut self, world: &World) {
+    fn follow_nodes(&mut self, world: &mut World) {
         for at in 0..world.nodes.len() {
             let process = world.process(at);
             if self.frontends.get(&at).map(|frontend| frontend.number) != process.as_ref().map(|process| process.number)
@@ -88,7 +88,11 @@ impl Redis {
             }
             if let Some(process) = process {
                 let (me, bug) = (world.nodes[at].id, world.injected_bug());
-                let start = || Frontend::new((at, me), bug, &process, Random::new(self.random.draw()));
+                let start = || {
+                    let frontend = Frontend::new((at, me), bug, &process, Random::new(self.random.draw()));
+                    world.set_interpreters(at, || frontend.interpreter());
+                    frontend
+                };
                 self.frontends.entry(at).or_insert_with(start).follow(process);
             }
         }

@@ -9,7 +9,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::api::backend::{Backend, layout_of, owners_in};
 use crate::api::resp::session::Server;
-use crate::api::resp::{RespOptions, connection};
+use crate::api::resp::{RespOptions, connection, lane_interpreter};
 use crate::data::clock::Now;
 use crate::data::collect::CollectTree;
 use crate::data::id::{NodeId, OpId, Partition};
@@ -25,6 +25,7 @@ use crate::host::runtime::SimulatedProcess;
 use crate::host::stall_detector::Absence;
 use crate::host::wakeups::{Place, Wakeups};
 use crate::node::coordinator::AWAITED_US;
+use crate::node::coordinator::unit::bundle::Interpreter;
 use crate::node::effects::ClientReply;
 use crate::node::flush::FlushOrder;
 use crate::node::injected_bugs::InjectedBug;
@@ -99,6 +100,12 @@ impl Frontend {
         }
         let state = &mut *lock(&self.node.0.state);
         (state.view, state.failure) = (view, failure);
+    }
+
+    /// Returns an interpreter for a lane. It has no limit in real time, which would keep a seed from replaying.
+    pub fn interpreter(&self) -> Arc<dyn Interpreter> {
+        let node = Arc::downgrade(&self.node.0);
+        lane_interpreter(&self.server, move || node.upgrade().map(Node), u64::MAX)
     }
 
     pub fn accept(&self, stream: DuplexStream) {

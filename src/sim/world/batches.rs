@@ -175,6 +175,7 @@ impl World {
         if let Err(message) = self.ghost.committed(at, incarnation, batch, sync) {
             self.violate("dots", message);
         }
+        self.note_script_writes();
         self.check_votes(|votes, world| votes.committed(world, at, batch));
     }
 

@@ -11,6 +11,8 @@ use crate::data::clock::Now;
 use crate::data::id::OpId;
 use crate::data::op::{Key, Request, RequestError};
 use crate::data::terms::Terms;
+use crate::node::coordinator::unit::bundle::Interpreter;
+use crate::node::coordinator::unit::trial::derived;
 use crate::node::effects::ClientReply;
 use crate::node::event::{ClientRequest, Event as Input};
 use crate::node::injected_bugs::InjectedBug;
@@ -19,8 +21,9 @@ use crate::sim::check::units::Isolation;
 use crate::sim::history::{Call, End};
 use crate::sim::plan::{Fault, Kind, NetworkConditions};
 use crate::sim::redis::Redis;
+use crate::wire::bundle::{Bundle, COMMANDS_MAX, Command, Verdict, Work};
 use crate::wire::carriers::op::Decoded;
-use crate::wire::unit::Action;
+use crate::wire::unit::{Action, Envelope};
 
 /// The tickets of the frontends' requests start here, above those of calls and below those of scans.
 const FIRST_TICKET: u64 = 1 << 62;
@@ -47,9 +50,13 @@ pub(super) struct Link {
     replies: Vec<ClientReply>,
     tickets: u64,
     written: BTreeSet<Key>,
-    /// The writes of the frontends, and the operation ID of each unanswered ticket.
+    /// The writes of the frontends, and those of each unanswered ticket with their positions in its bundle.
     writes: BTreeMap<OpId, Call>,
-    unanswered: BTreeMap<u64, OpId>,
+    unanswered: BTreeMap<u64, Vec<(usize, OpId)>>,
+    /// The bundles of the scripts that may write, by the time in their operation IDs and by ticket.
+    scripts: BTreeMap<(u64, u64), Call>,
+    /// The number of the ledger's mutations that have been searched for those scripts' writes.
+    changes_seen: usize,
     /// The time of the earliest `Event::Frontends` in the queue.
     due_us: Option<u64>,
 }
@@ -117,22 +124,16 @@ impl World {
         self.frontends.written.extend((!request.op.is_read()).then(|| request.key.clone()));
         let ticket = FIRST_TICKET | self.frontends.tickets;
         self.trace.line(|| format!("{:>10} frontend {at} submits {ticket:x} {request:?} {terms:?}", self.now_us));
-        let (key, now_us) = (request.key.clone(), self.now_us);
-        if let Some(op_id) = request.op_id.filter(|_| !request.op.is_read()) {
-            let write = self.frontends.writes.entry(op_id).or_insert_with(|| Call::new(at, request.clone(), now_us));
-            write.tries += 1;
-            self.frontends.unanswered.insert(ticket, op_id);
-            self.ghost.ledger.sent_us.insert(op_id, now_us);
+        let (action, now_us) = (Decoded::open(&request.op).ok().and_then(|(_, action)| action), self.now_us);
+        self.frontends.unanswered.insert(ticket, Vec::new());
+        match action.as_deref() {
+            Some(Action::Bundle(bundle)) => self.note_bundle(at, ticket, &request, bundle),
+            _ => self.note_frontend_write((ticket, 0), Call::new(at, request.clone(), now_us)),
         }
-        match Decoded::open(&request.op).ok().and_then(|(_, action)| action).as_deref() {
-            None => self.frontends.isolation.begin(ticket, &request, None, now_us),
-            Some(Action::Run(lock_id) | Action::Defer(lock_id) | Action::Step { lock_id, .. }) => {
-                self.frontends.isolation.begin(ticket, &request, Some(*lock_id), now_us)
-            }
-            Some(Action::Take { lock_id, .. }) => self.frontends.isolation.take(ticket, key, *lock_id),
-            Some(Action::Lock { unit, .. } | Action::LockAndConfirm { unit, .. }) => {
-                self.frontends.isolation.ask(*unit)
-            }
+        match action.as_deref() {
+            None => self.frontends.isolation.begin(ticket, &request.key, None, now_us),
+            Some(Action::Run(lock_id)) => self.frontends.isolation.begin(ticket, &request.key, Some(*lock_id), now_us),
+            Some(Action::Bundle(bundle)) => self.frontends.isolation.begin_bundle(ticket, bundle, now_us),
             Some(Action::Visit { .. }) => self.count("sim_unit_visits", 1),
             Some(Action::Changed { .. }) => self.count("sim_watches_checked", 1),
             Some(_) => {}
@@ -141,6 +142,48 @@ impl World {
         self.nodes[at].pending_requests.insert(ticket, self.now_us + request.timeout_us + SLACK_US + slow_us);
         self.push_input(at, Input::Request(ClientRequest { ticket, request, terms, sole }));
         ticket
+    }
+
+    /// Records an attempt of a write. `index` is its position among the commands of the request with this `ticket`.
+    fn note_frontend_write(&mut self, (ticket, index): (u64, usize), write: Call) {
+        let Some(op_id) = write.request.op_id.filter(|_| !write.op().is_read()) else { return };
+        self.ghost.ledger.sent_us.insert(op_id, write.begun_us);
+        self.frontends.written.insert(write.request.key.clone());
+        self.frontends.writes.entry(op_id).or_insert(write).tries += 1;
+        self.frontends.unanswered.entry(ticket).and_modify(|writes| writes.push((index, op_id)));
+    }
+
+    fn note_bundle(&mut self, at: usize, ticket: u64, request: &Request, bundle: &Bundle) {
+        for (index, Command { key, op, op_id, .. }) in bundle.work.commands().iter().cloned().enumerate() {
+            // The owner may move the command's TTL. An envelope makes the checkers rely on the stored mutations alone.
+            let op = Envelope { action: Action::Visit { wait_us: 0 }, op }.into_op();
+            self.note_frontend_write(
+                (ticket, index),
+                Call::new(at, Request { key, op, op_id, ..request.clone() }, self.now_us),
+            );
+        }
+        if let (Work::Script { .. }, Some(op_id)) = (&bundle.work, request.op_id) {
+            self.frontends.scripts.insert((op_id.wall_ms(), ticket), Call::new(at, request.clone(), self.now_us));
+        }
+    }
+
+    /// Records the writes that scripts have made inside a lane since the previous call.
+    pub(super) fn note_script_writes(&mut self) {
+        while let Some(change) = self.ghost.ledger.change(self.frontends.changes_seen) {
+            self.frontends.changes_seen += 1;
+            let Some(op_id) = change.log.op_id.filter(|id| !self.frontends.writes.contains_key(id)) else { continue };
+            let mut scripts = self.frontends.scripts.range((op_id.wall_ms(), 0)..=(op_id.wall_ms(), u64::MAX));
+            let has_made = |script: &Call| (0..COMMANDS_MAX).any(|index| derived(script.op_id(), index) == op_id);
+            let Some((&(_, ticket), script)) = scripts.find(|(_, script)| has_made(script)) else { continue };
+            let request = Request { key: change.log.key.clone(), op_id: Some(op_id), ..script.request.clone() };
+            let write = Call::new(script.client, request, script.begun_us);
+            self.note_frontend_write((ticket, 0), write);
+        }
+    }
+
+    /// Gives each lane of node `at` an interpreter for scripts.
+    pub(crate) fn set_interpreters(&mut self, at: usize, new: impl Fn() -> Arc<dyn Interpreter>) {
+        self.nodes[at].shards_mut().for_each(|shard| shard.set_interpreter(new()));
     }
 
     /// Tells the shards of node `at` that the clients of these requests have disconnected.
@@ -171,10 +214,16 @@ impl World {
         if let Err(message) = self.frontends.isolation.end(reply.ticket, &reply.response, self.now_us) {
             self.violate("units", message);
         }
-        if let Some(op_id) = self.frontends.unanswered.remove(&reply.ticket)
-            && let Some(write) = self.frontends.writes.get_mut(&op_id)
-            && reply.response.result.is_ok()
-        {
+        let verdict = reply.response.result.as_ref().ok().and_then(Verdict::of);
+        self.count("sim_scripts_in_lanes", u64::from(matches!(verdict, Some(Verdict::Script { .. }))));
+        for (index, op_id) in self.frontends.unanswered.remove(&reply.ticket).unwrap_or_default() {
+            let is_acknowledged = match &verdict {
+                None => reply.response.result.is_ok(),
+                Some(Verdict::Results(results)) => results.get(index).is_some_and(Result::is_ok),
+                Some(Verdict::Script { failure, .. }) => failure.is_none(),
+                Some(Verdict::Declined(_)) => false,
+            };
+            let Some(write) = self.frontends.writes.get_mut(&op_id).filter(|_| is_acknowledged) else { continue };
             let receipt = &reply.response.receipt;
             (write.end, write.ended_us, write.receipt) = (End::Acked, self.now_us, Some(receipt.clone()));
             let is_serial = reply.proof.as_ref().is_some_and(|proof| proof.position.is_some());

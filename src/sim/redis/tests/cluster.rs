@@ -109,10 +109,11 @@ impl Node {
         let (id, store) = (view.layout.members[at].id, CountingStore::default());
         let options = ShardOptions { objects_bytes: CACHE_BYTES, ..ShardOptions::new(id) };
         let mut overlay = Overlay::new(&store as &dyn Storage);
-        let shard = Shard::start(options, view.clone(), Incarnation(id.0), now, &mut overlay).unwrap();
+        let mut shard = Shard::start(options, view.clone(), Incarnation(id.0), now, &mut overlay).unwrap();
         store.commit(&overlay.into_batch(), false).unwrap();
         let process = Process { number: 1, now, view: view.clone(), paused_until_us: 0, failure: None };
         let frontend = Frontend::new((at, id), InjectedBug::None, &process, Random::new(id.0));
+        shard.set_interpreter(frontend.interpreter());
         Self {
             id,
             frontend,
