@@ -244,9 +244,8 @@ impl NewestReply {
         self.0 = self.0.take().max(copy);
     }
 
-    /// Returns the encoded reply unless it comes from a string. Only a string's timestamp is a time, and not a round.
-    pub fn recorded(&self) -> Option<Bytes> {
-        self.0.clone().filter(|(stamp, _)| stamp.hlc.wall_ms() == 0).map(|(_, value)| value)
+    pub fn value(&self) -> Option<Bytes> {
+        self.0.clone().map(|(_, value)| value)
     }
 
     pub fn is_missing(&self) -> bool {

@@ -152,8 +152,14 @@ impl Replica {
         {
             known = before;
         }
+        // A new ID has no record whose reply must be kept.
+        let is_new = entry.remember && !self.may_have_applied(now, op_id) && !self.id_gaps.contains_key(&partition);
         self.recent.record(op_id, partition, known, now.mono_us);
-        if entry.remember { self.store_op_id(overlay, partition, op_id, known) } else { Ok(()) }
+        match entry.remember {
+            true if is_new => self.put_record(overlay, partition, op_id, known, None),
+            true => self.store_op_id(overlay, partition, op_id, known),
+            false => Ok(()),
+        }
     }
 
     /// Stores an operation ID on disk, where it stays until the GC watermark has passed its deduplication window.
@@ -196,8 +202,20 @@ impl Replica {
         overlay.get(Space::Meta, &op_key(partition, op_id))?.map_or(Ok(None), |bytes| Ok(decode_record(&bytes)?.1))
     }
 
-    /// Replaces the record of an operation ID. A later attempt may thus drop a reply, but it has stored its own.
+    /// Writes the record of an operation ID, with the later of `reply` and the stored one.
     pub(super) fn store_record(
+        &mut self,
+        overlay: &mut Overlay,
+        partition: Partition,
+        op_id: OpId,
+        known: Known,
+        reply: Option<&ReplyCopy>,
+    ) -> Result<(), StoreError> {
+        let stored = Self::recorded_reply(overlay, partition, op_id)?;
+        self.put_record(overlay, partition, op_id, known, stored.as_ref().max(reply))
+    }
+
+    fn put_record(
         &mut self,
         overlay: &mut Overlay,
         partition: Partition,

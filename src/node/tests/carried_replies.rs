@@ -53,6 +53,27 @@ fn an_owner_that_has_missed_a_pop_fetches_its_reply_for_a_retry() {
 }
 
 #[test]
+fn every_record_keeps_the_later_reply_of_a_pop_that_a_client_has_run_twice() {
+    let mut cluster = Cluster::new();
+    let push =
+        |value: &'static str| ListOp::Push { end: End::Left, values: vec![value.into()], if_exists: false }.into_op();
+    cluster.run(0, "k", push("a"));
+    cluster.isolate(Some(0));
+    cluster.run(1, "k", push("b"));
+    let pop = cluster.request("k", ListOp::Pop { end: End::Left, count: 1 }.into_op(), Consistency::ONE);
+    let pop = Request { remember: true, fresh: false, alike: true, ..pop };
+    for (node, value) in [(0, "a"), (1, "b")] {
+        assert_eq!(cluster.call(node, pop.clone(), Terms::default()).0.result, Ok(Reply::Members(vec![value.into()])));
+        assert!(has_reply(&mut cluster, node, &pop));
+        cluster.tick(10);
+    }
+    cluster.isolate(None);
+    cluster.wait(5);
+    cluster.isolate(Some(0));
+    assert_eq!(cluster.call(1, pop, Terms::default()).0.result, Ok(Reply::Members(vec!["b".into()])));
+}
+
+#[test]
 fn a_log_page_carries_the_reply() {
     for planted in [InjectedBug::None, InjectedBug::RepliesLeftBehind] {
         let mut cluster = Cluster::distant_with_bug(planted);

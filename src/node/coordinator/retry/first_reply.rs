@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::attempts::Earlier;
 use crate::data::clock::{Hlc, Stamp};
 use crate::data::id::{Incarnation, NodeId, OpId, Partition};
 use crate::data::mutation::Delta;
@@ -165,15 +166,17 @@ impl Coordinator {
         let row = if keeping == Keeping::Memory { None } else { ReplyRow::of(request, None, view) };
         let reply = StoredReply { result: Ok(reply.clone()), unchanged: false, place: None };
         let value = reply.encode_with(row.as_ref().and_then(|row| row.fingerprint), &running.popped, options);
-        // The string of any later attempt has a later timestamp than this one.
         let stamp = Stamp { hlc: Hlc(round.into()), incarnation: cx.replica.incarnation };
-        let is_first_pop = owner && request.remember && request.fresh && running.operation().is_pop();
-        if (row.is_none() || is_first_pop)
+        // The recovery of a pop repeats it after an unknown outcome, and then reads the string.
+        let has_record =
+            owner && request.remember && running.earlier != Earlier::Unanswered && running.operation().is_pop();
+        if (row.is_none() || has_record)
             && value.len() <= CARRIED_BYTES_MAX
             && view.version() >= PROVENANCE_VERSION
             && let Payload::Delta(delta) = payload
             && cx.replica.shortcuts.allows(Shortcut::CarriedReply)
         {
+            let stamp = if has_record { Stamp { hlc: delta.made, ..stamp } } else { stamp };
             Arc::make_mut(delta).carry_reply((stamp, value));
             running.first_reply = None;
             return cx.replica.keep_carried_reply(cx.overlay, now, running.partition, delta);
@@ -422,7 +425,9 @@ impl Coordinator {
         running: Box<InFlightRequest>,
         Recall { reconstructed, fingerprint, found, .. }: Recall,
     ) -> Result<(), StoreError> {
-        let recorded = found.recorded().filter(|_| fingerprint.is_some());
+        let may_be_recorded =
+            fingerprint.is_some() && running.operation().is_pop() && cx.view.version() >= PROVENANCE_VERSION;
+        let recorded = found.value().filter(|_| may_be_recorded);
         let result = match found.decode(fingerprint).map(|first| first.result) {
             Some(Ok(reply)) => {
                 // The retry has replicated the ID without the reply, and the recovery of a pop can read only a string.
