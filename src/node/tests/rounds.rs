@@ -2,7 +2,7 @@
 
 use super::{Cluster, ROUND_TRIP_US, put, text};
 use crate::data::consistency::{Consistency, Level};
-use crate::data::op::{Op, Response};
+use crate::data::op::{Op, Reply, Response};
 use crate::data::terms::Terms;
 use crate::node::effects::Effects;
 use crate::node::event::{ClientRequest, Event, Received};
@@ -90,6 +90,18 @@ fn a_round_asks_the_other_owner_if_one_is_slow() {
         let Response { result, receipt } = get(&mut cluster);
         assert_eq!((result, receipt.missing), (Ok(text("v")), vec![cluster.nodes[lost].0]));
         assert_eq!(cluster.count(CONFIRMED), 1);
+    }
+}
+
+#[test]
+fn a_deletion_joins_the_round_only_if_it_needs_its_tombstone_anyway() {
+    let mut cluster = Cluster::new();
+    cluster.run(0, "k", put("v"));
+    get(&mut cluster);
+    let before = cluster.count("confirmed_requests_total");
+    for was_present in [true, false] {
+        assert_eq!(cluster.run(0, "k", Op::Delete), Reply::Bool(was_present));
+        assert_eq!(cluster.count("confirmed_requests_total"), before + 1);
     }
 }
 

@@ -26,6 +26,7 @@ use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::node::coordinator::unit::lock::Part;
 use crate::node::coordinator::{Coordinator, Origin, RequestContext, owners};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::read::text;
 use crate::node::types::needs::Handling;
 use crate::ring::record::OUTCOMES_VERSION;
 use crate::storage::StoreError;
@@ -125,6 +126,12 @@ pub(super) fn may_confirm(cx: &mut RequestContext, partition: Partition) -> Resu
     Ok(cx.replica.may_vouch(partition))
 }
 
+fn has_cached_string(cx: &mut RequestContext, running: &InFlightRequest) -> Result<bool, StoreError> {
+    let as_of = cx.as_of(running.partition)?;
+    let Some(rows) = cx.replica.plain_text(cx.overlay, &running.request.key) else { return Ok(false) };
+    Ok(text(rows, as_of)?.is_some())
+}
+
 impl Confirmation {
     /// Returns true if a unit that begins at `now_us` could use the confirmation for only a small part of the usual time.
     fn ends_soon(&self, now_us: u64) -> bool {
@@ -142,15 +149,10 @@ impl Confirmation {
 }
 
 impl InFlightRequest {
-    /// Returns true if the request asks for a confirmation of its own. A `DEL` does not, because it reads more nodes than
-    /// its quorum (`write::tombstone`).
+    /// Returns true if the request asks for a confirmation of its own.
     #[inline]
     fn wants_confirmation(&self) -> bool {
-        self.needs.seeks_confirmation()
-            || self.takes_voucher()
-                && self.request.fresh
-                && self.needs.handling != Handling::DeletesAll
-                && !self.may_fall_back()
+        self.needs.seeks_confirmation() || self.takes_voucher() && self.request.fresh && !self.may_fall_back()
     }
 
     /// Returns true if the request may get a confirmation, or has used one that must be checked again.
@@ -212,6 +214,10 @@ impl Coordinator {
         let insists = running.unit.action.is_some() || running.needs.seeks_confirmation();
         let is_contested = self.rounds.is_contested(partition, now_us);
         if is_contested && !insists || !may_confirm(cx, partition)? {
+            return Ok(Confirmation::Refused);
+        }
+        // A `DEL` without a string reads the key's circle instead, to save its tombstone (`write::tombstone`).
+        if !insists && running.needs.handling == Handling::DeletesAll && !has_cached_string(cx, running)? {
             return Ok(Confirmation::Refused);
         }
         let by = match unit {
