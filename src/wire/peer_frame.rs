@@ -19,6 +19,7 @@ use super::sequence;
 use super::shard_message::Message;
 use super::trace::TracedTicket;
 use super::users::UsersMessage;
+use crate::data::id::Partition;
 use crate::data::shared_bytes;
 use crate::ring::record::{OUTCOMES_VERSION, PROVENANCE_VERSION, SNAPSHOTS_VERSION};
 
@@ -76,6 +77,17 @@ pub(crate) enum PeerFrame {
         epoch: u64,
         rounds: Vec<ScanRound>,
     },
+    /// One part of an anti-entropy round: each partition with the fields of its [`Body::ReportDigest`]. Needs cluster
+    /// version 9.
+    Digests {
+        epoch: u64,
+        digests: Vec<(Partition, u128, bool)>,
+    },
+}
+
+fn digest_in(message: &PeerMessage) -> Option<(Partition, u128, bool)> {
+    let Body::ReportDigest { digest, answer } = message.body else { return None };
+    Some((message.partition, digest, answer))
 }
 
 /// Encodes messages that are all of the kind [`Message::Level`].
@@ -145,6 +157,10 @@ impl PeerFrame {
             && let Some(rounds) = ScanRound::join(&messages)
         {
             return Self::Scans { epoch, rounds };
+        } else if cluster_version >= PROVENANCE_VERSION
+            && let Some(digests) = messages.iter().map(|message| digest_in(message)).collect::<Option<Vec<_>>>()
+        {
+            return Self::Digests { epoch, digests };
         }
         Self::Data { epoch, messages }
     }
@@ -164,6 +180,13 @@ impl PeerFrame {
             }
             Self::Scans { epoch, rounds } => {
                 (epoch, data(rounds.into_iter().flat_map(ScanRound::into_messages).map(Box::new).collect()), Vec::new())
+            }
+            Self::Digests { epoch, digests } => {
+                let report = |(partition, digest, answer)| PeerMessage {
+                    partition,
+                    body: Body::ReportDigest { digest, answer },
+                };
+                (epoch, digests.into_iter().map(report).map(Message::from).collect(), Vec::new())
             }
             Self::Levels { epoch, messages } => (epoch, messages, Vec::new()),
             Self::TracedLevels { epoch, messages, traced } => (epoch, messages, traced),
@@ -208,7 +231,7 @@ mod tests {
 
     use super::*;
     use crate::data::clock::{Hlc, Stamp};
-    use crate::data::id::{Dot, Incarnation, Partition};
+    use crate::data::id::{Dot, Incarnation};
     use crate::data::mutation::{Delta, Effect, Mutation};
     use crate::data::op::Key;
     use crate::data::path::{Component, Path};
@@ -216,6 +239,21 @@ mod tests {
     use crate::wire::message::{Role, Scope};
 
     const STAMP: Stamp = Stamp { hlc: Hlc(5), incarnation: Incarnation(1) };
+
+    #[test]
+    fn the_digests_of_a_round_are_one_message_from_version_9() {
+        let report = |at: u16| PeerMessage {
+            partition: Partition(at),
+            body: Body::ReportDigest { digest: at.into(), answer: at == 1 },
+        };
+        let reports =
+            MessageBatch { epoch: 2, messages: (0..128).map(|at| report(at).into()).collect(), traced: Vec::new() };
+        for version in [8, 9] {
+            let frame = PeerFrame::of(reports.clone(), version);
+            assert_eq!(matches!(frame, PeerFrame::Digests { .. }), version == 9);
+            assert_eq!(PeerFrame::decode(&frame.encode_for(version), usize::MAX).unwrap().into_batch(), reports);
+        }
+    }
 
     #[test]
     fn the_read_of_an_older_node_arrives_without_its_context() {

@@ -396,6 +396,10 @@ fn bundles() -> String {
         + &pin("Verdict", ran.into_iter().chain(reasons.map(Verdict::Declined)))
 }
 
+fn round_digests() -> String {
+    pin("PeerFrame", [PeerFrame::Digests { epoch: 7, digests: vec![(Partition(2), 3, true)] }])
+}
+
 fn successors() -> String {
     let succession = Succession { epoch: 3, address: "a".into(), is_linked_elsewhere: true };
     pin("AdminRequest", [AdminRequest::Successor(StoreId(2))])
@@ -409,8 +413,17 @@ fn encrypted_backup() -> String {
 
 #[test]
 fn the_samples_of_version_9_keep_their_encodings() {
-    let groups =
-        [encrypted_backup(), command_steps(), flushes(), scan_round(), write_batch(), round(), successors(), bundles()];
+    let groups = [
+        encrypted_backup(),
+        command_steps(),
+        flushes(),
+        scan_round(),
+        round_digests(),
+        write_batch(),
+        round(),
+        successors(),
+        bundles(),
+    ];
     let (actual, golden) = (groups.concat(), super::read(Path::new("tests/compat/version-9/messages.txt")));
     assert!(actual == golden, "an encoding has changed; this build writes:\n{actual}");
 }
