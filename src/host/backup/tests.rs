@@ -99,6 +99,16 @@ fn round_trip(manifest: &Manifest) -> Result<Manifest, String> {
 }
 
 #[test]
+fn a_backup_of_cluster_version_9_has_store_format_10_or_11() {
+    for (store_format, cluster_version, is_valid) in
+        [(10, 9, true), (11, 9, true), (9, 9, false), (12, 9, false), (10, 8, false)]
+    {
+        let manifest = Manifest { store_format, cluster_version, ..manifest(1, file("CURRENT"), file("inventory")) };
+        assert_eq!(round_trip(&manifest).is_ok(), is_valid, "{store_format} at {cluster_version}");
+    }
+}
+
+#[test]
 fn a_manifest_cannot_name_a_file_outside_the_store() {
     for name in ["../tidewater.toml", "/x", "a/b", "..", ".", "", "a\\b", "a\0"] {
         assert!(round_trip(&manifest(1, file(name), file("i"))).unwrap_err().contains("unsafe name"), "{name:?}");
