@@ -93,8 +93,8 @@ impl RecordWriter {
 pub(super) struct Entry {
     counter: u64,
     /// The number of the record of which `value` is a slice.
-    record: u64,
-    value: Bytes,
+    pub record: u64,
+    pub value: Bytes,
 }
 
 /// The recorded entries of each stream, by counter. A clone shares each stream until that stream changes.
@@ -133,9 +133,9 @@ impl Index {
         Ok(())
     }
 
-    pub(super) fn get(&self, at: Position) -> Option<&Bytes> {
+    pub(super) fn get(&self, at: Position) -> Option<&Entry> {
         let entries = self.0.get(&at.stream)?;
-        Some(&entries[entries.binary_search_by_key(&at.counter, |entry| entry.counter).ok()?].value)
+        Some(&entries[entries.binary_search_by_key(&at.counter, |entry| entry.counter).ok()?])
     }
 
     /// Iterates over the entries with `from <= position < to`, in order.

@@ -16,6 +16,8 @@ mod view;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::Bytes;
+
 use super::injected_bugs::InjectedBug;
 use super::replica::Overlay;
 use crate::storage::{Batch, Op, Space, Storage, StoreError};
@@ -26,8 +28,10 @@ pub(crate) use view::LogView;
 const RECORDS: &[u8] = &[0xff, 0];
 const RECORDS_END: &[u8] = &[0xff, 1];
 /// The memory that a record and an entry take beyond their bytes, with the spare capacity of their lists.
-const RECORD_BYTES: usize = 64;
+const RECORD_BYTES: usize = 112;
 const ENTRY_BYTES: usize = size_of::<Entry>() * 3 / 2;
+/// A batch moves about this many more entries to rows than it has operations.
+const MOVES_MIN: usize = 256;
 /// More records than this are deleted as one range.
 const POINT_DELETES_MAX: u64 = 256;
 
@@ -42,10 +46,15 @@ pub(crate) struct Packing {
     pub lane: u16,
     /// An entry becomes a row if the records would otherwise take more memory than this.
     pub bytes_max: usize,
+    pub now_us: u64,
+    /// The entries of an older record move to rows, so that an absent owner does not keep all later records in memory.
+    pub age_max_us: u64,
     pub bug: InjectedBug,
 }
 
 struct StoredRecord {
+    changes: Bytes,
+    written_us: u64,
     live_entries: usize,
     bytes: usize,
 }
@@ -77,19 +86,54 @@ impl LogRecords {
         mut batch: Batch,
         packing: Packing,
     ) -> Result<Batch, StoreError> {
-        let mut failure = None;
+        let (mut failure, moves_max) = (None, MOVES_MIN + batch.len());
         batch.retain(|op| self.record(store, op, packing.bytes_max).map_err(|error| failure = Some(error)) != Ok(true));
         failure.map_or(Ok(()), Err)?;
+        let mut batch = self.seal(batch, packing)?;
+        self.move_old_entries(&mut batch, packing, moves_max)?;
+        self.seal(batch, packing)
+    }
+
+    /// Writes the live entries of the oldest records as rows, and deletes them in the next record.
+    fn move_old_entries(&mut self, batch: &mut Batch, packing: Packing, moves_max: usize) -> Result<(), StoreError> {
+        let length_max = batch.len() + moves_max;
+        for (number, stored) in (self.first..).zip(&self.records) {
+            if packing.now_us.saturating_sub(stored.written_us) <= packing.age_max_us || batch.len() >= length_max {
+                break;
+            }
+            if stored.live_entries == 0 {
+                continue;
+            }
+            let mut written = Index::default();
+            written.apply(&stored.changes, number, |_| ())?;
+            for (at, value) in written.range(Position::of(&[]), Position::of(RECORDS)) {
+                if self.index.get(at).is_some_and(|entry| entry.record == number) {
+                    batch.put(Space::Log, at.key().to_vec(), value.clone());
+                    self.writer.delete(at);
+                    self.rows_end.entry(at.stream).and_modify(|end| *end = (*end).max(at.counter + 1));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the pending record to `batch`, with the deletions of the records that it makes unnecessary.
+    fn seal(&mut self, mut batch: Batch, packing: Packing) -> Result<Batch, StoreError> {
         if self.writer.bytes.is_empty() {
             return Ok(batch);
         }
         let (first, number) = (self.first, self.first + self.records.len() as u64);
-        let stored = StoredRecord { live_entries: self.writer.puts, bytes: self.pending_bytes() };
+        let (live_entries, bytes) = (self.writer.puts, self.pending_bytes());
         let record = self.writer.finish();
-        self.bytes += stored.bytes;
-        self.records.push_back(stored);
+        self.bytes += bytes;
+        self.records.push_back(StoredRecord {
+            changes: record.clone(),
+            written_us: packing.now_us,
+            live_entries,
+            bytes,
+        });
         self.index.apply(&record, number, |of| self.records[(of - first) as usize].live_entries -= 1)?;
-        while let Some(&StoredRecord { live_entries: 0, bytes }) = self.records.front() {
+        while let Some(&StoredRecord { live_entries: 0, bytes, .. }) = self.records.front() {
             self.records.pop_front();
             (self.first, self.bytes) = (self.first + 1, self.bytes - bytes);
         }

@@ -6,7 +6,7 @@ use super::*;
 use crate::data::id::mix64;
 use crate::storage::MemoryStore;
 
-const ROOMY: Packing = Packing { lane: 3, bytes_max: 1 << 20, bug: InjectedBug::None };
+const ROOMY: Packing = Packing { lane: 3, bytes_max: 1 << 20, now_us: 0, age_max_us: 10, bug: InjectedBug::None };
 
 /// Streams 0 and 1 are in partition 0, and streams 2 and 3 in partition 1.
 fn key(stream: u64, counter: u64) -> Vec<u8> {
@@ -62,7 +62,7 @@ fn reads_replays_and_restarts_find_exactly_the_entries_of_a_plain_log() {
     };
     for step in 0..3_000_u64 {
         let bytes_max = [0, 2_000, 1 << 20, 1 << 20][below(4) as usize];
-        stores.commit(Packing { bytes_max, ..ROOMY }, |overlay| {
+        stores.commit(Packing { bytes_max, now_us: step, ..ROOMY }, |overlay| {
             for _ in 0..below(8) {
                 let (stream, counter) = (below(4), step / 2 + below(6));
                 match below(40) {
@@ -107,6 +107,17 @@ fn an_untrimmed_log_stays_within_its_memory() {
     assert!((99_000..=100_000).contains(&stores.records.bytes));
     assert_eq!(stores.commit(packing, |overlay| overlay.delete_range(Space::Log, key(0, 1), key(0, 2_000))), 2);
     assert_eq!(stores.packed.size_bytes(), 0);
+}
+
+#[test]
+fn an_old_entry_becomes_a_row_and_frees_the_later_records() {
+    let mut stores = Stores::default();
+    stores.commit(ROOMY, |overlay| overlay.put(Space::Log, key(0, 1), "untrimmed"));
+    stores.commit(ROOMY, |overlay| overlay.put(Space::Log, key(2, 1), "trimmed"));
+    stores.commit(ROOMY, |overlay| overlay.delete(Space::Log, key(2, 1)));
+    assert_eq!(stores.commit(Packing { now_us: 10, ..ROOMY }, |_| ()), 0);
+    stores.commit(Packing { now_us: 11, ..ROOMY }, |_| ());
+    assert_eq!((all(&stores.packed), stores.records.bytes), (all(&stores.plain), 0));
 }
 
 #[test]

@@ -31,9 +31,9 @@ impl<S: Storage, I: Borrow<Index>> Storage for LogView<S, I> {
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         if space == Space::Log
             && key.len() == KEY_BYTES
-            && let Some(value) = self.index.borrow().get(Position::of(key))
+            && let Some(entry) = self.index.borrow().get(Position::of(key))
         {
-            return Ok(Some(value.clone()));
+            return Ok(Some(entry.value.clone()));
         }
         self.store.get(space, key)
     }

@@ -331,7 +331,9 @@ impl Shard {
         let ShardOptions { lane, lanes, objects_bytes, planted, .. } = self.options;
         let bytes_max = log_records::memory_bytes(objects_bytes.saturating_mul(lanes.into())) / u64::from(lanes);
         let packs = self.view.version() >= PROVENANCE_VERSION && self.replica.shortcuts.allows(Shortcut::LogRecord);
-        Packing { lane, bytes_max: if packs { bytes_max as usize } else { 0 }, bug: planted }
+        // A healthy cluster trims an entry after one to two times `log_keep_us`.
+        let (now_us, age_max_us) = (self.replica.now_us, self.options.log_keep_us.saturating_mul(3));
+        Packing { lane, now_us, age_max_us, bytes_max: if packs { bytes_max as usize } else { 0 }, bug: planted }
     }
 
     pub(crate) fn options(&self) -> &ShardOptions {
