@@ -2,20 +2,17 @@
 //!
 //! None of it may leave before the batch is committed, and some of it must also wait for an fsync (`lane::parked`).
 
-use std::sync::Arc;
-
 use super::event::OwnPage;
 use super::handover::Progress;
 use super::io::{RequestTicket, Traffic};
 use crate::data::id::{NodeId, Partition};
-use crate::data::mutation::Delta;
 use crate::data::op::{Reply, RequestError, Response, ScanPage};
 use crate::data::terms::Proof;
 use crate::wire::control::{HandoverBody, HandoverMessage};
 use crate::wire::levels::{LevelBody, LevelMessage};
 use crate::wire::message::{Body, PeerMessage, Ticket};
 use crate::wire::shard_message::Message;
-use crate::wire::write_batch::WriteBatch;
+use crate::wire::write_batch::{EncodedDelta, WriteBatch};
 
 /// A write looks for its peer's batch among this many of the latest messages.
 const SEARCHED_MAX: usize = 256;
@@ -100,7 +97,7 @@ impl Effects {
 
     /// Adds a write to the batch for the owner `to`. Returns false if the write must be sent alone, to stay behind another
     /// such write of its partition. That may be its marker or its stored reply.
-    pub fn send_write(&mut self, to: NodeId, partition: Partition, ticket: Ticket, delta: &Arc<Delta>) -> bool {
+    pub fn send_write(&mut self, to: NodeId, partition: Partition, ticket: Ticket, delta: &EncodedDelta) -> bool {
         let epoch = self.epoch;
         for send in self.sends.iter_mut().rev().take(SEARCHED_MAX).filter(|send| send.to == to && send.epoch == epoch) {
             if let Some(batch) = send.message.write_batch_mut() {

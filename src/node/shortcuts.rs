@@ -17,6 +17,8 @@ pub(crate) enum Shortcut {
     CarriedReply,
     /// A batch's log entries share one record.
     LogRecord,
+    /// A plain `SET` runs without the state of a whole request.
+    LightWrite,
 }
 
 /// The rates, in sixteenths, from which a seed picks one for each shortcut. Half of the seeds never decline it.

@@ -3,6 +3,7 @@
 //! Each write keeps a ticket, which it states as an offset from the batch's first. Any node may therefore take a write
 //! out of the batch and treat it as a `Body::Replicate`, or answer it with a `Body::ReplicateAck`.
 
+use std::ops::Deref;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,8 +12,8 @@ use smallvec::SmallVec;
 
 use super::levels::{LevelBody, LevelMessage};
 use super::message::{Body, Kept, PeerMessage, Refusal, Role, Ticket};
-use super::sequence;
 use super::shard_message::Message;
+use super::{codec, sequence};
 use crate::data::id::Partition;
 use crate::data::mutation::Delta;
 use crate::data::op::Key;
@@ -35,8 +36,14 @@ pub(crate) struct WriteBatch {
 pub(crate) struct Write {
     offset: u8,
     pub partition: Partition,
-    #[serde(deserialize_with = "decode_delta")]
-    pub delta: Arc<Delta>,
+    pub delta: EncodedDelta,
+}
+
+/// A delta with its encoding, which the messages to all owners share.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) struct EncodedDelta {
+    delta: Arc<Delta>,
+    encoding: Bytes,
 }
 
 /// One result for several writes of a [`WriteBatch`].
@@ -54,7 +61,7 @@ impl WriteBatch {
     }
 
     /// Adds a write. Returns false if its ticket is out of the batch's range.
-    pub fn add(&mut self, ticket: Ticket, partition: Partition, delta: &Arc<Delta>) -> bool {
+    pub fn add(&mut self, ticket: Ticket, partition: Partition, delta: &EncodedDelta) -> bool {
         let offset = u8::try_from(ticket.wrapping_sub(self.first)).ok().filter(|offset| *offset < WRITES_MAX);
         let Some(offset) = offset else { return false };
         self.writes.push(Write { offset, partition, delta: delta.clone() });
@@ -78,8 +85,12 @@ impl Write {
 
     /// Returns the write as a message of its own.
     pub fn alone(&self, first: Ticket) -> PeerMessage {
-        let body =
-            Body::Replicate { ticket: self.ticket(first), delta: self.delta.clone(), role: Role::Owner, sync: false };
+        let body = Body::Replicate {
+            ticket: self.ticket(first),
+            delta: self.delta.delta.clone(),
+            role: Role::Owner,
+            sync: false,
+        };
         PeerMessage { partition: self.partition, body }
     }
 }
@@ -131,12 +142,38 @@ fn decode_writes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Writes, D
     sequence::decode(deserializer, Writes::with_capacity, Writes::push)
 }
 
-/// Decodes a delta whose key is a slice of the frame, like its values. An owner keeps neither once it has stored the write.
-fn decode_delta<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Arc<Delta>, D::Error> {
-    #[derive(Deserialize)]
-    struct Name(#[serde(deserialize_with = "shared_bytes::payload")] Bytes);
-    let (namespace, Name(bytes), op_id, remember, made, basis, mutations) = Deserialize::deserialize(deserializer)?;
-    Ok(Arc::new(Delta { key: Key { namespace, bytes }, op_id, remember, made, basis, mutations }))
+impl EncodedDelta {
+    /// `keep` provides the memory for the encoding.
+    pub fn new(delta: Arc<Delta>, keep: impl FnMut(&[u8]) -> Bytes) -> Self {
+        Self { encoding: codec::encode_with(&*delta, keep), delta }
+    }
+}
+
+impl Deref for EncodedDelta {
+    type Target = Delta;
+
+    fn deref(&self) -> &Delta {
+        &self.delta
+    }
+}
+
+impl Serialize for EncodedDelta {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(&self.encoding)
+    }
+}
+
+/// The key is a slice of the frame, like the values. An owner keeps neither once it has stored the write.
+impl<'de> Deserialize<'de> for EncodedDelta {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        #[derive(Deserialize)]
+        struct Name(#[serde(deserialize_with = "shared_bytes::payload")] Bytes);
+        let encoding = shared_bytes::payload(deserializer)?;
+        let (namespace, Name(bytes), op_id, remember, made, basis, mutations) =
+            codec::decode(&encoding, usize::MAX).map_err(<D::Error as serde::de::Error>::custom)?;
+        let delta = Arc::new(Delta { key: Key { namespace, bytes }, op_id, remember, made, basis, mutations });
+        Ok(Self { delta, encoding })
+    }
 }
 
 #[cfg(test)]
@@ -150,7 +187,7 @@ mod tests {
     fn each_write_reaches_its_lane_and_is_refused_under_its_own_ticket() {
         let (key, op_id) = (Key::new("k"), Some(OpId::new(3, [4; 10])));
         let delta = Arc::new(Delta { key, op_id, remember: true, made: Hlc(5), basis: None, mutations: Vec::new() });
-        let mut batch = WriteBatch::new(300);
+        let (mut batch, delta) = (WriteBatch::new(300), EncodedDelta::new(delta, Bytes::copy_from_slice));
         let added =
             [300, 301, 299, 305, 427, 428].map(|ticket: u16| batch.add(ticket.into(), Partition(ticket), &delta));
         assert_eq!(added, [true, true, false, true, true, false]);

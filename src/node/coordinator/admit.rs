@@ -16,7 +16,7 @@ use super::{Coordinator, Origin, RequestContext, expiry, not_in_layout};
 use crate::data::consistency::{Level, Receipt};
 use crate::data::context::Context;
 use crate::data::id::{NodeId, OpId, Partition};
-use crate::data::op::{Request, RequestError};
+use crate::data::op::{Op, Request, RequestError};
 use crate::node::io::ShardOptions;
 use crate::node::types::needs::{Handling, Needs};
 use crate::storage::StoreError;
@@ -177,19 +177,26 @@ impl Coordinator {
             false if request.fresh => Earlier::None,
             false => Earlier::Possible,
         };
+        // A request that cannot be retried elsewhere stays a first attempt however long it was queued. Otherwise an
+        // overloaded node would search for earlier attempts of every queued request, and fall further behind.
+        let fresh_ms = FRESH_MAX_MS.min(request.timeout_us / 2_000);
+        request.fresh &= matches!(origin, Origin::Door { sole: true, .. })
+            || request.op_id.is_none_or(|op_id| op_id.wall_ms().abs_diff(cx.now.wall_ms) <= fresh_ms);
+        let abandoned_us = remaining_us.map_or(u64::MAX, |remaining_us| cx.now.mono_us + remaining_us);
+        if is_plain && earlier == Earlier::None && invalid.is_none() && matches!(request.op, Op::Set { .. }) {
+            let Some(write) = self.write_lightly(cx, (origin, partition), (request, needs), abandoned_us)? else {
+                return Ok(());
+            };
+            request = write;
+        }
         let bounded = bounds.map(|bounds| Bounded::new(bounds, undecided));
         let mut running = InFlightRequest::new(cx, (origin, partition, started_us), request, (decoded, action), needs);
-        running.abandoned_us = remaining_us.map_or(u64::MAX, |remaining_us| cx.now.mono_us + remaining_us);
+        running.abandoned_us = abandoned_us;
         (running.earlier, running.confirmation) = (earlier, confirmation);
         (running.bounded, running.undecided) = (bounded, undecided);
         if let Some(error) = invalid {
             return self.finish(cx, running, Err(error));
         }
-        // A request that cannot be retried elsewhere stays a first attempt however long it was queued. Otherwise an
-        // overloaded node would search for earlier attempts of every queued request, and fall further behind.
-        let fresh_ms = FRESH_MAX_MS.min(running.request.timeout_us / 2_000);
-        running.request.fresh &= matches!(origin, Origin::Door { sole: true, .. })
-            || running.request.op_id.is_none_or(|op_id| op_id.wall_ms().abs_diff(cx.now.wall_ms) <= fresh_ms);
         // Only the node that received the request from the client counts it.
         if matches!(origin, Origin::Door { .. }) && running.is_command() {
             cx.stats.add(if needs.is_read() { "reads_total" } else { "writes_total" }, 1);

@@ -163,6 +163,7 @@ pub struct Coordinator {
     bundles: unit::bundle::Bundles,
     questions: confirm::confirmation::Questions,
     rounds: confirm::round::Rounds,
+    light_writes: write::light_write::LightWrites,
     vouchers: confirm::voucher::Vouchers,
     /// The requests that wait for the decision about a serial write to their key.
     awaiting_decisions: Vec<Ticket>,
@@ -198,6 +199,7 @@ impl Coordinator {
             bundles: Default::default(),
             questions: Default::default(),
             rounds: Default::default(),
+            light_writes: Default::default(),
             vouchers: Default::default(),
             awaiting_decisions: Vec::new(),
             peers: PeerLatency::default(),
@@ -216,12 +218,12 @@ impl Coordinator {
     }
 
     pub fn under_way(&self) -> usize {
-        self.running.len() + self.rounds.reads
+        self.running.len() + self.light_writes.count() + self.rounds.reads
     }
 
     /// Returns true if a request that was admitted before the cluster configuration reached `epoch` is still in flight.
     pub(crate) fn has_requests_before(&self, epoch: u64) -> bool {
-        self.running.values().any(|running| running.epoch < epoch)
+        self.running.values().any(|running| running.epoch < epoch) || self.light_writes.has_any_before(epoch)
     }
 
     pub fn poll_timeout(&self) -> Option<u64> {
@@ -230,7 +232,13 @@ impl Coordinator {
     }
 
     fn first_wake_us(&self) -> Option<u64> {
-        self.wakes.first().map(|(at_us, _)| *at_us).into_iter().chain(self.rounds.due_us()).min()
+        self.wakes
+            .first()
+            .map(|(at_us, _)| *at_us)
+            .into_iter()
+            .chain(self.rounds.due_us())
+            .chain(self.light_writes.due_us())
+            .min()
     }
 
     /// Records that a message arrived from a peer, which makes the peer responsive again.
@@ -251,6 +259,7 @@ impl Coordinator {
 
     /// Marks these client requests as cancelled, because their clients have disconnected.
     pub fn handle_left(&mut self, tickets: &BTreeSet<RequestTicket>) {
+        self.light_writes.cancel(tickets);
         for running in self.running.values_mut() {
             running.cancelled |= matches!(&running.origin, Origin::Door { ticket, .. } if tickets.contains(ticket));
         }
@@ -279,6 +288,7 @@ impl Coordinator {
             push_answer(out, running.origin, running.partition, Response { result, receipt: running.receipt });
         }
         self.fail_rounds(out, &error(false));
+        self.light_writes.fail_all(out, &error(true));
         self.wakes.clear();
         self.busy.clear();
         (self.units, self.questions) = Default::default();

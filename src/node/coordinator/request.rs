@@ -223,7 +223,7 @@ impl InFlightRequest {
     /// How long to wait for an unresponsive node before a fallback node takes its place. The wait is normally at most a
     /// third of the remaining time, which leaves time for both a pre-read and a write.
     pub fn fallback_after_us(&self, cx: &RequestContext) -> u64 {
-        (self.remaining_us(cx) / 3).max(SILENT_US).min(cx.options.stand_in_after_us)
+        fallback_after_us(cx, self.remaining_us(cx))
     }
 
     /// The zone that counts as local for `LocalQuorum`: the zone of the node that received the request from the client.
@@ -275,6 +275,11 @@ impl InFlightRequest {
     pub fn client_may_have_moved_on(&self, cx: &RequestContext) -> bool {
         self.timestamping.retry_read_is_quorum || !self.is_waited_for(cx)
     }
+}
+
+/// [`InFlightRequest::fallback_after_us`] for a request with this much time left.
+pub(super) fn fallback_after_us(cx: &RequestContext, remaining_us: u64) -> u64 {
+    (remaining_us / 3).max(SILENT_US).min(cx.options.stand_in_after_us)
 }
 
 /// The state of an extra read that asks other replicas for the key's rows of other data types. The local replica may
@@ -335,6 +340,26 @@ pub struct Replicating {
     pub sync: bool,
     /// Set once the quorum is met: the time until which the coordinator still waits for the remaining owners.
     pub extra_wait_until_us: Option<u64>,
+}
+
+impl Replicating {
+    /// Returns a round that has asked no node yet.
+    pub(super) fn new(quorum: Quorum, payload: Payload, reply: Reply, rounds: u8, sync: bool) -> Box<Self> {
+        Box::new(Self {
+            quorum,
+            payload,
+            reply,
+            acks: NodeMap::default(),
+            pending: NodeMap::default(),
+            replaced: NodeSet::default(),
+            refused: None,
+            refusers: NodeSet::default(),
+            lost_to: NodeMap::default(),
+            rounds,
+            sync,
+            extra_wait_until_us: None,
+        })
+    }
 }
 
 impl Stage {

@@ -5,11 +5,11 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::keys::{dead_key, join_log_key};
-use super::{LogEntry, Overlay, Replica};
+use super::{Location, LogEntry, Overlay, Replica};
 use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::id::{Dot, Incarnation, Partition};
 use crate::data::mutation::{Delta, Effect, Mutation, apply};
-use crate::data::path::{Component, Path, join_row_key, key_prefix, row_key};
+use crate::data::path::{Component, Path, join_row_key, row_key};
 use crate::data::row::{Put, Row};
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::record::SNAPSHOTS_VERSION;
@@ -59,8 +59,17 @@ impl Replica {
         delta: &Delta,
         minted: bool,
     ) -> Result<ApplyOutcome, StoreError> {
-        let partition = self.partition_of(&delta.key);
-        let prefix = key_prefix(partition, &delta.key);
+        self.apply_delta_at(overlay, now, &self.locate(&delta.key), delta, minted)
+    }
+
+    pub(crate) fn apply_delta_at(
+        &mut self,
+        overlay: &mut Overlay,
+        now: Now,
+        &Location { partition, ref prefix }: &Location,
+        delta: &Delta,
+        minted: bool,
+    ) -> Result<ApplyOutcome, StoreError> {
         let me = self.incarnation;
         let mut outcome = ApplyOutcome::default();
         // A newer expiry on the same TTL generation does not mean that the value lost to a newer write.
@@ -93,7 +102,7 @@ impl Replica {
             };
             if state.seen.contains(mutation.dot) && self.planted != InjectedBug::SeenNotAsked {
                 debug_assert!(!minted || self.planted != InjectedBug::None, "invariant 2: a new dot is already in use");
-                outcome.newer = outcome.newer.max(self.newer_timestamp(overlay, &prefix, mutation, except)?);
+                outcome.newer = outcome.newer.max(self.newer_timestamp(overlay, prefix, mutation, except)?);
                 if delta.op_id.is_some() {
                     let entry = entry(Vec::new());
                     let again = self.may_be_retry(now, partition, &entry);
@@ -107,18 +116,18 @@ impl Replica {
                 continue;
             }
             let dead = state.dead.contains(&mutation.dot) && self.planted != InjectedBug::DeadForgotten;
-            let mut stored = super::bulk_removal::stored_rows(overlay, &prefix, &mutation.effects)?.into_iter();
+            let mut stored = super::bulk_removal::stored_rows(overlay, prefix, &mutation.effects)?.into_iter();
             for effect in &mutation.effects {
                 let mut stored = stored.next().flatten();
                 let is_marker = effect.path.marked_operation().is_some();
                 if effect.path.component == Component::Deadline
                     && (!is_marker || self.may_hold_attempt(now, partition, delta.op_id))
                 {
-                    stored = self.fetch_row(overlay, &row_key(&prefix, &effect.path))?;
+                    stored = self.fetch_row(overlay, &row_key(prefix, &effect.path))?;
                     let new = effect.put.clone().map(|put| Row::born(put, mutation.dot, &[]));
-                    self.note_rule(partition, &prefix, &effect.path, [stored.as_ref(), new.as_ref()]);
+                    self.note_rule(partition, prefix, &effect.path, [stored.as_ref(), new.as_ref()]);
                 }
-                let newer = self.apply_effect(overlay, partition, &prefix, mutation.dot, effect, stored, dead)?;
+                let newer = self.apply_effect(overlay, partition, prefix, mutation.dot, effect, stored, dead)?;
                 outcome.newer = outcome.newer.max(newer.filter(|_| Some(effect.path.component) != except));
             }
             let entry = entry(std::mem::take(&mut self.arena.paths));
@@ -324,6 +333,7 @@ impl Replica {
 mod tests {
     use super::*;
     use crate::data::op::Key;
+    use crate::data::path::key_prefix;
     use crate::data::row::Generation;
     use crate::node::replica::cache::object_cache::Objects;
     use crate::storage::{MemoryStore, Storage};

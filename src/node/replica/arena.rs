@@ -12,7 +12,7 @@ const CHUNK_BYTES: usize = 4 << 10;
 const PIECE_BYTES_MAX: usize = 512;
 
 #[derive(Default)]
-pub(super) struct Arena {
+pub(crate) struct Arena {
     chunk: BytesMut,
     /// The empty list that the last log entry has left for the next one.
     pub paths: Vec<Path>,

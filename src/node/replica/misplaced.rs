@@ -9,7 +9,7 @@ use std::cmp::Reverse;
 
 use bytes::Bytes;
 
-use super::{Overlay, Replica};
+use super::{Location, Overlay, Replica};
 use crate::data::clock::{AsOf, Now};
 use crate::data::id::Dot;
 use crate::data::mutation::{Delta, Effect, Entry, Mutation};
@@ -48,18 +48,26 @@ impl Replica {
         now: Now,
         delta: &Delta,
     ) -> Result<Option<Box<PlacementReport>>, StoreError> {
+        self.check_placement_at(overlay, now, &self.locate(&delta.key), delta)
+    }
+
+    pub(crate) fn check_placement_at(
+        &mut self,
+        overlay: &mut Overlay,
+        now: Now,
+        &Location { partition, ref prefix }: &Location,
+        delta: &Delta,
+    ) -> Result<Option<Box<PlacementReport>>, StoreError> {
         let (Some(basis), Some(generation)) = (delta.expiry_basis(), delta.generation()) else { return Ok(None) };
         if self.planted == InjectedBug::StraysNotTold {
             return Ok(None);
         }
-        let partition = self.partition_of(&delta.key);
         let state = self.state(overlay, partition)?;
         if basis.deadline.is_none() && !state.ends {
             return Ok(None);
         }
         let as_of = self.as_of(overlay, now, partition)?;
-        let prefix = key_prefix(partition, &delta.key);
-        let remembered = self.known_mask(overlay, &prefix);
+        let remembered = self.known_mask(overlay, prefix);
         // A string's counter expires with its register, which may carry an expiry of its own.
         let counts = delta.counts_a_string();
         let matters: &[Component] =
@@ -73,7 +81,7 @@ impl Replica {
         let own = effects.find(|effect| effect.path == deadline).and_then(|effect| effect.put.as_ref()?.stamp());
         // A delta that both starts a generation and sets its expiry cannot have missed an earlier expiry.
         let begins = own.is_some() && basis.deadline.is_none();
-        if let Some(Row::Deadline(held)) = self.row(overlay, &row_key(&prefix, &deadline))?
+        if let Some(Row::Deadline(held)) = self.row(overlay, &row_key(prefix, &deadline))?
             && !begins
         {
             news = Some(held.stamp).filter(|_| Some(held.stamp) > basis.deadline.max(own));
@@ -101,9 +109,9 @@ impl Replica {
         }
         let valued = counts && {
             let path = Path::new(Component::Register, Bytes::new());
-            match self.fetch_row(overlay, &row_key(&prefix, &path))? {
+            match self.fetch_row(overlay, &row_key(prefix, &path))? {
                 Some(Row::Register(register)) if register.payload.is_some() && register.life != generation => {
-                    let expiry = self.row(overlay, &row_key(&prefix, &Path::deadline(register.life)))?;
+                    let expiry = self.row(overlay, &row_key(prefix, &Path::deadline(register.life)))?;
                     register.deadline_ms.is_some()
                         || matches!(expiry, Some(Row::Deadline(Deadline { at_ms: Some(_), .. })))
                 }

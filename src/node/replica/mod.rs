@@ -61,7 +61,7 @@ use crate::data::clock::HybridClock;
 use crate::data::id::{Incarnation, OpId, Partition};
 use crate::data::mutation::Delta;
 use crate::data::op::Key;
-use crate::data::path::{Component, Path, key_prefix, parse_row_key, split_row_key};
+use crate::data::path::{Component, KeyPrefix, Path, key_prefix, parse_row_key, split_row_key};
 use crate::data::row::Row;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::shortcuts::Shortcuts;
@@ -157,7 +157,7 @@ pub struct Replica {
     pub(super) cluster_version: u16,
     /// The deltas that this replica has built, if it is a fork (see `fork`).
     journal: Option<Vec<Delta>>,
-    arena: arena::Arena,
+    pub(crate) arena: arena::Arena,
 }
 
 impl Replica {
@@ -196,6 +196,12 @@ impl Replica {
 
     pub fn partition_of(&self, key: &Key) -> Partition {
         slot::partition(&key.bytes, self.partitions.len() as u16)
+    }
+
+    #[inline]
+    pub(crate) fn locate(&self, key: &Key) -> Location {
+        let partition = self.partition_of(key);
+        Location { partition, prefix: key_prefix(partition, key) }
     }
 
     /// Returns the partition's change counter, for a later call to [`Replica::is_unchanged`].
@@ -252,6 +258,12 @@ impl Replica {
         }
         self.objects.forget(&discarded);
     }
+}
+
+/// The place of a key's rows in the store. Finding it hashes the key twice, so the steps of one write share it.
+pub(crate) struct Location {
+    partition: Partition,
+    prefix: KeyPrefix,
 }
 
 pub(super) fn get_row(overlay: &Overlay, at: &[u8]) -> Result<Option<Row>, StoreError> {

@@ -7,7 +7,7 @@
 use bytes::Bytes;
 
 use super::log::log_entry;
-use super::{Overlay, Replica};
+use super::{Location, Overlay, Replica};
 use crate::data::clock::Now;
 use crate::data::id::OpId;
 use crate::data::mutation::{Delta, Effect, Entry};
@@ -38,17 +38,20 @@ const RESET_BYTES_MAX: usize = 4 << 10;
 impl Replica {
     /// Returns true if the key may hold counter entries or entries of another type that the delta's value must replace.
     /// Usually false, and then answered from memory.
-    fn may_replace_entries(&mut self, overlay: &Overlay, delta: &Delta) -> Result<bool, StoreError> {
-        let partition = self.partition_of(&delta.key);
+    fn may_replace_entries(
+        &mut self,
+        overlay: &Overlay,
+        &Location { partition, ref prefix }: &Location,
+        delta: &Delta,
+    ) -> Result<bool, StoreError> {
         let state = self.state(overlay, partition)?;
         if state.mixed.is_empty() || !state.counted && !delta.puts_a_value() {
             return Ok(false);
         }
-        let prefix = key_prefix(partition, &delta.key);
-        if !state.mixed.has(&prefix) {
+        if !state.mixed.has(prefix) {
             return Ok(false);
         }
-        let mask = self.mask_at(overlay, partition, &prefix)?;
+        let mask = self.mask_at(overlay, partition, prefix)?;
         if !delta.puts_a_value() {
             // The value of a hash field replaces only increments of that field.
             return Ok(mask.has_any(&[Component::FieldCounter, Component::FieldRetry]));
@@ -56,12 +59,33 @@ impl Replica {
         Ok(mask.has_any(&NON_STRING) || mask.has_any(&[Component::Counter, Component::Retry]))
     }
 
+    /// Returns false if [`Replica::empty_report`] is all that this replica will have to report about replaced entries once
+    /// it has applied the delta.
+    pub(crate) fn may_report_entries(
+        &mut self,
+        overlay: &Overlay,
+        at: &Location,
+        delta: &Delta,
+    ) -> Result<bool, StoreError> {
+        let mut effects = delta.mutations.iter().flat_map(|mutation| &mutation.effects);
+        Ok(self.empty_report(delta).is_some()
+            && (effects.any(|effect| effect.path.component.counts())
+                || self.may_replace_entries(overlay, at, delta)?))
+    }
+
+    /// Returns the report for a value that replaces nothing, or `None` if the delta writes no value.
+    pub(crate) fn empty_report(&self, delta: &Delta) -> Option<Counted> {
+        let mut puts = delta.mutations.iter().flat_map(|mutation| &mutation.effects).flat_map(|effect| &effect.put);
+        (puts.any(Put::is_value) && self.planted != InjectedBug::CountsNotTold)
+            .then(|| Counted::nothing(self.incarnation))
+    }
+
     /// Returns true if the delta's value may have entries to replace and its operation is reaching this replica for the
     /// first time. Call it before applying the delta and pass the result to [`Replica::replaced_entries`].
     pub fn is_first_arrival(&mut self, overlay: &Overlay, delta: &Delta) -> Result<bool, StoreError> {
         let mut puts = delta.mutations.iter().flat_map(|mutation| &mutation.effects).flat_map(|effect| &effect.put);
         if !puts.any(Put::is_value)
-            || !self.may_replace_entries(overlay, delta)?
+            || !self.may_replace_entries(overlay, &self.locate(&delta.key), delta)?
             || delta.op_id.is_some_and(|op_id| self.recent.get(op_id).is_some())
         {
             return Ok(false);
@@ -93,12 +117,9 @@ impl Replica {
         anew: bool,
     ) -> Result<Option<Counted>, StoreError> {
         let puts = || delta.mutations.iter().flat_map(|mutation| &mutation.effects);
-        let mut valued = puts().filter(|effect| effect.put.as_ref().is_some_and(Put::is_value)).peekable();
-        if valued.peek().is_none() || self.planted == InjectedBug::CountsNotTold {
-            return Ok(None);
-        }
-        let mut counted = Counted::nothing(self.incarnation);
-        if !self.may_replace_entries(overlay, delta)? {
+        let valued = puts().filter(|effect| effect.put.as_ref().is_some_and(Put::is_value));
+        let Some(mut counted) = self.empty_report(delta) else { return Ok(None) };
+        if !self.may_replace_entries(overlay, &self.locate(&delta.key), delta)? {
             return Ok(Some(counted));
         }
         let partition = self.partition_of(&delta.key);

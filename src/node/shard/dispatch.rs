@@ -290,7 +290,9 @@ impl Shard {
             self.stats.add("syncing_refused_total", 1);
             return Ok(Err(Refusal::Syncing));
         }
-        let strays = if role == Role::Owner { self.replica.check_placement(overlay, now, delta)? } else { None };
+        let at = self.replica.locate(&delta.key);
+        let strays =
+            if role == Role::Owner { self.replica.check_placement_at(overlay, now, &at, delta)? } else { None };
         // Refuse before applying, so that a retry does not find the operation recorded as done.
         if let Some(strays) = strays.as_ref().filter(|strays| strays.ended) {
             return Ok(Err(Refusal::Ended(strays.clone())));
@@ -298,14 +300,17 @@ impl Shard {
         if let Some(strays) = &strays {
             self.coordinator.leaning.tell(partition, delta, strays);
         }
-        let anew = self.replica.is_first_arrival(overlay, delta)?;
-        let taken = self.replica.apply_delta(overlay, now, delta, false)?;
+        let may_report = role == Role::Owner && self.replica.may_report_entries(overlay, &at, delta)?;
+        let anew = may_report && self.replica.is_first_arrival(overlay, delta)?;
+        let taken = self.replica.apply_delta_at(overlay, now, &at, delta, false)?;
         // The acknowledgement could not report the saved writes that this one replaces or loses to.
         if role == Role::Owner && self.replica.is_replaying(partition) {
             return Ok(Err(Refusal::Syncing));
         }
-        let counted =
-            if role == Role::Owner { self.replica.replaced_entries(overlay, now, delta, anew)? } else { None };
+        let counted = match may_report {
+            true => self.replica.replaced_entries(overlay, now, delta, anew)?,
+            false => self.replica.empty_report(delta).filter(|_| role == Role::Owner),
+        };
         Ok(Ok(Kept { fsynced: false, newer: taken.newer, strays, counted }))
     }
 

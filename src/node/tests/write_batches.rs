@@ -2,8 +2,10 @@
 
 use super::*;
 use crate::data::consistency::Level;
+use crate::node::shortcuts::{Shortcut, Shortcuts};
 use crate::ring::record::OUTCOMES_VERSION;
 use crate::wire::levels::LevelBody;
+use crate::wire::message::Scope;
 
 /// Runs a `SET` at `all` for each key in one batch of the first node. The tickets count from 1,000.
 fn set_together(cluster: &mut Cluster, keys: &[String]) {
@@ -75,5 +77,39 @@ fn each_write_of_a_lost_or_refused_batch_gets_a_fallback_node() {
             let Response { result, receipt } = cluster.answer(ticket).0;
             assert_eq!((result, receipt.missing), (Ok(Reply::Bool(true)), vec![cluster.nodes[2].0]));
         }
+    }
+}
+
+#[test]
+fn a_light_write_has_the_rows_and_the_response_of_the_general_path() {
+    let declines_all = |seed: &u64| {
+        let mut shortcuts = Shortcuts::declining(*seed, 0);
+        (0..100).all(|_| !shortcuts.allows(Shortcut::LightWrite))
+    };
+    let seed = (0..1_000).find(declines_all).unwrap();
+    let faults: [fn(&mut Cluster); 4] = [
+        |_| {},
+        |cluster| cluster.cut = [(2, 0)].into(),
+        |cluster| cluster.cut = [(1, 0), (2, 0)].into(),
+        |cluster| cluster.deliver(0, Event::News(News::LinkDown(cluster.nodes[2].0))),
+    ];
+    let cases = [
+        (Level::Count(1), SetExpiry::Never),
+        (Level::Quorum, SetExpiry::Never),
+        (Level::All, SetExpiry::At(1_900_000_000_000)),
+    ];
+    for (fault, (write, expiry)) in faults.into_iter().flat_map(|fault| cases.map(|case| (fault, case))) {
+        let [light, general] = [Shortcuts::default(), Shortcuts::declining(seed, 0)].map(|shortcuts| {
+            let mut cluster = Cluster { delay_us: 10_000, repairs: false, ..Cluster::of(&["a", "b", "c", "d"], 1) };
+            cluster.nodes[0].1.replica_mut().shortcuts = shortcuts;
+            let op = Op::Set { value: "v".into(), expiry, condition: Condition::Always, old: false };
+            let request = cluster.request("k", op, Consistency { write, ..Consistency::default() });
+            let ticket = cluster.submit(0, request, Terms::default());
+            fault(&mut cluster);
+            let response = cluster.answer(ticket).0;
+            let rows = cluster.with_replica(0, |replica, overlay| replica.read(overlay, &Key::new("k"), &Scope::Text));
+            (response, rows.unwrap(), cluster.count("writes_total"))
+        });
+        assert_eq!(light, general, "{write:?}");
     }
 }

@@ -54,7 +54,7 @@ use crate::wire::relay::{Audience, Publication, Question, RelayMessage, Topic, W
 use crate::wire::row_digests::{RowDigests, SyncPage};
 use crate::wire::unit::{Action, Claim, Envelope, LockId, Place};
 use crate::wire::users::{UsersMessage, UsersReply, UsersRequest};
-use crate::wire::write_batch::WriteBatch;
+use crate::wire::write_batch::{EncodedDelta, WriteBatch};
 
 /// Returns a line `name hex` for each sample, and checks that the sample can be decoded again.
 fn pin<T>(name: &str, samples: impl IntoIterator<Item = T>) -> String
@@ -352,7 +352,7 @@ fn write_batch() -> String {
     let delta =
         Delta { key: Key::new("k"), op_id: None, remember: false, made: Hlc(5), basis: None, mutations: Vec::new() };
     let mut batch = WriteBatch::new(7);
-    batch.add(8, Partition(2), &delta.into());
+    batch.add(8, Partition(2), &EncodedDelta::new(delta.into(), Bytes::copy_from_slice));
     let ack = batch.refused(Refusal::Syncing);
     pin("LevelBody", [LevelBody::Writes(batch), LevelBody::Acknowledged(ack)])
 }

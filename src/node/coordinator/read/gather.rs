@@ -24,7 +24,7 @@ use crate::node::coordinator::{Coordinator, ENTRIES_BYTES_MAX, RequestContext, a
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::read;
 use crate::node::types::facts::Reach;
-use crate::node::types::needs::Handling;
+use crate::node::types::needs::{Handling, Needs};
 use crate::ring::record::OUTCOMES_VERSION;
 use crate::storage::StoreError;
 use crate::wire::levels::LevelBody;
@@ -148,7 +148,7 @@ impl Coordinator {
             running = uncounted;
         }
         let request = &running.request;
-        if owner && alone && self.is_blind(cx, &running)? {
+        if owner && alone && is_blind(cx, partition, request, needs)? {
             // The key holds at most a register, so a timestamp later than every row of the partition replaces it.
             running.timestamping.min = running.timestamping.min.max(cx.replica.state(cx.overlay, partition)?.newest);
             running.receipt.needed = quorum.needed();
@@ -261,22 +261,6 @@ impl Coordinator {
         let is_local = running.needs.is_read() && running.request.consistency.read == Level::LocalQuorum;
         let is_from_afar = || running.zone(cx) != cx.view.zone_of(cx.options.me);
         (is_local && is_from_afar()).then(|| self.quorum_read(cx, running, failed))
-    }
-
-    /// Returns true if the write can skip all reads: it is a plain `SET` that needs neither the stored value nor a
-    /// search for an earlier attempt of the same request.
-    fn is_blind(&self, cx: &mut RequestContext, running: &InFlightRequest) -> Result<bool, StoreError> {
-        let Request { key, op_id, fresh, .. } = &running.request;
-        if !fresh || !running.needs.replaces() || running.needs.has_pre_read() {
-            return Ok(false);
-        }
-        // Loading the partition state also loads its recent operation IDs.
-        let newest = cx.replica.state(cx.overlay, running.partition)?.newest;
-        // A clock that ran far ahead can leave such a timestamp. Writes to other keys must not inherit it.
-        let latest_ms = cx.now.wall_ms.saturating_add(cx.options.clock_ahead_max_ms);
-        Ok(newest.wall_ms() <= latest_ms
-            && !op_id.is_some_and(|op_id| cx.replica.knows_recent(op_id))
-            && cx.replica.is_plain_text(cx.overlay, key)?)
     }
 
     /// Sends reads to as many further nodes as the quorum needs, then waits for them, proceeds with the replies so far,
@@ -716,4 +700,25 @@ pub(in crate::node::coordinator) fn unasked_owners(
 ) -> SmallVec<[NodeId; 8]> {
     let is_free = |node: &NodeId| *node != cx.options.me && cx.view.is_up(*node) && !reads.asked.contains(*node);
     cx.view.owners(partition).filter(is_free).collect()
+}
+
+/// Returns true if the write can skip all reads: it is a plain `SET` that needs neither the stored value nor a
+/// search for an earlier attempt of the same request.
+pub(in crate::node::coordinator) fn is_blind(
+    cx: &mut RequestContext,
+    partition: Partition,
+    request: &Request,
+    needs: Needs,
+) -> Result<bool, StoreError> {
+    let Request { key, op_id, fresh, .. } = request;
+    if !fresh || !needs.replaces() || needs.has_pre_read() {
+        return Ok(false);
+    }
+    // Loading the partition state also loads its recent operation IDs.
+    let newest = cx.replica.state(cx.overlay, partition)?.newest;
+    // A clock that ran far ahead can leave such a timestamp. Writes to other keys must not inherit it.
+    let latest_ms = cx.now.wall_ms.saturating_add(cx.options.clock_ahead_max_ms);
+    Ok(newest.wall_ms() <= latest_ms
+        && !op_id.is_some_and(|op_id| cx.replica.knows_recent(op_id))
+        && cx.replica.is_plain_text(cx.overlay, key)?)
 }

@@ -449,7 +449,7 @@ impl Coordinator {
         self.units.keys.entry(key.clone()).or_insert_with(|| {
             let same_partition = self.running.values().filter(|other| other.partition == running.partition);
             let started = same_partition.filter(|other| other.unit.has_started && other.request.key == *key);
-            KeyLock { running: started.count(), ..KeyLock::default() }
+            KeyLock { running: started.count() + self.light_writes.count_for(key), ..KeyLock::default() }
         })
     }
 

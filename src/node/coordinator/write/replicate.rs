@@ -10,7 +10,7 @@ use super::relocate;
 use super::relocate::Move;
 use crate::data::clock::Hlc;
 use crate::data::consistency::Level;
-use crate::data::id::{NodeId, Partition};
+use crate::data::id::{Incarnation, NodeId, Partition};
 use crate::data::mutation::{Basis, Delta, Effect, Entry, Mutation};
 use crate::data::object::Object;
 use crate::data::op::{Key, Reply, Request, RequestError};
@@ -18,11 +18,12 @@ use crate::data::path::{Component, Path, key_prefix, row_key};
 use crate::data::provenance::Provenance;
 use crate::data::row::{Put, Row};
 use crate::node::coordinator::errors::{refused, refused_among, timeout};
-use crate::node::coordinator::node_set::{NodeMap, NodeSet};
 use crate::node::coordinator::request::{InFlightRequest, Payload, Replicating, Stage};
 use crate::node::coordinator::retry::first_reply::FirstReply;
 use crate::node::coordinator::{Coordinator, Origin, ROUNDS_MAX, RequestContext, ack, write_quorum};
+use crate::node::effects::Effects;
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::Traffic;
 use crate::node::replica::DotAllocator;
 use crate::node::shortcuts::Shortcut;
 use crate::node::types::facts::{Facts, Reach};
@@ -30,8 +31,10 @@ use crate::node::types::generation::TargetGeneration;
 use crate::node::types::needs::{Handling, Needs};
 use crate::ring::record::{PROVENANCE_VERSION, Phase};
 use crate::storage::StoreError;
-use crate::wire::message::{BESIDE_MAX, Body, Counted, Kept, LogRow, PlacementReport, Refusal, Role, Scope, Ticket};
-use crate::wire::write_batch::WRITES_MAX;
+use crate::wire::message::{
+    BESIDE_MAX, Body, Counted, Kept, LogRow, PeerMessage, PlacementReport, Refusal, Role, Scope, Ticket,
+};
+use crate::wire::write_batch::{EncodedDelta, WRITES_MAX};
 
 /// How long the coordinator waits, after the quorum is met, for an owner whose acknowledgement could force a correction
 /// of the write. This is less than [`AWAITED_US`](crate::node::coordinator::AWAITED_US), the time for which the client certainly still
@@ -71,20 +74,7 @@ impl Coordinator {
         let quorum = write_quorum(cx, &running);
         running.receipt.needed = quorum.needed();
         let owner = cx.view.is_owner(partition, me);
-        let mut replicating = Box::new(Replicating {
-            quorum,
-            payload,
-            reply,
-            acks: NodeMap::default(),
-            pending: NodeMap::default(),
-            replaced: NodeSet::default(),
-            refused: None,
-            refusers: NodeSet::default(),
-            lost_to: NodeMap::default(),
-            rounds,
-            sync,
-            extra_wait_until_us: None,
-        });
+        let mut replicating = Replicating::new(quorum, payload, reply, rounds, sync);
         // The coordinator counts itself only if it stored the write, beside all that it has acknowledged before.
         let is_whole = !cx.replica.is_replaying(partition);
         let stands = matches!(&replicating.payload, Payload::ExistingState(_));
@@ -105,12 +95,22 @@ impl Coordinator {
             replicating.acks.extend(place.map(|owner| (me, ack(cx, me, Some(owner), sync))));
         }
         let ticket = self.ticket();
+        let encoded = match &replicating.payload {
+            Payload::Delta(delta) if !sync => encode_for_batch(cx, delta),
+            _ => None,
+        };
         if cx.view.phase() == Some(Phase::Copy) {
             // The new owners stay current this way, but no request waits for them.
             let new_owners = cx.view.holders(partition).skip(cx.view.owner_count());
             for node in new_owners.filter(|node| *node != me && cx.view.is_up(*node)).collect::<Vec<_>>() {
                 let unawaited = self.ticket();
-                self.send_payload(cx, unawaited, partition, &running.request.key, &replicating, node);
+                self.send_payload(
+                    cx,
+                    (node, partition, unawaited),
+                    &running.request.key,
+                    &replicating,
+                    encoded.as_ref(),
+                );
             }
         }
         let others = cx.view.write_owners(partition).filter(|node| *node != me);
@@ -118,7 +118,7 @@ impl Coordinator {
         // An owner whose full sync will deliver the write cannot store it now, so it needs a fallback node like any other.
         away.extend((owner && !keeps).then_some(me));
         for node in others {
-            self.send_payload(cx, ticket, partition, &running.request.key, &replicating, node);
+            self.send_payload(cx, (node, partition, ticket), &running.request.key, &replicating, encoded.as_ref());
             if running.uncounted.contains(&node) {
                 away.push(node);
             } else {
@@ -144,18 +144,14 @@ impl Coordinator {
     fn send_payload(
         &self,
         cx: &mut RequestContext,
-        ticket: Ticket,
-        partition: Partition,
+        (to, partition, ticket): (NodeId, Partition, Ticket),
         key: &Key,
         replicating: &Replicating,
-        to: NodeId,
+        encoded: Option<&EncodedDelta>,
     ) {
         let body = match &replicating.payload {
             Payload::Delta(delta) => {
-                if !replicating.sync && may_join_batch(cx, delta) && cx.out.send_write(to, partition, ticket, delta) {
-                    return;
-                }
-                Body::Replicate { ticket, delta: delta.clone(), role: Role::Owner, sync: replicating.sync }
+                return send_to_owner(cx.out, (to, partition, ticket), delta, encoded, replicating.sync);
             }
             Payload::ExistingState(existing) => Body::Repair {
                 ticket: Some(ticket),
@@ -176,6 +172,9 @@ impl Coordinator {
         ticket: Ticket,
         mut result: Result<Kept, Refusal>,
     ) -> Result<(), StoreError> {
+        if self.take_light_ack(cx, from, ticket, &result) {
+            return Ok(());
+        }
         let Some(mut running) = self.unpark(ticket) else { return Ok(()) };
         let Stage::Replicating(mut replicating) = std::mem::replace(&mut running.stage, Stage::Starting) else {
             self.park(ticket, running);
@@ -585,11 +584,28 @@ impl Coordinator {
     }
 }
 
-/// Returns true if the write may share its message. A full batch then stays well below the limit for messages.
-fn may_join_batch(cx: &mut RequestContext, delta: &Delta) -> bool {
-    cx.view.version() >= PROVENANCE_VERSION
+/// Encodes a write once for all owners, if it may share their messages. A full batch stays well below the limit for messages.
+pub(super) fn encode_for_batch(cx: &mut RequestContext, delta: &Arc<Delta>) -> Option<EncodedDelta> {
+    let may_join = cx.view.version() >= PROVENANCE_VERSION
+        && cx.view.owner_count() > 1
+        && cx.replica.incarnation != Incarnation::SERIAL
         && delta.bytes() <= BATCHED_BYTES_MAX.min(cx.options.message_bytes_max / (4 * usize::from(WRITES_MAX)))
-        && cx.replica.shortcuts.allows(Shortcut::BatchedWrite)
+        && cx.replica.shortcuts.allows(Shortcut::BatchedWrite);
+    may_join.then(|| EncodedDelta::new(delta.clone(), |bytes| cx.replica.arena.concat(&[bytes])))
+}
+
+/// Sends a delta to an owner: in the batch's message if it is `encoded` for that, and otherwise alone.
+pub(super) fn send_to_owner(
+    out: &mut Effects,
+    (to, partition, ticket): (NodeId, Partition, Ticket),
+    delta: &Arc<Delta>,
+    encoded: Option<&EncodedDelta>,
+    sync: bool,
+) {
+    if !encoded.is_some_and(|encoded| out.send_write(to, partition, ticket, encoded)) {
+        let body = Body::Replicate { ticket, delta: delta.clone(), role: Role::Owner, sync };
+        out.send(to, Traffic::Foreground, PeerMessage { partition, body });
+    }
 }
 
 /// Applies a write locally during a layout change, on a coordinator that owns the key only in the layout that is not

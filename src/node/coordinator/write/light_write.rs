@@ -1,0 +1,300 @@
+//! Runs a `SET` that reads nothing without the state of a whole request (a *light write*), while all owners respond.
+//!
+//! The light writes wait in one queue with one timer. Anything but a plain acknowledgement turns a write into the
+//! request that the general path would have at that moment, in the stage `Replicating`.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+
+use super::replicate::{encode_for_batch, send_to_owner};
+use crate::data::consistency::{Ack, Receipt};
+use crate::data::id::{Incarnation, NodeId, Partition};
+use crate::data::mutation::Delta;
+use crate::data::object::Object;
+use crate::data::op::{Key, Reply, Request, RequestError, Response};
+use crate::data::provenance::Provenance;
+use crate::node::coordinator::node_set::NodeMap;
+use crate::node::coordinator::quorum::{Owners, Quorum};
+use crate::node::coordinator::read::gather::is_blind;
+use crate::node::coordinator::request::{InFlightRequest, Payload, Replicating, Stage, fallback_after_us};
+use crate::node::coordinator::{AWAITED_US, Coordinator, Origin, RequestContext, ack, missing, owners, push_answer};
+use crate::node::effects::Effects;
+use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::RequestTicket;
+use crate::node::shortcuts::Shortcut;
+use crate::node::types::facts::Facts;
+use crate::node::types::generation::basis;
+use crate::node::types::mutations::Mutations;
+use crate::node::types::needs::Needs;
+use crate::ring::record::PROVENANCE_VERSION;
+use crate::storage::StoreError;
+use crate::wire::carriers::op::Decoded;
+use crate::wire::message::{Counted, Kept, Refusal, Ticket};
+
+/// A write stays light for at most this long.
+const LIGHT_US: u64 = AWAITED_US;
+/// The reply to every `SET` without a condition.
+const STORED: Reply = Reply::Bool(true);
+
+struct LightWrite {
+    ticket: Ticket,
+    origin: Origin,
+    request: Request,
+    partition: Partition,
+    delta: Arc<Delta>,
+    /// The owners, the client's zone, the epoch and the layout's version when the write began.
+    owners: Owners,
+    zone: u16,
+    epoch: u64,
+    layout: u64,
+    /// The other owners that have stored the write, each with the incarnation in its empty report.
+    stored: SmallVec<[(NodeId, Option<Incarnation>); 2]>,
+    started_us: u64,
+    abandoned_us: u64,
+    /// The time that a stall of this node has taken from the write.
+    stalled_us: u64,
+    cancelled: bool,
+}
+
+impl LightWrite {
+    fn quorum(&self) -> Quorum {
+        Quorum::write(&self.request.consistency, self.owners.clone(), self.zone)
+    }
+
+    fn acks(&self, cx: &RequestContext) -> NodeMap<Ack> {
+        let nodes = self.stored.iter().map(|(node, _)| *node).chain([cx.options.me]);
+        nodes.map(|node| (node, ack(cx, node, None, false))).collect()
+    }
+
+    /// Answers the write and returns true if it has met its quorum.
+    fn try_answer(&self, cx: &mut RequestContext) -> bool {
+        let (quorum, acks) = (self.quorum(), self.acks(cx));
+        if !quorum.met(&acks) {
+            return false;
+        }
+        let took_us = cx.now.mono_us.saturating_sub(self.started_us);
+        let mut receipt =
+            Receipt { coordinator: Some(cx.options.me), layout: self.layout, took_us, ..Receipt::default() };
+        quorum.summarize(&acks, &mut receipt);
+        receipt.missing = missing(cx.view, self.partition, &receipt.acks);
+        push_answer(cx.out, self.origin, self.partition, Response { result: Ok(STORED), receipt });
+        true
+    }
+}
+
+/// The light writes, in the order of their tickets and so of their start.
+#[derive(Default)]
+pub(in crate::node::coordinator) struct LightWrites(VecDeque<LightWrite>);
+
+impl LightWrites {
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    pub fn count_for(&self, key: &Key) -> usize {
+        self.0.iter().filter(|write| write.request.key == *key).count()
+    }
+
+    pub fn has_any_before(&self, epoch: u64) -> bool {
+        self.0.iter().any(|write| write.epoch < epoch)
+    }
+
+    pub fn due_us(&self) -> Option<u64> {
+        self.0.front().map(|write| write.started_us + LIGHT_US)
+    }
+
+    pub fn cancel(&mut self, tickets: &BTreeSet<RequestTicket>) {
+        for write in &mut self.0 {
+            write.cancelled |= matches!(&write.origin, Origin::Door { ticket, .. } if tickets.contains(ticket));
+        }
+    }
+
+    pub fn note_stall(&mut self, lost_us: u64) {
+        self.0.iter_mut().for_each(|write| write.stalled_us = write.stalled_us.max(lost_us));
+    }
+
+    pub fn fail_all(&mut self, out: &mut Effects, error: &RequestError) {
+        for write in self.0.drain(..) {
+            let response = Response { result: Err(error.clone()), receipt: Receipt::default() };
+            push_answer(out, write.origin, write.partition, response);
+        }
+    }
+}
+
+impl Coordinator {
+    /// Stores and sends the first attempt of a `SET` without terms, or else returns it. Its sender waits until `abandoned_us`.
+    pub(in crate::node::coordinator) fn write_lightly(
+        &mut self,
+        cx: &mut RequestContext,
+        (origin, partition): (Origin, Partition),
+        (request, needs): (Request, Needs),
+        abandoned_us: u64,
+    ) -> Result<Option<Request>, StoreError> {
+        let (me, consistency, started_us) = (cx.options.me, request.consistency, cx.now.mono_us);
+        let remaining_us = request.timeout_us.min(cx.options.settle_us).min(abandoned_us - started_us);
+        let is_light = consistency.durable.is_none()
+            && consistency.zones <= 1
+            // A strict write that may be retried reads before it takes its timestamp.
+            && (!consistency.owners_only || matches!(origin, Origin::Door { sole: true, .. }))
+            && fallback_after_us(cx, remaining_us) >= LIGHT_US
+            && self.is_healthy(cx, partition)
+            && self.units.is_free(&request.key)
+            && self.admit(cx, &request, &Decoded::default()).is_ok()
+            && is_blind(cx, partition, &request, needs)?
+            && cx.replica.shortcuts.allows(Shortcut::LightWrite);
+        if !is_light {
+            return Ok(Some(request));
+        }
+        let zone = cx.view.zone_of(if let Origin::Peer { node, .. } = origin { node } else { me });
+        let owners = owners(cx.view, partition);
+        let is_checked = usize::from(Quorum::write(&consistency, owners.clone(), zone).least()) * 2 > owners.len();
+        let Some(delta) = plan(cx, partition, &request, is_checked)? else { return Ok(Some(request)) };
+        cx.replica.apply_delta(cx.overlay, cx.now, &delta, true)?;
+        if matches!(origin, Origin::Door { .. }) {
+            cx.stats.add("writes_total", 1);
+            self.level_counts.add_level(consistency.write);
+        }
+        let (ticket, delta) = (self.ticket(), Arc::new(delta));
+        let encoded = encode_for_batch(cx, &delta);
+        for (node, _) in owners.iter().filter(|(node, _)| *node != me) {
+            send_to_owner(cx.out, (*node, partition, ticket), &delta, encoded.as_ref(), false);
+        }
+        let write = LightWrite {
+            ticket,
+            origin,
+            request,
+            partition,
+            delta,
+            owners,
+            zone,
+            epoch: cx.view.epoch(),
+            layout: cx.view.layout.version,
+            stored: SmallVec::new(),
+            started_us,
+            abandoned_us,
+            stalled_us: 0,
+            cancelled: false,
+        };
+        if !write.try_answer(cx) {
+            self.light_writes.0.push_back(write);
+        }
+        Ok(None)
+    }
+
+    /// Returns true if this node owns the partition in a stable layout, and expects every owner to store a write.
+    fn is_healthy(&self, cx: &RequestContext, partition: Partition) -> bool {
+        cx.view.version() >= PROVENANCE_VERSION
+            && cx.view.phase().is_none()
+            && cx.view.is_owner(partition, cx.options.me)
+            && cx.view.owners(partition).all(|owner| self.hears(cx, owner))
+            && cx.replica.incarnation != Incarnation::SERIAL
+            && !cx.replica.is_replaying(partition)
+    }
+
+    /// Counts an acknowledgement for a light write. Returns false if the general path must handle it.
+    #[inline]
+    pub(super) fn take_light_ack(
+        &mut self,
+        cx: &mut RequestContext,
+        from: NodeId,
+        ticket: Ticket,
+        result: &Result<Kept, Refusal>,
+    ) -> bool {
+        let queue = &mut self.light_writes.0;
+        let Ok(at) = queue.binary_search_by_key(&ticket, |write| write.ticket) else { return false };
+        let write = &mut queue[at];
+        // A transaction or script that has asked for the key since waits for the end of this write.
+        if let Ok(Kept { fsynced: false, newer: None, strays: None, counted }) = result
+            && counted.as_ref().is_none_or(Counted::is_nothing)
+            && self.units.is_free(&write.request.key)
+        {
+            if write.stored.iter().all(|(node, _)| *node != from) {
+                write.stored.push((from, counted.as_ref().map(|counted| counted.incarnation)));
+            }
+            if write.try_answer(cx) {
+                queue.remove(at);
+            }
+            return true;
+        }
+        if let Some(write) = queue.remove(at) {
+            self.promote(cx, write);
+        }
+        false
+    }
+
+    /// Turns the light writes whose timer is due at `due_us` into ordinary requests.
+    pub(in crate::node::coordinator) fn promote_light_writes(&mut self, cx: &RequestContext, due_us: u64) {
+        while self.light_writes.due_us().is_some_and(|at_us| at_us <= due_us)
+            && let Some(write) = self.light_writes.0.pop_front()
+        {
+            self.promote(cx, write);
+        }
+    }
+
+    fn promote(&mut self, cx: &RequestContext, write: LightWrite) {
+        let mut replicating = Replicating::new(write.quorum(), Payload::Delta(write.delta.clone()), STORED, 0, false);
+        let acks = write.acks(cx);
+        let awaited = write.owners.iter().filter(|(node, _)| !acks.contains(*node));
+        replicating.pending.extend(awaited.map(|(node, _)| (*node, None)));
+        replicating.acks = acks;
+        let LightWrite { origin, partition, started_us, request, .. } = write;
+        let needs = Decoded::default().operation(&request.op).needs();
+        let mut running = InFlightRequest::new(cx, (origin, partition, started_us), request, Default::default(), needs);
+        (running.abandoned_us, running.cancelled) = (write.abandoned_us, write.cancelled);
+        (running.epoch, running.receipt.layout) = (write.epoch, write.layout);
+        (running.receipt.needed, running.unit.has_started) = (replicating.quorum.needed(), true);
+        for incarnation in write.stored.iter().filter_map(|(_, incarnation)| *incarnation) {
+            running.counter_reset.counts.hear(Counted::nothing(incarnation));
+        }
+        let wait_us = fallback_after_us(cx, running.deadline_us.min(running.abandoned_us) - started_us);
+        let spare_us = started_us.saturating_add(cx.options.settle_us) - running.deadline_us;
+        let more_us = if running.is_sole() { write.stalled_us.min(spare_us) } else { 0 };
+        running.deadline_us += more_us;
+        running.asked_us = started_us + more_us;
+        running.wake_us = running.asked_us + wait_us;
+        running.stage = Stage::Replicating(replicating);
+        self.park(write.ticket, running);
+    }
+}
+
+/// Plans a `SET` as the general path does when it has read no row. `is_checked` is true if a majority will check the write.
+fn plan(
+    cx: &mut RequestContext,
+    partition: Partition,
+    request: &Request,
+    is_checked: bool,
+) -> Result<Option<Delta>, StoreError> {
+    let (nothing, wall_ms, planted) = (Object::default(), cx.now.wall_ms, cx.options.planted);
+    let state = cx.replica.state(cx.overlay, partition)?;
+    let (above, lags) = (state.newest, state.behind || !is_checked);
+    let Request { ref key, ref op, op_id, remember, mixes, .. } = *request;
+    let facts = Facts {
+        key,
+        object: &nothing,
+        others: &nothing,
+        beside: None,
+        joins: None,
+        owner: true,
+        lags,
+        is_short: false,
+        next: None,
+        mixes,
+        wall_ms,
+        siblings_max: cx.options.siblings_max,
+        op_id,
+        fresh: true,
+        counts_alone: false,
+        counts_on: false,
+        planted,
+    };
+    let mut delta = cx.replica.build_delta(cx.overlay, cx.now, key, op_id, remember, above, |dots| {
+        let mut out = Mutations::new(dots);
+        if Decoded::default().operation(op).plan(&mut out, &facts) == Ok(STORED) { out.list } else { Vec::new() }
+    })?;
+    Provenance::at(if planted == InjectedBug::ExpiryTakesLaterWrites { 0 } else { wall_ms })
+        .record(&mut delta.mutations);
+    delta.basis = Some(basis(&facts, &delta));
+    Ok((!delta.mutations.is_empty()).then_some(delta))
+}
