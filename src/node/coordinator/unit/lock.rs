@@ -67,7 +67,7 @@ pub struct UnitRole {
     /// The lock or script-cache action that came with the request; `None` for an ordinary request.
     pub(in crate::node::coordinator) action: Option<Box<Action>>,
     /// True once the request has passed the lock, and runs on this node.
-    pub(super) has_started: bool,
+    pub(in crate::node::coordinator) has_started: bool,
     /// True if this `Lock` asks for a confirmation.
     confirms: bool,
     pub(in crate::node::coordinator) part: Part,
