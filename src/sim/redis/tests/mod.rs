@@ -8,17 +8,17 @@ use cluster::{Cluster, Counts};
 /// After an intended change, replace this table by the one that the failing test prints.
 const BUDGETS: &str = "
 command  requests  messages  reads  records  allocations  messages_at_second  messages_of_50  allocations_in_50
-GET             1         2      0        0           28                   2             100                 17
-MGET           10        20      0        0          192                  20            1000                179
-LRANGE          1         2      4        0         1346                   2             100               1331
-ZRANGE          1         2      3        0          428                   2             100                415
-SET             1         4      0        6           89                   4             200                 55
-MSET           10        40      0       60          599                  40            2000                564
-ZADD            1         6      5       12          292                   6             300                242
-LPUSH           1         8     13       15          351                   9             400                291
-LPOP            1        12     13       27          437                  11             600                352
-MULTI           4        16      0       15          443                  24             800                365
-EVAL            4        10      0        6          352                  18             500                279
+GET             1         2      0        0           21                   2               2                  5
+MGET            1         2      0        0           35                   2               2                 18
+LRANGE          1         2      1        0           49                   2               2                 32
+ZRANGE          1         2      1        0           60                   2               2                 44
+SET             1         4      0        3           63                   4               4                 23
+MSET            1         4      0       30          261                   4              16                221
+ZADD            1         6      3        6          212                   6               6                148
+LPUSH           1         6      1        9          245                   7               6                181
+LPOP            1         6      3       12          302                   7               6                235
+MULTI           1         6      0        6          288                   8              10                235
+EVAL            1         6      0        3          264                   8               6                212
 ";
 
 /// The number of clients whose commands share a batch.
