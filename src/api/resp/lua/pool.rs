@@ -13,6 +13,8 @@ use crate::wire::unit::ScriptId;
 const IDLE_MAX: usize = 64;
 const BYTES_MAX: usize = 512 << 10;
 const COMPILED_MAX: usize = 64;
+/// A garbage collection only halves the buffer in which Lua concatenates strings, so an interpreter may need several.
+const COLLECTIONS_MAX: usize = 6;
 
 /// An interpreter with the sandbox, whose two functions `sandbox.lua` describes.
 pub(super) struct Interpreter {
@@ -36,7 +38,7 @@ impl Pool {
         let Interpreter { lua, reset, compiled, .. } = &interpreter;
         let is_small = || lua.used_memory() <= BYTES_MAX;
         let is_clean = compiled.len() <= COMPILED_MAX && reset.call(()).unwrap_or(false);
-        if is_clean && (is_small() || lua.gc_collect().is_ok() && is_small()) {
+        if is_clean && (is_small() || (0..COLLECTIONS_MAX).any(|_| lua.gc_collect().is_ok() && is_small())) {
             let mut idle = lock(&self.0);
             if idle.len() < IDLE_MAX {
                 idle.push(interpreter);
