@@ -249,7 +249,7 @@ impl<'a, S: Storage + ?Sized> Overlay<'a, S> {
 
     /// Lets [`Self::undo`] take back the puts and deletes that follow.
     pub(crate) fn begin_undo_log(&mut self) {
-        self.undo_log = Some(Vec::new());
+        self.undo_log = Some(Vec::with_capacity(16));
     }
 
     pub(crate) fn end_undo_log(&mut self) {

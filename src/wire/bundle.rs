@@ -80,6 +80,13 @@ pub(crate) enum Decline {
     Unfit,
 }
 
+impl Bundle {
+    /// Returns true if the bundle may belong to a transaction on several keys, whose driver repeats a failed command.
+    pub fn may_be_repeated(&self) -> bool {
+        matches!(self.turn, Turn::Held { .. }) || self.work.commands().windows(2).any(|pair| pair[0].key != pair[1].key)
+    }
+}
+
 impl Work {
     /// Returns the keys that are known before the work runs. A key may occur several times.
     pub fn keys(&self) -> impl Iterator<Item = &Key> {

@@ -31,7 +31,7 @@ use crate::node::types::facts::Reach;
 use crate::node::types::needs::{Handling, Needs};
 use crate::node::types::walk::{Narrowed, Walk};
 use crate::wire::carriers::op::Decoded;
-use crate::wire::message::{LogRow, RepairRow, Scope, Ticket};
+use crate::wire::message::{LogRow, RepairRow, Scope};
 
 /// A request between admission and reply.
 pub struct InFlightRequest {

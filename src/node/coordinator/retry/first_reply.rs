@@ -99,6 +99,7 @@ impl InFlightRequest {
             (!is_only_attempt || self.lock_id().is_some()).then_some((Keeping::Memory, OUTCOMES_VERSION))?
         };
         let is_kept = version >= since
+            && !self.unit.is_sent_once
             && request.op_id.is_some()
             && cx.replica.incarnation != Incarnation::SERIAL
             && cx.options.planted != InjectedBug::RepliesNotStored;

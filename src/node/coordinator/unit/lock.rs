@@ -71,6 +71,8 @@ pub struct UnitRole {
     /// True if this `Lock` asks for a confirmation.
     confirms: bool,
     pub(in crate::node::coordinator) part: Part,
+    /// True if no driver repeats this command, so that no node needs to keep its reply.
+    pub(in crate::node::coordinator) is_sent_once: bool,
     /// The ticket under which a bundle has first waited for a key.
     arrival: Option<Ticket>,
     /// This node's last dot before it granted the lock under which this `Run` runs. Its later writes to the key are the unit's.
@@ -90,7 +92,15 @@ impl UnitRole {
                 _ => {}
             }
         }
-        Self { action, has_started: false, confirms, part: Part::None, arrival: None, before_lock: None }
+        Self {
+            action,
+            has_started: false,
+            confirms,
+            part: Part::None,
+            is_sent_once: false,
+            arrival: None,
+            before_lock: None,
+        }
     }
 }
 

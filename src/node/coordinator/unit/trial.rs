@@ -186,6 +186,7 @@ impl Trial<'_> {
         (running.deadline_us, running.abandoned_us) = (bundle.deadline_us, bundle.abandoned_us);
         (running.confirmation, running.skips_key_lock) = (bundle.confirmation.clone(), true);
         (running.unit.part, running.unit.before_lock) = (Part::Tried, Some(self.savepoint.last_dot));
+        running.unit.is_sent_once = bundle.bundle().is_some_and(|bundle| !bundle.may_be_repeated());
         let first = coordinator.next;
         match coordinator.admit(cx, &running.request, &running.decoded) {
             Ok(()) => coordinator.begin(cx, running)?,
