@@ -24,7 +24,7 @@ use crate::storage::{Space, StoreError};
 pub(super) const END_ENTRIES_MAX: usize = 128;
 const ENDS_BYTES_MAX: usize = 1 << 20;
 /// The estimated memory of a chain or an entry, besides its IDs and values.
-const OVERHEAD_BYTES: usize = 128;
+const OVERHEAD_BYTES: usize = 320;
 
 /// What a read must know about one key's index before it can scan it.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ impl Head {
 /// that element's row and hash, and the new end.
 #[derive(Default)]
 pub(super) struct ListEnds {
-    by_chain: BTreeMap<Vec<u8>, [Vec<ListEntry>; 2]>,
+    by_chain: BTreeMap<IndexKey, [Vec<ListEntry>; 2]>,
     bytes: usize,
 }
 
@@ -82,10 +82,10 @@ impl ListEnds {
             if self.bytes > ENDS_BYTES_MAX {
                 *self = Self::default();
             }
-            let start: IndexKey = chain.key(prefix, &[]);
+            let start = chain.key(prefix, &[]);
             self.bytes +=
                 start.len() + entries.iter().map(|it| OVERHEAD_BYTES + it.id.len() + it.value.len()).sum::<usize>();
-            self.by_chain.entry(start.to_vec()).or_default()[end as usize] = entries;
+            self.by_chain.entry(start).or_default()[end as usize] = entries;
         }
         Ok(self.known(prefix, chain, end))
     }

@@ -8,7 +8,7 @@ use super::list_index::{Chain, ListEntry, hash_in};
 use super::score_index::{ASCENDING, DESCENDING, LIST_ENTRIES, TAG, first_key, section_start};
 use crate::data::id::Partition;
 use crate::data::list::End;
-use crate::data::path::{Path, row_prefix};
+use crate::data::path::row_prefix;
 use crate::node::replica::keys::upper_bound;
 use crate::node::replica::{Overlay, Replica, corrupt, decode};
 use crate::ring::record::PROVENANCE_VERSION;
@@ -35,7 +35,7 @@ pub(super) fn link(
     overlay: &mut Overlay,
     prefix: &[u8],
     chain: &Chain,
-    changed: &[(Bytes, Path)],
+    changed: &[(Bytes, Bytes)],
 ) -> Result<(), StoreError> {
     let mut rest = changed;
     while let Some((id, _)) = rest.first() {

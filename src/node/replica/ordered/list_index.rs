@@ -24,7 +24,6 @@ use super::score_index::{LIST_ENTRIES, LIST_HEADER, TAG, section_start};
 use crate::data::id::mix64;
 use crate::data::list::{self, End};
 use crate::data::object::Object;
-use crate::data::path::{Path, row_key};
 use crate::data::row::{Generation, Row};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::{Overlay, Replica, corrupt, decode};
@@ -81,9 +80,16 @@ pub(super) struct ListEntry {
 
 impl ListEntry {
     pub fn new(id: &[u8], value: &[u8]) -> Self {
-        let mut both = Bytes::from([id, value].concat());
+        let mut both = shareable(&[id, value]);
         Self { id: both.split_to(id.len()), value: both }
     }
+}
+
+/// Concatenates `parts`. A short result takes one allocation, however often it is sliced or cloned.
+pub(super) fn shareable(parts: &[&[u8]]) -> Bytes {
+    let mut all = SmallVec::<[u8; 256]>::new();
+    parts.iter().for_each(|part| all.extend_from_slice(part));
+    Bytes::from_owner(all)
 }
 
 fn entry_value(hash: u64, row: &[u8]) -> Vec<u8> {
@@ -182,20 +188,20 @@ fn add(
 }
 
 impl Replica {
-    /// Re-indexes the elements of one list that the current batch has changed. `changed` is sorted by ID.
+    /// Re-indexes the elements of one list that the current batch has changed. `changed` has their IDs, in order, and row keys.
     pub(super) fn index_list(
         &mut self,
         overlay: &mut Overlay,
         prefix: &[u8],
-        changed: &[(Bytes, Path)],
+        changed: &[(Bytes, Bytes)],
         rules: &Object,
     ) -> Result<(), StoreError> {
         let mut chains = self.list_head(overlay, prefix)?.chains().to_vec();
         for chain in &mut chains {
             self.unindex(overlay, prefix, chain, changed)?;
         }
-        for (id, path) in changed {
-            if let Some(row) = overlay.get(Space::Rows, &row_key(prefix, path))?
+        for (id, at) in changed {
+            if let Some(row) = overlay.get(Space::Rows, at)?
                 && let Some(indexed) = Indexed::of(&decode(&row, "a row")?, rules)
             {
                 let (key, value) = add(&mut chains, prefix, id, indexed, &row);
@@ -222,13 +228,13 @@ impl Replica {
         overlay: &mut Overlay,
         prefix: &[u8],
         chain: &mut Chain,
-        changed: &[(Bytes, Path)],
+        changed: &[(Bytes, Bytes)],
     ) -> Result<(), StoreError> {
         // All reads come first, because the remembered ends must hold only committed entries.
         let mut removed = SmallVec::<[_; 4]>::new();
-        for (id, path) in changed {
+        for (id, at) in changed {
             if let Some(value) = self.scores.ends.find(overlay, prefix, chain, id)? {
-                removed.push((id, path, hash_in(&value)?));
+                removed.push((id, at, hash_in(&value)?));
             }
         }
         let stays = |id: &[u8]| changed.binary_search_by(|(other, _)| other[..].cmp(id)).is_err();
@@ -246,9 +252,8 @@ impl Replica {
             }
             chain.ends[end as usize] = next;
         }
-        for (id, path, hash) in removed {
-            let is_counted = self.planted == InjectedBug::ListCountStale
-                && overlay.get(Space::Rows, &row_key(prefix, path))?.is_some();
+        for (id, at, hash) in removed {
+            let is_counted = self.planted == InjectedBug::ListCountStale && overlay.get(Space::Rows, at)?.is_some();
             (chain.length, chain.digest) = (chain.length.saturating_sub(u64::from(!is_counted)), chain.digest ^ hash);
             overlay.delete(Space::Meta, chain.key(prefix, id).to_vec());
         }

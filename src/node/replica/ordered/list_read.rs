@@ -6,20 +6,19 @@ use bytes::Bytes;
 
 use super::heads::END_ENTRIES_MAX;
 use super::list_index::{Indexed, ListEntry, hash_in, row_in};
+use super::score_index::pending_elements;
 use crate::data::collect::CollectTree;
 use crate::data::context::{Context, Interval};
 use crate::data::id::Dot;
 use crate::data::list::{self, End};
 use crate::data::object::Object;
 use crate::data::op::Key;
-use crate::data::path::{Component, Path, key_prefix, row_key, split_row_key};
+use crate::data::path::{Path, key_prefix, row_key};
 use crate::data::row::{Generation, Row};
-use crate::data::types::Type;
 use crate::node::injected_bugs::InjectedBug;
-use crate::node::replica::keys::component_start;
 use crate::node::replica::log::log_entry;
 use crate::node::replica::{Overlay, Replica, decode};
-use crate::storage::{Space, StoreError};
+use crate::storage::StoreError;
 use crate::wire::carriers::stretch::{Change, Outline, Stretch};
 use crate::wire::message::{PAGE_BYTES, row_bytes};
 
@@ -85,10 +84,7 @@ impl Replica {
         stretch: &Stretch,
         rules: &Object,
     ) -> Result<(Vec<ListEntry>, Outline), StoreError> {
-        let fields = component_start(prefix, Component::Field as u8);
-        let names = overlay.written_keys(Space::Rows, &fields).filter_map(split_row_key);
-        let changed: BTreeSet<Bytes> =
-            names.filter_map(|(.., name)| Type::List.entry(&Bytes::copy_from_slice(name))).collect_tree();
+        let changed: BTreeSet<Bytes> = pending_elements(overlay, prefix).map(|(id, _)| id).collect_tree();
         let (mut entries, mut length, mut digest) = (Vec::new(), 0, 0);
         let head = self.list_head(overlay, prefix)?;
         for chain in head.chains().iter().filter(|chain| is_live(&chain.generations, stretch)) {

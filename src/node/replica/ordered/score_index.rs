@@ -29,7 +29,7 @@ use crate::data::collect::CollectTree;
 use crate::data::id::{Dot, Incarnation, Partition};
 use crate::data::object::Object;
 use crate::data::op::Key;
-use crate::data::path::{Component, Path, field_prefix, key_prefix, parse_row_key, row_key, split_row_key};
+use crate::data::path::{Component, Path, field_prefix, key_prefix, parse_row_key, row_key, row_prefix, split_row_key};
 use crate::data::row::{Deadline, Generation, Row, tally_is_live};
 use crate::data::sorted::{self, Position};
 use crate::data::types::{FIELD_COMPONENTS, RESERVED, Type};
@@ -112,21 +112,18 @@ impl Replica {
         self.scores.in_use.insert(partition, in_use);
         let prefix = key_prefix(partition, key);
         Ok(in_use
-            && (!pending(overlay, &prefix).is_empty() || has_entries(overlay, &[&[TAG][..], &prefix[..]].concat())?))
+            && (!pending(overlay, &prefix).is_empty()
+                || pending_elements(overlay, &prefix).next().is_some()
+                || has_entries(overlay, &[&[TAG][..], &prefix[..]].concat())?))
     }
 
     /// Writes the index changes that follow from the batch's row changes.
     pub(in crate::node::replica) fn update_score_index(&mut self, overlay: &mut Overlay) {
         let changed = pending(overlay, &[]);
-        let mut lists: BTreeMap<Vec<u8>, Vec<(Bytes, Path)>> = BTreeMap::new();
         let mut rules: (Vec<u8>, Rules) = Default::default();
         for ((prefix, field), paths) in changed {
             if let Some(partition) = prefix.first_chunk() {
                 self.scores.in_use.insert(Partition(u16::from_be_bytes(*partition)), true);
-            }
-            if let Some(id) = Type::List.entry(&field) {
-                lists.entry(prefix).or_default().push((id, Path::new(Component::Field, field)));
-                continue;
             }
             if rules.0 != prefix {
                 rules = (prefix.clone(), self.rules_to_index(overlay, &prefix));
@@ -137,9 +134,13 @@ impl Replica {
                 self.scores.failure = Some(error);
             }
         }
-        for (prefix, ids) in lists {
-            let rules = self.rules_to_index(overlay, &prefix);
-            if let Err(error) = self.index_list(overlay, &prefix, &ids, &rules.current) {
+        let mut elements = Vec::from_iter(pending_elements(overlay, &[]));
+        for ids in elements.chunk_by_mut(|(_, one), (_, other)| row_prefix(one) == row_prefix(other)) {
+            ids.sort_unstable();
+            let Some(prefix) = row_prefix(&ids[0].1) else { continue };
+            self.scores.in_use.insert(Partition(u16::from_be_bytes([prefix[0], prefix[1]])), true);
+            let rules = self.rules_to_index(overlay, prefix);
+            if let Err(error) = self.index_list(overlay, prefix, ids, &rules.current) {
                 self.scores.failure = Some(error);
             }
         }
@@ -205,7 +206,17 @@ pub(super) fn first_key(overlay: &Overlay, from: &[u8], to: &[u8]) -> Result<Opt
     Ok(first)
 }
 
-/// Returns the reserved fields that the batch has changed and the index does not reflect yet,
+/// Returns the ID and the row key of each list element that the batch has changed, among the row keys that start with `within`.
+pub(super) fn pending_elements<'a>(overlay: &'a Overlay, within: &'a [u8]) -> impl Iterator<Item = (Bytes, Bytes)> {
+    overlay.written_keys(Space::Rows, within).filter_map(|at| {
+        let (_, component, name) = split_row_key(at)?;
+        let at = (component == Component::Field && Type::of_field(name) == Type::List)
+            .then(|| list_index::shareable(&[at]))?;
+        Some((at.slice(at.len() - name.len() + RESERVED.len() + 1..), at))
+    })
+}
+
+/// Returns the other reserved fields that the batch has changed and the index does not reflect yet,
 /// by key prefix and field name, with the changed paths. Only row keys that start with `within` are examined.
 pub(super) fn pending(overlay: &Overlay, within: &[u8]) -> BTreeMap<(Vec<u8>, Bytes), Vec<Path>> {
     let mut changed: BTreeMap<(Vec<u8>, Bytes), Vec<Path>> = BTreeMap::new();
@@ -216,7 +227,7 @@ pub(super) fn pending(overlay: &Overlay, within: &[u8]) -> BTreeMap<(Vec<u8>, By
             Component::FieldCounter | Component::FieldRetry => member.get(4..).unwrap_or_default(),
             _ => continue,
         };
-        if name.starts_with(RESERVED) {
+        if name.starts_with(RESERVED) && Type::of_field(name) != Type::List {
             let path = Path::new(component, Bytes::copy_from_slice(member));
             let Some(field) = path.field() else { continue };
             changed.entry((prefix.to_vec(), field)).or_default().push(path);
