@@ -59,7 +59,7 @@ fn a_read_uses_no_answer_from_before_its_arrival() {
         (0..35).for_each(|_| cluster.tick(1));
         (cluster.delay_us, cluster.isolated) = (0, Some(0));
         cluster.run(1, "k", put("new"));
-        cluster.isolated = None;
+        (cluster.delay_us, cluster.isolated) = (ROUND_TRIP_US / 2, None);
         assert_eq!(get(&mut cluster).result, Ok(text(expected)));
     }
 }
