@@ -89,6 +89,10 @@ impl StoredReply {
 
     /// Like [`Self::encode`], followed by the elements that the write has `popped`, if there are any.
     pub(super) fn encode_with(&self, fingerprint: Option<u64>, popped: &[Removed], options: &ShardOptions) -> Bytes {
+        let whole = fingerprint.filter(|_| !popped.is_empty()).map(|own| codec::encode(&(self, own, popped)));
+        if let Some(whole) = whole.filter(|whole| whole.len() as u64 <= options.value_size_max + FRAMING_BYTES) {
+            return whole;
+        }
         let value = self.encode(fingerprint, options);
         // Encoded values are joined without their version byte.
         if popped.is_empty() { value } else { [&value[..], &codec::encode(&popped)[1..]].concat().into() }
@@ -163,7 +167,12 @@ impl ReplyRow {
 
 /// Returns the key in the reserved namespace that lies in `slot`, and whose name consists of `parts`.
 pub(super) fn reserved_key(slot: u16, parts: &[&[u8]]) -> Key {
-    let mut bytes = format!("{{{}}}", SLOT_TAGS[usize::from(slot)]).into_bytes();
+    let (tag, length) = (SLOT_TAGS[usize::from(slot)], parts.iter().map(|part| part.len()).sum::<usize>());
+    // A vector without spare capacity becomes `Bytes` without another allocation.
+    let mut bytes = Vec::with_capacity(tag.ilog10() as usize + 3 + length);
+    bytes.push(b'{');
+    bytes.extend((0..=tag.ilog10()).rev().map(|place| b'0' + (tag / 10_u32.pow(place) % 10) as u8));
+    bytes.push(b'}');
     bytes.extend(parts.iter().copied().flatten());
     Key { namespace: REPLIES, bytes: bytes.into() }
 }

@@ -56,9 +56,10 @@ pub(super) fn dead_range(partition: Partition) -> (Vec<u8>, Vec<u8>) {
     (from, to)
 }
 
-pub(super) fn op_key(partition: Partition, op_id: OpId) -> Vec<u8> {
-    let mut key = tagged(b'o', partition);
-    key.extend_from_slice(&op_id.0);
+pub(super) fn op_key(partition: Partition, op_id: OpId) -> [u8; 19] {
+    let mut key = [b'o'; 19];
+    key[1..3].copy_from_slice(&partition.0.to_be_bytes());
+    key[3..].copy_from_slice(&op_id.0);
     key
 }
 

@@ -223,8 +223,11 @@ impl Replica {
         known: Known,
         reply: Option<&ReplyCopy>,
     ) -> Result<(), StoreError> {
-        let value = reply.map_or_else(|| codec::encode(&known), |copy| codec::encode(&(known, copy)));
-        overlay.put(Space::Meta, op_key(partition, op_id), value);
+        let value = match reply {
+            Some(copy) => self.arena.encode(&(known, copy)),
+            None => self.arena.encode(&known),
+        };
+        overlay.put(Space::Meta, self.arena.concat(&[&op_key(partition, op_id)[..]]), value);
         let state = self.state(overlay, partition)?;
         state.op_first_ms = state.op_first_ms.min(op_id.wall_ms());
         Ok(())

@@ -29,7 +29,7 @@ fn operations(
     count_max: usize,
 ) -> Result<(Vec<Record>, Option<OpId>), StoreError> {
     let prefix = tagged(b'o', partition);
-    let to = to.map_or_else(|| upper_bound(&prefix), |to| op_key(partition, to));
+    let to = to.map_or_else(|| upper_bound(&prefix), |to| op_key(partition, to).to_vec());
     let (mut found, mut next, mut reply_bytes) = (Vec::new(), None, 0);
     try_scan(overlay, Space::Meta, &op_key(partition, from), &to, |key, value| {
         let op_id = key[prefix.len()..].try_into().map(OpId).map_err(|_| corrupt("an operation ID's key"))?;
