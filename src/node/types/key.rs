@@ -9,7 +9,7 @@ use super::{DataType, Facts, Found, Mutations, Needs, Reach, Traces};
 use crate::data::collect::CollectTree;
 use crate::data::object::Object;
 use crate::data::op::{Kind, Reply, RequestError};
-use crate::data::operation::KeyOp;
+use crate::data::operation::{KeyOp, Operation};
 use crate::data::path::Component;
 use crate::data::row::Row;
 use crate::data::types::Type;
@@ -126,4 +126,13 @@ pub fn kinds(object: &Object, wall_ms: u64) -> Vec<Kind> {
     kinds.sort_by_key(|kind| *kind as u8);
     kinds.dedup();
     kinds
+}
+
+/// Returns true if the operation deletes an existing key, or ends the deletion of a large one.
+pub(crate) fn deletes_key(operation: Operation, object: &Object, wall_ms: u64) -> bool {
+    match operation {
+        Operation::Key(KeyOp::Delete) => object.is_visible(wall_ms),
+        Operation::Key(KeyOp::DeleteRest | KeyOp::FinishDelete) => true,
+        _ => false,
+    }
 }

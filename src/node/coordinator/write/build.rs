@@ -11,7 +11,6 @@ use crate::data::lifetime::ExpiryCopy;
 use crate::data::mutation::{Basis, Delta, Effect, Entry, Mutation};
 use crate::data::object::Object;
 use crate::data::op::{Reply, Request, RequestError};
-use crate::data::operation::{KeyOp, Operation};
 use crate::data::path::Component;
 use crate::data::row::{Put, Row};
 use crate::node::coordinator::admit::check_op_id;
@@ -32,6 +31,7 @@ use crate::node::types::check_sizes;
 use crate::node::types::facts::Facts;
 use crate::node::types::generation::basis;
 use crate::node::types::generation_pool::GenerationPool;
+use crate::node::types::key::deletes_key;
 use crate::node::types::mutations::Mutations;
 use crate::node::types::needs::{Handling, Placement};
 use crate::storage::StoreError;
@@ -220,11 +220,7 @@ impl Coordinator {
             planted: cx.options.planted,
         };
         let (operation, narrowed) = (running.decoded.operation(&request.op), &running.paging.narrowed);
-        let deletes = match operation {
-            Operation::Key(KeyOp::Delete) => with_expiry.is_visible(wall_ms),
-            Operation::Key(KeyOp::DeleteRest | KeyOp::FinishDelete) => true,
-            _ => false,
-        };
+        let deletes = deletes_key(operation, &with_expiry, wall_ms);
         let closures =
             (deletes && running.provenance(cx).is_some()).then(|| with_expiry.closures(wall_ms, || !knows_all()));
         let mut planned = Ok(Reply::Bool(false));
