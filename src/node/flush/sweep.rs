@@ -113,6 +113,8 @@ impl Sweep {
         match asked.read {
             Level::Count(1) if has_majority && self.failures == 0 => Consistency { read: Level::Quorum, ..asked },
             Level::Count(1) => asked,
+            // Only owners can answer anyway, and a sloppy quorum may include one that is catching up.
+            _ if view.stand_ins(partition).next().is_none() => asked,
             _ => Consistency { write, owners_only: true, ..asked },
         }
     }
