@@ -41,13 +41,15 @@ pub(crate) fn previous_run(store: &dyn Storage, environment: u64) -> Result<Opti
 }
 
 /// Returns the claim that the other members must confirm before the node with this store resumes `incarnation`. Returns
-/// `None` if the members may not understand a claim.
+/// `None` if the members may not understand a claim, or if the store names no other member: it may have been rolled back to
+/// a time before the cluster grew.
 pub(crate) fn claim(
     store: &dyn Storage,
     view: &View,
     incarnation: Incarnation,
 ) -> Result<Option<DotClaim>, StoreError> {
-    if view.version() < SNAPSHOTS_VERSION {
+    let members = view.layout.members.iter().filter(|member| view.is_active(member.id));
+    if view.version() < SNAPSHOTS_VERSION || members.count() < 2 {
         return Ok(None);
     }
     let (mut last_counters, mut contexts) = (Vec::new(), Vec::new());
@@ -177,7 +179,11 @@ mod tests {
     const DOT: Dot = Dot { incarnation: WRITER, counter: 5 };
 
     fn view(version: u16) -> View {
-        View::of_record(&Record { version, epoch: 1, ..Record::first(Layout { partitions: 1, ..layout(1, &["a"]) }) })
+        View::of_record(&Record {
+            version,
+            epoch: 1,
+            ..Record::first(Layout { partitions: 1, ..layout(1, &["a", "b"]) })
+        })
     }
 
     fn delta(dot: Dot, removes: Vec<Dot>) -> Delta {
@@ -212,6 +218,12 @@ mod tests {
             assert_eq!(claim(&store, &view(7), WRITER).unwrap().unwrap().last_counters, [5]);
             assert_eq!(claim(&store, &view(6), WRITER), Ok(None));
         }
+    }
+
+    #[test]
+    fn a_sole_member_makes_no_claim() {
+        let alone = View::of_record(&Record { version: 7, epoch: 1, ..Record::first(layout(1, &["a"])) });
+        assert_eq!(claim(&MemoryStore::new(), &alone, WRITER), Ok(None));
     }
 
     #[test]
