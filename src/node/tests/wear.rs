@@ -169,6 +169,22 @@ fn an_increment_expires_with_a_value_in_a_reused_generation() {
 }
 
 #[test]
+fn an_addition_expires_with_a_refill_that_its_coordinator_has_missed() {
+    for has_member in [false, true] {
+        let (mut cluster, add) = (Cluster::new(), |at: usize| Op::SetAdd { members: names(at..at + 1) });
+        (0..4).for_each(|_| cluster.refill(0, &add(0), HOUR_MS));
+        (cluster.isolated, cluster.repairs) = (Some(1), false);
+        cluster.run(0, "k", add(1));
+        let expiry = cluster.expire(0, "k", HOUR_MS);
+        cluster.isolated = (!has_member).then_some(1);
+        cluster.run(0, "k", add(2));
+        cluster.isolate(Some(0));
+        cluster.run(1, "k", add(3));
+        assert_eq!(cluster.run(2, "k", Op::Deadline), expiry, "{has_member}");
+    }
+}
+
+#[test]
 fn a_sliding_expiry_leaves_a_bounded_gc_index() {
     let mut cluster = Cluster::new();
     for _ in 0..300 {

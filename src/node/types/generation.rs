@@ -118,11 +118,13 @@ pub(super) fn generation_for_addition(out: &mut Mutations, facts: &Facts, named:
     }
     // The entries that a `DEL` has missed pass on no TTL, and the additions beside them share one generation.
     let anchored = beside(facts).map(|entry| entry.life);
+    let open =
+        anchored.filter(|it| !object.is_closed(*it) || out.pool.is_some_and(|pool| pool.is_reopened(object, *it)));
     let endless = || object.endless_generation().filter(|_| anchored.is_some() || !object.will_end(facts.wall_ms));
     // A deletion removes two retries of an increment only if they share a row, and so a generation.
     let is_retry_row = named.is_some() && !(facts.counts_on && (facts.fresh || facts.counts_alone));
     let reused = || if is_retry_row { None } else { reuse_generation(out, facts, None) };
-    if let Some(generation) = anchored.filter(|it| !object.is_closed(*it)).or_else(endless).or_else(reused) {
+    if let Some(generation) = open.or_else(endless).or_else(reused) {
         return generation;
     }
     let named = named.filter(|_| is_retry_row || unexpired(object, facts.wall_ms) < NAMED_GENERATIONS_MAX);

@@ -53,6 +53,12 @@ impl<'a> GenerationPool<'a> {
         Generation(generation.0 & !TAG_BITS | self.tag)
     }
 
+    /// Returns true if the probed replicas have opened `generation` again since its expiry row in `object`.
+    pub fn is_reopened(&self, object: &Object, generation: Generation) -> bool {
+        let probed = self.probed.and_then(|probed| probed.expiry(generation));
+        probed.zip(object.expiry(generation)).is_some_and(|(new, old)| new.stamp > old.stamp && !new.stamp.closes())
+    }
+
     /// Returns a generation to reuse for a key that has no live entries, or whose entries the write replaces.
     ///
     /// An expired generation is never reused, and neither is one whose expiry another replica has changed. Of the rest,

@@ -160,7 +160,13 @@ impl Coordinator {
         // The key has a pending TTL but no live entry here. The entries were either deleted or have not arrived yet.
         let adds = needs.is_relocatable() && !needs.replaces();
         let adds = owner && adds || reads_first && needs.access == Access::Write;
-        if adds && beside.is_none() && with_expiry.will_end(wall_ms) && !with_expiry.is_visible(wall_ms) {
+        // An entry of a closed generation does not count, because this node may have missed that it is open again.
+        let is_open = |entry: &Entry| !with_expiry.is_closed(entry.life);
+        if adds
+            && !beside.as_ref().is_some_and(is_open)
+            && with_expiry.will_end(wall_ms)
+            && !with_expiry.visible_entries(wall_ms).any(|entry| is_open(&entry))
+        {
             match &running.probe.state {
                 ProbeState::Local => return Ok(WriteDecision::Restart(Restart::FindAnchor)),
                 ProbeState::Done(gathered) => {

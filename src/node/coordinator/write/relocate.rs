@@ -75,7 +75,12 @@ pub fn decide(
     let ends = ended || unknown || here.deadline_of(generation, None).is_some();
     // An owner that reports the expiry lists its survivors only if they have a TTL of their own.
     let successor = generation.successor();
-    let may_join = |entry: &Entry| is_open(entry.life) && (entry.life != successor || ended && strays.ended);
+    // An owner lists no entry of another closed generation, so one that has seen this node's row has a later one.
+    let is_reopened =
+        |other| other != generation && here.expiry(other).is_some_and(|row| strays.seen.contains(row.dot));
+    let may_join = |entry: &Entry| {
+        (is_open(entry.life) || is_reopened(entry.life)) && (entry.life != successor || ended && strays.ended)
+    };
     if let Some(entry) =
         strays.beside.iter().find(|entry| !is_gone(entry) && may_join(entry) && !is_provisional(entry.dot))
     {
