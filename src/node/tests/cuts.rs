@@ -548,6 +548,26 @@ fn a_deletion_does_not_override_a_persist_that_it_has_missed() {
 }
 
 #[test]
+fn an_addition_outlives_a_deleted_ttl_only_if_an_owner_reports_it_as_misplaced() {
+    for (planted, members) in [(InjectedBug::None, 1), (InjectedBug::StraysNotTold, 0)] {
+        let mut cluster = Cluster::new();
+        for node in 0..3 {
+            cluster.nodes[node] = cluster.boot(ShardOptions { planted, ..ShardOptions::new(cluster.nodes[node].0) });
+        }
+        cluster.wait(5);
+        cluster.run(0, "k", Op::SetAdd { members: names("old", 1) });
+        (cluster.isolated, cluster.repairs) = (Some(2), false);
+        cluster.expire_after(0, 5_000);
+        cluster.run(0, "k", Op::Delete);
+        cluster.isolated = None;
+        cluster.run(2, "k", Op::SetAdd { members: names("new", 1) });
+        cluster.repairs = true;
+        cluster.heal();
+        cluster.each_owner_answers(&Op::SetLength, &Reply::Integer(members));
+    }
+}
+
+#[test]
 fn a_watch_ignores_the_deletions_of_a_missing_key() {
     let mut cluster = Cluster::new();
     let node = cluster.nodes[0].0;
