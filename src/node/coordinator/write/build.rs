@@ -11,7 +11,6 @@ use crate::data::lifetime::ExpiryCopy;
 use crate::data::mutation::{Basis, Delta, Effect, Entry, Mutation};
 use crate::data::object::Object;
 use crate::data::op::{Reply, Request, RequestError};
-use crate::data::operation::{KeyOp, Operation};
 use crate::data::path::Component;
 use crate::data::row::{Put, Row};
 use crate::node::coordinator::admit::check_op_id;
@@ -34,6 +33,7 @@ use crate::node::types::check_sizes;
 use crate::node::types::facts::Facts;
 use crate::node::types::generation::basis;
 use crate::node::types::generation_pool::GenerationPool;
+use crate::node::types::key::deletes_key;
 use crate::node::types::mutations::Mutations;
 use crate::node::types::needs::{Handling, Placement};
 use crate::storage::StoreError;
@@ -181,7 +181,13 @@ impl Coordinator {
         // The key has a pending TTL but no live entry here. The entries were either deleted or have not arrived yet.
         let adds = needs.is_relocatable() && !needs.replaces();
         let adds = owner && adds || reads_first && needs.access == Access::Write;
-        if adds && beside.is_none() && with_expiry.will_end(wall_ms) && !with_expiry.is_visible(wall_ms) {
+        // An entry of a closed generation does not count, because this node may have missed that it is open again.
+        let is_open = |entry: &Entry| !with_expiry.is_closed(entry.life);
+        if adds
+            && !beside.as_ref().is_some_and(is_open)
+            && with_expiry.will_end(wall_ms)
+            && !with_expiry.visible_entries(wall_ms).any(|entry| is_open(&entry))
+        {
             match &running.probe.state {
                 ProbeState::Local => return Ok(WriteDecision::Restart(Restart::FindAnchor)),
                 ProbeState::Done(gathered) => {
@@ -241,11 +247,7 @@ impl Coordinator {
             planted: cx.options.planted,
         };
         let (operation, narrowed) = (running.decoded.operation(&request.op), &running.paging.narrowed);
-        let deletes = match operation {
-            Operation::Key(KeyOp::Delete) => with_expiry.is_visible(wall_ms),
-            Operation::Key(KeyOp::DeleteRest | KeyOp::FinishDelete) => true,
-            _ => false,
-        };
+        let deletes = deletes_key(operation, &with_expiry, wall_ms);
         let closures =
             (deletes && running.provenance(cx).is_some()).then(|| with_expiry.closures(wall_ms, || !knows_all()));
         let mut planned = Ok(Reply::Bool(false));
