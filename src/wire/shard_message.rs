@@ -28,7 +28,7 @@ pub(crate) enum Message {
 impl From<PeerMessage> for Message {
     #[inline]
     fn from(message: PeerMessage) -> Self {
-        Self::Data { message: Box::new(message), context: None }
+        Self::with_context(Box::new(message), None)
     }
 }
 
@@ -39,6 +39,11 @@ impl From<LevelMessage> for Message {
 }
 
 impl Message {
+    #[inline]
+    pub fn with_context(message: Box<PeerMessage>, context: Option<u128>) -> Self {
+        Self::Data { message, context }
+    }
+
     #[inline]
     pub fn partition(&self) -> Partition {
         match self {
