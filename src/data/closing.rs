@@ -1,4 +1,5 @@
-//! A `DEL` *closes* the TTL generations of its key, so that no later addition inherits their expiry.
+//! A `DEL` *closes* the TTL generations of its key, so that no later addition inherits their expiry. Any other
+//! removal does the same if it finds that it empties a set, hash, number or flag.
 //!
 //! The `DEL` writes each expiry row again, with the same times and a flag in the timestamp's tie-breaker. The closed row
 //! thus replaces the row that the `DEL` has read, and loses to every later change of the TTL. Entries that the `DEL` has

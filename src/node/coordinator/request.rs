@@ -121,6 +121,8 @@ pub struct Paging {
     pub next_cursor: Option<u64>,
     /// True if a read of only the key's first rows reached its row limit, so the key may have more rows.
     pub truncated: bool,
+    /// True if the last pre-read has shown that a removal names every live entry of its collection.
+    pub names_all_entries: bool,
     /// The progress through an ordered collection.
     pub walk: Option<Walk>,
     /// Set if the last completed walk has selected the operation's entries.

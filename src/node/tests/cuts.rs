@@ -174,7 +174,7 @@ fn two_attempts_of_a_pop_that_overlap_take_at_most_one_element() {
                 body: Body::Forward { ticket: 1, request },
             });
             let (from, epoch, message) =
-                (cluster.nodes[2].0, cluster.nodes[2].1.epoch(), Message::Data { message, context: None });
+                (cluster.nodes[2].0, cluster.nodes[2].1.epoch(), Message::with_context(message, None));
             cluster.deliver(node, Event::Peer(Received { from, epoch, arrived_us: 0, message }));
             (0..delay_ms).for_each(|_| cluster.tick(1));
         }
@@ -531,6 +531,84 @@ fn an_addition_after_a_deletion_inherits_no_ttl_from_a_misplaced_entry() {
         cluster.repairs = true;
         cluster.wait(30);
         cluster.each_owner_answers(&count, &if count == Op::Get { text("1") } else { Reply::Integer(1) });
+    }
+}
+
+/// Returns the additions that read no other owner first, each with a removal of the entry `old0` and a count.
+fn blind_additions() -> [(Add, Op, Op); 4] {
+    let [(sadd, scard), (hset, hlen), ..] = collections();
+    [
+        (sadd, Op::SetRemove { members: names("old", 1) }, scard.clone()),
+        (sadd, Op::SetPick { count: 1, repeat: false, remove: true, seed: 1 }, scard),
+        (hset, Op::HashRemove { fields: names("old", 1) }, hlen),
+        (|_| increment(), Op::GetDelete, Op::Get),
+    ]
+}
+
+#[test]
+fn an_addition_to_an_emptied_key_inherits_no_ttl_from_a_misplaced_entry() {
+    for ((add, remove, count), has_removal) in
+        blind_additions().into_iter().flat_map(|it| [(it.clone(), true), (it, false)])
+    {
+        let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+        cluster.run(0, "k", add(names("old", 1)));
+        cluster.expire_after(0, 30_000);
+        cluster.isolate(Some(0));
+        cluster.run(1, "k", remove);
+        cluster.run(0, "k", add(names("misplaced", 1)));
+        cluster.repairs = has_removal;
+        cluster.heal();
+        cluster.run(0, "k", add(names("new", 1)));
+        cluster.repairs = true;
+        cluster.wait(30);
+        cluster.each_owner_answers(&count, &if count == Op::Get { text("1") } else { Reply::Integer(1) });
+    }
+}
+
+#[test]
+fn racing_additions_to_an_emptied_key_inherit_no_ttl() {
+    for ((add, remove, count), gap_ms) in
+        blind_additions().into_iter().flat_map(|it| [0, 20, 40].map(|ms| (it.clone(), ms)))
+    {
+        let mut cluster = Cluster::distant_with_bug(InjectedBug::None);
+        cluster.run(0, "k", add(names("old", 1)));
+        cluster.wait(1);
+        (cluster.cut, cluster.repairs) = ([(0, 2), (1, 2)].into(), false);
+        cluster.expire_after(0, 5_000);
+        cluster.run(0, "k", remove);
+        cluster.tick(100);
+        cluster.cut.clear();
+        let tickets = [(2, "first"), (0, "second")].map(|(node, name)| {
+            let request = cluster.request("k", add(names(name, 1)), Consistency::default());
+            let ticket = cluster.submit(node, request, Terms::default());
+            (0..gap_ms).for_each(|_| cluster.tick(1));
+            ticket
+        });
+        assert!(tickets.into_iter().all(|ticket| cluster.answer(ticket).0.result.is_ok()));
+        cluster.repairs = true;
+        cluster.wait(8);
+        cluster.each_owner_answers(&count, &if count == Op::Get { text("2") } else { Reply::Integer(2) });
+    }
+}
+
+#[test]
+fn a_removal_keeps_the_ttl_of_a_key_with_entries_that_its_coordinator_has_missed() {
+    // The larger collection does not fit in the page that the removal reads first.
+    for (missed, is_alone) in [(1, true), (1, false), (2_100, false)] {
+        for (add, remove, _) in blind_additions().into_iter().filter(|(.., count)| *count != Op::Get) {
+            let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+            cluster.run(0, "k", add(names("old", 1)));
+            cluster.expire_after(0, 60_000);
+            let expiry = cluster.run(0, "k", Op::Deadline);
+            cluster.isolate(Some(0));
+            cluster.run(1, "k", add(names("missed", missed)));
+            cluster.isolate(is_alone.then_some(0));
+            assert_ne!(cluster.run(0, "k", remove.clone()), Reply::Integer(0));
+            cluster.repairs = true;
+            cluster.heal();
+            cluster.run(0, "k", add(names("new", 1)));
+            assert_eq!(cluster.run(0, "k", Op::Deadline), expiry, "{remove:?}, {missed}, {is_alone}");
+        }
     }
 }
 

@@ -156,9 +156,11 @@ fn a_wait_for_a_question_that_has_long_expired_is_not_taken_for_a_stall() {
 
 #[test]
 fn a_transaction_does_not_inherit_a_deleted_ttl_through_a_write_in_flight() {
-    let remove = || Op::SetRemove { members: vec!["deleted".into()] };
+    // The removal of a page closes no generation.
+    let remove = || Op::SetPageRemove { from: 0, limit: 10 };
     for (bug, removal, survivors) in [
         (InjectedBug::None, Op::Delete, 2),
+        (InjectedBug::None, Op::SetRemove { members: vec!["deleted".into()] }, 2),
         (InjectedBug::None, remove(), 2),
         (InjectedBug::DoubtfulAnchorsTrusted, remove(), 1),
     ] {

@@ -8,6 +8,7 @@
 //! generation*, a group of entries that expire together.
 
 mod counter;
+pub(crate) mod emptying;
 pub(crate) mod facts;
 mod flag;
 mod flush;

@@ -1,5 +1,6 @@
 //! Merges the replies of a read phase, and decides what the request does next. It sends nothing and writes nothing.
 
+use super::emptying;
 use super::finish::with_expiry;
 use super::merge::{self, ReplicaRows};
 use super::phase::{LocalRead, ReadPhase};
@@ -138,6 +139,13 @@ pub(super) fn merge_replies(
         held.push((cx.options.me, local));
     }
     held.extend(replies);
+    running.paging.names_all_entries = false;
+    if emptying::is_widened(running, &scope) {
+        match emptying::narrow(running, &scope, &mut held, &hinted, as_of) {
+            Some(own) => scope = own,
+            None => return Ok(ReadDecision::Restart(Restart::ReadMore(Reach::Whole))),
+        }
+    }
     if let Some(walk) = &mut running.paging.walk {
         let replies = held.iter_mut().map(|(_, held)| (&mut held.rows, &held.context)).collect();
         scope = walk.align(replies, &hinted).unwrap_or(scope);

@@ -2,6 +2,7 @@
 
 use smallvec::SmallVec;
 
+use super::emptying;
 use super::level::Breadth;
 use super::merge::ReplicaRows;
 use super::phase::{LocalRead, OverdueTimes, ReadPhase, Reread, is_owner};
@@ -170,8 +171,10 @@ impl Coordinator {
             // attempt, the request is refused after the pre-read.
             running.paging.reach = Reach::Rest;
         }
-        let scope = match &running.probe.state {
-            ProbeState::Reading(scope) => scope.clone(),
+        let wider = if owner { emptying::wider_scope(cx, &running)? } else { None };
+        let scope = match (&running.probe.state, wider) {
+            (ProbeState::Reading(scope), _) => scope.clone(),
+            (_, Some(wider)) => wider,
             _ => super::ranges::scope(
                 cx,
                 running.decoded.operation(&request.op),
@@ -376,7 +379,7 @@ impl Coordinator {
         }
         let context = reads.local.as_ref().and_then(|local| local.context).filter(|_| digest.is_some());
         let message = Box::new(PeerMessage { partition: running.partition, body });
-        cx.out.send(to, Traffic::Foreground, Message::Data { message, context });
+        cx.out.send(to, Traffic::Foreground, Message::with_context(message, context));
     }
 
     /// Chooses further owners to read from, responsive and nearby ones first, and records them as asked. Also returns
@@ -593,6 +596,9 @@ impl Coordinator {
                     && running.paging.reach != Reach::Rest =>
             {
                 return self.restart(cx, running, Restart::ReadMore(Reach::Rest));
+            }
+            Err(Refusal::TooLarge { .. }) if emptying::is_widened(&running, &reads.scope) => {
+                return self.restart(cx, running, Restart::ReadMore(Reach::Whole));
             }
             // A probe for an anchor is optional, so an oversized probe counts as a failed reply.
             Err(Refusal::TooLarge { bytes_max }) if !running.probe.for_anchor => {

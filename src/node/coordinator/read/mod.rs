@@ -5,9 +5,11 @@
 //! the client, or hands the request to the write phase.
 //!
 //! `ranges` runs several read phases for a part of an ordered collection, and `count` answers from a cached count.
+//! `emptying` finds out whether a removal leaves its key empty.
 
 mod count;
 mod decision;
+mod emptying;
 pub(super) mod finish;
 pub(super) mod gather;
 pub(super) mod level;

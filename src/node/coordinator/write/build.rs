@@ -28,7 +28,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::DotAllocator;
 use crate::node::replica::misplaced::EntryHeld;
 use crate::node::types::check_sizes;
-use crate::node::types::facts::Facts;
+use crate::node::types::facts::{Facts, Found};
 use crate::node::types::generation::basis;
 use crate::node::types::generation_pool::GenerationPool;
 use crate::node::types::key::deletes_key;
@@ -181,6 +181,9 @@ impl Coordinator {
         if running.probe.for_anchor && request.fresh && !running.is_waited_for(cx) {
             return Ok(WriteDecision::Restart(Restart::TreatAsRetry));
         }
+        let found = Found { next: running.paging.next_cursor, ..Found::whole(&request.key, &with_expiry, wall_ms) };
+        let deletes = deletes_key(running.operation(), &with_expiry, wall_ms)
+            || owner && running.empties_expiring_key(cx, &found)?;
         // An owner that is or was unreachable may have put a TTL on the old value. The new value must not inherit that
         // TTL. Below a majority, no owner that knows of a TTL need answer before the write is acknowledged.
         let is_level = owner && !cx.replica.state(cx.overlay, running.partition)?.behind;
@@ -226,7 +229,6 @@ impl Coordinator {
             planted: cx.options.planted,
         };
         let (operation, narrowed) = (running.decoded.operation(&request.op), &running.paging.narrowed);
-        let deletes = deletes_key(operation, &with_expiry, wall_ms);
         let closures =
             (deletes && running.provenance(cx).is_some()).then(|| with_expiry.closures(wall_ms, || !knows_all()));
         let mut planned = Ok(Reply::Bool(false));
