@@ -68,7 +68,7 @@ exemptions! {
     ConcurrentExpiry = "concurrent_expiry", Manual("data-types.md", "Expiry");
     /// An entry expires with the TTL of a deleted key, at a level that need not reach an owner that knows better.
     UnseenDeletion = "unseen_deletion", Manual("data-types.md", "Expiry");
-    /// An entry expires with an emptied key's TTL that no `DEL` has closed, because several nodes have added to the key at once.
+    /// An entry expires with an emptied key's TTL that no removal has closed, because several nodes have added to the key at once.
     InheritedExpiry = "inherited_expiry", Manual("data-types.md", "Expiry");
     /// A node's total outlives an expiry as a whole, because its last increment came later.
     SurvivingTotal = "surviving_total", Manual("data-types.md", "Expiry");

@@ -30,8 +30,15 @@ pub(crate) fn due(
 ) -> Vec<(GlobalDot, usize)> {
     let mut due = Vec::new();
     for (number, call) in world.history.calls.iter().enumerate() {
+        if call.end != End::Acked || call.ended_us >= began_us {
+            continue;
+        }
         let is_covered = match is_complete {
-            true => !world.exempts_event(Exemption::CopyLost, began_us, world.ghost.forgot_between(began_us, ended_us)),
+            true => {
+                let is_lost = world.ghost.forgot_between(began_us, ended_us)
+                    && super::has_holder_lost_data(world, &call.request.key, call.begun_us, ended_us);
+                !world.exempts_event(Exemption::CopyLost, began_us, is_lost)
+            }
             false => {
                 call.owner_acks() * 2 > world.placement().owner_count()
                     && call.receipt.as_ref().is_some_and(|receipt| !receipt.duplicate && !receipt.unchanged)
@@ -39,7 +46,7 @@ pub(crate) fn due(
                     && !super::has_lost_copy(world, call, ended_us)
             }
         };
-        if call.end == End::Acked && call.ended_us < began_us && is_covered && is_stored(world, call) {
+        if is_covered && is_stored(world, call) {
             // Only the last round of a write has certainly reached the nodes in its receipt.
             let changes = || world.ghost.ledger.changes_of(call.op_id()).filter(|it| is_acknowledged(world, call, it));
             let last_us = changes().map(|change| change.at_us).max();

@@ -1,6 +1,6 @@
-//! Checks that an entry does not expire with the TTL that its key had before a `DEL`.
+//! Checks that an entry does not expire with the TTL that its key had before it was emptied.
 //!
-//! No addition may join a generation that a `DEL` has closed, if it has asked an owner that knew this.
+//! No addition may join a generation that a removal has closed, if it has asked an owner that knew this.
 //!
 //! Otherwise an addition adopts the TTL of a live entry, its anchor. That is right if an entry has outlived the `DEL`, or was added
 //! after it. It is wrong if the owners that the addition has asked knew the TTL, and knew every anchor to be removed.
@@ -43,21 +43,38 @@ impl<'a> Inheritance<'a> {
     }
 
     /// Checks a `copy` of `write` that `expiry` has ended. Returns false if it needs an exemption.
-    pub fn check(&self, evidence: &Evidence<'a>, write: &Call, copy: &Change, expiry: &Change) -> Result<bool, String> {
+    pub fn check(
+        &self,
+        evidence: &Evidence<'a>,
+        write: &Call,
+        copy: &Change,
+        expiry: &'a Change,
+    ) -> Result<bool, String> {
         let (world, key) = (evidence.look.world, &write.request.key);
         let is_duplicate = write.receipt.as_ref().is_some_and(|receipt| receipt.duplicate);
         let is_repeated =
             || world.exempts(Exemption::RepeatedWrite, write, is_duplicate || !is_acknowledged(world, write, copy));
-        if world.ghost.ledger.stamp(expiry).closes() && *path(copy) != string_path() {
-            if evidence.writer(expiry).is_none_or(|it| it.end != End::Acked || it.ended_us >= write.begun_us) {
-                return Ok(true);
+        let (ledger, mut expiry) = (&world.ghost.ledger, expiry);
+        if ledger.stamp(expiry).closes() && *path(copy) != string_path() {
+            // Several removals can close one expiry. Each repeats the time of the row that has set it.
+            let hlc = ledger.stamp(expiry).hlc;
+            let rows = ledger
+                .writes_to(key, path(expiry))
+                .filter(|it| ledger.content(it).is_some() && ledger.stamp(it).hlc == hlc);
+            let (mut closures, originals): (Vec<&Change>, Vec<&Change>) =
+                rows.partition(|it| ledger.stamp(it).closes());
+            closures.retain(|it| {
+                evidence.writer(it).is_some_and(|it| it.end == End::Acked && it.ended_us < write.begun_us)
+            });
+            if !closures.is_empty() {
+                let is_known = closures.iter().any(|closure| must_know(evidence, write, copy, closure));
+                if world.exempts(Exemption::UnseenDeletion, write, !is_known) || is_repeated() {
+                    return Ok(false);
+                }
+                return Err(format!("an entry has joined a generation that {closures:?} had closed"));
             }
-            if world.exempts(Exemption::UnseenDeletion, write, !must_know(evidence, write, copy, expiry))
-                || is_repeated()
-            {
-                return Ok(false);
-            }
-            return Err(format!("an entry has joined a generation that {expiry:?} had closed"));
+            // These removals may be ordered after the write, but an earlier `DEL` may have closed nothing.
+            expiry = originals.into_iter().max_by_key(|it| ledger.stamp(it)).unwrap_or(expiry);
         }
         let is_between = |deletion: &&&Call| expiry.at_us < deletion.begun_us && deletion.ended_us < write.begun_us;
         let Some(deletion) = self.deletions.get(key).and_then(|all| all.iter().find(is_between)) else {
@@ -120,7 +137,12 @@ fn must_know(evidence: &Evidence, write: &Call, copy: &Change, change: &Change) 
         }
         false => is_acknowledged(world, earlier, change) && must_have_seen(world, write, earlier) || has_spread(),
     };
+    // A coordinator obeys its own closed row, whatever the other owners have lost.
+    let has_kept_closure = world.ghost.ledger.stamp(change).closes()
+        && world.moves.is_none()
+        && had_it(copy.node)
+        && !world.ghost.forgot_since(copy.node, change.at_us);
     owners().any(|node| node == copy.node)
         && (had_it(copy.node) || has_asked())
-        && !has_lost_copy(world, earlier, write.ended_us)
+        && (has_kept_closure || !has_lost_copy(world, earlier, write.ended_us))
 }

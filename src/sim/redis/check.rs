@@ -132,11 +132,11 @@ impl Record {
         let ran_twice = |op_id: &&OpId| world.ghost.minted(**op_id).next().is_some() && !world.ghost.is_single(**op_id);
         let may_drop_job = |op_id: &&OpId| {
             let exempts = |exemption, applies| world.exempts_event(exemption, hash64(&op_id.0), applies);
-            let first_us = world.ghost.ledger.changes_of(**op_id).next().map_or(0, |change| change.at_us);
+            let (first, last_us) = (world.ghost.ledger.changes_of(**op_id).next(), world.ghost.last_minted_us(**op_id));
             exempts(Exemption::OldVersion, world.ghost.ledger.is_old(**op_id))
                 || exempts(
                     Exemption::CopyLost,
-                    world.ghost.forgot_between(first_us, world.ghost.last_minted_us(**op_id)),
+                    first.is_some_and(|it| has_holder_lost_data(world, &it.log.key, it.at_us, last_us)),
                 )
         };
         let repeated_pops = self.operations.iter().filter(ran_twice).filter(may_drop_job).count();
