@@ -94,6 +94,15 @@ impl Effect {
     }
 }
 
+impl Row {
+    /// Returns the entries that need the expiry row of their generation: all but removed increments. Replicas create and
+    /// collect the expiry rows of survivors by this one rule, or they would restart a generation that they have collected.
+    pub(crate) fn unremoved_entries(&self, path: &Path) -> impl Iterator<Item = Written> + use<'_> {
+        let is_removed = path.component.counts() && Effect::reset(path, self).is_none();
+        self.entries(path).filter(move |_| !is_removed)
+    }
+}
+
 impl Object {
     pub(crate) fn expiry(&self, generation: Generation) -> Option<&Deadline> {
         if let Row::Deadline(deadline) = self.rows.get(&Path::deadline(generation))? { Some(deadline) } else { None }

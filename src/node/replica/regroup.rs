@@ -130,7 +130,7 @@ impl Replica {
         {
             return Ok(());
         }
-        for entry in row.entries(path) {
+        for entry in row.unremoved_entries(path) {
             let Some(provenance) = entry.provenance else { continue };
             if let Some(Row::Deadline(expiry)) =
                 self.fetch_row(overlay, &row_key(prefix, &Path::deadline(entry.life)))?
@@ -139,7 +139,6 @@ impl Replica {
                     self.regrouping.0.entry(prefix.to_vec()).or_default().survivors.push(entry);
                 }
             } else if may_need_copy
-                && Effect::reset(path, row).is_some()
                 && let Some(copy) = self.own_expiry(overlay, prefix)?.filter(|copy| copy.generation == entry.life)
             {
                 self.regrouping.0.entry(prefix.to_vec()).or_default().copy = Some(copy);
@@ -173,7 +172,7 @@ impl Replica {
             let from = component_start(prefix, Component::Counter as u8);
             try_scan(overlay, Space::Rows, &from, &after_components(prefix), |at, value| {
                 let (path, row) = decode_row(at, value)?;
-                successors.extend(row.entries(&path).filter_map(successor_of));
+                successors.extend(row.unremoved_entries(&path).filter_map(successor_of));
                 if path.component >= Component::Field
                     && row.entries(&path).any(|entry| {
                         rules.current.generation_of_entry(entry) != rules.committed().generation_of_entry(entry)

@@ -254,9 +254,6 @@ impl Replica {
 /// Returns the survivors in a row that still need the expiry row of `generation`. A survivor that has expired in turn is
 /// collected with the generation that it names, because generation 0 has its own steps.
 fn survivors(rules: &Object, path: &Path, row: &Row, generation: Generation, cut: &GcBounds) -> Vec<Dot> {
-    if path.component.counts() && Effect::reset(path, row).is_none() {
-        return Vec::new();
-    }
     let depends = |entry: &Written| {
         let successors = || rules.lineage(*entry).skip(1);
         match entry.life == generation {
@@ -264,7 +261,7 @@ fn survivors(rules: &Object, path: &Path, row: &Row, generation: Generation, cut
             false => successors().any(|successor| successor == generation),
         }
     };
-    row.entries(path).filter(depends).map(|entry| entry.dot).collect()
+    row.unremoved_entries(path).filter(depends).map(|entry| entry.dot).collect()
 }
 
 /// Returns the dots of a row's entries that belong to a TTL generation (the part of the key's history that

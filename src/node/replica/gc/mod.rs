@@ -23,6 +23,8 @@
 pub(crate) mod expired;
 mod generation_scan;
 mod stranded;
+#[cfg(test)]
+mod successor_tests;
 mod superseded;
 
 use std::collections::BTreeSet;

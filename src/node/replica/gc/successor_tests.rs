@@ -1,0 +1,100 @@
+//! Tests the collection of the generations to which survivors belong.
+
+use super::Position;
+use crate::data::clock::{Hlc, Now, Stamp};
+use crate::data::decimal::Decimal;
+use crate::data::id::{Incarnation, OpId, Partition};
+use crate::data::mutation::{Delta, Effect, Mutation};
+use crate::data::object::Object;
+use crate::data::op::Key;
+use crate::data::path::Path;
+use crate::data::provenance::Provenance;
+use crate::data::row::{Generation, Put};
+use crate::node::gc_watermark::GcBounds;
+use crate::node::replica::cache::object_cache::Objects;
+use crate::node::replica::{Overlay, Replica, decode_row, try_scan};
+use crate::storage::{MemoryStore, Space, Storage};
+
+const P: Partition = Partition(0);
+
+fn after(ms: u64) -> Now {
+    Now { wall_ms: 1_800_000_000_000 + ms, mono_us: 1_000 * ms }
+}
+
+struct Owner<'a> {
+    replica: Replica,
+    overlay: Overlay<'a>,
+}
+
+impl<'a> Owner<'a> {
+    fn new(store: &'a MemoryStore, incarnation: u64) -> Self {
+        let replica = Replica::new(Incarnation(incarnation), 1, Objects::new(0, 0));
+        Self { replica, overlay: Overlay::new(store as &dyn Storage) }
+    }
+
+    fn put(&mut self, ms: u64, path: &Path, put: impl FnOnce(Stamp) -> Put) -> Delta {
+        let (now, key) = (after(ms), Key::new("k"));
+        let delta = self.replica.build_and_apply(&mut self.overlay, now, &key, None, false, Hlc(0), |mint| {
+            let effect = Effect { path: path.clone(), removes: Vec::new(), put: Some(put(mint.stamp)) };
+            let mut mutations = vec![Mutation { dot: mint.dot(), effects: vec![effect] }];
+            Provenance::at(now.wall_ms).record(&mut mutations);
+            mutations
+        });
+        delta.unwrap()
+    }
+
+    /// Gives a generation a TTL of 5 ms.
+    fn expire(&mut self, ms: u64, generation: Generation) -> Delta {
+        self.put(ms, &Path::deadline(generation), |stamp| Put::Deadline { stamp, at_ms: Some(after(ms + 5).wall_ms) })
+    }
+
+    /// Collects as if all owners had this one's writes. `is_first` is true for the owner that removes by dot.
+    fn collect(&mut self, ms: u64, is_first: bool) {
+        let (now, mut position) = (after(ms), Position::default());
+        let floor = Hlc::from_wall_ms(now.wall_ms);
+        let cut = GcBounds { floor, began: floor, target: self.replica.loaded(P).unwrap().seen.clone() };
+        while !self.replica.collect(&mut self.overlay, now, P, &cut, &mut position, is_first).unwrap().done {}
+    }
+
+    fn object(&self) -> Object {
+        let mut object = Object::default();
+        try_scan(&self.overlay, Space::Rows, &[0, 0], &[0, 1], |at, value| {
+            object.rows.extend([decode_row(at, value)?]);
+            Ok(true)
+        })
+        .unwrap();
+        object
+    }
+}
+
+#[test]
+fn a_removed_increment_does_not_restart_a_collected_generation() {
+    let (first, one) = (Generation(7), Decimal::from_integer(1));
+    for field in [None, Some(&b"f"[..])] {
+        for (path, increment) in [
+            (Path::tally(field, first, Incarnation(1)), Put::Tally { run: 0, total: one, added: None }),
+            (Path::retry(field, first, OpId::new(after(0).wall_ms, [0; 10])), Put::Retried { amount: one }),
+        ] {
+            let store = MemoryStore::default();
+            let mut owner = Owner::new(&store, 1);
+            owner.expire(0, first);
+            owner.put(10, &path, |_| increment);
+            // The survivor postpones the collection of `first` by a minute.
+            owner.collect(5_000, false);
+            let reset = Effect::reset(&path, &owner.object().rows[&path]).unwrap().put.unwrap();
+            owner.put(5_010, &path, |_| reset.clone());
+            owner.expire(5_020, first.successor());
+            owner.collect(10_000, false);
+            let rows = owner.object();
+            assert!(rows.rows.contains_key(&path) && rows.expiry(first.successor()).is_none(), "{rows:?}");
+
+            owner.put(10_010, &path, |_| reset);
+            assert!(owner.object().expiry(first.successor()).is_none(), "a second reset of {path:?}");
+            // A change of an expiry that has passed makes the replica scan the key.
+            owner.expire(10_020, Generation(9));
+            owner.expire(10_030, Generation(11));
+            owner.expire(10_040, Generation(9));
+            assert!(owner.object().expiry(first.successor()).is_none(), "a scan of {path:?}");
+        }
+    }
+}
