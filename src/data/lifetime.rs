@@ -16,10 +16,19 @@ use super::path::{Component, Path};
 use super::provenance::{OperationTag, Written};
 use super::row::{Deadline, Generation, Put, Register, Row};
 
+/// The number of generations that [`Generation::can_restart`] recognizes. Each further one takes another missed expiry.
+const RESTARTING_MAX: usize = 16;
+
 impl Generation {
     /// Returns the generation of this one's survivors. The result is part of the store format.
     pub(crate) fn successor(self) -> Self {
         Self(mix64(!self.0) | 1)
+    }
+
+    /// Returns true if a key can use this generation again after its collection. A key returns to generation 0, and
+    /// survivors then return to its successors. Garbage collection must empty such a generation on all owners first.
+    pub(crate) fn can_restart(self) -> bool {
+        successors(Some(Self(0)), |it| Some(it.successor())).take(RESTARTING_MAX).any(|it| it == self)
     }
 }
 

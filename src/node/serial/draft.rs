@@ -245,7 +245,7 @@ impl Draft {
                     // A slower clock would revive the generation.
                     Some(at_ms) if !is_sealed(stamp, at_ms) && at_ms <= now.wall_ms => {
                         // The GC watermark keeps it expired too, and garbage collection may be reopening it.
-                        let is_closing = generation == Generation(0) && {
+                        let is_closing = generation.can_restart() && {
                             let floor = agreed(overlay, draft.partition)?;
                             stamp.hlc < floor && at_ms < floor.wall_ms()
                         };
@@ -256,10 +256,11 @@ impl Draft {
                         let ttl_ms = at_ms.saturating_sub(stamp.hlc.wall_ms());
                         (Some(if cx.view.version() >= PROVENANCE_VERSION { ttl_ms } else { ENDED_MS }), true)
                     }
-                    // Garbage collection has reopened generation 0 by a plain write. A leader that lacked that write
+                    // Garbage collection has reopened the generation by a plain write. A leader that lacked that write
                     // would take the new entries for expired, so the draft repeats it.
-                    None if has_written && generation == Generation(0) && stamp.incarnation != Incarnation::SERIAL => {
-                        (None, false)
+                    None if has_written && generation.can_restart() && stamp.incarnation != Incarnation::SERIAL => {
+                        // Survivors may have a later TTL that this leader has missed.
+                        (None, generation != Generation(0))
                     }
                     _ => continue,
                 };

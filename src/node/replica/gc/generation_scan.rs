@@ -1,7 +1,7 @@
 //! Scans the rows of one TTL generation of a key, and collects its entries and then its expiry.
 //!
-//! Generation 0, which holds values created without an expiry, is the only one that restarts after its expiry. It is closed in three
-//! steps:
+//! Generation 0, which holds values created without an expiry, and its successors are the only ones that restart after
+//! their expiry. Each is closed in three steps:
 //! 1. One owner removes its entries by dot.
 //! 2. When all owners have seen the removal, that owner sets the expiry to "never".
 //! 3. When all owners have seen that too, each drops the expiry row.
@@ -285,8 +285,8 @@ pub(super) fn generation_part(path: &Path, row: &Row, generation: Generation) ->
     let (dots, stores_expiry, counts, has_entries) = match row {
         Row::Register(register) => {
             let mine = register.life == generation && register.payload.is_some();
-            // Generation 0 never stores its expiry in the register.
-            (mine.then_some(register.dot).into_iter().collect(), generation != Generation(0), false, true)
+            // A generation that can restart expires only by its expiry row.
+            (mine.then_some(register.dot).into_iter().collect(), !generation.can_restart(), false, true)
         }
         Row::Deadline(deadline) => {
             let mine = path.generation() == Some(generation);

@@ -410,7 +410,7 @@ impl Replica {
                     Some(at_ms) if at_ms >= floor_ms || deadline.stamp.hlc >= cut.floor => NoteAction::Later(at_ms),
                     // A serial command has replaced the time of the expiry, so the watermark must first pass the present.
                     Some(_) if deadline.is_sealed() && due_ms == 0 && mark.is_none() => NoteAction::Later(now.wall_ms),
-                    Some(_) if generation != Generation(0) => NoteAction::Close(key, generation, CloseMode::Drop),
+                    Some(_) if !generation.can_restart() => NoteAction::Close(key, generation, CloseMode::Drop),
                     // For generation 0, "never expires" is the same as having no expiry row.
                     None if generation == Generation(0) => {
                         let state = self.state(overlay, partition)?;

@@ -4,10 +4,10 @@ use super::Position;
 use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::decimal::Decimal;
 use crate::data::id::{Incarnation, OpId, Partition};
-use crate::data::mutation::{Delta, Effect, Mutation};
+use crate::data::mutation::{Effect, Mutation};
 use crate::data::object::Object;
 use crate::data::op::Key;
-use crate::data::path::Path;
+use crate::data::path::{Component, Path};
 use crate::data::provenance::Provenance;
 use crate::data::row::{Generation, Put};
 use crate::node::gc_watermark::GcBounds;
@@ -32,7 +32,7 @@ impl<'a> Owner<'a> {
         Self { replica, overlay: Overlay::new(store as &dyn Storage) }
     }
 
-    fn put(&mut self, ms: u64, path: &Path, put: impl FnOnce(Stamp) -> Put) -> Delta {
+    fn put(&mut self, ms: u64, path: &Path, put: impl FnOnce(Stamp) -> Put) {
         let (now, key) = (after(ms), Key::new("k"));
         let delta = self.replica.build_and_apply(&mut self.overlay, now, &key, None, false, Hlc(0), |mint| {
             let effect = Effect { path: path.clone(), removes: Vec::new(), put: Some(put(mint.stamp)) };
@@ -40,12 +40,12 @@ impl<'a> Owner<'a> {
             Provenance::at(now.wall_ms).record(&mut mutations);
             mutations
         });
-        delta.unwrap()
+        delta.unwrap();
     }
 
     /// Gives a generation a TTL of 5 ms.
-    fn expire(&mut self, ms: u64, generation: Generation) -> Delta {
-        self.put(ms, &Path::deadline(generation), |stamp| Put::Deadline { stamp, at_ms: Some(after(ms + 5).wall_ms) })
+    fn expire(&mut self, ms: u64, generation: Generation) {
+        self.put(ms, &Path::deadline(generation), |stamp| Put::Deadline { stamp, at_ms: Some(after(ms + 5).wall_ms) });
     }
 
     /// Collects as if all owners had this one's writes. `is_first` is true for the owner that removes by dot.
@@ -95,6 +95,40 @@ fn a_removed_increment_does_not_restart_a_collected_generation() {
             owner.expire(10_030, Generation(11));
             owner.expire(10_040, Generation(9));
             assert!(owner.object().expiry(first.successor()).is_none(), "a scan of {path:?}");
+        }
+    }
+}
+
+/// Generation 0 can get survivors at any time, and their `EXPIRE` replaces the expiry of the earlier ones.
+#[test]
+fn a_restarted_successor_revives_nothing_on_an_owner_that_has_not_collected() {
+    let one = Decimal::from_integer(1);
+    let stamp = Stamp { hlc: Hlc::from_wall_ms(after(0).wall_ms), incarnation: Incarnation(1) };
+    for life in [Generation(0).successor(), Generation(0).successor().successor()] {
+        let value = Put::Register { stamp, life, deadline_ms: None, payload: Some("v".into()) };
+        for (path, entry) in [
+            (Path::new(Component::Register, ""), value),
+            (Path::new(Component::Member, "m"), Put::Birth { life }),
+            (Path::new(Component::Field, "f"), Put::Field { stamp, life, payload: "v".into() }),
+            (Path::tally(None, life, Incarnation(1)), Put::Tally { run: 0, total: one, added: None }),
+            (Path::retry(None, life, OpId::new(after(0).wall_ms, [0; 10])), Put::Retried { amount: one }),
+        ] {
+            let stores = [MemoryStore::default(), MemoryStore::default()];
+            let (mut first, mut lagging) = (Owner::new(&stores[0], 1), Owner::new(&stores[1], 2));
+            first.replica.journal = Some(Vec::new());
+            first.put(0, &path, |_| entry);
+            assert!(first.object().is_visible(after(0).wall_ms));
+            first.expire(10, life);
+            for round in 1..=6 {
+                first.collect(round * 100_000, true);
+            }
+            assert!(first.object().expiry(life).is_none(), "{:?}", first.object());
+
+            first.expire(700_000, life);
+            for delta in first.replica.journal.take().unwrap() {
+                lagging.replica.apply_delta(&mut lagging.overlay, after(700_000), &delta, false).unwrap();
+            }
+            assert!(!lagging.object().is_visible(after(700_000).wall_ms), "{:?}", lagging.object());
         }
     }
 }

@@ -447,7 +447,7 @@ impl Replica {
     /// shares one expiry), or a marker. A full sync must keep that row even if the peer has dropped it.
     ///
     /// The generation's other rows may be in later pages and would become visible again without it, so garbage
-    /// collection drops them together. Generation 0, which holds entries created without an expiry, is exempt, because
+    /// collection drops them together. A generation that can restart is exempt, because
     /// the peer may have cleared its TTL for reuse.
     fn is_expired_generation(
         &mut self,
@@ -457,7 +457,7 @@ impl Replica {
         at: &[u8],
         path: &Path,
     ) -> Result<bool, StoreError> {
-        if path.component != Component::Deadline || path.generation() == Some(Generation(0)) {
+        if path.component != Component::Deadline || path.generation().is_some_and(Generation::can_restart) {
             return Ok(false);
         }
         let as_of = self.as_of(overlay, now, partition)?;
