@@ -17,6 +17,7 @@ pub mod fault;
 #[doc(hidden)]
 pub(crate) mod flush;
 pub mod frame;
+pub(crate) mod increments;
 pub(crate) mod interest;
 pub(crate) mod levels;
 #[doc(hidden)]

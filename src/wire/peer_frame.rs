@@ -5,11 +5,14 @@
 //! other frame is a [`PeerFrame`] and needs a link of version 6 or later. At cluster version 7, a shard's frames encode
 //! their causal contexts as intervals. The first byte tells the three forms apart.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::codec::{self, DecodeError};
 use super::control::{ControlMessage, HandoverMessage};
+use super::increments::Increments;
 use super::levels::LevelMessage;
 use super::message::{Body, PeerMessage, Ticket};
 use super::plain_acks::PlainAcks;
@@ -73,6 +76,13 @@ pub(crate) enum PeerFrame {
         epoch: u64,
         rounds: Vec<ScanRound>,
     },
+    /// Like `Data`, with lists of increments and the positions of the messages that each accompanies. The frame omits traces and
+    /// the contexts of reads. Needs cluster version 9.
+    WithIncrements {
+        epoch: u64,
+        messages: DataMessages,
+        lists: Vec<(Increments, Vec<u32>)>,
+    },
 }
 
 /// The messages of one shard that share a frame.
@@ -111,9 +121,17 @@ impl PeerFrame {
     /// [`MessageBatch::takes`].
     pub(crate) fn of(MessageBatch { epoch, messages: all, traced }: MessageBatch, cluster_version: u16) -> Self {
         let (mut messages, mut levels, mut contexts) = (Vec::with_capacity(all.len()), Vec::new(), Vec::new());
+        let mut lists: Vec<(Increments, Vec<u32>)> = Vec::new();
         for message in all {
             match message {
-                Message::Data { message, context } => {
+                Message::Data { message, context, increments } => {
+                    if let Some(list) = increments {
+                        let at = messages.len() as u32;
+                        match lists.iter_mut().find(|(other, _)| Arc::ptr_eq(other, &list)) {
+                            Some((_, positions)) => positions.push(at),
+                            None => lists.push((list, vec![at])),
+                        }
+                    }
                     if let (Body::Read { ticket, .. }, Some(digest)) = (&message.body, context) {
                         contexts.push(ReadContext { ticket: *ticket, digest });
                     }
@@ -129,6 +147,8 @@ impl PeerFrame {
                 true => Self::Levels { epoch, messages: levels },
                 false => Self::TracedLevels { epoch, messages: levels, traced },
             };
+        } else if !lists.is_empty() {
+            return Self::WithIncrements { epoch, messages, lists };
         } else if !traced.is_empty() {
             return Self::Traced { epoch, messages, traced };
         } else if !contexts.is_empty() {
@@ -147,7 +167,7 @@ impl PeerFrame {
 
     /// Returns the messages between shards that the frame carries. Other frames give an empty batch.
     pub(crate) fn into_batch(self) -> MessageBatch {
-        let plain = |message| Message::Data { message, context: None };
+        let plain = |message| Message::with_context(message, None);
         let data = |messages: DataMessages| messages.into_iter().map(plain).collect();
         let levels = |messages: Vec<LevelMessage>| messages.into_iter().map(Message::from).collect();
         let (epoch, messages, traced) = match self {
@@ -163,9 +183,21 @@ impl PeerFrame {
                 let attach = |message: Box<PeerMessage>| {
                     let is_own =
                         |one: &ReadContext| matches!(message.body, Body::Read { ticket, .. } if ticket == one.ticket);
-                    Message::Data { context: contexts.next_if(is_own).map(|context| context.digest), message }
+                    let context = contexts.next_if(is_own).map(|context| context.digest);
+                    Message::with_context(message, context)
                 };
                 (epoch, messages.into_iter().map(attach).collect(), Vec::new())
+            }
+            Self::WithIncrements { epoch, messages, lists } => {
+                let mut messages: Vec<Message> = data(messages);
+                for (list, positions) in lists {
+                    for at in positions {
+                        if let Some(Message::Data { increments, .. }) = messages.get_mut(at as usize) {
+                            *increments = Some(list.clone());
+                        }
+                    }
+                }
+                (epoch, messages, Vec::new())
             }
             Self::Scans { epoch, rounds } => {
                 (epoch, data(rounds.into_iter().flat_map(ScanRound::into_messages).map(Box::new).collect()), Vec::new())
@@ -209,8 +241,6 @@ impl PeerFrame {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use crate::data::clock::{Hlc, Stamp};
     use crate::data::id::{Dot, Incarnation, Partition};
@@ -259,7 +289,7 @@ mod tests {
     fn each_read_keeps_its_own_context() {
         let read = |(ticket, context)| {
             let body = Body::Read { ticket, key: Key::new("k"), scope: Scope::Text, digest: Some(1), op_id: None };
-            Message::Data { message: Box::new(PeerMessage { partition: Partition(3), body }), context }
+            Message::with_context(Box::new(PeerMessage { partition: Partition(3), body }), context)
         };
         let messages = [(5, None), (4, Some(40)), (6, None), (2, Some(20))].map(read).into();
         let batch = MessageBatch { epoch: 9, messages, traced: Vec::new() };

@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::control::{HandoverBody, HandoverMessage};
+use super::increments::Increments;
 use super::levels::{LevelBody, LevelMessage};
 use super::message::{Body, PeerMessage, Refusal};
 use super::serial::SerialBody;
@@ -20,6 +21,9 @@ pub(crate) enum Message {
         /// For a read, the digest of the causal context under which the coordinator read its own rows. It is only a
         /// shortcut: an owner that gets none, or has another context, compares the rows.
         context: Option<u128>,
+        /// The increments that a total in the message may contain, and whose IDs the recipient may lack.
+        #[serde(skip)]
+        increments: Option<Increments>,
     },
     Level(Box<LevelMessage>),
     Handover(Box<HandoverMessage>),
@@ -41,7 +45,12 @@ impl From<LevelMessage> for Message {
 impl Message {
     #[inline]
     pub fn with_context(message: Box<PeerMessage>, context: Option<u128>) -> Self {
-        Self::Data { message, context }
+        Self::Data { message, context, increments: None }
+    }
+
+    #[inline]
+    pub fn increments(&self) -> Option<&Increments> {
+        if let Self::Data { increments, .. } = self { increments.as_ref() } else { None }
     }
 
     #[inline]
@@ -174,6 +183,11 @@ impl Message {
             }
             _ => None,
         }
+    }
+
+    /// Removes the increments from a message that is too large with them. Returns false if it has none.
+    pub fn drop_increments(&mut self) -> bool {
+        if let Self::Data { increments, .. } = self { increments.take().is_some() } else { false }
     }
 
     /// Replaces a reply by the error that it exceeds `bytes_max`. Returns false for a message without such a substitute.

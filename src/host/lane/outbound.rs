@@ -1,6 +1,7 @@
 //! Sends the output of a committed batch: frames to peers and responses to clients.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Lane;
@@ -106,10 +107,11 @@ impl Lane {
                 |frame: &&mut Frame| frame.to == to && frame.route == route && frame.batch.takes(epoch, &message);
             match frames.iter_mut().rev().find(fits) {
                 Some(frame) if frame.bytes + bytes <= FRAME_MESSAGES_BYTES => {
+                    frame.bytes += bytes + increments_size(&message, &frame.batch.messages);
                     frame.batch.messages.push(message);
-                    frame.bytes += bytes;
                 }
                 _ => {
+                    bytes += increments_size(&message, &[]);
                     let mut messages = Vec::with_capacity(FRAME_CAPACITY.min(count - at));
                     messages.push(message);
                     frames.push_back(Frame {
@@ -138,7 +140,8 @@ impl Lane {
         };
         let MessageBatch { epoch, mut messages, .. } = frame.into_batch();
         if let SendError::Unframeable(FrameError::TooLarge { max, .. }) = error
-            && (messages.len() > 1 || messages.iter_mut().any(|message| message.shorten(max)))
+            && (messages.len() > 1
+                || messages.iter_mut().any(|message| message.drop_increments() || message.shorten(max)))
         {
             let alone = |message| MessageBatch { epoch, messages: vec![message], traced: Vec::new() };
             retries.extend(messages.into_iter().map(|message| Frame { to, route, batch: alone(message), bytes: 0 }));
@@ -193,6 +196,14 @@ pub(super) fn reply_payload_bytes(message: &Message) -> Option<usize> {
         Rows::Held { rows, .. } => rows.iter().map(|(path, row)| row_bytes(path, row) + value_bytes(row)).sum(),
         Rows::Hinted { deltas } => deltas.iter().map(|delta| delta.bytes()).sum(),
     })
+}
+
+/// Estimates the bytes that a message's increments add to a frame with the messages `packed`.
+#[inline]
+fn increments_size(message: &Message, packed: &[Message]) -> usize {
+    let Some(list) = message.increments() else { return 0 };
+    let is_packed = packed.iter().filter_map(Message::increments).any(|other| Arc::ptr_eq(other, list));
+    if is_packed { 0 } else { list.iter().map(|increment| increment.bytes()).sum() }
 }
 
 /// Estimates the encoded size of a message, for packing frames.

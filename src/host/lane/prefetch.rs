@@ -118,7 +118,7 @@ impl Lane {
     /// Like [`Lane::find_miss`], for a peer's message.
     #[inline]
     pub(super) fn find_message_miss(&mut self, message: &Message) -> Option<Miss> {
-        let Message::Data { message: data, context } = message else {
+        let Message::Data { message: data, context, .. } = message else {
             // The step of a serial unit must not wait, because the unit blocks its partition.
             let request = match message.serial().and_then(SerialBody::forwarded) {
                 Some(command) => {

@@ -7,7 +7,7 @@ use crate::data::id::{NodeId, Partition};
 use crate::node::context::ShardContext;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
-use crate::node::replica::PartitionState;
+use crate::node::replica::{PartitionState, RECENT_US};
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::ring::view::View;
 use crate::storage::StoreError;
@@ -62,6 +62,7 @@ impl Repair {
         if part == 0 {
             self.anti_entropy.begin_round(cx.now.mono_us);
             cx.replica.forget_recent(cx.now.mono_us, cx.replica.recent.keep_us);
+            self.forget_increments(cx)?;
         }
         let me = cx.options.me;
         let view = cx.view;
@@ -126,6 +127,19 @@ impl Repair {
             cx.stats.set(PARTITIONS_CAUGHT_UP, count);
         }
         Ok(self.part == 0)
+    }
+
+    /// Drops the IDs that need no longer accompany a total, and the received ones that no retry can still use.
+    fn forget_increments(&self, cx: &mut ShardContext) -> Result<(), StoreError> {
+        let (me, view, hints) = (cx.options.me, cx.view, &*cx.hints);
+        cx.replica.unshared.retain(|partition, dot, age_us| {
+            if !view.is_holder(partition, me) {
+                return hints.has_any(partition) || age_us < RECENT_US;
+            }
+            let mut reports = view.owners(partition).filter_map(|owner| self.anti_entropy.seen_by(owner, partition));
+            view.owner_count() > 1 && !reports.any(|theirs| theirs.contains(dot))
+        });
+        cx.replica.forget_announced(cx.overlay)
     }
 
     /// Handles the digest of a peer's causal context. If it matches, the peer is recorded as having the same context as

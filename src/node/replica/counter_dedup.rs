@@ -20,7 +20,9 @@ use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, field_prefix, key_prefix, parse_row_key, row_key};
 use crate::data::row::{Generation, Holds, Put, Row, tally_holds, tally_value};
+use crate::node::injected_bugs::InjectedBug;
 use crate::storage::{Space, StoreError};
+use crate::wire::increments::Increments;
 use crate::wire::message::Scope;
 
 /// An increment older than this many milliseconds is treated as a possible retry, because the in-memory cache of recent
@@ -92,7 +94,12 @@ impl Replica {
     ) -> Result<Option<Duplicate>, StoreError> {
         let (Some(op_id), Some(own)) = (path.op_id(), path.generation()) else { return Ok(None) };
         let Some(known) = self.known_op(overlay, partition, op_id)?.filter(|known| known.tally) else {
-            return Ok(None);
+            let announced = self.announced(partition, op_id).filter(|it| it.key == *key);
+            return Ok(announced.map(|it| Duplicate {
+                path: path.clone(),
+                tally: it.dot,
+                life: it.path.generation().unwrap_or(own),
+            }));
         };
         let tally = known.dot;
         let paths = log_entry(overlay, partition, tally)?.into_iter().flat_map(|entry| entry.paths);
@@ -213,10 +220,53 @@ impl Replica {
         for path in &entry.paths {
             duplicates.extend(self.duplicates_of_write(overlay, partition, entry, path, dot, again)?);
         }
-        self.link_duplicates(overlay, now, &entry.key, duplicates)
+        self.link_duplicates(overlay, now, &entry.key, duplicates)?;
+        entry.paths.iter().try_for_each(|path| self.link_announced(overlay, now, partition, &entry.key, path))
     }
 
-    /// If the row at `path`, which arrived without a log entry, is a retried increment, makes it count only once.
+    /// Records the increments that a peer has sent along with a total.
+    pub(crate) fn accept_increments(
+        &mut self,
+        overlay: &mut Overlay,
+        now: Now,
+        partition: Partition,
+        increments: &Increments,
+    ) -> Result<(), StoreError> {
+        let tallies = self.announced.entry(partition).or_default().extend(increments);
+        tallies.iter().try_for_each(|(key, path)| self.link_announced(overlay, now, partition, key, path))
+    }
+
+    /// If the row at `path` is a tally that has come to contain announced increments, links the rows of their retries to it.
+    #[inline]
+    fn link_announced(
+        &mut self,
+        overlay: &mut Overlay,
+        now: Now,
+        partition: Partition,
+        key: &Key,
+        path: &Path,
+    ) -> Result<(), StoreError> {
+        if !matches!(path.component, Component::Counter | Component::FieldCounter)
+            || self.planted == InjectedBug::OperationsForgotten
+        {
+            return Ok(());
+        }
+        let Some(announced) = self.announced.get_mut(&partition) else { return Ok(()) };
+        let awaited = announced.awaited_at(key, path);
+        let Some(life) = path.generation().filter(|_| !awaited.is_empty()) else { return Ok(()) };
+        let (prefix, field) = (key_prefix(partition, key), path.field());
+        let Some(Row::Counter { tally, floor }) = get_row(overlay, &row_key(&prefix, path))? else { return Ok(()) };
+        let upto = tally.map_or(0, |tally| tally.dot.counter).max(floor.map_or(0, |floor| floor.upto));
+        let (generations, mut duplicates) = (retry_generations(overlay, &prefix, field.as_deref())?, Vec::new());
+        for (dot, op_id) in awaited.into_iter().filter(|(dot, _)| dot.counter <= upto) {
+            announced.mark_arrived(op_id, dot);
+            let retries = generations.iter().map(|other| Path::retry(field.as_deref(), *other, op_id));
+            duplicates.extend(retries.map(|path| Duplicate { path, tally: dot, life }));
+        }
+        self.link_duplicates(overlay, now, key, duplicates)
+    }
+
+    /// If the row at `path`, which arrived without a log entry, holds a retried increment, makes it count only once.
     pub(super) fn deduplicate_row(
         &mut self,
         overlay: &mut Overlay,
@@ -227,7 +277,7 @@ impl Replica {
     ) -> Result<(), StoreError> {
         match self.duplicate_of_retry(overlay, partition, key, path)? {
             Some(claim) => self.link_duplicates(overlay, now, key, vec![claim]),
-            None => Ok(()),
+            None => self.link_announced(overlay, now, partition, key, path),
         }
     }
 }

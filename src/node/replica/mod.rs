@@ -72,9 +72,11 @@ use crate::wire::message::Counted;
 pub use aliases::*;
 pub use allocate::DotAllocator;
 pub use apply::ApplyOutcome;
+use cache::announced_increments::AnnouncedIncrements;
 use cache::kind_index::KindIndex;
 use cache::object_cache::Objects;
 use cache::recent_ops::RecentOps;
+use cache::unshared_increments::UnsharedIncrements;
 pub use checkpoint::inspect_checkpoint;
 pub use keys::upper_bound;
 use log::size::LogSize;
@@ -121,6 +123,8 @@ pub struct Replica {
     count_cache: cache::counts::CountCache,
     own_pages: sync::own_writes::OwnPages,
     pub recent: RecentOps,
+    pub(super) unshared: UnsharedIncrements,
+    announced: BTreeMap<Partition, AnnouncedIncrements>,
     /// Partitions whose checkpoint must be written in the current batch.
     due: BTreeSet<Partition>,
     /// For each recent `SET` or `HSET`, the increments and entries of other types that its value replaced on arrival
@@ -162,6 +166,8 @@ impl Replica {
             share: LaneMap::by_number(1).share(0),
             clock: HybridClock::default(),
             recent: RecentOps::new(objects.hasher()),
+            unshared: UnsharedIncrements::default(),
+            announced: BTreeMap::new(),
             kinds: KindIndex::new(objects.capacity() / KIND_INDEX_DIVISOR),
             objects,
             context_digests: Default::default(),

@@ -6,8 +6,9 @@
 use super::cache::recent_ops::Known;
 use super::keys::{log_key, op_key};
 use super::log::log_entry;
-use super::{LogEntry, Overlay, Replica, decode};
+use super::{LogEntry, Overlay, Replica, decode, gc};
 use crate::data::clock::Now;
+use crate::data::context::Context;
 use crate::data::id::{Dot, OpId, Partition};
 use crate::data::path::Component;
 use crate::data::row::Tally;
@@ -16,6 +17,7 @@ use crate::node::replies::REPLIES;
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::storage::{Space, Storage, StoreError};
 use crate::wire::codec;
+use crate::wire::increments::TalliedIncrement;
 use crate::wire::message::LogRow;
 
 /// How long operation IDs stay in memory for deduplicating retries, such as those of the RESP frontend, in
@@ -41,6 +43,36 @@ impl Replica {
             Some(bytes) => decode(&bytes, "an operation id").map(Some),
             None => Ok(None),
         }
+    }
+
+    /// Returns an increment whose ID a peer has sent along with a total, once this replica has a total that contains it.
+    pub(crate) fn announced(&self, partition: Partition, op_id: OpId) -> Option<&TalliedIncrement> {
+        self.announced.get(&partition)?.arrived(op_id).filter(|_| self.planted != InjectedBug::OperationsForgotten)
+    }
+
+    /// Drops the announced increments whose deduplication window the GC watermark has passed.
+    pub(crate) fn forget_announced(&mut self, overlay: &Overlay) -> Result<(), StoreError> {
+        for (partition, announced) in &mut self.announced {
+            announced.forget(gc::agreed(overlay, *partition)?.wall_ms().saturating_sub(self.op_id_window_ms));
+        }
+        self.announced.retain(|_, announced| !announced.is_empty());
+        Ok(())
+    }
+
+    /// Returns true if `dot` has arrived as a row without its operation, and a peer with the causal context `theirs` may have
+    /// mutations of that operation which this replica lacks.
+    pub(crate) fn may_hold_part(
+        &mut self,
+        overlay: &Overlay,
+        partition: Partition,
+        (op_id, dot): (OpId, Dot),
+        theirs: &Context,
+    ) -> Result<bool, StoreError> {
+        let seen = &self.state(overlay, partition)?.seen;
+        let lacks_some = seen.missing(theirs).any(|lacked| lacked.incarnation == dot.incarnation);
+        Ok(lacks_some
+            && log_entry(overlay, partition, dot)?.is_some_and(|entry| entry.op_id.is_none())
+            && self.known_op(overlay, partition, op_id)?.is_none())
     }
 
     /// Like [`Replica::op_rows`], for the pre-read of a retry. `reads_rows` is true if the pre-read takes this node's rows

@@ -13,6 +13,7 @@ use crate::data::clock::Hlc;
 use crate::data::context::{Context, Interval};
 use crate::data::id::{Dot, Incarnation, Partition};
 use crate::storage::{Space, Storage, StoreError};
+use crate::wire::increments::TalliedIncrement;
 
 /// Loading a partition reads at least this many of each incarnation's newest log entries.
 const RECENT_ENTRIES_MIN: u64 = 64;
@@ -171,8 +172,8 @@ impl Replica {
                     bytes += (key.len() + value.len()) as u64;
                     if let Some(op_id) = entry.op_id {
                         recent.record(op_id, partition, Known { dot, tally: entry.tally }, now_us);
-                        if entry.tally && !entry.remember && is_latest(entry.made, state.newest) {
-                            increments.push((entry.made, (op_id, partition, dot)));
+                        if entry.tally && is_latest(entry.made, state.newest) {
+                            increments.push((entry, (op_id, partition, dot)));
                         }
                     }
                 }
@@ -187,8 +188,15 @@ impl Replica {
             from = log_key(partition, Dot { incarnation, counter: last + 1 });
         }
         overlay.scan(Space::Log, &from, &to, &mut replay)?;
-        increments.retain(|(made, _)| is_latest(*made, state.newest));
-        self.recent.forwarded.recover(increments.into_iter().map(|(_, increment)| increment));
+        increments.retain(|(entry, _)| is_latest(entry.made, state.newest));
+        let unstored = increments.iter().filter(|(entry, _)| !entry.remember);
+        self.recent.forwarded.recover(unstored.map(|(_, increment)| *increment));
+        // The last increments are the likeliest not to have been sent.
+        increments.sort_by_key(|(entry, _)| std::cmp::Reverse(entry.made));
+        for (LogEntry { key, mut paths, .. }, (op_id, _, dot)) in increments {
+            let Some(path) = paths.pop() else { continue };
+            self.unshared.recover(partition, TalliedIncrement { op_id, dot, key, path });
+        }
         let unread: u64 = skipped.into_iter().map(Interval::count).sum();
         bytes += unread * bytes.checked_div(state.log_entries).unwrap_or(0);
         state.log_entries += unread;

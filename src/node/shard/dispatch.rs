@@ -14,6 +14,7 @@ use crate::node::replica::{Overlay, Replica};
 use crate::node::scrub::scrubber::read_once;
 use crate::storage::StoreError;
 use crate::wire::control::{HandoverBody, HandoverMessage};
+use crate::wire::increments::Increments;
 use crate::wire::message::{Body, Fence, Kept, LogRow, PeerMessage, Reading, Refusal, RepairRow, Role, Rows, Scope};
 use crate::wire::row_digests::SyncPage;
 
@@ -84,6 +85,25 @@ impl Shard {
         self.dispatch(now, from, partition, message.body, overlay, out)
     }
 
+    /// Keeps the increments that accompany a message: a holder to link their retries, and any other node to pass them on.
+    pub(super) fn handle_increments(
+        &mut self,
+        now: Now,
+        from: NodeId,
+        partition: Partition,
+        increments: &Increments,
+        overlay: &mut Overlay,
+    ) -> Result<(), StoreError> {
+        if partition.0 >= self.view.layout.partitions || self.fences.refuses(&self.view, from) {
+            return Ok(());
+        }
+        if self.view.is_holder(partition, self.options.me) {
+            return self.replica.accept_increments(overlay, now, partition, increments);
+        }
+        self.replica.unshared.relay(from, partition, increments);
+        Ok(())
+    }
+
     /// Returns true if a coordinator has read its rows under this replica's causal context, whose digest is `context`.
     pub(crate) fn can_confirm(&mut self, partition: Partition, context: Option<u128>) -> bool {
         context.is_some()
@@ -101,6 +121,9 @@ impl Shard {
         overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
+        if let Body::ReplicateAck { ticket, result: Ok(_) } = &body {
+            self.replica.unshared.acknowledge(from, partition, *ticket, || self.view.is_owner(partition, from));
+        }
         let (Background { repair, handoff, gc, scrubber, .. }, cx) = &mut self.split_background(now, overlay, out);
         match body {
             Body::Replicate { ticket, delta, role, sync } => {
@@ -132,13 +155,16 @@ impl Shard {
                 coordinator.take_read_reply(&mut cx, from, ticket, result)?;
             }
             Body::AskTallied { ticket, op_ids } => {
-                let mut dots = Vec::new();
+                let (mut dots, mut announced) = (Vec::new(), Vec::new());
                 for op_id in op_ids {
-                    let known = self.replica.known_op(overlay, partition, op_id)?;
-                    dots.extend(known.filter(|known| known.tally).map(|known| (op_id, known.dot)));
+                    match self.replica.known_op(overlay, partition, op_id)?.filter(|known| known.tally) {
+                        Some(known) => dots.push((op_id, known.dot)),
+                        None => announced.extend(self.replica.announced(partition, op_id).map(|it| (op_id, it.dot))),
+                    }
                 }
                 // The peer suspects a second attempt, which may arrive after the ID has left the cache.
                 self.replica.recent.forwarded.recover(dots.iter().map(|(op_id, dot)| (*op_id, partition, *dot)));
+                dots.extend(announced);
                 reply(out, from, partition, Body::Tallied { ticket, dots: Some(dots) });
             }
             Body::Tallied { ticket, dots } => {

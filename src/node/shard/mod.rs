@@ -34,6 +34,7 @@ use crate::data::clock::Now;
 use crate::data::id::{Incarnation, NodeId, Partition, mix64};
 use crate::data::op::RequestError;
 use crate::ring::lanes::LaneMap;
+use crate::ring::record::PROVENANCE_VERSION;
 use crate::ring::view::View;
 use crate::storage::{StoreError, Tables};
 use crate::wire::message::{Body, PeerMessage, Refusal, Ticket};
@@ -188,6 +189,7 @@ impl Shard {
 
     /// Starts a batch and detects whether the process was stalled. Call it once before the batch's first input.
     pub fn begin(&mut self, now: Now) {
+        self.replica.unshared.now_us = now.mono_us;
         // A host without admission control never asks for these.
         self.take_waiting_requests();
         if self.coordinator.stood_still(now.mono_us, self.options.settle_us) {
@@ -240,7 +242,12 @@ impl Shard {
                 Ok(())
             }
             Event::Peer(Received { from, epoch, message, .. }) => match message {
-                Message::Data { message, context } => self.handle_message(now, from, message, context, overlay, out),
+                Message::Data { message, context, increments } => {
+                    if let Some(increments) = increments {
+                        self.handle_increments(now, from, message.partition, &increments, overlay)?;
+                    }
+                    self.handle_message(now, from, message, context, overlay, out)
+                }
                 Message::Level(message) => self.handle_level_message(now, (from, epoch), *message, overlay, out),
                 Message::Handover(message) => self.dispatch_handover(now, from, *message, overlay, out),
             },
@@ -263,6 +270,7 @@ impl Shard {
                 Ok(())
             }
             Event::News(News::LinkDown(node)) => {
+                self.replica.unshared.reset_link(node);
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
                 coordinator.lose_link(&mut cx, node)?;
                 self.serial.handle_link_down(node);
@@ -356,6 +364,9 @@ impl Shard {
     pub(super) fn end_batch(&mut self, overlay: &mut Overlay, out: &mut Effects) {
         self.apply_scan_lookups(out);
         self.background.flushes.collect(out);
+        if self.view.version() >= PROVENANCE_VERSION {
+            self.replica.unshared.attach(&mut out.sends);
+        }
         self.key_lister.finish(overlay);
         self.background.scrubber.save(&self.options, &self.replica.share, &self.view, overlay);
         self.replica.finish(overlay);

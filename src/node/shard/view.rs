@@ -90,6 +90,7 @@ impl Shard {
     /// Handles a peer that came up or whose link was restored. Sends it the list of stores excluded for being down too
     /// long, schedules its hints, and starts a whole anti-entropy round that pulls missing dots from it without delay.
     pub(super) fn handle_peer_up(&mut self, now: Now, peer: NodeId, overlay: &mut Overlay, out: &mut Effects) {
+        self.replica.unshared.reset_link(peer);
         if !self.view.is_up(peer) {
             return;
         }

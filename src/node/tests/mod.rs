@@ -16,6 +16,7 @@ mod groups;
 mod late_attempts;
 mod limits;
 mod lists;
+mod lost_ids;
 mod lower_level;
 mod missed_strings;
 mod progress;

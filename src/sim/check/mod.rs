@@ -208,12 +208,17 @@ fn has_clock_leapt(world: &World, until_us: u64) -> bool {
 /// if it came before another owner could link the attempts, or has let a second total take the increment.
 fn times_counted(look: &Look, increment: &Call) -> i64 {
     let (world, oracle, op_id) = (look.world, &look.world.ghost, increment.op_id());
-    let can_link = |node| oracle.has_identified_attempts(node, op_id) && !oracle.forgot_since(node, increment.begun_us);
+    let partition = world.partition_of(&increment.request.key);
+    let can_link = |node: usize| {
+        let announced = world.nodes[node].shard(partition).and_then(|it| it.replica().announced(partition, op_id));
+        (announced.is_some() || oracle.has_identified_attempts(node, op_id))
+            && !oracle.forgot_since(node, increment.begun_us)
+    };
     let is_exempt = oracle.may_be_nameless(op_id)
         && match look.read {
             Some(read) => oracle.has_coordinator_forgotten(op_id, read.ended_us),
             None => {
-                let owners = world.placement().owners(world.partition_of(&increment.request.key));
+                let owners = world.placement().owners(partition);
                 !owners.filter_map(|owner| world.number_of(owner)).any(can_link)
                     || oracle.ledger.changes_of(op_id).filter(|change| change.log.tally).count() > 1
             }

@@ -42,7 +42,7 @@ impl World {
 
     /// Returns the ticket of a read and the live rows of its key on node `at`, if that node has the read's context digest.
     fn confirmed_rows(&mut self, at: usize, message: &Message) -> Option<(Ticket, Vec<(Path, Row)>)> {
-        let Message::Data { message, context } = message else { return None };
+        let Message::Data { message, context, .. } = message else { return None };
         let PeerMessage { partition, body: Body::Read { ticket, key, .. } } = &**message else { return None };
         let (node, partition) = (&mut self.nodes[at], *partition);
         let lane = node.lane_of(partition).filter(|_| !node.failed)?;

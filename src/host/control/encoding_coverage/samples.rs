@@ -21,9 +21,10 @@ use crate::data::context::Context;
 use crate::data::failure::{Code, Failure, Feature, Invalid};
 use crate::data::flush::{Cutoff, FlushOp, KeyPart};
 use crate::data::hyperloglog::{Sketch, SketchOp};
-use crate::data::id::{Dot, Incarnation, Namespace, NodeId, Partition, StoreId};
+use crate::data::id::{Dot, Incarnation, Namespace, NodeId, OpId, Partition, StoreId};
 use crate::data::list::{End, ListOp};
 use crate::data::op::{Condition, Key, Op, Reply, Request, RequestError, Response, ScanRequest};
+use crate::data::path::{self, Component};
 use crate::data::row::{Generation, Row, Sibling};
 use crate::data::sorted::{Position, Range, ScoreChange, ScoreRule, Selection, SortedOp};
 use crate::data::step::StepOp;
@@ -43,6 +44,7 @@ use crate::wire::client::{ServerMessage, ServerMessageV7};
 use crate::wire::codec;
 use crate::wire::control::{Ballot, ControlBody, HandoverBody, RoundResult};
 use crate::wire::flush::{FlushNews, FlushRecord};
+use crate::wire::increments::TalliedIncrement;
 use crate::wire::interest::{Announcement, Interest};
 use crate::wire::levels::{EarlyReply, LevelBody};
 use crate::wire::message::{Body, PeerMessage};
@@ -345,6 +347,13 @@ fn scan_round() -> String {
     pin("PeerFrame", [PeerFrame::of(MessageBatch { epoch: 7, messages, traced: Vec::new() }, 9)])
 }
 
+fn increments() -> String {
+    let (dot, path) = (Dot { incarnation: Incarnation(4), counter: 5 }, path::Path::new(Component::Counter, "p"));
+    let list = vec![TalliedIncrement { op_id: OpId([3; 16]), dot, key: Key::new("k"), path }];
+    let messages = vec![Box::new(PeerMessage { partition: Partition(2), body: Body::SyncPull { after: None } })];
+    pin("PeerFrame", [PeerFrame::WithIncrements { epoch: 7, messages, lists: vec![(list.into(), vec![0])] }])
+}
+
 fn command_steps() -> String {
     let steps = [
         StepOp::ConfirmKey,
@@ -368,7 +377,7 @@ fn encrypted_backup() -> String {
 
 #[test]
 fn the_samples_of_version_9_keep_their_encodings() {
-    let groups = [encrypted_backup(), command_steps(), flushes(), scan_round(), successors()];
+    let groups = [encrypted_backup(), command_steps(), flushes(), scan_round(), successors(), increments()];
     let (actual, golden) = (groups.concat(), super::read(Path::new("tests/compat/version-9/messages.txt")));
     assert!(actual == golden, "an encoding has changed; this build writes:\n{actual}");
 }

@@ -63,9 +63,10 @@ impl Coordinator {
         let mut unheard = BTreeSet::new();
         for (op_id, path) in &doubts {
             if owner {
-                match cx.replica.known_op(cx.overlay, partition, *op_id)? {
-                    Some(known) if known.tally => object.tallied(path, known.dot),
-                    None if is_old(op_id) && !is_held(cx.options.me, path) => drop(unheard.insert(*op_id)),
+                match (cx.replica.known_op(cx.overlay, partition, *op_id)?, cx.replica.announced(partition, *op_id)) {
+                    (Some(known), _) if known.tally => object.tallied(path, known.dot),
+                    (_, Some(announced)) => object.tallied(path, announced.dot),
+                    (None, _) if is_old(op_id) && !is_held(cx.options.me, path) => drop(unheard.insert(*op_id)),
                     _ => {}
                 }
             }

@@ -100,6 +100,12 @@ impl Coordinator {
             replicating.acks.extend(place.map(|owner| (me, ack(cx, me, Some(owner), sync))));
         }
         let ticket = self.ticket();
+        if let Payload::Delta(delta) = &replicating.payload
+            && owner
+            && cx.view.owner_count() > 1
+        {
+            cx.replica.unshared.record(partition, ticket, delta);
+        }
         if cx.view.phase() == Some(Phase::Copy) {
             // The new owners stay current this way, but no request waits for them.
             let new_owners = cx.view.holders(partition).skip(cx.view.owner_count());

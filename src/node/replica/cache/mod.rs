@@ -5,8 +5,10 @@
 //! whole, in the `packed` encoding.
 //!
 //! `counts` keeps the sizes of large collections, and `recent_ops` the latest operation IDs. `forwarded_tallies` chooses
-//! those that must outlast an outage.
+//! those that must outlast an outage. `unshared_increments` sends IDs along with a counter's total, and `announced_increments`
+//! keeps them at the recipient.
 
+pub(super) mod announced_increments;
 pub(crate) mod counts;
 pub(crate) mod forwarded_tallies;
 pub(super) mod kind_index;
@@ -16,3 +18,4 @@ pub mod packed;
 pub mod recent_ops;
 pub(super) mod small_object;
 pub(super) mod type_filter;
+pub(crate) mod unshared_increments;
