@@ -184,18 +184,30 @@ impl Repair {
         from: NodeId,
         partition: Partition,
         ticket: Ticket,
-        mut page: HandoverState,
+        page: HandoverState,
     ) -> Result<(), StoreError> {
         let comparison = self.operation_sync.comparisons.get_mut(&partition).and_then(|all| all.get_mut(&from));
         let Some(comparison) = comparison.filter(|comparison| comparison.ticket == Some(ticket)) else { return Ok(()) };
-        let closed = if page.next_operation.is_none() { comparison.gap } else { comparison.closed };
-        *comparison = Comparison { closed, next: page.next_operation, ..Comparison::new(comparison.gap) };
+        // With the ID of a write that it lacks, even in part, the replica would acknowledge a retry without holding its effect.
+        let (mut whole, mut is_complete) = (Vec::new(), true);
+        for &(op_id, dot, tally) in &page.operations {
+            if !tally && cx.replica.may_hold_part(cx.overlay, partition, (op_id, dot), &page.seen)? {
+                is_complete = false;
+            } else if cx.replica.state(cx.overlay, partition)?.seen.contains(dot) {
+                whole.push((op_id, dot, tally));
+            }
+        }
+        if is_complete {
+            let closed = if page.next_operation.is_none() { comparison.gap } else { comparison.closed };
+            *comparison = Comparison { closed, next: page.next_operation, ..Comparison::new(comparison.gap) };
+        } else {
+            // Anti-entropy brings the rest, and the shard then requests this page again.
+            comparison.ticket = None;
+            comparison.waits_until_us = cx.now.mono_us + cx.options.exchange_interval_us;
+        }
         self.operation_sync.step_at_us.get_or_insert(cx.now.mono_us);
         self.limit_rate(cx, page.operations.len() * OPERATION_BYTES);
-        // With the ID of a write that it lacks, the replica would acknowledge a retry without holding its effect.
-        let seen = &cx.replica.state(cx.overlay, partition)?.seen;
-        page.operations.retain(|(_, dot, _)| seen.contains(*dot));
-        cx.replica.store_operations(cx.overlay, partition, &page.operations)
+        cx.replica.store_operations(cx.overlay, partition, &whole)
     }
 }
 

@@ -81,6 +81,22 @@ fn an_owner_that_got_the_rows_of_a_write_before_the_write_lists_all_its_mutation
 }
 
 #[test]
+fn an_owner_fetches_the_id_of_a_write_only_after_all_its_rows() {
+    let mut cluster = Cluster { remember: true, compares_ids: true, ..Cluster::new() };
+    cluster.wait(5);
+    let op_id = cluster.apply_alone(add()).op_id.unwrap();
+    let (now, key, paths) = (cluster.now, Key::new("k"), ["a", "c"].map(|name| Path::new(Component::Member, name)));
+    let rows = cluster.with_replica(0, |replica, overlay| replica.rows_at(overlay, &key, &paths).unwrap());
+    cluster.with_replica(1, |replica, overlay| replica.apply_repair(overlay, now, &key, rows).unwrap());
+    cluster.isolated = None;
+    let has_fetched = (0..1_000).any(|_| {
+        cluster.tick(10);
+        cluster.with_replica(1, |replica, overlay| replica.known_op(overlay, Partition(0), op_id).unwrap().is_some())
+    });
+    assert_eq!((has_fetched, cluster.members_at(1)), (true, MEMBERS.len()));
+}
+
+#[test]
 fn a_retry_replicates_a_write_that_has_left_the_log_of_its_only_replica() {
     for planted in [InjectedBug::None, InjectedBug::TrimmedRetriesNotSent] {
         let mut cluster = Cluster::with_short_log(planted);
