@@ -13,6 +13,7 @@ use crate::data::consistency::{Consistency, Level};
 use crate::data::op::{Key, Op, Request, RequestError, Response, ScanPage};
 use crate::data::terms::{Proof, Terms, UnitAction};
 use crate::node::flush::FlushOrder;
+use crate::node::flush::barrier::Barrier;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::policies::{self, Sources};
 use crate::ring::view::View;
@@ -38,6 +39,8 @@ pub(crate) trait Member: Send + Sync {
 
     /// Passes a flush to every lane, and returns their replies.
     fn flush(&self, order: Arc<FlushOrder>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>>;
+
+    fn flush_barrier(&self) -> &Barrier;
 
     fn wakeups(&self) -> &Arc<Wakeups>;
 

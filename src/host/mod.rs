@@ -299,6 +299,7 @@ impl Host {
             limits,
         );
         lanes.iter_mut().for_each(|lane| lane.report_additions_to(handle.wakeups().clone()));
+        lanes.iter_mut().for_each(|lane| lane.share_flush_barrier(handle.as_member().flush_barrier().clone()));
         let backups = Backups::start(config, &settings.backup, admin_identity, &handle, &shared)?;
         let disk_monitor = DiskMonitor::start(shared.clone(), gossip_sender.clone(), config.fsync_interval_ms)
             .map_err(HostError::Thread)?;

@@ -73,6 +73,7 @@ injected_bugs! {
     DiscardReusesDots = 72, "discard_reuses_dots": "a node that deletes a copy remembers the dots that it allocated";
     FlushesEndWithReply = 140, "flushes_end_with_reply": "an accepted flush outlasts failures after its reply";
     FlushCutoffsRenewed = 141, "flush_cutoffs_renewed": "a flush removes no write that began after its reply";
+    FlushesSplitCommands = 142, "flushes_split_commands": "a command runs wholly before or after a flush";
     PagesOfOne = 50, "pages_of_one": "a key scan asks a majority of the owners";
     CountsNotTold = 49, "counts_not_told": "overwriting a counter discards the increments made before the write";
     MixedForgotten = 48, "mixed_forgotten": "the type check is skipped only where only strings were ever written";

@@ -30,4 +30,18 @@ pub(crate) enum FlushNews {
     /// The sender has fsynced the record.
     Stored,
     Finished,
+    /// The receiver must start no command in the partition until `Running` or `Finished` arrives.
+    Pause(PauseRequest),
+    /// The sender is waiting for the commands that it began before the pause.
+    Busy,
+    /// Those commands have ended.
+    Drained,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+pub(crate) struct PauseRequest {
+    /// `None` stands for all databases.
+    pub namespace: Option<Namespace>,
+    /// The flush's timeout, from which the longest pause follows.
+    pub timeout_us: u64,
 }

@@ -1,5 +1,7 @@
 //! `SELECT`, flushes, key scans and the commands that count keys.
 
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
 use crate::harness::{Cluster, Resp, until};
 
 fn in_database(cluster: &Cluster, node: u16, database: u16) -> Resp {
@@ -76,6 +78,56 @@ fn databases_are_separate_in_commands_scans_and_flushes() {
     assert_eq!(zero.line("SCAN 0"), "[0, []]", "one call covers all partitions");
     assert_eq!(zero.line("INFO keyspace"), "# Keyspace\r\n");
     assert_eq!(last.line("FLUSHALL now"), "-ERR syntax error");
+    for flush in ["FLUSHDB SYNC", "FLUSHDB ASYNC"] {
+        check_flush_amid_writes(&cluster, flush);
+    }
+}
+
+/// Flushes keys on whose content, which contains `7777`, clients of all nodes keep building.
+fn check_flush_amid_writes(cluster: &Cluster, flush: &str) {
+    let races: [(&str, &[&str], &[&str]); 12] = [
+        ("INCRBY c 777700000", &["INCR c"], &["GET c"]),
+        ("INCR c", &["INCR c"], &["GET c"]),
+        ("INCR c", &["INCR c"], &["GET c"]),
+        ("SET t 7777", &["APPEND t x"], &["GET t"]),
+        ("HINCRBY h f 777700000", &["HINCRBY h f 1"], &["HGET h f"]),
+        ("ZADD z 777700000 m", &["ZINCRBY z 1 m"], &["ZSCORE z m"]),
+        ("INCRBY m 777700000", &["MULTI", "INCR m2", "INCR m", "EXEC"], &["GET m"]),
+        ("SET e 7777", &["EVAL redis.call('SET',KEYS[1],redis.call('GET',KEYS[1])or'') 1 e"], &["GET e"]),
+        ("SET a 7777", &["COPY a a2 REPLACE"], &["MGET a a2"]),
+        ("SET r 7777", &["RENAME r r2", "RENAME r2 r"], &["MGET r r2"]),
+        ("SADD s 7777", &["SUNIONSTORE s2 s"], &["SUNION s s2"]),
+        ("RPUSH l 7777", &["LMOVE l l2 LEFT LEFT", "LMOVE l2 l LEFT LEFT"], &["LINDEX l 0", "LINDEX l2 0"]),
+    ];
+    let (mut resp, has_replied, started) = (cluster.patient(1), &AtomicBool::new(false), &AtomicUsize::new(0));
+    let run = |resp: &mut Resp, line: &str| {
+        let reply = resp.line(line);
+        assert!(!reply.starts_with('-') || reply == "-ERR no such key", "{line}: {reply}");
+        reply
+    };
+    std::thread::scope(|scope| {
+        for (at, (fill, writes, _)) in (0u16..).zip(races) {
+            let mut client = cluster.patient(1 + at % 3);
+            scope.spawn(move || {
+                run(&mut client, fill);
+                started.fetch_add(1, Ordering::SeqCst);
+                // The last round begins after the reply.
+                for _ in (0..2_500).take_while(|_| !has_replied.load(Ordering::SeqCst)).chain([0]) {
+                    writes.iter().for_each(|line| drop(run(&mut client, line)));
+                }
+            });
+        }
+        until("all clients write", || started.load(Ordering::SeqCst) == races.len());
+        let reply = resp.line(flush);
+        has_replied.store(true, Ordering::SeqCst);
+        assert_eq!(reply, "+OK");
+    });
+    for read in races.iter().flat_map(|race| race.2) {
+        let reply = run(&mut resp, read);
+        assert!(!reply.contains("7777"), "{read} after {flush}: {reply}");
+    }
+    assert!(resp.line("GET c").parse::<u64>().is_ok_and(|sum| sum >= 3), "later increments stay");
+    assert_eq!(resp.line("FLUSHDB"), "+OK");
 }
 
 #[test]

@@ -24,6 +24,7 @@ static SEEDS_FILE: Mutex<&str> = Mutex::new(concat!(env!("CARGO_MANIFEST_DIR"), 
 const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
     InjectedBug::FlushesEndWithReply,
     InjectedBug::FlushCutoffsRenewed,
+    InjectedBug::FlushesSplitCommands,
     InjectedBug::TrimmedRetriesNotSent,
     InjectedBug::AttemptsUnasked,
     InjectedBug::UnsharedWritesIgnored,

@@ -13,6 +13,7 @@ use crate::host::member::Member;
 use crate::host::reply::Reply;
 use crate::host::wakeups::{Place, Wakeups};
 use crate::node::flush::FlushOrder;
+use crate::node::flush::barrier::Barrier;
 use crate::ring::view::View;
 
 impl Member for Handle {
@@ -42,6 +43,10 @@ impl Member for Handle {
 
     fn flush(&self, order: Arc<FlushOrder>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>> {
         Box::pin(self.flush_lanes(order))
+    }
+
+    fn flush_barrier(&self) -> &Barrier {
+        &self.inner.flush_barrier
     }
 
     fn wakeups(&self) -> &Arc<Wakeups> {

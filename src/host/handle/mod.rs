@@ -36,6 +36,7 @@ use crate::host::wakeups::{self, Wakeups};
 use crate::host::{admission, clock};
 use crate::net::link::Link;
 use crate::node::event::News;
+use crate::node::flush::barrier::Barrier;
 use crate::node::policies::{self, Sources};
 use crate::node::replies::REPLIES;
 use crate::node::shard::ShardStatus;
@@ -118,6 +119,7 @@ struct Inner {
     broadcasts: broadcast::Broadcasts,
     interests: interest::Interests,
     wakeups: Arc<Wakeups>,
+    flush_barrier: Barrier,
     proxy: proxy::Proxy,
     probes: probes::Probes,
 }
@@ -161,6 +163,7 @@ impl Handle {
             broadcasts: broadcast::Broadcasts::default(),
             interests: interest::Interests::default(),
             wakeups: Arc::new(wakeups),
+            flush_barrier: Barrier::default(),
             proxy: proxy::Proxy::new(),
             probes: probes::Probes::default(),
         };

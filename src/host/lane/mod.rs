@@ -49,6 +49,7 @@ use crate::host::wakeups::Wakeups;
 use crate::node::conditions::NodeCondition;
 use crate::node::effects::Effects;
 use crate::node::event::{Event, OwnPage, Received};
+use crate::node::flush::barrier::Barrier;
 use crate::node::lane::{self, Placed};
 use crate::node::replica::Overlay;
 use crate::node::scheduler::Work;
@@ -214,6 +215,10 @@ impl Lane {
     /// Makes the lane's writes wake blocked clients.
     pub(super) fn report_additions_to(&mut self, wakeups: Arc<Wakeups>) {
         self.additions.wakeups = wakeups;
+    }
+
+    pub(super) fn share_flush_barrier(&mut self, barrier: Barrier) {
+        self.core.shard.share_flush_barrier(barrier);
     }
 
     /// Spawns the lane's task. The clock must be synchronised by now, because timestamps never decrease after the first

@@ -231,6 +231,14 @@ impl Coordinator {
         self.running.values().any(|running| running.epoch < epoch)
     }
 
+    /// Returns the ticket and key of each request in flight for a client of this node.
+    pub(super) fn client_requests(&self) -> impl Iterator<Item = (RequestTicket, &Key)> {
+        self.running.values().filter_map(|running| match running.origin {
+            Origin::Door { ticket, .. } => Some((ticket, &running.request.key)),
+            _ => None,
+        })
+    }
+
     pub fn poll_timeout(&self) -> Option<u64> {
         let units = if self.groups.is_due() { Some(0) } else { self.units.poll_timeout() };
         self.wakes.first().map(|(at_us, _)| *at_us).into_iter().chain(units).chain(self.unanswered.due_us()).min()

@@ -9,6 +9,7 @@ use super::removal::{ALL_PARTS, Options, Removal};
 use super::{Flushes, Purpose, not_applied};
 use crate::data::consistency::{Consistency, Level};
 use crate::data::flush::Cutoff;
+use crate::data::id::Partition;
 use crate::data::op::{Key, RequestError};
 use crate::data::terms::{Terms, UnitAction};
 use crate::node::context::ShardContext;
@@ -39,6 +40,8 @@ pub(super) type QueueId = (Key, Source);
 pub(super) struct Gate {
     /// The waiting requests in the order of their arrival. Each queue has one removal in flight.
     queues: BTreeMap<QueueId, VecDeque<Held>>,
+    /// The requests that wait for the end of a pause, in the order of their arrival.
+    paused: BTreeMap<Partition, VecDeque<Held>>,
     /// The keys to which all known flushes have been applied, with the options of those removals.
     flushed: BTreeMap<QueueId, Vec<Options>>,
     flushed_bytes: usize,
@@ -115,8 +118,12 @@ impl Gate {
         (self.flushed, self.flushed_bytes, self.revision) = (BTreeMap::new(), 0, self.revision + 1);
     }
 
+    pub fn queued_keys(&self) -> impl Iterator<Item = &Key> {
+        self.queues.keys().map(|id| &id.0)
+    }
+
     pub fn due_us(&self) -> Option<u64> {
-        self.queues.values().flatten().map(Held::deadline_us).min()
+        self.queues.values().chain(self.paused.values()).flatten().map(Held::deadline_us).min()
     }
 
     pub fn expire(&mut self, now_us: u64, out: &mut Effects) {
@@ -132,7 +139,7 @@ impl Gate {
     }
 
     fn refuse(&mut self, out: &mut Effects, error_for: impl Fn(&Held) -> Option<RequestError>) {
-        for queue in self.queues.values_mut() {
+        for queue in self.queues.values_mut().chain(self.paused.values_mut()) {
             queue.retain(|held| error_for(held).map(|error| out.refuse(held.call.ticket, error)).is_none());
         }
     }
@@ -156,7 +163,31 @@ impl Flushes {
     /// Adds a client's request to the work that is ready, or holds it.
     pub fn admit(&mut self, cx: &mut ShardContext, call: ClientRequest) {
         let (source, keys) = subject(&call);
-        self.pass(cx, Held { call, source, keys, since_us: cx.now.mono_us, revision: self.gate.revision });
+        self.enter(cx, Held { call, source, keys, since_us: cx.now.mono_us, revision: self.gate.revision });
+    }
+
+    /// Continues the requests of a partition after one of its pauses has ended.
+    pub(super) fn resume(&mut self, cx: &mut ShardContext, partition: Partition) {
+        for held in self.gate.paused.remove(&partition).unwrap_or_default() {
+            if held.deadline_us() <= cx.now.mono_us {
+                cx.out.refuse(held.call.ticket, too_late());
+            } else {
+                self.enter(cx, Held { revision: self.gate.revision, ..held });
+            }
+        }
+    }
+
+    /// A pause holds no request of a unit that has begun, because other members may be waiting for its locks.
+    fn enter(&mut self, cx: &mut ShardContext, held: Held) {
+        let key = &held.call.request.key;
+        let partition = cx.view.partition_of(&key.bytes);
+        let has_begun = held.keys.is_empty() || matches!(held.source, Source::SerialUnit(_));
+        if has_begun || !self.holds_requests(partition, key.namespace) {
+            return self.pass(cx, held);
+        }
+        self.due_us = self.due_us.min(held.deadline_us());
+        self.began_waiting.push(held.call.ticket);
+        self.gate.paused.entry(partition).or_default().push_back(held);
     }
 
     fn pass(&mut self, cx: &mut ShardContext, mut held: Held) {

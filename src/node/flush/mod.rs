@@ -3,8 +3,11 @@
 //! Every member stores the cutoff of each flushed partition (`store`), and applies it to a key before it starts a client's
 //! request for that key (`gate`). The node that accepted the flush removes the other keys (`sweep`). If that node falls silent,
 //! the members take over in layout order. A `removal` spares all later writes, so any node may repeat it at any time.
+//! The members `pause` the database while the cutoffs are read.
 
+pub(crate) mod barrier;
 mod gate;
+mod pause;
 mod removal;
 pub(super) mod store;
 mod sweep;
@@ -21,9 +24,11 @@ use crate::data::flush::Cutoff;
 use crate::data::id::{Namespace, NodeId, OpId, Partition, mix64};
 use crate::data::op::{Outcome, RequestError, Response, ScanPage, ScanRequest};
 use crate::storage::StoreError;
-use crate::wire::flush::{FlushNews, FlushRecord};
+use crate::wire::flush::{FlushNews, FlushRecord, PauseRequest};
 use crate::wire::levels::LevelBody;
+use barrier::Barrier;
 use gate::{Gate, QueueId};
+use pause::{Drain, Pause};
 use removal::{Options, Removal};
 use sweep::Sweep;
 
@@ -52,13 +57,15 @@ pub(crate) enum FlushMode {
     Async,
 }
 
-/// A client's flush. Each shard runs its own partitions, and replies with an empty page. Its error has an unknown outcome
-/// if the flush is sure to continue. After any other error the client must repeat the flush.
+/// One stage of a client's flush. Each shard runs its own partitions, and replies with an empty page.
 #[derive(Debug)]
-pub(crate) struct FlushOrder {
-    pub id: u64,
-    pub mode: FlushMode,
-    pub records: Vec<(Partition, FlushRecord)>,
+pub(crate) enum FlushOrder {
+    /// The reply means that the cutoffs may be read. One of the other orders must follow, also after an error.
+    Pause { id: u64, request: PauseRequest },
+    /// An error has an unknown outcome if the flush is sure to continue. After any other error the client must repeat the flush.
+    Run { id: u64, mode: FlushMode, records: Vec<(Partition, FlushRecord)> },
+    /// Ends the pause, and removes nothing.
+    Cancel { id: u64 },
 }
 
 /// A partition and the ID of a flush.
@@ -135,6 +142,11 @@ pub(super) struct Flushes {
     jobs: BTreeMap<JobId, Job>,
     /// By the ID of the flush.
     clients: BTreeMap<u64, Client>,
+    drains: BTreeMap<u64, Drain>,
+    pauses: BTreeMap<u64, Pause>,
+    pub barrier: Barrier,
+    /// The client requests that a pause has begun to hold in this batch.
+    pub began_waiting: Vec<RequestTicket>,
     gate: Gate,
     requests: Requests,
     /// The monotonic time at which [`Self::step`] is due.
@@ -144,8 +156,9 @@ pub(super) struct Flushes {
 impl Flushes {
     /// `seed` must differ for each shard and process.
     pub fn new(seed: u64) -> Self {
-        let (jobs, clients, gate) = Default::default();
-        Self { jobs, clients, gate, requests: Requests { seed: mix64(seed), ..Requests::default() }, due_us: u64::MAX }
+        let (jobs, clients, drains, pauses, barrier, began_waiting, gate) = Default::default();
+        let requests = Requests { seed: mix64(seed), ..Requests::default() };
+        Self { jobs, clients, drains, pauses, barrier, began_waiting, gate, requests, due_us: u64::MAX }
     }
 
     pub fn load(&mut self, cx: &ShardContext) -> Result<(), StoreError> {
@@ -157,7 +170,7 @@ impl Flushes {
 
     #[inline]
     pub fn is_idle(&self) -> bool {
-        self.jobs.is_empty() && self.requests.removals.is_empty()
+        self.jobs.is_empty() && self.requests.removals.is_empty() && self.pauses.is_empty()
     }
 
     pub fn records(&self, partition: Partition) -> impl Iterator<Item = &FlushRecord> {
@@ -165,7 +178,7 @@ impl Flushes {
     }
 
     pub fn namespaces(&self) -> impl Iterator<Item = Option<Namespace>> {
-        self.jobs.values().map(|job| job.record.namespace)
+        self.jobs.values().map(|job| job.record.namespace).chain(self.pauses.values().map(|pause| pause.namespace))
     }
 
     pub fn take_ready(&mut self) -> Ready {
@@ -180,28 +193,54 @@ impl Flushes {
 
     /// Accepts this shard's part of a client's flush.
     pub fn accept(&mut self, cx: &mut ShardContext, ticket: RequestTicket, order: &FlushOrder) {
-        let own: Vec<_> = order.records.iter().filter(|(partition, _)| cx.replica.share.contains(*partition)).collect();
-        if own.iter().any(|(partition, _)| self.records(*partition).count() >= FLUSHES_MAX) {
-            return cx.out.pages.push((ticket, Err(RequestError::Overloaded("too many flushes are running".into()))));
+        match order {
+            FlushOrder::Pause { id, request } => self.pause_members(cx, ticket, *id, *request),
+            FlushOrder::Run { id, mode, records } => {
+                self.start_jobs(cx, ticket, *id, *mode, records);
+                self.resume_members(cx, *id);
+            }
+            FlushOrder::Cancel { id } => {
+                self.resume_members(cx, *id);
+                cx.out.pages.push((ticket, Ok(empty_page())));
+            }
         }
-        let (now_us, mode) = (cx.now.mono_us, order.mode);
+    }
+
+    fn start_jobs(
+        &mut self,
+        cx: &mut ShardContext,
+        ticket: RequestTicket,
+        flush: u64,
+        mode: FlushMode,
+        records: &[(Partition, FlushRecord)],
+    ) {
+        let now_us = cx.now.mono_us;
+        let own: Vec<_> = records.iter().filter(|(partition, _)| cx.replica.share.contains(*partition)).collect();
+        if !own.is_empty() && !self.is_paused_for(flush, now_us) {
+            let missing = vec!["the start of the flush".into()];
+            let error = RequestError::Timeout { needed: 0, got: 0, missing, mutation: false };
+            return cx.out.pages.push((ticket, Err(error)));
+        }
         let replies_early = mode == FlushMode::Async && peers(cx).iter().all(|peer| cx.view.is_up(*peer));
         let start_us = now_us + if replies_early { HEAD_START_US } else { 0 };
         // The records leave after the fsync, so a peer's acknowledgement implies it.
         let fsync = if peers(cx).is_empty() { Fsync::BeforeAll } else { Fsync::BeforeClaims };
         let patient_until_us = now_us + own.first().map_or(0, |(_, record)| record.timeout_us);
         for (partition, record) in own {
-            store::put(cx.overlay, (*partition, order.id), record);
+            store::put(cx.overlay, (*partition, flush), record);
             cx.out.fsync = cx.out.fsync.max(fsync);
-            self.add((*partition, order.id), record.clone(), Some(Sweep::starting_at(start_us)), now_us);
+            self.add((*partition, flush), record.clone(), Some(Sweep::starting_at(start_us)), now_us);
         }
-        self.clients.insert(order.id, Client { ticket, mode, patient_until_us, failure: None, skipped: None });
+        self.clients.insert(flush, Client { ticket, mode, patient_until_us, failure: None, skipped: None });
         self.due_us = 0;
     }
 
     pub fn handle_news(&mut self, cx: &mut ShardContext, from: NodeId, id: JobId, news: FlushNews) {
         let has_room = self.records(id.0).count() < 2 * FLUSHES_MAX;
+        let ends_pause = matches!(news, FlushNews::Running(_) | FlushNews::Finished);
         match (news, self.jobs.get_mut(&id)) {
+            (FlushNews::Pause(request), None) => self.pause(cx, from, id, request),
+            (report @ (FlushNews::Busy | FlushNews::Drained), _) => self.take_report(from, id, &report),
             (FlushNews::Running(record), None) if has_room => {
                 store::put(cx.overlay, id, &record);
                 cx.out.sync_if(true);
@@ -224,10 +263,17 @@ impl Flushes {
             }
             _ => {}
         }
+        if ends_pause {
+            self.end_pause(cx, id);
+        }
     }
 
     /// Repeats the records and the failed pages at once, because a member may have joined or returned.
     pub fn hurry(&mut self) {
+        // The node that has asked for a pause may be down.
+        if !self.pauses.is_empty() {
+            self.due_us = 0;
+        }
         for job in self.jobs.values_mut() {
             if let Some(sweep) = &mut job.sweep {
                 sweep.end_pause();
@@ -259,14 +305,17 @@ impl Flushes {
     pub fn fail_all(&mut self, out: &mut Effects, error: &RequestError) {
         self.collect(out);
         self.gate.fail_all(error, out);
+        self.pauses.clear();
+        out.pages.extend(std::mem::take(&mut self.drains).into_values().map(|it| (it.ticket, Err(error.clone()))));
         out.pages
             .extend(std::mem::take(&mut self.clients).into_values().map(|client| (client.ticket, Err(error.clone()))));
     }
 
-    /// Acts on the collected replies and the timers.
-    pub fn step(&mut self, cx: &mut ShardContext) {
+    /// Acts on the collected replies and the timers. `in_flight` comes from [`Self::in_flight`].
+    pub fn step(&mut self, cx: &mut ShardContext, in_flight: &BTreeSet<(Partition, Namespace)>) {
         let (now_us, peers) = (cx.now.mono_us, peers(cx));
         self.gate.expire(now_us, cx.out);
+        self.step_pauses(cx, in_flight);
         self.take_replies(cx);
         self.finish_jobs(cx, &peers);
         self.run_job_timers(cx, &peers);
@@ -276,7 +325,8 @@ impl Flushes {
         let pages = self.jobs.values().filter_map(|job| job.sweep.as_ref()?.due_us());
         let clients = self.clients.values().map(|client| client.patient_until_us);
         let timers = self.jobs.values().map(|job| job.due_us).chain(pages).chain(clients).chain(self.gate.due_us());
-        self.due_us = timers.filter(|at_us| *at_us > now_us).min().unwrap_or(u64::MAX);
+        self.due_us =
+            timers.chain(self.pauses_due_us(now_us)).filter(|at_us| *at_us > now_us).min().unwrap_or(u64::MAX);
         if self.jobs.is_empty() {
             self.gate.reset();
         }
@@ -389,7 +439,7 @@ impl Flushes {
                 Some(error) if is_late => Err(not_applied(error.clone())),
                 _ => return true,
             };
-            out.pages.push((client.ticket, result.map(|()| ScanPage { keys: Vec::new(), next: None })));
+            out.pages.push((client.ticket, result.map(|()| empty_page())));
             false
         });
     }
@@ -398,6 +448,10 @@ impl Flushes {
 /// Returns the other members that may serve clients now or later.
 fn peers(cx: &ShardContext) -> Vec<NodeId> {
     cx.view.peers_of(cx.options.me).map(|member| member.id).filter(|peer| cx.view.is_active(*peer)).collect()
+}
+
+fn empty_page() -> ScanPage {
+    ScanPage { keys: Vec::new(), next: None }
 }
 
 fn takeover_us(cx: &ShardContext) -> u64 {

@@ -9,6 +9,7 @@ use crate::data::op::Response;
 use crate::node::effects::{ClientReply, Effects, Fsync, Outgoing};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::Traffic;
+use crate::wire::flush::FlushNews;
 use crate::wire::levels::LevelBody;
 use crate::wire::message::{Body, Role};
 use crate::wire::shard_message::Message;
@@ -107,7 +108,7 @@ fn is_plain(Outgoing { traffic, message, .. }: &Outgoing) -> bool {
             LevelBody::Probe(_) | LevelBody::ProbeReply(_) => true,
             LevelBody::AskContext { .. } | LevelBody::Context { .. } => true,
             LevelBody::VouchedForward { .. } | LevelBody::EarlyReply(_) => true,
-            LevelBody::Flush { .. } => false,
+            LevelBody::Flush { news, .. } => matches!(news, FlushNews::Pause(_) | FlushNews::Busy | FlushNews::Drained),
         },
         Message::Handover(_) => false,
     };

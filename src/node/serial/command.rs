@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::SerialContext;
 use crate::data::consistency::{Ack, Consistency, Level, Receipt};
 use crate::data::id::{NodeId, Partition};
-use crate::data::op::{Outcome, Request, RequestError, Response};
+use crate::data::op::{Key, Outcome, Request, RequestError, Response};
 use crate::data::terms::{Proof, UnitAction, UnitStep};
 use crate::data::token::SessionToken;
 use crate::node::coordinator::quorum::Quorum;
@@ -159,6 +159,16 @@ impl Command {
     pub fn cancel_if_among(&mut self, tickets: &BTreeSet<RequestTicket>) {
         if matches!(&self.origin, Origin::Client { ticket, .. } if tickets.contains(ticket)) {
             self.deadline_us = 0;
+        }
+    }
+
+    /// Returns the ticket and key of a command from a client of this node.
+    pub fn client_request(&self) -> Option<(RequestTicket, &Key)> {
+        match (&self.origin, &self.task) {
+            (Origin::Client { ticket, .. }, Task::Single(call) | Task::Step(call, _)) => {
+                Some((*ticket, &call.request.key))
+            }
+            _ => None,
         }
     }
 

@@ -206,7 +206,7 @@ impl Leader {
         self.commands().map(|command| command.deadline_us).fold(due_us, u64::min)
     }
 
-    fn commands(&self) -> impl Iterator<Item = &Command> {
+    pub fn commands(&self) -> impl Iterator<Item = &Command> {
         self.flight.commands.iter().map(|(command, _)| command).chain(&self.queue)
     }
 

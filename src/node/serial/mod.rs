@@ -153,6 +153,12 @@ impl Serial {
         commands.for_each(|command| command.cancel_if_among(tickets));
     }
 
+    /// Returns the ticket and key of each command that this node leads or has forwarded for a client of its own.
+    pub fn client_requests(&self) -> impl Iterator<Item = (RequestTicket, &Key)> {
+        let leaders = self.registers.values().filter_map(|register| register.leader.as_ref());
+        leaders.flat_map(|leader| leader.commands()).chain(self.router.commands()).filter_map(|it| it.client_request())
+    }
+
     /// Returns true if a write with a timestamp up to `floor` may yet be chosen. Like a hint, it holds back garbage
     /// collection.
     pub fn holds_writes_before(&self, partition: Partition, floor: Hlc) -> bool {

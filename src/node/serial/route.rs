@@ -59,6 +59,10 @@ impl Router {
         self.detours.extend(node.map(|node| (partition, (node, now_us + DETOUR_US))));
     }
 
+    pub fn commands(&self) -> impl Iterator<Item = &Command> {
+        self.forwards.values().map(|forward| &forward.command).chain(&self.paused)
+    }
+
     pub fn commands_mut(&mut self) -> impl Iterator<Item = &mut Command> {
         self.forwards.values_mut().map(|forward| &mut forward.command).chain(&mut self.paused)
     }

@@ -5,6 +5,7 @@ use crate::data::clock::Now;
 use crate::data::id::Namespace;
 use crate::node::context::ShardContext;
 use crate::node::effects::Effects;
+use crate::node::flush::barrier::Barrier;
 use crate::node::flush::{Flushes, Ready};
 use crate::node::replica::Overlay;
 use crate::storage::StoreError;
@@ -24,6 +25,27 @@ impl Shard {
         let Ready { calls, scans } = background.flushes.take_ready();
         self.handle_scan_round(now, scans, overlay, out)?;
         calls.into_iter().try_for_each(|call| self.handle_request(now, call, overlay, out))
+    }
+
+    #[cold]
+    pub(super) fn step_flushes(
+        &mut self,
+        now: Now,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
+        let running = self.coordinator.client_requests().chain(self.serial.client_requests());
+        let in_flight = self.background.flushes.in_flight(&self.view, running);
+        self.with_flushes(now, overlay, out, |flushes, cx| flushes.step(cx, &in_flight))
+    }
+
+    pub(crate) fn flush_barrier(&self) -> &Barrier {
+        &self.background.flushes.barrier
+    }
+
+    /// Makes the shard use its node's barrier. The host must call this before the first batch.
+    pub(crate) fn share_flush_barrier(&mut self, barrier: Barrier) {
+        self.background.flushes.barrier = barrier;
     }
 
     /// Returns the database of each unfinished flush of a partition. `None` stands for all databases.

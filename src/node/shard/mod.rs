@@ -197,9 +197,11 @@ impl Shard {
         }
     }
 
-    /// Drains the client requests that became blocked in the current batch by a transaction or script on their key.
+    /// Drains the client requests that became blocked in the current batch by a transaction, a script or a flush.
     pub(crate) fn take_waiting_requests(&mut self) -> Vec<super::io::RequestTicket> {
-        self.coordinator.take_waiting_requests()
+        let mut tickets = self.coordinator.take_waiting_requests();
+        tickets.append(&mut self.background.flushes.began_waiting);
+        tickets
     }
 
     /// Processes one event. An error means that the store failed: the caller must discard the batch and stop using the
@@ -305,7 +307,7 @@ impl Shard {
         }
         self.background.flushes.collect(out);
         if self.background.flushes.due_us <= now.mono_us {
-            self.with_flushes(now, overlay, out, Flushes::step)?;
+            self.step_flushes(now, overlay, out)?;
         }
         let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
         coordinator.handle_deadlines(&mut cx)?;

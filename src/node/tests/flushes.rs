@@ -6,18 +6,19 @@ use super::{Cluster, put, text};
 use crate::data::consistency::Consistency;
 use crate::data::decimal::Decimal;
 use crate::data::flush::{Cutoff, FlushOp, KeyPart};
-use crate::data::id::{Incarnation, NodeId, Partition};
-use crate::data::op::{Condition, DeadlineCondition, Op, Reply, ScanPage, ScanRequest, SetExpiry};
+use crate::data::id::{Incarnation, Namespace, NodeId, Partition};
+use crate::data::op::{Condition, DeadlineCondition, Op, Reply, RequestError, ScanPage, ScanRequest, SetExpiry};
 use crate::data::terms::Terms;
 use crate::node::effects::{Effects, Outgoing};
 use crate::node::event::{Event, Received};
+use crate::node::flush::barrier::Databases;
 use crate::node::flush::{FlushMode, FlushOrder};
 use crate::node::io::ShardOptions;
 use crate::node::replica::Overlay;
 use crate::node::shard::Shard;
 use crate::storage::{Space, Storage};
 use crate::wire::carriers::scan::{ScanMode, cutoff_in};
-use crate::wire::flush::FlushRecord;
+use crate::wire::flush::{FlushRecord, PauseRequest};
 use crate::wire::peer_frame::{MessageBatch, PeerFrame};
 
 fn scan(cluster: &mut Cluster, mode: ScanMode, owners: u8) -> ScanPage {
@@ -41,14 +42,44 @@ fn flush(cluster: &mut Cluster, key: &str, cutoff: &Cutoff) {
 
 /// Sends `FLUSHALL ASYNC` to the first node, and waits for the reply.
 fn flush_async(cluster: &mut Cluster) {
+    let id = cluster.events;
+    submit(cluster, pause(id));
+    await_reply(cluster);
+    let order = run_order(cluster, id);
+    submit(cluster, order);
+    await_reply(cluster);
+}
+
+fn pause(id: u64) -> FlushOrder {
+    FlushOrder::Pause { id, request: PauseRequest { namespace: None, timeout_us: 1_000_000 } }
+}
+
+fn run_order(cluster: &mut Cluster, id: u64) -> FlushOrder {
     let record = FlushRecord {
         namespace: None,
         consistency: Consistency::default(),
         timeout_us: 1_000_000,
         cutoff: cutoff(cluster),
     };
-    let order = FlushOrder { id: cluster.events, mode: FlushMode::Async, records: vec![(Partition(0), record)] };
+    FlushOrder::Run { id, mode: FlushMode::Async, records: vec![(Partition(0), record)] }
+}
+
+fn submit(cluster: &mut Cluster, order: FlushOrder) {
     cluster.deliver(0, Event::Flush { ticket: 0, order: Arc::new(order) });
+}
+
+/// Gives the first node an order, or runs its deadlines. Returns the error that a flush gets.
+fn error_of(cluster: &mut Cluster, order: Option<FlushOrder>) -> RequestError {
+    let (_, shard, store) = &mut cluster.nodes[0];
+    let (overlay, out) = (&mut Overlay::new(store as &dyn Storage), &mut Effects::new(shard.epoch()));
+    match order.map(Arc::new) {
+        Some(order) => shard.handle_event(cluster.now, Event::Flush { ticket: 0, order }, overlay, out).unwrap(),
+        None => shard.handle_deadlines(cluster.now, overlay, out).unwrap(),
+    }
+    out.pages.remove(0).1.unwrap_err()
+}
+
+fn await_reply(cluster: &mut Cluster) {
     for _ in 0..1_000 {
         if cluster.pages.pop().is_some() {
             return;
@@ -109,6 +140,67 @@ fn a_command_after_an_early_reply_finds_an_empty_key_at_every_node() {
             assert_eq!((cluster.run(1, "k", read.clone()), stored_flushes(&cluster)), (expected.clone(), [0; 3]));
         }
     }
+}
+
+#[test]
+fn a_write_that_overlaps_a_flush_runs_wholly_before_or_after_it() {
+    for (write, node) in [increment(), Op::Append { value: "1".into() }].iter().flat_map(|op| [(op, 0), (op, 2)]) {
+        let mut cluster = Cluster::distant();
+        let start = |cluster: &mut Cluster| {
+            let request = cluster.request("k", write.clone(), Consistency::default());
+            cluster.submit(node, request, Terms::default())
+        };
+        cluster.run(node, "k", write.clone());
+        let early = [(); 3].map(|()| start(&mut cluster));
+        submit(&mut cluster, pause(1));
+        await_reply(&mut cluster);
+        assert!(early.iter().all(|ticket| cluster.answers.contains_key(ticket)));
+        let order = run_order(&mut cluster, 1);
+        let late = start(&mut cluster);
+        submit(&mut cluster, order);
+        assert_eq!(cluster.answer(late).0.result, Ok(Reply::Integer(1)), "{write:?} at {node}");
+        cluster.wait(5);
+        assert_eq!(cluster.run(1, "k", Op::Get), text("1"));
+    }
+}
+
+#[test]
+fn a_flush_fails_rather_than_split_a_compound_command() {
+    let mut cluster = Cluster::new();
+    let (barrier, databases) = (cluster.nodes[1].1.flush_barrier().clone(), Databases::of([Namespace(0)]));
+    let command = barrier.enter(databases).unwrap();
+    submit(&mut cluster, pause(1));
+    assert!(barrier.enter(databases).is_none());
+    assert_eq!(cluster.run(1, "k", increment()), Reply::Integer(1), "the running command continues");
+    cluster.now.mono_us += 500_000;
+    assert!(matches!(error_of(&mut cluster, None), RequestError::Overloaded(cause) if cause.contains("still running")));
+    submit(&mut cluster, FlushOrder::Cancel { id: 1 });
+    await_reply(&mut cluster);
+    assert!(barrier.enter(databases).is_some());
+
+    submit(&mut cluster, pause(2));
+    assert!(cluster.pages.is_empty());
+    drop(command);
+    await_reply(&mut cluster);
+}
+
+#[test]
+fn a_pause_ends_by_itself_and_its_flush_then_fails() {
+    let mut cluster = Cluster::new();
+    cluster.run(0, "k", put("old"));
+    submit(&mut cluster, pause(1));
+    await_reply(&mut cluster);
+    let order = run_order(&mut cluster, 1);
+    cluster.wait(4);
+    assert_eq!([0, 1].map(|node| cluster.run(node, "k", Op::Get)), ["old"; 2].map(text));
+    assert!(matches!(error_of(&mut cluster, Some(order)), RequestError::Timeout { .. }));
+}
+
+#[test]
+fn one_flush_too_many_is_refused_before_it_removes_anything() {
+    let mut cluster = Cluster::new();
+    (0..32).for_each(|id| submit(&mut cluster, pause(id)));
+    assert!(matches!(error_of(&mut cluster, Some(pause(32))), RequestError::Overloaded(_)));
 }
 
 #[test]

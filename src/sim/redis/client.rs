@@ -83,6 +83,14 @@ impl Client {
         Self { network, random, consistency: String::new(), stream: None }
     }
 
+    /// Returns a further client with the same consistency.
+    pub fn another(&mut self) -> Self {
+        Self {
+            consistency: self.consistency.clone(),
+            ..Self::new(self.network.clone(), Random::new(self.random.draw()))
+        }
+    }
+
     pub fn takes_load(&self) -> bool {
         lock(&self.network).takes_load
     }

@@ -3,6 +3,7 @@
 //! 1. An accepted flush removes every write that a strict quorum had acknowledged, also if the flush's node stops.
 //! 2. A flush removes no write that began after its reply, even if that reply is an error.
 //! 3. No write that follows the reply `OK` builds on flushed data.
+//! 4. In a run without faults, no write that overlaps the flush does so either (`flush_races`).
 //!
 //! Each database is flushed once, so the final state shows that flush's effect. Clock faults get no exemption.
 
@@ -10,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::client::{Client, Effect, Value};
+use super::flush_races;
 use super::workloads::number;
 use crate::data::id::Namespace;
 use crate::data::op::{Key, Op};
@@ -64,6 +66,8 @@ struct Probe {
 #[derive(Default)]
 pub(super) struct Flushes {
     has_cutoffs: bool,
+    is_healthy: bool,
+    race_violations: Vec<String>,
     probes: Vec<Probe>,
 }
 
@@ -76,7 +80,11 @@ pub(super) async fn run(mut client: Client, load_us: u64, flushes: Arc<Mutex<Flu
             return;
         }
         let has_cutoffs = lock(&flushes).has_cutoffs;
-        if has_cutoffs {
+        let is_healthy = lock(&flushes).is_healthy;
+        if has_cutoffs && is_healthy && client.random.chance(500_000) {
+            let violation = flush_races::run(&mut client, database).await;
+            lock(&flushes).race_violations.extend(violation);
+        } else if has_cutoffs {
             let probes = flush_between_writes(&mut client, database).await;
             lock(&flushes).probes.extend(probes);
         }
@@ -188,9 +196,13 @@ impl Flushes {
 
     pub fn follow(&mut self, world: &World) {
         self.has_cutoffs = world.placement().version() >= PROVENANCE_VERSION;
+        self.is_healthy = world.is_healthy();
     }
 
     pub fn check(&self, world: &World) -> Result<(), String> {
+        if let Some(violation) = self.race_violations.first().filter(|_| world.is_healthy()) {
+            return Err(violation.clone());
+        }
         self.probes.iter().try_for_each(|probe| Self::check_key(world, probe))
     }
 
@@ -245,12 +257,27 @@ mod tests {
 
     /// Runs flushes while one of three owners is down, and returns the violation.
     fn run(seed: u64, planted: InjectedBug) -> Option<String> {
-        let drawn = swarm::draw_for_redis(seed, 3_000_000);
         let faults = vec![Fault { at_us: 500_000, kind: Kind::Kill, node: 2, other: 0, for_us: 2_000_000, draw: 0 }];
+        run_with(seed, planted, faults)
+    }
+
+    fn run_with(seed: u64, planted: InjectedBug, faults: Vec<Fault>) -> Option<String> {
+        let drawn = swarm::draw_for_redis(seed, 3_000_000);
         let weather = NetworkConditions::FAIR;
         let plan = Plan { kinds: b"DWo", nodes: 3, replicas: 3, faults, weather, crash_at_turn_ppm: 0, ..drawn.plan };
         let scenario = Scenario { plan, layouts: Layouts::Fixed, ..drawn };
         scenario.run(seed, &SimOptions { planted, ..SimOptions::default() }).violation.map(|it| it.message)
+    }
+
+    #[test]
+    fn no_command_carries_old_content_past_a_flush() {
+        let detects = |seed: &u64| {
+            run_with(*seed, InjectedBug::FlushesSplitCommands, Vec::new()).is_some_and(|it| it.contains("past a flush"))
+        };
+        let first = (0..20).find(detects).expect("a seed detects the injected bug");
+        for seed in first..first + 3 {
+            assert_eq!(run_with(seed, InjectedBug::None, Vec::new()), None, "seed {seed}");
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@
 
 mod check;
 mod client;
+mod flush_races;
 mod flushes;
 mod node;
 mod units;

@@ -26,6 +26,7 @@ use crate::host::wakeups::{Place, Wakeups};
 use crate::node::coordinator::AWAITED_US;
 use crate::node::effects::ClientReply;
 use crate::node::flush::FlushOrder;
+use crate::node::flush::barrier::Barrier;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::layout::Layout;
 use crate::ring::view::View;
@@ -79,7 +80,13 @@ impl Frontend {
             now: process.now,
             paused_until_us: 0,
             tasks: SimulatedProcess::default(),
-            node: Node(Arc::new(Shared { me, injected_bug, wakeups: Arc::default(), state: Mutex::new(state) })),
+            node: Node(Arc::new(Shared {
+                me,
+                injected_bug,
+                wakeups: Arc::default(),
+                barrier: process.barrier.clone(),
+                state: Mutex::new(state),
+            })),
             server: Arc::new(Server::new(RespOptions::default(), 7000).allowing_flushes()),
             stop: watch::Sender::new(false),
             running: BTreeMap::new(),
@@ -192,6 +199,7 @@ struct Shared {
     me: NodeId,
     injected_bug: InjectedBug,
     wakeups: Arc<Wakeups>,
+    barrier: Barrier,
     state: Mutex<State>,
 }
 
@@ -239,6 +247,10 @@ impl Member for Node {
         let (reply, pages) = oneshot::channel();
         lock(&self.0.state).flushes.push((order, reply));
         Box::pin(async { pages.await.expect("a frontend outlives its tasks") })
+    }
+
+    fn flush_barrier(&self) -> &Barrier {
+        &self.0.barrier
     }
 
     fn wakeups(&self) -> &Arc<Wakeups> {

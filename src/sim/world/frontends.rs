@@ -13,6 +13,7 @@ use crate::data::op::{Key, Request, RequestError};
 use crate::data::terms::Terms;
 use crate::node::effects::ClientReply;
 use crate::node::event::{ClientRequest, Event as Input};
+use crate::node::flush::barrier::Barrier;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::view::View;
 use crate::sim::check::units::Isolation;
@@ -38,6 +39,7 @@ pub(crate) struct Process {
     /// The simulated time until which the process is paused.
     pub paused_until_us: u64,
     pub failure: Option<RequestError>,
+    pub barrier: Barrier,
 }
 
 #[derive(Default)]
@@ -75,7 +77,8 @@ impl World {
             mutation: false,
         });
         let (now, view) = (self.now_of(at), core.shard.view().clone());
-        Some(Process { number: node.process, now, view, paused_until_us: node.paused_until, failure })
+        let barrier = core.shard.flush_barrier().clone();
+        Some(Process { number: node.process, now, view, paused_until_us: node.paused_until, failure, barrier })
     }
 
     /// Returns true if the run has no faults, no unreliable network and no layout changes, so that all nodes always

@@ -87,6 +87,9 @@ impl World {
                 .expect("a node starts on a disk that works");
             shard.limit_log(log_bytes_max);
             shard.pace_replays(pace);
+            if let Some(first) = node.lanes.first() {
+                shard.share_flush_barrier(first.core.shard.flush_barrier().clone());
+            }
             if let Some(keep_us) = self.plan.short_id_cache_us() {
                 shard.limit_recent_operations(keep_us);
             }

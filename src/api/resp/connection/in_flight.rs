@@ -10,7 +10,7 @@ use super::state::{Connection, Finished, ReplyStyle, Run, Work};
 use crate::api::backend::Backend;
 use crate::api::resp::client_state::Client;
 use crate::api::resp::execute::{self, request};
-use crate::api::resp::keys::paged_read;
+use crate::api::resp::keys::{flush_barrier, paged_read};
 use crate::api::resp::limits::budget::Budget;
 use crate::api::resp::limits::memory::ClientMemory;
 use crate::api::resp::mailbox::{Mailbox, PendingReply};
@@ -128,7 +128,14 @@ impl<B: Backend> InFlight<'_, Pin<Box<dyn Future<Output = Finished> + Send>>, B>
                 let done = async move {
                     let outcome = match run {
                         Run::Job(job) => job(ticket, budget).await,
-                        Run::Plan(plan) => execute::run(backend, plan, terms, budget).await,
+                        Run::Plan(plan) => {
+                            let databases = flush_barrier::databases_of(&plan);
+                            let entered = flush_barrier::enter(&backend, databases, terms.timeout_us).await;
+                            match entered {
+                                Ok(_guard) => execute::run(backend, plan, terms, budget).await,
+                                Err(error) => Outcome::local(Err(error)),
+                            }
+                        }
                     };
                     Finished { ticket, outcome, style }
                 };

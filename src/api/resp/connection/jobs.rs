@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::oneshot;
 use tokio::task::unconstrained;
 
 use super::state::{self, Connection, Job};
@@ -24,6 +25,8 @@ use crate::api::resp::unit::Unit;
 use crate::api::resp::unit::transaction::Dispatched;
 use crate::api::resp::wait::Wait;
 use crate::data::id::Namespace;
+use crate::host::runtime;
+use crate::host::telemetry::in_current_scope;
 
 /// What the connection does for a command that it has accepted.
 pub(super) enum Action {
@@ -191,7 +194,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.watches_eof = true;
         Box::new(move |_, budget| {
             Box::pin(async move {
-                let answer = flush::run(backend, flush, terms, budget, permits).await;
+                // The flush has its own task, so that it ends its pause even if the connection closes.
+                let (reply, done) = oneshot::channel();
+                runtime::spawn(in_current_scope(async move {
+                    drop(reply.send(flush::run(backend, flush, terms, budget, permits).await));
+                }));
+                let answer =
+                    done.await.unwrap_or_else(|_| Err(ErrorReply::incomplete("the node stopped the flush; repeat it")));
                 Outcome { answer, receipt: None, mutation: true }
             })
         })

@@ -1,8 +1,8 @@
 //! `FLUSHDB` and `FLUSHALL`.
 //!
 //! Dropping a range of rows locally would be wrong, because anti-entropy would either restore the rows or never notice
-//! that the owners differ. A flush therefore consists of replicated removals. The frontend reads the cutoff of every
-//! partition (`data::flush`), and leaves the rest to its node (`node::flush`).
+//! that the owners differ. A flush therefore consists of replicated removals. The frontend has the database paused,
+//! reads the cutoff of every partition (`data::flush`), and leaves the rest to its node (`node::flush`).
 //!
 //! Before cluster version 9, or on a node that has left the layout, the frontend sends ordinary deletes while its client waits.
 
@@ -24,10 +24,10 @@ use crate::api::resp::protocol::outcome::{Answer, ErrorReply};
 use crate::data::failure::Failure;
 use crate::data::id::{Namespace, Partition};
 use crate::data::op::{Key, Op, Outcome, Reply, RequestError};
+use crate::host::member::Member;
 use crate::host::{runtime, submit};
 use crate::node::flush::{FlushMode, FlushOrder};
-use crate::ring::view::View;
-use crate::wire::flush::FlushRecord;
+use crate::wire::flush::{FlushRecord, PauseRequest};
 
 const DELETES_AT_ONCE: usize = 128;
 /// The client gets an overload as its reply after this many retries of a request. The pause doubles each time.
@@ -58,7 +58,7 @@ pub(in crate::api::resp) async fn run<B: Backend>(
     else {
         return flush.delete_all().await.map(|()| Frame::OK).map_err(|error| flush.stopped(error));
     };
-    let order = flush.order(mode, &node.view()).await.map_err(|error| flush.stopped(error))?;
+    let order = flush.retrying(|| flush.order(node, mode)).await.map_err(|error| flush.stopped(error))?;
     let continues = |error: &RequestError| error.outcome() == Outcome::Unknown;
     match node.flush(Arc::new(order)).await.into_iter().filter_map(Result::err).min_by_key(continues) {
         None => Ok(Frame::OK),
@@ -80,22 +80,40 @@ impl<B: Backend> Flush<B> {
         error.with_context(&format!("the flush stopped after about {deleted} keys; repeat it to continue"))
     }
 
-    /// Reads the cutoffs, and returns the order for the partitions that have ever had a write.
-    async fn order(&self, mode: FlushMode, view: &View) -> Result<FlushOrder, RequestError> {
-        let (namespace, consistency, timeout_us) =
-            (self.scope.namespace, self.terms.consistency, self.terms.timeout_us);
+    fn has_client_left(&self) -> bool {
+        self.budget.hung_up.has_given_up() || self.budget.hung_up.is_closed()
+    }
+
+    /// Returns the order that runs the flush. The database stays paused until that order, unless the result is an error.
+    async fn order(&self, node: &dyn Member, mode: FlushMode) -> Result<FlushOrder, RequestError> {
+        let (view, consistency) = (node.view(), self.terms.consistency);
         consistency.check_zones(view.zone_names().len()).map_err(RequestError::BadConsistency)?;
         consistency.check(view.layout.replicas).map_err(RequestError::BadConsistency)?;
-        let scanner = self.scanner();
-        let cutoffs = self.retrying(|| scanner.cutoffs()).await?;
+        let id = self.backend.random_u64();
+        let records = self.pause_and_read(node, id).await;
+        if records.is_err() {
+            node.flush(Arc::new(FlushOrder::Cancel { id })).await;
+        }
+        Ok(FlushOrder::Run { id, mode, records: records? })
+    }
+
+    /// Returns the records for the partitions that have ever had a write.
+    async fn pause_and_read(&self, node: &dyn Member, id: u64) -> Result<Vec<(Partition, FlushRecord)>, RequestError> {
+        let (namespace, consistency, timeout_us) =
+            (self.scope.namespace, self.terms.consistency, self.terms.timeout_us);
+        let request = PauseRequest { namespace, timeout_us };
+        for reply in node.flush(Arc::new(FlushOrder::Pause { id, request })).await {
+            reply?;
+        }
+        let cutoffs = self.scanner().cutoffs().await?;
         // The cutoffs could cover writes that the client has made since it gave up.
-        if self.budget.hung_up.has_given_up() {
+        if self.has_client_left() {
             return Err(RequestError::given_up());
         }
         let written = (0..).map(Partition).zip(cutoffs).filter(|(_, cutoff)| !cutoff.is_empty());
         let records =
             written.map(|(partition, cutoff)| (partition, FlushRecord { namespace, consistency, timeout_us, cutoff }));
-        Ok(FlushOrder { id: self.backend.random_u64(), mode, records: records.collect() })
+        Ok(records.collect())
     }
 
     async fn delete_all(&self) -> Result<(), RequestError> {
@@ -140,7 +158,7 @@ impl<B: Backend> Flush<B> {
         F: Future<Output = Result<T, RequestError>>,
     {
         let mut retries = 0;
-        while !self.budget.hung_up.has_given_up() {
+        while !self.has_client_left() {
             match attempt().await {
                 Err(RequestError::Overloaded(_)) if retries < RETRIES_MAX => {}
                 result => return result,

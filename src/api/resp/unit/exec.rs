@@ -39,7 +39,7 @@ pub(super) struct Exec {
     serial_steps: Vec<(usize, ReadyCommand)>,
     /// The other commands, which run afterwards.
     steps: Vec<(usize, ReadyCommand)>,
-    terms: RequestOptions,
+    pub terms: RequestOptions,
     pub own: Choices,
     /// The database to return to if a watch aborts a transaction that selects another.
     pub left_namespace: Option<Namespace>,
@@ -90,6 +90,14 @@ impl Exec {
             }
         }
         Ok((exec, keys, order))
+    }
+
+    /// Returns the databases of the transaction's scripts, which may use keys that they have not declared.
+    pub fn script_namespaces(&self) -> impl Iterator<Item = Namespace> {
+        self.serial_steps.iter().chain(&self.steps).filter_map(|(_, step)| match &step.work {
+            Work::Script(invocation) => Some(invocation.namespace),
+            _ => None,
+        })
     }
 
     /// Returns true if a command's keys are in the slot of the serial watches. Fails if only some of them are.

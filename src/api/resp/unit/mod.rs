@@ -33,6 +33,7 @@ use tokio::sync::oneshot;
 use super::client_state::Client;
 use super::context::Server;
 use super::guarantees::{Evidence, SharedToken};
+use super::keys::flush_barrier;
 use super::limits::budget::Budget;
 use super::plan::Plan;
 use super::protocol::outcome::{Answer, ErrorReply, Outcome};
@@ -46,6 +47,7 @@ use crate::data::consistency::Consistency;
 use crate::data::id::hash64;
 use crate::data::op::Key;
 use crate::host::runtime;
+use crate::node::flush::barrier::Databases;
 use crate::node::injected_bugs::InjectedBug;
 pub(super) use confinement::may_compute_keys;
 use exec::Exec;
@@ -143,7 +145,30 @@ impl Unit {
         })
     }
 
+    /// Returns the databases whose flushes must not split the unit.
+    fn databases(&self) -> Databases {
+        let named = self.keys.iter().map(|key| key.namespace);
+        match &self.body {
+            Body::Transaction(exec) => Databases::of(named.chain(exec.script_namespaces())),
+            Body::Single(step) => match &step.work {
+                Work::Plan(plan) | Work::Timed(plan, ..) => flush_barrier::databases_of(plan),
+                Work::Isolated(..) => Databases::of(named),
+                Work::Script(invocation) => Databases::of([invocation.namespace]),
+                Work::Scan(..) | Work::Publish(_) | Work::Cache(_) | Work::Watch => Databases::default(),
+            },
+        }
+    }
+
     async fn run(self, mut runner: Runner, ticket: u64) -> Outcome {
+        let databases = self.databases();
+        let timeout_us = match &self.body {
+            Body::Single(step) => step.terms.timeout_us,
+            Body::Transaction(exec) => exec.terms.timeout_us,
+        };
+        let _guard = match flush_barrier::enter(&runner.backend, databases, timeout_us).await {
+            Ok(guard) => guard,
+            Err(error) => return Outcome::local(Err(error)),
+        };
         let mut answer = match self.body {
             Body::Single(step) => runner.step(*step).await,
             Body::Transaction(exec) => Box::pin(runner.exec(*exec)).await,

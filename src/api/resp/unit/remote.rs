@@ -35,6 +35,7 @@ use crate::host::handle::Handle;
 use crate::host::handle::proxy::ScriptChannel;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::reply::HungUp;
+use crate::node::flush::barrier::{Databases, Guard};
 use crate::ring::slot;
 use crate::wire::proxy::{ScriptCall, ScriptMessage, ScriptOutcome};
 use crate::wire::unit::{Action, ScriptId};
@@ -193,7 +194,7 @@ pub(in crate::api::resp) fn host_scripts(server: &Arc<Server>, node: &Handle) {
         let server = server.upgrade();
         runtime.spawn(async move {
             match accept(server, node, &mut channel, id).await {
-                Some((runner, call)) => host(runner, call, &mut channel, id).await,
+                Some((runner, call, _guard)) => host(runner, call, &mut channel, id).await,
                 None => _ = channel.send(ScriptMessage::Declined),
             }
         });
@@ -206,7 +207,7 @@ async fn accept(
     node: Handle,
     channel: &mut ScriptChannel,
     id: ScriptId,
-) -> Option<(Runner, ScriptCall)> {
+) -> Option<(Runner, ScriptCall, Guard)> {
     let server = server.filter(|server| server.scripts.free_thread().is_some())?;
     let (cached, accepted_us) = (server.scripts.cache().get(&id), mono_us());
     channel.send(ScriptMessage::Accepted { has_source: cached.is_some() });
@@ -217,6 +218,8 @@ async fn accept(
         Some(source) => _ = server.scripts.cache().insert(id, source),
         None => call.source = Some(cached?),
     }
+    // The script must not wait for a flush here, because the flush waits for its sender.
+    let guard = node.as_member().flush_barrier().enter(Databases::of([call.namespace]))?;
     let client = Arc::new(Client::new(0, call.peer.clone(), String::new(), wall_ms()));
     let caller = Caller::delegated(node.access(), &call.login, client.origin())?;
     *lock(&client.login.caller) = Some(caller.clone());
@@ -225,7 +228,7 @@ async fn accept(
     let budget = budget.for_caller(Some(caller)).charged_to(server.memory.clone());
     let mut runner = Runner::new(DynBackend::new(node), server, client, budget, false);
     runner.prepared_unit = Some(channel.ticket());
-    Some((runner, *call))
+    Some((runner, *call, guard))
 }
 
 /// Runs a call for as long as its sender waits, and sends the outcome.

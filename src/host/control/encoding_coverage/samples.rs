@@ -43,7 +43,7 @@ use crate::wire::carriers::stretch::{Outline, Stretch};
 use crate::wire::client::{ServerMessage, ServerMessageV7};
 use crate::wire::codec;
 use crate::wire::control::{Ballot, ControlBody, HandoverBody, RoundResult};
-use crate::wire::flush::{FlushNews, FlushRecord};
+use crate::wire::flush::{FlushNews, FlushRecord, PauseRequest};
 use crate::wire::increments::TalliedIncrement;
 use crate::wire::interest::{Announcement, Interest};
 use crate::wire::levels::{EarlyReply, LevelBody};
@@ -331,7 +331,14 @@ fn flushes() -> String {
     let scan = ScanRequest { partition: Partition(2), after: Some(3), limit: 4, timeout_us: 5, majority: true };
     let (namespace, cutoff) = (Some(Namespace(3)), Cutoff::of(&context(3)));
     let record = FlushRecord { namespace, consistency: Default::default(), timeout_us: 5, cutoff };
-    let news = [FlushNews::Running(Box::new(record)), FlushNews::Stored, FlushNews::Finished];
+    let news = [
+        FlushNews::Running(Box::new(record)),
+        FlushNews::Stored,
+        FlushNews::Finished,
+        FlushNews::Pause(PauseRequest { namespace, timeout_us: 5 }),
+        FlushNews::Busy,
+        FlushNews::Drained,
+    ];
     pin("Op", [KeyPart::Members, KeyPart::Fields, KeyPart::Rest].map(flush))
         + &pin(
             "ScanRequest",

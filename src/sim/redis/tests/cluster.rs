@@ -104,7 +104,8 @@ impl Node {
         let mut overlay = Overlay::new(&store as &dyn Storage);
         let shard = Shard::start(options, view.clone(), Incarnation(id.0), now, &mut overlay).unwrap();
         store.commit(&overlay.into_batch(), false).unwrap();
-        let process = Process { number: 1, now, view: view.clone(), paused_until_us: 0, failure: None };
+        let barrier = shard.flush_barrier().clone();
+        let process = Process { number: 1, now, view: view.clone(), paused_until_us: 0, failure: None, barrier };
         let frontend = Frontend::new((at, id), InjectedBug::None, &process, Random::new(id.0));
         Self { id, frontend, has_input: false, lane: Lane::new(shard, format!("n{at}")), inbox: Vec::new(), store }
     }
