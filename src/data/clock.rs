@@ -28,6 +28,11 @@ impl Hlc {
         Self(wall_ms << 16)
     }
 
+    /// Returns the earliest timestamp in the given Unix microsecond. Each microsecond has 64 values of the logical counter.
+    pub(crate) fn from_wall_us(wall_us: u64) -> Self {
+        Self(Self::from_wall_ms(wall_us / 1_000).0 + wall_us % 1_000 * 64)
+    }
+
     /// Returns the timestamp's Unix time in milliseconds.
     pub fn wall_ms(self) -> u64 {
         self.0 >> 16
@@ -105,6 +110,11 @@ impl HybridClock {
     /// it unique itself: [`tick`](Self::tick) does not remember timestamps that it issued far ahead of the wall clock.
     pub fn next(&self, now: Now) -> Hlc {
         Hlc(Hlc::from_wall_ms(now.wall_ms).0.max(self.last.0 + 1))
+    }
+
+    /// Advances the clock to a reading of this node's wall clock that is finer than [`Now`].
+    pub(crate) fn advance_to(&mut self, wall_us: u64) {
+        self.last = self.last.max(Hlc::from_wall_us(wall_us));
     }
 
     /// Resets the clock, as a restart would, if the wall clock was set back so far that replicas would reject this

@@ -96,12 +96,14 @@ pub(super) fn error_us() -> Option<i64> {
 /// Unix time in milliseconds as agreed by a majority of members, or by this machine's clock if there is no such
 /// agreement. May jump in either direction.
 pub fn wall_ms() -> u64 {
-    if let Some(now) = SIMULATED.get() {
-        return now.wall_ms;
-    }
+    SIMULATED.get().map_or_else(|| wall_us() / 1_000, |now| now.wall_ms)
+}
+
+/// Returns the time of [`wall_ms`] in microseconds.
+pub(super) fn wall_us() -> u64 {
     match CLUSTER_OFFSET_US.load(Ordering::Relaxed) {
-        UNSET => machine_wall_ms(),
-        offset_us => boot_us().saturating_add_signed(offset_us) / 1_000,
+        UNSET => machine_wall_us(),
+        offset_us => boot_us().saturating_add_signed(offset_us),
     }
 }
 

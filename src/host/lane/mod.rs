@@ -166,6 +166,8 @@ pub struct Lane {
     taken: usize,
     /// The monotonic time at which the current batch began.
     began_us: u64,
+    /// The wall-clock time at which the current batch began, in microseconds.
+    began_wall_us: u64,
 }
 
 impl Lane {
@@ -192,6 +194,7 @@ impl Lane {
             rest: VecDeque::new(),
             taken: 0,
             began_us: 0,
+            began_wall_us: 0,
         };
         (sender, lane)
     }
@@ -346,8 +349,11 @@ impl Lane {
     ) -> (Result<Batch, StoreError>, Effects) {
         let shared = self.shared.clone();
         let _call = shared.lane_calls[self.number].enter();
-        let (mut overlay, now) = (Overlay::new(&*shared.store as &dyn Storage), clock::now());
+        let (mut overlay, mono_us) = (Overlay::new(&*shared.store as &dyn Storage), clock::mono_us());
+        self.began_wall_us = clock::wall_us();
+        let now = Now { mono_us, wall_ms: self.began_wall_us / 1_000 };
         let mut out = self.core.begin(now, !shared.disk.low.load(Ordering::Relaxed));
+        self.core.shard.advance_clock(self.began_wall_us);
         let result = run(self, now, &mut overlay, &mut out).map(|()| self.core.end(&mut overlay, &mut out));
         (result.map(|()| overlay.into_batch()), out)
     }
@@ -400,6 +406,12 @@ impl Lane {
             || self.prefetch.parked.is_over_limit()
             || overlay.bytes() >= BATCH_BYTES_MAX
             || clock::mono_us().saturating_sub(self.began_us) >= BATCH_US_MAX
+    }
+
+    /// Keeps the timestamps of an input that has arrived during the batch from preceding its arrival.
+    fn advance_clock(&mut self, now: Now, arrived_us: u64) {
+        let late_us = arrived_us.saturating_sub(now.mono_us).min(BATCH_US_MAX);
+        self.core.shard.advance_clock(self.began_wall_us + late_us);
     }
 
     fn handle_messages(
@@ -476,6 +488,7 @@ impl Lane {
         self.taken += 1;
         match input {
             Arrival::Request { request, requester, bytes } => {
+                self.advance_clock(now, requester.reply.arrived_us());
                 match self.find_miss(Some(&request.key), |shard| shard.replica().request_extents(&request)) {
                     Some(miss) if !requester.continues_unit() => {
                         self.park(miss, Waiting::Request(request, requester), bytes)
@@ -496,6 +509,7 @@ impl Lane {
             }
             Arrival::ScanRound { scans, arrived_us } => self.start_scan_round(now, scans, arrived_us, overlay, out)?,
             Arrival::Messages(PeerMessages { from, epoch, messages, traced, bytes, arrived_us }) => {
+                self.advance_clock(now, arrived_us);
                 let (bytes_each, messages) = (bytes / messages.len().max(1), messages.into_iter());
                 let incoming = Incoming { from, epoch, messages, bytes_each, arrived_us, traced };
                 self.handle_messages(now, incoming, overlay, out)?;

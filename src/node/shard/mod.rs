@@ -197,6 +197,12 @@ impl Shard {
         }
     }
 
+    /// Makes all further timestamps later than the Unix microsecond `wall_us`, by which the next input had arrived. Within one
+    /// millisecond, a client can get the reply to a `SET` from one node and send its `DEL` to another.
+    pub(crate) fn advance_clock(&mut self, wall_us: u64) {
+        self.replica.clock.advance_to(wall_us);
+    }
+
     /// Drains the client requests that became blocked in the current batch by a transaction, a script or a flush.
     pub(crate) fn take_waiting_requests(&mut self) -> Vec<super::io::RequestTicket> {
         let mut tickets = self.coordinator.take_waiting_requests();

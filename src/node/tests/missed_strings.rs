@@ -27,6 +27,27 @@ fn a_deletion_wins_against_a_string_that_only_a_fallback_node_has() {
 }
 
 #[test]
+fn the_later_of_two_weak_writes_within_one_millisecond_wins() {
+    for nodes in [[0, 1], [1, 0]] {
+        for (ops, expected) in [
+            ([put("old"), Op::Delete], Reply::Value(None)),
+            ([put("old"), put("new")], text("new")),
+            ([Op::Delete, put("new")], text("new")),
+        ] {
+            let mut cluster = Cluster::distant();
+            let requests = ops.map(|op| cluster.request("k", op, Consistency::ONE));
+            for ((node, request), micros) in nodes.into_iter().zip(requests).zip([100, 200]) {
+                cluster.nodes[node].1.advance_clock(cluster.now.wall_ms * 1_000 + micros);
+                let ticket = cluster.submit(node, request, Terms::default());
+                assert!(cluster.answers[&ticket].0.result.is_ok());
+            }
+            cluster.wait(1);
+            assert_eq!(cluster.run(2, "k", Op::Get), expected, "{nodes:?}");
+        }
+    }
+}
+
+#[test]
 fn a_deletion_reads_the_fallback_nodes_in_its_one_round_trip() {
     let mut cluster = Cluster { delay_us: ROUND_TRIP_US / 2, ..Cluster::of(&["a", "b", "c"].repeat(2), 1) };
     let receipt = cluster.run_with(0, "k", Op::Delete, Terms::default()).0.receipt;

@@ -17,6 +17,7 @@ use super::super::world::World;
 use super::entries::string_path;
 use super::sets::may_repeat;
 use super::{Look, Objects, any_view_between, has_holder_lost_data, must_have_seen};
+use crate::data::clock::Hlc;
 use crate::data::collect::CollectTree;
 use crate::data::consistency::Level;
 use crate::data::op::{Key, Op, Reply};
@@ -153,7 +154,7 @@ fn deletions_win(world: &World, key: &Key, story: &[Write]) -> Result<(), String
     for (deletion, _) in story.iter().filter(|(call, _)| *call.op() == Op::Delete) {
         let Some(receipt) = &deletion.receipt else { continue };
         let before = stored.iter().take_while(|(_, change)| change.at_us <= deletion.ended_us);
-        let Some((_, latest)) = before.max_by_key(|(stamp, _)| *stamp) else { continue };
+        let Some((stamp, latest)) = before.max_by_key(|(stamp, _)| *stamp) else { continue };
         let (asks, owners) = (deletion.request.consistency, world.fewest_owners_around(receipt.layout));
         let is_majority = [asks.read, asks.write].iter().all(|level| level.needed(owners) > owners / 2);
         let is_old = || {
@@ -165,8 +166,13 @@ fn deletions_win(world: &World, key: &Key, story: &[Write]) -> Result<(), String
                 .all(|(_, change)| change.at_us > deletion.ended_us || change.log.op_id != deletion.request.op_id)
                 && has_holder_lost_data(world, key, latest.at_us, deletion.ended_us)
         };
+        // A weak `DEL` has only its timestamp to rely on, which is exact to the microsecond.
+        let slowest_ms = world.wall_at(deletion.begun_us) - world.clock_error_ms(deletion.ended_us);
+        let is_just_later = !is_majority
+            && latest.at_us < deletion.begun_us
+            && stamp.hlc < Hlc::from_wall_us(slowest_ms * 1_000 + deletion.begun_us % 1_000);
         if values.contains(&latest.log.op_id)
-            && world.is_later_by_all_clocks(deletion.begun_us, latest.at_us)
+            && (is_just_later || world.is_later_by_all_clocks(deletion.begun_us, latest.at_us))
             && !world.exempts(Exemption::AllCopiesLost, deletion, world.ghost.is_dot_lost(latest.dot))
             && !world.exempts(Exemption::CopyLost, deletion, has_lost_copy())
             && !world.exempts(Exemption::OldVersion, deletion, is_majority && is_old())

@@ -98,6 +98,7 @@ impl World {
         let (now, has_room) = (self.now_of(at), self.nodes[at].low_until <= self.now_us);
         let core = &mut self.nodes[at].lanes[lane].core;
         core.begin(now, has_room);
+        core.shard.advance_clock(now.wall_ms * 1_000 + self.now_us % 1_000);
         (self.ghost.ledger.wall_ms, self.ghost.ledger.version) = (now.wall_ms, core.shard.view().version());
     }
 
