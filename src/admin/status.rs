@@ -63,6 +63,12 @@ impl ClusterStatus {
             && self.layout_mismatches().is_empty()
     }
 
+    /// Returns true if no member that replied considers another one down that replied too.
+    pub(crate) fn is_connected(&self) -> bool {
+        let statuses = || self.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
+        statuses().flat_map(|status| &status.peers).all(|peer| peer.up || statuses().all(|it| it.node != peer.node))
+    }
+
     /// Returns the name of each member whose layout differs from the most common one, paired with the name of a member
     /// that has the common layout.
     pub(crate) fn layout_mismatches(&self) -> Vec<(&str, &str)> {

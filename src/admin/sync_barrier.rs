@@ -59,6 +59,7 @@ impl SyncBarrier {
         self.hinting.is_empty()
             && cluster.is_healthy()
             && self.poll_owners(client).await
+            && cluster.is_connected()
             && statuses().all(|(_, status)| status.unheard == 0 && status.sync.under_way == 0)
     }
 

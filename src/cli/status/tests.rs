@@ -194,6 +194,7 @@ fn a_partition_is_named_and_only_a_majority_fences() {
     let even = split(&[&["n1", "n3"], &["n2", "n4"]]).text();
     assert!(even.contains("network partition: n1, n3 | n2, n4;") && !even.contains("fenced"), "{even}");
     assert!(split(&[&["n1", "n2", "n3"]]).partition().is_empty());
+    assert!(split(&[&["n1", "n2", "n3"]]).is_connected() && !cut.is_connected());
 }
 
 #[test]
