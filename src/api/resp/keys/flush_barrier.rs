@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::api::backend::Backend;
+use crate::api::resp::keys::paged_read;
 use crate::api::resp::plan::Plan;
 use crate::api::resp::protocol::outcome::ErrorReply;
 use crate::host::runtime;
@@ -16,6 +17,7 @@ const POLL_US_MAX: u64 = 20_000;
 pub(in crate::api::resp) fn databases_of(plan: &Plan) -> Databases {
     match plan {
         Plan::Many(many) => Databases::of(many.parts.iter().map(|(key, _)| key.namespace)),
+        Plan::One(key, op, _) if paged_read::is_whole(op) => Databases::of([key.namespace]),
         Plan::Now(_) | Plan::One(..) | Plan::Walk(_) | Plan::Status(_) => Databases::default(),
     }
 }
