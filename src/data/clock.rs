@@ -91,6 +91,8 @@ const NEAR_MS: u64 = 500;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct HybridClock {
     last: Hlc,
+    /// The latest reading of the wall clock in microseconds. It is apart from `last`, because no timestamp need have used it.
+    reading: Hlc,
 }
 
 impl HybridClock {
@@ -109,12 +111,12 @@ impl HybridClock {
     /// Returns the next timestamp without advancing the clock. A caller that uses a later timestamp instead must make
     /// it unique itself: [`tick`](Self::tick) does not remember timestamps that it issued far ahead of the wall clock.
     pub fn next(&self, now: Now) -> Hlc {
-        Hlc(Hlc::from_wall_ms(now.wall_ms).0.max(self.last.0 + 1))
+        Hlc(Hlc::from_wall_ms(now.wall_ms).max(self.reading).0.max(self.last.0 + 1))
     }
 
-    /// Advances the clock to a reading of this node's wall clock that is finer than [`Now`].
+    /// Takes a reading of this node's wall clock that is finer than [`Now`], as the least value of the next timestamps.
     pub(crate) fn advance_to(&mut self, wall_us: u64) {
-        self.last = self.last.max(Hlc::from_wall_us(wall_us));
+        self.reading = Hlc::from_wall_us(wall_us);
     }
 
     /// Resets the clock, as a restart would, if the wall clock was set back so far that replicas would reject this
@@ -122,7 +124,7 @@ impl HybridClock {
     pub fn begins_anew(&mut self, now: Now, bound_ms: u64) -> bool {
         let is_ahead = self.last.wall_ms() > now.wall_ms.saturating_add(bound_ms.max(NEAR_MS));
         if is_ahead {
-            *self = Self::default();
+            self.last = Hlc(0);
         }
         is_ahead
     }

@@ -197,7 +197,7 @@ impl Shard {
         }
     }
 
-    /// Makes all further timestamps later than the Unix microsecond `wall_us`, by which the next input had arrived. Within one
+    /// Makes the next timestamps no earlier than the Unix microsecond `wall_us`, by which the next input had arrived. Within one
     /// millisecond, a client can get the reply to a `SET` from one node and send its `DEL` to another.
     pub(crate) fn advance_clock(&mut self, wall_us: u64) {
         self.replica.clock.advance_to(wall_us);
