@@ -147,6 +147,8 @@ pub(super) struct Flushes {
     pub barrier: Barrier,
     /// The client requests that a pause has begun to hold in this batch.
     pub began_waiting: Vec<RequestTicket>,
+    /// The records that a new or wiped node has received before the cluster record, with their senders.
+    pub early: BTreeMap<JobId, (NodeId, FlushNews)>,
     gate: Gate,
     requests: Requests,
     /// The monotonic time at which [`Self::step`] is due.
@@ -156,9 +158,9 @@ pub(super) struct Flushes {
 impl Flushes {
     /// `seed` must differ for each shard and process.
     pub fn new(seed: u64) -> Self {
-        let (jobs, clients, drains, pauses, barrier, began_waiting, gate) = Default::default();
+        let (jobs, clients, drains, pauses, barrier, began_waiting, early, gate) = Default::default();
         let requests = Requests { seed: mix64(seed), ..Requests::default() };
-        Self { jobs, clients, drains, pauses, barrier, began_waiting, gate, requests, due_us: u64::MAX }
+        Self { jobs, clients, drains, pauses, barrier, began_waiting, early, gate, requests, due_us: u64::MAX }
     }
 
     pub fn load(&mut self, cx: &ShardContext) -> Result<(), StoreError> {
@@ -233,6 +235,16 @@ impl Flushes {
         }
         self.clients.insert(flush, Client { ticket, mode, patient_until_us, failure: None, skipped: None });
         self.due_us = 0;
+    }
+
+    /// Keeps a record in memory until the cluster version allows storing it. Its next repeat would follow the first clients.
+    pub fn keep_early(&mut self, from: NodeId, id: JobId, news: FlushNews) {
+        let has_room = self.early.range((id.0, 0)..=(id.0, u64::MAX)).count() < 2 * FLUSHES_MAX;
+        match news {
+            FlushNews::Running(_) if has_room => _ = self.early.insert(id, (from, news)),
+            FlushNews::Finished => _ = self.early.remove(&id),
+            _ => {}
+        }
     }
 
     pub fn handle_news(&mut self, cx: &mut ShardContext, from: NodeId, id: JobId, news: FlushNews) {

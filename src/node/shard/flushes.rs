@@ -8,7 +8,9 @@ use crate::node::effects::Effects;
 use crate::node::flush::barrier::Barrier;
 use crate::node::flush::{Flushes, Ready};
 use crate::node::replica::Overlay;
+use crate::ring::record::PROVENANCE_VERSION;
 use crate::storage::StoreError;
+use crate::wire::levels::{LevelBody, LevelMessage};
 
 impl Shard {
     /// Calls `run`, and then starts the requests that have become ready.
@@ -37,6 +39,22 @@ impl Shard {
         let running = self.coordinator.client_requests().chain(self.serial.client_requests());
         let in_flight = self.background.flushes.in_flight(&self.view, running);
         self.with_flushes(now, overlay, out, |flushes, cx| flushes.step(cx, &in_flight))
+    }
+
+    /// Handles the flush records that have preceded the cluster record. The node has served no client yet.
+    pub(super) fn adopt_early_flushes(
+        &mut self,
+        now: Now,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
+        if self.view.version() >= PROVENANCE_VERSION {
+            for ((partition, id), (from, news)) in std::mem::take(&mut self.background.flushes.early) {
+                let message = LevelMessage { partition, body: LevelBody::Flush { id, news } };
+                self.handle_level_message(now, (from, self.view.epoch()), message, overlay, out)?;
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn flush_barrier(&self) -> &Barrier {

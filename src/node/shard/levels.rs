@@ -98,10 +98,13 @@ impl Shard {
         overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
-        if self.view.version() < SNAPSHOTS_VERSION
-            || partition.0 >= self.view.layout.partitions
-            || self.fences.refuses(&self.view, from)
-        {
+        if self.view.version() < SNAPSHOTS_VERSION {
+            if let LevelBody::Flush { id, news } = body {
+                self.background.flushes.keep_early(from, (partition, id), news);
+            }
+            return Ok(());
+        }
+        if partition.0 >= self.view.layout.partitions || self.fences.refuses(&self.view, from) {
             return Ok(());
         }
         self.coordinator.heard(from, now.mono_us);

@@ -265,7 +265,8 @@ impl Shard {
             }
             Event::News(News::View(view)) => {
                 self.background.flushes.hurry();
-                self.handle_view(now, view, overlay, out)
+                self.handle_view(now, view, overlay, out)?;
+                self.adopt_early_flushes(now, overlay, out)
             }
             Event::News(News::Scrub) => {
                 let (Background { scrubber, .. }, cx) = &mut self.split_background(now, overlay, out);

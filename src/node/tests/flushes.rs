@@ -10,12 +10,14 @@ use crate::data::id::{Incarnation, Namespace, NodeId, Partition};
 use crate::data::op::{Condition, DeadlineCondition, Op, Reply, RequestError, ScanPage, ScanRequest, SetExpiry};
 use crate::data::terms::Terms;
 use crate::node::effects::{Effects, Outgoing};
-use crate::node::event::{Event, Received};
+use crate::node::event::{Event, News, Received};
 use crate::node::flush::barrier::Databases;
 use crate::node::flush::{FlushMode, FlushOrder};
 use crate::node::io::ShardOptions;
 use crate::node::replica::Overlay;
 use crate::node::shard::Shard;
+use crate::ring::record::Record;
+use crate::ring::view::View;
 use crate::storage::{Space, Storage};
 use crate::wire::carriers::scan::{ScanMode, cutoff_in};
 use crate::wire::flush::{FlushRecord, PauseRequest};
@@ -201,6 +203,25 @@ fn one_flush_too_many_is_refused_before_it_removes_anything() {
     let mut cluster = Cluster::new();
     (0..32).for_each(|id| submit(&mut cluster, pause(id)));
     assert!(matches!(error_of(&mut cluster, Some(pause(32))), RequestError::Overloaded(_)));
+}
+
+#[test]
+fn a_node_with_an_empty_store_applies_a_running_flush_to_its_first_command() {
+    for node in [2, 3] {
+        let mut cluster = Cluster::of(&["z"; 4], 1);
+        cluster.run(0, "k", put("10"));
+        flush_async(&mut cluster);
+        let first = View::of_record(&Record::first((*cluster.view.layout).clone())).all_up();
+        let current = std::mem::replace(&mut cluster.view, first);
+        cluster.wipe(node);
+        cluster.view = current.clone();
+        let id = cluster.nodes[node].0;
+        cluster.deliver(0, Event::News(News::LinkUp(id)));
+        assert_eq!(cluster.stored(node, Space::Meta, b'X').0, 0);
+        cluster.deliver(node, Event::News(News::View(Arc::new(current))));
+        assert_eq!(cluster.stored(node, Space::Meta, b'X').0, 1);
+        assert_eq!(cluster.run(node, "k", increment()), Reply::Integer(1), "node {node}");
+    }
 }
 
 #[test]
