@@ -53,6 +53,12 @@ impl SerialContext<'_, '_> {
         Ok(self.seen(partition)?.upto(Incarnation::SERIAL))
     }
 
+    /// Returns true if commands may run on the replica. An unfinished full sync leaves rows outside the causal context,
+    /// and during the replay after a snapshot the rows lack writes that an earlier round has checked for.
+    pub(super) fn is_readable(&mut self, partition: Partition) -> Result<bool, StoreError> {
+        Ok(!self.replica.is_replaying(partition) && !self.replica.state(self.overlay, partition)?.unsure)
+    }
+
     /// Applies a chosen write, even if its timestamp is too far ahead for the clock to follow.
     pub(super) fn apply_chosen(&mut self, delta: &Delta) -> Result<(), StoreError> {
         let _ = self.replica.clock.observe(self.now, delta.made, self.options.clock_ahead_max_ms);

@@ -320,7 +320,7 @@ impl Leader {
     pub fn is_current(&self, cx: &mut SerialContext) -> Result<bool, StoreError> {
         let state = cx.replica.state(cx.overlay, self.partition)?;
         let positions = [state.seen.upto(Incarnation::SERIAL), state.seen.greatest(Incarnation::SERIAL)];
-        Ok(!state.unsure && positions == [self.position; 2])
+        Ok(positions == [self.position; 2] && cx.is_readable(self.partition)?)
     }
 
     fn is_confirmed(&self, cx: &SerialContext, command: &Command) -> bool {

@@ -222,9 +222,9 @@ impl Serial {
         }
         let mut is_fit = false;
         if may_lead {
+            may_lead = cx.is_readable(partition)?;
             let state = cx.replica.state(cx.overlay, partition)?;
             let others = view.owners(partition).filter(|node| *node != me);
-            may_lead = !state.unsure;
             is_fit = may_lead && !state.novice && !cx.exchange.is_lagging(partition, &state.seen, others);
         }
         let is_usable = |node: NodeId| node != me && self.peers.responds(cx, node) && !command.refusers.contains(&node);

@@ -192,7 +192,9 @@ impl PositionPoll {
                 self.commands.iter().any(Command::sees_plain_writes) && !cx.has_bug(InjectedBug::PlainWritesMissed);
             let state = cx.replica.state(cx.overlay, partition)?;
             let applied = state.seen.upto(Incarnation::SERIAL);
-            let is_current = !state.unsure && applied >= needed && applied == state.seen.greatest(Incarnation::SERIAL);
+            let is_current = applied >= needed
+                && applied == state.seen.greatest(Incarnation::SERIAL)
+                && cx.is_readable(partition)?;
             if let Some(time_ms) = self.time_ms.filter(|_| is_current)
                 && (!checks || poll::has_majority_writes(cx, partition, &self.consents)?)
             {

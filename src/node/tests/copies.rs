@@ -140,6 +140,22 @@ fn a_replaying_owner_counts_toward_no_quorum() {
 }
 
 #[test]
+fn a_replaying_owner_leads_no_serial_commands() {
+    let mut cluster = Cluster::refill_under_writes(2_000, InjectedBug::None);
+    cluster.nodes[RECEIVER].1.pace_replays(ReplayPace { first_pages: 1, pause_us: 10_000_000 });
+    // An owner whose peers do not respond is the last candidate.
+    cluster.cut = [(RECEIVER, 0), (RECEIVER, 1)].into();
+    for _ in 0..2 {
+        assert!(cluster.serially(RECEIVER, Op::Exists).is_err() && cluster.is_replaying());
+    }
+    assert_eq!(cluster.count("serial_elections_total"), 0);
+    cluster.cut.clear();
+    cluster.nodes[RECEIVER].1.pace_replays(ReplayPace::default());
+    cluster.wait(20);
+    assert_eq!(cluster.run_with(RECEIVER, "own", Op::Get, super::serial::serial()).0.result.unwrap(), text("v"));
+}
+
+#[test]
 fn a_request_that_no_other_owner_can_coordinate_waits_for_the_replay() {
     let mut cluster = Cluster::refill_under_writes(2_000, InjectedBug::None);
     cluster.isolated = Some(RECEIVER);
