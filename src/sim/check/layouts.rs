@@ -215,8 +215,8 @@ pub(crate) fn reply(
     let sets = [last.view.owners(partition).collect(), last.view.co_owners(partition).to_vec()];
     for owners in sets.iter().filter(|_| is_checked) {
         let has_seen = |node: usize| {
-            let seen = world.nodes[node].shard(partition).and_then(|shard| shard.seen(partition));
-            world.ghost.minted(call.op_id()).any(|((_, dot), _)| seen.is_none_or(|seen| seen.contains(dot)))
+            let seen = super::rows::held_dots(world, node, partition);
+            world.ghost.minted(call.op_id()).any(|((_, dot), _)| seen.as_ref().is_none_or(|seen| seen.contains(dot)))
         };
         let holds = |node: &usize| world.ghost.ever_held(*node, call.op_id(), None) || has_seen(*node);
         let holding = owners.iter().filter_map(|owner| world.number_of(*owner)).filter(holds).count();

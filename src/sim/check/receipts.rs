@@ -60,8 +60,7 @@ fn acks_are_true(world: &World, call: &Call, receipt: &Receipt) -> Result<(), St
         let Some(node) = world.number_of(ack.node) else { return Err(format!("{:?} is not a member", ack.node)) };
         let has_seen = || {
             world.ghost.minted(op_id).any(|((partition, dot), _)| {
-                let shard = world.nodes[node].shard(partition);
-                shard.and_then(|shard| shard.seen(partition)).is_some_and(|seen| seen.contains(dot))
+                super::rows::held_dots(world, node, partition).is_some_and(|seen| seen.contains(dot))
             })
         };
         if !world.ghost.ever_held(node, op_id, ack.stand_in_for) && !has_seen() {

@@ -12,13 +12,28 @@
 use super::super::world::World;
 use super::convergence::essence;
 use super::{client_rows_on, floors, rows_on};
+use crate::data::context::Context;
 use crate::data::id::Partition;
 use crate::data::row::Row;
+use crate::node::replica::sync::snapshot::dots_in_marker;
 use crate::wire::codec;
 
 /// Values that expire within this time are not compared, because clocks may be an hour ahead and each owner collects on
 /// its own schedule.
 const LATER_MS: u64 = 2 * 3_600_000;
+
+/// Returns the dots that a running node holds. After a snapshot, its causal context lacks the writes that it has saved on
+/// its disk and not yet replayed.
+pub(super) fn held_dots(world: &World, at: usize, partition: Partition) -> Option<Context> {
+    let shard = world.nodes[at].shard(partition)?;
+    let mut held = shard.seen(partition)?.clone();
+    if shard.replica().is_replaying(partition) {
+        for dot in floors::read(world, at, |disk| dots_in_marker(disk, partition)) {
+            held.insert(dot);
+        }
+    }
+    Some(held)
+}
 
 /// Checks that this owner's live rows equal those of every other owner with the same causal context.
 pub fn alike(world: &World, at: usize, partition: Partition) -> Result<(), String> {

@@ -159,7 +159,9 @@ impl Votes {
         }
         let stored = self.stored.get(&(at, partition)).copied().unwrap_or_default();
         // A later epoch in the same batch may have deleted the vote.
-        let Some(shard) = node.shard(partition).filter(|shard| shard.epoch() == epoch) else { return Ok(()) };
+        if node.shard(partition).is_none_or(|shard| shard.epoch() != epoch) {
+            return Ok(());
+        }
         let mut votes = self.replaced.get(&(at, partition)).into_iter().flatten().chain([&stored]);
         if !votes.any(|vote| vote.includes(round, poll) && vote.commit <= node.disk.commits().1) {
             return Err(format!(
@@ -167,7 +169,7 @@ impl Votes {
             ));
         }
         if let Some(Proposal { base, .. }) = poll.proposal {
-            let held = shard.seen(partition).map_or(0, |seen| seen.upto(Incarnation::SERIAL));
+            let held = super::rows::held_dots(world, at, partition).map_or(0, |seen| seen.upto(Incarnation::SERIAL));
             if held < base {
                 return Err(format!("node {at} accepts positions after {base} of {partition:?}, but has only {held}"));
             }
