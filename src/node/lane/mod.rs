@@ -155,6 +155,7 @@ impl Lane {
         match self.obstacle(&event).or_else(|| self.deduct_wait(now, &mut event)) {
             Some(Obstacle::Refused(refusal)) => refuse(event, &self.name, refusal, out),
             Some(Obstacle::Outdated) => {
+                self.shard.keep_early_flush(&event);
                 out.greets.extend(event.sender().filter(|from| out.greets.last() != Some(from)))
             }
             None if self.lets_in(now, &event, out) => return self.shard.handle_event(now, event, overlay, out),

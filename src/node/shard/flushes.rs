@@ -5,12 +5,14 @@ use crate::data::clock::Now;
 use crate::data::id::Namespace;
 use crate::node::context::ShardContext;
 use crate::node::effects::Effects;
+use crate::node::event::Event;
 use crate::node::flush::barrier::Barrier;
 use crate::node::flush::{Flushes, Ready};
 use crate::node::replica::Overlay;
 use crate::ring::record::PROVENANCE_VERSION;
 use crate::storage::StoreError;
 use crate::wire::levels::{LevelBody, LevelMessage};
+use crate::wire::shard_message::Message;
 
 impl Shard {
     /// Calls `run`, and then starts the requests that have become ready.
@@ -41,6 +43,21 @@ impl Shard {
         self.with_flushes(now, overlay, out, |flushes, cx| flushes.step(cx, &in_flight))
     }
 
+    fn can_store_flushes(&self) -> bool {
+        self.view.version() >= PROVENANCE_VERSION && self.view.is_active(self.options.me)
+    }
+
+    /// Keeps the flush record in a message that this node rejects because it has yet to learn of its membership.
+    pub(in crate::node) fn keep_early_flush(&mut self, event: &Event) {
+        if let Event::Peer(received) = event
+            && let Message::Level(message) = &received.message
+            && let LevelBody::Flush { id, news } = &message.body
+            && !self.can_store_flushes()
+        {
+            self.background.flushes.keep_early(received.from, (message.partition, *id), news.clone());
+        }
+    }
+
     /// Handles the flush records that have preceded the cluster record. The node has served no client yet.
     pub(super) fn adopt_early_flushes(
         &mut self,
@@ -48,7 +65,7 @@ impl Shard {
         overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
-        if self.view.version() >= PROVENANCE_VERSION {
+        if self.can_store_flushes() {
             for ((partition, id), (from, news)) in std::mem::take(&mut self.background.flushes.early) {
                 let message = LevelMessage { partition, body: LevelBody::Flush { id, news } };
                 self.handle_level_message(now, (from, self.view.epoch()), message, overlay, out)?;
