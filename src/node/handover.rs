@@ -163,7 +163,7 @@ impl Handover {
 
     /// Advances this shard's part of a layout change, if a step is due: ends completed catch-ups, deletes old copies
     /// whose writes the owners have confirmed, asks peers for their partition state and updates the progress.
-    /// `has_older` is true while a request or scan of an earlier epoch runs.
+    /// `has_older` is true while a request or scan of an earlier epoch runs, or a flush has yet to be handed over.
     pub fn step(&mut self, cx: &mut ShardContext, repair: &mut Repair, has_older: bool) -> Result<(), StoreError> {
         self.find_old_copies(cx);
         self.finish_catch_ups(cx);

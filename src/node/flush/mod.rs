@@ -7,6 +7,7 @@
 
 pub(crate) mod barrier;
 mod gate;
+mod handover;
 mod pause;
 mod removal;
 pub(super) mod store;
@@ -80,6 +81,8 @@ struct Job {
     due_us: u64,
     /// The peers that have reported storing the record.
     informed: BTreeSet<NodeId>,
+    /// The monotonic time from which a layout change may send the record again.
+    handover_us: u64,
 }
 
 /// A client that waits for the reply to its flush.
@@ -188,7 +191,7 @@ impl Flushes {
     }
 
     fn add(&mut self, id: JobId, record: FlushRecord, sweep: Option<Sweep>, due_us: u64) {
-        self.jobs.insert(id, Job { record, sweep, due_us, informed: BTreeSet::new() });
+        self.jobs.insert(id, Job { record, sweep, due_us, informed: BTreeSet::new(), handover_us: 0 });
         self.gate.reset();
         self.due_us = self.due_us.min(due_us);
     }
@@ -265,9 +268,11 @@ impl Flushes {
                 }
                 send(cx.out, &[from], id, &FlushNews::Stored);
             }
-            (FlushNews::Stored, Some(job)) if self.clients.contains_key(&id.1) => {
+            (FlushNews::Stored, Some(job)) => {
                 job.informed.insert(from);
-                self.due_us = 0;
+                if self.clients.contains_key(&id.1) {
+                    self.due_us = 0;
+                }
             }
             (FlushNews::Finished, Some(Job { sweep: None, .. })) => {
                 self.jobs.remove(&id);

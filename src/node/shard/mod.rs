@@ -265,6 +265,7 @@ impl Shard {
             }
             Event::News(News::View(view)) => {
                 self.background.flushes.hurry();
+                self.background.flushes.forget_departed(&view);
                 self.handle_view(now, view, overlay, out)?;
                 self.adopt_early_flushes(now, overlay, out)
             }

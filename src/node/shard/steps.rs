@@ -153,7 +153,7 @@ impl Shard {
         let epoch = self.view.epoch();
         let has_older = matches!(task, Task::Handover)
             && (self.coordinator.has_requests_before(epoch) || self.scans.values().any(|scan| scan.epoch < epoch));
-        let (Background { repair, handoff, gc, scrubber, handover, .. }, cx) =
+        let (Background { repair, handoff, gc, scrubber, handover, flushes }, cx) =
             &mut self.split_background(now, overlay, out);
         match task {
             Task::Round => {
@@ -170,7 +170,10 @@ impl Shard {
             Task::LeftoverRows => repair.adopt_leftover_rows(cx),
             Task::ReadRepair => repair.send_read_repairs(cx),
             Task::Hints => handoff.step(cx, repair),
-            Task::Handover => handover.step(cx, repair, has_older),
+            Task::Handover => {
+                let owes_flushes = !flushes.hand_over(cx);
+                handover.step(cx, repair, has_older || owes_flushes)
+            }
             Task::Operations => repair.request_operations(cx),
             Task::Snapshots => {
                 repair.step_snapshots(cx)?;

@@ -16,7 +16,7 @@ use crate::node::flush::{FlushMode, FlushOrder};
 use crate::node::io::ShardOptions;
 use crate::node::replica::Overlay;
 use crate::node::shard::Shard;
-use crate::ring::record::Record;
+use crate::ring::record::{Change, LATEST_VERSION, Phase, Record};
 use crate::ring::view::View;
 use crate::storage::{Space, Storage};
 use crate::wire::carriers::scan::{ScanMode, cutoff_in};
@@ -221,6 +221,28 @@ fn a_node_with_an_empty_store_applies_a_running_flush_to_its_first_command() {
         cluster.deliver(node, Event::News(News::View(Arc::new(current))));
         assert_eq!(cluster.stored(node, Space::Meta, b'X').0, 1);
         assert_eq!(cluster.run(node, "k", increment()), Reply::Integer(1), "node {node}");
+    }
+}
+
+#[test]
+fn a_layout_change_waits_until_a_joining_node_has_the_unfinished_flushes() {
+    let mut cluster = Cluster::of(&["z"; 4], 1);
+    cluster.run(0, "k", put("old"));
+    flush_async(&mut cluster);
+    cluster.stalled = Some((0, u64::MAX));
+    cluster.wipe(3);
+    let other = (*cluster.view.layout).clone();
+    let mut layout = other.clone();
+    layout.members.retain(|member| member.id != cluster.nodes[3].0);
+    let change = Some(Change { phase: Phase::Copy, other });
+    let record = Record { version: LATEST_VERSION, epoch: 2, change, ..Record::first(layout) };
+    let view = Arc::new(View::of_record(&record).all_up());
+    cluster.cut.extend([(1, 3), (2, 3)]);
+    (1..4).for_each(|node| cluster.deliver(node, Event::News(News::View(view.clone()))));
+    for expected in [(false, 0), (true, 1)] {
+        cluster.wait(1);
+        assert_eq!((cluster.nodes[1].1.progress().is_done, cluster.stored(3, Space::Meta, b'X').0), expected);
+        cluster.cut.clear();
     }
 }
 
