@@ -5,11 +5,14 @@
 //! other frame is a [`PeerFrame`] and needs a link of version 6 or later. At cluster version 7, a shard's frames encode
 //! their causal contexts as intervals. The first byte tells the three forms apart.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::codec::{self, DecodeError};
 use super::control::{ControlMessage, HandoverMessage};
+use super::increments::Increments;
 use super::levels::LevelMessage;
 use super::message::{Body, PeerMessage, Ticket};
 use super::plain_acks::PlainAcks;
@@ -76,6 +79,13 @@ pub(crate) enum PeerFrame {
     Scans {
         epoch: u64,
         rounds: Vec<ScanRound>,
+    },
+    /// Like `Data`, with lists of increments and the positions of the messages that each accompanies. The frame omits traces.
+    /// Needs cluster version 9.
+    WithIncrements {
+        epoch: u64,
+        messages: DataMessages,
+        lists: Vec<(Increments, Vec<u32>)>,
     },
     /// One part of an anti-entropy round: each partition with the fields of its [`Body::ReportDigest`]. Needs cluster
     /// version 9.
@@ -144,14 +154,26 @@ impl PeerFrame {
             };
         }
         let mut messages = Vec::with_capacity(all.len());
+        let mut lists: Vec<(Increments, Vec<u32>)> = Vec::new();
         for message in all {
             match message {
-                Message::Data { message } => messages.push(message),
+                Message::Data { message, increments } => {
+                    if let Some(list) = increments {
+                        let at = messages.len() as u32;
+                        match lists.iter_mut().find(|(other, _)| Arc::ptr_eq(other, &list)) {
+                            Some((_, positions)) => positions.push(at),
+                            None => lists.push((list, vec![at])),
+                        }
+                    }
+                    messages.push(message);
+                }
                 Message::Level(_) => unreachable!("a frame holds one kind of message"),
                 Message::Handover(message) => return Self::Handover { epoch, message },
             }
         }
-        if !traced.is_empty() {
+        if !lists.is_empty() {
+            return Self::WithIncrements { epoch, messages, lists };
+        } else if !traced.is_empty() {
             return Self::Traced { epoch, messages, traced };
         } else if cluster_version >= PROVENANCE_VERSION
             && let Some(rounds) = ScanRound::join(&messages)
@@ -167,8 +189,7 @@ impl PeerFrame {
 
     /// Returns the messages between shards that the frame carries. Other frames give an empty batch.
     pub(crate) fn into_batch(self) -> MessageBatch {
-        let plain = |message| Message::Data { message };
-        let data = |messages: DataMessages| messages.into_iter().map(plain).collect();
+        let data = |messages: DataMessages| messages.into_iter().map(Message::plain).collect();
         let (epoch, messages, traced) = match self {
             Self::Data { epoch, messages } | Self::WithContexts { epoch, messages, .. } => {
                 (epoch, data(messages), Vec::new())
@@ -177,6 +198,17 @@ impl PeerFrame {
             Self::WithAcks { epoch, mut messages, acks } => {
                 messages.extend(acks.into_messages().map(Box::new));
                 (epoch, data(messages), Vec::new())
+            }
+            Self::WithIncrements { epoch, messages, lists } => {
+                let mut messages: Vec<Message> = data(messages);
+                for (list, positions) in lists {
+                    for at in positions {
+                        if let Some(Message::Data { increments, .. }) = messages.get_mut(at as usize) {
+                            *increments = Some(list.clone());
+                        }
+                    }
+                }
+                (epoch, messages, Vec::new())
             }
             Self::Scans { epoch, rounds } => {
                 (epoch, data(rounds.into_iter().flat_map(ScanRound::into_messages).map(Box::new).collect()), Vec::new())
@@ -227,8 +259,6 @@ impl PeerFrame {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use crate::data::clock::{Hlc, Stamp};
     use crate::data::id::{Dot, Incarnation};

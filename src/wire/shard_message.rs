@@ -3,6 +3,7 @@
 use serde::Serialize;
 
 use super::control::{HandoverBody, HandoverMessage};
+use super::increments::Increments;
 use super::levels::{LevelBody, LevelMessage, ProbeReply};
 use super::message::{Body, PeerMessage, Refusal};
 use super::serial::SerialBody;
@@ -15,7 +16,12 @@ use crate::data::op::{Request, Response};
 /// Every kind is boxed, because a message is moved a dozen times between the shard and the socket.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub(crate) enum Message {
-    Data { message: Box<PeerMessage> },
+    Data {
+        message: Box<PeerMessage>,
+        /// The increments that a total in the message may contain, and whose IDs the recipient may lack.
+        #[serde(skip)]
+        increments: Option<Increments>,
+    },
     Level(Box<LevelMessage>),
     Handover(Box<HandoverMessage>),
 }
@@ -23,7 +29,7 @@ pub(crate) enum Message {
 impl From<PeerMessage> for Message {
     #[inline]
     fn from(message: PeerMessage) -> Self {
-        Self::Data { message: Box::new(message) }
+        Self::plain(Box::new(message))
     }
 }
 
@@ -34,6 +40,16 @@ impl From<LevelMessage> for Message {
 }
 
 impl Message {
+    #[inline]
+    pub fn plain(message: Box<PeerMessage>) -> Self {
+        Self::Data { message, increments: None }
+    }
+
+    #[inline]
+    pub fn increments(&self) -> Option<&Increments> {
+        if let Self::Data { increments, .. } = self { increments.as_ref() } else { None }
+    }
+
     #[inline]
     pub fn partition(&self) -> Partition {
         match self {
@@ -171,6 +187,11 @@ impl Message {
             }
             _ => None,
         }
+    }
+
+    /// Removes the increments from a message that is too large with them. Returns false if it has none.
+    pub fn drop_increments(&mut self) -> bool {
+        if let Self::Data { increments, .. } = self { increments.take().is_some() } else { false }
     }
 
     /// Replaces a reply by the error that it exceeds `bytes_max`. Returns false for a message without such a substitute.

@@ -167,6 +167,8 @@ pub struct Lane {
     taken: usize,
     /// The monotonic time at which the current batch began.
     began_us: u64,
+    /// The wall-clock time at which the current batch began, in microseconds.
+    began_wall_us: u64,
 }
 
 impl Lane {
@@ -194,6 +196,7 @@ impl Lane {
             rest: VecDeque::new(),
             taken: 0,
             began_us: 0,
+            began_wall_us: 0,
         };
         (sender, lane)
     }
@@ -214,10 +217,11 @@ impl Lane {
         Self { observer: Some(Observer::new(telemetry)), ..self }
     }
 
-    /// Makes the lane's writes wake blocked clients, and lets the lane run scripts.
+    /// Connects the lane to its node's blocked clients, interpreter and flush barrier.
     pub(super) fn attach(&mut self, node: &Handle) {
         self.additions.wakeups = node.wakeups().clone();
         self.core.shard.set_interpreter(node.interpreters()[self.number].clone());
+        self.core.shard.share_flush_barrier(node.as_member().flush_barrier().clone());
     }
 
     /// Spawns the lane's task. The clock must be synchronised by now, because timestamps never decrease after the first
@@ -348,8 +352,11 @@ impl Lane {
         // `run` needs the whole lane while the overlay reads the log.
         let mut log = std::mem::take(&mut self.log);
         let store = log.view(&*shared.store);
-        let (mut overlay, now) = (Overlay::new(&store as &dyn Storage), clock::now());
+        let (mut overlay, mono_us) = (Overlay::new(&store as &dyn Storage), clock::mono_us());
+        self.began_wall_us = clock::wall_us();
+        let now = Now { mono_us, wall_ms: self.began_wall_us / 1_000 };
         let mut out = self.core.begin(now, !shared.disk.low.load(Ordering::Relaxed));
+        self.core.shard.advance_clock(self.began_wall_us);
         let result = run(self, now, &mut overlay, &mut out).map(|()| self.core.end(&mut overlay, &mut out));
         let batch = overlay.into_batch();
         let batch = result.and_then(|()| log.pack(&*shared.store, batch, self.core.shard.packing()));
@@ -405,6 +412,12 @@ impl Lane {
             || self.prefetch.parked.is_over_limit()
             || overlay.bytes() >= BATCH_BYTES_MAX
             || clock::mono_us().saturating_sub(self.began_us) >= BATCH_US_MAX
+    }
+
+    /// Keeps the timestamps of an input that has arrived during the batch from preceding its arrival.
+    fn advance_clock(&mut self, now: Now, arrived_us: u64) {
+        let late_us = arrived_us.saturating_sub(now.mono_us).min(BATCH_US_MAX);
+        self.core.shard.advance_clock(self.began_wall_us + late_us);
     }
 
     fn handle_messages(
@@ -497,6 +510,7 @@ impl Lane {
         self.taken += 1;
         match input {
             Arrival::Request { request, requester, bytes } => {
+                self.advance_clock(now, requester.reply.arrived_us());
                 match self.find_miss(Some(&request.key), |shard| shard.replica().request_extents(&request)) {
                     Some(miss) if !requester.continues_unit() => {
                         self.park(miss, Waiting::Request(request, requester), bytes)
@@ -518,6 +532,7 @@ impl Lane {
             }
             Arrival::ScanRound { scans, arrived_us } => self.start_scan_round(now, scans, arrived_us, overlay, out)?,
             Arrival::Messages(PeerMessages { from, epoch, messages, traced, bytes, arrived_us }) => {
+                self.advance_clock(now, arrived_us);
                 let (bytes_each, messages) = (bytes / messages.len().max(1), messages.into_iter());
                 let incoming = Incoming { from, epoch, messages, bytes_each, arrived_us, traced };
                 self.handle_messages(now, incoming, overlay, out)?;

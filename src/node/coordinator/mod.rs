@@ -226,6 +226,14 @@ impl Coordinator {
         self.running.values().any(|running| running.epoch < epoch) || self.light_writes.has_any_before(epoch)
     }
 
+    /// Returns the ticket and key of each request in flight for a client of this node.
+    pub(super) fn client_requests(&self) -> impl Iterator<Item = (RequestTicket, &Key)> {
+        self.running.values().filter_map(|running| match running.origin {
+            Origin::Door { ticket, .. } => Some((ticket, &running.request.key)),
+            _ => None,
+        })
+    }
+
     pub fn poll_timeout(&self) -> Option<u64> {
         let units = self.units.poll_timeout();
         self.first_wake_us().into_iter().chain(units).chain(self.unanswered.due_us()).min()

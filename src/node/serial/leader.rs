@@ -206,7 +206,7 @@ impl Leader {
         self.commands().map(|command| command.deadline_us).fold(due_us, u64::min)
     }
 
-    fn commands(&self) -> impl Iterator<Item = &Command> {
+    pub fn commands(&self) -> impl Iterator<Item = &Command> {
         self.flight.commands.iter().map(|(command, _)| command).chain(&self.queue)
     }
 
@@ -320,7 +320,7 @@ impl Leader {
     pub fn is_current(&self, cx: &mut SerialContext) -> Result<bool, StoreError> {
         let state = cx.replica.state(cx.overlay, self.partition)?;
         let positions = [state.seen.upto(Incarnation::SERIAL), state.seen.greatest(Incarnation::SERIAL)];
-        Ok(!state.unsure && positions == [self.position; 2])
+        Ok(positions == [self.position; 2] && cx.is_readable(self.partition)?)
     }
 
     fn is_confirmed(&self, cx: &SerialContext, command: &Command) -> bool {

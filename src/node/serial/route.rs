@@ -59,6 +59,10 @@ impl Router {
         self.detours.extend(node.map(|node| (partition, (node, now_us + DETOUR_US))));
     }
 
+    pub fn commands(&self) -> impl Iterator<Item = &Command> {
+        self.forwards.values().map(|forward| &forward.command).chain(&self.paused)
+    }
+
     pub fn commands_mut(&mut self) -> impl Iterator<Item = &mut Command> {
         self.forwards.values_mut().map(|forward| &mut forward.command).chain(&mut self.paused)
     }
@@ -218,9 +222,9 @@ impl Serial {
         }
         let mut is_fit = false;
         if may_lead {
+            may_lead = cx.is_readable(partition)?;
             let state = cx.replica.state(cx.overlay, partition)?;
             let others = view.owners(partition).filter(|node| *node != me);
-            may_lead = !state.unsure;
             is_fit = may_lead && !state.novice && !cx.exchange.is_lagging(partition, &state.seen, others);
         }
         let is_usable = |node: NodeId| node != me && self.peers.responds(cx, node) && !command.refusers.contains(&node);

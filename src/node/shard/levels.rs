@@ -115,6 +115,11 @@ impl Shard {
             || self.fences.refuses(&self.view, from);
         // A node that has lost its disk stores writes before it learns the cluster version, and a fenced sender is told so.
         if is_unwanted && !matches!(body, LevelBody::Writes(_)) {
+            if let LevelBody::Flush { id, news } = body
+                && self.view.version() < SNAPSHOTS_VERSION
+            {
+                self.background.flushes.keep_early(from, (partition, id), news);
+            }
             return Ok(());
         }
         self.coordinator.heard(from, now.mono_us);

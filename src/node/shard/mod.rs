@@ -193,6 +193,7 @@ impl Shard {
 
     /// Starts a batch and detects whether the process was stalled. Call it once before the batch's first input.
     pub fn begin(&mut self, now: Now) {
+        self.replica.unshared.now_us = now.mono_us;
         // A host without admission control never asks for these.
         self.take_waiting_requests();
         if self.coordinator.stood_still(now.mono_us, self.options.settle_us) {
@@ -200,9 +201,17 @@ impl Shard {
         }
     }
 
-    /// Drains the client requests that became blocked in the current batch by a transaction or script on their key.
+    /// Makes the next timestamps no earlier than the Unix microsecond `wall_us`, by which the next input had arrived. Within one
+    /// millisecond, a client can get the reply to a `SET` from one node and send its `DEL` to another.
+    pub(crate) fn advance_clock(&mut self, wall_us: u64) {
+        self.replica.clock.advance_to(wall_us);
+    }
+
+    /// Drains the client requests that became blocked in the current batch by a transaction, a script or a flush.
     pub(crate) fn take_waiting_requests(&mut self) -> Vec<super::io::RequestTicket> {
-        self.coordinator.take_waiting_requests()
+        let mut tickets = self.coordinator.take_waiting_requests();
+        tickets.append(&mut self.background.flushes.began_waiting);
+        tickets
     }
 
     /// Processes one event. An error means that the store failed: the caller must discard the batch and stop using the
@@ -245,7 +254,12 @@ impl Shard {
                 Ok(())
             }
             Event::Peer(Received { from, epoch, message, .. }) => match message {
-                Message::Data { message } => self.handle_message(now, from, message, overlay, out),
+                Message::Data { message, increments } => {
+                    if let Some(increments) = increments {
+                        self.handle_increments(now, from, message.partition, &increments, overlay)?;
+                    }
+                    self.handle_message(now, from, message, overlay, out)
+                }
                 Message::Level(message) => self.handle_level_message(now, (from, epoch), *message, overlay, out),
                 Message::Handover(message) => self.dispatch_handover(now, from, *message, overlay, out),
             },
@@ -255,7 +269,9 @@ impl Shard {
             }
             Event::News(News::View(view)) => {
                 self.background.flushes.hurry();
-                self.handle_view(now, view, overlay, out)
+                self.background.flushes.forget_departed(&view);
+                self.handle_view(now, view, overlay, out)?;
+                self.adopt_early_flushes(now, overlay, out)
             }
             Event::News(News::Scrub) => {
                 let (Background { scrubber, .. }, cx) = &mut self.split_background(now, overlay, out);
@@ -268,6 +284,7 @@ impl Shard {
                 Ok(())
             }
             Event::News(News::LinkDown(node)) => {
+                self.replica.unshared.reset_link(node);
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
                 coordinator.lose_link(&mut cx, node)?;
                 self.serial.handle_link_down(node);
@@ -302,7 +319,7 @@ impl Shard {
         }
         self.background.flushes.collect(out);
         if self.background.flushes.due_us <= now.mono_us {
-            self.with_flushes(now, overlay, out, Flushes::step)?;
+            self.step_flushes(now, overlay, out)?;
         }
         let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
         coordinator.handle_deadlines(&mut cx)?;
@@ -371,6 +388,9 @@ impl Shard {
     pub(super) fn end_batch(&mut self, overlay: &mut Overlay, out: &mut Effects) {
         self.apply_scan_lookups(out);
         self.background.flushes.collect(out);
+        if self.view.version() >= PROVENANCE_VERSION {
+            self.replica.unshared.attach(&mut out.sends);
+        }
         self.key_lister.finish(overlay);
         self.background.scrubber.save(&self.options, &self.replica.share, &self.view, overlay);
         self.replica.finish(overlay);

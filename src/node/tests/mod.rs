@@ -18,6 +18,7 @@ mod indexes;
 mod late_attempts;
 mod limits;
 mod lists;
+mod lost_ids;
 mod lower_level;
 mod missed_strings;
 mod progress;

@@ -91,6 +91,9 @@ impl World {
             shard.limit_log(log_bytes_max);
             shard.pace_replays(pace);
             shard.set_shortcuts(Shortcuts::declining(self.shortcut_seed, incarnation.0 ^ (u64::from(lane) << 32)));
+            if let Some(first) = node.lanes.first() {
+                shard.share_flush_barrier(first.core.shard.flush_barrier().clone());
+            }
             if let Some(keep_us) = self.plan.short_id_cache_us() {
                 shard.limit_recent_operations(keep_us);
             }

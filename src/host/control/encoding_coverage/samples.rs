@@ -25,6 +25,7 @@ use crate::data::id::{Dot, Incarnation, Namespace, NodeId, OpId, Partition, Stor
 use crate::data::list::{End, ListOp};
 use crate::data::mutation::Delta;
 use crate::data::op::{Condition, Key, Op, Reply, Request, RequestError, Response, ScanRequest};
+use crate::data::path::{self, Component};
 use crate::data::row::{Generation, Row, Sibling};
 use crate::data::sorted::{Position, Range, ScoreChange, ScoreRule, Selection, SortedOp};
 use crate::data::step::StepOp;
@@ -44,7 +45,8 @@ use crate::wire::carriers::stretch::{Outline, Stretch};
 use crate::wire::client::{ServerMessage, ServerMessageV7};
 use crate::wire::codec;
 use crate::wire::control::{Ballot, ControlBody, HandoverBody, RoundResult};
-use crate::wire::flush::{FlushNews, FlushRecord};
+use crate::wire::flush::{FlushNews, FlushRecord, PauseRequest};
+use crate::wire::increments::TalliedIncrement;
 use crate::wire::interest::{Announcement, Interest};
 use crate::wire::levels::{AskedOperation, EarlyReply, LevelBody, Probe, ProbeReply};
 use crate::wire::message::{Body, PeerMessage, Refusal};
@@ -332,7 +334,14 @@ fn flushes() -> String {
     let scan = ScanRequest { partition: Partition(2), after: Some(3), limit: 4, timeout_us: 5, majority: true };
     let (namespace, cutoff) = (Some(Namespace(3)), Cutoff::of(&context(3)));
     let record = FlushRecord { namespace, consistency: Default::default(), timeout_us: 5, cutoff };
-    let news = [FlushNews::Running(Box::new(record)), FlushNews::Stored, FlushNews::Finished];
+    let news = [
+        FlushNews::Running(Box::new(record)),
+        FlushNews::Stored,
+        FlushNews::Finished,
+        FlushNews::Pause(PauseRequest { namespace, timeout_us: 5 }),
+        FlushNews::Busy,
+        FlushNews::Drained,
+    ];
     pin("Op", [KeyPart::Members, KeyPart::Fields, KeyPart::Rest].map(flush))
         + &pin(
             "ScanRequest",
@@ -363,6 +372,13 @@ fn round() -> String {
     let reply = ProbeReply { round: 7, lanes: 8, contexts: vec![(partition, None)] };
     let operations = vec![AskedOperation { partition, op_id, is_retry: true }];
     pin("LevelBody", [LevelBody::Round { probe, operations }, LevelBody::RoundReply { reply, known: vec![op_id] }])
+}
+
+fn increments() -> String {
+    let (dot, path) = (Dot { incarnation: Incarnation(4), counter: 5 }, path::Path::new(Component::Counter, "p"));
+    let list = vec![TalliedIncrement { op_id: OpId([3; 16]), dot, key: Key::new("k"), path }];
+    let messages = vec![Box::new(PeerMessage { partition: Partition(2), body: Body::SyncPull { after: None } })];
+    pin("PeerFrame", [PeerFrame::WithIncrements { epoch: 7, messages, lists: vec![(list.into(), vec![0])] }])
 }
 
 fn command_steps() -> String {
@@ -422,6 +438,7 @@ fn the_samples_of_version_9_keep_their_encodings() {
         write_batch(),
         round(),
         successors(),
+        increments(),
         bundles(),
     ];
     let (actual, golden) = (groups.concat(), super::read(Path::new("tests/compat/version-9/messages.txt")));

@@ -95,6 +95,12 @@ impl Coordinator {
             replicating.acks.extend(place.map(|owner| (me, ack(cx, me, Some(owner), sync))));
         }
         let ticket = self.ticket();
+        if let Payload::Delta(delta) = &replicating.payload
+            && owner
+            && cx.view.owner_count() > 1
+        {
+            cx.replica.unshared.record(partition, ticket, delta);
+        }
         let encoded = match &replicating.payload {
             Payload::Delta(delta) if !sync => encode_for_batch(cx, delta),
             _ => None,

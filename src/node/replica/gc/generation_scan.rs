@@ -1,7 +1,7 @@
 //! Scans the rows of one TTL generation of a key, and collects its entries and then its expiry.
 //!
-//! Generation 0, which holds values created without an expiry, is the only one that restarts after its expiry. It is closed in three
-//! steps:
+//! Generation 0, which holds values created without an expiry, and its successors are the only ones that restart after
+//! their expiry. Each is closed in three steps:
 //! 1. One owner removes its entries by dot.
 //! 2. When all owners have seen the removal, that owner sets the expiry to "never".
 //! 3. When all owners have seen that too, each drops the expiry row.
@@ -254,9 +254,6 @@ impl Replica {
 /// Returns the survivors in a row that still need the expiry row of `generation`. A survivor that has expired in turn is
 /// collected with the generation that it names, because generation 0 has its own steps.
 fn survivors(rules: &Object, path: &Path, row: &Row, generation: Generation, cut: &GcBounds) -> Vec<Dot> {
-    if path.component.counts() && Effect::reset(path, row).is_none() {
-        return Vec::new();
-    }
     let depends = |entry: &Written| {
         let successors = || rules.lineage(*entry).skip(1);
         match entry.life == generation {
@@ -264,7 +261,7 @@ fn survivors(rules: &Object, path: &Path, row: &Row, generation: Generation, cut
             false => successors().any(|successor| successor == generation),
         }
     };
-    row.entries(path).filter(depends).map(|entry| entry.dot).collect()
+    row.unremoved_entries(path).filter(depends).map(|entry| entry.dot).collect()
 }
 
 /// Returns the dots of a row's entries that belong to a TTL generation (the part of the key's history that
@@ -288,8 +285,8 @@ pub(super) fn generation_part(path: &Path, row: &Row, generation: Generation) ->
     let (dots, stores_expiry, counts, has_entries) = match row {
         Row::Register(register) => {
             let mine = register.life == generation && register.payload.is_some();
-            // Generation 0 never stores its expiry in the register.
-            (mine.then_some(register.dot).into_iter().collect(), generation != Generation(0), false, true)
+            // A generation that can restart expires only by its expiry row.
+            (mine.then_some(register.dot).into_iter().collect(), !generation.can_restart(), false, true)
         }
         Row::Deadline(deadline) => {
             let mine = path.generation() == Some(generation);
