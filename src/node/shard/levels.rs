@@ -151,6 +151,11 @@ impl Shard {
             }
             LevelBody::Writes(batch) => return self.handle_writes(now, (from, partition), batch, overlay, out),
             LevelBody::Acknowledged(ack) => {
+                for ticket in ack.tickets().filter(|_| ack.result.is_ok()) {
+                    self.replica
+                        .unshared
+                        .acknowledge_batched(from, ticket, |written| self.view.is_owner(written, from));
+                }
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
                 return ack
                     .tickets()

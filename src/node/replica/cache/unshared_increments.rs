@@ -17,8 +17,10 @@ use crate::data::row::Row;
 use crate::node::effects::Outgoing;
 use crate::node::io::Traffic;
 use crate::wire::increments::{Increments, TalliedIncrement};
+use crate::wire::levels::LevelBody;
 use crate::wire::message::{Body, Rows, Ticket};
 use crate::wire::shard_message::Message;
+use crate::wire::write_batch::Write;
 
 /// A partition's list takes no further increment at this encoded size. The oldest stay, because a network partition loses the
 /// replies of the requests that are in flight when it begins.
@@ -55,18 +57,30 @@ struct List {
 }
 
 impl List {
-    fn push(&mut self, increment: TalliedIncrement, ticket: Option<Ticket>, due_us: u64) {
-        if self.bytes < LIST_BYTES_MAX {
+    /// Returns false if the list is full.
+    fn push(&mut self, increment: TalliedIncrement, ticket: Option<Ticket>, due_us: u64) -> bool {
+        let has_room = self.bytes < LIST_BYTES_MAX;
+        if has_room {
             self.bytes += increment.bytes();
             self.last_number += 1;
             self.entries.push_back(Unshared { increment, number: self.last_number, ticket, due_us });
         }
+        has_room
+    }
+
+    /// Returns true if a foreground message with a total must bring increments to `peer`.
+    fn is_due_for(&self, peer: NodeId, now_us: u64) -> bool {
+        let confirmed = self.peers.get(&peer).map_or(0, |peer| peer.confirmed);
+        let first = self.entries.partition_point(|entry| entry.number <= confirmed);
+        self.entries.get(first).is_some_and(|entry| entry.due_us <= now_us)
     }
 }
 
 #[derive(Default)]
 pub(crate) struct UnsharedIncrements {
     lists: BTreeMap<Partition, List>,
+    /// The partition of each listed write, which a shared acknowledgement does not state.
+    partitions: BTreeMap<Ticket, Partition>,
     /// The monotonic time at which the current batch began.
     pub now_us: u64,
 }
@@ -80,7 +94,9 @@ impl UnsharedIncrements {
             // A slice would keep the client's whole read buffer in memory.
             let key = Key { namespace: delta.key.namespace, bytes: Bytes::copy_from_slice(&delta.key.bytes) };
             let increment = TalliedIncrement { op_id, dot: mutation.dot, key, path: effect.path.clone() };
-            self.lists.entry(partition).or_default().push(increment, Some(ticket), self.now_us + IN_TRANSIT_US);
+            if self.lists.entry(partition).or_default().push(increment, Some(ticket), self.now_us + IN_TRANSIT_US) {
+                self.partitions.insert(ticket, partition);
+            }
         }
     }
 
@@ -117,6 +133,15 @@ impl UnsharedIncrements {
             && is_owner()
         {
             list.bytes -= list.entries.remove(at).map_or(0, |entry| entry.increment.bytes());
+            self.partitions.remove(&ticket);
+        }
+    }
+
+    /// Like [`Self::acknowledge`], for a write of a batch.
+    #[inline]
+    pub fn acknowledge_batched(&mut self, from: NodeId, ticket: Ticket, is_owner: impl Fn(Partition) -> bool) {
+        if let Some(&partition) = self.partitions.get(&ticket) {
+            self.acknowledge(from, partition, ticket, || is_owner(partition));
         }
     }
 
@@ -137,14 +162,34 @@ impl UnsharedIncrements {
             list.bytes = list.entries.iter().map(|entry| entry.increment.bytes()).sum();
             !list.entries.is_empty()
         });
+        self.partitions.clear();
+        for (partition, list) in &self.lists {
+            self.partitions.extend(list.entries.iter().filter_map(|entry| Some((entry.ticket?, *partition))));
+        }
+    }
+
+    /// Replaces each batch that must bring increments by its single writes, because only those can carry a list.
+    fn split_batches(&self, sends: &mut Vec<Outgoing>) {
+        for at in (0..sends.len()).rev() {
+            let Outgoing { to, epoch, traffic, ref message } = sends[at];
+            let needs_list = |write: &Write| {
+                self.lists.get(&write.partition).is_some_and(|list| list.is_due_for(to, self.now_us))
+                    && has_counter(&write.delta)
+            };
+            if matches!(message.level(), Some(LevelBody::Writes(batch)) if batch.writes.iter().any(needs_list)) {
+                let singles = message.singles().into_iter();
+                sends.splice(at..=at, singles.map(|single| Outgoing { to, epoch, traffic, message: single.into() }));
+            }
+        }
     }
 
     /// Adds to each message that may carry a total the increments that its recipient may lack.
     #[inline]
-    pub fn attach(&mut self, sends: &mut [Outgoing]) {
+    pub fn attach(&mut self, sends: &mut Vec<Outgoing>) {
         if self.lists.is_empty() {
             return;
         }
+        self.split_batches(sends);
         let now_us = self.now_us;
         let mut built: BTreeMap<(Partition, u64, u64), (Increments, u64)> = BTreeMap::new();
         for Outgoing { to, traffic, message, .. } in sends {
@@ -176,11 +221,12 @@ impl UnsharedIncrements {
     }
 }
 
+fn has_counter(delta: &Delta) -> bool {
+    delta.mutations.iter().flat_map(|mutation| &mutation.effects).any(|effect| effect.path.component.counts())
+}
+
 /// Returns true if the recipient may store a tally or a reset baseline because of this message.
 fn may_carry_total(body: &Body) -> bool {
-    let has_counter = |delta: &Delta| {
-        delta.mutations.iter().flat_map(|mutation| &mutation.effects).any(|effect| effect.path.component.counts())
-    };
     match body {
         Body::Replicate { delta, .. } => has_counter(delta),
         Body::ReplicateAck { result: Ok(kept), .. } => kept.counted.as_ref().is_some_and(|it| !it.is_nothing()),
@@ -204,8 +250,10 @@ mod tests {
     use crate::data::mutation::{Effect, Mutation};
     use crate::data::path::Path;
     use crate::data::row::{Generation, Put};
+    use crate::node::effects::Effects;
     use crate::wire::message::{PeerMessage, Role};
     use crate::wire::peer_frame::{MessageBatch, PeerFrame};
+    use crate::wire::write_batch::EncodedDelta;
 
     const P: Partition = Partition(0);
     const PEER: NodeId = NodeId(2);
@@ -225,9 +273,10 @@ mod tests {
     /// Returns the dot counters of the increments that accompany a message, and checks that a frame preserves them.
     fn attached(unshared: &mut UnsharedIncrements, traffic: Traffic, body: Body) -> Vec<u64> {
         let send = |body| Outgoing { to: PEER, epoch: 1, traffic, message: PeerMessage { partition: P, body }.into() };
-        let mut sends = [body.clone(), Body::SyncPull { after: None }, body].map(send);
+        let mut sends = Vec::from([body.clone(), Body::SyncPull { after: None }, body].map(send));
         unshared.attach(&mut sends);
-        let batch = MessageBatch { epoch: 1, messages: sends.map(|send| send.message).into(), traced: Vec::new() };
+        let messages = sends.into_iter().map(|send| send.message).collect();
+        let batch = MessageBatch { epoch: 1, messages, traced: Vec::new() };
         let bytes = PeerFrame::of(batch.clone(), 9).encode_for(9);
         assert_eq!(PeerFrame::decode(&bytes, usize::MAX).unwrap().into_batch(), batch);
         assert!(batch.messages[1].increments().is_none());
@@ -248,6 +297,26 @@ mod tests {
         assert!(attached(&mut unshared, Traffic::Foreground, write(5)).is_empty());
         unshared.reset_link(PEER);
         assert_eq!(attached(&mut unshared, Traffic::Foreground, write(6)), [1, 3, 5]);
+    }
+
+    #[test]
+    fn a_batch_is_split_only_while_an_increment_is_overdue() {
+        let lists = |unshared: &mut UnsharedIncrements| {
+            let mut out = Effects::new(1);
+            for ticket in [2, 3] {
+                out.send_write(PEER, P, ticket, &EncodedDelta::new(Arc::new(delta(ticket)), Bytes::copy_from_slice));
+            }
+            unshared.attach(&mut out.sends);
+            Vec::from_iter(out.sends.into_iter().map(|send| send.message.increments().is_some()))
+        };
+        let mut unshared = UnsharedIncrements::default();
+        unshared.record(P, 1, &delta(1));
+        assert_eq!(lists(&mut unshared), [false]);
+        unshared.reset_link(PEER);
+        assert_eq!(lists(&mut unshared), [true, true]);
+        unshared.retain(|_, _, _| true);
+        unshared.acknowledge_batched(NodeId(3), 1, |_| true);
+        assert_eq!(lists(&mut unshared), [false]);
     }
 
     #[test]
