@@ -518,7 +518,10 @@ impl Lane {
                     _ => self.admit_client(now, request, requester, overlay, out)?,
                 }
             }
-            Arrival::Call(parts) => self.admit_call(now, parts, overlay, out)?,
+            Arrival::Call(parts) => {
+                self.advance_clock(now, parts.first().map_or(0, |(.., in_flight)| in_flight.since_us));
+                self.admit_call(now, parts, overlay, out)?;
+            }
             Arrival::Left => {
                 // Clear the flag before scanning, so that a later disconnection sends a new notification.
                 self.shared.left[self.number].swap(false, Ordering::SeqCst);
