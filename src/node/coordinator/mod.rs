@@ -228,8 +228,9 @@ impl Coordinator {
 
     /// Returns the ticket and key of each request in flight for a client of this node.
     pub(super) fn client_requests(&self) -> impl Iterator<Item = (RequestTicket, &Key)> {
-        self.running.values().filter_map(|running| match running.origin {
-            Origin::Door { ticket, .. } => Some((ticket, &running.request.key)),
+        let whole = self.running.values().map(|running| (running.origin, &running.request.key));
+        whole.chain(self.light_reads()).chain(self.light_writes.requests()).filter_map(|(origin, key)| match origin {
+            Origin::Door { ticket, .. } => Some((ticket, key)),
             _ => None,
         })
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Cluster, put, text};
-use crate::data::consistency::Consistency;
+use crate::data::consistency::{Consistency, Level};
 use crate::data::decimal::Decimal;
 use crate::data::flush::{Cutoff, FlushOp, KeyPart};
 use crate::data::id::{Incarnation, Namespace, NodeId, Partition};
@@ -163,6 +163,19 @@ fn a_write_that_overlaps_a_flush_runs_wholly_before_or_after_it() {
         assert_eq!(cluster.answer(late).0.result, Ok(Reply::Integer(1)), "{write:?} at {node}");
         cluster.wait(5);
         assert_eq!(cluster.run(1, "k", Op::Get), text("1"));
+    }
+}
+
+#[test]
+fn a_pause_waits_for_light_reads_and_writes() {
+    for (op, is_cut) in [Op::Get, put("v")].into_iter().flat_map(|op| [(op.clone(), false), (op, true)]) {
+        let mut cluster = Cluster::new();
+        let all = Consistency { read: Level::All, write: Level::All, ..Consistency::default() };
+        let request = cluster.request("k", op, all);
+        cluster.cut.extend(is_cut.then_some((2, 1)));
+        let ticket = cluster.submit(2, request, Terms::default());
+        submit(&mut cluster, pause(1));
+        assert_eq!([cluster.answers.contains_key(&ticket), !cluster.pages.is_empty()], [!is_cut; 2]);
     }
 }
 

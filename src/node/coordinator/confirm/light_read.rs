@@ -153,6 +153,10 @@ impl Coordinator {
         }
     }
 
+    pub(in crate::node::coordinator) fn light_reads(&self) -> impl Iterator<Item = (Origin, &Key)> {
+        self.rounds.all().flat_map(|round| &round.reads).map(|read| (read.origin, &read.request.key))
+    }
+
     /// Returns the key of a light read of `partition` that waits in a round.
     pub(crate) fn key_in_round(&self, round: Ticket, partition: Partition) -> Option<&Key> {
         self.rounds.get(round)?.reads.iter().find(|read| read.partition == partition).map(|read| &read.request.key)

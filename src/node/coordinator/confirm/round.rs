@@ -216,6 +216,10 @@ impl Rounds {
         self.contested_us.insert(partition, now_us + for_us.clamp(CONTESTED_US_MIN, CONTESTED_US_MAX));
     }
 
+    pub(super) fn all(&self) -> impl Iterator<Item = &Round> {
+        self.sent.values().chain(&self.joining)
+    }
+
     pub(super) fn all_mut(&mut self) -> impl Iterator<Item = &mut Round> {
         self.sent.values_mut().chain(&mut self.joining)
     }

@@ -97,6 +97,10 @@ impl LightWrites {
         self.0.iter().filter(|write| write.request.key == *key).count()
     }
 
+    pub fn requests(&self) -> impl Iterator<Item = (Origin, &Key)> {
+        self.0.iter().map(|write| (write.origin, &write.request.key))
+    }
+
     pub fn has_any_before(&self, epoch: u64) -> bool {
         self.0.iter().any(|write| write.epoch < epoch)
     }
