@@ -16,7 +16,7 @@ use super::{Coordinator, Origin, RequestContext, expiry, not_in_layout};
 use crate::data::consistency::{Level, Receipt};
 use crate::data::context::Context;
 use crate::data::id::{NodeId, OpId, Partition};
-use crate::data::op::{Op, Request, RequestError};
+use crate::data::op::{Request, RequestError};
 use crate::node::io::ShardOptions;
 use crate::node::types::needs::{Handling, Needs};
 use crate::storage::StoreError;
@@ -183,7 +183,7 @@ impl Coordinator {
         request.fresh &= matches!(origin, Origin::Door { sole: true, .. })
             || request.op_id.is_none_or(|op_id| op_id.wall_ms().abs_diff(cx.now.wall_ms) <= fresh_ms);
         let abandoned_us = remaining_us.map_or(u64::MAX, |remaining_us| cx.now.mono_us + remaining_us);
-        if is_plain && earlier == Earlier::None && invalid.is_none() && matches!(request.op, Op::Set { .. }) {
+        if is_plain && earlier == Earlier::None && invalid.is_none() && needs.replaces() && !needs.has_pre_read() {
             let Some(write) = self.write_lightly(cx, (origin, partition), (request, needs), abandoned_us)? else {
                 return Ok(());
             };
