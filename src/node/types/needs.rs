@@ -224,6 +224,11 @@ impl OwnRows {
         self == OwnRows::Of(Type::Hash)
     }
 
+    /// Returns true if the score index lists these rows.
+    pub fn are_scored(self) -> bool {
+        self == OwnRows::Of(Type::SortedSet)
+    }
+
     fn contains(self, path: &Path) -> bool {
         match self {
             OwnRows::All => true,

@@ -13,7 +13,7 @@ use crate::data::mutation::Delta;
 use crate::data::object::Object;
 use crate::data::op::RequestError;
 use crate::data::path::Component;
-use crate::data::types::{FIELD_COMPONENTS, Type};
+use crate::data::types::FIELD_COMPONENTS;
 use crate::node::coordinator::confirm::unshared;
 use crate::node::coordinator::errors::{removals_lost, too_many_entries};
 use crate::node::coordinator::request::{InFlightRequest, ProbeState};
@@ -24,7 +24,7 @@ use crate::node::read_repair::MissingRows;
 use crate::node::replica::cache::object_cache::Mask;
 use crate::node::types::facts::Found;
 use crate::node::types::key::{hides_some, may_be_reset};
-use crate::node::types::needs::{Handling, OwnRows};
+use crate::node::types::needs::Handling;
 use crate::storage::StoreError;
 use crate::wire::message::{GLANCE, Scope};
 
@@ -297,8 +297,7 @@ impl Coordinator {
         // Several data types are stored as fields, so the operation's own components may hold foreign rows too.
         let may_share_fields = mask.has_any(FIELD_COMPONENTS)
             && rows.shares_fields()
-            && !(matches!(rows, OwnRows::Of(Type::SortedSet))
-                && cx.replica.has_sorted_member(cx.overlay, &request.key)?)
+            && !(rows.are_scored() && cx.replica.has_sorted_member(cx.overlay, &request.key)?)
             && (!rows.are_unreserved_fields() || cx.replica.may_hold_reserved_fields(cx.overlay, &request.key)?);
         if !may_share_fields && !cx.replica.may_have(cx.overlay, &request.key, &foreign)? {
             return Ok(gathered);
