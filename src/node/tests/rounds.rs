@@ -112,3 +112,42 @@ fn a_cluster_that_may_have_older_nodes_sends_no_round() {
     cluster.run(0, "k", put("v"));
     assert_eq!((get(&mut cluster).result, cluster.count(CONFIRMED)), (Ok(text("v")), 0));
 }
+
+#[test]
+fn one_read_of_a_burst_loads_its_rows_at_once_unless_the_value_is_small() {
+    for (bytes, confirmed) in [(100, 3), (64 << 10, 2)] {
+        let (mut cluster, value) = (Cluster::distant(), "v".repeat(bytes));
+        cluster.run(0, "k", put(&value));
+        get(&mut cluster);
+        let (before, request) = (cluster.count(CONFIRMED), cluster.request("k", Op::Get, Consistency::default()));
+        for ticket in [(); 3].map(|()| cluster.submit(0, request.clone(), Terms::default())) {
+            assert_eq!(cluster.answer(ticket).0.result, Ok(text(&value)));
+        }
+        assert_eq!(cluster.count(CONFIRMED) - before, confirmed);
+    }
+}
+
+#[test]
+fn a_stall_during_a_round_makes_no_peer_unresponsive() {
+    let (mut cluster, all) = (Cluster::distant(), Consistency { read: Level::All, ..Consistency::default() });
+    let stalled = cluster.request("k", Op::Get, all);
+    let stalled = cluster.submit(0, stalled, Terms::default());
+    cluster.tick(400);
+    // The peers' answers are still on their way.
+    cluster.tick(15);
+    let next = cluster.request("k", Op::Get, all);
+    for ticket in [stalled, cluster.submit(0, next, Terms::default())] {
+        assert_eq!(cluster.answer(ticket).0.receipt.owners(), 3);
+    }
+    assert_eq!(cluster.count(CONFIRMED), 1);
+}
+
+#[test]
+fn a_replica_with_a_pre_removed_dot_wastes_no_round_on_a_read() {
+    let mut cluster = Cluster { repairs: false, isolated: Some(0), ..Cluster::distant() };
+    cluster.run(1, "set", Op::SetAdd { members: vec!["a".into()] });
+    cluster.isolated = None;
+    cluster.run(0, "set", Op::SetRemove { members: vec!["a".into()] });
+    cluster.wait(2);
+    assert_eq!(get(&mut cluster).receipt.took_us, ROUND_TRIP_US);
+}

@@ -10,6 +10,7 @@ use super::round::{Round, TIME_PARTS, fewest};
 use crate::data::consistency::{Ack, Receipt};
 use crate::data::id::Partition;
 use crate::data::op::{Key, Reply, Request, RequestError, Response};
+use crate::data::path::key_hash;
 use crate::node::coordinator::node_set::NodeMap;
 use crate::node::coordinator::quorum::Quorum;
 use crate::node::coordinator::{Attachment, Coordinator, Origin, RequestContext, missing, owners, push_answer};
@@ -57,10 +58,14 @@ impl Coordinator {
             && !self.rounds.is_contested(partition, started_us)
             && self.units.is_free(&request.key)
             && may_confirm(cx, partition)?
+            // A context with pre-removed dots has no digest, so no answer could confirm the read.
+            && cx.replica.loaded(partition).is_some_and(|state| state.dead.is_empty())
             && self.admit(cx, &request, &decoded).is_ok();
         if may_join {
             let peers = self.round_peers(cx, partition, &quorum, patience_us);
-            if let Some(peers) = fewest(cx, &peers, |acks| quorum.met(acks)) {
+            if let Some(peers) = fewest(cx, &peers, |acks| quorum.met(acks))
+                && !self.must_show_size(cx, partition, &request, &decoded)?
+            {
                 let read = LightRead { origin, request, decoded, partition, quorum, started_us };
                 self.join_round(cx, partition, peers, patience_us).reads.push_back(read);
                 self.rounds.reads += 1;
@@ -68,6 +73,24 @@ impl Coordinator {
             }
         }
         Ok(Some((request, decoded)))
+    }
+
+    /// Returns true for the second waiting read of a key, unless its reply is certainly small. That read must load its rows at
+    /// once, because the host limits a burst of large replies by the bytes that a read loads when it starts.
+    fn must_show_size(
+        &mut self,
+        cx: &mut RequestContext,
+        partition: Partition,
+        Request { key, op, .. }: &Request,
+        decoded: &Decoded,
+    ) -> Result<bool, StoreError> {
+        let arrivals = self.rounds.arrivals.entry(key_hash(key)).or_default();
+        *arrivals += 1;
+        if *arrivals != 2 || cx.replica.plain_text(cx.overlay, key).is_some() {
+            return Ok(false);
+        }
+        let as_of = cx.as_of(partition)?;
+        Ok(cx.replica.answer_directly(cx.overlay, key, decoded.operation(op), as_of)?.is_none())
     }
 
     pub(super) fn advance_reads(&mut self, cx: &mut RequestContext, round: &mut Round) -> Result<(), StoreError> {
@@ -82,6 +105,7 @@ impl Coordinator {
                 continue;
             }
             self.rounds.reads -= 1;
+            self.rounds.arrivals.remove(&key_hash(&read.request.key));
             let confirmation = if is_met {
                 cx.stats.add("reads_confirmed_by_context_total", 1);
                 // After a later write, the receipt may have to report that the confirming owners lack it.
@@ -139,6 +163,8 @@ impl Coordinator {
 
     /// Gives the light reads whose clients cannot retry elsewhere the time that a stall of this node has taken.
     pub(in crate::node::coordinator) fn postpone_light_reads(&mut self, now_us: u64, lost_us: u64) {
+        // The stall must not count as the peers' silence.
+        self.rounds.all_mut().for_each(|round| round.asked_us = now_us);
         let reads = self.rounds.all_mut().flat_map(|round| &mut round.reads);
         for read in reads.filter(|read| matches!(read.origin, Origin::Door { sole: true, .. })) {
             read.started_us = now_us.min(read.started_us + lost_us);

@@ -101,7 +101,7 @@ impl Subject {
 #[derive(Default)]
 pub(super) struct Round {
     pub epoch: u64,
-    asked_us: u64,
+    pub asked_us: u64,
     /// The time at which the round asks the remaining owners too.
     hedge_us: u64,
     pub until_us: u64,
@@ -197,6 +197,8 @@ pub(in crate::node::coordinator) struct Rounds {
     contested_us: BTreeMap<Partition, u64>,
     /// The number of light reads in all rounds.
     pub reads: usize,
+    /// By the hash of a waiting read's key, the reads of that key that have arrived since one last left its round.
+    pub(super) arrivals: BTreeMap<u64, usize>,
     lanes: PeerLanes,
     spares: Vec<Round>,
     scratch: Vec<Probed>,
