@@ -98,9 +98,7 @@ impl Lane {
                 }
                 bytes = encoded_size(&message);
             }
-            let fits =
-                |frame: &&mut Frame| frame.to == to && frame.route == route && frame.batch.takes(epoch, &message);
-            match frames.iter_mut().rev().find(fits) {
+            match open_frame(&mut frames, (to, route), epoch, &message) {
                 Some(frame) if frame.bytes + bytes <= FRAME_MESSAGES_BYTES => {
                     frame.bytes += bytes + increments_size(&message, &frame.batch.messages);
                     frame.batch.messages.push(message);
@@ -158,6 +156,27 @@ impl Lane {
             self.background.charge_bytes(Work::Transfer, bytes);
         }
     }
+}
+
+/// Returns the latest frame that `message` may join. The kinds of message have separate frames, so a message can overtake
+/// others. A read, a reply or a round must stay behind the batch's earlier writes, or their receiver would seem to lack them.
+fn open_frame<'a>(
+    frames: &'a mut VecDeque<Frame>,
+    (to, route): (NodeId, Route),
+    epoch: u64,
+    message: &Message,
+) -> Option<&'a mut Frame> {
+    for frame in frames.iter_mut().rev().filter(|frame| frame.to == to && frame.route == route) {
+        if frame.batch.takes(epoch, message) {
+            return Some(frame);
+        }
+        if matches!(frame.batch.messages.first(), Some(Message::Level(_)))
+            || matches!(message.level(), Some(LevelBody::Round { .. }))
+        {
+            break;
+        }
+    }
+    None
 }
 
 /// Replaces the reply to a read by a refusal from the node called `name`.
@@ -222,7 +241,7 @@ fn encoded_size(message: &Message) -> usize {
     match body {
         Body::Replicate { delta, .. } => 64 + delta.bytes(),
         Body::ReadReply { .. } | Body::ForwardReply { .. } => reply_size(),
-        Body::Forward { request, .. } => 1024 + request.op.payload_bytes(),
+        Body::Forward { request, .. } => 128 + request.key.bytes.len() + request.op.payload_bytes(),
         Body::Repair { .. } => 1024,
         Body::Scan { .. } => 48,
         Body::AskTallied { op_ids, .. } => 64 + 17 * op_ids.len(),
@@ -233,5 +252,47 @@ fn encoded_size(message: &Message) -> usize {
         // Each page gets a frame of its own.
         Body::PullReply { .. } | Body::SyncPage { .. } => FRAME_MESSAGES_BYTES,
         _ => 128,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::id::Partition;
+    use crate::data::op::{Key, Op, Request};
+    use crate::wire::levels::{LevelMessage, Probe};
+    use crate::wire::message::PeerMessage;
+    use crate::wire::write_batch::WriteBatch;
+
+    fn forward(partition: u16) -> Message {
+        let body = Body::Forward { ticket: 7, request: Request::new(Key::new("k".repeat(100)), Op::Get) };
+        PeerMessage { partition: Partition(partition), body }.into()
+    }
+
+    /// Returns true if `message` may join a frame, given the first message of each.
+    fn joins(firsts: &[&Message], message: &Message) -> bool {
+        let (to, route, mut frames) = (NodeId(1), Route::Class(Class::Foreground), VecDeque::new());
+        for first in firsts {
+            let batch = MessageBatch { epoch: 1, messages: vec![Message::clone(first)], traced: Vec::new() };
+            frames.push_back(Frame { to, route, batch, bytes: 0 });
+        }
+        open_frame(&mut frames, (to, route), 1, message).is_some()
+    }
+
+    #[test]
+    fn the_forwards_of_a_full_call_share_one_frame() {
+        assert!((1..256).all(|partition| joins(&[&forward(0)], &forward(partition))));
+        assert!(256 * encoded_size(&forward(0)) <= FRAME_MESSAGES_BYTES);
+    }
+
+    #[test]
+    fn no_request_or_round_overtakes_the_writes_of_its_batch() {
+        let round =
+            LevelBody::Round { probe: Probe { round: 7, digests: Default::default() }, operations: Default::default() };
+        let [writes, round] = [LevelBody::Writes(WriteBatch::new(1)), round]
+            .map(|body| Message::from(LevelMessage { partition: Partition(0), body }));
+        let data = forward(0);
+        assert!(!joins(&[&data, &writes], &data) && !joins(&[&writes, &data], &round));
+        assert!(joins(&[&data, &writes, &data], &data) && joins(&[&data, &writes], &round));
     }
 }
