@@ -158,7 +158,7 @@ impl Freshness {
         let mut messages = Vec::new();
         for (peer, mut list) in lists {
             for digests in self.peer_lanes.divide(peer, options.lanes, &mut list) {
-                let body = LevelBody::Probe(Probe { round, digests: digests.to_vec() });
+                let body = LevelBody::Probe(Probe { round, digests: digests.into() });
                 messages.push((peer, LevelMessage { partition: digests[0].0, body }));
             }
         }

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use smallvec::SmallVec;
+
 use super::io::ShardOptions;
 use super::replica::Replica;
 use crate::data::id::{NodeId, Partition};
@@ -50,7 +52,7 @@ pub(crate) fn answer(
     replica: &mut Replica,
     may_report: impl Fn(&Replica, Partition) -> bool,
 ) -> ProbeReply {
-    let mut contexts = Vec::with_capacity(probe.digests.len());
+    let mut contexts = SmallVec::<[_; 1]>::with_capacity(probe.digests.len());
     for &(partition, theirs) in &probe.digests {
         let is_served = partition.0 < view.layout.partitions && replica.share.contains(partition);
         if is_served && view.is_owner(partition, options.me) && may_report(replica, partition) {

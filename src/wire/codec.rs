@@ -103,7 +103,12 @@ pub(crate) fn is_v6(bytes: &[u8]) -> bool {
 
 /// Encodes a message or stored value with its causal contexts as intervals, which needs cluster version 7.
 pub(crate) fn encode_v7<T: Serialize>(value: &T) -> Bytes {
-    with_interval_encoding(|| encode_as(VERSION_7, value, &mut Bytes::copy_from_slice))
+    encode_v7_with(value, Bytes::copy_from_slice)
+}
+
+/// Like [`encode_v7`], but `keep` provides the memory for a short encoding.
+pub(super) fn encode_v7_with<T: Serialize>(value: &T, mut keep: impl FnMut(&[u8]) -> Bytes) -> Bytes {
+    with_interval_encoding(|| encode_as(VERSION_7, value, &mut keep))
 }
 
 /// Returns true if `bytes` come from [`encode_v7`].

@@ -3,9 +3,11 @@
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 use super::flush::FlushNews;
 use super::message::{Body, Ticket};
+use super::sequence;
 use super::serial::SerialBody;
 use super::write_batch::{SharedAck, WriteBatch};
 use crate::data::clock::Stamp;
@@ -74,7 +76,8 @@ pub(crate) enum LevelBody {
     /// Asks an owner for the causal contexts with which the sender confirms its copies for one batch. Needs cluster version 9.
     Round {
         probe: Probe,
-        operations: Vec<AskedOperation>,
+        #[serde(with = "sequence")]
+        operations: SmallVec<[AskedOperation; 1]>,
     },
     /// Omits each partition whose context may not show all that the owner has acknowledged. `known` lists the operations
     /// that the owner has applied.
@@ -124,7 +127,8 @@ pub(crate) struct Bounds {
 pub(crate) struct Probe {
     pub round: Ticket,
     /// The partitions, each with the digest of the sender's context if it has one.
-    pub digests: Vec<(Partition, Option<u64>)>,
+    #[serde(with = "sequence")]
+    pub digests: SmallVec<[(Partition, Option<u64>); 1]>,
 }
 
 /// The reply to a [`Probe`]. It omits the partitions of other shards, and those in which the owner is bootstrapping.
@@ -134,5 +138,6 @@ pub(crate) struct ProbeReply {
     /// Partitions that are equal modulo this number share a shard on the replying node, and so may share a probe.
     pub lanes: u16,
     /// The dots that the prober must have, besides the context whose digest it sent.
-    pub contexts: Vec<(Partition, Option<Context>)>,
+    #[serde(with = "sequence")]
+    pub contexts: SmallVec<[(Partition, Option<Context>); 1]>,
 }

@@ -237,7 +237,12 @@ impl PeerFrame {
 
     /// Encodes the frame in the best form that the members of a cluster at this version can read.
     pub(crate) fn encode_for(&self, cluster_version: u16) -> Bytes {
-        if cluster_version >= SNAPSHOTS_VERSION { codec::encode_v7(self) } else { self.encode() }
+        self.encode_with(cluster_version, Bytes::copy_from_slice)
+    }
+
+    /// Like [`PeerFrame::encode_for`], but `keep` may provide the memory for a short encoding.
+    pub(crate) fn encode_with(&self, cluster_version: u16, keep: impl FnMut(&[u8]) -> Bytes) -> Bytes {
+        if cluster_version >= SNAPSHOTS_VERSION { codec::encode_v7_with(self, keep) } else { self.encode() }
     }
 
     /// Decodes a frame of any version. Rejects input longer than `limit`.

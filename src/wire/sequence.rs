@@ -4,7 +4,8 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use serde::de::{SeqAccess, Visitor};
-use serde::{Deserialize, Deserializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use smallvec::{Array, SmallVec};
 
 /// A sequence's stated length is trusted for reserving at most this many items.
 const RESERVED_MAX: usize = 128;
@@ -16,6 +17,18 @@ pub(super) fn decode<'de, D: Deserializer<'de>, T: Deserialize<'de>, C>(
     push: impl FnMut(&mut C, T),
 ) -> Result<C, D::Error> {
     deserializer.deserialize_seq(Collector { new, push, types: PhantomData::<(T, C)> })
+}
+
+/// With [`deserialize`], gives a `SmallVec` the encoding of a `Vec`.
+pub(super) fn serialize<T: Serialize, S: Serializer>(items: &[T], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(items)
+}
+
+pub(super) fn deserialize<'de, A: Array, D: Deserializer<'de>>(deserializer: D) -> Result<SmallVec<A>, D::Error>
+where
+    A::Item: Deserialize<'de>,
+{
+    decode(deserializer, SmallVec::<A>::with_capacity, SmallVec::<A>::push)
 }
 
 struct Collector<T, C, N, P> {

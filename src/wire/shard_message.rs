@@ -169,7 +169,7 @@ impl Message {
                 Some(LevelMessage { partition, body: LevelBody::Acknowledged(batch.refused(refusal)) }.into())
             }
             LevelBody::Round { probe, .. } => {
-                let reply = ProbeReply { round: probe.round, lanes: 0, contexts: Vec::new() };
+                let reply = ProbeReply { round: probe.round, lanes: 0, contexts: Default::default() };
                 Some(LevelMessage { partition, body: LevelBody::RoundReply { reply, known: Vec::new() } }.into())
             }
             LevelBody::DecidedRead(body) => {

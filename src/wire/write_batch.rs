@@ -28,7 +28,7 @@ type Writes = SmallVec<[Write; 2]>;
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct WriteBatch {
     pub first: Ticket,
-    #[serde(serialize_with = "encode_writes", deserialize_with = "decode_writes")]
+    #[serde(with = "sequence")]
     pub writes: Writes,
 }
 
@@ -132,14 +132,6 @@ impl Message {
         batch.writes = own;
         Some(LevelMessage { partition, body: LevelBody::Writes(WriteBatch { first: batch.first, writes }) }.into())
     }
-}
-
-fn encode_writes<S: Serializer>(writes: &Writes, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_seq(writes)
-}
-
-fn decode_writes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Writes, D::Error> {
-    sequence::decode(deserializer, Writes::with_capacity, Writes::push)
 }
 
 impl EncodedDelta {

@@ -9,6 +9,7 @@ mod encoding;
 use std::collections::BTreeMap;
 
 use crdts::{CmRDT, CvRDT, VClock};
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::id::{Dot, Incarnation};
@@ -181,7 +182,8 @@ impl Context {
 
     fn digest_with(&self, after_gaps: impl Iterator<Item = u64>) -> u128 {
         let vector = self.vector().flat_map(|(incarnation, upto)| [incarnation.0, upto]);
-        let mut bytes = Vec::with_capacity(8 + 16 * self.clock.dots.len() + 32 * self.intervals.len());
+        let mut bytes =
+            SmallVec::<[u8; 256]>::with_capacity(8 + 16 * self.clock.dots.len() + 32 * self.intervals.len());
         for word in [self.clock.dots.len() as u64].into_iter().chain(vector).chain(after_gaps) {
             bytes.extend_from_slice(&word.to_le_bytes());
         }

@@ -296,10 +296,6 @@ impl Lane {
     async fn run_batch(&mut self, mut input: Option<Arrival>) -> bool {
         let mut stop = false;
         let (batch, mut out) = self.prepare(|lane, now, overlay, out| {
-            // Responses are large, so growing these lists would copy much. The last batch predicts their size.
-            let expected = lane.taken.min(BATCH_INPUTS_MAX / 8);
-            out.sends.reserve_exact(expected);
-            out.replies.reserve_exact(expected / 2);
             (lane.taken, lane.began_us) = (0, now.mono_us);
             lane.core.resume(now, overlay, out)?;
             lane.admit_waiting(now, overlay, out)?;

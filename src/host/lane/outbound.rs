@@ -44,13 +44,16 @@ struct Frame {
 }
 
 impl Lane {
-    pub(super) fn flush(&mut self, Effects { mut sends, replies, pages, own_pages, greets, progress, .. }: Effects) {
+    pub(super) fn flush(
+        &mut self,
+        Effects { mut sends, mut replies, pages, own_pages, greets, progress, .. }: Effects,
+    ) {
         self.own_pages.extend(own_pages);
         if let Some(observer) = &self.observer {
             observer.separate_traced_writes(&mut sends);
         }
         let answered = self.observer.as_ref().and_then(|observer| observer.answered_peers(&sends));
-        let mut frames = self.pack(sends);
+        let mut frames = self.pack(&mut sends);
         while let Some(frame) = frames.pop_front() {
             self.send_frame(frame, &mut frames);
         }
@@ -61,7 +64,8 @@ impl Lane {
         // A client's next command must not find its key remembered as empty.
         replies.iter().for_each(|reply| self.additions.finish(reply.ticket));
         self.additions.flush(now_us);
-        replies.into_iter().for_each(|reply| self.answer_client(reply, now_us));
+        replies.drain(..).for_each(|reply| self.answer_client(reply, now_us));
+        self.core.recycle(sends, replies);
         for (ticket, page) in pages {
             if let Some(reply) = self.scans.remove(&ticket) {
                 reply.answer(page);
@@ -74,10 +78,10 @@ impl Lane {
     }
 
     /// Groups messages into frames by peer and stream.
-    fn pack(&mut self, sends: Vec<Outgoing>) -> VecDeque<Frame> {
+    fn pack(&mut self, sends: &mut Vec<Outgoing>) -> VecDeque<Frame> {
         let mut frames: VecDeque<Frame> = VecDeque::new();
         let count = sends.len();
-        for (at, Outgoing { to, epoch, traffic, mut message }) in sends.into_iter().enumerate() {
+        for (at, Outgoing { to, epoch, traffic, mut message }) in sends.drain(..).enumerate() {
             let is_read = self.admission.finish_peer_read(to, &message);
             let mut bytes = encoded_size(&message);
             let mut route = match traffic {
@@ -127,7 +131,7 @@ impl Lane {
         batch.traced = traced.filter(|_| self.shared.peers.control_link(to).is_some()).unwrap_or_default();
         let version = self.core.shard.view().version();
         let frame = PeerFrame::of(batch, version);
-        let encoded = frame.encode_for(version);
+        let encoded = self.core.encode(&frame);
         let Err(error) = self.shared.peers.send_all_on(to, route, std::slice::from_ref(&encoded)).1 else {
             return self.count_sent(route, &frame, encoded.len());
         };

@@ -11,11 +11,14 @@
 
 mod parked;
 
-use super::effects::Effects;
+use bytes::Bytes;
+
+use super::effects::{ClientReply, Effects, Outgoing};
 use super::event::{Event, News, Received};
 use super::injected_bugs::InjectedBug;
 use super::repair::Outcome;
 use super::replica::Overlay;
+use super::replica::arena::Arena;
 use super::scheduler::{Backlog, PerWork, SliceStep, Work};
 use super::shard::{Shard, refuse};
 use crate::data::clock::Now;
@@ -24,11 +27,14 @@ use crate::data::op::RequestError;
 use crate::storage::StoreError;
 use crate::wire::levels::LevelBody;
 use crate::wire::message::Refusal;
+use crate::wire::peer_frame::PeerFrame;
 use crate::wire::shard_message::Message;
 use parked::Parked;
 
 pub(crate) const EXPIRED: &str = "the request expired or was cancelled in the queue; it was not executed";
 pub(super) const DISK_LOW: &str = "the disk is nearly full: free some space";
+/// The most messages, and the most replies, for which a lane keeps memory between its batches.
+const SPARE_ITEMS_MAX: usize = 1_024;
 
 /// A shard, with the queues and the conditions that decide when its inputs run and its outputs leave.
 pub(crate) struct Lane {
@@ -41,6 +47,9 @@ pub(crate) struct Lane {
     next_batch: Vec<Received>,
     /// The cause of the store's failure, after which the lane refuses everything.
     failure: Option<String>,
+    /// The empty lists for the next batch's output.
+    spare: (Vec<Outgoing>, Vec<ClientReply>),
+    frames: Arena,
 }
 
 /// The lane's decision about where a newly arrived message goes.
@@ -64,7 +73,16 @@ impl Lane {
         let options = shard.options();
         let (mut backlog, parked) = (Backlog::new(options.settle_us), Parked::new(options.planted));
         backlog.planted = options.planted;
-        Self { shard, name, backlog, parked, next_batch: Vec::new(), failure: None }
+        Self {
+            shard,
+            name,
+            backlog,
+            parked,
+            next_batch: Vec::new(),
+            failure: None,
+            spare: Default::default(),
+            frames: Arena::default(),
+        }
     }
 
     pub fn failure(&self) -> Option<&str> {
@@ -116,7 +134,21 @@ impl Lane {
     pub fn begin(&mut self, now: Now, has_room: bool) -> Effects {
         self.shard.has_room = has_room;
         self.shard.begin(now);
-        Effects::new(self.shard.epoch())
+        let (sends, replies) = std::mem::take(&mut self.spare);
+        Effects { sends, replies, ..Effects::new(self.shard.epoch()) }
+    }
+
+    /// Takes back the lists that the driver has drained, so that the next batch need not allocate them.
+    pub fn recycle(&mut self, sends: Vec<Outgoing>, replies: Vec<ClientReply>) {
+        debug_assert!(sends.is_empty() && replies.is_empty(), "the next batch would repeat this output");
+        if sends.capacity().max(replies.capacity()) <= SPARE_ITEMS_MAX {
+            self.spare = (sends, replies);
+        }
+    }
+
+    /// Encodes a frame for the shard's cluster version. A link copies a small frame, so its memory serves the next ones.
+    pub fn encode(&mut self, frame: &PeerFrame) -> Bytes {
+        frame.encode_with(self.shard.view().version(), |bytes| self.frames.concat(&[bytes]))
     }
 
     /// Handles the messages that the previous foreground batch has left for this one.

@@ -20,6 +20,7 @@ use bytes::Bytes;
 
 use super::injected_bugs::InjectedBug;
 use super::replica::Overlay;
+use super::replica::arena::Arena;
 use crate::storage::{Batch, Op, Space, Storage, StoreError};
 use index::{CHANGE_BYTES, Entry, Index, Position, RecordWriter};
 pub(crate) use view::LogView;
@@ -70,6 +71,7 @@ pub(crate) struct LogRecords {
     first: u64,
     bytes: usize,
     writer: RecordWriter,
+    keys: Arena,
 }
 
 impl LogRecords {
@@ -137,7 +139,8 @@ impl LogRecords {
             self.records.pop_front();
             (self.first, self.bytes) = (self.first + 1, self.bytes - bytes);
         }
-        let key = |number: u64| [RECORDS, &u64::from(packing.lane).to_be_bytes(), &number.to_be_bytes()].concat();
+        let lane = u64::from(packing.lane).to_be_bytes();
+        let mut key = |number: u64| self.keys.concat(&[RECORDS, &lane[..], &number.to_be_bytes()[..]]);
         let end = number.min(self.first + u64::from(packing.bug == InjectedBug::LogRecordsDroppedEarly));
         if end - first > POINT_DELETES_MAX {
             batch.delete_range(Space::Log, key(first), key(end));

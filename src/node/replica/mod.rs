@@ -30,7 +30,7 @@
 mod aliases;
 mod allocate;
 mod apply;
-mod arena;
+pub(crate) mod arena;
 mod bulk_removal;
 pub(crate) mod cache;
 mod checkpoint;

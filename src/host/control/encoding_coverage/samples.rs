@@ -368,9 +368,9 @@ fn write_batch() -> String {
 
 fn round() -> String {
     let (partition, op_id) = (Partition(2), OpId([1; 16]));
-    let probe = Probe { round: 7, digests: vec![(partition, Some(3))] };
-    let reply = ProbeReply { round: 7, lanes: 8, contexts: vec![(partition, None)] };
-    let operations = vec![AskedOperation { partition, op_id, is_retry: true }];
+    let probe = Probe { round: 7, digests: [(partition, Some(3))].into() };
+    let reply = ProbeReply { round: 7, lanes: 8, contexts: [(partition, None)].into() };
+    let operations = [AskedOperation { partition, op_id, is_retry: true }].into();
     pin("LevelBody", [LevelBody::Round { probe, operations }, LevelBody::RoundReply { reply, known: vec![op_id] }])
 }
 

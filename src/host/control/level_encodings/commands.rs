@@ -175,8 +175,8 @@ fn levels() -> Vec<LevelBody> {
     vec![
         LevelBody::Forward { ticket: 7, request: Box::new(request()), bounds },
         LevelBody::ForwardReply { ticket: 7, response: Box::new(response()), proof: proof() },
-        LevelBody::Probe(Probe { round: 7, digests: vec![(Partition(2), Some(3))] }),
-        LevelBody::ProbeReply(ProbeReply { round: 7, lanes: 8, contexts: vec![(Partition(2), Some(context()))] }),
+        LevelBody::Probe(Probe { round: 7, digests: [(Partition(2), Some(3))].into() }),
+        LevelBody::ProbeReply(ProbeReply { round: 7, lanes: 8, contexts: [(Partition(2), Some(context()))].into() }),
         LevelBody::DecidedRead(Box::new(Body::SyncPull { after: None })),
     ]
 }

@@ -348,7 +348,7 @@ impl Coordinator {
                     }
                     let is_listed = |it: &&AskedOperation| digests.iter().any(|(listed, _)| *listed == it.partition);
                     let operations = round.operations.iter().filter(is_listed).copied().collect();
-                    let probe = Probe { round: ticket, digests: digests.to_vec() };
+                    let probe = Probe { round: ticket, digests: digests.into() };
                     out.send_level(peer, address, LevelBody::Round { probe, operations });
                 }
             }

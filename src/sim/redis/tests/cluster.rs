@@ -250,7 +250,7 @@ impl Cluster {
         run: impl FnOnce(&mut Lane, &mut Overlay, &mut Effects) -> Result<(), StoreError>,
     ) {
         let (now, node) = (self.now, &mut self.nodes[at]);
-        let (batch, out) = self.allocations.count(|| {
+        let (batch, mut out) = self.allocations.count(|| {
             let store = node.log.view(&node.store);
             let (mut overlay, mut out) = (Overlay::new(&store as &dyn Storage), node.lane.begin(now, true));
             run(&mut node.lane, &mut overlay, &mut out).unwrap();
@@ -263,21 +263,22 @@ impl Cluster {
         let is_log_record =
             |op: &&storage::Op| matches!(op, storage::Op::Put { space: Space::Log, key, .. } if key[0] == 0xff);
         self.counts.records += batch.len() - batch.ops().filter(is_log_record).count();
-        for ClientReply { ticket, response, proof } in out.replies {
+        for ClientReply { ticket, response, proof } in out.replies.drain(..) {
             let mut reply = self.unanswered.remove(&ticket).expect("a request gets one reply");
             proof.into_iter().for_each(|proof| reply.record_proof(*proof));
             self.allocations.count(|| reply.answer(response));
             node.has_input = true;
         }
-        let from = node.id;
-        self.send(from, out.sends);
+        self.send(at, &mut out.sends);
+        self.nodes[at].lane.recycle(out.sends, out.replies);
     }
 
     /// Packs the messages of a batch into frames, and delivers them through the encoder and the decoder.
-    fn send(&mut self, from: NodeId, sends: Vec<Outgoing>) {
+    fn send(&mut self, at: usize, sends: &mut Vec<Outgoing>) {
+        let from = self.nodes[at].id;
         self.counts.messages += sends.len();
         let mut frames: Vec<(NodeId, MessageBatch)> = Vec::new();
-        for Outgoing { to, epoch, message, .. } in sends {
+        for Outgoing { to, epoch, message, .. } in sends.drain(..) {
             match frames.iter_mut().rfind(|(peer, batch)| *peer == to && batch.takes(epoch, &message)) {
                 Some((_, batch)) => batch.messages.push(message),
                 None => frames.push((to, MessageBatch { epoch, messages: vec![message], traced: Vec::new() })),
@@ -285,7 +286,7 @@ impl Cluster {
         }
         for (to, batch) in frames {
             let MessageBatch { epoch, messages, .. } = self.allocations.count(|| {
-                let bytes = PeerFrame::of(batch, LATEST_VERSION).encode_for(LATEST_VERSION);
+                let bytes = self.nodes[at].lane.encode(&PeerFrame::of(batch, LATEST_VERSION));
                 PeerFrame::decode_shared(&bytes, MESSAGE_BYTES_MAX).unwrap().into_batch()
             });
             let (arrived_us, peer) = (self.now.mono_us, self.nodes.iter_mut().find(|node| node.id == to).unwrap());
