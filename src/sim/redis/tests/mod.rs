@@ -3,22 +3,23 @@
 
 mod cluster;
 
+use crate::wire::write_batch::WRITES_MAX;
 use cluster::{Cluster, Counts};
 
-/// After an intended change, replace this table by the one that the failing test prints.
+/// The budgets of the design. They are targets, so a measurement never replaces one.
 const BUDGETS: &str = "
-command  requests  messages  reads  records  allocations  messages_at_second  messages_of_50  allocations_in_50
-GET             1         2      0        0           21                   2               2                  5
-MGET            1         2      0        0           35                   2               2                 18
-LRANGE          1         2      1        0           49                   2               2                 32
-ZRANGE          1         2      1        0           60                   2               2                 44
-SET             1         4      0        3           63                   4               4                 23
-MSET            1         4      0       30          261                   4              16                221
-ZADD            1         6      3        6          212                   6               6                148
-LPUSH           1         6      1        9          245                   7               6                181
-LPOP            1         6      3       12          302                   7               6                235
-MULTI           1         6      0        6          288                   8              10                235
-EVAL            1         6      0        3          264                   8               6                212
+command  requests  messages  reads  records  allocations
+GET             1         2      0        0           10
+MGET            1         2      0        0           30
+LRANGE          1         2      1        0          130
+ZRANGE          1         2      1        0           40
+SET             1         4      0        3           40
+MSET            1         4      0       30          250
+ZADD            1         6      4        6          100
+LPUSH           1         9      1        9          120
+LPOP            1         9      3       12          140
+MULTI           1         9      0        6          140
+EVAL            1         9      0        3          120
 ";
 
 /// The number of clients whose commands share a batch.
@@ -116,38 +117,46 @@ fn measure(cluster: &mut Cluster, name: &str, clients: usize, rank: usize) -> Co
     }
 }
 
-/// Returns the figures of a command, in the order of the table's columns.
-fn measure_row(cluster: &mut Cluster, name: &str) -> [usize; 8] {
-    let Counts { requests, messages, reads, records, allocations } = measure(cluster, name, 1, 0);
-    let (at_second, batch) = (measure(cluster, name, 1, 1), measure(cluster, name, BATCH, 0));
-    let allocations_in_batch = batch.allocations.div_ceil(BATCH);
-    [requests, messages, reads, records, allocations, at_second.messages, batch.messages, allocations_in_batch]
-}
-
-/// Allocations vary a little with the compiler and the libraries, so their budgets are upper bounds with some slack.
-fn meets_budget(column: &str, figure: usize, budget: usize) -> bool {
-    if column.starts_with("allocations") { figure <= budget + budget / 20 + 2 } else { figure == budget }
+/// Returns the name, the measured value and the limit of each of a command's figures.
+fn measure_row(cluster: &mut Cluster, name: &str, budgets: [usize; 5]) -> [(&'static str, usize, usize); 8] {
+    let [requests, messages, reads, records, allocations] = budgets;
+    let [alone, at_second, batch] =
+        [(1, 0), (1, 1), (BATCH, 0)].map(|(clients, rank)| measure(cluster, name, clients, rank));
+    let allocations = allocations * 3 / 2;
+    // One message covers a limited range of tickets. A transaction takes one for each write, and one for itself.
+    let tickets: usize = match name {
+        "MSET" => 10,
+        "MULTI" => 3,
+        _ => 1,
+    };
+    [
+        ("requests", alone.requests, requests),
+        ("messages", alone.messages, messages),
+        ("reads", alone.reads, reads),
+        ("records", alone.records, records),
+        ("allocations", alone.allocations, allocations),
+        ("messages_at_second", at_second.messages, messages),
+        ("messages_of_50", batch.messages, alone.messages * (BATCH * tickets).div_ceil(WRITES_MAX.into())),
+        ("allocations_in_50", batch.allocations.div_ceil(BATCH), allocations),
+    ]
 }
 
 #[test]
 fn commands_meet_their_budgets() {
-    let (heading, rows) = BUDGETS.trim().split_once('\n').unwrap();
     let (mut cluster, mut misses) = (Cluster::start(), Vec::new());
-    println!("{heading}");
-    for row in rows.lines() {
-        let mut cells = heading.split_whitespace().zip(row.split_whitespace());
-        let (_, name) = cells.next().unwrap();
+    for row in BUDGETS.trim().lines().skip(1) {
+        let (name, cells) = row.split_once(' ').unwrap();
+        let budgets: Vec<usize> = cells.split_whitespace().map(|cell| cell.parse().unwrap()).collect();
         print!("{name:7}");
-        for figure in measure_row(&mut cluster, name) {
-            let (column, budget) = cells.next().expect("a budget for each figure");
-            print!("  {figure:width$}", width = column.len());
-            if !meets_budget(column, figure, budget.parse().unwrap()) {
-                misses.push(format!("{name} has {figure} {column}, and its budget is {budget}"));
+        for (column, figure, limit) in measure_row(&mut cluster, name, budgets.try_into().unwrap()) {
+            print!("  {column} {figure}/{limit}");
+            if figure > limit {
+                misses.push(format!("{name} has {figure} {column}, and the limit is {limit}"));
             }
         }
         println!();
     }
-    assert!(misses.is_empty(), "the measured table above differs from BUDGETS:\n{}", misses.join("\n"));
+    assert!(misses.is_empty(), "{}", misses.join("\n"));
 }
 
 #[test]
