@@ -79,7 +79,7 @@ impl Replica {
     }
 
     /// Like [`Replica::op_rows`], for the pre-read of a retry. `reads_rows` is true if the pre-read takes this node's rows
-    /// and not its hints. The node then reports an operation only if those rows include it.
+    /// and not its hints. The node then reports an operation only if those rows include it. An entry carries its recorded reply.
     ///
     /// For example, a fallback node stores a write as a hint, and then becomes an owner. If it reported that write as
     /// applied, the retry would replicate nothing and still be acknowledged.
@@ -90,7 +90,12 @@ impl Replica {
         op_id: OpId,
         reads_rows: bool,
     ) -> Result<Option<Vec<LogRow>>, StoreError> {
-        let entries = self.op_rows(overlay, partition, op_id)?;
+        let mut entries = self.op_rows(overlay, partition, op_id)?;
+        if let Some(own) = entries.iter_mut().flatten().find(|entry| entry.remember && entry.op_id == Some(op_id))
+            && let Some(copy) = Self::recorded_reply(overlay, partition, op_id)?
+        {
+            own.carry_reply(&copy);
+        }
         if reads_rows
             && entries.as_ref().is_some_and(Vec::is_empty)
             && let Some(known) = self.known_op(overlay, partition, op_id)?

@@ -44,12 +44,15 @@ fn only_a_large_reply_needs_a_row_and_a_retry_gets_either() {
 }
 
 #[test]
-fn an_owner_that_has_missed_a_pop_fetches_its_reply_for_a_retry() {
-    let mut cluster = Cluster { repairs: false, ..Cluster::new() };
-    cluster.isolate(Some(1));
-    let (retry, reply) = pop(&mut cluster, 100);
-    cluster.isolate(Some(0));
-    assert_eq!(cluster.call(1, retry, Terms::default()).0.result, Ok(reply));
+fn an_owner_that_has_missed_a_pop_gets_its_reply_through_a_retry() {
+    for absent in [1, 2] {
+        let mut cluster = Cluster { repairs: false, ..Cluster::new() };
+        cluster.isolate(Some(absent));
+        let (retry, reply) = pop(&mut cluster, 100);
+        cluster.isolate(Some(0));
+        assert_eq!(cluster.call(1, retry.clone(), Terms::default()).0.result, Ok(reply));
+        assert!(has_reply(&mut cluster, absent, &retry), "owner {absent} has got the ID without its reply");
+    }
 }
 
 #[test]

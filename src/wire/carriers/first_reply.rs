@@ -84,6 +84,11 @@ impl LogRow {
     }
 }
 
+/// Removes the copies of a reply from the log entries that replicas have reported for one operation, and returns the latest.
+pub(crate) fn take_latest_reply(entries: &mut [LogRow]) -> Option<ReplyCopy> {
+    entries.iter_mut().filter_map(LogRow::take_reply).max()
+}
+
 pub(crate) fn pack_operations(records: &[(Operation, Option<ReplyCopy>)]) -> Vec<Operation> {
     let mut items = Vec::with_capacity(records.len());
     for (operation, copy) in records {

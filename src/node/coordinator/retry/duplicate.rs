@@ -22,6 +22,7 @@ use crate::node::replies::{id_reused, reply_lost};
 use crate::node::types::facts::Found;
 use crate::node::types::traces::Traces;
 use crate::storage::StoreError;
+use crate::wire::carriers::first_reply::take_latest_reply;
 use crate::wire::message::{LogRow, Refusal};
 
 /// The replicas' reports that they have applied the operation of a request.
@@ -75,7 +76,7 @@ impl Coordinator {
         mut running: Box<InFlightRequest>,
         object: Object,
         owner: bool,
-        known: Vec<LogRow>,
+        mut known: Vec<LogRow>,
         hinted: Option<Delta>,
         surplus: MissedRemovals,
     ) -> Result<(), StoreError> {
@@ -85,6 +86,7 @@ impl Coordinator {
         if known.iter().any(|entry| entry.op_id == request.op_id && entry.key != request.key) {
             return self.finish(cx, running, Err(id_reused()));
         }
+        let recorded = take_latest_reply(&mut known);
         // If a marker has superseded the attempt that was found, only the rows show the one that counts.
         let winner = request.op_id.and_then(|op_id| object.winner(OperationTag::of(op_id)));
         let counts = |dot: &Dot| winner.is_none_or(|winner| winner == dot.incarnation);
@@ -92,7 +94,7 @@ impl Coordinator {
         let known = if logged.is_none() && winner.is_some() { Vec::new() } else { known };
         let hinted = hinted.filter(|hint| first_dot(hint).is_none_or(|dot| counts(&dot)));
         let found_attempt = logged.or(hinted.as_ref().and_then(first_dot));
-        let known = if hinted.as_ref().is_some_and(|hint| extends(hint, &known)) { Vec::new() } else { known };
+        let mut known = if hinted.as_ref().is_some_and(|hint| extends(hint, &known)) { Vec::new() } else { known };
         let hinted = hinted.filter(|_| known.is_empty());
         let traces = Traces::new(request.op_id, &known, hinted.as_ref());
         let with_expiry = with_expiry(&object, cx.as_of(running.partition)?);
@@ -154,6 +156,12 @@ impl Coordinator {
                 payload
             }
             None => {
+                // Anti-entropy brings no reply to an owner that already has the operation's dots.
+                if let Some(copy) = &recorded
+                    && let Some(own) = known.iter_mut().find(|entry| entry.op_id == running.request.op_id)
+                {
+                    own.carry_reply(copy);
+                }
                 if takes {
                     cx.replica.apply_log_page(cx.overlay, cx.now, running.partition, known.clone())?;
                 }

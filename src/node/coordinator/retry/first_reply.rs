@@ -431,7 +431,7 @@ impl Coordinator {
         let recorded = found.value().filter(|_| may_be_recorded);
         let result = match found.decode(fingerprint).map(|first| first.result) {
             Some(Ok(reply)) => {
-                // The retry has replicated the ID without the reply, and the recovery of a pop can read only a string.
+                // The recovery of a pop can read only a string.
                 if let Some(value) = recorded
                     && let Some(row) = ReplyRow::of(&running.request, None, cx.view)
                 {

@@ -15,6 +15,7 @@ use crate::data::op::Key;
 use crate::data::path::{Component, Path};
 use crate::data::row::{Put, Register, Row};
 use crate::node::coordinator::request::ExistingState;
+use crate::wire::carriers::first_reply::take_latest_reply;
 use crate::wire::message::LogRow;
 
 /// The maximum size (rows multiplied by removed dots) of a removal that is rebuilt from a log entry. The log does not
@@ -23,9 +24,11 @@ const REMOVED_DOTS_MAX: usize = 1 << 16;
 
 /// Returns a delta with the same effect as `state`, or `None` if no delta can express that state.
 pub(super) fn as_hint(key: &Key, op_id: Option<OpId>, state: &ExistingState) -> Option<Delta> {
+    let mut entries = state.entries.clone();
+    let reply = take_latest_reply(&mut entries);
     let mut mutations = BTreeMap::new();
     let mut made = Hlc(0);
-    let logged = state.entries.iter().flat_map(|entry| &entry.rows);
+    let logged = entries.iter().flat_map(|entry| &entry.rows);
     let logged = logged.filter_map(|(path, row)| Some((path, row.as_ref()?)));
     for (path, row) in logged.chain(state.rows.iter().map(|one| (&one.path, &one.row))) {
         made = made.max(row.latest(path));
@@ -34,7 +37,7 @@ pub(super) fn as_hint(key: &Key, op_id: Option<OpId>, state: &ExistingState) -> 
             mutations.insert(dot, vec![effect]);
         }
     }
-    for entry in &state.entries {
+    for entry in &entries {
         made = made.max(entry.made);
         if !entry.puts {
             mutations.insert(entry.dot, removal(entry)?);
@@ -49,18 +52,22 @@ pub(super) fn as_hint(key: &Key, op_id: Option<OpId>, state: &ExistingState) -> 
     // If later writes have replaced none of the operation's mutations, the hint is the original delta and keeps its
     // operation ID. Otherwise the hint contains the dots of other operations, and must not claim them for this one.
     let is_own = |entry: &LogRow| entry.op_id == op_id && mutations.contains_key(&entry.dot);
-    let original = state.entries.first().filter(|_| state.entries.iter().all(is_own));
+    let original = entries.first().filter(|_| entries.iter().all(is_own));
     if original.is_some() {
-        mutations.retain(|dot, _| state.entries.iter().any(|entry| entry.dot == *dot));
+        mutations.retain(|dot, _| entries.iter().any(|entry| entry.dot == *dot));
     }
-    Some(Delta {
+    let mut hint = Delta {
         key: key.clone(),
         op_id: original.and(op_id),
         remember: original.is_some_and(|entry| entry.remember),
         made,
         basis: None,
         mutations: mutations.into_iter().map(|(dot, effects)| Mutation { dot, effects }).collect(),
-    })
+    };
+    if let Some(copy) = reply.filter(|_| hint.remember) {
+        hint.carry_reply(copy);
+    }
+    Some(hint)
 }
 
 fn removal(entry: &LogRow) -> Option<Vec<Effect>> {
