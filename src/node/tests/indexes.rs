@@ -8,7 +8,7 @@ use super::{Cluster, put};
 use crate::data::clock::{AsOf, Hlc};
 use crate::data::list::{End, ListOp};
 use crate::data::object::Object;
-use crate::data::op::{DeadlineCondition, Key, Op, Reply};
+use crate::data::op::{DeadlineCondition, Key, Op, Reply, Request};
 use crate::data::path::key_prefix;
 use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
 use crate::node::coordinator::plan;
@@ -87,6 +87,18 @@ fn a_direct_answer_equals_the_one_from_the_rows_and_ends_with_the_ttl() {
         cluster.run(0, "k", Op::SetDeadline { at_ms, condition: DeadlineCondition::Always });
         cluster.wait(1);
         assert!(reads.iter().all(|read| cluster.both_answers(read).0.is_none()), "{reads:?}");
+    }
+}
+
+#[test]
+fn the_index_gives_no_direct_answer_for_a_score_that_may_count_a_retry_twice() {
+    let mut cluster = Cluster::new();
+    let range = SortedOp::Range { selection: Selection::new(Range::ALL) }.into_op();
+    for fresh in [true, false] {
+        let op = SortedOp::Increment { member: "m".into(), by: 1.0, rule: ScoreRule::ALWAYS }.into_op();
+        let request = Request { fresh, ..cluster.request("k", op, Default::default()) };
+        cluster.call(0, request, Default::default()).0.result.unwrap();
+        assert_eq!(cluster.both_answers(&range).0.is_some(), fresh);
     }
 }
 

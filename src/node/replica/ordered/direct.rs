@@ -92,6 +92,10 @@ impl Replica {
         if needs_length || ranks.is_empty() || ranks.start >= ENTRIES_MAX {
             return Ok(None);
         }
+        // The index may count a retried increment twice, which only a read of the rows can correct or report.
+        if self.mask(overlay, key)?.has_any(&[Component::FieldRetry]) {
+            return Ok(None);
+        }
         let prefix = key_prefix(self.partition_of(key), key);
         let (expiries, head) = (self.expiries(overlay, key, &prefix, as_of)?, self.sorted_head(overlay, &prefix)?);
         let mut live = head.generations().iter().filter(|it| expiries.is_alive(**it, None, as_of.wall_ms));
