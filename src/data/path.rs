@@ -236,6 +236,13 @@ pub fn row_key(prefix: &[u8], path: &Path) -> Vec<u8> {
     join_row_key(prefix, path, |parts| parts.concat())
 }
 
+/// Like [`row_key`], for a lookup. A short key avoids the heap.
+pub(crate) fn lookup_key(prefix: &[u8], path: &Path) -> SmallVec<[u8; 128]> {
+    let mut key = SmallVec::<[u8; 128]>::new();
+    join_row_key(prefix, path, |parts| parts.iter().for_each(|part| key.extend_from_slice(part)));
+    key
+}
+
 /// Passes the parts of a [`row_key`] to `join`.
 #[inline]
 pub(crate) fn join_row_key<T>(prefix: &[u8], path: &Path, join: impl FnOnce(&[&[u8]]) -> T) -> T {

@@ -9,7 +9,7 @@ use super::{Location, LogEntry, Overlay, Replica};
 use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::id::{Dot, Incarnation, Partition};
 use crate::data::mutation::{Delta, Effect, Mutation, apply};
-use crate::data::path::{Component, Path, join_row_key, row_key};
+use crate::data::path::{Component, Path, join_row_key, lookup_key};
 use crate::data::row::{Put, Row};
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::record::SNAPSHOTS_VERSION;
@@ -123,7 +123,7 @@ impl Replica {
                 if effect.path.component == Component::Deadline
                     && (!is_marker || self.may_hold_attempt(now, partition, delta.op_id))
                 {
-                    stored = self.fetch_row(overlay, &row_key(prefix, &effect.path))?;
+                    stored = self.fetch_row(overlay, &lookup_key(prefix, &effect.path))?;
                     let new = effect.put.clone().map(|put| Row::born(put, mutation.dot, &[]));
                     self.note_rule(partition, prefix, &effect.path, [stored.as_ref(), new.as_ref()]);
                 }
@@ -211,7 +211,7 @@ impl Replica {
             let Some(stamp) = effect.put.as_ref().and_then(Put::stamp).filter(|_| !effect.repeats_expiry()) else {
                 continue;
             };
-            let row = self.row(overlay, &row_key(prefix, &effect.path))?;
+            let row = self.row(overlay, &lookup_key(prefix, &effect.path))?;
             newest = newest.max(row.as_ref().and_then(Row::stamp).filter(|existing| *existing > stamp));
         }
         Ok(newest)
@@ -352,7 +352,7 @@ mod tests {
                     Mutation { dot: Dot { incarnation, counter: 1 }, effects }
                 };
                 let (key, mutations) = (Key::new("k"), order.map(mutation).into());
-                let at = row_key(&key_prefix(Partition(0), &key), &path);
+                let at = lookup_key(&key_prefix(Partition(0), &key), &path);
                 let delta = Delta { key, op_id: None, remember: false, made: Hlc(2), basis: None, mutations };
                 let (store, mut replica) = (MemoryStore::new(), Replica::new(Incarnation(9), 1, Objects::new(0, 0)));
                 let mut overlay = Overlay::new(&store as &dyn Storage);

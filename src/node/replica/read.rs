@@ -20,7 +20,7 @@ use super::{Overlay, Replica, corrupt, decode, decode_row, try_scan};
 use crate::data::clock::AsOf;
 use crate::data::object::Object;
 use crate::data::op::Key;
-use crate::data::path::{Component, Path, field_prefix, key_prefix, place_start, row_key};
+use crate::data::path::{Component, Path, field_prefix, key_prefix, lookup_key, place_start, row_key};
 use crate::data::row::{Register, Row};
 use crate::storage::{Space, StoreError};
 use crate::wire::carriers::scope::Window;
@@ -241,7 +241,7 @@ impl Replica {
         touched: bool,
     ) -> Result<Vec<(Path, Row)>, StoreError> {
         let path = Path::new(Component::Register, Bytes::new());
-        let bytes = overlay.get(Space::Rows, &row_key(prefix, &path))?;
+        let bytes = overlay.get(Space::Rows, &lookup_key(prefix, &path))?;
         if !touched {
             let mask = if bytes.is_some() { Mask::of(path.component) } else { Mask::default() };
             let held = match &bytes {
@@ -281,7 +281,7 @@ impl Replica {
         path: Path,
         rows: &mut Vec<(Path, Row)>,
     ) -> Result<(), StoreError> {
-        let row = self.fetch_row(overlay, &row_key(prefix, &path))?;
+        let row = self.fetch_row(overlay, &lookup_key(prefix, &path))?;
         rows.extend(row.map(|row| (path, row)));
         Ok(())
     }

@@ -18,7 +18,7 @@ use crate::data::lifetime::ExpiryCopy;
 use crate::data::mutation::{Effect, Mutation};
 use crate::data::object::Object;
 use crate::data::op::Key;
-use crate::data::path::{Component, Path, key_prefix, parse_row_key, row_key};
+use crate::data::path::{Component, Path, key_prefix, lookup_key, parse_row_key};
 use crate::data::provenance::Written;
 use crate::data::row::{Generation, Put, Row};
 use crate::node::injected_bugs::InjectedBug;
@@ -64,7 +64,7 @@ impl Rules {
 
 impl Replica {
     pub(super) fn rules(&self, overlay: &Overlay, prefix: &[u8]) -> Result<Rules, StoreError> {
-        let has_changed = overlay.touches(Space::Rows, &component_start(prefix, Component::Deadline as u8));
+        let has_changed = overlay.touches(Space::Rows, &lookup_key(prefix, &Path::new(Component::Deadline, "")));
         let former = has_changed.then(|| stored_rules(&Overlay::new(overlay.store()), prefix)).transpose()?;
         let may_have = self.known_mask(overlay, prefix).is_none_or(|mask| mask.has_any(&[Component::Deadline]));
         Ok(Rules { current: if may_have { stored_rules(overlay, prefix)? } else { Object::default() }, former })
@@ -98,7 +98,7 @@ impl Replica {
 
     /// Returns the TTL that the string with this row-key prefix stores itself.
     fn own_expiry(&mut self, overlay: &Overlay, prefix: &[u8]) -> Result<Option<ExpiryCopy>, StoreError> {
-        let row = self.fetch_row(overlay, &row_key(prefix, &Path::new(Component::Register, "")))?;
+        let row = self.fetch_row(overlay, &lookup_key(prefix, &Path::new(Component::Register, "")))?;
         Ok(if let Some(Row::Register(value)) = row { ExpiryCopy::of(&value) } else { None })
     }
 
@@ -108,7 +108,7 @@ impl Replica {
         let Some(own) = self.own_expiry(overlay, &prefix)?.filter(|own| own.at_ms > now.wall_ms) else {
             return Ok(false);
         };
-        let row = self.fetch_row(overlay, &row_key(&prefix, &Path::deadline(own.generation)))?;
+        let row = self.fetch_row(overlay, &lookup_key(&prefix, &Path::deadline(own.generation)))?;
         Ok(row.as_ref().and_then(Row::stamp).is_none_or(|stamp| stamp.hlc == ExpiryCopy::TIME))
     }
 
@@ -133,7 +133,7 @@ impl Replica {
         for entry in row.unremoved_entries(path) {
             let Some(provenance) = entry.provenance else { continue };
             if let Some(Row::Deadline(expiry)) =
-                self.fetch_row(overlay, &row_key(prefix, &Path::deadline(entry.life)))?
+                self.fetch_row(overlay, &lookup_key(prefix, &Path::deadline(entry.life)))?
             {
                 if expiry.cutoff_ms().is_some_and(|cutoff_ms| cutoff_ms <= provenance.written_ms) {
                     self.regrouping.0.entry(prefix.to_vec()).or_default().survivors.push(entry);
@@ -190,13 +190,13 @@ impl Replica {
             return Ok(());
         }
         if let Some(copy) = pending.copy.filter(|copy| rules.current.expiry(copy.generation).is_none())
-            && let Some((.., key, _)) = parse_row_key(&row_key(prefix, &Path::deadline(copy.generation)))
+            && let Some((.., key, _)) = parse_row_key(&lookup_key(prefix, &Path::deadline(copy.generation)))
         {
             self.build_and_apply(overlay, now, &key, None, false, Hlc(0), |mint| vec![copy.mutation(mint.dot())])?;
         }
         successors.retain(|generation| rules.current.expiry(*generation).is_none());
         for path in successors.into_iter().map(Path::deadline) {
-            let Some((.., key, _)) = parse_row_key(&row_key(prefix, &path)) else { continue };
+            let Some((.., key, _)) = parse_row_key(&lookup_key(prefix, &path)) else { continue };
             self.build_and_apply(overlay, now, &key, None, false, Hlc(0), |mint| {
                 // Every `EXPIRE` of the survivors has a later timestamp.
                 let dot = mint.dot();

@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use smallvec::SmallVec;
+
 use super::decision::{Merged, ReadDecision, merge_replies};
 use super::gather::has_too_many_entries;
 use super::merge;
@@ -290,7 +292,7 @@ impl Coordinator {
             return Ok(Object::default());
         }
         let mask = cx.replica.mask(cx.overlay, &request.key)?;
-        let foreign: Vec<Component> = Component::ALL
+        let foreign: SmallVec<[Component; 16]> = Component::ALL
             .into_iter()
             .filter(|component| !own.contains(component) && *component != Component::Deadline)
             .collect();

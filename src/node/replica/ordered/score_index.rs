@@ -21,6 +21,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::heads::ListEnds;
 use super::{legacy, list_index};
@@ -29,7 +30,9 @@ use crate::data::collect::CollectTree;
 use crate::data::id::{Dot, Incarnation, Partition};
 use crate::data::object::Object;
 use crate::data::op::Key;
-use crate::data::path::{Component, Path, field_prefix, key_prefix, parse_row_key, row_key, row_prefix, split_row_key};
+use crate::data::path::{
+    Component, KeyPrefix, Path, field_prefix, key_prefix, lookup_key, parse_row_key, row_key, row_prefix, split_row_key,
+};
 use crate::data::row::{Deadline, Generation, Row, tally_is_live};
 use crate::data::sorted::{self, Position};
 use crate::data::types::{FIELD_COMPONENTS, RESERVED, Type};
@@ -57,6 +60,9 @@ pub(super) const TENTATIVE: &[u8] = &[1];
 /// score, so every read checks its rows. The number of possible scores doubles with each generation.
 const GENERATIONS_MAX: usize = 4;
 
+/// The changed rows of one field.
+type Paths = SmallVec<[Path; 1]>;
+
 /// The in-memory state of the score index, the stored list of each sorted set's members in score order.
 #[derive(Default)]
 pub(in crate::node::replica) struct ScoreIndex {
@@ -64,7 +70,7 @@ pub(in crate::node::replica) struct ScoreIndex {
     in_use: BTreeMap<Partition, bool>,
     pub(super) ends: ListEnds,
     /// The committed rows of the members that the current batch has changed, by storage key, where the write has read them.
-    former_rows: BTreeMap<Vec<u8>, Option<Row>>,
+    former_rows: BTreeMap<Bytes, Option<Row>>,
     /// No descending entry of this lane precedes this key.
     pub(super) cleaned_upto: Vec<u8>,
     /// The error that interrupted an update. The index is then incomplete, and must not answer reads.
@@ -73,9 +79,9 @@ pub(in crate::node::replica) struct ScoreIndex {
 
 impl ScoreIndex {
     /// Keeps `row`, which a write is about to replace at the storage key `at`, so that the index need not read it again.
-    pub fn note_former_row(&mut self, overlay: &Overlay, at: &[u8], path: &Path, row: Option<&Row>) {
+    pub fn note_former_row(&mut self, overlay: &Overlay, at: &Bytes, path: &Path, row: Option<&Row>) {
         if Type::of_path(path) == Some(Type::SortedSet) && !overlay.touches(Space::Rows, at) {
-            self.former_rows.insert(at.to_vec(), row.cloned());
+            self.former_rows.insert(at.clone(), row.cloned());
         }
     }
 
@@ -120,7 +126,7 @@ impl Replica {
     /// Writes the index changes that follow from the batch's row changes.
     pub(in crate::node::replica) fn update_score_index(&mut self, overlay: &mut Overlay) {
         let changed = pending(overlay, &[]);
-        let mut rules: (Vec<u8>, Rules) = Default::default();
+        let mut rules: (KeyPrefix, Rules) = Default::default();
         for ((prefix, field), paths) in changed {
             if let Some(partition) = prefix.first_chunk() {
                 self.scores.in_use.insert(Partition(u16::from_be_bytes(*partition)), true);
@@ -157,16 +163,17 @@ impl Replica {
         overlay: &mut Overlay,
         prefix: &[u8],
         field: &Bytes,
-        paths: Vec<Path>,
+        paths: Paths,
         rules: &Rules,
     ) -> Result<(), StoreError> {
         let may_count = paths.iter().any(|path| path.component.counts())
             || self.known_mask(overlay, prefix).is_none_or(|mask| mask.has_any(&FIELD_COMPONENTS[1..]));
         let mut object = member_rows(overlay, prefix, field, may_count)?;
-        let new = entries(prefix, field, &rules.current.regrouped(object.clone()));
+        let regrouped = (!rules.current.rows.is_empty()).then(|| rules.current.regrouped(object.clone()));
+        let new = entries(prefix, field, regrouped.as_ref().unwrap_or(&object));
         for path in paths {
-            let at = row_key(prefix, &path);
-            let former = match self.scores.former_rows.remove(&at) {
+            let at = lookup_key(prefix, &path);
+            let former = match self.scores.former_rows.remove(&at[..]) {
                 Some(row) => row,
                 None => get_row(&Overlay::new(overlay.store()), &at)?,
             };
@@ -218,8 +225,8 @@ pub(super) fn pending_elements<'a>(overlay: &'a Overlay, within: &'a [u8]) -> im
 
 /// Returns the other reserved fields that the batch has changed and the index does not reflect yet,
 /// by key prefix and field name, with the changed paths. Only row keys that start with `within` are examined.
-pub(super) fn pending(overlay: &Overlay, within: &[u8]) -> BTreeMap<(Vec<u8>, Bytes), Vec<Path>> {
-    let mut changed: BTreeMap<(Vec<u8>, Bytes), Vec<Path>> = BTreeMap::new();
+pub(super) fn pending(overlay: &Overlay, within: &[u8]) -> BTreeMap<(KeyPrefix, Bytes), Paths> {
+    let mut changed: BTreeMap<(KeyPrefix, Bytes), Paths> = BTreeMap::new();
     for at in overlay.written_keys(Space::Rows, within) {
         let Some((prefix, component, member)) = split_row_key(at) else { continue };
         let name = match component {
@@ -230,7 +237,7 @@ pub(super) fn pending(overlay: &Overlay, within: &[u8]) -> BTreeMap<(Vec<u8>, By
         if name.starts_with(RESERVED) && Type::of_field(name) != Type::List {
             let path = Path::new(component, Bytes::copy_from_slice(member));
             let Some(field) = path.field() else { continue };
-            changed.entry((prefix.to_vec(), field)).or_default().push(path);
+            changed.entry((KeyPrefix::from_slice(prefix), field)).or_default().push(path);
         }
     }
     changed
@@ -244,7 +251,8 @@ pub(in crate::node::replica) fn member_rows(
     may_count: bool,
 ) -> Result<Object, StoreError> {
     let path = Path::new(Component::Field, field.clone());
-    let mut object = Object::new(get_row(overlay, &row_key(prefix, &path))?.map(|row| (path, row)));
+    let (row, mut object) = (get_row(overlay, &lookup_key(prefix, &path))?, Object::default());
+    object.rows.extend(row.map(|row| (path, row)));
     for component in FIELD_COMPONENTS[1..].iter().filter(|_| may_count) {
         let from = row_key(prefix, &Path::new(*component, field_prefix(field)));
         let mut stored = Vec::new();
@@ -341,7 +349,7 @@ pub(super) fn generation_start(prefix: &[u8], generation: Generation) -> Vec<u8>
 }
 
 fn sorted_key(prefix: &[u8], generation: Generation, position: &Position) -> Vec<u8> {
-    [generation_start(prefix, generation), encode_position(position)].concat()
+    [&[TAG][..], prefix, &[ASCENDING][..], &generation.0.to_be_bytes()[..], &encode_position(position)[..]].concat()
 }
 
 /// Returns the index key prefix of the members that are listed without a score, because they have too many expiries.
