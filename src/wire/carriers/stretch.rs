@@ -4,6 +4,7 @@
 //! the rows of the elements, and a row that holds an [`Outline`] and is never stored.
 
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -86,7 +87,8 @@ pub(crate) struct Outline {
 
 impl Outline {
     fn path() -> Path {
-        Path::new(Component::Sibling, Bytes::from([RESERVED, STRETCH].concat()))
+        static NAME: LazyLock<Vec<u8>> = LazyLock::new(|| [RESERVED, STRETCH].concat());
+        Path::new(Component::Sibling, Bytes::from_static(NAME.as_slice()))
     }
 
     /// Returns the row that carries this outline in a reply.

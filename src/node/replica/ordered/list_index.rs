@@ -26,6 +26,7 @@ use crate::data::list::{self, End};
 use crate::data::object::Object;
 use crate::data::row::{Generation, Row};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::arena::Arena;
 use crate::node::replica::{Overlay, Replica, corrupt, decode};
 use crate::ring::record::PROVENANCE_VERSION;
 use crate::storage::{Space, StoreError};
@@ -92,9 +93,9 @@ pub(super) fn shareable(parts: &[&[u8]]) -> Bytes {
     Bytes::from_owner(all)
 }
 
-fn entry_value(hash: u64, row: &[u8]) -> Vec<u8> {
+fn entry_value(arena: &mut Arena, hash: u64, row: &[u8]) -> Bytes {
     let copy: &[u8] = if row.len() <= COPY_BYTES_MAX { row } else { &[] };
-    [&[UNLINKED][..], &hash.to_be_bytes()[..], copy].concat()
+    arena.concat(&[&[UNLINKED][..], &hash.to_be_bytes()[..], copy])
 }
 
 /// Returns the hash of the element's dots in an entry's value.
@@ -167,12 +168,13 @@ impl Chain {
 
 /// Counts an element in the chain of its generations, and returns the key and the value of its entry.
 fn add(
+    arena: &mut Arena,
     chains: &mut Vec<Chain>,
     prefix: &[u8],
     id: &[u8],
     Indexed { generations, hash }: Indexed,
     row: &[u8],
-) -> (Vec<u8>, Vec<u8>) {
+) -> (Bytes, Bytes) {
     let at = chains.partition_point(|chain| chain.generations < generations);
     if chains.get(at).is_none_or(|chain| chain.generations != generations) {
         chains.insert(at, Chain { generations, length: 0, digest: 0, ends: [None, None] });
@@ -184,7 +186,7 @@ fn add(
             chain.ends[end as usize] = Some(Bytes::copy_from_slice(id));
         }
     }
-    (chain.key(prefix, id).to_vec(), entry_value(hash, row))
+    (arena.concat(&[&chain.key(prefix, id)[..]]), entry_value(arena, hash, row))
 }
 
 impl Replica {
@@ -204,7 +206,7 @@ impl Replica {
             if let Some(row) = overlay.get(Space::Rows, at)?
                 && let Some(indexed) = Indexed::of(&decode(&row, "a row")?, rules)
             {
-                let (key, value) = add(&mut chains, prefix, id, indexed, &row);
+                let (key, value) = add(&mut self.arena, &mut chains, prefix, id, indexed, &row);
                 overlay.put(Space::Meta, key, value);
             }
         }
@@ -212,9 +214,9 @@ impl Replica {
         if self.cluster_version < PROVENANCE_VERSION {
             chains.iter().try_for_each(|chain| legacy::link(overlay, prefix, chain, changed))?;
         }
-        match section_start(prefix, LIST_HEADER) {
+        match self.arena.concat(&[&[TAG][..], prefix, &[LIST_HEADER][..]]) {
             header if chains.is_empty() => overlay.delete(Space::Meta, header),
-            header => overlay.put(Space::Meta, header, codec::encode(&chains)),
+            header => overlay.put(Space::Meta, header, self.arena.encode(&chains)),
         }
         if self.planted != InjectedBug::IndexHeadsKept {
             self.objects.set_head(prefix, LIST_HEADER, Some(Arc::new(Head::List(chains))));
@@ -255,7 +257,7 @@ impl Replica {
         for (id, at, hash) in removed {
             let is_counted = self.planted == InjectedBug::ListCountStale && overlay.get(Space::Rows, at)?.is_some();
             (chain.length, chain.digest) = (chain.length.saturating_sub(u64::from(!is_counted)), chain.digest ^ hash);
-            overlay.delete(Space::Meta, chain.key(prefix, id).to_vec());
+            overlay.delete(Space::Meta, self.arena.concat(&[&chain.key(prefix, id)[..]]));
         }
         Ok(())
     }
@@ -263,9 +265,11 @@ impl Replica {
 
 /// Returns the index entries that the rows of one key imply, for the simulator to compare with the stored ones.
 pub(super) fn implied_by(prefix: &[u8], object: &Object) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let mut chains = Vec::new();
+    let (mut arena, mut chains) = (Arena::default(), Vec::new());
     let mut entries = Vec::from_iter(object.rows.iter().filter_map(|(path, row)| {
-        Some(add(&mut chains, prefix, &list::id_at(path)?, Indexed::of(row, object)?, &codec::encode(row)))
+        let (key, value) =
+            add(&mut arena, &mut chains, prefix, &list::id_at(path)?, Indexed::of(row, object)?, &codec::encode(row));
+        Some((key.to_vec(), value.to_vec()))
     }));
     entries.extend((!chains.is_empty()).then(|| (section_start(prefix, LIST_HEADER), codec::encode(&chains).to_vec())));
     entries

@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use crate::data::collect::CollectTree;
 use crate::data::context::Context;
@@ -60,7 +61,7 @@ fn is_in(stretch: &Stretch, path: &Path, end: Option<&Bytes>) -> bool {
 
 /// Continues the explained replies with the rows of the base.
 fn extend(stretch: &Stretch, replies: &mut [OwnerReply], hinted: &[Delta]) -> Option<Aligned> {
-    let outlines: Vec<Outline> = replies.iter().map(|(rows, _)| Outline::of(rows)).collect::<Option<_>>()?;
+    let outlines: SmallVec<[Outline; 3]> = replies.iter().map(|(rows, _)| Outline::of(rows)).collect::<Option<_>>()?;
     let mut all = Context::default();
     replies.iter().for_each(|(_, context)| all.join(context));
     // An owner that lacks an expiry row or a marker counts elements that are not live.
@@ -70,11 +71,13 @@ fn extend(stretch: &Stretch, replies: &mut [OwnerReply], hinted: &[Delta]) -> Op
     // A replica that answers alone gives no causal context.
     let has_rule =
         |at: usize, dot: Dot| replies[at].1.contains(dot) || replies[at].0.values().any(|row| row.holds(dot));
-    let lacks_rules = Vec::from_iter((0..replies.len()).map(|at| !rules.iter().all(|dot| has_rule(at, *dot))));
+    let lacks_rules =
+        SmallVec::<[bool; 8]>::from_iter((0..replies.len()).map(|at| !rules.iter().all(|dot| has_rule(at, *dot))));
     let at = (0..replies.len()).min_by_key(|at| (lacks_rules[*at], replies[*at].1.lacks(&all)))?;
-    let (base, base_rows, known) = (&outlines[at], replies[at].0.clone(), replies[at].1);
+    let (base, known) = (&outlines[at], replies[at].1);
+    let base_rows = (replies.len() > 1).then(|| replies[at].0.clone());
     let are_changes_complete = stretch.since.as_ref().is_some_and(|since| known.covers(since));
-    let (mut changes, mut ends) = (hinted_changes(hinted), vec![base.end.clone()]);
+    let (mut changes, mut ends) = (hinted_changes(hinted), SmallVec::from_buf([base.end.clone()]));
     for ((rows, context), outline) in replies.iter_mut().zip(&outlines) {
         let own = match &outline.changes {
             Some(own) if are_changes_complete => &own[..],
@@ -85,7 +88,7 @@ fn extend(stretch: &Stretch, replies: &mut [OwnerReply], hinted: &[Delta]) -> Op
             }
         };
         let changed: BTreeSet<Path> = own.iter().map(|change| list::path(&change.id)).collect_tree();
-        for (path, row) in base_rows.iter().filter(|(path, _)| path.component == Component::Field) {
+        for (path, row) in base_rows.iter().flatten().filter(|(path, _)| path.component == Component::Field) {
             if !is_in(stretch, path, outline.end.as_ref()) && !changed.contains(path) {
                 rows.insert(path.clone(), row.clone());
             }
@@ -101,7 +104,7 @@ fn extend(stretch: &Stretch, replies: &mut [OwnerReply], hinted: &[Delta]) -> Op
     let outside = changes.iter().filter(|change| !stretch.contains(&change.id, end.as_ref()));
     let distinct: BTreeSet<(&Bytes, i8)> = outside.map(|change| (&change.id, change.growth)).collect_tree();
     let growth: i64 = distinct.into_iter().map(|(_, growth)| i64::from(growth)).sum();
-    let listed = base_rows.keys().filter(|path| is_in(stretch, path, end.as_ref())).count();
+    let listed = replies[at].0.keys().filter(|path| is_in(stretch, path, end.as_ref())).count();
     let unlisted = base.length.saturating_add_signed(growth - listed as i64);
     Some(Aligned { end, count: base.count, unlisted, is_exact, context: (!is_exact).then(|| known.clone()) })
 }

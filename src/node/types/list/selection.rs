@@ -1,6 +1,7 @@
 //! Picks the elements that a list operation returns, removes or writes beside, while they pass by in order.
 
 use bytes::Bytes;
+use smallvec::{SmallVec, smallvec};
 
 use crate::data::extended::Access;
 use crate::data::list::{self, Element, End, ListOp};
@@ -50,11 +51,11 @@ fn end_of(signed: i64) -> End {
 }
 
 /// Returns the passes that `op` needs, at least one. Only a range with indexes from both ends uses the `length`.
-fn passes(op: &ListOp, length: u64) -> Vec<Pass> {
+fn passes(op: &ListOp, length: u64) -> SmallVec<[Pass; 2]> {
     let or_all = |count: u64| if count == 0 { u64::MAX } else { count };
     let span = |first: i64, last: i64| u64::try_from(last.saturating_sub(first).saturating_add(1)).unwrap_or(0);
     let absolute = |index: i64| if index < 0 { index.saturating_add_unsigned(length) } else { index };
-    vec![match *op {
+    let only = match *op {
         ListOp::Push { end, .. } => Pass { from: end, skip: 0, take: 1 },
         ListOp::Pop { end, count } => Pass { from: end, skip: 0, take: count },
         ListOp::Length | ListOp::Insert { before: true, .. } => Pass::at(0, 1),
@@ -71,12 +72,15 @@ fn passes(op: &ListOp, length: u64) -> Vec<Pass> {
         }
         ListOp::Trim { start: 0, stop } => Pass::beyond(stop, End::Right),
         ListOp::Trim { start, stop: -1 } => Pass::beyond(start, End::Left),
-        ListOp::Trim { start, stop } => return vec![Pass::beyond(start, End::Left), Pass::beyond(stop, End::Right)],
+        ListOp::Trim { start, stop } => {
+            return smallvec![Pass::beyond(start, End::Left), Pass::beyond(stop, End::Right)];
+        }
         ListOp::Page { from, skip, limit, .. } => Pass { from, skip, take: limit.clamp(1, PAGE_PLACES).into() },
         // These operations read only the elements that they name.
         ListOp::RemoveId { .. } | ListOp::RemoveIds { .. } | ListOp::RemoveEqual { .. } => Pass::at(0, u64::MAX),
         ListOp::Import { .. } => Pass::at(0, 0),
-    }]
+    };
+    smallvec![only]
 }
 
 /// The elements that an operation has picked so far.

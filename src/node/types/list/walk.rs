@@ -131,7 +131,7 @@ impl ListWalk {
         let mut elements = list::elements(evaluated, self.stretch.from, wall_ms);
         elements.retain(|element| self.stretch.contains(&element.id, end.as_ref()));
         if let Some(Element { id, .. }) = elements.first().filter(|_| self.witness.is_none()) {
-            self.witness = rows.rows.get(&list::path(id)).map(|row| (list::path(id), row.clone()));
+            self.witness = rows.rows.get_key_value(&list::path(id)).map(|(path, row)| (path.clone(), row.clone()));
         }
         if self.stretch.after.is_none() && end.is_none() {
             self.selection = Selection::of_whole(&self.selection.op, evaluated, wall_ms);
