@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::unit::LockId;
-use crate::data::id::{NodeId, OpId};
+use crate::data::id::OpId;
 use crate::data::op::{Key, Op, Reply, RequestError};
 
 /// The most requests that one bundle runs.
@@ -23,8 +23,8 @@ pub(crate) struct Bundle {
 /// The condition under which the owner runs a bundle.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) enum Turn {
-    /// No unit holds the keys. The bundle goes to the first reachable owner, unless a probe has already found the `owner`.
-    Free { owner: Option<NodeId> },
+    /// No unit holds the keys. The bundle goes to the first reachable owner, unless a `probe` has already found one.
+    Free { probe: Option<LockId> },
     /// The bundle's transaction holds the keys. With a `stamp`, the transaction may still be queued for them.
     Held { lock_id: LockId, stamp: Option<u64> },
 }
@@ -70,17 +70,21 @@ pub(crate) enum Verdict {
 pub(crate) enum Decline {
     /// The bundle was not sent, because its owner may have failed. The driver probes the owners first.
     OwnerUnheard,
-    /// A transaction with a lower stamp still needs a key. The driver sends the bundle again.
+    /// Another unit still needs a key. The driver sends the bundle again.
     Queued,
     /// The owner lacks the script's source.
     NoSource,
-    /// The cause may soon pass, like a held key or an unconfirmed copy.
+    /// The cause may soon pass, like an unconfirmed copy.
     NotNow,
     /// The work exceeds a limit, leaves its slot, or contains a command that no bundle runs.
     Unfit,
 }
 
 impl Bundle {
+    pub fn is_script(&self) -> bool {
+        matches!(self.work, Work::Script { .. })
+    }
+
     /// Returns true if the bundle may belong to a transaction on several keys, whose driver repeats a failed command.
     pub fn may_be_repeated(&self) -> bool {
         matches!(self.turn, Turn::Held { .. }) || self.work.commands().windows(2).any(|pair| pair[0].key != pair[1].key)
@@ -97,4 +101,9 @@ impl Work {
     pub fn commands(&self) -> &[Command] {
         if let Self::Commands(commands) = self { commands } else { &[] }
     }
+}
+
+/// Returns true for a read that has no limit of its own, because the frontends send it in pages.
+pub(crate) fn is_unbounded_read(op: &Op) -> bool {
+    matches!(op, Op::SetMembers | Op::HashAll)
 }

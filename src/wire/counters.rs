@@ -130,7 +130,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("counter_rows_dropped_total", "removed counter rows garbage-collected"),
     (CPU_LIMIT, "CPU quota of the container when the node started, in thousandths of a core; absent without one"),
     ("confirmed_requests_total", "read phases in which this owner's confirmed copy stood for a quorum"),
-    ("deferred_writes_total", "writes that replicated together after their transaction or script had run"),
+    ("deferred_writes_total", "writes of scripts whose replication did not hold their script up"),
     ("counts_reset_total", "overwrites that needed a second write to remove increments held by other owners"),
     ("deadlines_dropped_total", "expiry rows garbage-collected"),
     (DEFAULT_USER_OPEN, "1 if other users exist while the user `default` has every right and needs no password"),

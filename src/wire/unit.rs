@@ -73,7 +73,7 @@ pub(crate) enum Action {
     Context { node: NodeId },
     /// Returns true if the owner `node` may have applied a write to the key that the encoded context `since` lacks.
     Changed { node: NodeId, since: Bytes },
-    /// Like `Lock`, and has the owner confirm its copy of the key when it grants the lock. Needs cluster version 8.
+    /// Like `Lock`, and has the owner confirm its copy of the key. Needs cluster version 8.
     LockAndConfirm { unit: u64, claim: Claim, waited_us: u64, wait_us: u64 },
     /// Only a node of protocol 8 sends this. The owner declines it, and that node then sends `Run`.
     Step { lock_id: LockId, place: Place, is_last: bool, is_timed: bool },
@@ -81,7 +81,7 @@ pub(crate) enum Action {
     Defer(LockId),
     /// Only a node of protocol 8 sends this, for writes that an earlier process of the owner has deferred. It fails.
     Settle { lock_id: LockId, writes: u32 },
-    /// Does nothing at the owner that would grant a lock, so that the receipt names that owner. Needs cluster version 8.
+    /// Announces a bundle to the owner that would grant a lock. The receipt names that owner. Needs cluster version 8.
     Prepare { unit: u64 },
     /// Only a node of protocol 8 sends this. The owner declines it, and that node then sends `LockAndConfirm`.
     Take { lock_id: LockId, place: Place, waited_us: u64 },
@@ -104,7 +104,7 @@ impl Action {
             Action::Step { lock_id, .. } | Action::Defer(lock_id) | Action::Settle { lock_id, .. } => Some(*lock_id),
             Action::Take { lock_id, .. } | Action::Stamp { lock_id, .. } => Some(*lock_id),
             Action::Bundle(bundle) => match bundle.turn {
-                Turn::Free { owner } => owner.map(|node| LockId { unit: 0, node }),
+                Turn::Free { probe } => probe,
                 Turn::Held { lock_id, .. } => Some(lock_id),
             },
             Action::Context { node } | Action::Changed { node, .. } => Some(LockId { unit: 0, node: *node }),

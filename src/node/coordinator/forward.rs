@@ -222,6 +222,9 @@ impl Coordinator {
             return Ok(());
         }
         let running = self.unpark(ticket).expect("looked up just above");
+        if let (Some(_), Ok(reply)) = (&running.unit.action, &response.result) {
+            self.note_unit_reply(cx, from, &running, reply);
+        }
         let Some(running) = self.keep_waiting(cx, running, &response)? else { return Ok(()) };
         let again = matches!(
             response.result,

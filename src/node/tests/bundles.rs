@@ -53,7 +53,7 @@ impl Cluster {
     }
 
     fn probed(&self) -> Turn {
-        Turn::Free { owner: Some(self.nodes[0].0) }
+        Turn::Free { probe: Some(self.lock_id(0)) }
     }
 
     fn next_op_id(&mut self) -> Option<OpId> {
@@ -170,7 +170,7 @@ fn a_rollback_leaves_no_dot_or_row() {
 fn a_bundle_is_declined_if_a_key_stays_held_or_the_owner_has_missed_a_write() {
     let mut cluster = Cluster::new();
     cluster.lock_firmly(5, "k").unwrap();
-    assert_eq!(cluster.run_bundle(1, vec![(NEAR, put("v")), ("k", put("v"))]), NOT_NOW);
+    assert_eq!(cluster.run_bundle(1, vec![(NEAR, put("v")), ("k", put("v"))]), Verdict::Declined(Decline::Queued));
     assert_eq!(cluster.run(2, NEAR, Op::Get), Reply::Value(None));
     (cluster.repairs, cluster.cut) = (false, [(1, 0)].into());
     cluster.run(1, NEAR, put("missed"));
@@ -186,10 +186,60 @@ fn a_bundle_is_not_sent_to_an_owner_that_may_have_failed() {
         cluster.wait(5);
         cluster.cut.extend([(0, 1), (1, 0)]);
         cluster.tick(200);
-        let ticket = cluster.send_bundle(1, Turn::Free { owner: None }, vec![("k", append())]);
+        let ticket = cluster.send_bundle(1, Turn::Free { probe: None }, vec![("k", append())]);
         let verdict = cluster.answer(ticket).0.result.ok().and_then(|reply| Verdict::of(&reply));
         assert_eq!(verdict, (planted == InjectedBug::None).then_some(Verdict::Declined(Decline::OwnerUnheard)));
     }
+}
+
+#[test]
+fn only_a_script_skips_the_probe_and_only_just_after_a_reply() {
+    let (mut cluster, turn) = (Cluster::new(), Turn::Free { probe: None });
+    cluster.nodes[0].1.set_interpreter(Arc::new(Fixed(Vec::new())));
+    let is_sent = |cluster: &mut Cluster, action: Action| {
+        let ticket = cluster.act(1, "k", action, Op::Exists);
+        cluster.verdict(ticket) != Verdict::Declined(Decline::OwnerUnheard)
+    };
+    let work = Work::Script { declared: vec![Key::new("k")], is_read_only: false, call: Bytes::new() };
+    let (script, transaction) =
+        (Action::Bundle(Box::new(Bundle { turn, work })), cluster.bundle_of(turn, vec![("k", append())]));
+    cluster.act(1, "k", Action::Prepare { unit: 7 }, Op::Exists);
+    assert!(is_sent(&mut cluster, script.clone()));
+    assert!(!is_sent(&mut cluster, transaction));
+    // The owner's writes still arrive.
+    cluster.cut.insert((1, 0));
+    cluster.tick(200);
+    cluster.run(0, "k", put("v"));
+    assert!(!is_sent(&mut cluster, script));
+}
+
+#[test]
+fn a_probed_transaction_takes_three_round_trips_and_counts_at_its_driver() {
+    for driver in [1, 3] {
+        let mut cluster = Cluster { delay_us: ROUND_TRIP_US / 2, ..Cluster::of(&["a", "b", "c", "d"], 1) };
+        let (began_us, turn) = (cluster.now.mono_us, Turn::Free { probe: Some(cluster.lock_id(7)) });
+        let probe = cluster.act(driver, "k", Action::Prepare { unit: 7 }, Op::Exists);
+        cluster.answer(probe).0.result.unwrap();
+        let ticket = cluster.send_bundle(driver, turn, vec![("k", append()), (NEAR, append()), ("k", Op::Get)]);
+        assert_eq!(cluster.verdict(ticket), replies([Reply::Integer(1), Reply::Integer(1), text("x")]));
+        assert_eq!((cluster.now.mono_us - began_us) / ROUND_TRIP_US, 3);
+        let names = ["reads_total", "writes_total", "units_total"];
+        let counts = [driver, 0].map(|node| names.map(|name| cluster.nodes[node].1.status().stats.get(name)));
+        assert_eq!(counts, [[1, 2, 0], [0, 0, 2]]);
+    }
+}
+
+#[test]
+fn a_lock_is_confirmed_while_its_unit_waits() {
+    let mut cluster = Cluster::distant();
+    cluster.lock_firmly(5, "k").unwrap();
+    let lock = Action::LockAndConfirm { unit: 6, claim: Claim::Firm, waited_us: 0, wait_us: 150_000 };
+    cluster.act(0, "k", lock, Op::Exists);
+    (0..80).for_each(|_| cluster.tick(1));
+    cluster.act(0, "k", Action::End(cluster.lock_id(5)), Op::Exists);
+    let (began_us, read) = (cluster.now.mono_us, cluster.act(0, "k", Action::Run(cluster.lock_id(6)), Op::Get));
+    assert_eq!(cluster.answer(read).0.result, Ok(Reply::Value(None)));
+    assert_eq!(cluster.now.mono_us, began_us);
 }
 
 #[test]

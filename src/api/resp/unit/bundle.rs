@@ -24,7 +24,7 @@ use crate::node::coordinator::waited_too_long;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::slot::slot;
 use crate::wire::bundle::{self, Bundle, COMMANDS_MAX, Command, Decline, Turn, Verdict};
-use crate::wire::unit::Action;
+use crate::wire::unit::{Action, LockId};
 
 /// The most bytes of keys and values in the commands of one bundle.
 const COMMANDS_BYTES_MAX: usize = 256 << 10;
@@ -100,7 +100,7 @@ impl Runner {
         commands
     }
 
-    async fn send_bundle(&self, turn: Turn, work: bundle::Work, terms: RequestOptions) -> Sent {
+    pub(super) async fn send_bundle(&self, turn: Turn, work: bundle::Work, terms: RequestOptions) -> Sent {
         let declined = Ok(Verdict::Declined(Decline::NotNow));
         let Some(key) = work.keys().next().cloned() else { return (declined, Receipt::default()) };
         let mut request = action_request(key, Action::Bundle(Box::new(Bundle { turn, work })), terms);
@@ -117,39 +117,56 @@ impl Runner {
 
     /// Returns the turn of a bundle at the first owner of `key` that answers.
     async fn probe(&self, key: &Key, terms: RequestOptions) -> Option<Turn> {
-        let Response { result, receipt } = send_action(&self.backend, key, Action::Prepare { unit: 0 }, terms).await;
-        (result.is_ok() && self.check_client().is_ok()).then_some(Turn::Free { owner: receipt.coordinator })
+        let unit = self.backend.random_u64();
+        let Response { result, receipt } = send_action(&self.backend, key, Action::Prepare { unit }, terms).await;
+        let node = receipt.coordinator.filter(|_| result.is_ok() && self.check_client().is_ok())?;
+        Some(Turn::Free { probe: Some(LockId { unit, node }) })
     }
 
-    /// Runs a script at the first reachable owner of its keys, without locks.
-    pub(super) async fn send_free(&self, work: bundle::Work, terms: RequestOptions) -> Sent {
-        let sent = self.send_bundle(Turn::Free { owner: None }, work.clone(), terms).await;
-        let key = work.keys().next().cloned();
-        if let (Ok(Verdict::Declined(Decline::OwnerUnheard)), Some(key)) = (&sent.0, key)
-            && let Some(turn) = Box::pin(self.probe(&key, terms)).await
-        {
-            return self.send_bundle(turn, work, terms).await;
+    /// Returns the turn in which a declined bundle is sent again, or `None` if its unit must take the locks. A unit under locks
+    /// keeps other bundles waiting, so one wait in vain must not make those take locks too.
+    pub(super) async fn next_turn(
+        &self,
+        reason: Decline,
+        key: &Key,
+        terms: RequestOptions,
+        began_us: u64,
+    ) -> Option<Turn> {
+        let may_wait = mono_us() - began_us < terms.timeout_us / 4 && self.check_client().is_ok();
+        match reason {
+            Decline::OwnerUnheard => Box::pin(self.probe(key, terms)).await,
+            Decline::Queued if may_wait => Some(Turn::Free { probe: None }),
+            _ => None,
         }
-        sent
+    }
+
+    /// Returns true if the first owner of `key` that is up is another node.
+    fn is_remote(&self, key: &Key) -> bool {
+        let Some(view) = self.backend.member().map(|node| node.view()) else { return false };
+        let first = view.owners(view.partition_of(&key.bytes)).find(|owner| view.is_up(*owner));
+        first.is_some_and(|owner| owner != self.backend.me())
     }
 
     /// Runs a whole transaction as one bundle, without locks. Returns false if it has changed nothing. A failed command on one of
     /// the `dispensable` keys is repeated.
     pub(super) async fn run_whole(&mut self, remaining: &mut Remaining, dispensable: &[Key]) -> bool {
-        let mut next = Some(Turn::Free { owner: None });
+        let (mut next, began_us) = (Some(Turn::Free { probe: None }), mono_us());
         while let Some(turn) = next.take() {
             let (commands, sent_us) = (self.next_commands(remaining), mono_us());
             if commands.is_empty() || commands.len() < remaining.steps.len() {
                 break;
             }
             let terms = remaining.steps[0].1.terms;
+            if matches!(turn, Turn::Free { probe: None }) && self.is_remote(&commands[0].key) {
+                next = Box::pin(self.probe(&commands[0].key, terms)).await;
+                continue;
+            }
             let sent = self.send_bundle(turn, bundle::Work::Commands(commands.clone()), terms).await;
             match &sent.0 {
-                Ok(Verdict::Declined(Decline::OwnerUnheard)) => {
-                    next = Box::pin(self.probe(&commands[0].key, terms)).await;
+                Ok(Verdict::Declined(reason)) => {
+                    next = self.next_turn(*reason, &commands[0].key, terms, began_us).await;
                     continue;
                 }
-                Ok(Verdict::Declined(_)) => break,
                 Ok(Verdict::Results(results)) if results.iter().all(Result::is_ok) => {}
                 _ => {
                     let mut locks = self.declare(Vec::new(), None, terms);

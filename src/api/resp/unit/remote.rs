@@ -18,7 +18,7 @@ use crate::data::consistency::{Level, Receipt};
 use crate::data::op::{Op, Request, RequestError};
 use crate::data::terms::Terms;
 use crate::host::clock::mono_us;
-use crate::wire::bundle::{Decline, Verdict, Work};
+use crate::wire::bundle::{Decline, Turn, Verdict, Work};
 use crate::wire::codec;
 use crate::wire::proxy::ScriptCall;
 
@@ -49,11 +49,12 @@ impl Runner {
             max_age_ms: None,
             session: None,
         };
+        let (mut turn, began_us) = (Turn::Free { probe: None }, mono_us());
         loop {
             self.check_client().ok()?;
             let encoded = codec::encode(&(invocation.id, &call));
             let work = Work::Script { declared: invocation.declared.clone(), is_read_only, call: encoded };
-            let (verdict, receipt) = self.send_free(work, terms).await;
+            let (verdict, receipt) = self.send_bundle(turn, work, terms).await;
             let cause = match verdict {
                 Ok(Verdict::Declined(Decline::NoSource)) if call.source.is_none() => {
                     call.source = Some(source.clone());
@@ -63,7 +64,10 @@ impl Runner {
                     self.server.scripts.keep_from_lanes(invocation.id, mono_us());
                     return None;
                 }
-                Ok(Verdict::Declined(_)) => return None,
+                Ok(Verdict::Declined(reason)) => {
+                    turn = self.next_turn(reason, invocation.declared.first()?, terms, began_us).await?;
+                    continue;
+                }
                 Ok(Verdict::Script { reply, failure }) => match codec::decode(&reply, reply.len()) {
                     Ok(result) => return Some(self.finish_script(result, failure, receipt)),
                     Err(_) => malformed(),
@@ -102,7 +106,9 @@ impl Runner {
         let keeps_zone = ![consistency.read, consistency.write].contains(&Level::LocalQuorum)
             || view.zone_of(owner) == view.zone_of(self.backend.me());
         let is_plain = terms.fallback.is_none() && terms.max_age_ms.is_none();
-        (keeps_zone && is_plain).then_some(RequestOptions { consistency, ..invocation.terms })
+        // The owner would decline the bundle, because it could not confirm its copy.
+        let may_confirm = !view.is_changing() && (consistency.read != Level::Count(1) || view.owner_count() == 1);
+        (keeps_zone && is_plain && may_confirm).then_some(RequestOptions { consistency, ..invocation.terms })
     }
 
     /// Returns the reply of a script that has run to its end. With a `failure`, a write has not met its level.

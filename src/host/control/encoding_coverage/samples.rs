@@ -398,7 +398,7 @@ fn bundles() -> String {
         bundle::Command { key, op: Op::Deadline, op_id: Some(OpId([9; 16])), is_timed: true, releases: false };
     let bundle = |turn, work| Action::Bundle(Box::new(Bundle { turn, work }));
     let actions = [
-        bundle(Turn::Free { owner: Some(NodeId(3)) }, script),
+        bundle(Turn::Free { probe: Some(lock_id) }, script),
         bundle(Turn::Held { lock_id, stamp: Some(4) }, Work::Commands(vec![command])),
         Action::Propose { unit: 2 },
         Action::Stamp { lock_id, stamp: 4 },

@@ -133,9 +133,12 @@ fn has_cached_string(cx: &mut RequestContext, running: &InFlightRequest) -> Resu
 }
 
 impl Confirmation {
-    /// Returns true if a unit that begins at `now_us` could use the confirmation for only a small part of the usual time.
-    fn ends_soon(&self, now_us: u64) -> bool {
-        matches!(self, Self::Given(confirmed) if confirmed.ends_us < now_us + UNIT_US / 4)
+    /// Returns true if a unit that begins at `now_us` need not ask again.
+    pub fn lasts(&self, now_us: u64) -> bool {
+        match self {
+            Self::Given(confirmed) => confirmed.ends_us >= now_us + UNIT_US / 4,
+            other => matches!(other, Self::Asked(_)),
+        }
     }
 
     /// Makes a write ask again, because an earlier attempt may have run since its question. Returns true if it had an answer.
@@ -261,11 +264,12 @@ impl Coordinator {
         cx: &mut RequestContext,
         running: &InFlightRequest,
         theirs: &Arc<Context>,
+        probed_us: Option<u64>,
     ) -> Result<Confirmation, StoreError> {
         let Origin::Peer { node, .. } = running.origin else { return Ok(Confirmation::Unasked) };
         let Some(acks) = pair_of(cx, running, node) else { return Ok(Confirmation::Unasked) };
         if !running.request.fresh
-            || !self.vouchers.is_young(cx, running, theirs)
+            || !self.vouchers.is_young(cx, running, theirs, probed_us)
             || !may_confirm(cx, running.partition)?
         {
             return Ok(Confirmation::Unasked);
@@ -325,7 +329,10 @@ impl Coordinator {
     ) -> Result<(), StoreError> {
         let Some(question) = self.questions.0.remove(&ticket) else { return Ok(()) };
         if let Asker::Unit(unit) = question.by {
-            let held = self.units.confirmation(&question.key, unit).into_iter();
+            let claimant = self.units.claimant(&question.key, unit).and_then(|waiting| self.running.get_mut(&waiting));
+            let probe = self.bundles.probes.get_mut(&(question.partition, unit));
+            let early = claimant.map(|running| &mut running.confirmation).or(probe.map(|(_, asked)| asked));
+            let held = self.units.confirmation(&question.key, unit).into_iter().chain(early);
             let asking = held.filter(|it| matches!(it, Confirmation::Asked(asked) if *asked == ticket));
             asking.for_each(|held| *held = outcome.clone());
         }
@@ -352,21 +359,35 @@ impl Coordinator {
         self.park(ticket, running);
     }
 
-    /// Returns a bundle once its confirmation is given or refused. Its voucher or its lock may save the question.
+    /// Asks for the confirmation of the bundle that follows a probe, unless that bundle will bring a voucher.
+    pub(in crate::node::coordinator) fn confirm_probe(
+        &mut self,
+        cx: &mut RequestContext,
+        running: &InFlightRequest,
+        unit: u64,
+    ) -> Result<(), StoreError> {
+        let Origin::Peer { node, .. } = running.origin else { return Ok(()) };
+        let will_vouch = cx.view.is_owner(running.partition, node) && pair_of(cx, running, node).is_some();
+        let confirmation = if will_vouch { Confirmation::Unasked } else { self.ask_contexts(cx, running, Some(unit))? };
+        self.bundles.note_probe((running.partition, unit), cx.now.mono_us, confirmation);
+        Ok(())
+    }
+
+    /// Returns a bundle once its confirmation is given or refused. Its voucher, its probe or its lock may save the question.
     pub(in crate::node::coordinator) fn confirm_bundle(
         &mut self,
         cx: &mut RequestContext,
         mut running: Box<InFlightRequest>,
     ) -> Result<Option<Box<InFlightRequest>>, StoreError> {
+        let unit = running.lock_id().map_or(0, |lock_id| lock_id.unit);
+        let (probed_us, early) = self.bundles.probes.remove(&(running.partition, unit)).unzip();
         if let Confirmation::Vouched(theirs) = &running.confirmation {
-            running.confirmation = self.redeem(cx, &running, theirs)?;
+            running.confirmation = self.redeem(cx, &running, theirs, probed_us)?;
         }
         if matches!(running.confirmation, Confirmation::Unasked) {
-            let unit = running.lock_id().map_or(0, |lock_id| lock_id.unit);
-            running.confirmation = match self.units.confirmation(&running.request.key, unit).cloned() {
-                Some(held @ (Confirmation::Asked(_) | Confirmation::Given(_))) if !held.ends_soon(cx.now.mono_us) => {
-                    held
-                }
+            let early = early.or_else(|| self.units.confirmation(&running.request.key, unit).cloned());
+            running.confirmation = match early {
+                Some(early) if early.lasts(cx.now.mono_us) => early,
                 _ => self.ask_contexts(cx, &running, Some(unit))?,
             };
         }
@@ -398,7 +419,7 @@ impl Coordinator {
         let is_unasked = |confirmation: &Confirmation| matches!(confirmation, Confirmation::Unasked) && is_wanted;
         if may_ask && (is_unasked(&confirmation) || matches!(confirmation, Confirmation::Vouched(_))) {
             if let Confirmation::Vouched(theirs) = &confirmation {
-                confirmation = self.redeem(cx, &running, theirs)?;
+                confirmation = self.redeem(cx, &running, theirs, None)?;
             }
             if is_unasked(&confirmation) {
                 confirmation = self.ask_contexts(cx, &running, None)?;

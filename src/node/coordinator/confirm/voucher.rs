@@ -41,13 +41,21 @@ pub(in crate::node::coordinator) struct Vouchers {
 }
 
 impl Vouchers {
-    /// Returns true if `seen` was certainly taken so recently that the sender of `running` still waits for it.
-    pub fn is_young(&self, cx: &RequestContext, running: &InFlightRequest, seen: &Context) -> bool {
+    /// Returns true if `seen` was certainly taken so recently that the sender of `running` still waits for it. The voucher of a
+    /// bundle is younger than its probe, which has arrived at `probed_us`.
+    pub fn is_young(
+        &self,
+        cx: &RequestContext,
+        running: &InFlightRequest,
+        seen: &Context,
+        probed_us: Option<u64>,
+    ) -> bool {
         let since_us = cx.now.mono_us.saturating_sub(YOUNG_US.min(running.request.timeout_us / 4));
         let mut recent = self.recent.get(&running.partition).into_iter().flatten();
         recent
             .find(|(_, at_us)| *at_us > since_us)
             .is_some_and(|(dot, _)| seen.greatest(dot.incarnation) >= dot.counter)
+            || probed_us.is_some_and(|at_us| at_us > since_us)
             || cx.options.planted == InjectedBug::OldVouchersTrusted
     }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::lock::Part;
 use super::trial::{Done, Ran};
-use crate::data::id::NodeId;
+use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, Op, Reply, RequestError, Response};
 use crate::node::coordinator::confirm::confirmation::Confirmation;
 use crate::node::coordinator::node_set::NodeSet;
@@ -21,10 +21,12 @@ use crate::node::shortcuts::Shortcut;
 use crate::storage::StoreError;
 use crate::wire::bundle::{Bundle, Decline, Turn, Verdict};
 use crate::wire::message::Ticket;
-use crate::wire::unit::Action;
+use crate::wire::unit::{Action, LockId};
 
-/// A bundle is sent only once, so its owner must have been heard within this time plus a round trip, or else be probed.
+/// A script needs no probe if its owner has answered a unit within this time plus a round trip.
 const HEARD_US: u64 = 20_000;
+/// A shard forgets all probes once this many await their bundles. Each of those bundles then takes another round trip.
+const PROBES_MAX: usize = 4_096;
 
 /// Runs scripts on the thread of a lane.
 pub(crate) trait Interpreter: Send + Sync {
@@ -55,9 +57,20 @@ pub(in crate::node::coordinator) struct Bundles {
     pub done: Option<Done>,
     /// Each of these has a write in flight, whose deadline is the bundle's.
     settling: BTreeMap<Ticket, Settling>,
+    /// The time of arrival and the confirmation of each unit's probe.
+    pub probes: BTreeMap<(Partition, u64), (u64, Confirmation)>,
+    /// The time of each owner's latest reply to a unit. Other messages do not show that the owner receives any.
+    answered_us: BTreeMap<NodeId, u64>,
 }
 
 impl Bundles {
+    pub fn note_probe(&mut self, name: (Partition, u64), now_us: u64, confirmation: Confirmation) {
+        if self.probes.len() >= PROBES_MAX {
+            self.probes.clear();
+        }
+        self.probes.entry(name).or_insert((now_us, confirmation));
+    }
+
     pub fn take_settling(&mut self) -> impl Iterator<Item = Box<InFlightRequest>> + use<> {
         std::mem::take(&mut self.settling).into_values().map(|settling| settling.running)
     }
@@ -83,15 +96,48 @@ impl Coordinator {
         to: NodeId,
     ) -> Result<(), StoreError> {
         if let Some(Action::Bundle(bundle)) = running.unit.action.as_deref_mut()
-            && bundle.turn == (Turn::Free { owner: None })
+            && bundle.turn == (Turn::Free { probe: None })
         {
-            bundle.turn = Turn::Free { owner: Some(to) };
-            let silence_us = cx.now.mono_us.saturating_sub(self.peers.heard_us(to));
-            if silence_us > HEARD_US + self.peers.hedge_us([to]) && cx.options.planted != InjectedBug::OwnersNotProbed {
+            bundle.turn = Turn::Free { probe: Some(LockId { unit: 0, node: to }) };
+            let since_us = cx.now.mono_us.saturating_sub(HEARD_US + self.peers.hedge_us([to]));
+            let is_heard = self.bundles.answered_us.get(&to).is_some_and(|at_us| *at_us >= since_us);
+            let may_send = is_heard && bundle.is_script();
+            if !may_send && cx.options.planted != InjectedBug::OwnersNotProbed {
                 return self.decline(cx, running, Decline::OwnerUnheard);
             }
         }
         self.forward(cx, running, to, NodeSet::default())
+    }
+
+    /// Records the reply of the owner `from` to a request that this node has forwarded for a unit.
+    pub(in crate::node::coordinator) fn note_unit_reply(
+        &mut self,
+        cx: &mut RequestContext,
+        from: NodeId,
+        running: &InFlightRequest,
+        reply: &Reply,
+    ) {
+        self.bundles.answered_us.insert(from, cx.now.mono_us);
+        let commands = running.bundle().map(|bundle| bundle.work.commands()).unwrap_or_default();
+        if !commands.is_empty() && matches!(Verdict::of(reply), Some(Verdict::Results(_))) {
+            let reads = commands.iter().filter(|command| command.op.is_read()).count();
+            self.count_commands(cx, running, reads, commands.len() - reads);
+        }
+    }
+
+    /// Counts the commands of a bundle as client requests.
+    pub(super) fn count_commands(
+        &mut self,
+        cx: &mut RequestContext,
+        bundle: &InFlightRequest,
+        reads: usize,
+        writes: usize,
+    ) {
+        let levels = bundle.request.consistency;
+        for (name, level, count) in [("reads_total", levels.read, reads), ("writes_total", levels.write, writes)] {
+            cx.stats.add(name, count as u64);
+            (0..count).for_each(|_| self.level_counts.add_level(level));
+        }
     }
 
     /// Runs a bundle, or lets it wait for its confirmation or its keys, after which it begins again.

@@ -285,6 +285,11 @@ impl UnitLocks {
         Some(&mut self.holder(key, unit)?.confirmation)
     }
 
+    /// Returns the request with which `unit` waits for `key`.
+    pub(in crate::node::coordinator) fn claimant(&self, key: &Key, unit: u64) -> Option<Ticket> {
+        self.keys.get(key)?.claimants.iter().find(|(_, (its, _))| *its == unit).map(|((_, ticket), _)| *ticket)
+    }
+
     /// Returns true if a bundle without locks may use `key` now.
     pub(super) fn admits(&self, key: &Key, bundle: &InFlightRequest) -> bool {
         let precedes = |queue: &StampQueue| bundle.unit.arrival.is_some_and(|ticket| ticket < queue.first_arrival());
@@ -375,6 +380,12 @@ impl Coordinator {
                 Ok(DONE)
             }
             Some(Action::Bundle(_)) => return self.begin_bundle(cx, running).map(|()| None),
+            // The units that wait for a busy key ask at the same time, so that none holds it for that round trip.
+            Some(&Action::Lock { unit, .. }) if running.unit.confirms => {
+                running.confirmation = self.ask_contexts(cx, &running, Some(unit))?;
+                self.wait_for_key(cx, running);
+                return Ok(None);
+            }
             None | Some(Action::Begin { .. } | Action::Lock { .. } | Action::Visit { .. } | Action::Propose { .. }) => {
                 self.wait_for_key(cx, running);
                 return Ok(None);
@@ -397,7 +408,10 @@ impl Coordinator {
             Some(Action::Settle { .. }) => {
                 Err(RequestError::Disconnected { node: view.name_of(me).to_string(), mutation: true })
             }
-            Some(Action::Prepare { .. }) => Ok(DONE),
+            Some(&Action::Prepare { unit }) => {
+                self.confirm_probe(cx, &running, unit)?;
+                Ok(DONE)
+            }
             Some(Action::Renew(lock_id)) => self.units.renew(key, *lock_id, now_us).map(|_| DONE).ok_or_else(lost),
             Some(Action::Blocked { lock_id, by }) => {
                 self.units.schedule(key, Some(now_us));
@@ -551,7 +565,7 @@ impl Coordinator {
         // A request that comes again is a new arrival, which a long queue would keep out forever.
         lock.queue.is_closed |= lock.is_stamped();
         let result = match running.unit.action.as_deref() {
-            Some(Action::Bundle(_)) => return self.decline(cx, running, Decline::NotNow),
+            Some(Action::Bundle(_)) => return self.decline(cx, running, Decline::Queued),
             Some(Action::Propose { .. }) => Ok(Reply::Bool(false)),
             Some(Action::Visit { .. }) => {
                 lock.running += 1;
@@ -685,7 +699,10 @@ impl Coordinator {
         if !matches!(self.units.confirmation(key, unit), Some(Confirmation::Unasked)) {
             return Ok(());
         }
-        let confirmation = self.ask_contexts(cx, running, Some(unit))?;
+        let confirmation = match &running.confirmation {
+            early if early.lasts(cx.now.mono_us) => early.clone(),
+            _ => self.ask_contexts(cx, running, Some(unit))?,
+        };
         let incarnation = cx.replica.incarnation;
         let state = cx.replica.loaded(running.partition);
         let before = state.map(|state| Dot { incarnation, counter: state.seen.greatest(incarnation).max(state.spent) });

@@ -3,6 +3,8 @@
 //! Each command is an ordinary request on a confirmed copy, except that a write stops once it is stored here. If a command would have to
 //! wait, or the owners could still correct it, the trial is rolled back. No dot, row, operation ID or message then remains.
 
+use smallvec::SmallVec;
+
 use super::lock::Part;
 use crate::data::consistency::Receipt;
 use crate::data::id::{OpId, hash64, mix64};
@@ -14,7 +16,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::savepoint::Savepoint;
 use crate::ring::slot::slot;
 use crate::storage::StoreError;
-use crate::wire::bundle::{BYTES_MAX, COMMANDS_MAX, Command, Decline, Verdict, Work};
+use crate::wire::bundle::{BYTES_MAX, COMMANDS_MAX, Command, Decline, Turn, Verdict, Work, is_unbounded_read};
 use crate::wire::carriers::op::Decoded;
 use crate::wire::message::PAGE_PLACES;
 use crate::wire::unit::{Action, LockId};
@@ -51,6 +53,8 @@ struct Trial<'a> {
     /// The number of commands so far, and how many of them were reads.
     commands: usize,
     reads: usize,
+    /// The distinct keys of those commands.
+    keys: SmallVec<[Key; 4]>,
     receipt: Option<Receipt>,
     writes: Vec<(usize, StoredWrite)>,
 }
@@ -64,19 +68,27 @@ impl Coordinator {
     ) -> Result<Result<Ran, Decline>, StoreError> {
         let Some(bundle) = running.bundle() else { return Ok(Err(Decline::Unfit)) };
         let (savepoint, sends) = (cx.replica.savepoint(cx.overlay, running.partition)?, cx.out.sends.len());
-        let (receipt, writes) = (None, Vec::new());
-        let mut trial = Trial { coordinator: self, bundle: running, savepoint, commands: 0, reads: 0, receipt, writes };
+        let (keys, receipt, writes) = (SmallVec::new(), None, Vec::new());
+        let mut trial =
+            Trial { coordinator: self, bundle: running, savepoint, commands: 0, reads: 0, keys, receipt, writes };
         let reply_max = BYTES_MAX.min(cx.options.message_bytes_max / 2);
         let reply = trial.run(cx, &bundle.work).and_then(|verdict| verdict.to_reply_within(reply_max).ok_or(UNFIT));
-        let Trial { savepoint, commands, reads, receipt, writes, .. } = trial;
+        let Trial { savepoint, commands, reads, keys, receipt, writes, .. } = trial;
         debug_assert_eq!(sends, cx.out.sends.len(), "a trial must send no message");
         match reply {
             Ok(reply) => {
                 savepoint.keep(cx.overlay);
-                cx.stats.add("reads_total", reads as u64);
-                cx.stats.add("writes_total", (commands - reads) as u64);
-                cx.stats.add("deferred_writes_total", writes.len() as u64);
-                (0..commands).for_each(|_| self.level_counts.add(running));
+                // A script's commands count where it runs, and a transaction's at the node that has received them.
+                if bundle.is_script() || !running.is_forwarded() {
+                    self.count_commands(cx, running, reads, commands - reads);
+                }
+                if bundle.is_script() {
+                    cx.stats.add("deferred_writes_total", writes.len() as u64);
+                }
+                if matches!(bundle.turn, Turn::Free { .. }) {
+                    let unused = bundle.work.keys().filter(|key| !keys.contains(*key)).count();
+                    cx.stats.add("units_total", (keys.len() + unused) as u64);
+                }
                 Ok(Ok(Ran { reply, receipt, writes }))
             }
             Err(Stop::Declined(reason)) => {
@@ -154,8 +166,7 @@ impl Trial<'_> {
         {
             return Err(UNFIT);
         }
-        // These reads have no limit of their own, because the frontends send them in pages.
-        if matches!(op, Op::SetMembers | Op::HashAll)
+        if is_unbounded_read(&op)
             && cx
                 .replica
                 .has_more_entries(cx.overlay, &key, PAGE_PLACES as usize, BYTES_MAX / 2)
@@ -167,6 +178,9 @@ impl Trial<'_> {
             return Err(NOT_NOW);
         }
         (self.commands, self.reads) = (index + 1, self.reads + usize::from(op.is_read()));
+        if !self.keys.contains(&key) {
+            self.keys.push(key.clone());
+        }
         let Request { consistency, timeout_us, .. } = bundle.request;
         let request = Request { consistency, timeout_us, op_id, fresh: true, remember: false, ..Request::new(key, op) };
         let response = match self.start(cx, request).map_err(Stop::Failed)?.ok_or(NOT_NOW)? {
