@@ -12,7 +12,7 @@ use crate::data::terms::Terms;
 use crate::node::coordinator::unit::bundle::Interpreter;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{RequestTicket, ShardOptions};
-use crate::wire::bundle::{Bundle, COMMANDS_MAX, Command, Decline, Turn, Verdict, Work};
+use crate::wire::bundle::{Bundle, COMMANDS_MAX, Command, Decline, ScriptPop, Turn, Verdict, Work};
 use crate::wire::unit::{Action, Claim, Envelope, LockId, Place};
 
 /// Another key in the slot of `k`.
@@ -147,7 +147,7 @@ fn a_rollback_leaves_no_dot_or_row() {
     for (bug, last, reason) in [
         (InjectedBug::None, vec![("far", Op::Get)], Decline::Unfit),
         (InjectedBug::None, vec![(NEAR, Op::Get); COMMANDS_MAX], Decline::Unfit),
-        (InjectedBug::None, vec![("k", add("new")), ("k", pop)], Decline::Unfit),
+        (InjectedBug::None, vec![("k", add("new")), ("k", pop), ("far", Op::Get)], Decline::Unfit),
         (InjectedBug::None, vec![("{k}held", Op::Get)], Decline::NotNow),
         (InjectedBug::RollbacksKeepDots, vec![("far", Op::Get)], Decline::Unfit),
     ] {
@@ -250,6 +250,27 @@ fn a_script_fails_if_a_write_reaches_too_few_owners() {
         cluster.cut.extend([(0, 1), (0, 2)]);
         let Verdict::Script { failure, .. } = cluster.verdict(ticket) else { panic!("declined") };
         assert_eq!(failure.is_some(), planted == InjectedBug::None);
+    }
+}
+
+#[test]
+fn a_failed_script_lists_its_final_pop_whose_retry_gets_the_element() {
+    for (fails, writes_on) in [(false, false), (true, false), (true, true)] {
+        let mut cluster = Cluster::distant();
+        cluster.run(0, "k", add("job"));
+        let pop = ("k", Op::SetPick { count: 1, repeat: false, remove: true, seed: 0 });
+        let ticket = cluster.send_script(vec![pop, (NEAR, if writes_on { put("job") } else { Op::Get })]);
+        cluster.cut.extend([(0, 1), (0, 2)].into_iter().filter(|_| fails));
+        let Verdict::Script { failure, undelivered, .. } = cluster.verdict(ticket) else { panic!("declined") };
+        assert_eq!((failure.is_some(), undelivered.len()), (fails, usize::from(fails && !writes_on)));
+        cluster.cut.clear();
+        cluster.wait(3);
+        for ScriptPop { key, op, op_id } in undelivered {
+            let mut retry = Request { op_id: Some(op_id), remember: true, ..Request::new(key, op) };
+            retry.repeat_after_unknown();
+            assert_eq!(cluster.call(1, retry, Terms::default()).0.result, Ok(Reply::Members(vec!["job".into()])));
+        }
+        assert_eq!(cluster.run(0, "k", Op::SetMembers), Reply::Members(Vec::new()));
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::lock::Part;
-use super::trial::{Done, Ran};
+use super::trial::{Done, Ran, final_pops};
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, Op, Reply, RequestError, Response};
 use crate::node::coordinator::confirm::confirmation::Confirmation;
@@ -19,7 +19,7 @@ use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::shortcuts::Shortcut;
 use crate::storage::StoreError;
-use crate::wire::bundle::{Bundle, Decline, Turn, Verdict};
+use crate::wire::bundle::{Bundle, Decline, ScriptPop, Turn, Verdict};
 use crate::wire::message::Ticket;
 use crate::wire::unit::{Action, LockId};
 
@@ -45,6 +45,8 @@ struct Settling {
     running: Box<InFlightRequest>,
     /// The encoded verdict.
     reply: Reply,
+    /// The pops that the verdict lists if a write fails.
+    pops: Vec<ScriptPop>,
     open: usize,
     has_write_receipt: bool,
 }
@@ -55,7 +57,7 @@ pub(in crate::node::coordinator) struct Bundles {
     pub(super) interpreter: Option<Arc<dyn Interpreter>>,
     /// The end of the command that a trial has just started.
     pub done: Option<Done>,
-    /// Each of these has a write in flight, whose deadline is the bundle's.
+    /// Each of these has a write in flight, whose deadline is at most the bundle's.
     settling: BTreeMap<Ticket, Settling>,
     /// The time of arrival and the confirmation of each unit's probe.
     pub probes: BTreeMap<(Partition, u64), (u64, Confirmation)>,
@@ -180,16 +182,21 @@ impl Coordinator {
             last_uses.for_each(|command| self.units.release(&command.key, lock_id, cx.now.mono_us));
         }
         running.receipt = receipt.unwrap_or(running.receipt);
-        let ticket = self.ticket();
+        let (ticket, pops, mut deadline_us) = (self.ticket(), final_pops(&writes), running.deadline_us);
+        // A verdict that lists failed pops must arrive while the driver still waits.
+        if running.is_forwarded() && !pops.is_empty() {
+            deadline_us = cx.now.mono_us + running.remaining_us(cx) / 4 * 3;
+        }
         if writes.is_empty() || cx.options.planted == InjectedBug::DeferredWritesUnawaited {
             self.finish(cx, running, Ok(reply))?;
         } else {
             running.stage = Stage::Settling;
-            let settling = Settling { running, reply, open: writes.len(), has_write_receipt: false };
+            let settling = Settling { running, reply, pops, open: writes.len(), has_write_receipt: false };
             self.bundles.settling.insert(ticket, settling);
         }
         for (index, mut write) in writes {
             write.running.unit.part = Part::Replicating { bundle: ticket, index };
+            write.running.deadline_us = deadline_us;
             self.send_stored(cx, write)?;
         }
         Ok(())
@@ -226,7 +233,10 @@ impl Coordinator {
         {
             match &mut verdict {
                 Verdict::Results(results) => results[index] = Err(error.in_part()),
-                Verdict::Script { failure, .. } => *failure = Some(error.in_part()),
+                Verdict::Script { failure, undelivered, .. } => {
+                    *failure = Some(error.in_part());
+                    undelivered.append(&mut settling.pops);
+                }
                 Verdict::Declined(_) => {}
             }
             settling.reply = verdict.to_reply();

@@ -16,7 +16,9 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::savepoint::Savepoint;
 use crate::ring::slot::slot;
 use crate::storage::StoreError;
-use crate::wire::bundle::{BYTES_MAX, COMMANDS_MAX, Command, Decline, Turn, Verdict, Work, is_unbounded_read};
+use crate::wire::bundle::{
+    BYTES_MAX, COMMANDS_MAX, Command, Decline, ScriptPop, Turn, Verdict, Work, is_unbounded_read,
+};
 use crate::wire::carriers::op::Decoded;
 use crate::wire::message::PAGE_PLACES;
 use crate::wire::unit::{Action, LockId};
@@ -122,7 +124,9 @@ impl Trial<'_> {
         });
         match stop {
             Some(stop) => Err(stop),
-            None => Ok(Verdict::Script { reply: reply.map_err(Stop::Declined)?, failure: None }),
+            None => {
+                Ok(Verdict::Script { reply: reply.map_err(Stop::Declined)?, failure: None, undelivered: Vec::new() })
+            }
         }
     }
 
@@ -200,7 +204,10 @@ impl Trial<'_> {
         (running.deadline_us, running.abandoned_us) = (bundle.deadline_us, bundle.abandoned_us);
         (running.confirmation, running.skips_key_lock) = (bundle.confirmation.clone(), true);
         (running.unit.part, running.unit.before_lock) = (Part::Tried, Some(self.savepoint.last_dot));
-        running.unit.is_sent_once = bundle.bundle().is_some_and(|bundle| !bundle.may_be_repeated());
+        // The driver recovers the elements of a failed pop by repeating it.
+        let is_pop = running.operation().is_pop();
+        running.request.remember = is_pop;
+        running.unit.is_sent_once = !is_pop && bundle.bundle().is_some_and(|bundle| !bundle.may_be_repeated());
         let first = coordinator.next;
         match coordinator.admit(cx, &running.request, &running.decoded) {
             Ok(()) => coordinator.begin(cx, running)?,
@@ -224,19 +231,20 @@ impl Trial<'_> {
     }
 
     fn take_write(&mut self, index: usize, write: StoredWrite) -> Result<Response, Stop> {
-        let response = match &write.running {
-            // The anchor of the write is doubtful.
-            running if running.confirmed.is_none() => Err(NOT_NOW),
-            // Only the driver can put the elements back if the pop fails.
-            running if running.operation().is_pop() && write.has_effect() => Err(UNFIT),
-            _ => Ok(Response {
-                result: Ok(write.reply.clone()),
-                receipt: Receipt { unchanged: !write.has_effect(), ..Receipt::default() },
-            }),
-        };
+        let receipt = Receipt { unchanged: !write.has_effect(), ..Receipt::default() };
+        // A write loses its confirmation if its anchor is doubtful.
+        let reply = write.running.confirmed.is_some().then(|| write.reply.clone());
         self.writes.push((index, write));
-        response
+        Ok(Response { result: Ok(reply.ok_or(NOT_NOW)?), receipt })
     }
+}
+
+/// Returns the pops that no other change follows, the latest first. Only the script's reply has their elements, whereas
+/// the script may have stored those of an earlier pop.
+pub(super) fn final_pops(writes: &[(usize, StoredWrite)]) -> Vec<ScriptPop> {
+    let changes = writes.iter().rev().filter(|(_, write)| write.has_effect()).map(|(_, write)| &write.running);
+    let pops = changes.take_while(|running| running.operation().is_pop()).map(|running| &running.request);
+    pops.filter_map(|pop| Some(ScriptPop { key: pop.key.clone(), op: pop.op.clone(), op_id: pop.op_id? })).collect()
 }
 
 /// Returns the operation ID of a script's request with this index. It has the time of the bundle's `id`.
