@@ -114,7 +114,12 @@ impl Row {
 
 impl Object {
     pub(crate) fn expiry(&self, generation: Generation) -> Option<&Deadline> {
-        if let Row::Deadline(deadline) = self.rows.get(&Path::deadline(generation))? { Some(deadline) } else { None }
+        // Building a path allocates, and nearly every key has fewer expiry rows than this.
+        const SCANNED_MAX: usize = 8;
+        let (name, mut rows) = (generation.0.to_be_bytes(), self.of(Component::Deadline).enumerate());
+        let (at, (_, row)) = rows.find(|(at, (path, _))| *at == SCANNED_MAX || path.member[..] == name[..])?;
+        let row = if at < SCANNED_MAX { row } else { self.rows.get(&Path::deadline(generation))? };
+        if let Row::Deadline(deadline) = row { Some(deadline) } else { None }
     }
 
     fn has_expiry_rows(&self) -> bool {

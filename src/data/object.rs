@@ -95,8 +95,8 @@ impl Object {
     /// or `None` if they never do. `born_with` is the expiry that the generation started with, if known; a later change
     /// of the expiry overrides it.
     pub fn deadline_of(&self, generation: Generation, born_with: Option<u64>) -> Option<u64> {
-        match self.rows.get(&Path::deadline(generation)) {
-            Some(Row::Deadline(deadline)) => deadline.at_ms,
+        match self.expiry(generation) {
+            Some(deadline) => deadline.at_ms,
             // Generation 0 expires only through an expiry row, so a cleared expiry can be garbage-collected.
             _ if generation == Generation(0) => None,
             // A string's increments expire with its register.

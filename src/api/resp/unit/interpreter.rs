@@ -48,7 +48,7 @@ pub(super) struct ScriptResult {
     /// The number of requests that have changed no data, and of those that have.
     pub reads: usize,
     pub writes: usize,
-    /// The hashes of the keys to which the script may have added elements.
+    /// The hashes of the computed keys to which the script may have added elements.
     pub filled: Vec<u64>,
 }
 
@@ -81,7 +81,7 @@ impl<B: Backend> Interpreter for LaneInterpreter<B> {
     fn run(
         &self,
         call: &Bytes,
-        _declared: &[Key],
+        declared: &[Key],
         wall_ms: u64,
         request: &mut dyn FnMut(Key, Op) -> Option<Response>,
     ) -> Result<Bytes, Decline> {
@@ -105,7 +105,8 @@ impl<B: Backend> Interpreter for LaneInterpreter<B> {
             pool: self.pool.clone(),
         };
         let (invocation, facts) = (Invocation::received(id, call, client, &server), FixedTime { node: &node, wall_ms });
-        let mut run = Run { server: &server, facts, invocation, caller, request, result: ScriptResult::default() };
+        let mut run =
+            Run { server: &server, facts, invocation, declared, caller, request, result: ScriptResult::default() };
         let reply = match lua::run(&job, |arguments| run.call(arguments)) {
             Ok(reply) => reply,
             Err(failure @ Failure::Raised(_)) => Frame::Error(server.scripts.describe(failure, id).text),
@@ -123,6 +124,8 @@ struct Run<'a> {
     server: &'a Server,
     facts: FixedTime<'a>,
     invocation: Invocation,
+    /// The sorted keys of the bundle.
+    declared: &'a [Key],
     caller: Caller,
     request: &'a mut dyn FnMut(Key, Op) -> Option<Response>,
     result: ScriptResult,
@@ -190,7 +193,9 @@ impl Run<'_> {
         {
             return Some(Err(failure::Failure::Denied(denial).into()));
         }
-        let filled = (is_write && !op.only_removes()).then(|| key_hash(&key));
+        // The driver's lane wakes the waiters on the declared keys.
+        let filled =
+            (is_write && !op.only_removes() && self.declared.binary_search(&key).is_err()).then(|| key_hash(&key));
         let (is_count, is_whole) =
             (matches!(op, Op::SetLength | Op::HashLength), matches!(op, Op::SetMembers | Op::HashAll));
         let op = match op {
