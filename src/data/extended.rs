@@ -67,7 +67,12 @@ impl<'a> Extended<'a> {
 
     /// Encodes this operation as an [`Op::SiblingsPut`] with a reserved context.
     pub fn into_op(self) -> Op {
-        let context = [&MARKER[..], &[self.tag.0, self.access as u8][..], self.payload].concat();
+        self.into_op_with(&[])
+    }
+
+    /// Like [`Self::into_op`], and appends `rest` to the payload.
+    pub fn into_op_with(self, rest: &[u8]) -> Op {
+        let context = [&MARKER[..], &[self.tag.0, self.access as u8][..], self.payload, rest].concat();
         Op::SiblingsPut { value: Bytes::new(), context: Some(context.into()) }
     }
 }

@@ -220,3 +220,24 @@ impl Object {
         members
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::{Generation, Hlc, Object, Path, Put, Row, Stamp};
+    use crate::data::id::{Dot, Incarnation};
+    use crate::data::path::{expiry_key, row_key};
+
+    #[test]
+    fn every_expiry_is_found_among_few_rows_and_among_many() {
+        let (mut object, incarnation) = (Object::default(), Incarnation(1));
+        for last in 1..=12 {
+            let path = Path::deadline(Generation(last));
+            assert_eq!(expiry_key(b"k", Generation(last)).to_vec(), row_key(b"k", &path));
+            let put = Put::Deadline { stamp: Stamp { hlc: Hlc(1), incarnation }, at_ms: Some(last) };
+            object.rows.insert(path, Row::born(put, Dot { incarnation, counter: last }, &[]));
+            for asked in 0..=13 {
+                assert_eq!(object.deadline_of(Generation(asked), None), (1..=last).contains(&asked).then_some(asked));
+            }
+        }
+    }
+}

@@ -243,6 +243,13 @@ pub(crate) fn lookup_key(prefix: &[u8], path: &Path) -> SmallVec<[u8; 128]> {
     key
 }
 
+/// Returns the [`lookup_key`] of [`Path::deadline`] without building that path.
+pub(crate) fn expiry_key(prefix: &[u8], generation: Generation) -> SmallVec<[u8; 128]> {
+    let mut key = lookup_key(prefix, &Path::new(Component::Deadline, Bytes::new()));
+    key.extend_from_slice(&generation.0.to_be_bytes());
+    key
+}
+
 /// Passes the parts of a [`row_key`] to `join`.
 #[inline]
 pub(crate) fn join_row_key<T>(prefix: &[u8], path: &Path, join: impl FnOnce(&[&[u8]]) -> T) -> T {

@@ -18,7 +18,7 @@ use crate::data::lifetime::ExpiryCopy;
 use crate::data::mutation::{Effect, Mutation};
 use crate::data::object::Object;
 use crate::data::op::Key;
-use crate::data::path::{Component, Path, key_prefix, lookup_key, parse_row_key};
+use crate::data::path::{Component, Path, expiry_key, key_prefix, lookup_key, parse_row_key};
 use crate::data::provenance::Written;
 use crate::data::row::{Generation, Put, Row};
 use crate::node::injected_bugs::InjectedBug;
@@ -108,7 +108,7 @@ impl Replica {
         let Some(own) = self.own_expiry(overlay, &prefix)?.filter(|own| own.at_ms > now.wall_ms) else {
             return Ok(false);
         };
-        let row = self.fetch_row(overlay, &lookup_key(&prefix, &Path::deadline(own.generation)))?;
+        let row = self.fetch_row(overlay, &expiry_key(&prefix, own.generation))?;
         Ok(row.as_ref().and_then(Row::stamp).is_none_or(|stamp| stamp.hlc == ExpiryCopy::TIME))
     }
 
@@ -132,9 +132,7 @@ impl Replica {
         }
         for entry in row.unremoved_entries(path) {
             let Some(provenance) = entry.provenance else { continue };
-            if let Some(Row::Deadline(expiry)) =
-                self.fetch_row(overlay, &lookup_key(prefix, &Path::deadline(entry.life)))?
-            {
+            if let Some(Row::Deadline(expiry)) = self.fetch_row(overlay, &expiry_key(prefix, entry.life))? {
                 if expiry.cutoff_ms().is_some_and(|cutoff_ms| cutoff_ms <= provenance.written_ms) {
                     self.regrouping.0.entry(prefix.to_vec()).or_default().survivors.push(entry);
                 }

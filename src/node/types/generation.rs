@@ -149,10 +149,6 @@ pub fn beside(facts: &Facts) -> Option<Entry> {
 /// entry whose expiry the write adopts.
 pub fn basis(facts: &Facts, delta: &Delta) -> Basis {
     let object = facts.object;
-    let stamp_of = |generation| match object.rows.get(&Path::deadline(generation)) {
-        Some(Row::Deadline(deadline)) => Some(deadline.stamp),
-        _ => None,
-    };
     let beside = || beside(facts).filter(|entry| object.deadline_of(entry.life, None).is_some());
     let counted = || delta.mutations.iter().flat_map(|one| &one.effects).find(|effect| effect.put.is_some());
     let added = match counted().and_then(|effect| object.rows.get(&effect.path)) {
@@ -165,7 +161,7 @@ pub fn basis(facts: &Facts, delta: &Delta) -> Basis {
         return Basis { added, ..Basis::default() };
     };
     Basis {
-        deadline: stamp_of(generation).or(copied),
+        deadline: object.expiry(generation).map(|expiry| expiry.stamp).or(copied),
         beside: beside().filter(|entry| entry.life == generation).map(Box::new),
         added,
     }

@@ -22,8 +22,8 @@ impl Envelope {
 
     /// Encodes this envelope inside an [`Op`], so that it can be sent as an ordinary request.
     pub fn into_op(self) -> Op {
-        let payload = [&[u8::from(self.action.lock_id().is_some())][..], &codec::encode(&self)[..]].concat();
-        Extended { tag: Tag::TRANSACTION, access: self.access(), payload: &payload }.into_op()
+        let payload = [u8::from(self.action.lock_id().is_some())];
+        Extended { tag: Tag::TRANSACTION, access: self.access(), payload: &payload }.into_op_with(&codec::encode(&self))
     }
 
     /// Returns the envelope that `op` carries, or `None` if it carries none.

@@ -160,7 +160,10 @@ pub(super) fn merge_replies(
     let is_short = scope == Scope::Glance && merge::cut_to_common(&mut held);
     running.paging.truncated = is_short;
     let mut object = if held.len() == 1 && hinted.is_empty() {
-        Object { rows: held[0].1.rows.clone() }
+        // A write uses the replies only to find their differences.
+        let rows = &mut held[0].1.rows;
+        let is_needed = running.needs.is_read() || running.confirmed.is_none();
+        Object { rows: if is_needed { rows.clone() } else { std::mem::take(rows) } }
     } else {
         merge::join(&held, &hinted, &scope)
     };
