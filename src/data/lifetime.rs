@@ -6,6 +6,7 @@
 //! 2. **One attempt of an operation counts.** A retry writes a *marker* that names the coordinator of that attempt. The
 //!    entries of all other attempts are *superseded*.
 
+use std::collections::BTreeMap;
 use std::iter::successors;
 
 use super::clock::{Hlc, Stamp};
@@ -154,12 +155,17 @@ impl Object {
 
     /// Returns the generation to which the increments in the row at `path` belong.
     pub(crate) fn generation_of_count(&self, path: &Path, row: &Row) -> Option<Generation> {
+        self.generation_among(self, path, row)
+    }
+
+    /// Like [`Object::generation_of_count`], for a counter whose rows are in `counter`.
+    fn generation_among(&self, counter: &Object, path: &Path, row: &Row) -> Option<Generation> {
         let own = row.entries(path).next().map_or(path.generation(), |entry| self.generation_of_entry(entry));
         let Row::Retried(retried) = row else { return own };
         // The row that keeps a tally from counting a retry twice survives with that tally.
         let of_survivor = |dot: Dot| {
             let tally = Path::tally(path.field().as_deref(), path.generation()?, dot.incarnation);
-            let row = self.rows.get(&tally).filter(|row| row.holds(dot))?;
+            let row = counter.rows.get(&tally).filter(|row| row.holds(dot))?;
             self.generation_of_count(&tally, row).filter(|now| Some(*now) != path.generation())
         };
         retried.linked().find_map(of_survivor).or(own)
@@ -183,7 +189,13 @@ impl Object {
             return members;
         }
         let regroup = |entry, life: &mut Generation| self.generation_of_entry(entry).map(|now| *life = now).is_some();
-        let mut moved = Vec::new();
+        let mut moved = BTreeMap::new();
+        for (path, row) in members.rows.iter().filter(|(path, _)| path.component.counts()) {
+            if let Some(now) = self.generation_among(&members, path, row).filter(|now| Some(*now) != path.generation())
+            {
+                moved.insert(path.clone(), (now, row.clone()));
+            }
+        }
         members.rows.retain(|path, row| match row {
             Row::Field(entries) => {
                 entries.retain_mut(|entry| regroup(entry.written(), &mut entry.life));
@@ -193,15 +205,9 @@ impl Object {
                 entries.retain_mut(|entry| regroup(entry.written(), &mut entry.life));
                 !entries.is_empty()
             }
-            _ => {
-                let target = self.generation_of_count(path, row).filter(|now| Some(*now) != path.generation());
-                target
-                    .filter(|_| path.component.counts())
-                    .map(|now| moved.push((path.clone(), now, row.clone())))
-                    .is_none()
-            }
+            _ => !moved.contains_key(path),
         });
-        for (path, generation, row) in moved {
+        for (path, (generation, row)) in moved {
             let field = path.field();
             let mut writer = row.entries(&path).next().map_or(0, |entry| entry.dot.incarnation.0);
             let tally = |writer| Path::tally(field.as_deref(), generation, Incarnation(writer));

@@ -375,6 +375,9 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::data::decimal::Decimal;
+    use crate::data::id::OpId;
+    use crate::data::provenance::Provenance;
     use crate::data::row::Put;
 
     #[test]
@@ -388,6 +391,26 @@ mod tests {
         let ascending = b"zKEY\x00\0\0\0\0\0\0\0\x05\xc0\0\0\0\0\0\0\0a\x00\xff\x00\x00";
         let descending = b"zKEY\x01\0\0\0\0\0\0\0\x05\x3f\xff\xff\xff\xff\xff\xff\xff\x9e\xff\x00\xff\xff";
         assert_eq!(keys, [ascending.to_vec(), descending.to_vec()]);
+    }
+
+    #[test]
+    fn the_link_of_a_retry_is_indexed_with_its_surviving_tally() {
+        let (field, life, incarnation) = (sorted::field(b"m"), Generation(5), Incarnation(1));
+        let (dot, amount) = (|counter| Dot { incarnation, counter }, Decimal::from_integer(1));
+        let expiry = Put::Deadline { stamp: Stamp { hlc: Hlc(1), incarnation }, at_ms: Some(100) };
+        let rules = Object::new([(Path::deadline(life), Row::born(expiry, dot(4), &[]))]);
+        let total = Put::Tally { run: 0, total: Decimal::from_integer(2), added: None };
+        let link = Row::born(Put::RetriedTallied { amount, tally: dot(1) }, dot(3), &[]);
+        let rows = Object::new([
+            (
+                Path::tally(Some(&field[..]), life, incarnation),
+                Row::born(total, dot(2), &[Provenance::at(200).to_dot()]),
+            ),
+            (Path::retry(Some(&field[..]), life, OpId([1; 16])), link),
+        ]);
+        let regrouped = rules.regrouped(rows);
+        assert!(regrouped.rows.keys().all(|path| path.generation() == Some(life.successor())));
+        assert_eq!(position_without(&regrouped, &field, &[]), Some(Position::new(2.0, "m".into())));
     }
 
     fn position() -> impl Strategy<Value = Position> {
