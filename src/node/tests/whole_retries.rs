@@ -3,11 +3,12 @@
 use super::*;
 use crate::data::clock::Hlc;
 use crate::data::consistency::Level;
-use crate::data::id::Partition;
+use crate::data::id::{Dot, Partition};
 use crate::data::mutation::{Effect, Mutation};
 use crate::data::op::Outcome;
 use crate::data::path::{Component, Path};
 use crate::data::row::{Generation, Put};
+use crate::ring::record::Command;
 use crate::wire::message::Scope;
 
 const MEMBERS: [&str; 3] = ["a", "b", "c"];
@@ -94,6 +95,24 @@ fn an_owner_fetches_the_id_of_a_write_only_after_all_its_rows() {
         cluster.with_replica(1, |replica, overlay| replica.known_op(overlay, Partition(0), op_id).unwrap().is_some())
     });
     assert_eq!((has_fetched, cluster.members_at(1)), (true, MEMBERS.len()));
+}
+
+#[test]
+fn a_future_owner_that_has_copied_only_the_id_of_a_write_runs_its_retry() {
+    let mut cluster = Cluster { remember: true, repairs: false, ..Cluster::of(&["z"; 4], 1) };
+    let record = Record { version: LATEST_VERSION, epoch: 1, ..Record::first((*cluster.view.layout).clone()) };
+    let mut next = record.layout.successor();
+    next.members.retain(|member| member.id != cluster.nodes[2].0);
+    cluster.view = View::of_record(&record.after(&Command::Apply(next), |_| true).expect("all are up")).all_up();
+    cluster.isolate(None);
+    let retry = Request { fresh: false, timeout_us: 100_000, ..cluster.request("k", add(), Consistency::default()) };
+    let copied = [(retry.op_id.unwrap(), Dot { incarnation: Incarnation(7), counter: 1 }, false)];
+    cluster.with_replica(3, |replica, overlay| replica.store_operations(overlay, Partition(0), &copied).unwrap());
+    // The owners take the requests of the fourth node for expired, so it coordinates.
+    cluster.ahead_ms = Some((3, -400));
+    let response = cluster.call(3, retry, Terms::default()).0;
+    assert!(response.result.is_ok() && response.receipt.coordinator == Some(cluster.nodes[3].0), "{response:?}");
+    assert_eq!(cluster.members_at(0), MEMBERS.len());
 }
 
 #[test]

@@ -96,7 +96,9 @@ impl Coordinator {
             let mut known = op_known;
             if cx.replica.knows_recent(op_id) || !running.request.fresh {
                 let here = cx.replica.earlier_attempt(cx.overlay, running.partition, op_id, owner)?;
-                if let Some(rows) = here {
+                // A future owner copies IDs, but its rows are not among those read. Without log entries, it would replicate nothing.
+                let is_unread = !owner && !running.request.fresh && cx.view.is_holder(running.partition, cx.options.me);
+                if let Some(rows) = here.filter(|rows| !(is_unread && rows.is_empty())) {
                     known.get_or_insert_default().hear(cx.options.me, rows);
                 }
             }
