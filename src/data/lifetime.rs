@@ -159,7 +159,7 @@ impl Object {
     }
 
     /// Like [`Object::generation_of_count`], for a counter whose rows are in `counter`.
-    fn generation_among(&self, counter: &Object, path: &Path, row: &Row) -> Option<Generation> {
+    pub(super) fn generation_among(&self, counter: &Object, path: &Path, row: &Row) -> Option<Generation> {
         let own = row.entries(path).next().map_or(path.generation(), |entry| self.generation_of_entry(entry));
         let Row::Retried(retried) = row else { return own };
         // The row that keeps a tally from counting a retry twice survives with that tally.
@@ -193,10 +193,21 @@ impl Object {
         for (path, row) in members.rows.iter().filter(|(path, _)| path.component.counts()) {
             if let Some(now) = self.generation_among(&members, path, row).filter(|now| Some(*now) != path.generation())
             {
-                moved.insert(path.clone(), (now, row.clone()));
+                moved.insert(path.clone(), now);
             }
         }
-        members.rows.retain(|path, row| match row {
+        // A link finds its tally by its path, so all links are evaluated before any row moves.
+        let retries = members.rows.iter().filter_map(|(path, row)| match row {
+            Row::Retried(retried) if !moved.is_empty() => {
+                Some((path.clone(), Row::Retried(self.resolved(&members, path, retried))))
+            }
+            _ => None,
+        });
+        let retries: Vec<(Path, Row)> = retries.collect();
+        members.rows.extend(retries);
+        let moved: Vec<_> =
+            moved.into_iter().filter_map(|(path, now)| Some((members.rows.remove_entry(&path)?, now))).collect();
+        members.rows.retain(|_, row| match row {
             Row::Field(entries) => {
                 entries.retain_mut(|entry| regroup(entry.written(), &mut entry.life));
                 !entries.is_empty()
@@ -205,9 +216,9 @@ impl Object {
                 entries.retain_mut(|entry| regroup(entry.written(), &mut entry.life));
                 !entries.is_empty()
             }
-            _ => !moved.contains_key(path),
+            _ => true,
         });
-        for (path, (generation, row)) in moved {
+        for ((path, mut row), generation) in moved {
             let field = path.field();
             let mut writer = row.entries(&path).next().map_or(0, |entry| entry.dot.incarnation.0);
             let tally = |writer| Path::tally(field.as_deref(), generation, Incarnation(writer));
@@ -216,7 +227,12 @@ impl Object {
                 writer = writer.wrapping_add(1);
             }
             let retry = path.op_id().map(|op_id| Path::retry(field.as_deref(), generation, op_id));
-            members.rows.insert(retry.unwrap_or_else(|| tally(writer)), row);
+            let at = retry.unwrap_or_else(|| tally(writer));
+            if let (Row::Retried(retried), Some(Row::Retried(other))) = (&mut row, members.rows.get(&at)) {
+                retried.removed &= other.removed;
+                retried.tallies.extend(&other.tallies);
+            }
+            members.rows.insert(at, row);
         }
         members
     }

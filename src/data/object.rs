@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::clock::AsOf;
 use super::decimal::Decimal;
-use super::id::{Dot, OpId};
+use super::id::{Dot, Incarnation, OpId};
 use super::mutation::Entry;
 use super::path::{Component, Path, field_prefix};
 use super::row::{
@@ -27,6 +27,9 @@ pub struct Object {
     /// The rows by path.
     pub rows: BTreeMap<Path, Row>,
 }
+
+/// A link that stands for some tally which contains the increment. No mutation has this dot, and no stored row has this link.
+const RESOLVED_LINK: Dot = Dot { incarnation: Incarnation(0), counter: 0 };
 
 /// The deduplication state of one retried increment.
 #[derive(Clone, Copy)]
@@ -191,17 +194,38 @@ impl Object {
     /// once (or not at all, if removed). For a live increment this is 1 if no total includes it, 0 if one does, and -1
     /// if two do. Only totals in the increment's TTL generation are considered.
     pub fn times(&self, path: &Path, retried: &Retried) -> i64 {
-        self.retry_state(path, retried).times()
+        self.retry_state(self, path, retried).times()
     }
 
-    fn retry_state(&self, path: &Path, retried: &Retried) -> RetryState {
+    /// Returns a row that counts like `retried` does among the rows `counter`, wherever it and its tallies are moved.
+    pub(super) fn resolved(&self, counter: &Object, path: &Path, retried: &Retried) -> Retried {
+        let RetryState { amount, is_live, tallied } = self.retry_state(counter, path, retried);
+        Retried {
+            dots: retried.dots.clone(),
+            amount,
+            tallies: vec![RESOLVED_LINK; tallied as usize],
+            removed: !is_live,
+        }
+    }
+
+    /// Evaluates a retry's links to the tallies in `counter`, under this object's expiry rows.
+    fn retry_state(&self, counter: &Object, path: &Path, retried: &Retried) -> RetryState {
         let mut retry_state = RetryState { amount: retried.amount, is_live: !retried.removed, tallied: 0 };
         for tally in retried.linked() {
+            if tally == RESOLVED_LINK {
+                retry_state.tallied += 1;
+                continue;
+            }
             let Some(generation) = path.generation() else { continue };
             let field = path.field();
-            let row = self.rows.get(&Path::tally(field.as_deref(), generation, tally.incarnation));
-            let Some(Row::Counter { tally: held, floor }) = row else { continue };
+            let at = Path::tally(field.as_deref(), generation, tally.incarnation);
+            let Some(Row::Counter { tally: held, floor }) = counter.rows.get(&at) else { continue };
+            let survives = |path: &Path| {
+                counter.rows.get(path).is_some_and(|row| self.generation_among(counter, path, row) != Some(generation))
+            };
             match tally_holds(held, floor, tally.counter) {
+                // The total has expired, so the removal has nothing left to subtract from.
+                Holds::Live if retried.removed && survives(path) && !survives(&at) => {}
                 Holds::Live => retry_state.tallied += 1,
                 // Resetting a total that included the increment also removed the increment.
                 Holds::Removed => retry_state.is_live = false,
@@ -218,7 +242,7 @@ impl Object {
         let mut all = BTreeMap::new();
         for (path, retried) in self.retries(field, wall_ms) {
             let Some(op_id) = path.op_id() else { continue };
-            let retry_state = self.retry_state(path, retried);
+            let retry_state = self.retry_state(self, path, retried);
             let known = all.entry(op_id).or_insert(RetryState { is_live: false, tallied: 0, ..retry_state });
             known.is_live |= retry_state.is_live;
             known.tallied += retry_state.tallied;

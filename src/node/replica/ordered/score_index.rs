@@ -413,6 +413,36 @@ mod tests {
         assert_eq!(position_without(&regrouped, &field, &[]), Some(Position::new(2.0, "m".into())));
     }
 
+    #[test]
+    fn the_indexed_score_equals_that_of_the_rows_whichever_counter_rows_survive() {
+        let (field, life, incarnation) = (sorted::field(b"m"), Generation(5), Incarnation(1));
+        let (dot, amount) = (|counter| Dot { incarnation, counter }, Decimal::from_integer(1));
+        let expiry = Put::Deadline { stamp: Stamp { hlc: Hlc(1), incarnation }, at_ms: Some(100) };
+        let rules = Object::new([(Path::deadline(life), Row::born(expiry, dot(9), &[]))]);
+        let born = |put, counter, is_late: bool| {
+            Row::born(put, dot(counter), &[Provenance::at(if is_late { 200 } else { 50 }).to_dot()])
+        };
+        let total = |run, total| Put::Tally { run, total: Decimal::from_integer(total), added: None };
+        let tally = |life| Path::tally(Some(&field[..]), life, incarnation);
+        let retry = |life| Path::retry(Some(&field[..]), life, OpId([1; 16]));
+        for case in 0..32_u8 {
+            let [tally_survives, retry_survives, is_removed, has_new_tally, has_new_retry] =
+                [1, 2, 4, 8, 16].map(|bit: u8| case & bit != 0);
+            let attempt = if is_removed { Put::RetriedRemoved { amount } } else { Put::Retried { amount } };
+            let link =
+                born(attempt, 3, retry_survives).joined(born(Put::RetriedTallied { amount, tally: dot(1) }, 4, false));
+            let mut rows = Object::new([(tally(life), born(total(0, 10), 2, tally_survives)), (retry(life), link)]);
+            rows.rows.extend(has_new_tally.then(|| (tally(life.successor()), born(total(4, 100), 5, true))));
+            rows.rows.extend(has_new_retry.then(|| (retry(life.successor()), born(Put::Retried { amount }, 6, true))));
+            let indexed = position_without(&rules.regrouped(rows.clone()), &field, &[life]);
+            rows.rows.extend(rules.rows.clone());
+            assert_eq!(indexed, sorted::position(&rows, &field, 300), "case {case}");
+            if has_new_tally && !tally_survives && !has_new_retry {
+                assert_eq!(indexed, Some(Position::new(100.0, "m".into())), "case {case}");
+            }
+        }
+    }
+
     fn position() -> impl Strategy<Value = Position> {
         let member = proptest::collection::vec(proptest::sample::select(vec![0_u8, 1, 255]), 0..4);
         (-2..2_i32, member).prop_map(|(score, member)| Position::new(score.into(), member.into()))
