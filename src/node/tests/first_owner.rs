@@ -86,6 +86,21 @@ fn a_removal_with_a_short_timeout_survives_a_silent_first_owner() {
 }
 
 #[test]
+fn a_wrong_type_after_an_unanswered_forward_is_an_unknown_outcome() {
+    let cut = [(0, 1), (0, 2), (0, 3), (1, 0), (2, 0)].into();
+    let mut cluster = Cluster { cut, repairs: false, ..Cluster::of(&["z"; 4], 1) };
+    let mut run = |node, op| {
+        let request = cluster.request("k", op, Consistency::ONE);
+        cluster.call(node, request, Terms::default()).0.result
+    };
+    run(1, put("text")).unwrap();
+    assert_eq!(run(0, Op::Exists), Ok(Reply::Bool(false)));
+    let add = Op::SetAdd { members: vec!["m".into()] };
+    assert_eq!(run(3, add).unwrap_err().outcome(), Outcome::Unknown);
+    assert_eq!(run(0, Op::Exists), Ok(Reply::Bool(true)), "the first owner has applied the write");
+}
+
+#[test]
 fn a_local_quorum_removal_waits_for_no_other_zone() {
     let local = Consistency { read: Level::LocalQuorum, write: Level::LocalQuorum, ..Consistency::default() };
     for node in 0..6 {

@@ -15,6 +15,9 @@
 //!
 //! A pop, or another write that must not run twice, may fail if an earlier attempt may have gone unanswered.
 //!
+//! A write that the stored value does not allow times out if a forward went unanswered. `WRONGTYPE` would promise that the
+//! write was not applied, but the unresponsive owner may hold another value.
+//!
 //! Without fallback nodes, a write may fail while an owner receives a full sync.
 //!
 //! A retry may report that it cannot find the first attempt's reply, but only while an owner, or the fallback node that
@@ -25,7 +28,7 @@
 use super::super::history::Call;
 use super::super::plan::NetworkConditions;
 use super::super::world::World;
-use crate::data::consistency::Level;
+use crate::data::consistency::{Level, Receipt};
 use crate::data::op::RequestError;
 use crate::data::rerun::Rerun;
 use crate::node::coordinator::{plan, removals_lost};
@@ -36,6 +39,8 @@ use crate::sim::exemption::Exemption;
 const DEFAULT_TIMEOUT_US: u64 = 2_000_000;
 /// The time that nodes need to learn that a partition has ended.
 const NOTICE_US: u64 = 10_000;
+/// The first letters of the keys whose value can refuse a write, because their workloads mix data types.
+const MIXED_KINDS: &[u8] = b"kxy";
 
 /// Checks an error that node `at` returns for a request that it started to handle at `admitted_us`. Fails if the node
 /// could reach enough nodes for a sloppy quorum.
@@ -45,6 +50,7 @@ pub(crate) fn check(
     call: &Call,
     admitted_us: u64,
     error: &RequestError,
+    receipt: &Receipt,
 ) -> Result<(), String> {
     let (run, consistency) = (&world.plan, call.request.consistency);
     let is_stable = |at_us: u64| at_us + NOTICE_US < admitted_us || at_us > world.now_us;
@@ -90,6 +96,17 @@ pub(crate) fn check(
     // The random options of a first attempt can also form the report of an unanswered one.
     let is_retry = call.maybe || call.request.clone().take_unknown_attempt();
     if world.exempts(Exemption::FirstReplyMissing, call, is_irreversible && (is_retry || is_forwarded && is_split)) {
+        return Ok(());
+    }
+    let is_unanswered_forward = |node: &usize| {
+        let missing = vec![view.name_of(world.nodes[*node].id).to_string()];
+        *error == RequestError::Timeout { needed: 1, got: 0, missing, mutation: true }
+            && circle.iter().chain([&at]).any(|other| !world.is_reachable(*other, *node))
+    };
+    let may_hide_refusal = call.request.key.bytes.first().is_some_and(|kind| MIXED_KINDS.contains(kind))
+        && receipt.acks.len() >= usize::from(receipt.needed)
+        && circle.iter().any(is_unanswered_forward);
+    if world.exempts(Exemption::FirstReplyMissing, call, may_hide_refusal) {
         return Ok(());
     }
     // An owner cannot store what its full sync will deliver, and only a fallback node could replace it.
