@@ -6,6 +6,7 @@
 //! 2. **One attempt of an operation counts.** A retry writes a *marker* that names the coordinator of that attempt. The
 //!    entries of all other attempts are *superseded*.
 
+use std::collections::BTreeMap;
 use std::iter::successors;
 
 use super::clock::{Hlc, Stamp};
@@ -159,12 +160,17 @@ impl Object {
 
     /// Returns the generation to which the increments in the row at `path` belong.
     pub(crate) fn generation_of_count(&self, path: &Path, row: &Row) -> Option<Generation> {
+        self.generation_among(self, path, row)
+    }
+
+    /// Like [`Object::generation_of_count`], for a counter whose rows are in `counter`.
+    pub(super) fn generation_among(&self, counter: &Object, path: &Path, row: &Row) -> Option<Generation> {
         let own = row.entries(path).next().map_or(path.generation(), |entry| self.generation_of_entry(entry));
         let Row::Retried(retried) = row else { return own };
         // The row that keeps a tally from counting a retry twice survives with that tally.
         let of_survivor = |dot: Dot| {
             let tally = Path::tally(path.field().as_deref(), path.generation()?, dot.incarnation);
-            let row = self.rows.get(&tally).filter(|row| row.holds(dot))?;
+            let row = counter.rows.get(&tally).filter(|row| row.holds(dot))?;
             self.generation_of_count(&tally, row).filter(|now| Some(*now) != path.generation())
         };
         retried.linked().find_map(of_survivor).or(own)
@@ -188,8 +194,25 @@ impl Object {
             return members;
         }
         let regroup = |entry, life: &mut Generation| self.generation_of_entry(entry).map(|now| *life = now).is_some();
-        let mut moved = Vec::new();
-        members.rows.retain(|path, row| match row {
+        let mut moved = BTreeMap::new();
+        for (path, row) in members.rows.iter().filter(|(path, _)| path.component.counts()) {
+            if let Some(now) = self.generation_among(&members, path, row).filter(|now| Some(*now) != path.generation())
+            {
+                moved.insert(path.clone(), now);
+            }
+        }
+        // A link finds its tally by its path, so all links are evaluated before any row moves.
+        let retries = members.rows.iter().filter_map(|(path, row)| match row {
+            Row::Retried(retried) if !moved.is_empty() => {
+                Some((path.clone(), Row::Retried(self.resolved(&members, path, retried))))
+            }
+            _ => None,
+        });
+        let retries: Vec<(Path, Row)> = retries.collect();
+        members.rows.extend(retries);
+        let moved: Vec<_> =
+            moved.into_iter().filter_map(|(path, now)| Some((members.rows.remove_entry(&path)?, now))).collect();
+        members.rows.retain(|_, row| match row {
             Row::Field(entries) => {
                 entries.retain_mut(|entry| regroup(entry.written(), &mut entry.life));
                 !entries.is_empty()
@@ -198,15 +221,9 @@ impl Object {
                 entries.retain_mut(|entry| regroup(entry.written(), &mut entry.life));
                 !entries.is_empty()
             }
-            _ => {
-                let target = self.generation_of_count(path, row).filter(|now| Some(*now) != path.generation());
-                target
-                    .filter(|_| path.component.counts())
-                    .map(|now| moved.push((path.clone(), now, row.clone())))
-                    .is_none()
-            }
+            _ => true,
         });
-        for (path, generation, row) in moved {
+        for ((path, mut row), generation) in moved {
             let field = path.field();
             let mut writer = row.entries(&path).next().map_or(0, |entry| entry.dot.incarnation.0);
             let tally = |writer| Path::tally(field.as_deref(), generation, Incarnation(writer));
@@ -215,7 +232,12 @@ impl Object {
                 writer = writer.wrapping_add(1);
             }
             let retry = path.op_id().map(|op_id| Path::retry(field.as_deref(), generation, op_id));
-            members.rows.insert(retry.unwrap_or_else(|| tally(writer)), row);
+            let at = retry.unwrap_or_else(|| tally(writer));
+            if let (Row::Retried(retried), Some(Row::Retried(other))) = (&mut row, members.rows.get(&at)) {
+                retried.removed &= other.removed;
+                retried.tallies.extend(&other.tallies);
+            }
+            members.rows.insert(at, row);
         }
         members
     }

@@ -391,6 +391,9 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::data::decimal::Decimal;
+    use crate::data::id::OpId;
+    use crate::data::provenance::Provenance;
     use crate::data::row::Put;
 
     #[test]
@@ -405,6 +408,56 @@ mod tests {
         let descending = b"zKEY\x01\0\0\0\0\0\0\0\x05\x3f\xff\xff\xff\xff\xff\xff\xff\x9e\xff\x00\xff\xff";
         assert_eq!(keys, [ascending.to_vec()]);
         assert_eq!(legacy::descending(b"KEY", ascending), Some(descending.to_vec()));
+    }
+
+    #[test]
+    fn the_link_of_a_retry_is_indexed_with_its_surviving_tally() {
+        let (field, life, incarnation) = (sorted::field(b"m"), Generation(5), Incarnation(1));
+        let (dot, amount) = (|counter| Dot { incarnation, counter }, Decimal::from_integer(1));
+        let expiry = Put::Deadline { stamp: Stamp { hlc: Hlc(1), incarnation }, at_ms: Some(100) };
+        let rules = Object::new([(Path::deadline(life), Row::born(expiry, dot(4), &[]))]);
+        let total = Put::Tally { run: 0, total: Decimal::from_integer(2), added: None };
+        let link = Row::born(Put::RetriedTallied { amount, tally: dot(1) }, dot(3), &[]);
+        let rows = Object::new([
+            (
+                Path::tally(Some(&field[..]), life, incarnation),
+                Row::born(total, dot(2), &[Provenance::at(200).to_dot()]),
+            ),
+            (Path::retry(Some(&field[..]), life, OpId([1; 16])), link),
+        ]);
+        let regrouped = rules.regrouped(rows);
+        assert!(regrouped.rows.keys().all(|path| path.generation() == Some(life.successor())));
+        assert_eq!(position_without(&regrouped, &field, &[]), Some(Position::new(2.0, "m".into())));
+    }
+
+    #[test]
+    fn the_indexed_score_equals_that_of_the_rows_whichever_counter_rows_survive() {
+        let (field, life, incarnation) = (sorted::field(b"m"), Generation(5), Incarnation(1));
+        let (dot, amount) = (|counter| Dot { incarnation, counter }, Decimal::from_integer(1));
+        let expiry = Put::Deadline { stamp: Stamp { hlc: Hlc(1), incarnation }, at_ms: Some(100) };
+        let rules = Object::new([(Path::deadline(life), Row::born(expiry, dot(9), &[]))]);
+        let born = |put, counter, is_late: bool| {
+            Row::born(put, dot(counter), &[Provenance::at(if is_late { 200 } else { 50 }).to_dot()])
+        };
+        let total = |run, total| Put::Tally { run, total: Decimal::from_integer(total), added: None };
+        let tally = |life| Path::tally(Some(&field[..]), life, incarnation);
+        let retry = |life| Path::retry(Some(&field[..]), life, OpId([1; 16]));
+        for case in 0..32_u8 {
+            let [tally_survives, retry_survives, is_removed, has_new_tally, has_new_retry] =
+                [1, 2, 4, 8, 16].map(|bit: u8| case & bit != 0);
+            let attempt = if is_removed { Put::RetriedRemoved { amount } } else { Put::Retried { amount } };
+            let link =
+                born(attempt, 3, retry_survives).joined(born(Put::RetriedTallied { amount, tally: dot(1) }, 4, false));
+            let mut rows = Object::new([(tally(life), born(total(0, 10), 2, tally_survives)), (retry(life), link)]);
+            rows.rows.extend(has_new_tally.then(|| (tally(life.successor()), born(total(4, 100), 5, true))));
+            rows.rows.extend(has_new_retry.then(|| (retry(life.successor()), born(Put::Retried { amount }, 6, true))));
+            let indexed = position_without(&rules.regrouped(rows.clone()), &field, &[life]);
+            rows.rows.extend(rules.rows.clone());
+            assert_eq!(indexed, sorted::position(&rows, &field, 300), "case {case}");
+            if has_new_tally && !tally_survives && !has_new_retry {
+                assert_eq!(indexed, Some(Position::new(100.0, "m".into())), "case {case}");
+            }
+        }
     }
 
     fn position() -> impl Strategy<Value = Position> {
