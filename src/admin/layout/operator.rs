@@ -233,11 +233,13 @@ impl Operator {
             let is_late = || longest.is_some_and(|longest| began.elapsed() >= longest);
             match self.survey().await {
                 Ok(survey) => {
-                    let Some(progress) = ChangeProgress::of(&survey) else { return Ok(survey) };
-                    if is_late() {
-                        return Err(ChangeError::StillChanging(progress.to_string()));
+                    match ChangeProgress::of(&survey) {
+                        Some(progress) if is_late() => return Err(ChangeError::StillChanging(progress.to_string())),
+                        Some(progress) => watch(&survey, &progress),
+                        // The caller's next command may need the newest cluster version on every member.
+                        None if survey.has_late_members() && !is_late() => {}
+                        None => return Ok(survey),
                     }
-                    watch(&survey, &progress);
                     answered = entropy::instant();
                 }
                 Err(error) if is_late() || answered.elapsed() >= SILENCE_MAX => return Err(error),

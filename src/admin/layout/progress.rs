@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::Survey;
 use crate::admin::format;
 use crate::ring::layout::Member;
-use crate::ring::record::Phase;
+use crate::ring::record::{Phase, Record};
 
 /// The share of a layout change's progress, in thousandths, assigned to the copy phase. Other phases move little data.
 const COPY_PERMILLE: u64 = 900;
@@ -37,8 +37,10 @@ impl ChangeProgress {
     pub(crate) fn of(survey: &Survey) -> Option<Self> {
         let record = &survey.record;
         let current = |member: &Member| survey.status(member).filter(|status| status.record.epoch == record.epoch);
+        // A member that lacks only a newer policy or cluster version has no layout change to finish.
+        let has_layout = |own: &Record| own.is_stable() && own.layout == record.layout;
         let is_awaited = |member: &&Member| match record.is_stable() {
-            true => current(member).is_none() && survey.status(member).is_some_and(|status| !status.is_retired),
+            true => survey.status(member).is_some_and(|status| !status.is_retired && !has_layout(&status.record)),
             false => !current(member).is_some_and(|status| status.is_done),
         };
         let waiting_for: Vec<String> = record.active().filter(is_awaited).map(|member| member.name.clone()).collect();
@@ -104,14 +106,31 @@ impl fmt::Display for ChangeProgress {
 mod tests {
     use super::*;
     use crate::ring::layout::Layout;
+    use crate::ring::record::Command;
     use crate::ring::record::tests::layout;
-    use crate::ring::record::{Command, Record};
 
     /// Returns the successive cluster records while `b` and `c` join `a`, from the copy phase to the change's end.
     fn records() -> Vec<Record> {
         let before = Record::first(layout(3, &["a"])).after(&Command::Finalize, |_| true).expect("allowed");
         let next = Layout { members: layout(3, &["a", "b", "c"]).members, ..before.layout.successor() };
         std::iter::successors(before.after(&Command::Apply(next), |_| true).ok(), Record::advanced).collect()
+    }
+
+    fn with_late_member(newest: &Record, at_b: &Record) -> Survey {
+        Survey::sample(newest, |status| {
+            if status.member.name == "b" {
+                status.record = at_b.clone();
+            }
+        })
+    }
+
+    #[test]
+    fn a_new_cluster_version_is_no_layout_change() {
+        let first = Record::first(layout(3, &["a", "b"]));
+        let finalized = first.after(&Command::Finalize, |_| true).expect("allowed");
+        let survey = with_late_member(&finalized, &first);
+        assert!(survey.has_late_members());
+        assert_eq!(ChangeProgress::of(&survey), None);
     }
 
     #[test]
@@ -136,8 +155,7 @@ mod tests {
         let permille = |record| ChangeProgress::of(&Survey::sample(record, |_| ())).map(|progress| progress.permille);
         let expected = [Some(0), Some(900), Some(920), Some(940), Some(960), Some(980), None];
         assert_eq!(records.iter().map(permille).collect::<Vec<_>>(), expected);
-        let mut late =
-            Survey::sample(&records[6], |status| status.record.epoch -= u64::from(status.member.name == "b"));
+        let mut late = with_late_member(&records[6], &records[5]);
         assert_eq!(ChangeProgress::of(&late).expect("b is late").to_string(), "finishing, 99 % done, waiting for b");
         late.replies.remove("b:1");
         assert_eq!(ChangeProgress::of(&late), None);

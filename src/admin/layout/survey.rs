@@ -29,6 +29,12 @@ pub(crate) fn awaited_members(names: &[String]) -> String {
 }
 
 impl Survey {
+    /// Returns true if a member answers, but lacks the newest cluster record.
+    pub(super) fn has_late_members(&self) -> bool {
+        let mut statuses = self.record.active().filter_map(|member| self.status(member));
+        statuses.any(|status| !status.is_retired && status.record.epoch != self.record.epoch)
+    }
+
     /// Returns the status of a member and the address at which it answered. A member that has moved may have answered
     /// at a seed address instead of the one in the layout.
     pub(super) fn reached(&self, member: &Member) -> Option<(&str, &ControlStatus)> {
