@@ -30,8 +30,11 @@ pub(crate) struct Queue {
     jobs: Vec<Job>,
     /// Completed pops prove that a serial queue holds no job that was acknowledged before this tick.
     passed: u32,
-    /// Each of these pops may have taken one job that no client received.
+    /// The pops that keep no copy of their job, and are in flight or have an unknown outcome. Each may have taken one job
+    /// that no client received. That job is then missing, or its node has put it back at the head of the queue.
     unknown_pops: usize,
+    /// The jobs that were delivered out of order, which is right only if a node has put them back.
+    put_back: Vec<usize>,
     waiting: usize,
 }
 
@@ -75,12 +78,22 @@ impl Queue {
         }
         self.waiting -= usize::from(job.acknowledged != NEVER);
         self.passed = self.passed.max(job.began);
-        (job.acknowledged < pop.passed).then_some((SKIPPED, number))
+        let is_skipped = job.acknowledged < pop.passed;
+        if is_skipped && self.put_back.len() < self.unknown_pops {
+            self.put_back.push(number);
+            return None;
+        }
+        is_skipped.then_some((SKIPPED, number))
     }
 
-    /// Records a pop with an unknown outcome that keeps no copy of its job.
-    pub(crate) fn lose_reply(&mut self) {
+    /// Records the start of a pop that keeps no copy of its job.
+    pub(crate) fn await_outcome(&mut self) {
         self.unknown_pops += 1;
+    }
+
+    /// Records that such a pop has succeeded or was rejected.
+    pub(crate) fn learn_outcome(&mut self) {
+        self.unknown_pops -= 1;
     }
 
     /// Checks the jobs that are `queued` and `in_progress` after convergence. Also returns the number of missing jobs
@@ -103,7 +116,9 @@ impl Queue {
         }
         let missing = self.jobs.iter().enumerate().filter(|(_, job)| job.acknowledged != NEVER && !job.is_delivered);
         findings.extend(missing.clone().skip(self.unknown_pops).map(|(number, _)| (LOST, number)));
-        (findings, missing.count().min(self.unknown_pops))
+        let unproven = missing.count().min(self.unknown_pops);
+        findings.extend(self.put_back.iter().skip(self.unknown_pops - unproven).map(|&number| (SKIPPED, number)));
+        (findings, unproven)
     }
 }
 
@@ -123,8 +138,29 @@ mod tests {
     #[test]
     fn an_unknown_pop_explains_one_missing_job() {
         let mut queue = pushed(&[WriteOutcome::Unknown, WriteOutcome::Acknowledged, WriteOutcome::Acknowledged]);
-        queue.lose_reply();
+        queue.await_outcome();
         assert_eq!(queue.finish(&[], &[]), (vec![(LOST, 2)], 1));
+    }
+
+    #[test]
+    fn an_unknown_pop_explains_one_job_out_of_order_unless_it_explains_a_missing_one() {
+        for (queued, skipped) in [(&[1, 0, 2][..], None), (&[2, 0, 1], Some(1)), (&[2, 0], Some(0))] {
+            let mut queue = pushed(&[WriteOutcome::Acknowledged; 3]);
+            queue.await_outcome();
+            assert_eq!(queue.finish(queued, &[]).0, Vec::from_iter(skipped.map(|job| (SKIPPED, job))), "{queued:?}");
+        }
+    }
+
+    #[test]
+    fn a_pop_in_flight_explains_nothing_once_its_outcome_is_known() {
+        let mut queue = pushed(&[WriteOutcome::Acknowledged; 2]);
+        queue.await_outcome();
+        for job in [1, 0] {
+            let pop = queue.begin_pop();
+            assert_eq!(queue.end_pop(pop, Some(job)), None);
+        }
+        queue.learn_outcome();
+        assert_eq!(queue.finish(&[], &[]), (vec![(SKIPPED, 0)], 0));
     }
 
     #[test]

@@ -50,9 +50,12 @@ async fn pop(key: &Key<'_>, model: &Mutex<Queue>, target: &mut impl Commands) ->
     let words: &[&str] =
         if is_reliable { &["LMOVE", &key.name, &in_progress, "LEFT", "RIGHT"] } else { &["LPOP", &key.name] };
     let pop = lock(model).begin_pop();
+    if !is_reliable {
+        lock(model).await_outcome();
+    }
     let reply = key.write(target, words).await;
-    if !is_reliable && WriteOutcome::of(&reply) == WriteOutcome::Unknown {
-        lock(model).lose_reply();
+    if !is_reliable && WriteOutcome::of(&reply) != WriteOutcome::Unknown {
+        lock(model).learn_outcome();
     }
     let job = key.parse(&reply?);
     key.checked(lock(model).end_pop(pop, job));
