@@ -38,10 +38,20 @@ pub(crate) fn not_in_layout(view: &View, me: NodeId) -> RequestError {
 pub(super) fn in_doubt(view: &View, running: &InFlightRequest, error: RequestError) -> RequestError {
     match running.unanswered_forward {
         Some(node) if !running.needs.is_read() && error.outcome() == Outcome::NotApplied => {
-            RequestError::Timeout { needed: 1, got: 0, missing: vec![view.name_of(node).to_string()], mutation: true }
+            let name = view.name_of(node).to_string();
+            if matches!(error.word(), "WRONGTYPE" | "ERR" | "BADCONTEXT" | "SIBLINGS") {
+                return rejected_elsewhere(&name);
+            }
+            RequestError::Timeout { needed: 1, got: 0, missing: vec![name], mutation: true }
         }
         _ => error,
     }
+}
+
+/// Returns the error for a write that the node `unresponsive` may have applied, and that the next coordinator found invalid.
+pub(crate) fn rejected_elsewhere(unresponsive: &str) -> RequestError {
+    let missing = vec![format!("{unresponsive} (another node rejected the command)")];
+    RequestError::Timeout { needed: 1, got: 0, missing, mutation: true }
 }
 
 /// Returns the error for a write that this node, which is not an owner, has no capacity to store as a hint.

@@ -67,7 +67,7 @@ use crate::wire::message::{Body, PeerMessage, Ticket};
 use admit::ForwardDedup;
 pub(crate) use admit::{Attachment, check_op_id};
 use errors::in_doubt;
-pub(crate) use errors::{not_in_layout, removals_lost};
+pub(crate) use errors::{not_in_layout, rejected_elsewhere, removals_lost};
 use level_counts::LevelCounts;
 use peer_latency::PeerLatency;
 use request::{InFlightRequest, Stage};

@@ -96,7 +96,9 @@ fn a_wrong_type_after_an_unanswered_forward_is_an_unknown_outcome() {
     run(1, put("text")).unwrap();
     assert_eq!(run(0, Op::Exists), Ok(Reply::Bool(false)));
     let add = Op::SetAdd { members: vec!["m".into()] };
-    assert_eq!(run(3, add).unwrap_err().outcome(), Outcome::Unknown);
+    let error = run(3, add).unwrap_err();
+    assert_eq!(error.outcome(), Outcome::Unknown);
+    assert!(error.to_string().contains("another node rejected the command"), "{error}");
     assert_eq!(run(0, Op::Exists), Ok(Reply::Bool(true)), "the first owner has applied the write");
 }
 

@@ -28,10 +28,10 @@
 use super::super::history::Call;
 use super::super::plan::NetworkConditions;
 use super::super::world::World;
-use crate::data::consistency::{Level, Receipt};
+use crate::data::consistency::Level;
 use crate::data::op::RequestError;
 use crate::data::rerun::Rerun;
-use crate::node::coordinator::{plan, removals_lost};
+use crate::node::coordinator::{plan, rejected_elsewhere, removals_lost};
 use crate::node::replies::reply_lost;
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::sim::exemption::Exemption;
@@ -39,8 +39,6 @@ use crate::sim::exemption::Exemption;
 const DEFAULT_TIMEOUT_US: u64 = 2_000_000;
 /// The time that nodes need to learn that a partition has ended.
 const NOTICE_US: u64 = 10_000;
-/// The first letters of the keys whose value can refuse a write, because their workloads mix data types.
-const MIXED_KINDS: &[u8] = b"kxy";
 
 /// Checks an error that node `at` returns for a request that it started to handle at `admitted_us`. Fails if the node
 /// could reach enough nodes for a sloppy quorum.
@@ -50,7 +48,6 @@ pub(crate) fn check(
     call: &Call,
     admitted_us: u64,
     error: &RequestError,
-    receipt: &Receipt,
 ) -> Result<(), String> {
     let (run, consistency) = (&world.plan, call.request.consistency);
     let is_stable = |at_us: u64| at_us + NOTICE_US < admitted_us || at_us > world.now_us;
@@ -95,18 +92,17 @@ pub(crate) fn check(
     let is_irreversible = call.request.rerun() == Rerun::Irreversible;
     // The random options of a first attempt can also form the report of an unanswered one.
     let is_retry = call.maybe || call.request.clone().take_unknown_attempt();
-    if world.exempts(Exemption::FirstReplyMissing, call, is_irreversible && (is_retry || is_forwarded && is_split)) {
+    // An unanswered forward ends in a timeout. A node that owns no copy can also refuse a pop that no owner has accepted.
+    let has_failed_forward =
+        is_forwarded && is_split && (matches!(error, RequestError::Timeout { .. }) || !is_owner(at));
+    if world.exempts(Exemption::FirstReplyMissing, call, is_irreversible && (is_retry || has_failed_forward)) {
         return Ok(());
     }
     let is_unanswered_forward = |node: &usize| {
-        let missing = vec![view.name_of(world.nodes[*node].id).to_string()];
-        *error == RequestError::Timeout { needed: 1, got: 0, missing, mutation: true }
+        *error == rejected_elsewhere(view.name_of(world.nodes[*node].id))
             && circle.iter().chain([&at]).any(|other| !world.is_reachable(*other, *node))
     };
-    let may_hide_refusal = call.request.key.bytes.first().is_some_and(|kind| MIXED_KINDS.contains(kind))
-        && receipt.acks.len() >= usize::from(receipt.needed)
-        && circle.iter().any(is_unanswered_forward);
-    if world.exempts(Exemption::FirstReplyMissing, call, may_hide_refusal) {
+    if world.exempts(Exemption::FirstReplyMissing, call, circle.iter().any(is_unanswered_forward)) {
         return Ok(());
     }
     // An owner cannot store what its full sync will deliver, and only a fallback node could replace it.

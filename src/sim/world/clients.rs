@@ -93,7 +93,7 @@ impl World {
         if let Err(error) = &response.result
             && self.levels.terms(ticket).is_none()
             && (plan::needs(call.op()).may_run_twice() || !self.levels.has_fallback(ticket))
-            && let Err(message) = availability::check(self, at, call, admitted_us, error, &response.receipt)
+            && let Err(message) = availability::check(self, at, call, admitted_us, error)
         {
             self.violate("availability", message);
         }
