@@ -35,8 +35,10 @@ pub(crate) fn due(
         }
         let is_covered = match is_complete {
             true => {
-                let is_lost = world.ghost.forgot_between(began_us, ended_us)
-                    && super::has_holder_lost_data(world, &call.request.key, call.begun_us, ended_us);
+                let is_lost = world.ghost.losses.iter().any(|(at_us, node)| {
+                    (began_us..=ended_us).contains(at_us)
+                        && super::may_have_held(world, *node, &call.request.key, call.begun_us, ended_us)
+                });
                 !world.exempts_event(Exemption::CopyLost, began_us, is_lost)
             }
             false => {

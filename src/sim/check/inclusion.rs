@@ -5,7 +5,8 @@
 //! 3. A session's write to a string has a later timestamp than the values that the session has written or read.
 //!
 //! Every value and member is written once, so a reply identifies its writes. A write is exempt once two nodes have lost
-//! data. After a token has folded an entry, that entry protects only writes that a majority had acknowledged.
+//! data. In a run without layout changes, only the nodes that may have held its key count.
+//! After a token has folded an entry, that entry protects only writes that a majority had acknowledged.
 
 use std::collections::BTreeMap;
 
@@ -129,8 +130,11 @@ impl<'a> Story<'a> {
             }
             _ => false,
         };
-        let mut losers =
-            world.ghost.losses.iter().filter(|(at_us, _)| (writer.begun_us..=call.ended_us).contains(at_us));
+        let (key, from_us, to_us) = (&writer.request.key, writer.begun_us, call.ended_us);
+        let mut losers = world.ghost.losses.iter().filter(|(at_us, node)| {
+            (from_us..=to_us).contains(at_us)
+                && (world.moves.is_some() || super::may_have_held(world, *node, key, from_us, to_us))
+        });
         let mut is_kept = || {
             losers.next().is_none_or(|(at_us, first)| {
                 let layout = world.moves.as_ref().map_or(0, |moves| moves.at(*at_us).record.layout.version);

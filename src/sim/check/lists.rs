@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::attempts::{has_one_effect, is_removed_whole, may_drop_element};
-use super::{Look, Objects, has_holder_lost_data, has_lost_copy};
+use super::{Look, Objects, has_holder_lost_data, has_lost_copy, is_intact_owner};
 use crate::data::collect::CollectTree;
 use crate::data::list::{self, End as Side, ListOp};
 use crate::data::op::{Key, Reply};
@@ -122,6 +122,11 @@ fn is_accounted_for(world: &World, job: &Job) -> Result<(), String> {
     Ok(())
 }
 
+/// Returns true if every node that has run `call` still knows that, whatever the other nodes have lost.
+fn has_intact_coordinators(world: &World, call: &Call) -> bool {
+    world.ghost.minted(call.op_id()).all(|(_, node)| is_intact_owner(world, node, &call.request.key, call.begun_us))
+}
+
 /// Checks rule 2.
 fn runs_once(world: &World, call: &Call) -> Result<(), String> {
     let mut runs = BTreeMap::new();
@@ -131,7 +136,8 @@ fn runs_once(world: &World, call: &Call) -> Result<(), String> {
             && !world.exempts(
                 Exemption::CopyLost,
                 call,
-                has_holder_lost_data(world, &call.request.key, first_us, at_us),
+                has_holder_lost_data(world, &call.request.key, first_us, at_us)
+                    && !has_intact_coordinators(world, call),
             )
         {
             return Err(format!("{writer:?} ran a call at {first_us} and again at {at_us}: {call:?}"));
@@ -155,7 +161,8 @@ fn is_handed_out_once(world: &World, job: &Job, present: &[Bytes]) -> Result<(),
     let coordinators: BTreeSet<_> = changes.map(|(_, writer, _)| writer).collect_tree();
     if kept.len() > 1
         && !world.exempts(Exemption::PoppedTwice, job.push, coordinators.len() >= kept.len())
-        && !has_lost_copy(world, kept[0], kept[kept.len() - 1].ended_us)
+        && (kept.iter().all(|pop| has_intact_coordinators(world, pop))
+            || !has_lost_copy(world, kept[0], kept[kept.len() - 1].ended_us))
     {
         return Err(format!("one coordinator handed out {:?} twice: {kept:?}", job.value));
     }

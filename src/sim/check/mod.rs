@@ -169,6 +169,14 @@ fn has_lost_copy(world: &World, write: &Call, until_us: u64) -> bool {
     world.exempts(Exemption::CopyLost, write, is_lost)
 }
 
+/// Returns true if `node` owns `key` throughout the run, and has lost no data since `since_us`. Later losses count too,
+/// because a fenced node is wiped only after the cluster has begun to ignore it.
+fn is_intact_owner(world: &World, node: usize, key: &Key, since_us: u64) -> bool {
+    world.moves.is_none()
+        && !world.ghost.forgot_since(node, since_us)
+        && world.placement().is_owner(world.partition_of(key), world.nodes[node].id)
+}
+
 /// Returns true if a node that may have held `key` between these times lost data between them.
 pub(crate) fn has_holder_lost_data(world: &World, key: &Key, from_us: u64, to_us: u64) -> bool {
     let mut losses = world.ghost.losses.iter().filter(|(at_us, _)| (from_us..=to_us).contains(at_us));
@@ -235,7 +243,7 @@ fn doubted(world: &World, read: &Call) -> u32 {
 
 /// Returns true if `read` must reflect the write `call`, because an owner that answered the read had acknowledged it.
 ///
-/// This holds even if one node loses its data after the write: until that node has caught up, a receipt must not list
+/// This holds even if nodes lose their data after the write: until such a node has caught up, a receipt must not list
 /// it as an owner unless every owner answered.
 pub fn meets(world: &World, read: &Call, call: &Call) -> bool {
     call.end == End::Acked
@@ -244,7 +252,17 @@ pub fn meets(world: &World, read: &Call, call: &Call) -> bool {
         && attempts::is_stored(world, call)
         && (!world.ghost.forgot_between(call.begun_us, read.ended_us)
             || survives_one_loss(world, read, call)
+            || has_intact_copy(world, call)
             || !has_lost_copy(world, call, read.ended_us))
+}
+
+/// Returns true if an owner in the receipt of `write` has kept it, so that every owner that loses it catches up again.
+fn has_intact_copy(world: &World, write: &Call) -> bool {
+    let Some(receipt) = write.receipt.as_ref().filter(|it| !it.duplicate && !it.unchanged) else { return false };
+    let mut owners =
+        receipt.acks.iter().filter(|ack| ack.stand_in_for.is_none()).filter_map(|ack| world.number_of(ack.node));
+    owners.any(|node| is_intact_owner(world, node, &write.request.key, write.begun_us))
+        && !has_holder_lost_data(world, &write.request.key, write.begun_us, write.ended_us)
 }
 
 /// Returns true if two owners held the write, the key still has several owners, and at most one node lost data between

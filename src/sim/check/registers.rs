@@ -16,7 +16,7 @@ use super::super::history::{Call, End};
 use super::super::world::World;
 use super::entries::string_path;
 use super::sets::may_repeat;
-use super::{Look, Objects, any_view_between, has_holder_lost_data, must_have_seen};
+use super::{Look, Objects, any_view_between, has_holder_lost_data, is_intact_owner, must_have_seen};
 use crate::data::clock::Hlc;
 use crate::data::collect::CollectTree;
 use crate::data::consistency::Level;
@@ -165,6 +165,7 @@ fn deletions_win(world: &World, key: &Key, story: &[Write]) -> Result<(), String
                 .iter()
                 .all(|(_, change)| change.at_us > deletion.ended_us || change.log.op_id != deletion.request.op_id)
                 && has_holder_lost_data(world, key, latest.at_us, deletion.ended_us)
+                && !is_intact_owner(world, latest.node, key, latest.at_us)
         };
         // A weak `DEL` has only its timestamp to rely on, which is exact to the microsecond.
         let slowest_ms = world.wall_at(deletion.begun_us) - world.clock_error_ms(deletion.ended_us);
