@@ -1,6 +1,7 @@
 //! Checks that an entry does not expire with the TTL that its key had before it was emptied.
 //!
-//! No addition may join a generation that a removal has closed, if it has asked an owner that knew this.
+//! No addition may join a generation that a removal has closed, if it has asked an owner that knew this, or if
+//! both commands have reached a majority of the owners.
 //!
 //! Otherwise an addition adopts the TTL of a live entry, its anchor. That is right if an entry has outlived the `DEL`, or was added
 //! after it. It is wrong if the owners that the addition has asked knew the TTL, and knew every anchor to be removed.
@@ -13,6 +14,7 @@ use super::entries::{Entry, Evidence, path, string_path};
 use super::{has_lost_copy, must_have_seen, owners_read};
 use crate::data::op::{Key, Op};
 use crate::data::operation::{HashOp, Operation, SetOp};
+use crate::node::coordinator::plan;
 use crate::sim::exemption::Exemption;
 use crate::sim::history::{Call, End};
 use crate::sim::ledger::Change;
@@ -67,7 +69,9 @@ impl<'a> Inheritance<'a> {
                 evidence.writer(it).is_some_and(|it| it.end == End::Acked && it.ended_us < write.begun_us)
             });
             if !closures.is_empty() {
-                let is_known = closures.iter().any(|closure| must_know(evidence, write, copy, closure));
+                let is_known = closures.iter().any(|closure| {
+                    must_know(evidence, write, copy, closure) || majorities_intersect(evidence, write, closure)
+                });
                 if world.exempts(Exemption::UnseenDeletion, write, !is_known) || is_repeated() {
                     return Ok(false);
                 }
@@ -108,6 +112,22 @@ impl<'a> Inheritance<'a> {
         }
         Err(format!("an entry has expired by {expiry:?}, although it was added after {deletion:?}"))
     }
+}
+
+/// Returns true if a majority of the owners has acknowledged `closure`, and then `write`, whichever node has coordinated it.
+fn majorities_intersect(evidence: &Evidence, write: &Call, closure: &Change) -> bool {
+    let world = evidence.look.world;
+    let (Some(removal), Some(receipt)) = (evidence.writer(closure), &write.receipt) else { return false };
+    let is_majority = |owners: usize| owners * 2 > usize::from(world.plan.replicas);
+    let has_majority = |call: &Call| {
+        call.receipt.as_ref().is_some_and(|it| !it.duplicate && !it.is_degraded() && is_majority(it.owners()))
+    };
+    world.moves.is_none()
+        && has_majority(removal)
+        && has_majority(write)
+        && is_acknowledged(world, removal, closure)
+        && (!plan::needs_pre_read(write.op()) || is_majority(owners_read(world, write.request.consistency, receipt)))
+        && !has_lost_copy(world, removal, write.ended_us)
 }
 
 /// Returns true if the coordinator of `copy` had `change` when `write` began, or has asked an owner that had it.
