@@ -197,16 +197,17 @@ impl Object {
             }
         }
         // A link finds its tally by its path, so all links are evaluated before any row moves.
-        let retries = members.rows.iter().filter_map(|(path, row)| match row {
-            Row::Retried(retried) if !moved.is_empty() => {
-                Some((path.clone(), Row::Retried(self.resolved(&members, path, retried))))
-            }
-            _ => None,
-        });
-        let retries: Vec<(Path, Row)> = retries.collect();
+        let (mut retries, mut staying) = (Vec::new(), Vec::new());
+        for (path, row) in members.rows.iter().filter(|_| !moved.is_empty()) {
+            let Row::Retried(retried) = row else { continue };
+            let (resolved, stays) = self.resolved(&members, path, retried);
+            retries.push((path.clone(), resolved));
+            staying.extend(stays.map(|row| (path.clone(), row)));
+        }
         members.rows.extend(retries);
         let moved: Vec<_> =
             moved.into_iter().filter_map(|(path, now)| Some((members.rows.remove_entry(&path)?, now))).collect();
+        members.rows.extend(staying);
         members.rows.retain(|_, row| match row {
             Row::Field(entries) => {
                 entries.retain_mut(|entry| regroup(entry.written(), &mut entry.life));

@@ -39,6 +39,8 @@ struct RetryState {
     is_live: bool,
     /// The number of nodes whose sum of their own increments also includes this increment.
     tallied: i64,
+    /// The number of further such sums that end with an expiry which the retry survives.
+    outlived: i64,
 }
 
 impl RetryState {
@@ -197,20 +199,20 @@ impl Object {
         self.retry_state(self, path, retried).times()
     }
 
-    /// Returns a row that counts like `retried` does among the rows `counter`, wherever it and its tallies are moved.
-    pub(super) fn resolved(&self, counter: &Object, path: &Path, retried: &Retried) -> Retried {
-        let RetryState { amount, is_live, tallied } = self.retry_state(counter, path, retried);
-        Retried {
-            dots: retried.dots.clone(),
-            amount,
-            tallies: vec![RESOLVED_LINK; tallied as usize],
-            removed: !is_live,
-        }
+    /// Returns a row that counts like `retried` does among the rows `counter`, wherever it and its tallies are moved. If the
+    /// retry outlives a tally, a second row must stay at `path`, and subtracts that tally's copy until both expire.
+    pub(super) fn resolved(&self, counter: &Object, path: &Path, retried: &Retried) -> (Row, Option<Row>) {
+        let RetryState { amount, is_live, tallied, outlived } = self.retry_state(counter, path, retried);
+        let row = |links: i64, removed: bool| {
+            let tallies = vec![RESOLVED_LINK; links as usize];
+            Row::Retried(Retried { dots: retried.dots.clone(), amount, tallies, removed })
+        };
+        (row(tallied, !is_live), (outlived > 0).then(|| row(outlived, true)))
     }
 
     /// Evaluates a retry's links to the tallies in `counter`, under this object's expiry rows.
     fn retry_state(&self, counter: &Object, path: &Path, retried: &Retried) -> RetryState {
-        let mut retry_state = RetryState { amount: retried.amount, is_live: !retried.removed, tallied: 0 };
+        let mut retry_state = RetryState { amount: retried.amount, is_live: !retried.removed, tallied: 0, outlived: 0 };
         for tally in retried.linked() {
             if tally == RESOLVED_LINK {
                 retry_state.tallied += 1;
@@ -223,13 +225,14 @@ impl Object {
             let survives = |path: &Path| {
                 counter.rows.get(path).is_some_and(|row| self.generation_among(counter, path, row) != Some(generation))
             };
+            // An expired tally must not affect a survivor, because garbage collection resets or drops that tally.
+            let is_outlived = survives(path) && !survives(&at);
             match tally_holds(held, floor, tally.counter) {
-                // The total has expired, so the removal has nothing left to subtract from.
-                Holds::Live if retried.removed && survives(path) && !survives(&at) => {}
+                Holds::Live if is_outlived => retry_state.outlived += 1,
                 Holds::Live => retry_state.tallied += 1,
                 // Resetting a total that included the increment also removed the increment.
-                Holds::Removed => retry_state.is_live = false,
-                Holds::Nothing => {}
+                Holds::Removed if !is_outlived => retry_state.is_live = false,
+                Holds::Removed | Holds::Nothing => {}
             }
         }
         retry_state
@@ -246,6 +249,10 @@ impl Object {
             let known = all.entry(op_id).or_insert(RetryState { is_live: false, tallied: 0, ..retry_state });
             known.is_live |= retry_state.is_live;
             known.tallied += retry_state.tallied;
+            // A reader whose clock is behind still counts the tallies that the retry outlives.
+            if retry_state.outlived > 0 && path.generation().is_some_and(|it| self.is_alive(it, None, wall_ms)) {
+                known.tallied += retry_state.outlived;
+            }
         }
         all
     }

@@ -265,6 +265,40 @@ fn a_retried_increment_counts_once_beside_a_surviving_tally() {
 }
 
 #[test]
+fn a_retried_increment_that_outlives_its_first_attempt_counts_once() {
+    let by = Decimal::from_integer(1);
+    let of_field = Op::HashIncrement { field: "f".into(), by, integer: true };
+    for (increment, read, once) in [
+        (Op::Increment { by, integer: true }, Op::Get, text("1")),
+        (of_field, Op::HashAll, Reply::Pairs(vec![("f".into(), "1".into())])),
+    ] {
+        // Garbage collection resets the tallies of a key's first generation, and drops those of a later one.
+        for is_recreated in [false, true] {
+            let mut cluster = Cluster::of(&["z"; 4], 1);
+            if is_recreated {
+                cluster.run(0, "k", increment.clone());
+                cluster.expire_after(0, 50);
+                cluster.tick(100);
+            }
+            cluster.run(0, "k", increment.clone());
+            // Only the first owner learns of the TTL, which passes between the two attempts.
+            cluster.cut.extend((1..4).map(|to| (0, to)));
+            let op = Op::SetDeadline { at_ms: Some(cluster.now.wall_ms + 200), condition: DeadlineCondition::Always };
+            assert_eq!(cluster.at_level(0, op, Consistency::ONE).result, Ok(Reply::Bool(true)));
+            assert_eq!(cluster.run_twice(increment.clone()).result, Ok(Reply::Integer(2)));
+            cluster.wait(3);
+            cluster.heal();
+            for _ in 0..3 {
+                cluster.each_owner_answers(&read, &once);
+                cluster.wait(100);
+            }
+            assert_eq!(cluster.run(0, "k", Op::Delete), Reply::Bool(true));
+            cluster.collects_everything();
+        }
+    }
+}
+
+#[test]
 fn a_later_deletion_at_one_wins_against_a_string_that_it_has_not_seen() {
     let mut cluster = Cluster::distant();
     cluster.at_level(0, put("old"), Consistency::ONE).result.unwrap();

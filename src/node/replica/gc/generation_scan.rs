@@ -10,7 +10,7 @@
 
 use bytes::Bytes;
 
-use super::{Collected, Position, RETRY_AFTER_MS, STEP_MAX, has_passed};
+use super::{Collected, Position, RETRY_AFTER_MS, STEP_MAX, any_retry, has_passed};
 use crate::data::clock::{Hlc, Now};
 use crate::data::id::{Dot, Partition};
 use crate::data::mutation::{Effect, Mutation};
@@ -116,6 +116,17 @@ impl Replica {
             let may_link_survivor =
                 closing.has_survivors && matches!(&row, Row::Retried(it) if it.linked().next().is_some());
             if part.dots.is_empty() || part.counts && !spared.is_empty() || may_link_survivor {
+                continue;
+            }
+            // The reset of a surviving tally also removes the retries of its increments, whose links may still be in flight.
+            if closing.mode == CloseMode::Drop
+                && matches!(row, Row::Counter { .. })
+                && rules.generation_of_count(&path, &row) != Some(closing.life)
+                && any_retry(overlay, &prefix, &path, |path, row| {
+                    !survivors(&rules, path, row, closing.life, cut).is_empty()
+                })?
+            {
+                closing.has_survivors = true;
                 continue;
             }
             closing.has_entries |= part.has_entries;

@@ -44,7 +44,7 @@ use crate::wire::codec;
 use crate::wire::message::Scope;
 
 use super::keys::{tagged, upper_bound};
-use super::{Overlay, PartitionState, Replica, decode, get_row, try_scan};
+use super::{Overlay, PartitionState, Replica, decode_row, get_row, try_scan};
 pub use generation_scan::content_of;
 use generation_scan::{CloseMode, Closing, generation_part};
 use superseded::MarkerScan;
@@ -436,7 +436,7 @@ impl Replica {
                     self.index_for_gc(overlay, partition, at, &path, &row)?;
                     return Ok(NoteAction::Delete);
                 }
-                if self.is_linked_to_retry(overlay, partition, &key, &path)? {
+                if is_linked_to_retry(overlay, &prefix, &path)? {
                     let again_ms = self.clock.last().wall_ms().max(now.wall_ms) + RETRY_AFTER_MS;
                     self.note_due(overlay, partition, again_ms, at, mark)?;
                     return Ok(NoteAction::Delete);
@@ -492,29 +492,6 @@ impl Replica {
         Ok(self.planted != InjectedBug::ExpiredIncrementsKept && parts.any(|part| part.counts && part.has_entries))
     }
 
-    /// Returns true if the row of a retried increment refers to the tally (one node's sum of its own increments) at
-    /// `path`. The tally's row is then needed to decide whether that increment counts.
-    fn is_linked_to_retry(
-        &self,
-        overlay: &Overlay,
-        partition: Partition,
-        key: &Key,
-        path: &Path,
-    ) -> Result<bool, StoreError> {
-        let component = if path.component == Component::Counter { Component::Retry } else { Component::FieldRetry };
-        let Some((shared, incarnation)) = path.member.split_last_chunk::<8>() else { return Ok(false) };
-        let incarnation = u64::from_be_bytes(*incarnation);
-        let from = row_key(&key_prefix(partition, key), &Path::new(component, Bytes::copy_from_slice(shared)));
-        let mut claimed = false;
-        try_scan(overlay, Space::Rows, &from, &upper_bound(&from), |_, value| {
-            if let Row::Retried(retried) = decode(value, "a row")? {
-                claimed = retried.linked().any(|dot| dot.incarnation.0 == incarnation);
-            }
-            Ok(!claimed)
-        })?;
-        Ok(claimed)
-    }
-
     fn collect_ops(
         &mut self,
         overlay: &mut Overlay,
@@ -548,6 +525,34 @@ impl Replica {
         (state.due_first_ms, state.op_first_ms) = earliest_times(overlay, partition)?;
         Ok(())
     }
+}
+
+/// Returns true if the row of a retried increment refers to the tally (one node's sum of its own increments) at
+/// `path`. The tally's row is then needed to decide whether that increment counts.
+fn is_linked_to_retry(overlay: &Overlay, prefix: &[u8], path: &Path) -> Result<bool, StoreError> {
+    any_retry(overlay, prefix, path, |_, row| {
+        let Row::Retried(retried) = row else { return false };
+        retried.linked().any(|dot| path.member.ends_with(&dot.incarnation.0.to_be_bytes()))
+    })
+}
+
+/// Returns true if `test` accepts a retry row of the same counter and generation as the tally at `path`.
+fn any_retry(
+    overlay: &Overlay,
+    prefix: &[u8],
+    path: &Path,
+    test: impl Fn(&Path, &Row) -> bool,
+) -> Result<bool, StoreError> {
+    let component = if path.component == Component::Counter { Component::Retry } else { Component::FieldRetry };
+    let Some((shared, _)) = path.member.split_last_chunk::<8>() else { return Ok(false) };
+    let from = row_key(prefix, &Path::new(component, Bytes::copy_from_slice(shared)));
+    let mut found = false;
+    try_scan(overlay, Space::Rows, &from, &upper_bound(&from), |at, value| {
+        let (path, row) = decode_row(at, value)?;
+        found = test(&path, &row);
+        Ok(!found)
+    })?;
+    Ok(found)
 }
 
 /// Returns true if all owners have this expiry row or marker, and the watermark has passed its time.

@@ -132,3 +132,29 @@ fn a_restarted_successor_revives_nothing_on_an_owner_that_has_not_collected() {
         }
     }
 }
+
+#[test]
+fn collection_does_not_change_whether_a_surviving_retry_counts() {
+    let amount = Decimal::from_integer(1);
+    for case in 0..16_u8 {
+        let [is_field, can_restart, tally_survives, is_reset] = [1, 2, 4, 8].map(|bit: u8| case & bit != 0);
+        let (field, life) = (is_field.then_some(&b"f"[..]), Generation(if can_restart { 0 } else { 7 }));
+        let first = Path::tally(field, life, Incarnation(1));
+        let retry = Path::retry(field, life, OpId::new(after(0).wall_ms, [0; 10]));
+        let store = MemoryStore::default();
+        let mut owner = Owner::new(&store, 1);
+        owner.expire(0, life);
+        owner.put(if tally_survives { 8 } else { 2 }, &first, |_| Put::Tally { run: 0, total: amount, added: None });
+        let tally = owner.object().rows[&first].dots()[0];
+        owner.put(10, &retry, |_| Put::Retried { amount });
+        owner.put(11, &retry, |_| Put::RetriedTallied { amount, tally });
+        if is_reset {
+            owner.put(12, &first, |_| Put::Floor { upto: tally.counter, total: amount });
+        }
+        let expected = if tally_survives && is_reset { None } else { Some(amount) };
+        for ms in (1..=10).map(|round| round * 100_000) {
+            assert_eq!(owner.object().count(field, after(ms).wall_ms), expected, "case {case} at {ms} ms");
+            owner.collect(ms, true);
+        }
+    }
+}

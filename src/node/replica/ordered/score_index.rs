@@ -435,10 +435,15 @@ mod tests {
             rows.rows.extend(has_new_tally.then(|| (tally(life.successor()), born(total(4, 100), 5, true))));
             rows.rows.extend(has_new_retry.then(|| (retry(life.successor()), born(Put::Retried { amount }, 6, true))));
             let indexed = position_without(&rules.regrouped(rows.clone()), &field, &[life]);
+            let unexpired = position_without(&rules.regrouped(rows.clone()), &field, &[]);
             rows.rows.extend(rules.rows.clone());
+            assert_eq!(unexpired, sorted::position(&rows, &field, 99), "case {case}");
             assert_eq!(indexed, sorted::position(&rows, &field, 300), "case {case}");
             if has_new_tally && !tally_survives && !has_new_retry {
-                assert_eq!(indexed, Some(Position::new(100.0, "m".into())), "case {case}");
+                let before = if is_removed { 109.0 } else { 110.0 };
+                let after = if retry_survives && !is_removed { 101.0 } else { 100.0 };
+                assert_eq!(unexpired, Some(Position::new(before, "m".into())), "case {case}");
+                assert_eq!(indexed, Some(Position::new(after, "m".into())), "case {case}");
             }
         }
     }
