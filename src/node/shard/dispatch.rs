@@ -123,6 +123,8 @@ impl Shard {
     ) -> Result<(), StoreError> {
         if let Body::ReplicateAck { ticket, result: Ok(_) } = &body {
             self.replica.unshared.acknowledge(from, partition, *ticket, || self.view.is_owner(partition, from));
+        } else if let Body::ReplicateAck { ticket, .. } = &body {
+            self.replica.unshared.refuse(partition, *ticket);
         }
         let (Background { repair, handoff, gc, scrubber, .. }, cx) = &mut self.split_background(now, overlay, out);
         match body {

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::data::decimal::Decimal;
+use crate::wire::message::Refusal;
 
 /// Runs two increments, the first of which is retried, and returns the counter on each remaining owner.
 fn count_after_loss(version: u16, (add, read): (&Op, &Op), is_hinted: bool, retries_first: bool) -> [Reply; 2] {
@@ -50,5 +51,43 @@ fn a_total_brings_the_ids_that_only_its_writer_has() {
                 assert_eq!(found, expected, "version {version}, hinted: {is_hinted}, retry first: {retries_first}");
             }
         }
+    }
+}
+
+/// Refuses the writes that are on their way from the first node, as its full send queues would.
+fn refuse_writes(cluster: &mut Cluster) {
+    for ((at_us, _), (node, event)) in std::mem::take(&mut cluster.queue) {
+        match event {
+            Some(Event::Peer(Received { epoch, message, .. }))
+                if matches!(message.body(), Some(Body::Replicate { .. })) =>
+            {
+                let message = message.refused("peer", Refusal::Busy { cause: "the queue is full".into() }).unwrap();
+                let refusal = Received { from: cluster.nodes[node].0, epoch, arrived_us: 0, message };
+                cluster.schedule(cluster.now.mono_us, 0, Some(Event::Peer(refusal)));
+            }
+            other => cluster.schedule(at_us, node, other),
+        }
+    }
+}
+
+#[test]
+fn the_next_total_brings_the_id_of_a_refused_increment() {
+    let add = Op::Increment { by: Decimal::from_integer(1), integer: true };
+    // Cluster version 8 sends no IDs, which shows that the history depends on them.
+    for (version, count) in [(LATEST_VERSION, "2"), (8, "3")] {
+        let mut cluster = Cluster::distant();
+        cluster.set_version(version);
+        cluster.repairs = false;
+        let first = cluster.request("k", add.clone(), Consistency::ONE);
+        cluster.submit(0, first.clone(), Terms::default());
+        refuse_writes(&mut cluster);
+        assert_eq!(cluster.run(0, "k", add.clone()), Reply::Integer(2));
+        cluster.isolate(Some(0));
+        cluster.repairs = true;
+
+        let retry = Request { fresh: false, consistency: Consistency::default(), ..first };
+        cluster.call(1, retry, Terms::default()).0.result.unwrap();
+        cluster.wait(5);
+        assert_eq!(cluster.run(2, "k", Op::Get), text(count), "version {version}");
     }
 }

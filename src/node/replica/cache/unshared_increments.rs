@@ -120,6 +120,14 @@ impl UnsharedIncrements {
         }
     }
 
+    /// Records that a peer or a full send queue has refused the write with this ticket, so a later total can overtake it.
+    pub fn refuse(&mut self, partition: Partition, ticket: Ticket) {
+        let Some(list) = self.lists.get_mut(&partition) else { return };
+        let Some(last) = list.entries.iter().rposition(|entry| entry.ticket == Some(ticket)) else { return };
+        // A message carries a prefix of the list.
+        list.entries.range_mut(..=last).for_each(|entry| entry.due_us = entry.due_us.min(self.now_us));
+    }
+
     /// Records that messages to `peer` may have been lost, and that it may have restarted.
     pub fn reset_link(&mut self, peer: NodeId) {
         for list in self.lists.values_mut() {
