@@ -48,6 +48,17 @@ impl Replica {
         now: Now,
         delta: &Delta,
     ) -> Result<Option<Box<PlacementReport>>, StoreError> {
+        self.check_placement_without(overlay, now, delta, |_| false)
+    }
+
+    /// Like [`Self::check_placement`], but an entry whose dot `is_moving` does not show that its generation is live.
+    pub(crate) fn check_placement_without(
+        &mut self,
+        overlay: &mut Overlay,
+        now: Now,
+        delta: &Delta,
+        is_moving: impl Fn(Dot) -> bool,
+    ) -> Result<Option<Box<PlacementReport>>, StoreError> {
         let (Some(basis), Some(generation)) = (&delta.basis, delta.generation()) else { return Ok(None) };
         if self.planted == InjectedBug::StraysNotTold {
             return Ok(None);
@@ -97,7 +108,7 @@ impl Replica {
                     && state.seen.contains(mutation.dot)
             };
             let is_known = is_known && !delta.mutations.iter().any(replaces);
-            gone = is_known && held != EntryHeld::Stands;
+            gone = is_known && (held != EntryHeld::Stands || is_moving(entry.dot));
         }
         let valued = counts && {
             let path = Path::new(Component::Register, Bytes::new());
@@ -128,6 +139,7 @@ impl Replica {
             object.end_by(as_of);
         }
         let mut beside: Vec<Entry> = object.visible_entries(now.wall_ms).collect();
+        beside.retain(|entry| entry.life != generation || !is_moving(entry.dot));
         // A coordinator for which the closed row is no news has a later one.
         beside.retain(|entry| !object.is_closed(entry.life) || entry.life == generation && news.is_none());
         // Other misplaced writes look like survivors until they are moved too. Only a TTL makes survivors worth joining.

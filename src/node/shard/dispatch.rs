@@ -320,13 +320,18 @@ impl Shard {
             self.stats.add("syncing_refused_total", 1);
             return Ok(Err(Refusal::Syncing));
         }
-        let strays = if role == Role::Owner { self.replica.check_placement(overlay, now, delta)? } else { None };
+        let is_moving = |dot| self.coordinator.leaning.is_moving(partition, dot, delta, now.mono_us);
+        let strays = if role == Role::Owner {
+            self.replica.check_placement_without(overlay, now, delta, is_moving)?
+        } else {
+            None
+        };
         // Refuse before applying, so that a retry does not find the operation recorded as done.
         if let Some(strays) = strays.as_ref().filter(|strays| strays.ended) {
             return Ok(Err(Refusal::Ended(strays.clone())));
         }
         if let Some(strays) = &strays {
-            self.coordinator.leaning.tell(partition, delta, strays);
+            self.coordinator.leaning.tell_at(partition, delta, strays, now.mono_us);
         }
         let anew = self.replica.is_first_arrival(overlay, delta)?;
         let taken = self.replica.apply_delta(overlay, now, delta, false)?;

@@ -1,5 +1,7 @@
 //! One network cut neither loses an acknowledged write nor revives a removed one.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::{Cluster, ROUND_TRIP_US, put, text};
@@ -11,7 +13,7 @@ use crate::data::op::{Condition, DeadlineCondition, Op, Outcome, Reply, Request,
 use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
 use crate::data::step::StepOp;
 use crate::data::terms::Terms;
-use crate::node::event::{Event, Received};
+use crate::node::event::{Event, News, Received};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
 use crate::node::replica::ordered::score_index;
@@ -622,6 +624,37 @@ fn racing_additions_to_an_emptied_key_inherit_no_ttl() {
         cluster.repairs = true;
         cluster.wait(8);
         cluster.each_owner_answers(&count, &if count == Op::Get { text("2") } else { Reply::Integer(2) });
+    }
+}
+
+#[test]
+fn racing_additions_inherit_no_ttl_after_two_removals_have_each_taken_half_of_a_key() {
+    let [(sadd, scard), (hset, hlen), ..] = collections();
+    let kinds: [(Add, Add, Op); 2] =
+        [(sadd, |members| Op::SetRemove { members }, scard), (hset, |fields| Op::HashRemove { fields }, hlen)];
+    for ((add, remove, count), gap_ms) in kinds.into_iter().flat_map(|it| [0, 20, 40].map(|ms| (it.clone(), ms))) {
+        let mut cluster = Cluster::distant_with_bug(InjectedBug::None);
+        cluster.run(0, "k", add([names("x", 1), names("y", 1)].concat()));
+        cluster.expire_after(0, 8_000);
+        cluster.wait(1);
+        (cluster.cut, cluster.repairs) = ([(0, 1), (1, 0)].into(), false);
+        for (node, other) in [(0, 1), (1, 0)] {
+            let view = cluster.view.clone().with_up(cluster.nodes[other].0, false);
+            cluster.deliver(node, Event::News(News::View(Arc::new(view))));
+        }
+        cluster.wait(3);
+        for (op, gap_ms, members) in [(remove, 0, ["x", "y"]), (add, gap_ms, ["a", "b"])] {
+            let tickets = [0, 1].map(|node| {
+                let request = cluster.request("k", op(names(members[node], 1)), Consistency::default());
+                let ticket = cluster.submit(node, request, Terms::default());
+                (0..gap_ms).for_each(|_| cluster.tick(1));
+                ticket
+            });
+            assert_eq!(tickets.map(|ticket| cluster.answer(ticket).0.result), [1, 1].map(|it| Ok(Reply::Integer(it))));
+        }
+        cluster.repairs = true;
+        cluster.heal();
+        cluster.each_owner_answers(&count, &Reply::Integer(2));
     }
 }
 

@@ -18,6 +18,9 @@ use crate::wire::message::PlacementReport;
 /// Capacity of each cache of recently reported or relocated dots. A dot is needed only while a write that uses it as
 /// its anchor (the entry whose expiry that write adopts) is in flight.
 const CACHE_ENTRIES_MAX: usize = 4_096;
+/// How long an owner expects a reported write to be relocated. No message says that the coordinator has kept the write
+/// instead, because it knew a live entry that the owner lacked.
+const RELOCATION_US: u64 = 1_000_000;
 
 #[derive(Default)]
 pub struct ProvisionalWrites {
@@ -31,6 +34,8 @@ pub struct ProvisionalWrites {
     /// The dots of other coordinators' writes that this node has reported as possibly having the wrong expiry. A dot
     /// maps to true if its write adopted the expiry of a deleted entry, and no other live local entry has that expiry.
     told: FifoCache<bool>,
+    /// The monotonic time of the report for each dot that maps to true in `told`.
+    told_at_us: FifoCache<u64>,
     /// The provenance of each increment that precedes a relocated one in its tally.
     preceding: FifoCache<Option<Provenance>>,
 }
@@ -94,6 +99,23 @@ impl ProvisionalWrites {
         let stands = |entry: &Entry| Some(entry.life) == delta.generation() && !is_told(entry);
         let is_alone = strays.gone && !strays.beside.iter().any(stands);
         delta.mutations.iter().for_each(|mutation| self.told.insert((partition, mutation.dot), is_alone));
+    }
+
+    /// Calls [`Self::tell`] at the monotonic time `now_us`.
+    pub(crate) fn tell_at(&mut self, partition: Partition, delta: &Delta, strays: &PlacementReport, now_us: u64) {
+        self.tell(partition, delta, strays);
+        for mutation in &delta.mutations {
+            if self.is_lost(partition, mutation.dot) {
+                self.told_at_us.insert((partition, mutation.dot), now_us);
+            }
+        }
+    }
+
+    /// Returns true if this owner has just reported that the write with this dot found its key empty, and the coordinator
+    /// of `delta` cannot know that. Such a write must not confirm `delta`, which would stay behind with the old TTL.
+    pub(crate) fn is_moving(&self, partition: Partition, dot: Dot, delta: &Delta, now_us: u64) -> bool {
+        self.told_at_us.known.get(&(partition, dot)).is_some_and(|at_us| now_us < at_us + RELOCATION_US)
+            && delta.mutations.iter().all(|mutation| mutation.dot.incarnation != dot.incarnation)
     }
 
     pub fn was_told(&self, partition: Partition, dot: Dot) -> bool {
