@@ -125,21 +125,24 @@ impl Replica {
             return Ok(None);
         }
         let rows = if delta.puts_a_value() { Vec::new() } else { self.read(overlay, &delta.key, &Scope::Glance)? };
+        let mut is_truncated = rows.len() >= GLANCE;
         let mut object = Object::new(delta.left_out(rows));
         object.end_by(as_of);
-        // The first rows may all belong to expired generations. Reporting the key as empty would then make the
+        let stays = |entry: &Entry| entry.life != generation || !is_moving(entry.dot);
+        // The first rows may all be expired or moving. Reporting the key as empty would then make the
         // coordinator relocate the write to a new generation, on which no client would set a TTL.
-        if object.rows.len() >= GLANCE
-            && !object.is_visible(now.wall_ms)
+        let mut most = BESIDE_MAX + delta.mutations.len();
+        while is_truncated
+            && !object.visible_entries(now.wall_ms).any(|entry| stays(&entry))
             && self.planted != InjectedBug::GenerationsUnordered
         {
-            let mut rows = self.read(overlay, &delta.key, &Scope::Rest)?;
-            rows.extend(self.read_visible(overlay, &delta.key, now.wall_ms, BESIDE_MAX + delta.mutations.len())?);
+            let rows = self.read_visible(overlay, &delta.key, now.wall_ms, most)?;
+            is_truncated = rows.len() >= most;
+            most *= 2;
             object = Object::new(delta.left_out(rows));
             object.end_by(as_of);
         }
-        let mut beside: Vec<Entry> = object.visible_entries(now.wall_ms).collect();
-        beside.retain(|entry| entry.life != generation || !is_moving(entry.dot));
+        let mut beside: Vec<Entry> = object.visible_entries(now.wall_ms).filter(stays).collect();
         // A coordinator for which the closed row is no news has a later one.
         beside.retain(|entry| !object.is_closed(entry.life) || entry.life == generation && news.is_none());
         // Other misplaced writes look like survivors until they are moved too. Only a TTL makes survivors worth joining.

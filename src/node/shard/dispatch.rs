@@ -320,7 +320,10 @@ impl Shard {
             self.stats.add("syncing_refused_total", 1);
             return Ok(Err(Refusal::Syncing));
         }
-        let is_moving = |dot| self.coordinator.leaning.is_moving(partition, dot, delta, now.mono_us);
+        let is_moving = |dot| {
+            self.coordinator.leaning.is_moving(partition, dot, delta, now.mono_us)
+                && self.options.planted != InjectedBug::DoubtfulAnchorsTrusted
+        };
         let strays = if role == Role::Owner {
             self.replica.check_placement_without(overlay, now, delta, is_moving)?
         } else {

@@ -632,8 +632,14 @@ fn racing_additions_inherit_no_ttl_after_two_removals_have_each_taken_half_of_a_
     let [(sadd, scard), (hset, hlen), ..] = collections();
     let kinds: [(Add, Add, Op); 2] =
         [(sadd, |members| Op::SetRemove { members }, scard), (hset, |fields| Op::HashRemove { fields }, hlen)];
-    for ((add, remove, count), gap_ms) in kinds.into_iter().flat_map(|it| [0, 20, 40].map(|ms| (it.clone(), ms))) {
-        let mut cluster = Cluster::distant_with_bug(InjectedBug::None);
+    let (sound, buggy) = (InjectedBug::None, InjectedBug::DoubtfulAnchorsTrusted);
+    let races = [(0, 1, sound), (20, 1, sound), (40, 1, sound), (20, 100, sound), (20, 1, buggy)];
+    for ((add, remove, count), (gap_ms, size, planted)) in
+        kinds.into_iter().flat_map(|it| races.map(|race| (it.clone(), race)))
+    {
+        let mut cluster = Cluster::distant();
+        cluster.nodes[2] = cluster.boot(ShardOptions { planted, ..ShardOptions::new(cluster.nodes[2].0) });
+        cluster.wait(5);
         cluster.run(0, "k", add([names("x", 1), names("y", 1)].concat()));
         cluster.expire_after(0, 8_000);
         cluster.wait(1);
@@ -643,18 +649,21 @@ fn racing_additions_inherit_no_ttl_after_two_removals_have_each_taken_half_of_a_
             cluster.deliver(node, Event::News(News::View(Arc::new(view))));
         }
         cluster.wait(3);
-        for (op, gap_ms, members) in [(remove, 0, ["x", "y"]), (add, gap_ms, ["a", "b"])] {
+        for (op, gap_ms, members, size) in [(remove, 0, ["x", "y"], 1), (add, gap_ms, ["a", "b"], size)] {
             let tickets = [0, 1].map(|node| {
-                let request = cluster.request("k", op(names(members[node], 1)), Consistency::default());
+                let request = cluster.request("k", op(names(members[node], size)), Consistency::default());
                 let ticket = cluster.submit(node, request, Terms::default());
                 (0..gap_ms).for_each(|_| cluster.tick(1));
                 ticket
             });
-            assert_eq!(tickets.map(|ticket| cluster.answer(ticket).0.result), [1, 1].map(|it| Ok(Reply::Integer(it))));
+            assert_eq!(
+                tickets.map(|ticket| cluster.answer(ticket).0.result),
+                [size as i64; 2].map(|it| Ok(Reply::Integer(it)))
+            );
         }
         cluster.repairs = true;
         cluster.heal();
-        cluster.each_owner_answers(&count, &Reply::Integer(2));
+        cluster.each_owner_answers(&count, &Reply::Integer(if planted == sound { 2 * size as i64 } else { 1 }));
     }
 }
 

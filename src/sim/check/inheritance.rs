@@ -70,7 +70,7 @@ impl<'a> Inheritance<'a> {
             });
             if !closures.is_empty() {
                 let is_known = closures.iter().any(|closure| {
-                    must_know(evidence, write, copy, closure) || majorities_intersect(evidence, write, closure)
+                    must_know(evidence, write, copy, closure) || majorities_intersect(evidence, write, copy, closure)
                 });
                 if world.exempts(Exemption::UnseenDeletion, write, !is_known) || is_repeated() {
                     return Ok(false);
@@ -114,8 +114,9 @@ impl<'a> Inheritance<'a> {
     }
 }
 
-/// Returns true if a majority of the owners has acknowledged `closure`, and then `write`, whichever node has coordinated it.
-fn majorities_intersect(evidence: &Evidence, write: &Call, closure: &Change) -> bool {
+/// Returns true if a majority of the owners has acknowledged `closure`, and then `write`. A fallback node's increment
+/// skips the placement check, and does not count.
+fn majorities_intersect(evidence: &Evidence, write: &Call, copy: &Change, closure: &Change) -> bool {
     let world = evidence.look.world;
     let (Some(removal), Some(receipt)) = (evidence.writer(closure), &write.receipt) else { return false };
     let is_majority = |owners: usize| owners * 2 > usize::from(world.plan.replicas);
@@ -123,6 +124,7 @@ fn majorities_intersect(evidence: &Evidence, write: &Call, closure: &Change) -> 
         call.receipt.as_ref().is_some_and(|it| !it.duplicate && !it.is_degraded() && is_majority(it.owners()))
     };
     world.moves.is_none()
+        && (!path(copy).component.counts() || world.placement().is_owner(copy.dot.0, world.nodes[copy.node].id))
         && has_majority(removal)
         && has_majority(write)
         && is_acknowledged(world, removal, closure)

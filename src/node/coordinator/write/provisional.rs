@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use crate::data::clock::Stamp;
 use crate::data::id::{Dot, Partition};
 use crate::data::mutation::{Delta, Entry};
 use crate::data::provenance::Provenance;
@@ -34,8 +35,8 @@ pub struct ProvisionalWrites {
     /// The dots of other coordinators' writes that this node has reported as possibly having the wrong expiry. A dot
     /// maps to true if its write adopted the expiry of a deleted entry, and no other live local entry has that expiry.
     told: FifoCache<bool>,
-    /// The monotonic time of the report for each dot that maps to true in `told`.
-    told_at_us: FifoCache<u64>,
+    /// For each dot that maps to true in `told`, the monotonic time of the report and the timestamp of the expiry that it concerned.
+    moving: FifoCache<(u64, Option<Stamp>)>,
     /// The provenance of each increment that precedes a relocated one in its tally.
     preceding: FifoCache<Option<Provenance>>,
 }
@@ -106,7 +107,7 @@ impl ProvisionalWrites {
         self.tell(partition, delta, strays);
         for mutation in &delta.mutations {
             if self.is_lost(partition, mutation.dot) {
-                self.told_at_us.insert((partition, mutation.dot), now_us);
+                self.moving.insert((partition, mutation.dot), (now_us, strays.news.max(assumed_expiry(delta))));
             }
         }
     }
@@ -114,7 +115,10 @@ impl ProvisionalWrites {
     /// Returns true if this owner has just reported that the write with this dot found its key empty, and the coordinator
     /// of `delta` cannot know that. Such a write must not confirm `delta`, which would stay behind with the old TTL.
     pub(crate) fn is_moving(&self, partition: Partition, dot: Dot, delta: &Delta, now_us: u64) -> bool {
-        self.told_at_us.known.get(&(partition, dot)).is_some_and(|at_us| now_us < at_us + RELOCATION_US)
+        // A later `EXPIRE` has found the generation live.
+        let applies =
+            |&(at_us, expiry): &(u64, Option<Stamp>)| now_us < at_us + RELOCATION_US && assumed_expiry(delta) <= expiry;
+        self.moving.known.get(&(partition, dot)).is_some_and(applies)
             && delta.mutations.iter().all(|mutation| mutation.dot.incarnation != dot.incarnation)
     }
 
@@ -132,6 +136,10 @@ impl ProvisionalWrites {
     pub fn is_lost(&self, partition: Partition, dot: Dot) -> bool {
         self.told.known.get(&(partition, dot)) == Some(&true)
     }
+}
+
+fn assumed_expiry(delta: &Delta) -> Option<Stamp> {
+    delta.basis.as_ref()?.deadline
 }
 
 /// A map that keeps a bounded number of entries and evicts the oldest.
