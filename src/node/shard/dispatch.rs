@@ -107,6 +107,8 @@ impl Shard {
     ) -> Result<(), StoreError> {
         if let Body::ReplicateAck { ticket, result: Ok(_) } = &body {
             self.replica.unshared.acknowledge(from, partition, *ticket, || self.view.is_owner(partition, from));
+        } else if let Body::ReplicateAck { ticket, .. } = &body {
+            self.replica.unshared.refuse(partition, *ticket);
         }
         let (Background { repair, handoff, gc, scrubber, .. }, cx) = &mut self.split_background(now, overlay, out);
         match body {
@@ -317,14 +319,21 @@ impl Shard {
             return Ok(Err(Refusal::Syncing));
         }
         let at = self.replica.locate(&delta.key);
-        let strays =
-            if role == Role::Owner { self.replica.check_placement_at(overlay, now, &at, delta)? } else { None };
+        let is_moving = |dot| {
+            self.coordinator.leaning.is_moving(partition, dot, delta, now.mono_us)
+                && self.options.planted != InjectedBug::DoubtfulAnchorsTrusted
+        };
+        let strays = if role == Role::Owner {
+            self.replica.check_placement_without(overlay, now, &at, delta, is_moving)?
+        } else {
+            None
+        };
         // Refuse before applying, so that a retry does not find the operation recorded as done.
         if let Some(strays) = strays.as_ref().filter(|strays| strays.ended) {
             return Ok(Err(Refusal::Ended(strays.clone())));
         }
         if let Some(strays) = &strays {
-            self.coordinator.leaning.tell(partition, delta, strays);
+            self.coordinator.leaning.tell_at(partition, delta, strays, now.mono_us);
         }
         let may_report = role == Role::Owner && self.replica.may_report_entries(overlay, &at, delta)?;
         let anew = may_report && self.replica.is_first_arrival(overlay, delta)?;

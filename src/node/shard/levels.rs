@@ -151,10 +151,13 @@ impl Shard {
             }
             LevelBody::Writes(batch) => return self.handle_writes(now, (from, partition), batch, overlay, out),
             LevelBody::Acknowledged(ack) => {
-                for ticket in ack.tickets().filter(|_| ack.result.is_ok()) {
-                    self.replica
-                        .unshared
-                        .acknowledge_batched(from, ticket, |written| self.view.is_owner(written, from));
+                for ticket in ack.tickets() {
+                    let unshared = &mut self.replica.unshared;
+                    if ack.result.is_ok() {
+                        unshared.acknowledge_batched(from, ticket, |written| self.view.is_owner(written, from));
+                    } else {
+                        unshared.refuse_batched(ticket);
+                    }
                 }
                 let (coordinator, mut cx) = self.split_coordinator(now, overlay, out);
                 return ack

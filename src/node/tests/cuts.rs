@@ -1,5 +1,7 @@
 //! One network cut neither loses an acknowledged write nor revives a removed one.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::{Cluster, ROUND_TRIP_US, put, text};
@@ -11,7 +13,7 @@ use crate::data::op::{Condition, DeadlineCondition, Op, Outcome, Reply, Request,
 use crate::data::sorted::{Range, ScoreRule, Selection, SortedOp};
 use crate::data::step::StepOp;
 use crate::data::terms::Terms;
-use crate::node::event::{Event, Received};
+use crate::node::event::{Event, News, Received};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::ShardOptions;
 use crate::node::replica::ordered::score_index;
@@ -260,6 +262,40 @@ fn a_retried_increment_counts_once_beside_a_surviving_tally() {
     for _ in 0..2 {
         cluster.each_owner_answers(&Op::Get, &text("1"));
         cluster.wait(100);
+    }
+}
+
+#[test]
+fn a_retried_increment_that_outlives_its_first_attempt_counts_once() {
+    let by = Decimal::from_integer(1);
+    let of_field = Op::HashIncrement { field: "f".into(), by, integer: true };
+    for (increment, read, once) in [
+        (Op::Increment { by, integer: true }, Op::Get, text("1")),
+        (of_field, Op::HashAll, Reply::Pairs(vec![("f".into(), "1".into())])),
+    ] {
+        // Garbage collection resets the tallies of a key's first generation, and drops those of a later one.
+        for is_recreated in [false, true] {
+            let mut cluster = Cluster::of(&["z"; 4], 1);
+            if is_recreated {
+                cluster.run(0, "k", increment.clone());
+                cluster.expire_after(0, 50);
+                cluster.tick(100);
+            }
+            cluster.run(0, "k", increment.clone());
+            // Only the first owner learns of the TTL, which passes between the two attempts.
+            cluster.cut.extend((1..4).map(|to| (0, to)));
+            let op = Op::SetDeadline { at_ms: Some(cluster.now.wall_ms + 200), condition: DeadlineCondition::Always };
+            assert_eq!(cluster.at_level(0, op, Consistency::ONE).result, Ok(Reply::Bool(true)));
+            assert_eq!(cluster.run_twice(increment.clone()).result, Ok(Reply::Integer(2)));
+            cluster.wait(3);
+            cluster.heal();
+            for _ in 0..3 {
+                cluster.each_owner_answers(&read, &once);
+                cluster.wait(100);
+            }
+            assert_eq!(cluster.run(0, "k", Op::Delete), Reply::Bool(true));
+            cluster.collects_everything();
+        }
     }
 }
 
@@ -587,6 +623,46 @@ fn racing_additions_to_an_emptied_key_inherit_no_ttl() {
         cluster.repairs = true;
         cluster.wait(8);
         cluster.each_owner_answers(&count, &if count == Op::Get { text("2") } else { Reply::Integer(2) });
+    }
+}
+
+#[test]
+fn racing_additions_inherit_no_ttl_after_two_removals_have_each_taken_half_of_a_key() {
+    let [(sadd, scard), (hset, hlen), ..] = collections();
+    let kinds: [(Add, Add, Op); 2] =
+        [(sadd, |members| Op::SetRemove { members }, scard), (hset, |fields| Op::HashRemove { fields }, hlen)];
+    let (sound, buggy) = (InjectedBug::None, InjectedBug::DoubtfulAnchorsTrusted);
+    let races = [(0, 1, sound), (20, 1, sound), (40, 1, sound), (20, 100, sound), (20, 1, buggy)];
+    for ((add, remove, count), (gap_ms, size, planted)) in
+        kinds.into_iter().flat_map(|it| races.map(|race| (it.clone(), race)))
+    {
+        let mut cluster = Cluster::distant();
+        cluster.nodes[2] = cluster.boot(ShardOptions { planted, ..ShardOptions::new(cluster.nodes[2].0) });
+        cluster.wait(5);
+        cluster.run(0, "k", add([names("x", 1), names("y", 1)].concat()));
+        cluster.expire_after(0, 8_000);
+        cluster.wait(1);
+        (cluster.cut, cluster.repairs) = ([(0, 1), (1, 0)].into(), false);
+        for (node, other) in [(0, 1), (1, 0)] {
+            let view = cluster.view.clone().with_up(cluster.nodes[other].0, false);
+            cluster.deliver(node, Event::News(News::View(Arc::new(view))));
+        }
+        cluster.wait(3);
+        for (op, gap_ms, members, size) in [(remove, 0, ["x", "y"], 1), (add, gap_ms, ["a", "b"], size)] {
+            let tickets = [0, 1].map(|node| {
+                let request = cluster.request("k", op(names(members[node], size)), Consistency::default());
+                let ticket = cluster.submit(node, request, Terms::default());
+                (0..gap_ms).for_each(|_| cluster.tick(1));
+                ticket
+            });
+            assert_eq!(
+                tickets.map(|ticket| cluster.answer(ticket).0.result),
+                [size as i64; 2].map(|it| Ok(Reply::Integer(it)))
+            );
+        }
+        cluster.repairs = true;
+        cluster.heal();
+        cluster.each_owner_answers(&count, &Reply::Integer(if planted == sound { 2 * size as i64 } else { 1 }));
     }
 }
 

@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use crate::data::clock::Stamp;
 use crate::data::id::{Dot, Partition};
 use crate::data::mutation::{Delta, Entry};
 use crate::data::provenance::Provenance;
@@ -18,6 +19,9 @@ use crate::wire::message::PlacementReport;
 /// Capacity of each cache of recently reported or relocated dots. A dot is needed only while a write that uses it as
 /// its anchor (the entry whose expiry that write adopts) is in flight.
 const CACHE_ENTRIES_MAX: usize = 4_096;
+/// How long an owner expects a reported write to be relocated. No message says that the coordinator has kept the write
+/// instead, because it knew a live entry that the owner lacked.
+const RELOCATION_US: u64 = 1_000_000;
 
 #[derive(Default)]
 pub struct ProvisionalWrites {
@@ -31,6 +35,8 @@ pub struct ProvisionalWrites {
     /// The dots of other coordinators' writes that this node has reported as possibly having the wrong expiry. A dot
     /// maps to true if its write adopted the expiry of a deleted entry, and no other live local entry has that expiry.
     told: FifoCache<bool>,
+    /// For each dot that maps to true in `told`, the monotonic time of the report and the timestamp of the expiry that it concerned.
+    moving: FifoCache<(u64, Option<Stamp>)>,
     /// The provenance of each increment that precedes a relocated one in its tally.
     preceding: FifoCache<Option<Provenance>>,
 }
@@ -96,6 +102,26 @@ impl ProvisionalWrites {
         delta.mutations.iter().for_each(|mutation| self.told.insert((partition, mutation.dot), is_alone));
     }
 
+    /// Calls [`Self::tell`] at the monotonic time `now_us`.
+    pub(crate) fn tell_at(&mut self, partition: Partition, delta: &Delta, strays: &PlacementReport, now_us: u64) {
+        self.tell(partition, delta, strays);
+        for mutation in &delta.mutations {
+            if self.is_lost(partition, mutation.dot) {
+                self.moving.insert((partition, mutation.dot), (now_us, strays.news.max(assumed_expiry(delta))));
+            }
+        }
+    }
+
+    /// Returns true if this owner has just reported that the write with this dot found its key empty, and the coordinator
+    /// of `delta` cannot know that. Such a write must not confirm `delta`, which would stay behind with the old TTL.
+    pub(crate) fn is_moving(&self, partition: Partition, dot: Dot, delta: &Delta, now_us: u64) -> bool {
+        // A later `EXPIRE` has found the generation live.
+        let applies =
+            |&(at_us, expiry): &(u64, Option<Stamp>)| now_us < at_us + RELOCATION_US && assumed_expiry(delta) <= expiry;
+        self.moving.known.get(&(partition, dot)).is_some_and(applies)
+            && delta.mutations.iter().all(|mutation| mutation.dot.incarnation != dot.incarnation)
+    }
+
     pub fn was_told(&self, partition: Partition, dot: Dot) -> bool {
         self.told.known.contains_key(&(partition, dot))
     }
@@ -110,6 +136,10 @@ impl ProvisionalWrites {
     pub fn is_lost(&self, partition: Partition, dot: Dot) -> bool {
         self.told.known.get(&(partition, dot)) == Some(&true)
     }
+}
+
+fn assumed_expiry(delta: &Delta) -> Option<Stamp> {
+    delta.basis.as_ref()?.deadline
 }
 
 /// A map that keeps a bounded number of entries and evicts the oldest.
