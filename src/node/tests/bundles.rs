@@ -98,9 +98,13 @@ impl Cluster {
     }
 
     fn send_script(&mut self, requests: Vec<(&'static str, Op)>) -> RequestTicket {
+        self.send_script_from(0, requests)
+    }
+
+    fn send_script_from(&mut self, driver: usize, requests: Vec<(&'static str, Op)>) -> RequestTicket {
         self.nodes[0].1.set_interpreter(Arc::new(Fixed(requests)));
         let work = Work::Script { declared: vec![Key::new("k")], is_read_only: false, call: Bytes::new() };
-        self.act(0, "k", Action::Bundle(Box::new(Bundle { turn: self.probed(), work })), Op::Exists)
+        self.act(driver, "k", Action::Bundle(Box::new(Bundle { turn: self.probed(), work })), Op::Exists)
     }
 
     fn lock_firmly(&mut self, unit: u64, key: &str) -> Result<Reply, RequestError> {
@@ -271,6 +275,24 @@ fn a_failed_script_lists_its_final_pop_whose_retry_gets_the_element() {
             assert_eq!(cluster.call(1, retry, Terms::default()).0.result, Ok(Reply::Members(vec!["job".into()])));
         }
         assert_eq!(cluster.run(0, "k", Op::SetMembers), Reply::Members(Vec::new()));
+    }
+}
+
+#[test]
+fn a_lost_verdict_takes_no_popped_element_with_it() {
+    for (is_lost, stores_it) in [(true, false), (false, false), (true, true)] {
+        let mut cluster = Cluster::distant();
+        cluster.run(0, "k", add("job"));
+        cluster.wait(1);
+        cluster.cut.extend(is_lost.then_some((0, 1)));
+        let pop = ("k", Op::SetPick { count: 1, repeat: false, remove: true, seed: 0 });
+        let ticket = cluster.send_script_from(1, vec![pop, (NEAR, if stores_it { add("job") } else { Op::Get })]);
+        let verdict = cluster.answer(ticket).0.result.ok().and_then(|reply| Verdict::of(&reply));
+        assert_eq!(verdict, (!is_lost).then_some(Verdict::Declined(Decline::Unfit)));
+        cluster.cut.clear();
+        cluster.wait(3);
+        let holder = if stores_it { NEAR } else { "k" };
+        assert_eq!(cluster.run(2, holder, Op::SetMembers), Reply::Members(vec!["job".into()]));
     }
 }
 

@@ -57,7 +57,7 @@ pub(in crate::node::coordinator) struct Bundles {
     pub(super) interpreter: Option<Arc<dyn Interpreter>>,
     /// The end of the command that a trial has just started.
     pub done: Option<Done>,
-    /// Each of these has a write in flight, whose deadline is at most the bundle's.
+    /// Each of these has a write in flight, whose deadline is the bundle's.
     settling: BTreeMap<Ticket, Settling>,
     /// The time of arrival and the confirmation of each unit's probe.
     pub probes: BTreeMap<(Partition, u64), (u64, Confirmation)>,
@@ -182,11 +182,7 @@ impl Coordinator {
             last_uses.for_each(|command| self.units.release(&command.key, lock_id, cx.now.mono_us));
         }
         running.receipt = receipt.unwrap_or(running.receipt);
-        let (ticket, pops, mut deadline_us) = (self.ticket(), final_pops(&writes), running.deadline_us);
-        // A verdict that lists failed pops must arrive while the driver still waits.
-        if running.is_forwarded() && !pops.is_empty() {
-            deadline_us = cx.now.mono_us + running.remaining_us(cx) / 4 * 3;
-        }
+        let (ticket, pops) = (self.ticket(), final_pops(&writes));
         if writes.is_empty() || cx.options.planted == InjectedBug::DeferredWritesUnawaited {
             self.finish(cx, running, Ok(reply))?;
         } else {
@@ -196,7 +192,6 @@ impl Coordinator {
         }
         for (index, mut write) in writes {
             write.running.unit.part = Part::Replicating { bundle: ticket, index };
-            write.running.deadline_us = deadline_us;
             self.send_stored(cx, write)?;
         }
         Ok(())

@@ -124,6 +124,8 @@ impl Trial<'_> {
         });
         match stop {
             Some(stop) => Err(stop),
+            // A verdict for another node can be lost, and that driver could not put back a pop that it does not know.
+            None if self.bundle.is_forwarded() && !final_pops(&self.writes).is_empty() => Err(UNFIT),
             None => {
                 Ok(Verdict::Script { reply: reply.map_err(Stop::Declined)?, failure: None, undelivered: Vec::new() })
             }
