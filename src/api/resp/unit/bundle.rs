@@ -73,9 +73,10 @@ impl Runner {
         (is_plain && is_confirmed && is_single && may_run).then_some((key, op))
     }
 
-    /// Returns the next commands, as far as they may share a bundle.
-    fn next_commands(&self, remaining: &mut Remaining) -> Vec<Command> {
-        let (mut commands, budget) = (Vec::new(), self.command_budget());
+    /// Returns the next commands, as far as they may share a bundle. No write follows a read of the same `dispensable` key,
+    /// because a repetition of that read could see the write.
+    fn next_commands(&self, remaining: &mut Remaining, dispensable: &[Key]) -> Vec<Command> {
+        let (mut commands, budget) = (Vec::<Command>::new(), self.command_budget());
         let (mut common, mut has_read, mut bytes) = (None, false, 0);
         for (_, step) in remaining.steps.iter_mut().take(COMMANDS_MAX) {
             let is_planned = self.refresh(&mut step.work).is_ok();
@@ -83,9 +84,11 @@ impl Runner {
             let lock_id = self.locks.as_ref().and_then(|locks| locks.route.lock_id(key));
             let own = (slot(&key.bytes), lock_id, step.terms.consistency, step.terms.timeout_us);
             bytes += key.bytes.len() + op.payload_bytes();
+            let reads_key = |earlier: &Command| earlier.key == *key && earlier.op.is_read();
             if *common.get_or_insert(own) != own
                 || bytes > COMMANDS_BYTES_MAX
                 || has_read && (op.only_removes() || matches!(op, Op::Set { .. } | Op::HashSet { .. }))
+                || !op.is_read() && dispensable.binary_search(key).is_ok() && commands.iter().any(reads_key)
                 || execute::refusal(key, op, &step.terms, &budget).is_some()
             {
                 break;
@@ -152,7 +155,7 @@ impl Runner {
     pub(super) async fn run_whole(&mut self, remaining: &mut Remaining, dispensable: &[Key]) -> bool {
         let (mut next, began_us) = (Some(Turn::Free { probe: None }), mono_us());
         while let Some(turn) = next.take() {
-            let (commands, sent_us) = (self.next_commands(remaining), mono_us());
+            let (commands, sent_us) = (self.next_commands(remaining, dispensable), mono_us());
             if commands.is_empty() || commands.len() < remaining.steps.len() {
                 break;
             }
@@ -190,7 +193,7 @@ impl Runner {
         }
         let (began_us, stamp, mut announces) = (mono_us(), remaining.stamp, at == 0);
         loop {
-            let (mut commands, sent_us) = (self.next_commands(remaining), mono_us());
+            let (mut commands, sent_us) = (self.next_commands(remaining, &locks.dispensable), mono_us());
             let Some(lock_id) = commands.first().and_then(|first| locks.lock_id(&first.key)) else { return Ok(()) };
             self.mark_releases(&mut commands, remaining);
             match stamp {
@@ -256,7 +259,7 @@ impl Runner {
             }
             let (is_write, mut is_redone) = (!op.is_read(), false);
             let mut response = Response { result, receipt: receipt.clone() };
-            let may_repeat = is_write && failed.is_none() && response.result.is_err();
+            let may_repeat = failed.is_none() && response.result.is_err();
             let locks = self.locks.as_ref().filter(|locks| may_repeat && locks.route.is_dispensable(&key));
             if let Some(locks) = locks.map(|locks| locks.route.clone()) {
                 let terms = remaining.steps[0].1.terms;
@@ -264,7 +267,7 @@ impl Runner {
                 let routed =
                     self.routed(Guarantees { own: Choices::exactly(terms.consistency), ..Guarantees::default() });
                 response = Box::pin(routed.repeat(&locks, request, response, sent_us, &Arc::default())).await;
-                is_redone = response.result.is_ok() && !response.receipt.duplicate;
+                is_redone = is_write && response.result.is_ok() && !response.receipt.duplicate;
             }
             if is_write && response.result.is_ok() {
                 let overtaken = redone.iter().find(|(_, written)| *written == key && !is_redone);

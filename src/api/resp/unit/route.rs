@@ -89,11 +89,14 @@ impl Routed {
         locks.forfeit(&self.sender.backend, &request.key);
         let timeout_us = request.timeout_us.min(RETRY_WITHIN_US);
         let mut again = Request { fresh: false, timeout_us, ..request };
-        if is_in_doubt {
+        // A read is in doubt if it has shared a bundle with writes.
+        let is_read = again.op.is_read();
+        if is_in_doubt && !is_read {
             again.repeat_after_unknown();
         }
         let second = self.attempt(locks, again, hung_up).await;
-        if is_in_doubt && second.result.is_err() { first } else { second }
+        let is_answered = second.result.is_ok() || is_read && matches!(second.result, Err(RequestError::WrongType));
+        if is_in_doubt && !is_answered { first } else { second }
     }
 
     async fn submit_once(&self, request: Request, hung_up: &Arc<HungUp>) -> Response {

@@ -1,4 +1,4 @@
-//! Three healthy owners with one lane and one Redis frontend each, which count their work.
+//! Three owners with one lane and one Redis frontend each, which count their work.
 //!
 //! `World` cannot do this job: its checkers read the disks and allocate, its caches are tiny and its batches are random.
 
@@ -32,6 +32,7 @@ use crate::sim::redis::node::{Frontend, Queued};
 use crate::sim::world::frontends::Process;
 use crate::storage::{self, Batch, MemoryStore, Space, Storage, StoreError, Visitor};
 use crate::wire::codec::MESSAGE_BYTES_MAX;
+use crate::wire::levels::LevelBody;
 use crate::wire::peer_frame::{MessageBatch, PeerFrame};
 
 const PARTITIONS: u16 = 1_024;
@@ -46,6 +47,8 @@ const TICK_US: u64 = 50;
 const WINDOW_US: u64 = 20_000;
 /// The time for background work between two measurements.
 const REST_US: u64 = 100_000;
+/// The time in which a command gets past a dead owner.
+const FAILOVER_US: u64 = 8_000_000;
 
 /// The work of all three nodes.
 #[derive(Default)]
@@ -93,8 +96,19 @@ impl Storage for CountingStore {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum Health {
+    Up,
+    /// The node dies in its next batch that replicates. At most the writes of that batch arrive.
+    Dying {
+        writes_arrive: bool,
+    },
+    Dead,
+}
+
 struct Node {
     id: NodeId,
+    health: Health,
     frontend: Frontend,
     /// True if the frontend has received bytes or replies since it last ran.
     has_input: bool,
@@ -117,6 +131,7 @@ impl Node {
         shard.set_interpreter(frontend.interpreter());
         Self {
             id,
+            health: Health::Up,
             frontend,
             has_input: false,
             lane: Lane::new(shard, format!("n{at}")),
@@ -125,6 +140,12 @@ impl Node {
             store,
         }
     }
+}
+
+fn read(connection: &mut DuplexStream) -> String {
+    let mut output = Vec::with_capacity(CONNECTION_BYTES);
+    connection.read_buf(&mut output).now_or_never().transpose().unwrap();
+    String::from_utf8(output).unwrap()
 }
 
 pub(super) struct Cluster {
@@ -170,12 +191,21 @@ impl Cluster {
         self.take_counts();
         (0..WINDOW_US / TICK_US).for_each(|_| self.tick(TICK_US));
         assert!(self.unanswered.is_empty() && !self.is_busy(), "the work outlasts the measurement: {}", inputs[0]);
-        let read = |connection: &mut DuplexStream| {
-            let mut output = Vec::with_capacity(CONNECTION_BYTES);
-            connection.read_buf(&mut output).now_or_never().transpose().unwrap();
-            String::from_utf8(output).unwrap()
-        };
         (connections.iter_mut().map(read).collect(), self.take_counts())
+    }
+
+    /// Returns the output for `input`, during whose first write the first owner of `key` dies.
+    pub fn exchange_while_owner_dies(&mut self, key: &str, input: &str, writes_arrive: bool) -> String {
+        let owner = self.view.owners(self.view.partition_of(key.as_bytes())).next();
+        let at = self.nodes.iter().position(|node| Some(node.id) == owner).unwrap();
+        self.rest(REST_US);
+        self.nodes[at].health = Health::Dying { writes_arrive };
+        let mut connection = self.connect();
+        connection.write_all(input.as_bytes()).now_or_never().expect("the input fits into the buffer").unwrap();
+        self.nodes[0].has_input = true;
+        self.rest(FAILOVER_US);
+        assert_eq!(self.nodes[at].health, Health::Dead);
+        read(&mut connection)
     }
 
     fn take_counts(&mut self) -> Counts {
@@ -276,6 +306,15 @@ impl Cluster {
     /// Packs the messages of a batch into frames, and delivers them through the encoder and the decoder.
     fn send(&mut self, at: usize, sends: &mut Vec<Outgoing>) {
         let from = self.nodes[at].id;
+        let has_writes = |send: &Outgoing| matches!(send.message.level(), Some(LevelBody::Writes(_)));
+        match self.nodes[at].health {
+            Health::Dying { writes_arrive } if sends.iter().any(has_writes) => {
+                sends.retain(|send| writes_arrive && has_writes(send));
+                self.nodes[at].health = Health::Dead;
+            }
+            Health::Dead => sends.clear(),
+            _ => {}
+        }
         self.counts.messages += sends.len();
         let mut frames: Vec<(NodeId, MessageBatch)> = Vec::new();
         for Outgoing { to, epoch, message, .. } in sends.drain(..) {

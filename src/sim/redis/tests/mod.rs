@@ -170,3 +170,20 @@ fn each_call_keeps_the_order_of_its_keys_and_has_a_receipt() {
     let (receipts, _) = cluster.exchange(&mut connections, &[encode("TW.RECEIPT"), encode("TW.RECEIPT")]);
     assert!(receipts.iter().all(|receipt| receipt.contains("n0") && receipt.contains("300")), "{receipts:?}");
 }
+
+#[test]
+fn a_read_before_a_write_is_repeated_if_the_owner_of_their_bundle_dies() {
+    for (commands, writes_arrive, replies) in [
+        ("GET @a\nSISMEMBER @a m\nINCR @b", false, ["*3\r\n$1\r\n5\r\n-WRONGTYPE", "\r\n:1\r\n"]),
+        // The read must not see the increment that follows it.
+        ("GET @a\nINCR @a\nINCR @b", true, ["*3\r\n$1\r\n5\r\n:6", "\r\n:1\r\n"]),
+    ] {
+        let mut cluster = Cluster::start();
+        let tag = (0..100).map(|number| format!("{{{number}}}")).find(|tag| cluster.rank(tag) == Some(1)).unwrap();
+        let mut connections = [cluster.connect()];
+        cluster.exchange(&mut connections, &[encode(&format!("INCRBY {tag}a 5"))]);
+        let input = encode(&format!("MULTI\n{}\nEXEC", commands.replace('@', &tag)));
+        let output = cluster.exchange_while_owner_dies(&tag, &input, writes_arrive);
+        assert!(output.contains(replies[0]) && output.ends_with(replies[1]), "{output}");
+    }
+}
