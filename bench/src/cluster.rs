@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 use tidewater::admin::ClusterStatus;
-use tidewater::cli::connect;
+use tidewater::cli::{config, connect};
 use tidewater::devcluster::process::ReadyFile;
 use tidewater::devcluster::{ClusterSpec, LocalCluster, LocalNode, Resizer};
 use tidewater::wire::status::ScrubStatus;
@@ -143,6 +143,15 @@ impl Cluster {
     /// The cluster's directory, as `tidewater dev --data` names it.
     pub fn data(&self) -> PathBuf {
         self.folder.path().join("data")
+    }
+
+    /// Returns the nodes' `op_id_window`, from the file, the environment and the `--set` values that they start with.
+    pub(crate) fn op_id_window(&self) -> Outcome<Duration> {
+        let environment: Vec<_> = std::env::vars_os()
+            .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+            .collect();
+        let loaded = config::load(&self.nodes[0].config, &environment, &self.settings)?;
+        Ok(Duration::from_millis(loaded.config.op_id_window_ms))
     }
 
     /// Starts `count` nodes that accept fault commands, and waits until they are ready to join.

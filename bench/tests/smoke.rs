@@ -203,12 +203,13 @@ fn scale_plots_the_cost_of_each_command() {
 
 #[test]
 fn soak_keeps_the_live_data_of_every_pattern_constant_across_a_restart() {
-    let ended = Ended::with_report(&mut bench("soak --port 22920 --duration 4s --rate 400 --restart-every 3s"));
+    let mut command = bench("soak --port 22920 --duration 4s --rate 400 --restart-every 3s");
+    let ended = Ended::with_report(command.env("TIDEWATER_OP_ID_WINDOW", "5m"));
     let output = &ended.output;
     assert!(output.contains("Restarted n1") && output.contains("stayed constant: 656 keys"), "{output}");
     assert!(!output.contains("with ERR") && !output.contains("with WRONGTYPE"), "{output}");
-    // A run of seconds has no steady state, so either verdict is possible.
-    let results: serde_json::Value = ended.results(if output.contains("Passed") { 0 } else { 1 });
+    assert!(output.contains("Inconclusive: the run is too short") && output.contains("at least 16m"), "{output}");
+    let results: serde_json::Value = ended.results(1);
     let samples = results["samples"].as_array().expect("samples");
     let sum = |field: &str| samples.iter().filter_map(|sample| sample[field].as_f64()).sum::<f64>();
     assert!(samples.len() == 20 && (1_600.0..1_606.0).contains(&sum("commands")), "{results}");

@@ -1,7 +1,7 @@
 //! `tidewater-bench soak`: checks that CPU, memory and disk follow the live data and not its history.
 //!
 //! The patterns take turns within each interval, so that the nodes' CPU time can be attributed to one pattern.
-//! `docs/benchmarking.md` describes the method.
+//! `docs/design/benchmark.md` describes the method.
 
 mod load;
 mod output;
@@ -33,8 +33,8 @@ const LAG_MAX: Duration = Duration::from_secs(60);
 /// Check that CPU per command, memory and disk stay constant while keys are emptied and refilled and nodes restart
 #[derive(Parser)]
 struct Options {
-    /// Length of the run, at most a day
-    #[arg(long, default_value = "20m", value_parser = time)]
+    /// Length of the run, at most a day; a verdict on growth needs twice the nodes' `op_id_window` plus 6m
+    #[arg(long, default_value = "40m", value_parser = time)]
     duration: Duration,
     /// Commands per second
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=100_000))]
@@ -129,9 +129,13 @@ pub(super) fn main(words: &[String]) -> Outcome<()> {
 /// Adds each sample to `results` at once, so that a run that ends early keeps its measurements.
 async fn run(options: &Options, results: &mut Results) -> Outcome<()> {
     let cluster = Cluster::start_as(ClusterOptions::three_nodes(options.port)).await?;
+    results.op_id_window_s = cluster.op_id_window()?.as_secs_f64();
     let addresses: Vec<_> = cluster.nodes.iter().map(|node| node.resp.clone()).collect();
     let load = Load::start(&addresses, &options.patterns(), options.rate.into()).await?;
     eprintln!("{NODES} nodes, {} commands/s for {}", options.rate, humantime::format_duration(options.duration));
+    if let Some(reason) = results.too_short(options.duration.as_secs_f64()) {
+        eprintln!("warning: {reason}");
+    }
     let mut soak = Soak { cluster, load, meter: Meter::default() };
     for number in 0..options.intervals() {
         let sample = soak.interval(options, options.interval() * number, results).await?;
@@ -205,5 +209,20 @@ impl Soak {
             probe::until_answered(node, "PING").await?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidewater::data::id::NodeId;
+    use tidewater::node::io::ShardOptions;
+
+    use super::*;
+
+    #[test]
+    fn the_default_run_is_long_enough_for_the_default_op_id_window() {
+        let window = Duration::from_millis(ShardOptions::new(NodeId::from_name("n1")).op_id_window_ms);
+        let results = Results { op_id_window_s: window.as_secs_f64(), ..Results::default() };
+        assert_eq!(results.too_short(Options::parse_from(["soak"]).duration.as_secs_f64()), None);
     }
 }

@@ -96,7 +96,7 @@ fn resource_figure(results: &Results) -> Figure {
     };
     Figure {
         legend: Vec::new(),
-        note: "Each line is a sum over the nodes. The verdict compares the means of the shaded windows.".into(),
+        note: "Each line is a sum over the nodes. The table above compares the means of the shaded windows.".into(),
         drawings: vec![Drawing::Full { wide: of_width(WIDE_WIDTH), narrow: of_width(NARROW_WIDTH) }],
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 
 use serde::Serialize;
 
@@ -11,6 +12,8 @@ use crate::results::Made;
 
 /// The factor by which the late window may exceed the early one.
 pub(super) const GROWTH_MAX: f64 = 1.25;
+/// The time after `op_id_window` for garbage collection and compaction to catch up with the expiring operation IDs.
+const SETTLE_S: f64 = 180.0;
 /// A run with more failed steps per command than this did not apply the intended load.
 const ERROR_SHARE_MAX: f64 = 0.001;
 const EXAMPLES_MAX: usize = 10;
@@ -20,6 +23,8 @@ pub(super) struct Results {
     pub(super) made: Made,
     pub(super) rate: u32,
     pub(super) interval_s: f64,
+    /// The nodes' `op_id_window`. Stored operation IDs and replies accumulate for this long.
+    pub(super) op_id_window_s: f64,
     pub(super) patterns: Vec<&'static str>,
     pub(super) samples: Vec<Sample>,
     pub(super) restarts: u32,
@@ -74,10 +79,40 @@ pub(super) const RESOURCES: [Resource; 3] = [
 ];
 
 impl Results {
-    /// The indices of the samples in the early and the late window: minutes 3 to 8 and 15 to 20 of 20.
+    /// The time from which costs must stay constant.
+    fn plateau_start_s(&self) -> f64 {
+        self.op_id_window_s.ceil() + SETTLE_S
+    }
+
+    fn measured_s(&self) -> f64 {
+        self.samples.len() as f64 * self.interval_s
+    }
+
+    /// Returns the reason if a run of `duration_s` allows no verdict on growth. The plateau must be at least half of the
+    /// run, because even steady growth stays below [`GROWTH_MAX`] between windows that are close together.
+    pub(super) fn too_short(&self, duration_s: f64) -> Option<String> {
+        let text = |seconds: f64| humantime::format_duration(Duration::from_secs_f64(seconds));
+        let needed_s = 2.0 * self.plateau_start_s();
+        (duration_s.round() < needed_s).then(|| {
+            format!(
+                "the run is too short for a verdict on growth; with an op_id_window of {}, the plateau begins after \
+                 {} and --duration must be at least {}",
+                text(self.op_id_window_s),
+                text(self.plateau_start_s()),
+                text(needed_s),
+            )
+        })
+    }
+
+    /// The indices of the samples in the early and the late window: the first and the last third of the plateau. A run
+    /// that is too short uses thirds of its whole length, for the tables only.
     pub(super) fn windows(&self) -> [Range<usize>; 2] {
         let count = self.samples.len();
-        let (start, length) = (count * 3 / 20, count / 4);
+        let start = match self.too_short(self.measured_s()) {
+            Some(_) => 0,
+            None => (self.plateau_start_s() / self.interval_s).ceil() as usize,
+        };
+        let length = (count - start) / 3;
         [start..start + length, count - length..count]
     }
 
@@ -96,14 +131,15 @@ impl Results {
     }
 
     pub(super) fn verdict(&self) -> Verdict {
-        let grew = |[early, late]: [f64; 2]| late > early * GROWTH_MAX;
+        let too_short = self.too_short(self.measured_s());
+        let grew = |[early, late]: [f64; 2]| too_short.is_none() && late > early * GROWTH_MAX;
         let grown: Vec<_> = RESOURCES.iter().filter(|one| grew(self.means(one))).map(|one| one.name).collect();
         let commands: u64 = self.samples.iter().map(|sample| sample.commands).sum();
         let errors: u64 = self.errors.values().sum();
         let differences = self.live_data.as_ref().map_or(&[][..], |live| &live.differences);
         let (state, headline) = if !differences.is_empty() {
             (State::Broken, "Failed: the live data differs from what the patterns wrote.".to_owned())
-        } else if let Some(reason) = &self.cut_short {
+        } else if let Some(reason) = self.cut_short.as_ref().or(too_short.as_ref()) {
             (State::Open, format!("Inconclusive: {reason}."))
         } else if !grown.is_empty() {
             (State::Broken, format!("Failed: above {GROWTH_MAX} times the early window: {}.", grown.join(", ")))
@@ -140,7 +176,7 @@ impl Results {
 mod tests {
     use super::*;
 
-    /// Returns 20 steady minutes in which `change` has altered the samples of `minutes`.
+    /// Returns 40 steady minutes in which `change` has altered the samples of `minutes`.
     fn run(minutes: Range<usize>, change: fn(&mut Sample)) -> Results {
         let sample = Sample {
             commands: 1_000,
@@ -150,20 +186,65 @@ mod tests {
             patterns: vec![PatternCost { cpu_us_per_command: 100.0, step_p50_us: 500.0 }; 2],
             ..Sample::default()
         };
-        let mut samples = vec![sample; 20];
+        let mut samples = vec![sample; 40];
         samples[minutes].iter_mut().for_each(change);
-        Results { samples, patterns: vec!["limiter", "leaderboard"], ..Results::default() }
+        let patterns = vec!["limiter", "leaderboard"];
+        Results { samples, patterns, interval_s: 60.0, op_id_window_s: 600.0, ..Results::default() }
+    }
+
+    /// Returns a run of `minutes` in which disk use and the limiter's cost grow steadily up to minute `until`.
+    fn growing(minutes: usize, until: u64) -> Results {
+        let mut results = run(0..0, |_| ());
+        results.samples.truncate(minutes);
+        for (sample, minute) in results.samples.iter_mut().zip(1..) {
+            sample.disk_bytes += 10 * until.min(minute);
+            sample.patterns[0].cpu_us_per_command = sample.disk_bytes as f64;
+        }
+        results
+    }
+
+    #[test]
+    fn growth_that_ends_with_the_op_id_window_passes() {
+        for minutes in [26, 40] {
+            let verdict = growing(minutes, 12).verdict();
+            assert!(verdict.state == State::Kept && !verdict.details.concat().contains("grew"), "{verdict:?}");
+        }
+    }
+
+    #[test]
+    fn steady_growth_fails() {
+        for minutes in [26, 40] {
+            let verdict = growing(minutes, 40).verdict();
+            assert!(verdict.state == State::Broken && verdict.headline.contains("Disk"), "{verdict:?}");
+        }
+    }
+
+    #[test]
+    fn a_short_run_gets_no_verdict_on_growth() {
+        for (minutes, until) in [(1, 0), (10, 40), (20, 12), (25, 0), (25, 40)] {
+            let verdict = growing(minutes, until).verdict();
+            assert!(verdict.state == State::Open && verdict.headline.contains("at least 26m"), "{verdict:?}");
+            assert!(!verdict.details.concat().contains("grew"), "{verdict:?}");
+        }
+        let live_data = Some(LiveData { keys: 8, differences: vec!["a key is missing".into()] });
+        assert_eq!(Results { live_data, ..growing(5, 0) }.verdict().state, State::Broken);
+    }
+
+    #[test]
+    fn the_plateau_follows_the_op_id_window() {
+        assert_eq!(Results { op_id_window_s: 60.0, ..growing(10, 0) }.windows(), [4..6, 8..10]);
+        assert_eq!(Results { op_id_window_s: 1_200.0, ..growing(40, 0) }.verdict().state, State::Open);
     }
 
     #[test]
     fn each_resource_is_limited_between_the_windows() {
-        assert_eq!(run(0..0, |_| ()).windows(), [3..8, 15..20]);
-        assert_eq!(run(15..20, |sample| sample.disk_bytes = 125).verdict().state, State::Kept);
-        assert_eq!(run(0..3, |sample| sample.disk_bytes = 1).verdict().state, State::Kept);
+        assert_eq!(run(0..0, |_| ()).windows(), [13..22, 31..40]);
+        assert_eq!(run(31..40, |sample| sample.disk_bytes = 125).verdict().state, State::Kept);
+        assert_eq!(run(0..13, |sample| sample.disk_bytes = 1).verdict().state, State::Kept);
         for (results, name) in [
-            (run(15..20, |sample| sample.cpu_us_per_command = 126.0), "CPU"),
-            (run(15..20, |sample| sample.memory_bytes = 126), "Memory"),
-            (run(15..20, |sample| sample.disk_bytes = 126), "Disk"),
+            (run(31..40, |sample| sample.cpu_us_per_command = 126.0), "CPU"),
+            (run(31..40, |sample| sample.memory_bytes = 126), "Memory"),
+            (run(31..40, |sample| sample.disk_bytes = 126), "Disk"),
         ] {
             let verdict = results.verdict();
             assert!(verdict.state == State::Broken && verdict.headline.contains(name), "{verdict:?}");
@@ -172,7 +253,7 @@ mod tests {
 
     #[test]
     fn a_pattern_that_wears_is_named() {
-        let details = run(15..20, |sample| sample.patterns[1].cpu_us_per_command = 200.0).verdict().details.concat();
+        let details = run(31..40, |sample| sample.patterns[1].cpu_us_per_command = 200.0).verdict().details.concat();
         assert!(details.contains("leaderboard") && !details.contains("limiter"), "{details}");
     }
 
@@ -181,7 +262,7 @@ mod tests {
         let steady = || run(0..0, |_| ());
         let live_data = Some(LiveData { keys: 8, differences: vec!["DBSIZE returned 7 instead of 8".into()] });
         assert_eq!(Results { live_data, ..steady() }.verdict().state, State::Broken);
-        assert_eq!(Results { errors: [("limiter".into(), 21)].into(), ..steady() }.verdict().state, State::Open);
+        assert_eq!(Results { errors: [("limiter".into(), 41)].into(), ..steady() }.verdict().state, State::Open);
         let empty = Results { cut_short: Some("interrupted".into()), samples: Vec::new(), ..steady() };
         assert_eq!(empty.verdict().state, State::Open);
     }
