@@ -33,7 +33,7 @@ const LAG_MAX: Duration = Duration::from_secs(60);
 /// Check that CPU per command, memory and disk stay constant while keys are emptied and refilled and nodes restart
 #[derive(Parser)]
 struct Options {
-    /// Length of the run, at most a day; a verdict on growth needs twice the nodes' `op_id_window` plus 6m
+    /// Length of the run, at most a day; judging the plateau needs twice the nodes' `op_id_window` plus 6m
     #[arg(long, default_value = "40m", value_parser = time)]
     duration: Duration,
     /// Commands per second

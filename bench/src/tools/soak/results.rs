@@ -88,14 +88,14 @@ impl Results {
         self.samples.len() as f64 * self.interval_s
     }
 
-    /// Returns the reason if a run of `duration_s` allows no verdict on growth. The plateau must be at least half of the
+    /// Returns the reason if a run of `duration_s` cannot tell whether growth ends. The plateau must be at least half of the
     /// run, because even steady growth stays below [`GROWTH_MAX`] between windows that are close together.
     pub(super) fn too_short(&self, duration_s: f64) -> Option<String> {
         let text = |seconds: f64| humantime::format_duration(Duration::from_secs_f64(seconds));
         let needed_s = 2.0 * self.plateau_start_s();
         (duration_s.round() < needed_s).then(|| {
             format!(
-                "the run is too short for a verdict on growth; with an op_id_window of {}, the plateau begins after \
+                "the run is too short to tell whether growth ends; with an op_id_window of {}, the plateau begins after \
                  {} and --duration must be at least {}",
                 text(self.op_id_window_s),
                 text(self.plateau_start_s()),
@@ -105,14 +105,14 @@ impl Results {
     }
 
     /// The indices of the samples in the early and the late window: the first and the last third of the plateau. A run
-    /// that is too short uses thirds of its whole length, for the tables only.
+    /// that is too short uses two quarters of its length, such as minutes 3 to 8 and 15 to 20 of 20.
     pub(super) fn windows(&self) -> [Range<usize>; 2] {
         let count = self.samples.len();
-        let start = match self.too_short(self.measured_s()) {
-            Some(_) => 0,
-            None => (self.plateau_start_s() / self.interval_s).ceil() as usize,
+        let plateau = (self.plateau_start_s() / self.interval_s).ceil() as usize;
+        let (start, length) = match self.too_short(self.measured_s()) {
+            Some(_) => (count * 3 / 20, count / 4),
+            None => (plateau, (count - plateau) / 3),
         };
-        let length = (count - start) / 3;
         [start..start + length, count - length..count]
     }
 
@@ -131,9 +131,9 @@ impl Results {
     }
 
     pub(super) fn verdict(&self) -> Verdict {
-        let too_short = self.too_short(self.measured_s());
-        let grew = |[early, late]: [f64; 2]| too_short.is_none() && late > early * GROWTH_MAX;
+        let grew = |[early, late]: [f64; 2]| late > early * GROWTH_MAX;
         let grown: Vec<_> = RESOURCES.iter().filter(|one| grew(self.means(one))).map(|one| one.name).collect();
+        let too_short = self.too_short(self.measured_s()).filter(|_| !grown.is_empty());
         let commands: u64 = self.samples.iter().map(|sample| sample.commands).sum();
         let errors: u64 = self.errors.values().sum();
         let differences = self.live_data.as_ref().map_or(&[][..], |live| &live.differences);
@@ -220,11 +220,11 @@ mod tests {
     }
 
     #[test]
-    fn a_short_run_gets_no_verdict_on_growth() {
-        for (minutes, until) in [(1, 0), (10, 40), (20, 12), (25, 0), (25, 40)] {
+    fn growth_in_a_short_run_is_inconclusive() {
+        assert_eq!(growing(20, 0).verdict().state, State::Kept);
+        for (minutes, until) in [(10, 40), (20, 12), (25, 40)] {
             let verdict = growing(minutes, until).verdict();
             assert!(verdict.state == State::Open && verdict.headline.contains("at least 26m"), "{verdict:?}");
-            assert!(!verdict.details.concat().contains("grew"), "{verdict:?}");
         }
         let live_data = Some(LiveData { keys: 8, differences: vec!["a key is missing".into()] });
         assert_eq!(Results { live_data, ..growing(5, 0) }.verdict().state, State::Broken);
@@ -233,7 +233,7 @@ mod tests {
     #[test]
     fn the_plateau_follows_the_op_id_window() {
         assert_eq!(Results { op_id_window_s: 60.0, ..growing(10, 0) }.windows(), [4..6, 8..10]);
-        assert_eq!(Results { op_id_window_s: 1_200.0, ..growing(40, 0) }.verdict().state, State::Open);
+        assert_eq!(Results { op_id_window_s: 1_200.0, ..growing(40, 40) }.verdict().state, State::Open);
     }
 
     #[test]
