@@ -59,7 +59,7 @@ impl Inquiry {
         cx: &mut SerialContext,
         voter: &mut Voter,
         from: NodeId,
-        vote: Vote,
+        mut vote: Vote,
         applied: u64,
     ) -> Result<(), StoreError> {
         // A checkpoint must not have a proposal without the earlier ones. The inquiry asks again.
@@ -72,10 +72,18 @@ impl Inquiry {
         if let Some((own, theirs)) = voter.vote.accepted.as_ref().zip(vote.accepted.as_ref())
             && own.round < theirs.round
             && !own.deltas.is_empty()
-            && cx.applied(voter.partition)? < own.last().min(applied)
         {
-            cx.pull(from, voter.partition);
-        } else if let Some(lowest) = self.answered.get_mut(&from) {
+            let held = cx.applied(voter.partition)?;
+            if held < own.last().min(applied) {
+                cx.pull(from, voter.partition);
+                return Ok(());
+            }
+            // The sender has only copied its proposal, and cannot supply the write. An owner that has accepted it can.
+            if held < own.last().min(theirs.base) {
+                vote.accepted = None;
+            }
+        }
+        if let Some(lowest) = self.answered.get_mut(&from) {
             *lowest = applied.min(*lowest);
         } else {
             self.answered.insert(from, applied);
