@@ -146,7 +146,7 @@ impl Cluster {
     }
 
     /// Returns the nodes' `op_id_window`, from the file, the environment and the `--set` values that they start with.
-    pub(crate) fn op_id_window(&self) -> Outcome<Duration> {
+    pub fn op_id_window(&self) -> Outcome<Duration> {
         let environment: Vec<_> = std::env::vars_os()
             .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
             .collect();
