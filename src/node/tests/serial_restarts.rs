@@ -175,22 +175,25 @@ fn a_restored_majority_reuses_no_position_that_only_a_later_checkpoint_has() {
 
 #[test]
 fn a_chosen_write_that_only_an_outdated_vote_holds_is_not_taken_for_lost() {
-    assert_eq!(members_after_the_leader_is_wiped(|_| ()), ["chosen", "first", "next"]);
+    assert_eq!(members_after_the_leader_is_wiped(2, |_| ()), ["chosen", "first", "next"]);
 }
 
 #[test]
 fn a_restarted_owner_keeps_a_chosen_write_although_it_hears_of_a_later_proposal() {
-    let members = members_after_the_leader_is_wiped(|cluster| {
-        cluster.cut = BTreeSet::from([(0, 1), (0, 2)]);
-        cluster.restart(1);
-        (0..100).for_each(|_| cluster.tick(1));
-    });
-    // No client has learnt the outcome of the later proposal.
-    assert_eq!(members[..2], ["chosen", "first"]);
+    // The later proposal was never chosen, and takes effect only if the leader learns it again.
+    for (heard_first, expected) in [(1, &["chosen", "first"][..]), (2, &["chosen", "first", "next"])] {
+        let members = members_after_the_leader_is_wiped(heard_first, |cluster| {
+            cluster.cut = BTreeSet::from([(0, 1), (0, 2)]);
+            cluster.restart(1);
+            (0..100).for_each(|_| cluster.tick(1));
+        });
+        assert_eq!(members, expected);
+    }
 }
 
 /// Leaves a chosen write only in the second owner's vote and on the leader, and wipes the leader after `meanwhile`.
-fn members_after_the_leader_is_wiped(meanwhile: fn(&mut Cluster)) -> Vec<Bytes> {
+/// The leader then copies the vote of the owner `heard_first` before that of the other.
+fn members_after_the_leader_is_wiped(heard_first: usize, meanwhile: fn(&mut Cluster)) -> Vec<Bytes> {
     let add = |member: &'static str| Op::SetAdd { members: vec![member.into()] };
     let mut cluster = Cluster { delay_us: 20_000, ..Cluster::of(&["a", "b", "c"], 1) };
     cluster.serially(0, add("first")).unwrap();
@@ -205,12 +208,15 @@ fn members_after_the_leader_is_wiped(meanwhile: fn(&mut Cluster)) -> Vec<Bytes> 
     assert_eq!(cluster.answer(ticket).0.result, Ok(Reply::Integer(1)));
     // The last owner copies the leader's next proposal, whose base only the leader has applied.
     let request = cluster.request("k", add("next"), Consistency::default());
-    cluster.submit(0, request, serial());
+    let next = cluster.submit(0, request, serial());
     cluster.cut.remove(&(0, 2));
     cluster.restart(2);
     (0..100).for_each(|_| cluster.tick(1));
     meanwhile(&mut cluster);
+    assert!(!cluster.answers.contains_key(&next));
     cluster.wipe(0);
+    cluster.cut = BTreeSet::from([(3 - heard_first, 0)]);
+    (0..100).for_each(|_| cluster.tick(1));
     (cluster.repairs, cluster.cut) = (true, BTreeSet::new());
     cluster.wait(10);
     let Ok(Reply::Members(mut members)) = cluster.serially(1, Op::SetMembers) else { panic!("no members") };
