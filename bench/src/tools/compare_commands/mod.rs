@@ -11,7 +11,7 @@ use clap::Parser;
 use serde::Serialize;
 
 use self::cases::Case;
-use self::system::{MASTERS, Servers, System};
+use self::system::{MASTERS, Servers, System, until_idle};
 use super::redis_cluster::Redis;
 use crate::cluster::{Cluster, ClusterOptions, Outcome};
 use crate::report::format::NONE;
@@ -166,9 +166,11 @@ impl Systems {
     }
 
     async fn measure(&mut self, case: Case, options: &Options) -> Outcome<Row> {
-        for system in [&mut self.tidewater, &mut self.redis].into_iter().chain(&mut self.kvrocks) {
+        let mut systems: Vec<_> = [&mut self.tidewater, &mut self.redis].into_iter().chain(&mut self.kvrocks).collect();
+        for system in &mut systems {
             system.prepare(case).await?;
         }
+        until_idle(&systems).await?;
         let requests = case.requests(options.requests);
         let [mut tidewater, mut redis, mut waiting, mut kvrocks]: [Vec<f64>; 4] = Default::default();
         for _ in 0..options.rounds {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{TryFutureExt, try_join_all};
+use futures_util::future::{FutureExt, TryFutureExt, try_join_all};
 use tidewater::data::id::mix64;
 use tidewater::ring::slot::slot;
 use tokio::time::{sleep, timeout};
@@ -21,6 +21,10 @@ pub(super) const MASTERS: u64 = 3;
 const CONNECTIONS: usize = 64;
 /// The time after the replicas have caught up during which the servers' deferred work still counts.
 const SETTLE_FOR: Duration = Duration::from_secs(1);
+/// The servers are idle once they have used less CPU than this in each of [`IDLE_SECONDS`] consecutive seconds.
+const IDLE_CPU_US: f64 = 100_000.0;
+const IDLE_SECONDS: u32 = 3;
+const MOST_SECONDS_UNTIL_IDLE: u32 = 30;
 const RUN_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 pub(super) enum Servers {
@@ -69,6 +73,22 @@ async fn send(address: &str, count: usize, calls: Vec<Call>, depth: u64, then: O
         reply.map(drop).map_err(|error| format!("{address}: {}: {error}", calls[0].commands[0][0]).into())
     })
     .await
+}
+
+/// Waits for the servers of `systems` to become idle, so that a case is not charged for the compaction that the previous
+/// one has caused.
+pub(super) async fn until_idle(systems: &[&mut System]) -> Outcome<()> {
+    let pids: Vec<u32> = systems.iter().flat_map(|system| system.servers.pids()).collect();
+    let mut idle_seconds = 0;
+    for _ in 0..MOST_SECONDS_UNTIL_IDLE {
+        let ((), used_us) = probe::cpu_us(&pids, sleep(Duration::from_secs(1)).map(Ok)).await?;
+        idle_seconds = if used_us < IDLE_CPU_US { idle_seconds + 1 } else { 0 };
+        if idle_seconds == IDLE_SECONDS {
+            return Ok(());
+        }
+    }
+    eprintln!("the servers are still busy after {MOST_SECONDS_UNTIL_IDLE} s, so the next row includes earlier work");
+    Ok(())
 }
 
 pub(super) struct System {
