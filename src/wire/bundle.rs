@@ -52,14 +52,6 @@ pub(crate) struct Command {
     pub releases: bool,
 }
 
-/// A pop of a script. The owners keep its reply under its operation ID.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub(crate) struct ScriptPop {
-    pub key: Key,
-    pub op: Op,
-    pub op_id: OpId,
-}
-
 /// The reply to a bundle. Its receipt is the weakest of the writes that changed data, or else of all commands.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) enum Verdict {
@@ -69,8 +61,6 @@ pub(crate) enum Verdict {
     Script {
         reply: Bytes,
         failure: Option<RequestError>,
-        /// After a failure, the pops whose elements the driver must put back, the latest first.
-        undelivered: Vec<ScriptPop>,
     },
     Declined(Decline),
 }

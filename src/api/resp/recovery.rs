@@ -78,12 +78,6 @@ impl OpenPop {
         (first, None)
     }
 
-    /// Recovers a pop whose first attempt has run in a script that has failed.
-    pub async fn abandon(mut self) {
-        self.request.repeat_after_unknown();
-        self.recover().await;
-    }
-
     /// Learns the outcome of a pop whose client has got an error, and puts its elements back.
     async fn recover(mut self) {
         self.leave_client();

@@ -12,7 +12,7 @@ use crate::data::terms::Terms;
 use crate::node::coordinator::unit::bundle::Interpreter;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{RequestTicket, ShardOptions};
-use crate::wire::bundle::{Bundle, COMMANDS_MAX, Command, Decline, ScriptPop, Turn, Verdict, Work};
+use crate::wire::bundle::{Bundle, COMMANDS_MAX, Command, Decline, Turn, Verdict, Work};
 use crate::wire::unit::{Action, Claim, Envelope, LockId, Place};
 
 /// Another key in the slot of `k`.
@@ -151,7 +151,7 @@ fn a_rollback_leaves_no_dot_or_row() {
     for (bug, last, reason) in [
         (InjectedBug::None, vec![("far", Op::Get)], Decline::Unfit),
         (InjectedBug::None, vec![(NEAR, Op::Get); COMMANDS_MAX], Decline::Unfit),
-        (InjectedBug::None, vec![("k", add("new")), ("k", pop), ("far", Op::Get)], Decline::Unfit),
+        (InjectedBug::None, vec![("k", add("new")), ("k", pop)], Decline::Unfit),
         (InjectedBug::None, vec![("{k}held", Op::Get)], Decline::NotNow),
         (InjectedBug::RollbacksKeepDots, vec![("far", Op::Get)], Decline::Unfit),
     ] {
@@ -258,41 +258,16 @@ fn a_script_fails_if_a_write_reaches_too_few_owners() {
 }
 
 #[test]
-fn a_failed_script_lists_its_final_pop_whose_retry_gets_the_element() {
-    for (fails, writes_on) in [(false, false), (true, false), (true, true)] {
-        let mut cluster = Cluster::distant();
-        cluster.run(0, "k", add("job"));
-        let pop = ("k", Op::SetPick { count: 1, repeat: false, remove: true, seed: 0 });
-        let ticket = cluster.send_script(vec![pop, (NEAR, if writes_on { put("job") } else { Op::Get })]);
-        cluster.cut.extend([(0, 1), (0, 2)].into_iter().filter(|_| fails));
-        let Verdict::Script { failure, undelivered, .. } = cluster.verdict(ticket) else { panic!("declined") };
-        assert_eq!((failure.is_some(), undelivered.len()), (fails, usize::from(fails && !writes_on)));
-        cluster.cut.clear();
-        cluster.wait(3);
-        for ScriptPop { key, op, op_id } in undelivered {
-            let mut retry = Request { op_id: Some(op_id), remember: true, ..Request::new(key, op) };
-            retry.repeat_after_unknown();
-            assert_eq!(cluster.call(1, retry, Terms::default()).0.result, Ok(Reply::Members(vec!["job".into()])));
-        }
-        assert_eq!(cluster.run(0, "k", Op::SetMembers), Reply::Members(Vec::new()));
-    }
-}
-
-#[test]
-fn a_lost_verdict_takes_no_popped_element_with_it() {
-    for (is_lost, stores_it) in [(true, false), (false, false), (true, true)] {
+fn a_script_that_pops_is_declined_and_takes_no_element() {
+    for (driver, next) in [(0, Op::Get), (0, put("started")), (1, Op::Get), (1, put("started"))] {
         let mut cluster = Cluster::distant();
         cluster.run(0, "k", add("job"));
         cluster.wait(1);
-        cluster.cut.extend(is_lost.then_some((0, 1)));
-        let pop = ("k", Op::SetPick { count: 1, repeat: false, remove: true, seed: 0 });
-        let ticket = cluster.send_script_from(1, vec![pop, (NEAR, if stores_it { add("job") } else { Op::Get })]);
-        let verdict = cluster.answer(ticket).0.result.ok().and_then(|reply| Verdict::of(&reply));
-        assert_eq!(verdict, (!is_lost).then_some(Verdict::Declined(Decline::Unfit)));
-        cluster.cut.clear();
-        cluster.wait(3);
-        let holder = if stores_it { NEAR } else { "k" };
-        assert_eq!(cluster.run(2, holder, Op::SetMembers), Reply::Members(vec!["job".into()]));
+        let pop = Op::SetPick { count: 1, repeat: false, remove: true, seed: 0 };
+        let ticket = cluster.send_script_from(driver, vec![("k", pop), (NEAR, next)]);
+        assert_eq!(cluster.verdict(ticket), Verdict::Declined(Decline::Unfit));
+        assert_eq!(cluster.run(0, "k", Op::SetMembers), Reply::Members(vec!["job".into()]));
+        assert_eq!(cluster.run(0, NEAR, Op::Get), Reply::Value(None));
     }
 }
 

@@ -12,17 +12,13 @@ use crate::api::backend::Backend;
 use crate::api::resp::guarantees::Guarantees;
 use crate::api::resp::lua;
 use crate::api::resp::plan::RequestOptions;
-use crate::api::resp::pop::Source;
 use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{Answer, Applied, ErrorReply};
-use crate::api::resp::recovery::OpenPop;
-use crate::data::choices::Choices;
 use crate::data::consistency::{Level, Receipt};
 use crate::data::op::{Op, Request, RequestError};
 use crate::data::terms::Terms;
 use crate::host::clock::mono_us;
-use crate::host::runtime;
-use crate::wire::bundle::{Decline, ScriptPop, Turn, Verdict, Work};
+use crate::wire::bundle::{Decline, Turn, Verdict, Work};
 use crate::wire::codec;
 use crate::wire::proxy::ScriptCall;
 
@@ -72,15 +68,10 @@ impl Runner {
                     turn = self.next_turn(reason, invocation.declared.first()?, terms, began_us).await?;
                     continue;
                 }
-                Ok(Verdict::Script { reply, failure, undelivered }) => {
-                    if !undelivered.is_empty() {
-                        self.recover_pops(undelivered, terms);
-                    }
-                    match codec::decode(&reply, reply.len()) {
-                        Ok(result) => return Some(self.finish_script(result, failure, receipt)),
-                        Err(_) => malformed(),
-                    }
-                }
+                Ok(Verdict::Script { reply, failure }) => match codec::decode(&reply, reply.len()) {
+                    Ok(result) => return Some(self.finish_script(result, failure, receipt)),
+                    Err(_) => malformed(),
+                },
                 Ok(Verdict::Results(_)) => malformed(),
                 Err(error) => match ErrorReply::from(error) {
                     cause if is_read_only || cause.applied == Applied::No => cause,
@@ -118,25 +109,6 @@ impl Runner {
         // The owner would decline the bundle, because it could not confirm its copy.
         let may_confirm = !view.is_changing() && (consistency.read != Level::Count(1) || view.owner_count() == 1);
         (keeps_zone && is_plain && may_confirm).then_some(RequestOptions { consistency, ..invocation.terms })
-    }
-
-    /// Puts the elements of a failed script's pops back. It recovers one pop at a time, so that a list regains its order.
-    fn recover_pops(&self, pops: Vec<ScriptPop>, RequestOptions { consistency, timeout_us, .. }: RequestOptions) {
-        let routed = self.routed(Guarantees { own: Choices::exactly(consistency), ..Guarantees::default() });
-        let mut open = Vec::new();
-        for ScriptPop { key, op, op_id } in pops {
-            let Some(source) = Source::of(&op) else { continue };
-            let request = Request { consistency, timeout_us, op_id: Some(op_id), ..Request::new(key, op) };
-            match OpenPop::new(routed.sender.clone(), request, source, &routed.pops) {
-                Ok(pop) => open.push(pop),
-                Err(error) => tracing::error!(%error, "a script's pop was neither delivered nor put back"),
-            }
-        }
-        runtime::spawn(async move {
-            for pop in open {
-                pop.abandon().await;
-            }
-        });
     }
 
     /// Returns the reply of a script that has run to its end. With a `failure`, a write has not met its level.

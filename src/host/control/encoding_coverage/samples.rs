@@ -393,7 +393,6 @@ fn command_steps() -> String {
 
 fn bundles() -> String {
     let (lock_id, key) = (LockId { unit: 2, node: NodeId(3) }, Key::new("k"));
-    let undelivered = vec![bundle::ScriptPop { key: key.clone(), op: Op::Deadline, op_id: OpId([9; 16]) }];
     let script = Work::Script { declared: vec![key.clone()], is_read_only: true, call: "c".into() };
     let command =
         bundle::Command { key, op: Op::Deadline, op_id: Some(OpId([9; 16])), is_timed: true, releases: false };
@@ -406,7 +405,7 @@ fn bundles() -> String {
     ];
     let ran = [
         Verdict::Results(vec![Ok(Reply::Bool(true)), Err(RequestError::NotFloat)]),
-        Verdict::Script { reply: "r".into(), failure: Some(RequestError::NotFloat), undelivered },
+        Verdict::Script { reply: "r".into(), failure: Some(RequestError::NotFloat) },
     ];
     let reasons = [Decline::OwnerUnheard, Decline::Queued, Decline::NoSource, Decline::NotNow, Decline::Unfit];
     pin("Envelope", actions.map(|action| Envelope { action, op: Op::Exists }))

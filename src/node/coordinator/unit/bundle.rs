@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::lock::Part;
-use super::trial::{Done, Ran, final_pops};
+use super::trial::{Done, Ran};
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, Op, Reply, RequestError, Response};
 use crate::node::coordinator::confirm::confirmation::Confirmation;
@@ -19,7 +19,7 @@ use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::shortcuts::Shortcut;
 use crate::storage::StoreError;
-use crate::wire::bundle::{Bundle, Decline, ScriptPop, Turn, Verdict};
+use crate::wire::bundle::{Bundle, Decline, Turn, Verdict};
 use crate::wire::message::Ticket;
 use crate::wire::unit::{Action, LockId};
 
@@ -45,8 +45,6 @@ struct Settling {
     running: Box<InFlightRequest>,
     /// The encoded verdict.
     reply: Reply,
-    /// The pops that the verdict lists if a write fails.
-    pops: Vec<ScriptPop>,
     open: usize,
     has_write_receipt: bool,
 }
@@ -182,12 +180,12 @@ impl Coordinator {
             last_uses.for_each(|command| self.units.release(&command.key, lock_id, cx.now.mono_us));
         }
         running.receipt = receipt.unwrap_or(running.receipt);
-        let (ticket, pops) = (self.ticket(), final_pops(&writes));
+        let ticket = self.ticket();
         if writes.is_empty() || cx.options.planted == InjectedBug::DeferredWritesUnawaited {
             self.finish(cx, running, Ok(reply))?;
         } else {
             running.stage = Stage::Settling;
-            let settling = Settling { running, reply, pops, open: writes.len(), has_write_receipt: false };
+            let settling = Settling { running, reply, open: writes.len(), has_write_receipt: false };
             self.bundles.settling.insert(ticket, settling);
         }
         for (index, mut write) in writes {
@@ -228,10 +226,7 @@ impl Coordinator {
         {
             match &mut verdict {
                 Verdict::Results(results) => results[index] = Err(error.in_part()),
-                Verdict::Script { failure, undelivered, .. } => {
-                    *failure = Some(error.in_part());
-                    undelivered.append(&mut settling.pops);
-                }
+                Verdict::Script { failure, .. } => *failure = Some(error.in_part()),
                 Verdict::Declined(_) => {}
             }
             settling.reply = verdict.to_reply();

@@ -16,9 +16,7 @@ use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::savepoint::Savepoint;
 use crate::ring::slot::slot;
 use crate::storage::StoreError;
-use crate::wire::bundle::{
-    BYTES_MAX, COMMANDS_MAX, Command, Decline, ScriptPop, Turn, Verdict, Work, is_unbounded_read,
-};
+use crate::wire::bundle::{BYTES_MAX, COMMANDS_MAX, Command, Decline, Turn, Verdict, Work, is_unbounded_read};
 use crate::wire::carriers::op::Decoded;
 use crate::wire::message::PAGE_PLACES;
 use crate::wire::unit::{Action, LockId};
@@ -124,11 +122,7 @@ impl Trial<'_> {
         });
         match stop {
             Some(stop) => Err(stop),
-            // A verdict for another node can be lost, and that driver could not put back a pop that it does not know.
-            None if self.bundle.is_forwarded() && !final_pops(&self.writes).is_empty() => Err(UNFIT),
-            None => {
-                Ok(Verdict::Script { reply: reply.map_err(Stop::Declined)?, failure: None, undelivered: Vec::new() })
-            }
+            None => Ok(Verdict::Script { reply: reply.map_err(Stop::Declined)?, failure: None }),
         }
     }
 
@@ -165,7 +159,10 @@ impl Trial<'_> {
         op_id: Option<OpId>,
     ) -> Result<Response, Stop> {
         let (bundle, index) = (self.bundle, self.commands);
+        // The driver puts the elements of a failed pop back, so it must know that outcome before a later command uses them.
+        let is_pop = op.only_removes() && Decoded::new(&op).operation(&op).is_pop();
         if index >= COMMANDS_MAX
+            || is_pop
             || slot(&key.bytes) != slot(&bundle.request.key.bytes)
             || cx.view.is_serial(&key)
             || bundle.needs.is_read() && !op.is_read()
@@ -206,10 +203,7 @@ impl Trial<'_> {
         (running.deadline_us, running.abandoned_us) = (bundle.deadline_us, bundle.abandoned_us);
         (running.confirmation, running.skips_key_lock) = (bundle.confirmation.clone(), true);
         (running.unit.part, running.unit.before_lock) = (Part::Tried, Some(self.savepoint.last_dot));
-        // The driver recovers the elements of a failed pop by repeating it.
-        let is_pop = running.operation().is_pop();
-        running.request.remember = is_pop;
-        running.unit.is_sent_once = !is_pop && bundle.bundle().is_some_and(|bundle| !bundle.may_be_repeated());
+        running.unit.is_sent_once = bundle.bundle().is_some_and(|bundle| !bundle.may_be_repeated());
         let first = coordinator.next;
         match coordinator.admit(cx, &running.request, &running.decoded) {
             Ok(()) => coordinator.begin(cx, running)?,
@@ -239,14 +233,6 @@ impl Trial<'_> {
         self.writes.push((index, write));
         Ok(Response { result: Ok(reply.ok_or(NOT_NOW)?), receipt })
     }
-}
-
-/// Returns the pops that no other change follows, the latest first. Only the script's reply has their elements, whereas
-/// the script may have stored those of an earlier pop.
-pub(super) fn final_pops(writes: &[(usize, StoredWrite)]) -> Vec<ScriptPop> {
-    let changes = writes.iter().rev().filter(|(_, write)| write.has_effect()).map(|(_, write)| &write.running);
-    let pops = changes.take_while(|running| running.operation().is_pop()).map(|running| &running.request);
-    pops.filter_map(|pop| Some(ScriptPop { key: pop.key.clone(), op: pop.op.clone(), op_id: pop.op_id? })).collect()
 }
 
 /// Returns the operation ID of a script's request with this index. It has the time of the bundle's `id`.
