@@ -164,6 +164,7 @@ pub struct Coordinator {
     questions: confirm::confirmation::Questions,
     rounds: confirm::round::Rounds,
     light_writes: write::light_write::LightWrites,
+    ack_queue: write::ack_queue::AckQueue,
     vouchers: confirm::voucher::Vouchers,
     /// The requests that wait for the decision about a serial write to their key.
     awaiting_decisions: Vec<Ticket>,
@@ -200,6 +201,7 @@ impl Coordinator {
             questions: Default::default(),
             rounds: Default::default(),
             light_writes: Default::default(),
+            ack_queue: Default::default(),
             vouchers: Default::default(),
             awaiting_decisions: Vec::new(),
             peers: PeerLatency::default(),
@@ -218,17 +220,21 @@ impl Coordinator {
     }
 
     pub fn under_way(&self) -> usize {
-        self.running.len() + self.light_writes.count() + self.rounds.reads
+        self.running.len() + self.ack_queue.count() + self.light_writes.count() + self.rounds.reads
+    }
+
+    fn whole_requests(&self) -> impl Iterator<Item = &InFlightRequest> {
+        self.running.values().map(|running| &**running).chain(self.ack_queue.requests())
     }
 
     /// Returns true if a request that was admitted before the cluster configuration reached `epoch` is still in flight.
     pub(crate) fn has_requests_before(&self, epoch: u64) -> bool {
-        self.running.values().any(|running| running.epoch < epoch) || self.light_writes.has_any_before(epoch)
+        self.whole_requests().any(|running| running.epoch < epoch) || self.light_writes.has_any_before(epoch)
     }
 
     /// Returns the ticket and key of each request in flight for a client of this node.
     pub(super) fn client_requests(&self) -> impl Iterator<Item = (RequestTicket, &Key)> {
-        let whole = self.running.values().map(|running| (running.origin, &running.request.key));
+        let whole = self.whole_requests().map(|running| (running.origin, &running.request.key));
         whole.chain(self.light_reads()).chain(self.light_writes.requests()).filter_map(|(origin, key)| match origin {
             Origin::Door { ticket, .. } => Some((ticket, key)),
             _ => None,
@@ -247,6 +253,7 @@ impl Coordinator {
             .into_iter()
             .chain(self.rounds.due_us())
             .chain(self.light_writes.due_us())
+            .chain(self.ack_queue.due_us())
             .min()
     }
 
@@ -269,6 +276,7 @@ impl Coordinator {
     /// Marks these client requests as cancelled, because their clients have disconnected.
     pub fn handle_left(&mut self, tickets: &BTreeSet<RequestTicket>) {
         self.light_writes.cancel(tickets);
+        self.park_queued_writes(u64::MAX);
         for running in self.running.values_mut() {
             running.cancelled |= matches!(&running.origin, Origin::Door { ticket, .. } if tickets.contains(ticket));
         }
@@ -283,6 +291,7 @@ impl Coordinator {
         now: Now,
         error: impl Fn(bool) -> RequestError,
     ) {
+        self.park_queued_writes(u64::MAX);
         let all = std::mem::take(&mut self.running).into_values();
         for mut running in all.filter(|running| running.unit.part == Part::None).chain(self.bundles.take_settling()) {
             let started = matches!(
@@ -313,6 +322,7 @@ impl Coordinator {
         running.wake_us = running.wake_us.min(self.lower_level_due_us(&running).unwrap_or(u64::MAX));
         // The next batch would take a timer in the past for a stall of this node.
         running.wake_us = running.wake_us.max(self.batch_us);
+        let Some(running) = self.ack_queue.offer(ticket, running) else { return };
         if running.holds_key_lock
             && let Some(lock) = self.busy.get_mut(&running.request.key)
         {
@@ -323,7 +333,7 @@ impl Coordinator {
     }
 
     fn unpark(&mut self, ticket: Ticket) -> Option<Box<InFlightRequest>> {
-        let running = self.running.remove(&ticket)?;
+        let Some(running) = self.running.remove(&ticket) else { return self.ack_queue.take(ticket) };
         self.wakes.remove(&(running.wake_us, ticket));
         Some(running)
     }

@@ -20,6 +20,7 @@ impl Coordinator {
     pub(crate) fn handle_deadlines(&mut self, cx: &mut RequestContext) -> Result<(), StoreError> {
         self.wake_rounds(cx)?;
         self.promote_light_writes(cx, cx.now.mono_us);
+        self.park_queued_writes(cx.now.mono_us);
         while let Some((at_us, ticket)) = self.wakes.first().copied() {
             if at_us > cx.now.mono_us {
                 break;
@@ -29,6 +30,7 @@ impl Coordinator {
                 continue;
             };
             self.wake(cx, ticket, running)?;
+            self.park_queued_writes(cx.now.mono_us);
         }
         self.ask_about_unanswered(cx);
         self.store_increment_ids(cx)?;
@@ -49,6 +51,7 @@ impl Coordinator {
         }
         let lost_us = now_us - since_us + HEARS_US;
         self.light_writes.note_stall(lost_us);
+        self.park_queued_writes(u64::MAX);
         self.postpone_light_reads(now_us, lost_us);
         let waits = |running: &InFlightRequest| running.is_sole();
         for (ticket, running) in self.running.iter_mut().filter(|(_, running)| waits(running)) {
@@ -193,6 +196,7 @@ impl Coordinator {
     pub(crate) fn lose_link(&mut self, cx: &mut RequestContext, node: NodeId) -> Result<(), StoreError> {
         self.leave_out_of_rounds(cx, node)?;
         self.promote_light_writes(cx, u64::MAX);
+        self.park_queued_writes(u64::MAX);
         let concerned: Vec<Ticket> = self
             .running
             .iter()

@@ -471,7 +471,8 @@ impl Coordinator {
     fn lock_of(&mut self, running: &InFlightRequest) -> &mut KeyLock {
         let key = &running.request.key;
         self.units.keys.entry(key.clone()).or_insert_with(|| {
-            let same_partition = self.running.values().filter(|other| other.partition == running.partition);
+            let whole = self.running.values().map(|other| &**other).chain(self.ack_queue.requests());
+            let same_partition = whole.filter(|other| other.partition == running.partition);
             let started = same_partition.filter(|other| other.unit.has_started && other.request.key == *key);
             KeyLock { running: started.count() + self.light_writes.count_for(key), ..KeyLock::default() }
         })
