@@ -1,15 +1,17 @@
 //! The reply to a pop travels and ends with its operation ID.
 
-use super::Cluster;
+use super::{Cluster, Event, put};
 use crate::data::consistency::Consistency;
 use crate::data::id::Partition;
 use crate::data::list::{End, ListOp};
-use crate::data::op::{DeadlineCondition, Op, Reply, Request};
+use crate::data::op::{Condition, DeadlineCondition, Op, Reply, Request, SetExpiry};
 use crate::data::terms::Terms;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Replica;
 use crate::node::replies::id_reused;
+use crate::ring::record::{LATEST_VERSION, OUTCOMES_VERSION};
 use crate::storage::Space;
+use crate::wire::levels::LevelBody;
 
 /// Pushes an element of `size` bytes and pops it at the first owner. Returns the pop's retry and its reply.
 fn pop(cluster: &mut Cluster, size: usize) -> (Request, Reply) {
@@ -74,6 +76,31 @@ fn every_record_keeps_the_later_reply_of_a_pop_that_a_client_has_run_twice() {
     cluster.wait(5);
     cluster.isolate(Some(0));
     assert_eq!(cluster.call(1, pop, Terms::default()).0.result, Ok(Reply::Members(vec!["b".into()])));
+}
+
+#[test]
+fn every_owner_gets_a_small_reply_and_only_cluster_version_8_needs_a_message_for_it() {
+    for version in [OUTCOMES_VERSION, LATEST_VERSION] {
+        for condition in [Condition::Present, Condition::Absent] {
+            let mut cluster = Cluster::distant();
+            cluster.set_version(version);
+            cluster.run(0, "k", put("old"));
+            let op = Op::Set { value: "new".into(), expiry: SetExpiry::Never, condition, old: false };
+            let request = Request { fresh: false, ..cluster.request("k", op, Consistency::default()) };
+            let (op_id, mut has_message) = (request.op_id.unwrap(), false);
+            cluster.submit(0, request, Terms::default());
+            for _ in 0..50 {
+                cluster.tick(10);
+                has_message |= cluster.queue.values().any(|(_, event)| {
+                    matches!(event, Some(Event::Peer(it)) if matches!(it.message.level(), Some(LevelBody::RecentReply(_))))
+                });
+            }
+            assert_eq!(has_message, version == OUTCOMES_VERSION);
+            for node in 0..3 {
+                assert!(cluster.with_replica(node, |replica, _| replica.recent.replies.get(op_id).is_some()));
+            }
+        }
+    }
 }
 
 #[test]

@@ -129,6 +129,14 @@ impl InFlightRequest {
     }
 }
 
+/// Returns the delta from which the owners learn the write's operation ID.
+fn delta_with_id(payload: &mut Payload) -> Option<&mut Delta> {
+    match payload {
+        Payload::Delta(delta) => Some(Arc::make_mut(delta)),
+        Payload::ExistingState(state) => state.note.as_mut().filter(|note| note.op_id.is_some()),
+    }
+}
+
 /// Builds the delta that stores the encoded reply `value` as the string `key`.
 fn reply_delta(
     cx: &mut RequestContext,
@@ -171,15 +179,18 @@ impl Coordinator {
         // The recovery of a pop repeats it after an unknown outcome, and then reads the string.
         let has_record =
             owner && request.remember && running.earlier != Earlier::Unanswered && running.operation().is_pop();
-        if (row.is_none() || has_record)
+        let may_be_rebuilt = matches!(payload, Payload::ExistingState(_));
+        if (row.is_none() || has_record && !may_be_rebuilt)
             && value.len() <= CARRIED_BYTES_MAX
             && view.version() >= PROVENANCE_VERSION
-            && let Payload::Delta(delta) = payload
             && cx.replica.shortcuts.allows(Shortcut::CarriedReply)
+            && let Some(delta) = delta_with_id(payload)
         {
             let stamp = if has_record { Stamp { hlc: delta.made, ..stamp } } else { stamp };
-            Arc::make_mut(delta).carry_reply((stamp, value));
-            running.first_reply = None;
+            // A fallback node gets a hint that is rebuilt from the rows and has no operation ID, so it needs the message.
+            running.first_reply = may_be_rebuilt
+                .then(|| FirstReply::Recent(Box::new(RecentReply::Keep { op_id, copy: (stamp, value.clone()) })));
+            delta.carry_reply((stamp, value));
             return cx.replica.keep_carried_reply(cx.overlay, now, running.partition, delta);
         }
         if let Some(row) = row {
