@@ -120,7 +120,7 @@ fn a_script_has_the_same_effect_in_a_lane_and_after_a_rollback() {
     const BODY: &str = "local set, list = KEYS[1] .. 'set', KEYS[1] .. 'list' \
         redis.call('DEL', set, list) redis.call('SADD', set, 'c', 'a', 'b') redis.call('RPUSH', list, 'x', 'y', 'x') \
         local replies = {redis.call('INCR', KEYS[1]), redis.call('SMEMBERS', set), redis.call('SCARD', set), \
-        redis.call('LREM', list, 1, 'x'), redis.call('LMOVE', list, list, 'LEFT', 'RIGHT'), \
+        redis.call('LREM', list, 1, 'x'), redis.call('EXISTS', set, list), \
         redis.call('LRANGE', list, 0, -1), redis.pcall('GET', set).err:sub(1, 9)}";
     let (cluster, mut runs) = (Cluster::shared(), 0);
     for number in 1..=3 {
@@ -130,13 +130,14 @@ fn a_script_has_the_same_effect_in_a_lane_and_after_a_rollback() {
             "",
             "redis.call('GET', 'lane:elsewhere')",
             "redis.call('PUBLISH', 'lane', 'x')",
-            "redis.call('LPOP', list)",
+            "assert(redis.call('LPOP', list) == 'y')",
+            "assert(redis.call('LMOVE', list, list, 'LEFT', 'RIGHT') == 'y')",
             "for i = 1, 1e5 do end",
             "assert(pcall(string.rep, 'x', 2^21))",
         ] {
             let id = resp.ask(&["SCRIPT", "LOAD", &format!("{BODY} {ending} return replies")]);
             runs += 1;
-            let expected = format!("[:{runs}, [a, b, c], :3, :1, y, [x, y], WRONGTYPE]");
+            let expected = format!("[:{runs}, [a, b, c], :3, :1, :2, [y, x], WRONGTYPE]");
             assert_eq!(resp.line(&format!("EVALSHA {id} 1 {{lane}}")), expected, "{ending}");
             assert_eq!(resp.receipt_entry("needed"), Some(3), "{ending}");
             assert_eq!(resp.line("GET {lane}"), runs.to_string());
@@ -324,12 +325,15 @@ fn units_obey_the_access_rules() {
         }
         assert_eq!(resp.line(&format!("GET {own}")), "2");
     }
-    until("another node has run a script of this connection", || {
-        for at in 0..12 {
-            assert_starts(&resp.line(&format!("EVAL redis.call('GET','afar') 1 own:{at}")), "-NOPERM");
-        }
-        [2, 3].iter().any(|number| cluster.resp(*number).line("ACL LOG").contains("afar"))
-    });
+    // The receiving node records each refusal once, even if a lane has rolled the script back.
+    for at in 0..12 {
+        let ending = if at % 2 == 0 { "" } else { "redis.call('GET', 'own:n')" };
+        let script = format!("local reply = redis.pcall('GET', 'afar') {ending} return reply");
+        assert_starts(&resp.ask(&["EVAL", script.as_str(), "1", format!("own:{at}").as_str()]), "-NOPERM");
+    }
+    let logs = [1, 2, 3].map(|number| cluster.resp(number).line("ACL LOG"));
+    assert!(logs[0].contains("count, :12, reason, key, context, toplevel, object, afar"), "{logs:?}");
+    assert!(!logs[1..].concat().contains("afar"), "{logs:?}");
     assert_eq!(resp.line("MGET own:n shown:n"), "[1, (nil)]");
 }
 

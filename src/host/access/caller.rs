@@ -1,6 +1,6 @@
 //! An authenticated client, and the check of its actions.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use super::denials::Reason;
@@ -25,6 +25,8 @@ pub(super) enum Proof {
     ConfiguredPassword,
     /// One of the user's stored passwords.
     Password,
+    /// Another node has authenticated the client, and records its refusals.
+    Delegation,
     /// A certificate that names the user.
     UserCertificate,
     /// A certificate that names no user. Its rights do not depend on the table of users.
@@ -50,6 +52,7 @@ struct Inner {
     origin: Origin,
     proof: Proof,
     rights: Mutex<Rights>,
+    has_unrecorded_refusal: AtomicBool,
 }
 
 /// An authenticated client, and the command for which its actions are checked. Cheap to clone.
@@ -66,8 +69,9 @@ fn equivalent_command(op: &Op) -> Option<&'static str> {
 impl Caller {
     pub(super) fn new(access: &Access, name: String, origin: Origin, proof: Proof, logouts: Option<u64>) -> Self {
         let rights = Rights { version: None, logouts, user: None, is_complete: false, is_unrestricted: false };
+        let (rights, has_unrecorded_refusal) = (Mutex::new(rights), AtomicBool::new(false));
         Self(
-            Arc::new(Inner { access: access.clone(), name, origin, proof, rights: Mutex::new(rights) }),
+            Arc::new(Inner { access: access.clone(), name, origin, proof, rights, has_unrecorded_refusal }),
             Scope::Unnamed,
         )
     }
@@ -83,8 +87,13 @@ impl Caller {
 
     /// Returns the client that another node has authenticated, unless this node has other rules for its user.
     pub(crate) fn delegated(access: &Access, login: &Delegation, origin: Origin) -> Option<Self> {
-        let caller = Self::new(access, login.name.clone(), origin, Proof::Password, Some(login.logouts));
+        let caller = Self::new(access, login.name.clone(), origin, Proof::Delegation, Some(login.logouts));
         (caller.delegation().as_ref() == Some(login)).then(|| caller.within(Scope::Step))
+    }
+
+    /// Returns true if a [delegated](Self::delegated) client was refused an action.
+    pub(crate) fn has_unrecorded_refusal(&self) -> bool {
+        self.0.has_unrecorded_refusal.load(Ordering::Relaxed)
     }
 
     /// Returns this client with its actions checked in `scope`.
@@ -144,7 +153,10 @@ impl Caller {
                 (Reason::Channel, channel, Denial::Forbidden(text))
             }
         };
-        self.0.access.shared.denials.record(reason, object, name.as_bytes(), self.0.origin);
+        match self.0.proof {
+            Proof::Delegation => self.0.has_unrecorded_refusal.store(true, Ordering::Relaxed),
+            _ => self.0.access.shared.denials.record(reason, object, name.as_bytes(), self.0.origin),
+        }
         Err(denial)
     }
 

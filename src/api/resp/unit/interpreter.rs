@@ -107,10 +107,17 @@ impl<B: Backend> Interpreter for LaneInterpreter<B> {
         let (invocation, facts) = (Invocation::received(id, call, client, &server), FixedTime { node: &node, wall_ms });
         let mut run =
             Run { server: &server, facts, invocation, declared, caller, request, result: ScriptResult::default() };
-        let reply = match lua::run(&job, |arguments| run.call(arguments)) {
+        let ended = lua::run(&job, |arguments| run.call(arguments));
+        let reply = match ended {
+            // No rollback could undo an entry of the `ACL LOG`, so the driver runs the script and records the refusal.
+            _ if run.caller.has_unrecorded_refusal() => return Err(Decline::NotNow),
             Ok(reply) => reply,
             Err(failure @ Failure::Raised(_)) => Frame::Error(server.scripts.describe(failure, id).text),
             Err(Failure::Overloaded) => return Err(Decline::NotNow),
+            Err(Failure::Syntax(_)) => {
+                server.scripts.cache().remove(&id);
+                return Err(Decline::Unfit);
+            }
             Err(_) => return Err(Decline::Unfit),
         };
         let mut encoded = BytesMut::new();
@@ -156,6 +163,10 @@ impl Run<'_> {
     fn plan(&mut self, mut plan: Plan) -> Option<Frame> {
         let (confirmations, writes_before, mut is_first) = (declined::confirmations(&plan), self.result.writes, true);
         loop {
+            // A command such as `LMOVE` removes data only after its copy has met the write level.
+            if self.result.writes > writes_before && removes(&plan) {
+                return None;
+            }
             plan = match plan {
                 Plan::One(key, op, shape) => return Some(shape.frame(self.step(key, op, is_first)?)),
                 Plan::Many(many) => {
@@ -216,6 +227,16 @@ impl Run<'_> {
             Ok(reply) if is_whole => Some(Ok(paged_read::sorted(reply))),
             result => Some(result),
         }
+    }
+}
+
+/// Returns true if the next step of `plan` contains a removal.
+fn removes(plan: &Plan) -> bool {
+    let is_removal = |op: &Op| op.only_removes() && !retry::is_placeholder(op);
+    match plan {
+        Plan::One(_, op, _) => is_removal(op),
+        Plan::Many(many) => many.parts.iter().any(|(_, op)| is_removal(op)),
+        Plan::Now(_) | Plan::Walk(_) | Plan::Status(_) => false,
     }
 }
 

@@ -200,11 +200,17 @@ impl Cluster {
         let at = self.nodes.iter().position(|node| Some(node.id) == owner).unwrap();
         self.rest(REST_US);
         self.nodes[at].health = Health::Dying { writes_arrive };
+        let output = self.exchange_slowly(input);
+        assert_eq!(self.nodes[at].health, Health::Dead);
+        output
+    }
+
+    /// Returns the output for `input`, which may have to get past a dead owner.
+    pub fn exchange_slowly(&mut self, input: &str) -> String {
         let mut connection = self.connect();
         connection.write_all(input.as_bytes()).now_or_never().expect("the input fits into the buffer").unwrap();
         self.nodes[0].has_input = true;
         self.rest(FAILOVER_US);
-        assert_eq!(self.nodes[at].health, Health::Dead);
         read(&mut connection)
     }
 
@@ -218,7 +224,7 @@ impl Cluster {
     }
 
     /// Runs the nodes with their background work, and leaves no message in flight.
-    fn rest(&mut self, duration_us: u64) {
+    pub fn rest(&mut self, duration_us: u64) {
         let until_us = self.now.mono_us + duration_us;
         while self.now.mono_us < until_us {
             self.tick(1_000);

@@ -187,3 +187,22 @@ fn a_read_before_a_write_is_repeated_if_the_owner_of_their_bundle_dies() {
         assert!(output.contains(replies[0]) && output.ends_with(replies[1]), "{output}");
     }
 }
+
+#[test]
+fn a_job_stays_in_its_queue_if_the_owner_dies_while_a_script_takes_it() {
+    for script in [
+        "local job = redis.call('LPOP', KEYS[1]) redis.call('INCR', KEYS[2]) return job",
+        "return redis.call('LMOVE', KEYS[1], KEYS[2], 'LEFT', 'RIGHT')",
+    ] {
+        let mut cluster = Cluster::start();
+        let queue = (0..100).map(|number| format!("{{{number}}}")).find(|tag| cluster.rank(tag) == Some(1)).unwrap();
+        let eval = array(&["EVAL", script, "2", &queue, &format!("{queue}taken")]);
+        // A node sends only a script that it already knows to a lane.
+        let preload = format!("{eval}{}", encode(&format!("RPUSH {queue} job next")));
+        assert_eq!(cluster.exchange_slowly(&preload), "$-1\r\n:2\r\n");
+        let output = cluster.exchange_while_owner_dies(&queue, &eval, true);
+        assert!(output.starts_with("-INCOMPLETE"), "{script}: {output}");
+        cluster.rest(20_000_000);
+        assert_eq!(cluster.exchange_slowly(&encode(&format!("LRANGE {queue} 0 -1"))), encode("job next"), "{script}");
+    }
+}
