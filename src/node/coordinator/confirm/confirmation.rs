@@ -193,7 +193,9 @@ impl Confirmed {
     fn serves(&self, cx: &mut RequestContext, running: &InFlightRequest) -> Result<bool, StoreError> {
         let [read, write] = quorums(cx, running);
         let state = cx.replica.state(cx.overlay, running.partition)?;
-        let is_current = cx.now.mono_us < self.ends_us
+        // A bundle waits for its keys after its confirmation.
+        let extra_us = if running.unit.part == Part::Tried { UNIT_US } else { 0 };
+        let is_current = cx.now.mono_us < self.ends_us.saturating_add(extra_us)
             && (self.asked.epoch, self.asked.resets) == (cx.view.epoch(), state.forgotten)
             && !state.unsure
             && running.undecided.is_none();
