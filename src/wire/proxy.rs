@@ -68,7 +68,7 @@ pub(crate) enum ScriptMessage {
 }
 
 /// A script with the state of its connection. The sender has checked the client's right to call it. The call in
-/// a bundle is never serial, and has no maximum age or session.
+/// a bundle is never serial, and has no peer, maximum age or session.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub(crate) struct ScriptCall {
     /// The script, unless the owner has it.

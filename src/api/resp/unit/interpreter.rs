@@ -91,7 +91,7 @@ impl<B: Backend> Interpreter for LaneInterpreter<B> {
             server.scripts.cache().insert(id, source);
         }
         let source = server.scripts.cache().get(&id).ok_or(Decline::NoSource)?;
-        let client = Arc::new(Client::new(0, std::mem::take(&mut call.peer), String::new(), wall_ms));
+        let client = Arc::new(Client::new(0, String::new(), String::new(), wall_ms));
         let access = server.access.get_or_init(|| node.access().with_passwords(&server.options.passwords));
         let caller = Caller::delegated(access, &call.login, client.origin()).ok_or(Decline::NotNow)?;
         *lock(&client.login.caller) = Some(caller.clone());

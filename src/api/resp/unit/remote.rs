@@ -42,7 +42,7 @@ impl Runner {
             is_read_only,
             is_serial: false,
             login: self.budget.caller()?.delegation()?,
-            peer: self.client.peer.clone(),
+            peer: String::new(),
             namespace: invocation.namespace,
             consistency: terms.consistency,
             timeout_us: terms.timeout_us,
