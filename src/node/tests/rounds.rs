@@ -151,3 +151,17 @@ fn a_replica_with_a_pre_removed_dot_wastes_no_round_on_a_read() {
     cluster.wait(2);
     assert_eq!(get(&mut cluster).receipt.took_us, ROUND_TRIP_US);
 }
+
+#[test]
+fn rounds_learn_to_avoid_a_peer_that_receives_nothing() {
+    for lost in [1, 2] {
+        let mut cluster = Cluster::distant();
+        cluster.cut.insert((0, lost));
+        for number in 0..30 {
+            // The pause outlasts the time for which a peer counts as unresponsive.
+            cluster.wait(2);
+            let took_us = get(&mut cluster).receipt.took_us;
+            assert!(number < 25 || took_us == ROUND_TRIP_US, "read {number} took {took_us} µs");
+        }
+    }
+}

@@ -163,8 +163,7 @@ impl Coordinator {
 
     /// Gives the light reads whose clients cannot retry elsewhere the time that a stall of this node has taken.
     pub(in crate::node::coordinator) fn postpone_light_reads(&mut self, now_us: u64, lost_us: u64) {
-        // The stall must not count as the peers' silence.
-        self.rounds.all_mut().for_each(|round| round.asked_us = now_us);
+        self.rounds.all_mut().for_each(|round| round.skip_stall(now_us));
         let reads = self.rounds.all_mut().flat_map(|round| &mut round.reads);
         for read in reads.filter(|read| matches!(read.origin, Origin::Door { sole: true, .. })) {
             read.started_us = now_us.min(read.started_us + lost_us);

@@ -15,7 +15,7 @@ use super::light_read::LightRead;
 use crate::data::consistency::Ack;
 use crate::data::context::Context;
 use crate::data::id::{NodeId, OpId, Partition};
-use crate::node::coordinator::node_set::{NodeMap, NodeSet};
+use crate::node::coordinator::node_set::NodeMap;
 use crate::node::coordinator::peer_latency::PeerLatency;
 use crate::node::coordinator::quorum::Quorum;
 use crate::node::coordinator::{Coordinator, RequestContext, ack};
@@ -72,12 +72,6 @@ pub(super) struct Standing {
 }
 
 impl Subject {
-    fn ask(&mut self, node: NodeId) -> bool {
-        let is_new = self.answers.iter().all(|(asked, _)| *asked != node);
-        self.answers.extend(is_new.then_some((node, Answer::Unsent)));
-        is_new
-    }
-
     /// Returns the local context as of the question.
     pub fn own(&self) -> Option<&Context> {
         self.own.as_ref().map(|(_, context)| &**context)
@@ -101,13 +95,14 @@ impl Subject {
 #[derive(Default)]
 pub(super) struct Round {
     pub epoch: u64,
-    pub asked_us: u64,
+    asked_us: u64,
     /// The time at which the round asks the remaining owners too.
     hedge_us: u64,
     pub until_us: u64,
     /// In ascending order of their partitions.
     subjects: Vec<Subject>,
-    peers: NodeSet,
+    /// The time of each peer's first question.
+    peers: NodeMap<u64>,
     pub operations: Vec<AskedOperation>,
     /// The operations that a peer has reported as applied.
     pub known: Vec<OpId>,
@@ -119,6 +114,35 @@ pub(super) struct Round {
 impl Round {
     fn due_us(&self) -> u64 {
         self.hedge_us.min(self.until_us)
+    }
+
+    /// Adds a question to `node` about the subject at index `at`. Returns false if the round already has that question.
+    fn ask(&mut self, at: usize, node: NodeId, now_us: u64) -> bool {
+        if !self.peers.contains(node) {
+            self.peers.insert(node, now_us);
+        }
+        let answers = &mut self.subjects[at].answers;
+        let is_new = answers.iter().all(|(asked, _)| *asked != node);
+        answers.extend(is_new.then_some((node, Answer::Unsent)));
+        is_new
+    }
+
+    /// Keeps a stall of this node from counting as the peers' silence.
+    pub fn skip_stall(&mut self, now_us: u64) {
+        self.asked_us = now_us;
+        self.peers = self.peers.nodes().map(|node| (node, now_us)).collect();
+    }
+
+    /// Records the latency of `from`, and that of the peers which it has overtaken. Their answers may come after the round or
+    /// never, and without a sample they would remain the first choice.
+    fn measure(&self, latency: &mut PeerLatency, from: NodeId, now_us: u64) {
+        let is_awaited =
+            |peer: NodeId| self.answers().any(|(node, it)| *node == peer && matches!(it, Answer::Awaited(_)));
+        for (node, asked_us) in self.peers.iter() {
+            if node == from || Some(asked_us) < self.peers.get(from) && is_awaited(node) {
+                latency.answered(node, now_us.saturating_sub(*asked_us));
+            }
+        }
     }
 
     fn place(&self, partition: Partition) -> Result<usize, usize> {
@@ -159,8 +183,7 @@ impl Round {
         let (Ok(at), mut has_grown) = (self.place(partition), false) else { return false };
         let responds = |node| cx.view.is_up(node) && !latency.is_silent(node, cx.now.mono_us);
         for node in cx.view.owners(partition).filter(|node| *node != cx.options.me && responds(*node)) {
-            has_grown |= self.subjects[at].ask(node);
-            self.peers.insert(node);
+            has_grown |= self.ask(at, node, cx.now.mono_us);
         }
         has_grown
     }
@@ -246,7 +269,7 @@ impl Rounds {
             round.subjects.clear();
             round.operations.clear();
             round.known.clear();
-            round.peers = NodeSet::default();
+            round.peers = NodeMap::default();
             self.spares.push(round);
         }
     }
@@ -320,8 +343,7 @@ impl Coordinator {
             at
         });
         for node in peers {
-            round.subjects[at].ask(*node);
-            round.peers.insert(*node);
+            round.ask(at, *node, asked_us);
         }
         round
     }
@@ -330,14 +352,14 @@ impl Coordinator {
     pub(crate) fn send_rounds(&mut self, replica: &mut Replica, own_lanes: u16, out: &mut Effects) {
         if let Some(mut round) = self.rounds.joining.take() {
             round.subjects.iter_mut().for_each(|subject| subject.own = replica.context_snapshot(subject.partition));
-            round.hedge_us = round.asked_us + self.peers.hedge_us(round.peers.iter());
+            round.hedge_us = round.asked_us + self.peers.hedge_us(round.peers.nodes());
             let ticket = self.ticket();
             self.rounds.keep(ticket, round);
         }
         let Rounds { unsent, sent, lanes, scratch, .. } = &mut self.rounds;
         for ticket in unsent.drain(..) {
             let Some(round) = sent.get_mut(&ticket) else { continue };
-            for peer in round.peers.clone().iter() {
+            for peer in round.peers.clone().nodes() {
                 let due = round.subjects.iter().filter(|subject| subject.answers.contains(&(peer, Answer::Unsent)));
                 scratch.clear();
                 scratch.extend(due.map(|subject| (subject.partition, subject.own.as_ref().map(|own| own.0))));
@@ -367,7 +389,7 @@ impl Coordinator {
         let Some(mut round) = self.rounds.take(ticket) else { return Ok(()) };
         self.rounds.lanes.learn(from, &reply);
         if !reply.contexts.is_empty() {
-            self.peers.answered(from, now_us.saturating_sub(round.asked_us));
+            round.measure(&mut self.peers, from, now_us);
         }
         round.known.extend(known);
         // A late answer would not show that a write has since been retried at another node.
@@ -389,7 +411,7 @@ impl Coordinator {
             let mut slow = Vec::new();
             for subject in &round.subjects {
                 for (node, _) in subject.answers.iter().filter(|(_, answer)| matches!(answer, Answer::Awaited(_))) {
-                    self.peers.missed(*node, round.asked_us, now_us);
+                    self.peers.missed(*node, round.peers.get(*node).copied().unwrap_or(now_us), now_us);
                     slow.push(subject.partition);
                 }
             }
