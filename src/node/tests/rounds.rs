@@ -165,3 +165,16 @@ fn rounds_learn_to_avoid_a_peer_that_receives_nothing() {
         }
     }
 }
+
+#[test]
+fn reads_of_another_kind_do_not_hide_a_burst_of_large_ones() {
+    let mut cluster = Cluster::distant();
+    cluster.run(0, "k", put(&"v".repeat(64 << 10)));
+    let requests = [Op::Deadline, Op::Deadline, Op::Get].map(|op| cluster.request("k", op, Consistency::default()));
+    let loaded = requests.map(|request| {
+        cluster.take_reads();
+        cluster.submit(0, request, Terms::default());
+        cluster.take_reads()
+    });
+    assert!(loaded[2] > 0, "{loaded:?}");
+}

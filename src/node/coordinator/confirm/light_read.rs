@@ -3,6 +3,7 @@
 //! A peer confirms the read if it has every write that this owner had when it asked, and none that this owner lacks. Any
 //! other read starts again as an ordinary request, which compares rows, repairs them and brings in fallback nodes.
 
+use std::mem::discriminant;
 use std::sync::Arc;
 
 use super::confirmation::{Confirmation, Confirmed, may_confirm};
@@ -75,8 +76,9 @@ impl Coordinator {
         Ok(Some((request, decoded)))
     }
 
-    /// Returns true for the second waiting read of a key, unless its reply is certainly small. That read must load its rows at
-    /// once, because the host limits a burst of large replies by the bytes that a read loads when it starts.
+    /// Returns true for the second waiting read of a key, and for each later one of another kind, unless its reply is certainly
+    /// small. That read must load its rows at once, because the host limits a burst of large replies by the bytes that a
+    /// read of their key and kind loads when it starts.
     fn must_show_size(
         &mut self,
         cx: &mut RequestContext,
@@ -84,9 +86,10 @@ impl Coordinator {
         Request { key, op, .. }: &Request,
         decoded: &Decoded,
     ) -> Result<bool, StoreError> {
-        let arrivals = self.rounds.arrivals.entry(key_hash(key)).or_default();
-        *arrivals += 1;
-        if *arrivals != 2 || cx.replica.plain_text(cx.overlay, key).is_some() {
+        let (kind, mut is_due) = (discriminant(op), false);
+        let checked = self.rounds.arrivals.entry(key_hash(key));
+        checked.and_modify(|checked| is_due = checked.replace(kind) != Some(kind)).or_default();
+        if !is_due || cx.replica.plain_text(cx.overlay, key).is_some() {
             return Ok(false);
         }
         let as_of = cx.as_of(partition)?;

@@ -7,6 +7,7 @@
 //! `confirmation` decide what the answers mean for their requests.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem::Discriminant;
 use std::sync::Arc;
 
 use smallvec::SmallVec;
@@ -15,6 +16,7 @@ use super::light_read::LightRead;
 use crate::data::consistency::Ack;
 use crate::data::context::Context;
 use crate::data::id::{NodeId, OpId, Partition};
+use crate::data::op::Op;
 use crate::node::coordinator::node_set::NodeMap;
 use crate::node::coordinator::peer_latency::PeerLatency;
 use crate::node::coordinator::quorum::Quorum;
@@ -220,8 +222,8 @@ pub(in crate::node::coordinator) struct Rounds {
     contested_us: BTreeMap<Partition, u64>,
     /// The number of light reads in all rounds.
     pub reads: usize,
-    /// By the hash of a waiting read's key, the reads of that key that have arrived since one last left its round.
-    pub(super) arrivals: BTreeMap<u64, usize>,
+    /// The hashes of the keys of waiting reads, each with the kind of read whose size was last checked.
+    pub(super) arrivals: BTreeMap<u64, Option<Discriminant<Op>>>,
     lanes: PeerLanes,
     spares: Vec<Round>,
     scratch: Vec<Probed>,
