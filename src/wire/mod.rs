@@ -20,6 +20,7 @@ pub(crate) mod flush;
 pub mod frame;
 pub(crate) mod increments;
 pub(crate) mod interest;
+mod joined;
 pub(crate) mod levels;
 #[doc(hidden)]
 pub mod message;

@@ -13,6 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::codec::{self, DecodeError};
 use super::control::{ControlMessage, HandoverMessage};
 use super::increments::Increments;
+use super::joined::Joined;
 use super::levels::LevelMessage;
 use super::message::{Body, PeerMessage, Ticket};
 use super::plain_acks::PlainAcks;
@@ -92,6 +93,11 @@ pub(crate) enum PeerFrame {
     Digests {
         epoch: u64,
         digests: Vec<(Partition, u128, bool)>,
+    },
+    /// Like `Data`, when several forwarded requests, or their responses, form one message. Needs cluster version 9.
+    Joined {
+        epoch: u64,
+        messages: Vec<Joined>,
     },
 }
 
@@ -183,6 +189,10 @@ impl PeerFrame {
             && let Some(digests) = messages.iter().map(|message| digest_in(message)).collect::<Option<Vec<_>>>()
         {
             return Self::Digests { epoch, digests };
+        } else if cluster_version >= PROVENANCE_VERSION
+            && messages.windows(2).any(|pair| Joined::joins(&pair[0].body, &pair[1].body))
+        {
+            return Self::Joined { epoch, messages: Joined::join(messages) };
         }
         Self::Data { epoch, messages }
     }
@@ -220,6 +230,7 @@ impl PeerFrame {
                 };
                 (epoch, digests.into_iter().map(report).map(Message::from).collect(), Vec::new())
             }
+            Self::Joined { epoch, messages } => (epoch, Joined::split(messages), Vec::new()),
             Self::Levels { epoch, messages } => (epoch, messages, Vec::new()),
             Self::TracedLevels { epoch, messages, traced } => (epoch, messages, traced),
             Self::Handover { epoch, message } => (epoch, vec![Message::Handover(message)], Vec::new()),

@@ -357,6 +357,19 @@ fn scan_round() -> String {
     pin("PeerFrame", [PeerFrame::of(MessageBatch { epoch: 7, messages, traced: Vec::new() }, 9)])
 }
 
+fn joined_forwards() -> String {
+    let request = Request { timeout_us: 5, ..Request::new(Key::new("k"), Op::Exists) };
+    let response = Box::new(Response { result: Ok(Reply::Bool(true)), receipt: Default::default() });
+    let bodies = [
+        Body::Forward { ticket: 6, request: request.clone() },
+        Body::Forward { ticket: 7, request },
+        Body::ForwardReply { ticket: 8, response },
+        Body::SyncPull { after: None },
+    ];
+    let messages = bodies.into_iter().map(|body| PeerMessage { partition: Partition(2), body }.into()).collect();
+    pin("PeerFrame", [PeerFrame::of(MessageBatch { epoch: 7, messages, traced: Vec::new() }, 9)])
+}
+
 fn write_batch() -> String {
     let delta =
         Delta { key: Key::new("k"), op_id: None, remember: false, made: Hlc(5), basis: None, mutations: Vec::new() };
@@ -434,6 +447,7 @@ fn the_samples_of_version_9_keep_their_encodings() {
         command_steps(),
         flushes(),
         scan_round(),
+        joined_forwards(),
         round_digests(),
         write_batch(),
         round(),
