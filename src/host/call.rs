@@ -40,13 +40,15 @@ struct State {
     arrived: Vec<Arrived>,
     arrived_bytes: usize,
     awaited: usize,
+    /// The caller is woken once no more responses than this are awaited.
+    awaited_max: usize,
     waker: Option<Waker>,
     is_abandoned: bool,
 }
 
 impl State {
     fn is_ready(&self) -> bool {
-        self.awaited == 0 || self.arrived_bytes >= WAITING_BYTES_MAX
+        self.awaited <= self.awaited_max || self.arrived_bytes >= WAITING_BYTES_MAX
     }
 }
 
@@ -62,16 +64,17 @@ impl Call {
         Part { call: self.0.clone(), index: Some(index) }
     }
 
-    /// Returns the next responses, which are usually all. Returns `None` after the last.
-    pub async fn receive(&self) -> Option<Vec<Arrived>> {
+    /// Returns the responses that have arrived, once they are large or at most `awaited_max` are missing.
+    pub async fn receive(&self, awaited_max: usize) -> Vec<Arrived> {
         poll_fn(|context| {
             let mut state = lock(&self.0.state);
+            state.awaited_max = awaited_max;
             if !state.is_ready() {
                 state.waker = Some(context.waker().clone());
                 return Poll::Pending;
             }
             state.arrived_bytes = 0;
-            Poll::Ready(Some(std::mem::take(&mut state.arrived)).filter(|arrived| !arrived.is_empty()))
+            Poll::Ready(std::mem::take(&mut state.arrived))
         })
         .await
     }
@@ -149,16 +152,17 @@ mod tests {
             |bytes| Response { result: Ok(Reply::Value(Some(vec![0; bytes].into()))), receipt: Default::default() };
         let [small, large, dropped, last] = [0, 1, 2, 3].map(|index| call.part(index));
         small.send(value(1));
-        assert_eq!(call.receive().now_or_never(), None);
+        assert_eq!(call.receive(0).now_or_never(), None);
         large.send(value(WAITING_BYTES_MAX));
-        assert_eq!(call.receive().now_or_never().flatten().map(|arrived| arrived.len()), Some(2));
+        assert_eq!(call.receive(0).now_or_never().map(|arrived| arrived.len()), Some(2));
         drop(dropped);
-        assert_eq!(call.receive().now_or_never(), None);
+        assert_eq!(call.receive(0).now_or_never(), None);
         last.send(value(2));
-        assert_eq!(call.receive().now_or_never().flatten(), Some(vec![(2, None), (3, Some(value(2)))]));
-        assert_eq!(call.receive().now_or_never(), Some(None));
+        assert_eq!(call.receive(0).now_or_never(), Some(vec![(2, None), (3, Some(value(2)))]));
 
         let late = call.part(4);
+        call.part(5).send(value(3));
+        assert_eq!(call.receive(1).now_or_never(), Some(vec![(5, Some(value(3)))]), "a slow key holds no other back");
         assert!(!late.is_gone());
         drop(call);
         assert!(late.is_gone());

@@ -192,11 +192,6 @@ async fn submit<B: Backend>(
     number: u64,
     budget: &Budget,
 ) -> Response {
-    // A confirmation needs no right beyond that of its read, and each attempt of the command sends its own.
-    if declined::is_confirmation(&op) {
-        let request = request(backend, key, op, &RequestOptions { op_id: None, ..*terms }, number);
-        return backend.submit(request, &budget.hung_up).await;
-    }
     match refusal_of_step(&key, &op, terms, number, budget) {
         Some(response) => response,
         None => paged_read::submit(backend, request(backend, key, op, terms, number), budget).await,
@@ -207,7 +202,8 @@ async fn submit<B: Backend>(
 /// further requests of a multi-request `SPOP` are not started, because the removed members would be lost.
 fn refusal_of_step(key: &Key, op: &Op, terms: &RequestOptions, number: u64, budget: &Budget) -> Option<Response> {
     // A first read was checked with its command, whose rights may differ from the request's: `STRLEN` sends a `GET`.
-    let is_checked = number == 0 && op.is_read();
+    // A confirmation needs no right beyond that of its read.
+    let is_checked = number == 0 && op.is_read() || declined::is_confirmation(op);
     if !is_checked && let Some(response) = refusal(key, op, terms, budget) {
         return Some(response);
     }
@@ -248,21 +244,22 @@ pub(super) fn refusal(key: &Key, op: &Op, terms: &RequestOptions, budget: &Budge
 /// early if the budget is exceeded; only reads use the budget, so only reads are abandoned.
 async fn submit_all<B: Backend>(
     backend: &B,
-    parts: Vec<(usize, (Key, Op))>,
+    mut parts: Vec<(usize, (Key, Op))>,
     terms: &RequestOptions,
     first: u64,
     budget: &Budget,
 ) -> Vec<(usize, Response)> {
-    let is_simple =
-        |(key, op): &(Key, Op)| !paged_read::is_whole(op) && !declined::is_confirmation(op) && !backend.is_serial(key);
-    let node = backend.member().filter(|_| parts.iter().all(|(_, part)| is_simple(part)));
-    let (mut answers, mut parts) = (Vec::with_capacity(parts.len()), parts.into_iter());
+    let fits_call =
+        |(key, op): &(Key, Op)| (matches!(op, Op::Delete) || !paged_read::is_whole(op)) && !backend.is_serial(key);
+    let node = backend.member().filter(|_| parts.iter().all(|(_, part)| fits_call(part)));
+    let mut answers = Vec::with_capacity(parts.len());
     if let Some(node) = node {
-        submit_calls((backend, node), &mut parts, (terms, first), budget, &mut answers).await;
+        parts = submit_call((backend, node), parts, (terms, first), budget, &mut answers).await;
     }
-    if parts.as_slice().is_empty() {
+    if parts.is_empty() {
         return answers;
     }
+    // Each of these keys has work between its requests or after them: it reads pages, takes a lock or collects a proof.
     let mut running = FuturesUnordered::new();
     for (at, part) in parts {
         while running.len() >= budget.room_for(&part.1).min(PARTS_AT_ONCE) {
@@ -283,52 +280,67 @@ async fn submit_all<B: Backend>(
     answers
 }
 
-/// Like [`submit_all`], but sends one call after the other. Leaves the remaining `parts` after a failure of the cluster,
-/// because each further call could wait for a whole timeout.
-async fn submit_calls<B: Backend>(
+/// Like [`submit_all`], but as one call. Returns the deletes that have changed nothing because they need pages.
+async fn submit_call<B: Backend>(
     (backend, node): (&B, &dyn Member),
-    parts: &mut std::vec::IntoIter<(usize, (Key, Op))>,
+    parts: Vec<(usize, (Key, Op))>,
     (terms, first): (&RequestOptions, u64),
     budget: &Budget,
     answers: &mut Vec<(usize, Response)>,
-) {
-    let mut is_healthy = true;
-    while is_healthy && !budget.is_spent() && !parts.as_slice().is_empty() {
-        let ops = parts.as_slice().iter().take(PARTS_AT_ONCE).map(|(_, (_, op))| op);
-        let size = ops.enumerate().take_while(|(earlier, op)| *earlier < budget.room_for(op)).count().max(1);
-        let (call, mut requests) = (Call::new(size, budget.hung_up.clone()), Vec::with_capacity(size));
-        let mut writes = Vec::new();
-        for (at, (key, op)) in parts.by_ref().take(size) {
-            let number = first + at as u64;
-            writes.extend((!op.is_read()).then_some(at));
-            match refusal_of_step(&key, &op, terms, number, budget) {
-                Some(response) => answers.push((at, response)),
-                None => requests.push((request(backend, key, op, terms, number), call.part(at))),
-            }
-        }
-        node.enter_call(requests);
-        while !budget.is_spent()
-            && let Some(arrived) = call.receive().await
+) -> Vec<(usize, (Key, Op))> {
+    let call = Call::new(parts.len().min(PARTS_AT_ONCE), budget.hung_up.clone());
+    let (mut parts, mut in_flight, mut paged) = (parts.into_iter().peekable(), 0_usize, Vec::new());
+    // The index of each write, with its key if it is a delete.
+    let mut writes: Vec<(usize, Option<Key>)> = Vec::new();
+    while !budget.is_spent() {
+        let mut requests = Vec::with_capacity(parts.len().min(PARTS_AT_ONCE - in_flight));
+        while let Some((at, (key, op))) =
+            parts.next_if(|(_, (_, op))| in_flight < budget.room_for(op).clamp(1, PARTS_AT_ONCE))
         {
-            for (at, response) in arrived {
-                let is_write = writes.binary_search(&at).is_ok();
-                let response = response.unwrap_or_else(|| node.lost(is_write));
-                match &response.result {
-                    // The result of a write must reach the client however large it is.
-                    Ok(_) if is_write => {}
-                    Ok(reply) => budget.take_reply(reply),
-                    Err(error) => is_healthy &= !error.retryable(),
-                }
+            let number = first + at as u64;
+            if let Some(response) = refusal_of_step(&key, &op, terms, number, budget) {
                 answers.push((at, response));
+                continue;
             }
+            if !op.is_read() {
+                writes.push((at, matches!(op, Op::Delete).then(|| key.clone())));
+            }
+            requests.push((request(backend, key, op, terms, number), call.part(at)));
+            in_flight += 1;
+        }
+        if in_flight == 0 {
+            break;
+        }
+        if !requests.is_empty() {
+            node.enter_call(requests);
+        }
+        // Further keys must not wait for the slowest one, or the timeouts of a long command would add up.
+        let awaited_max = if parts.peek().is_some() { in_flight / 2 } else { 0 };
+        for (at, response) in call.receive(awaited_max).await {
+            in_flight -= 1;
+            let write = writes.binary_search_by_key(&at, |(at, _)| *at).ok().map(|found| writes[found].1.take());
+            let response = response.unwrap_or_else(|| node.lost(write.is_some()));
+            match (&response.result, write) {
+                (Err(RequestError::CollectionTooLarge { .. }), Some(Some(key))) => {
+                    paged.push((at, (key, Op::Delete)));
+                    continue;
+                }
+                // Only reads are charged: the result of a write must reach the client however large it is.
+                (Ok(reply), None) => budget.take_reply(reply),
+                _ => {}
+            }
+            answers.push((at, response));
         }
     }
+    paged
 }
 
 /// Builds request `number` of a command. Every write gets an operation ID: a new one, or one derived from the client's
 /// ID and `number`, so that a retried command uses the same IDs.
 pub fn request<B: Backend>(backend: &B, key: Key, op: Op, terms: &RequestOptions, number: u64) -> Request {
-    let (op_id, fresh, remember) = match (op.is_read(), terms.op_id) {
+    // Each attempt of a command sends its own confirmations.
+    let given = terms.op_id.filter(|_| !declined::is_confirmation(&op));
+    let (op_id, fresh, remember) = match (op.is_read(), given) {
         (true, _) => (None, true, false),
         (false, None) => (Some(backend.op_id()), true, false),
         (false, Some(given)) => (Some(if number == 0 { given } else { derived(given, number) }), false, true),
