@@ -228,7 +228,7 @@ impl Lane {
         Ok(())
     }
 
-    /// Starts the requests of a call in this batch. One that must wait, or is traced, continues as a single request.
+    /// Starts the requests of a call, and leaves those that do not fit into this batch for the next.
     pub(super) fn admit_call(
         &mut self,
         now: Now,
@@ -236,35 +236,49 @@ impl Lane {
         overlay: &mut Overlay,
         out: &mut Effects,
     ) -> Result<(), StoreError> {
-        let is_ordinary = self.core.failure().is_none()
-            && parts.first().is_some_and(|(_, part, _)| part.trace().is_none() && part.hung_up_us().is_none());
-        let mut started = 0_usize;
-        self.taken += parts.len();
-        for (request, part, in_flight) in parts {
-            if let Some(miss) = self.find_miss(Some(&request.key), |shard| shard.replica().request_extents(&request)) {
-                self.park(miss, Waiting::Request(request, Requester::of_part(part, in_flight)), 0);
-                continue;
+        let (mut parts, mut started) = (parts.into_iter(), 0);
+        while let Some(part) = parts.next() {
+            self.taken += 1;
+            let result = self.admit_part(now, part, &mut started, overlay, out);
+            // After an error, the next batch refuses the remaining requests, so that their outcome is known.
+            if result.is_err() || self.is_batch_full(overlay) {
+                self.rest_of_call.extend(parts);
+                return result;
             }
-            let read = request_fingerprint(&request).map(|fingerprint| RunningRead { fingerprint, reserved_bytes: 0 });
-            let needs_slot = started.is_multiple_of(PARTS_PER_SLOT);
-            let must_wait = !self.admission.queue.is_empty()
-                || needs_slot && !self.admission.limit.has_free_slot()
-                || read.is_some_and(|read| self.admission.large.is_large(read.fingerprint));
-            if must_wait || !is_ordinary {
-                self.admit_client(now, request, Requester::of_part(part, in_flight), overlay, out)?;
-                continue;
-            }
-            let ticket = ticket_in_call(self.ticket(), started, &request);
-            let slot = needs_slot.then(|| self.admission.limit.acquire(now.mono_us));
-            started += 1;
-            self.observer.iter().for_each(|observer| observer.sample_key(ticket, &request.key, now.mono_us));
-            self.additions.start(ticket, &request, None, now.mono_us);
-            let recipient = Recipient::Call(part, in_flight);
-            self.replies.insert(ticket, RunningRequest { recipient, started_us: now.mono_us, slot, read });
-            let event = Event::Request(ClientRequest { ticket, request, terms: None, sole: true });
-            self.run_measured(now, event, read, overlay, out)?;
         }
         Ok(())
+    }
+
+    /// Starts a request after `started` others of its call. One that must wait, or is traced, continues as a single request.
+    fn admit_part(
+        &mut self,
+        now: Now,
+        (request, part, in_flight): (Request, Part, InFlight),
+        started: &mut usize,
+        overlay: &mut Overlay,
+        out: &mut Effects,
+    ) -> Result<(), StoreError> {
+        if let Some(miss) = self.find_miss(Some(&request.key), |shard| shard.replica().request_extents(&request)) {
+            self.park(miss, Waiting::Request(request, Requester::of_part(part, in_flight)), 0);
+            return Ok(());
+        }
+        let read = request_fingerprint(&request).map(|fingerprint| RunningRead { fingerprint, reserved_bytes: 0 });
+        let needs_slot = started.is_multiple_of(PARTS_PER_SLOT);
+        let must_wait = !self.admission.queue.is_empty()
+            || needs_slot && !self.admission.limit.has_free_slot()
+            || read.is_some_and(|read| self.admission.large.is_large(read.fingerprint));
+        if must_wait || self.core.failure().is_some() || part.trace().is_some() || part.hung_up_us().is_some() {
+            return self.admit_client(now, request, Requester::of_part(part, in_flight), overlay, out);
+        }
+        let ticket = ticket_in_call(self.ticket(), *started, &request);
+        let slot = needs_slot.then(|| self.admission.limit.acquire(now.mono_us));
+        *started += 1;
+        self.observer.iter().for_each(|observer| observer.sample_key(ticket, &request.key, now.mono_us));
+        self.additions.start(ticket, &request, None, now.mono_us);
+        let recipient = Recipient::Call(part, in_flight);
+        self.replies.insert(ticket, RunningRequest { recipient, started_us: now.mono_us, slot, read });
+        let event = Event::Request(ClientRequest { ticket, request, terms: None, sole: true });
+        self.run_measured(now, event, read, overlay, out)
     }
 
     /// Passes the shard's reply to its client.

@@ -35,14 +35,16 @@ use tokio::time::{Instant, Sleep};
 use crate::data::clock::Now;
 use crate::data::collect::CollectTree;
 use crate::data::id::{Incarnation, NodeId};
-use crate::data::op::RequestError;
+use crate::data::op::{Request, RequestError};
 use crate::host::blocking::end_process;
+use crate::host::call::Part;
 use crate::host::clock;
 use crate::host::control::ControlPort;
 use crate::host::fast_hash::FastMap;
 use crate::host::handle::Handle;
 use crate::host::inbox::{Arrival, Inbox, LaneSender, PeerMessages, queue};
 use crate::host::reply::ScanReplyTo;
+use crate::host::request_metrics::InFlight;
 use crate::host::scheduler::Scheduler;
 use crate::host::shared::LaneShared;
 use crate::host::telemetry::{BatchTime, Telemetry};
@@ -163,6 +165,8 @@ pub struct Lane {
     next: u64,
     /// The messages of frames that did not fit in the previous batch.
     rest: VecDeque<Incoming>,
+    /// The requests of a call that did not fit in the previous batch. They are the first input of the next one.
+    rest_of_call: Vec<(Request, Part, InFlight)>,
     /// The number of inputs in the current batch.
     taken: usize,
     /// The monotonic time at which the current batch began.
@@ -194,6 +198,7 @@ impl Lane {
             own_pages: VecDeque::new(),
             next: 0,
             rest: VecDeque::new(),
+            rest_of_call: Vec::new(),
             taken: 0,
             began_us: 0,
             began_wall_us: 0,
@@ -264,6 +269,9 @@ impl Lane {
             self.take_done(done);
         }
         self.await_syncs_while(lane::Lane::is_blocked).await;
+        if !self.rest_of_call.is_empty() {
+            return Some(Wake::Input(Arrival::Call(std::mem::take(&mut self.rest_of_call))));
+        }
         if !self.rest.is_empty() || !self.own_pages.is_empty() {
             return Some(Wake::Timer);
         }
