@@ -217,18 +217,27 @@ impl Observer {
         if self.op_ids.is_empty() {
             return;
         }
-        let mut traced = Vec::new();
-        sends.retain_mut(|&mut Outgoing { to, epoch, traffic, ref mut message }| {
-            let Some(batch) = message.write_batch_mut() else { return true };
-            let first = batch.first;
-            batch.writes.retain(|write| {
-                let is_traced = write.delta.op_id.is_some_and(|op_id| self.op_ids.contains_key(&op_id));
-                traced.extend(is_traced.then(|| Outgoing { to, epoch, traffic, message: write.alone(first).into() }));
-                !is_traced
+        for mut send in std::mem::take(sends) {
+            let Outgoing { to, epoch, traffic, .. } = send;
+            let mut traced = Vec::new();
+            let has_others = send.message.write_batch_mut().is_none_or(|batch| {
+                let first = batch.first;
+                batch.writes.retain(|write| {
+                    let is_traced = write.delta.op_id.is_some_and(|op_id| self.op_ids.contains_key(&op_id));
+                    traced.extend(is_traced.then(|| Outgoing {
+                        to,
+                        epoch,
+                        traffic,
+                        message: write.alone(first).into(),
+                    }));
+                    !is_traced
+                });
+                !batch.writes.is_empty()
             });
-            !batch.writes.is_empty()
-        });
-        sends.append(&mut traced);
+            // The batch's later reads and rounds must stay behind the traced writes.
+            sends.extend(has_others.then_some(send));
+            sends.append(&mut traced);
+        }
     }
 
     /// Observes the messages of a frame for `to`, and returns the trace contexts that the frame should carry.

@@ -164,6 +164,7 @@ impl Lane {
 
 /// Returns the latest frame that `message` may join. The kinds of message have separate frames, so a message can overtake
 /// others. A read, a reply or a round must stay behind the batch's earlier writes, or their receiver would seem to lack them.
+/// A write must stay behind its marker and its stored reply.
 fn open_frame<'a>(
     frames: &'a mut VecDeque<Frame>,
     (to, route): (NodeId, Route),
@@ -175,7 +176,7 @@ fn open_frame<'a>(
             return Some(frame);
         }
         if matches!(frame.batch.messages.first(), Some(Message::Level(_)))
-            || matches!(message.level(), Some(LevelBody::Round { .. }))
+            || matches!(message.level(), Some(LevelBody::Round { .. } | LevelBody::Writes(_)))
         {
             break;
         }
@@ -297,6 +298,7 @@ mod tests {
             .map(|body| Message::from(LevelMessage { partition: Partition(0), body }));
         let data = forward(0);
         assert!(!joins(&[&data, &writes], &data) && !joins(&[&writes, &data], &round));
+        assert!(!joins(&[&round, &data], &writes));
         assert!(joins(&[&data, &writes, &data], &data) && joins(&[&data, &writes], &round));
     }
 }
