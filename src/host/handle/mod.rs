@@ -47,8 +47,8 @@ use crate::ring::record::RECORD_VERSION;
 use crate::ring::view::View;
 use crate::wire::fault::{FaultOrder, FaultStatus};
 use crate::wire::frame::Class;
-use crate::wire::message::{PeerMessage, Refusal};
-use crate::wire::peer_frame::PeerFrame;
+use crate::wire::message::Refusal;
+use crate::wire::peer_frame::{MessageBatch, PeerFrame};
 use crate::wire::shard_message::Message;
 use crate::wire::status::KeyStatus;
 use crate::wire::unit::Envelope;
@@ -482,11 +482,12 @@ impl Handle {
     /// rest, mostly anti-entropy reports that peers would not resend soon, are returned to be queued.
     pub(super) fn refuse_while_starting(&self, from: NodeId, messages: Vec<Message>) -> Vec<Message> {
         let (refusals, rest) = split_refusals(self.name(), messages);
-        if !refusals.is_empty() {
-            let frame =
-                PeerFrame::Data { epoch: self.view().epoch(), messages: refusals.into_iter().map(Box::new).collect() };
+        let view = self.view();
+        for refusal in refusals {
+            let batch = MessageBatch { epoch: view.epoch(), messages: vec![refusal], traced: Vec::new() };
+            let frame = PeerFrame::of(batch, view.version());
             // If the send fails, the peer's request times out as it would for any lost message.
-            let _ = self.inner.shared.peers.send(from, Class::Foreground, &frame.encode());
+            let _ = self.inner.shared.peers.send(from, Class::Foreground, &frame.encode_for(view.version()));
         }
         rest
     }
@@ -568,15 +569,10 @@ impl Handle {
 
 /// Builds a "node is starting" refusal from the node `name` for each message that expects a reply. Returns those
 /// refusals, and the messages that expect no reply.
-fn split_refusals(name: &str, messages: Vec<Message>) -> (Vec<PeerMessage>, Vec<Message>) {
+fn split_refusals(name: &str, messages: Vec<Message>) -> (Vec<Message>, Vec<Message>) {
     let (mut refusals, mut rest) = (Vec::new(), Vec::new());
-    for mut message in messages {
-        if message.write_batch_mut().is_some() {
-            let refuse = |write: PeerMessage| write.refused(name, Refusal::Busy { cause: STARTING.into() });
-            refusals.extend(message.singles().into_iter().filter_map(refuse));
-            continue;
-        }
-        match message.data().and_then(|data| data.clone().refused(name, Refusal::Busy { cause: STARTING.into() })) {
+    for message in messages {
+        match message.clone().refused(name, Refusal::Busy { cause: STARTING.into() }) {
             Some(refusal) => refusals.push(refusal),
             None => rest.push(message),
         }
@@ -605,7 +601,8 @@ mod tests {
     use crate::data::context::Context;
     use crate::data::op::Outcome;
     use crate::host::inbox;
-    use crate::wire::message::Body;
+    use crate::wire::levels::{LevelBody, LevelMessage, Probe};
+    use crate::wire::message::{Body, PeerMessage};
 
     #[test]
     fn queued_input_is_bounded_and_each_lane_has_a_share() {
@@ -636,10 +633,14 @@ mod tests {
         let asked = PeerMessage { partition: Partition(3), body: Body::Scan { ticket: 7, scan } };
         let report =
             PeerMessage { partition: Partition(4), body: Body::Report { seen: Context::default(), answer: true } };
-        let (refusals, rest) = split_refusals("n1", vec![asked.into(), report.clone().into()]);
-        assert_eq!(rest, [report.into()]);
-        let [PeerMessage { partition: Partition(3), body: Body::ScanReply { ticket: 7, page: Err(error) } }] =
-            &refusals[..]
+        let probe = Probe { round: 8, digests: Default::default() };
+        let round =
+            LevelMessage { partition: Partition(5), body: LevelBody::Round { probe, operations: Default::default() } };
+        let (refusals, rest) = split_refusals("n1", vec![asked.into(), report.clone().into(), round.into()]);
+        assert_eq!((refusals.len(), rest), (2, vec![Message::from(report)]));
+        assert!(matches!(refusals[1].level(), Some(LevelBody::RoundReply { .. })), "{refusals:?}");
+        let Some(PeerMessage { partition: Partition(3), body: Body::ScanReply { ticket: 7, page: Err(error) } }) =
+            refusals[0].data()
         else {
             panic!("{refusals:?}")
         };
