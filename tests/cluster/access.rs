@@ -341,10 +341,6 @@ fn every_quic_message_is_refused_without_its_right() {
             assert_denied(app.request("secret:a", op.clone()).await, &what);
             assert_denied(app.request(if op.is_read() { "inbox:a" } else { "shared:a" }, op).await, &what);
         }
-        // This context encodes the bundle of a read-only script that declares the key `k`.
-        let context = Bytes::from_static(b"\xfftwx\x02\x00\x00\x05\x12\x00\x00\x01\x01\x00\x01k\x01\x01c\x02");
-        let bundle = Op::SiblingsPut { value: Bytes::new(), context: Some(context) };
-        assert_denied(app.request("own:a", bundle).await, "a bundle");
         assert_denied(app.increment("inbox:a", 0).await, "a write that returns the value");
         assert_denied(nobody.scan_page(Partition(0), None, 10).await, "scan");
         assert_denied(nobody.status(n1).await, "status");

@@ -10,28 +10,16 @@ use crate::host::reply::send_to_client;
 use crate::host::submit;
 use crate::net::link::Link;
 use crate::wire::admin::{AdminFrame, AdminReply, AdminRequest};
-use crate::wire::carriers::op::Decoded;
 use crate::wire::client::{ClientMessage, ClientTerms, ServerMessage};
 use crate::wire::codec;
 use crate::wire::frame::Class;
 use crate::wire::status::PROBE_PREFIX;
-use crate::wire::unit::{self, Envelope};
-
-const NO_BUNDLES: &str = "transactions and scripts need the Redis protocol";
-
-/// Only a node may send a bundle, because its owner trusts the keys and the user that it names.
-fn is_bundle(request: &Request) -> bool {
-    Envelope::is_in(&request.op)
-        && Decoded::open(&request.op)
-            .is_ok_and(|(_, action)| matches!(action.as_deref(), Some(unit::Action::Bundle(_))))
-}
 
 /// Returns true if the client may send `message`. Otherwise sends the refusal.
 pub(in crate::host) fn admit(access: &Access, link: &Link, message: &ClientMessage) -> bool {
     let check = |action, what| access.link(link).authorize(action, what);
     let audited = |what, detail: &str| check(Action::Maintain, what).map(|()| access.link(link).audit(what, detail));
     let checked = match message {
-        ClientMessage::Request { request, .. } if is_bundle(request) => Err(Denial::Forbidden(NO_BUNDLES.into())),
         // A certificate that names no user may read and write every key.
         ClientMessage::Request { .. } if link.user().is_none() => return true,
         ClientMessage::Request { request, .. } => {
@@ -59,12 +47,13 @@ pub(in crate::host) fn admit_terms(
     request: &Request,
     terms: &ClientTerms,
 ) -> bool {
-    let (caller, key) = (|| access.link(link).performing(&request.op), &request.key);
+    if link.user().is_none() {
+        return true;
+    }
+    let (caller, key) = (access.link(link).performing(&request.op), &request.key);
     let checked = match terms.if_equal {
-        _ if is_bundle(request) => Err(Denial::Forbidden(NO_BUNDLES.into())),
-        _ if link.user().is_none() => return true,
-        Some(_) => caller().authorize(Action::ReadWrite(&key.bytes), "write"),
-        None => submit::authorize(&caller(), key, &request.op, None),
+        Some(_) => caller.authorize(Action::ReadWrite(&key.bytes), "write"),
+        None => submit::authorize(&caller, key, &request.op, None),
     };
     let refuse = |denial| Response { result: Err(Failure::Denied(denial).into()), receipt: Receipt::default() };
     checked
