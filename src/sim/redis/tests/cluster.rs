@@ -50,7 +50,7 @@ const REST_US: u64 = 100_000;
 /// The time in which a command gets past a dead owner.
 const FAILOVER_US: u64 = 8_000_000;
 
-/// The work of all three nodes.
+/// The work of all nodes.
 #[derive(Default)]
 pub(super) struct Counts {
     pub requests: usize,
@@ -160,10 +160,15 @@ pub(super) struct Cluster {
 
 impl Cluster {
     pub fn start() -> Self {
-        let first = Record::first(Layout { partitions: PARTITIONS, ..layout(3, &["n0", "n1", "n2"]) });
+        Self::of(&["n0", "n1", "n2"])
+    }
+
+    /// Starts a cluster in which three of these nodes own each key.
+    pub fn of(names: &[&str]) -> Self {
+        let first = Record::first(Layout { partitions: PARTITIONS, ..layout(3, names) });
         let view = Arc::new(View::of_record(&Record { version: LATEST_VERSION, epoch: 1, ..first }).all_up());
         let now = Now { mono_us: 0, wall_ms: WALL_START_MS };
-        let nodes = (0..3).map(|at| Node::start(at, &view, now)).collect();
+        let nodes = (0..names.len()).map(|at| Node::start(at, &view, now)).collect();
         let (unanswered, allocations, counts) = Default::default();
         let mut cluster = Self { view, nodes, now, tickets: 0, unanswered, allocations, counts };
         cluster.rest(START_US);
@@ -173,6 +178,10 @@ impl Cluster {
     /// Returns the position of node 0, to which all clients connect, among the owners of `key`.
     pub fn rank(&self, key: &str) -> Option<usize> {
         self.view.owners(self.view.partition_of(key.as_bytes())).position(|owner| owner == self.nodes[0].id)
+    }
+
+    pub fn owners(&self, key: &str) -> Vec<NodeId> {
+        self.view.owners(self.view.partition_of(key.as_bytes())).collect()
     }
 
     pub fn connect(&self) -> DuplexStream {
@@ -321,7 +330,6 @@ impl Cluster {
             Health::Dead => sends.clear(),
             _ => {}
         }
-        self.counts.messages += sends.len();
         let mut frames: Vec<(NodeId, MessageBatch)> = Vec::new();
         for Outgoing { to, epoch, message, .. } in sends.drain(..) {
             match frames.iter_mut().rfind(|(peer, batch)| *peer == to && batch.takes(epoch, &message)) {
@@ -331,7 +339,10 @@ impl Cluster {
         }
         for (to, batch) in frames {
             let MessageBatch { epoch, messages, .. } = self.allocations.count(|| {
-                let bytes = self.nodes[at].lane.encode(&PeerFrame::of(batch, LATEST_VERSION));
+                let (count, frame) = (batch.messages.len(), PeerFrame::of(batch, LATEST_VERSION));
+                self.counts.messages +=
+                    if let PeerFrame::Joined { messages, .. } = &frame { messages.len() } else { count };
+                let bytes = self.nodes[at].lane.encode(&frame);
                 PeerFrame::decode_shared(&bytes, MESSAGE_BYTES_MAX).unwrap().into_batch()
             });
             let (arrived_us, peer) = (self.now.mono_us, self.nodes.iter_mut().find(|node| node.id == to).unwrap());

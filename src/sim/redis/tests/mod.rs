@@ -160,6 +160,36 @@ fn commands_meet_their_budgets() {
 }
 
 #[test]
+fn a_non_owner_forwards_one_message_per_owner() {
+    let mut cluster = Cluster::of(&["n0", "n1", "n2", "n3"]);
+    let mut connections = [cluster.connect()];
+    // Ten keys of various partitions for each of three first owners, interleaved. Equal owners give equal receipts.
+    let (mut groups, mut keys) = (std::collections::BTreeMap::new(), Vec::new());
+    for key in (0..2_000).map(|number| format!("k{number}")).filter(|key| cluster.rank(key).is_none()) {
+        let owners = cluster.owners(&key);
+        let (common, count) = groups.entry(owners[0]).or_insert((owners.clone(), 0_usize));
+        if *common == owners && *count < 10 {
+            *count += 1;
+            keys.push(key);
+        }
+    }
+    assert_eq!((groups.len(), keys.len()), (3, 30));
+    let (names, pairs) = (keys.join(" "), words(30, |at| format!("{0} {0}", keys[at])));
+    // A forward and its response add two messages to the owner's budget.
+    for (command, output, budget) in
+        [(format!("MSET {pairs}"), "+OK\r\n".to_string(), 6), (format!("MGET {names}"), encode(&names), 4)]
+    {
+        for round in 0..=WARM_UP_ROUNDS {
+            let (outputs, Counts { requests, messages, .. }) = cluster.exchange(&mut connections, &[encode(&command)]);
+            assert_eq!((&outputs[0], requests), (&output, 1));
+            assert!(round < WARM_UP_ROUNDS || messages <= 3 * budget, "{messages} messages for {command}");
+        }
+    }
+    let (outputs, counts) = cluster.exchange(&mut connections, &[encode(&format!("DEL {names} absent"))]);
+    assert_eq!((outputs[0].as_str(), counts.requests), (":30\r\n", 1));
+}
+
+#[test]
 fn each_call_keeps_the_order_of_its_keys_and_has_a_receipt() {
     let mut cluster = Cluster::start();
     let mut connections = [cluster.connect(), cluster.connect()];
