@@ -23,6 +23,7 @@ use crate::node::replica::inspect;
 use crate::storage::{Space, Storage, StoreError};
 use crate::wire::codec;
 use crate::wire::control::HandoverBody;
+use crate::wire::levels::LevelBody;
 use crate::wire::message::{Answer, Body, Kept, PeerMessage, Question, Role, Ticket};
 use crate::wire::shard_message::Message;
 
@@ -54,11 +55,19 @@ impl Facts {
 
     pub(crate) fn before(disk: &dyn Storage, inputs: &[Event]) -> Result<Self, StoreError> {
         let mut facts = Self::default();
-        for input in inputs {
-            let Event::Peer(Received { from, message, .. }) = input else { continue };
-            // As with several inputs, one write of a batch may change the rows that the next one meets.
-            let singles = message.singles();
-            let Some(message) = message.data().or(singles.first()) else { continue };
+        let received = inputs.iter().filter_map(|input| match input {
+            Event::Peer(Received { from, message, .. }) => Some((from, message.data(), message.singles())),
+            _ => None,
+        });
+        let mut received = Vec::from_iter(received);
+        // One write of a batch may change the rows that the next one meets, so only each partition's first is checked.
+        for (.., singles) in &mut received {
+            singles.sort_by_key(|single| single.partition);
+            singles.dedup_by_key(|single| single.partition);
+        }
+        let messages =
+            received.iter().flat_map(|(from, data, singles)| singles.iter().chain(*data).map(move |it| (*from, it)));
+        for (from, message) in messages {
             match &message.body {
                 Body::Ask { question: Question::Floor { .. } | Question::Hints { .. }, .. } => {
                     facts.hints.insert(message.partition, hints(disk, message.partition)?);
@@ -147,7 +156,11 @@ fn may_change_rows(input: &Event, partition: Partition) -> bool {
                     | Body::Forward { .. }
             )
         }
-        Event::Request(_) | Event::Peer(Received { message: Message::Level(_), .. }) => true,
+        Event::Peer(Received { message: message @ Message::Level(_), .. }) => match message.level() {
+            Some(LevelBody::Writes(batch)) => batch.writes.iter().any(|write| write.partition == partition),
+            body => !matches!(body, Some(LevelBody::Round { .. })),
+        },
+        Event::Request(_) => true,
         Event::Peer(Received { message: Message::Handover(message), .. }) => {
             message.partition == partition && matches!(message.body, HandoverBody::DifferingRows(_))
         }
@@ -195,6 +208,10 @@ impl Tickets {
             | Body::Compare { number: ticket, .. } => *ticket,
             _ => return Ok(()),
         };
+        self.used(node, process, ticket)
+    }
+
+    pub(crate) fn used(&mut self, node: usize, process: u64, ticket: Ticket) -> Result<(), String> {
         match *self.0.entry((node, ticket)).or_insert(process) {
             first if first == process => Ok(()),
             first => Err(format!("ticket {ticket:x} of node {node} was used by process {first} and by {process}")),

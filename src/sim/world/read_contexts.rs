@@ -26,9 +26,12 @@ type LiveRows = Vec<(Path, Row)>;
 pub(super) type SentContexts = BTreeMap<(NodeId, Ticket, Partition), (Key, LiveRows)>;
 
 impl World {
-    /// Records the rows behind the context digests of a round that node `at` is sending.
+    /// Records the ticket and the rows behind the context digests of a round that node `at` is sending.
     pub(super) fn note_context(&mut self, at: usize, message: &Message) {
         let Some(LevelBody::Round { probe, .. }) = message.level() else { return };
+        if let Err(message) = self.tickets.used(at, self.nodes[at].process, probe.round) {
+            self.violate("answers", message);
+        }
         for &(partition, digest) in &probe.digests {
             let key =
                 self.nodes[at].shard(partition).and_then(|shard| shard.key_in_round(probe.round, partition)).cloned();
