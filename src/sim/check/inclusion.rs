@@ -4,8 +4,8 @@
 //! 2. A session's read includes all that the session has written or read, removals included.
 //! 3. A session's write to a string has a later timestamp than the values that the session has written or read.
 //!
-//! Every value and member is written once, so a reply identifies its writes. A write is exempt once two nodes have lost
-//! data. In a run without layout changes, only the nodes that may have held its key count.
+//! Every value and member is written once, so a reply identifies its writes. A write is exempt once two nodes that may
+//! have held its key have lost data, or a node has answered for its partition by a layout that the cluster had left.
 //! After a token has folded an entry, that entry protects only writes that a majority had acknowledged.
 
 use std::collections::BTreeMap;
@@ -132,8 +132,7 @@ impl<'a> Story<'a> {
         };
         let (key, from_us, to_us) = (&writer.request.key, writer.begun_us, call.ended_us);
         let mut losers = world.ghost.losses.iter().filter(|(at_us, node)| {
-            (from_us..=to_us).contains(at_us)
-                && (world.moves.is_some() || super::may_have_held(world, *node, key, from_us, to_us))
+            (from_us..=to_us).contains(at_us) && super::may_have_held(world, *node, key, from_us, to_us)
         });
         let mut is_kept = || {
             losers.next().is_none_or(|(at_us, first)| {
@@ -141,7 +140,8 @@ impl<'a> Story<'a> {
                 world.fewest_owners_around(layout) > 1 && losers.all(|(_, other)| other == first)
             })
         };
-        is_omitted && !world.exempts(Exemption::CopyLost, writer, !is_kept())
+        let is_stale = || super::has_stale_reply(world, world.partition_of(key), from_us, to_us);
+        is_omitted && !world.exempts(Exemption::CopyLost, writer, !is_kept() || is_stale())
     }
 
     fn check_ages(&self, world: &World) -> Result<(), String> {

@@ -124,7 +124,8 @@ fn is_accounted_for(world: &World, job: &Job) -> Result<(), String> {
 
 /// Returns true if every node that has run `call` still knows that, whatever the other nodes have lost.
 fn has_intact_coordinators(world: &World, call: &Call) -> bool {
-    world.ghost.minted(call.op_id()).all(|(_, node)| is_intact_owner(world, node, &call.request.key, call.begun_us))
+    let span = (call.begun_us, world.now_us);
+    world.ghost.minted(call.op_id()).all(|(_, node)| is_intact_owner(world, node, &call.request.key, span))
 }
 
 /// Checks rule 2.

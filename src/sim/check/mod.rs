@@ -169,12 +169,18 @@ fn has_lost_copy(world: &World, write: &Call, until_us: u64) -> bool {
     world.exempts(Exemption::CopyLost, write, is_lost)
 }
 
-/// Returns true if `node` owns `key` throughout the run, and has lost no data since `since_us`. Later losses count too,
+/// Returns true if `node` owns `key` throughout these times, and has lost no data since the first. Later losses count too,
 /// because a fenced node is wiped only after the cluster has begun to ignore it.
-fn is_intact_owner(world: &World, node: usize, key: &Key, since_us: u64) -> bool {
-    world.moves.is_none()
-        && !world.ghost.forgot_since(node, since_us)
-        && world.placement().is_owner(world.partition_of(key), world.nodes[node].id)
+fn is_intact_owner(world: &World, node: usize, key: &Key, (from_us, to_us): (u64, u64)) -> bool {
+    let (partition, id) = (world.partition_of(key), world.nodes[node].id);
+    !world.ghost.forgot_since(node, from_us)
+        && !any_view_between(world, from_us, to_us, |view| !view.is_owner(partition, id) || !view.is_active(id))
+        && !has_stale_reply(world, partition, from_us, to_us)
+}
+
+/// Returns true if a node has answered for `partition` between these times by a layout that the cluster had left.
+fn has_stale_reply(world: &World, partition: Partition, from_us: u64, to_us: u64) -> bool {
+    world.ghost.stale_replies.range((partition, from_us)..).next().is_some_and(|first| *first <= (partition, to_us))
 }
 
 /// Returns true if a node that may have held `key` between these times lost data between them.
@@ -188,7 +194,7 @@ fn may_have_held(world: &World, node: usize, key: &Key, from_us: u64, to_us: u64
     let partition = world.partition_of(key);
     // A loss without a node stands for a reply by a layout that the cluster has left, and concerns only that reply's partition.
     let Some(id) = world.nodes.get(node).map(|node| node.id) else {
-        return world.ghost.stale_replies.range((partition, from_us)..=(partition, to_us)).next().is_some();
+        return has_stale_reply(world, partition, from_us, to_us);
     };
     any_view_between(world, from_us, to_us, |view| view.is_holder(partition, id))
         || world.ghost.ledger.fallback_nodes.get(key).is_some_and(|nodes| nodes.contains(&node))
@@ -252,16 +258,16 @@ pub fn meets(world: &World, read: &Call, call: &Call) -> bool {
         && attempts::is_stored(world, call)
         && (!world.ghost.forgot_between(call.begun_us, read.ended_us)
             || survives_one_loss(world, read, call)
-            || has_intact_copy(world, call)
+            || has_intact_copy(world, call, read.ended_us)
             || !has_lost_copy(world, call, read.ended_us))
 }
 
 /// Returns true if an owner in the receipt of `write` has kept it, so that every owner that loses it catches up again.
-fn has_intact_copy(world: &World, write: &Call) -> bool {
+fn has_intact_copy(world: &World, write: &Call, until_us: u64) -> bool {
     let Some(receipt) = write.receipt.as_ref().filter(|it| !it.duplicate && !it.unchanged) else { return false };
     let mut owners =
         receipt.acks.iter().filter(|ack| ack.stand_in_for.is_none()).filter_map(|ack| world.number_of(ack.node));
-    owners.any(|node| is_intact_owner(world, node, &write.request.key, write.begun_us))
+    owners.any(|node| is_intact_owner(world, node, &write.request.key, (write.begun_us, until_us)))
         && !has_holder_lost_data(world, &write.request.key, write.begun_us, write.ended_us)
 }
 

@@ -165,7 +165,7 @@ fn deletions_win(world: &World, key: &Key, story: &[Write]) -> Result<(), String
                 .iter()
                 .all(|(_, change)| change.at_us > deletion.ended_us || change.log.op_id != deletion.request.op_id)
                 && has_holder_lost_data(world, key, latest.at_us, deletion.ended_us)
-                && !is_intact_owner(world, latest.node, key, latest.at_us)
+                && !is_intact_owner(world, latest.node, key, (latest.at_us, deletion.ended_us))
         };
         // A weak `DEL` has only its timestamp to rely on, which is exact to the microsecond.
         let slowest_ms = world.wall_at(deletion.begun_us) - world.clock_error_ms(deletion.ended_us);
