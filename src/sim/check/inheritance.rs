@@ -11,10 +11,11 @@ use std::iter::successors;
 
 use super::attempts::is_acknowledged;
 use super::entries::{Entry, Evidence, path, string_path};
-use super::{has_lost_copy, must_have_seen, owners_read};
+use super::{any_view_between, has_lost_copy, is_intact_owner, must_have_seen, owners_read};
 use crate::data::op::{Key, Op};
 use crate::data::operation::{HashOp, Operation, SetOp};
 use crate::node::coordinator::plan;
+use crate::ring::view::View;
 use crate::sim::exemption::Exemption;
 use crate::sim::history::{Call, End};
 use crate::sim::ledger::Change;
@@ -123,8 +124,8 @@ fn majorities_intersect(evidence: &Evidence, write: &Call, copy: &Change, closur
     let has_majority = |call: &Call| {
         call.receipt.as_ref().is_some_and(|it| !it.duplicate && !it.is_degraded() && is_majority(it.owners()))
     };
-    world.moves.is_none()
-        && (!path(copy).component.counts() || world.placement().is_owner(copy.dot.0, world.nodes[copy.node].id))
+    let is_fallback = |view: &View| !view.is_owner(copy.dot.0, world.nodes[copy.node].id);
+    !(path(copy).component.counts() && any_view_between(world, write.begun_us, write.ended_us, is_fallback))
         && has_majority(removal)
         && has_majority(write)
         && is_acknowledged(world, removal, closure)
@@ -144,12 +145,16 @@ fn must_know(evidence: &Evidence, write: &Call, copy: &Change, change: &Change) 
         || matches!(decoded.operation(write.op()), Operation::Set(SetOp::Add(_)) | Operation::Hash(HashOp::Set { .. }));
     // The level of the earlier write does not matter once so many owners have it that no pre-read can avoid them all.
     let has_spread = || {
-        let all = world.placement().owners(change.dot.0).filter_map(|owner| world.number_of(owner));
-        world.moves.is_none()
-            && !receipt.duplicate
+        let can_avoid = |view: &View| {
+            let all = view.owners(change.dot.0).filter_map(|owner| world.number_of(owner));
+            // `owners_read` assumes the plan's number of owners, and a layout can have fewer.
+            let spared = usize::from(world.plan.replicas).saturating_sub(view.owner_count());
+            all.filter(|node| !had_it(*node)).count() + spared >= owners_read(world, write.request.consistency, receipt)
+        };
+        !receipt.duplicate
             && !receipt.is_degraded()
             && matches!(decoded.operation(write.op()), Operation::Sorted(_) | Operation::List(_))
-            && all.filter(|node| !had_it(*node)).count() < owners_read(world, write.request.consistency, receipt)
+            && !any_view_between(world, write.begun_us, write.ended_us, can_avoid)
     };
     let has_asked = || match is_checked_by_owners {
         true => {
@@ -161,9 +166,8 @@ fn must_know(evidence: &Evidence, write: &Call, copy: &Change, change: &Change) 
     };
     // A coordinator obeys its own closed row, whatever the other owners have lost.
     let has_kept_closure = world.ghost.ledger.stamp(change).closes()
-        && world.moves.is_none()
         && had_it(copy.node)
-        && !world.ghost.forgot_since(copy.node, change.at_us);
+        && is_intact_owner(world, copy.node, &write.request.key, (change.at_us, write.ended_us));
     owners().any(|node| node == copy.node)
         && (had_it(copy.node) || has_asked())
         && (has_kept_closure || !has_lost_copy(world, earlier, write.ended_us))
