@@ -262,13 +262,38 @@ pub fn meets(world: &World, read: &Call, call: &Call) -> bool {
             || !has_lost_copy(world, call, read.ended_us))
 }
 
+/// Returns the number of owners in the receipt of `write` that are intact throughout `span`.
+fn intact_copies(world: &World, write: &Call, span: (u64, u64)) -> usize {
+    let Some(receipt) = write.receipt.as_ref().filter(|it| !it.duplicate && !it.unchanged) else { return 0 };
+    let owners =
+        receipt.acks.iter().filter(|ack| ack.stand_in_for.is_none()).filter_map(|ack| world.number_of(ack.node));
+    owners.filter(|node| is_intact_owner(world, *node, &write.request.key, span)).count()
+}
+
 /// Returns true if an owner in the receipt of `write` has kept it, so that every owner that loses it catches up again.
 fn has_intact_copy(world: &World, write: &Call, until_us: u64) -> bool {
-    let Some(receipt) = write.receipt.as_ref().filter(|it| !it.duplicate && !it.unchanged) else { return false };
-    let mut owners =
-        receipt.acks.iter().filter(|ack| ack.stand_in_for.is_none()).filter_map(|ack| world.number_of(ack.node));
-    owners.any(|node| is_intact_owner(world, node, &write.request.key, (write.begun_us, until_us)))
+    intact_copies(world, write, (write.begun_us, until_us)) > 0
         && !has_holder_lost_data(world, &write.request.key, write.begun_us, write.ended_us)
+}
+
+/// The kind of request that must find an earlier write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reader {
+    /// A plain read at a strict quorum, which does not count an owner that is catching up.
+    Strict,
+    /// A request that may count such an owner toward its majority.
+    AnyMajority,
+}
+
+/// Returns true if the losses of data during `span` can hide `write` from a reader, or can have made it run twice.
+pub(crate) fn may_loss_hide(world: &World, write: &Call, reader: Reader, span: (u64, u64)) -> bool {
+    let (key, op_id) = (&write.request.key, write.op_id());
+    let is_kept = || {
+        intact_copies(world, write, span) * 2 > usize::from(world.plan.replicas)
+            && world.ghost.minted(op_id).all(|(_, node)| !world.ghost.forgot_since(node, span.0))
+            || reader == Reader::Strict && has_intact_copy(world, write, span.1)
+    };
+    has_holder_lost_data(world, key, span.0, span.1) && (world.ghost.is_lost(op_id) || !is_kept())
 }
 
 /// Returns true if two owners held the write, the key still has several owners, and at most one node lost data between

@@ -3,20 +3,21 @@
 //! 1. An acknowledged write is chosen exactly once, at the position of its proof. A refused write is never chosen.
 //! 2. A command that began after another had ended has no lower position, and a higher one if it writes.
 //! 3. Every reply equals the model's. A key that one command saw expired stays expired for all later ones.
-//! 4. A serial command sees a plain write that a majority had acknowledged, unless a node has lost data since.
+//! 4. A serial command sees a plain write that a majority had acknowledged, unless one of those owners has lost data since.
 //! 5. An expiry that a write stores is as far from the serial time as the requested one is from the client's clock.
 //!
 //! A write with an unknown outcome is replayed if it was chosen, which `votes` knows from the disks.
 
 use std::collections::BTreeMap;
 
-use super::has_clock_leapt;
 use super::model::Model;
 use super::proofs::DRIFT_MS;
 use super::votes::Decided;
+use super::{Reader, has_clock_leapt, may_loss_hide};
 use crate::data::id::{OpId, Partition};
 use crate::data::op::{Key, Op, Reply, RequestError, SetExpiry};
 use crate::data::row::Put;
+use crate::sim::exemption::Exemption;
 use crate::sim::history::End;
 use crate::sim::level_load::SERIAL_KEYS;
 use crate::sim::world::World;
@@ -185,7 +186,10 @@ fn replay(world: &World, key: &Key, events: &[&Event]) -> Result<(), String> {
     // The latest beginning among all events so far, and among those before the latest expiry.
     let (mut begun_us, mut unexpired_us) = (0, 0);
     for event in events {
-        if plain.is_some_and(|plain| super::has_lost_copy(world, plain, event.ended_us)) {
+        if plain.is_some_and(|plain| {
+            let is_hidden = may_loss_hide(world, plain, Reader::AnyMajority, (plain.begun_us, event.ended_us));
+            world.exempts(Exemption::CopyLost, plain, is_hidden)
+        }) {
             break;
         }
         if model.expire(event.time_ms) {
