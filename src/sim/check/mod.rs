@@ -171,7 +171,7 @@ fn has_lost_copy(world: &World, write: &Call, until_us: u64) -> bool {
 
 /// Returns true if `node` owns `key` throughout these times, and has lost no data since the first. Later losses count too,
 /// because a fenced node is wiped only after the cluster has begun to ignore it.
-fn is_intact_owner(world: &World, node: usize, key: &Key, (from_us, to_us): (u64, u64)) -> bool {
+pub(crate) fn is_intact_owner(world: &World, node: usize, key: &Key, (from_us, to_us): (u64, u64)) -> bool {
     let (partition, id) = (world.partition_of(key), world.nodes[node].id);
     !world.ghost.forgot_since(node, from_us)
         && !any_view_between(world, from_us, to_us, |view| !view.is_owner(partition, id) || !view.is_active(id))

@@ -18,7 +18,7 @@ use super::workloads::{COUNTER, LEDGERS, MOVED, QUEUE, key};
 use crate::data::id::{OpId, hash64};
 use crate::data::op::Key;
 use crate::ring::record::PROVENANCE_VERSION;
-use crate::sim::check::has_holder_lost_data;
+use crate::sim::check::{Reader, has_holder_lost_data, is_intact_owner, may_loss_hide};
 use crate::sim::exemption::Exemption;
 use crate::sim::plan::NetworkConditions;
 use crate::sim::world::World;
@@ -40,7 +40,7 @@ pub(super) enum Excuse {
     FaultSince(u64),
     /// Like `FaultSince`, or the cluster has a slow network or inexact clocks.
     DelaySince(u64),
-    /// A holder of this key has lost writes between these two simulated times, or the cluster was not finalized yet.
+    /// A loss of data between these two simulated times can hide a write to this key, or the cluster was not finalized yet.
     LossBetween(String, u64, u64),
 }
 
@@ -56,8 +56,10 @@ impl Excuse {
             Self::DelaySince(from_us) => {
                 exempts(Exemption::DefaultUnit, is_slow || !world.is_healthy_between(from_us, at_us))
             }
-            Self::LossBetween(ref key, from_us, to_us) => {
-                exempts(Exemption::CopyLost, has_holder_lost_data(world, &Key::new(key.clone()), from_us, to_us))
+            Self::LossBetween(ref name, from_us, to_us) => {
+                let reader = if name.starts_with(&key(Mode::Plain, "")) { Reader::Strict } else { Reader::AnyMajority };
+                let mut writes = world.frontend_writes().filter(|write| write.request.key.bytes == name.as_bytes());
+                exempts(Exemption::CopyLost, writes.any(|write| may_loss_hide(world, write, reader, (from_us, to_us))))
                     || exempts(Exemption::OldVersion, !is_finalized(world, from_us))
             }
         }
@@ -136,7 +138,11 @@ impl Record {
             exempts(Exemption::OldVersion, world.ghost.ledger.is_old(**op_id))
                 || exempts(
                     Exemption::CopyLost,
-                    first.is_some_and(|it| has_holder_lost_data(world, &it.log.key, it.at_us, last_us)),
+                    first.is_some_and(|it| {
+                        let is_intact = |node| is_intact_owner(world, node, &it.log.key, (it.at_us, last_us));
+                        has_holder_lost_data(world, &it.log.key, it.at_us, last_us)
+                            && !world.ghost.minted(**op_id).all(|(_, node)| is_intact(node))
+                    }),
                 )
         };
         let repeated_pops = self.operations.iter().filter(ran_twice).filter(may_drop_job).count();

@@ -19,7 +19,7 @@ use crate::host::clock::mono_us;
 use crate::host::locks::lock_anyway as lock;
 use crate::host::runtime::sleep;
 use crate::ring::record::PROVENANCE_VERSION;
-use crate::sim::check::has_holder_lost_data;
+use crate::sim::check::{Reader, may_loss_hide};
 use crate::sim::exemption::Exemption;
 use crate::sim::world::World;
 
@@ -230,7 +230,8 @@ impl Flushes {
                 let writers = || world.ghost.ledger.changes_of(call.op_id()).map(|change| change.dot.1.incarnation);
                 writers().min() != writers().max()
             });
-            exempts(Exemption::CopyLost, has_holder_lost_data(world, &key, probe.began_us, until_us))
+            let span = (probe.began_us, until_us);
+            exempts(Exemption::CopyLost, writes().any(|write| may_loss_hide(world, write, Reader::AnyMajority, span)))
                 || exempts(Exemption::RepeatedWrite, ran_twice)
         };
         // A new string that misses the old one can lose to its timestamp.
