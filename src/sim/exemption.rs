@@ -96,6 +96,8 @@ exemptions! {
     Restore = "restore", Manual("backup.md", "Contents of a backup");
     /// A write fails while an owner receives a full sync, and no fallback node exists.
     FullSync = "full_sync", Manual("consistency.md", "Availability in a network partition");
+    /// A node that owns no copy refuses a pop, because it finds no owner that can run it.
+    PopWithoutOwner = "pop_without_owner", Manual("consistency.md", "Availability in a network partition");
     /// A rule that depends on time meets a clock whose error exceeds the times in question.
     WrongClock = "wrong_clock", Manual("failures.md", "Clocks");
     /// A node acts against a vote, a promise, a cluster record or a hand-off that it no longer knows.

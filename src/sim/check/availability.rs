@@ -13,7 +13,8 @@
 //!
 //! `each-quorum` needs enough reachable nodes in every zone, and `local-quorum` in the local one.
 //!
-//! A pop, or another write that must not run twice, may fail if an earlier attempt may have gone unanswered.
+//! A pop, or another write that must not run twice, may fail if an earlier attempt may have gone unanswered. Only an owner
+//! runs a pop, so a pop must succeed only if its node knows of an owner that reaches the same nodes.
 //!
 //! A write that the stored value does not allow times out if a forward went unanswered. `WRONGTYPE` would promise that the
 //! write was not applied, but the unresponsive owner may hold another value.
@@ -35,6 +36,7 @@ use crate::node::coordinator::{plan, rejected_elsewhere, removals_lost};
 use crate::node::replies::reply_lost;
 use crate::ring::record::SNAPSHOTS_VERSION;
 use crate::sim::exemption::Exemption;
+use crate::wire::carriers::op::Decoded;
 
 const DEFAULT_TIMEOUT_US: u64 = 2_000_000;
 /// The time that nodes need to learn that a partition has ended.
@@ -92,10 +94,13 @@ pub(crate) fn check(
     let is_irreversible = call.request.rerun() == Rerun::Irreversible;
     // The random options of a first attempt can also form the report of an unanswered one.
     let is_retry = call.maybe || call.request.clone().take_unknown_attempt();
-    // An unanswered forward ends in a timeout. A node that owns no copy can also refuse a pop that no owner has accepted.
-    let has_failed_forward =
-        is_forwarded && is_split && (matches!(error, RequestError::Timeout { .. }) || !is_owner(at));
+    let has_failed_forward = is_forwarded && is_split && matches!(error, RequestError::Timeout { .. });
     if world.exempts(Exemption::FirstReplyMissing, call, is_irreversible && (is_retry || has_failed_forward)) {
+        return Ok(());
+    }
+    let can_run_pop = |node: &usize| is_owner(*node) && view.is_up(world.nodes[*node].id) && has_clear_side(node);
+    let is_pop = is_irreversible && Decoded::new(call.op()).operation(call.op()).is_pop();
+    if world.exempts(Exemption::PopWithoutOwner, call, is_pop && is_split && !reachable.iter().any(can_run_pop)) {
         return Ok(());
     }
     let is_unanswered_forward = |node: &usize| {
