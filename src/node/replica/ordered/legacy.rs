@@ -66,6 +66,23 @@ pub(super) fn descending(prefix: &[u8], key: &[u8]) -> Option<Vec<u8>> {
     Some(twin)
 }
 
+/// Converts the index `entries` of one key to their form below cluster version 9, for the simulator's checker.
+pub(crate) fn earlier_forms(prefix: &[u8], mut entries: Vec<(Vec<u8>, Vec<u8>)>) -> Vec<(Vec<u8>, Vec<u8>)> {
+    entries.sort();
+    let (section, mut earlier) = (section_start(prefix, LIST_ENTRIES), Vec::new());
+    for (at, (key, value)) in entries.iter().enumerate() {
+        earlier.extend(descending(prefix, key).map(|twin| (twin, value.clone())));
+        let generations = key.strip_prefix(&section[..]).and_then(|rest| rest.first_chunk::<4>());
+        let link = generations.zip(hash_in(value).ok()).map(|(generations, hash)| {
+            let chain = &key[..section.len() + 4 + 8 * u32::from_be_bytes(*generations) as usize];
+            let id_at = |at: usize| entries.get(at)?.0.strip_prefix(chain).map(Bytes::copy_from_slice);
+            codec::encode(&Link { neighbours: [at.wrapping_sub(1), at + 1].map(id_at), hash }).to_vec()
+        });
+        earlier.push((key.clone(), link.unwrap_or_else(|| value.clone())));
+    }
+    earlier
+}
+
 /// Returns true if the value `stored` at an index key is an earlier form of what the rows imply there.
 pub(crate) fn is_earlier_form(key: &[u8], stored: &[u8], implied: Option<&[u8]>) -> bool {
     match row_prefix(&key[1..]).map(|prefix| key[1 + prefix.len()]) {
