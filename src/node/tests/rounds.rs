@@ -178,3 +178,20 @@ fn reads_of_another_kind_do_not_hide_a_burst_of_large_ones() {
     });
     assert!(loaded[2] > 0, "{loaded:?}");
 }
+
+#[test]
+fn pre_reads_skip_rounds_after_one_has_got_no_answer() {
+    let mut cluster = Cluster { cut: [(0, 1), (0, 2)].into(), ..Cluster::new() };
+    let remove = || Op::SetRemove { members: vec!["a".into()] };
+    let unanswered = cluster.request("first", remove(), Consistency::default());
+    cluster.submit(0, unanswered, Terms::default());
+    (0..30).for_each(|_| cluster.tick(10));
+    cluster.cut.clear();
+    // The write shows that its sender is responsive.
+    cluster.run(1, "k", put("v"));
+    for confirmed in [0, 1] {
+        cluster.run(0, "second", remove());
+        assert_eq!(cluster.count("confirmed_requests_total"), confirmed);
+        cluster.wait(5);
+    }
+}

@@ -306,7 +306,7 @@ impl Coordinator {
         let may_read = waiter.needed.met(&standing.acks) && !lacks_owner;
         if !(may_read && waiter.wanted.met(&standing.acks)) {
             let mut waits = standing.is_awaiting;
-            if standing.has_dissent {
+            if standing.has_dissent || now_us >= round.until_us {
                 self.rounds.contest(round, partition, now_us);
                 waits = waiter.insists && (round.widen(cx, &self.peers, partition) || waits);
             }
