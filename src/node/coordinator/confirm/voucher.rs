@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use super::confirmation::may_confirm;
 use crate::data::consistency::Receipt;
 use crate::data::context::{Context, Interval};
 use crate::data::id::{Dot, NodeId, Partition};
@@ -18,7 +19,6 @@ use crate::data::op::{Reply, Response};
 use crate::node::coordinator::request::{InFlightRequest, Stage};
 use crate::node::coordinator::{AWAITED_US, Coordinator, Origin, RequestContext, ack, missing, write_quorum};
 use crate::node::injected_bugs::InjectedBug;
-use crate::ring::record::OUTCOMES_VERSION;
 use crate::storage::StoreError;
 use crate::wire::levels::{EarlyReply, LevelBody};
 use crate::wire::message::Ticket;
@@ -84,10 +84,9 @@ impl InFlightRequest {
         let may_vouch = (self.takes_voucher() || self.bundle().is_some())
             && self.request.fresh
             && self.undecided.is_none()
-            && cx.view.version() >= OUTCOMES_VERSION
-            && cx.view.is_owner(self.partition, cx.options.me)
+            && may_confirm(cx, self.partition)?
             && !self.request.op_id.is_some_and(|op_id| cx.replica.knows_recent(op_id));
-        Ok(if may_vouch { cx.replica.complete_context(cx.overlay, self.partition)?.cloned() } else { None })
+        Ok(cx.replica.loaded(self.partition).filter(|_| may_vouch).map(|state| state.seen.clone()))
     }
 }
 
