@@ -16,16 +16,22 @@ pub struct Extent {
     pub(super) to: Option<Vec<u8>>,
     pub(super) entries_max: usize,
     pub(super) bytes_max: usize,
+    pub(super) reverse: bool,
 }
 
 impl Extent {
     pub(crate) fn row(key: Vec<u8>) -> Self {
-        Self { space: Space::Rows, from: key, to: None, entries_max: 1, bytes_max: BYTES_MAX }
+        Self { space: Space::Rows, from: key, to: None, entries_max: 1, bytes_max: BYTES_MAX, reverse: false }
     }
 
     /// Describes the first `entries_max` entries with `from <= key < to`.
     pub(crate) fn range(space: Space, from: Vec<u8>, to: Vec<u8>, entries_max: usize) -> Self {
-        Self { space, from, to: Some(to), entries_max, bytes_max: BYTES_MAX }
+        Self { space, from, to: Some(to), entries_max, bytes_max: BYTES_MAX, reverse: false }
+    }
+
+    /// Describes the last entries of a range instead of the first.
+    pub(crate) fn reversed(self) -> Self {
+        Self { reverse: true, ..self }
     }
 
     /// Makes a range end with the first entry that starts beyond `bytes_max` bytes.

@@ -39,7 +39,7 @@ impl Replica {
             match operation.walk(WalkLimits::default()) {
                 _ if needs.handling == Handling::Counts && self.count_cache.has(&prediction.prefix) => {}
                 Some(Walk::Sorted(_)) => prediction.add_score_index(),
-                // Each link of a list is found through the previous one, so none can be predicted.
+                // A list's entries are found through its header, so none can be predicted.
                 Some(Walk::List(_)) => {}
                 None if needs.replaces() && !needs.has_pre_read() => {}
                 None => prediction.add_scope(&operation.scope(Reach::default())),
@@ -113,12 +113,13 @@ impl Prediction {
         }
     }
 
-    /// Adds the first rows of a sorted set, and the start of its order.
+    /// Adds the first rows of a sorted set, and both ends of its order.
     fn add_score_index(&mut self) {
         self.add_components(&[Component::Field, Component::FieldCounter], 0, GLANCE);
         let section = sorted_section(&self.prefix);
         let end = upper_bound(&section);
-        self.extents.push(Extent::range(Space::Meta, section, end, HEAD_ROWS));
+        let lowest = Extent::range(Space::Meta, section, end, HEAD_ROWS);
+        self.extents.extend([lowest.clone(), lowest.reversed()]);
     }
 
     fn add_scope(&mut self, scope: &Scope) {

@@ -197,10 +197,20 @@ impl RocksStore {
     }
 
     fn iterate_back(&self, space: Space, from: &[u8], to: &[u8], visit: Visitor) -> Result<(), StoreError> {
+        self.iterate_back_with(ReadOptions::default(), space, from, to, visit).map_err(unscannable)
+    }
+
+    fn iterate_back_with(
+        &self,
+        mut options: ReadOptions,
+        space: Space,
+        from: &[u8],
+        to: &[u8],
+        visit: Visitor,
+    ) -> Result<(), rocksdb::Error> {
         if from >= to {
             return Ok(());
         }
-        let mut options = ReadOptions::default();
         options.set_iterate_lower_bound(from);
         options.set_iterate_upper_bound(to);
         options.set_total_order_seek(true);
@@ -209,7 +219,7 @@ impl RocksStore {
         while rows.item().is_some_and(|(key, value)| visit(key, value)) {
             rows.prev();
         }
-        rows.status().map_err(unscannable)
+        rows.status()
     }
 
     /// Returns the sparse-range cache for a scan that starts at `from`, with its access to the engine.
@@ -257,7 +267,8 @@ impl RocksStore {
             return self.db.get_pinned_cf_opt(self.family(extent.space), &extent.from, &options).map(drop);
         };
         let (mut entries, mut bytes) = (0, 0);
-        self.iterate_with(options, extent.space, &extent.from, to, &mut |key, value| {
+        let iterate = if extent.reverse { Self::iterate_back_with } else { Self::iterate_with };
+        iterate(self, options, extent.space, &extent.from, to, &mut |key: &[u8], value: &[u8]| {
             let has_room = bytes < extent.bytes_max;
             (entries, bytes) = (entries + 1, bytes + key.len() + value.len());
             entries < extent.entries_max && has_room
