@@ -60,6 +60,9 @@ pub(super) const TENTATIVE: &[u8] = &[1];
 /// score, so every read checks its rows. The number of possible scores doubles with each generation.
 const GENERATIONS_MAX: usize = 4;
 
+/// The most former rows that are kept. Writes that change nothing leave theirs behind until a batch changes a row.
+const FORMER_ROWS_MAX: usize = 4_096;
+
 /// The changed rows of one field.
 type Paths = SmallVec<[Path; 1]>;
 
@@ -80,7 +83,10 @@ pub(in crate::node::replica) struct ScoreIndex {
 impl ScoreIndex {
     /// Keeps `row`, which a write is about to replace at the storage key `at`, so that the index need not read it again.
     pub fn note_former_row(&mut self, overlay: &Overlay, at: &Bytes, path: &Path, row: Option<&Row>) {
-        if Type::of_path(path) == Some(Type::SortedSet) && !overlay.touches(Space::Rows, at) {
+        if Type::of_path(path) == Some(Type::SortedSet)
+            && self.former_rows.len() < FORMER_ROWS_MAX
+            && !overlay.touches(Space::Rows, at)
+        {
             self.former_rows.insert(at.clone(), row.cloned());
         }
     }
