@@ -268,7 +268,7 @@ enum LogPart {
 
 /// Returns, in key order, the log entries that loading need not read. `state` holds the partition's checkpoint.
 ///
-/// The store cannot scan backwards, so this probes single entries at doubling distances from the newest one.
+/// The log cannot be scanned backward, so this probes single entries at doubling distances from the newest one.
 fn old_entries(overlay: &Overlay, partition: Partition, state: &PartitionState) -> Result<Vec<Interval>, StoreError> {
     let recent_from_ms = state.newest.wall_ms().saturating_sub(RECENT_US / 1_000);
     let mut old = Vec::new();
