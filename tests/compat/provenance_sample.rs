@@ -1,15 +1,23 @@
-//! The stores of format 10 that commit 323194ab wrote open with all their contents.
+//! The stores and backups of cluster version 9, in formats 10 and 11, open with all their contents.
 //!
-//! A new cluster of two nodes, with N = 2 and 8 partitions, ran the sample's `commands.txt`. Each letter in angle brackets stands
-//! for one operation ID, and the commands during the cut ran at level `one`. Once in sync, both nodes were killed with SIGKILL.
+//! A new cluster of two nodes, with N = 2 and 8 partitions, ran `store-323194ab/commands.txt`. Each name in angle brackets
+//! stands for one operation ID, and the commands during the cut ran at level `one`. Once in sync, both nodes were killed with SIGKILL.
+//!
+//! Each later sample continues the previous one with its own `commands.txt` in database 1. For format 11, the nodes had two
+//! lanes, and n1 was killed right after its last write. The backup of that format was taken just before n2 was killed.
 
+use tidewater::data::id::Partition;
 use tidewater::data::path::{Component, parse_row_key};
+use tidewater::node::replica::inspect;
 use tidewater::storage::{DataFolder, RocksOptions, RocksStore, Space, Storage};
 
 use crate::backup::EXPIRY_MS;
-use crate::sample_cluster::{SampleCluster, copy_of};
+use crate::sample_cluster::{SampleCluster, copy_of, verify_backup};
 
 const STORE: &str = "store-323194ab";
+const BACKUP_10: &str = "backup-c638311f";
+const STORE_11: &str = "version-9/format-11";
+const BACKUP_11: &str = "version-9/backup-11";
 
 const READS: &[(&str, &str)] = &[
     ("TW.CONSISTENCY READ one TIMEOUT 10000", "OK"),
@@ -47,19 +55,108 @@ const WRITES: &[(&str, &str)] = &[
     ("SADD retried:set removed", "1"),
 ];
 
+/// Format 10 has indexed these keys with links and with descending entries.
+const OLD_INDEX_READS: &[(&str, &str)] = &[
+    ("SELECT 1", "OK"),
+    ("LRANGE linked 0 -1", "a b c d"),
+    ("LINDEX linked -2", "c"),
+    ("ZRANGE board 0 -1 REV WITHSCORES", "a 4 c 3 b 2"),
+];
+
+const OLD_INDEX_WRITES: &[(&str, &str)] = &[
+    ("SELECT 1", "OK"),
+    ("RPUSH linked e", "5"),
+    ("RPOP linked 2", "e d"),
+    ("LPOP linked", "a"),
+    ("LRANGE linked 0 -1", "b c"),
+    ("ZPOPMAX board", "a 4"),
+    ("ZRANGE board 0 -1 REV", "c b"),
+];
+
+const BACKUP_11_READS: &[(&str, &str)] = &[
+    ("LRANGE queue 2 -1", "b second-reply"),
+    ("ZRANGE ranks 0 -1 WITHSCORES", "a 1 b 2"),
+    ("MGET trimmed deleted", "1 1"),
+    ("DBSIZE", "6"),
+];
+
+/// n2 has missed the last writes, which it must pull from the log records of n1.
+const STORE_11_READS: &[(&str, &str)] = &[
+    ("LINDEX queue 0", "copied"),
+    ("LRANGE queue 2 -1", "b"),
+    ("PEXPIRETIME queue", EXPIRY_MS),
+    ("ZRANGE ranks 0 -1 WITHSCORES", "b 2 a 3"),
+    ("MGET trimmed deleted one two", "1 nil 1 2"),
+    ("DBSIZE", "7"),
+];
+
 #[tokio::test]
 async fn both_nodes_serve_everything_in_their_stores() {
-    let cluster = SampleCluster::open_replicas(STORE, 2).await;
+    check(SampleCluster::open_replicas(STORE, 2).await, &[], &[]).await;
+}
+
+#[tokio::test]
+async fn a_cluster_restored_from_a_backup_of_format_10_serves_everything() {
+    verify_backup(BACKUP_10).await;
+    check(SampleCluster::restore_members(BACKUP_10, 2).await, OLD_INDEX_READS, OLD_INDEX_WRITES).await;
+}
+
+#[tokio::test]
+async fn both_nodes_serve_everything_in_stores_of_format_11() {
+    let cluster = SampleCluster::open_replicas(STORE_11, 2).await;
+    for mut resp in cluster.connect().await {
+        resp.expect(&[READS[0], ("SELECT 1", "OK")]).await;
+        assert_eq!(resp.call("LINDEX queue 1").await, "x".repeat(300), "the index has no copy of this element");
+    }
+    check(cluster, &[OLD_INDEX_READS, STORE_11_READS].concat(), OLD_INDEX_WRITES).await;
+}
+
+#[tokio::test]
+async fn a_cluster_restored_from_a_backup_of_format_11_serves_everything() {
+    verify_backup(BACKUP_11).await;
+    let cluster = SampleCluster::restore_members(BACKUP_11, 2).await;
+    check(cluster, &[OLD_INDEX_READS, BACKUP_11_READS].concat(), OLD_INDEX_WRITES).await;
+}
+
+/// Checks the contents that all samples share, and runs the further `reads` at each node and the `writes` at one.
+async fn check(cluster: SampleCluster, reads: &[(&str, &str)], writes: &[(&str, &str)]) {
     for mut resp in cluster.connect().await {
         resp.expect(READS).await;
         let siblings = resp.call("TW.GET siblings").await;
         assert_eq!(siblings.rsplit_once(' ').map(|(values, _context)| values), Some("only"));
+        resp.expect(reads).await;
     }
-    cluster.connect().await[0].expect(WRITES).await;
+    cluster.connect().await[0].expect(&[WRITES, writes].concat()).await;
+    let marker = std::fs::read_to_string(cluster.folder.path().join("n1/tidewater.toml")).unwrap();
+    assert!(marker.contains("format = 11\n"), "{marker}");
     cluster.kill().await;
 }
 
-/// Without these rows, the test above would not show that a node evaluates them.
+/// Without these records, the tests above would not show that a node reads them.
+#[test]
+fn the_store_of_format_11_holds_log_records_copies_of_elements_and_carried_replies() {
+    let folder = copy_of(STORE_11);
+    let store = RocksStore::open(&DataFolder::store_in(&folder.path().join("n1")), RocksOptions::default()).unwrap();
+    let count = |space: Space, from: &[u8], to: &[u8], text: &str| {
+        let mut count = 0_u64;
+        let mut visit = |_: &[u8], value: &[u8]| {
+            count += u64::from(String::from_utf8_lossy(value).contains(text));
+            true
+        };
+        store.scan(space, from, to, &mut visit).unwrap();
+        count
+    };
+    for lane in 0..2_u64 {
+        let [from, to] = [lane, lane + 1].map(|lane| [&[0xff, 0][..], &lane.to_be_bytes()[..]].concat());
+        assert!(count(Space::Log, &from, &to, "") > 0, "lane {lane} has no record");
+    }
+    let entries: u64 = (0..8).map(|partition| inspect(&store, Partition(partition)).unwrap().log_entries).sum();
+    assert!(entries >= count(Space::Log, &[], &[0xff], "") + 5, "the records hold the five writes that n2 has missed");
+    assert_eq!(count(Space::Meta, b"z", b"{", "copied"), 1);
+    assert_eq!(count(Space::Meta, b"o", b"p", "-reply"), 3);
+}
+
+/// Without these rows, the tests above would not show that a node evaluates them.
 #[test]
 fn the_store_holds_a_marker_a_superseded_entry_and_the_expiries_of_survivors() {
     let folder = copy_of(STORE);

@@ -21,10 +21,15 @@ pub struct SampleCluster {
 impl SampleCluster {
     /// Restores a backup of three nodes with N = 2, and starts the nodes.
     pub async fn restore(sample: &str) -> Self {
-        let cluster = Self::configure(copy_of(sample), 3, 2).await;
+        Self::restore_members(sample, 3).await
+    }
+
+    /// Like [`Self::restore`], for a backup of `count` nodes.
+    pub async fn restore_members(sample: &str, count: u16) -> Self {
+        let cluster = Self::configure(copy_of(sample), count, 2).await;
         std::os::unix::fs::symlink(cluster.folder.path().join("backups"), cluster.nodes.path().join("backups"))
             .unwrap();
-        for number in 1..=3 {
+        for number in 1..=count {
             cluster.cli(&format!("restore --config data/n{number}/node.toml --from backups --restore-id compat")).await;
         }
         cluster.start().await
