@@ -34,6 +34,7 @@ mod serial_restarts;
 mod serial_then_plain;
 mod serial_time;
 mod sessions;
+mod ttls;
 mod vouchers;
 mod wear;
 mod whole_retries;
