@@ -16,7 +16,6 @@ use super::client::Effect;
 
 use super::workloads::{COUNTER, LEDGERS, MOVED, QUEUE, key};
 use crate::data::id::{OpId, hash64};
-use crate::data::op::Key;
 use crate::ring::record::PROVENANCE_VERSION;
 use crate::sim::check::{Reader, has_holder_lost_data, is_intact_owner, may_loss_hide};
 use crate::sim::exemption::Exemption;
