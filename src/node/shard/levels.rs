@@ -234,9 +234,9 @@ impl Shard {
         self.replica.may_vouch(partition) && self.replica.context_digest(partition) == Some(digest)
     }
 
-    /// Returns the key of a read of `partition` that waits for the answers of a round.
-    pub(crate) fn key_in_round(&self, round: Ticket, partition: Partition) -> Option<&Key> {
-        self.coordinator.key_in_round(round, partition)
+    /// Returns the keys of the requests that wait for the answers of a round.
+    pub(crate) fn keys_in_round(&self, round: Ticket) -> Vec<Key> {
+        self.coordinator.keys_in_round(round)
     }
 
     /// Asks the other owners for the contexts of the partitions whose age reads have recently needed.

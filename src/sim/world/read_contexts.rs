@@ -21,9 +21,9 @@ const AFTER_EVERY_EXPIRY_MS: u64 = u64::MAX / 2;
 
 type LiveRows = Vec<(Path, Row)>;
 
-/// One key that a round reads in each of its partitions, with its live rows, by coordinator and round. A partition is missing
+/// The keys that a round reads in each of its partitions, with their live rows, by coordinator and round. A partition is missing
 /// if the coordinator changed its context before it sent the question.
-pub(super) type SentContexts = BTreeMap<(NodeId, Ticket, Partition), (Key, LiveRows)>;
+pub(super) type SentContexts = BTreeMap<(NodeId, Ticket, Partition), BTreeMap<Key, LiveRows>>;
 
 impl World {
     /// Records the ticket and the rows behind the context digests of a round that node `at` is sending.
@@ -32,13 +32,13 @@ impl World {
         if let Err(message) = self.tickets.used(at, self.nodes[at].process, probe.round) {
             self.violate("answers", message);
         }
-        for &(partition, digest) in &probe.digests {
-            let key =
-                self.nodes[at].shard(partition).and_then(|shard| shard.key_in_round(probe.round, partition)).cloned();
-            if let Some(key) = key
-                && let Some(rows) = self.confirmed_rows(at, (partition, digest), &key)
+        let keys = self.nodes[at].shard(message.partition()).map(|shard| shard.keys_in_round(probe.round));
+        for key in keys.unwrap_or_default() {
+            let partition = self.partition_of(&key);
+            if let Some(probed) = probe.digests.iter().find(|(listed, _)| *listed == partition)
+                && let Some(rows) = self.confirmed_rows(at, *probed, &key)
             {
-                self.sent_contexts.insert((self.nodes[at].id, probe.round, partition), (key, rows));
+                self.sent_contexts.entry((self.nodes[at].id, probe.round, partition)).or_default().insert(key, rows);
             }
         }
     }
@@ -47,12 +47,16 @@ impl World {
     pub(super) fn check_context(&mut self, at: usize, from: NodeId, message: &Message) {
         let Some(LevelBody::Round { probe, .. }) = message.level() else { return };
         for &(partition, digest) in &probe.digests {
-            if let Some((key, theirs)) = self.sent_contexts.get(&(from, probe.round, partition)).cloned()
-                && let Some(mine) = self.confirmed_rows(at, (partition, digest), &key)
-                && let Some(row) = (0..mine.len().max(theirs.len())).find(|row| mine.get(*row) != theirs.get(*row))
-            {
-                let (mine, theirs) = (mine.get(row), theirs.get(row));
-                self.violate("contexts", format!("node {at} would confirm {theirs:?} of {key:?}, but holds {mine:?}"));
+            for (key, theirs) in self.sent_contexts.get(&(from, probe.round, partition)).cloned().unwrap_or_default() {
+                if let Some(mine) = self.confirmed_rows(at, (partition, digest), &key)
+                    && let Some(row) = (0..mine.len().max(theirs.len())).find(|row| mine.get(*row) != theirs.get(*row))
+                {
+                    let (mine, theirs) = (mine.get(row), theirs.get(row));
+                    self.violate(
+                        "contexts",
+                        format!("node {at} would confirm {theirs:?} of {key:?}, but holds {mine:?}"),
+                    );
+                }
             }
         }
     }

@@ -284,6 +284,13 @@ impl Coordinator {
         Ok(Confirmation::Given(Arc::new(Confirmed { acks, shared: Some(theirs.clone()), asked, ends_us: u64::MAX })))
     }
 
+    /// Returns the keys of the requests that wait in a round.
+    pub(crate) fn keys_in_round(&self, round: Ticket) -> Vec<Key> {
+        let Some(round) = self.rounds.get(round) else { return Vec::new() };
+        let asked = round.questions.iter().filter_map(|ticket| self.questions.0.get(ticket)).map(|waiter| &waiter.key);
+        round.reads.iter().map(|read| &read.request.key).chain(asked).cloned().collect()
+    }
+
     /// Ends the questions that the round's answers decide, in order of arrival.
     pub(super) fn advance_questions(&mut self, cx: &mut RequestContext, round: &mut Round) -> Result<(), StoreError> {
         for _ in 0..round.questions.len() {

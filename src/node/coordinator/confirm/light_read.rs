@@ -20,12 +20,11 @@ use crate::node::event::shares_receipt;
 use crate::node::io::RequestTicket;
 use crate::storage::StoreError;
 use crate::wire::carriers::op::Decoded;
-use crate::wire::message::Ticket;
 
 /// A read that waits in a round.
 pub(super) struct LightRead {
     origin: Origin,
-    request: Request,
+    pub request: Request,
     decoded: Decoded,
     partition: Partition,
     quorum: Quorum,
@@ -183,10 +182,5 @@ impl Coordinator {
 
     pub(in crate::node::coordinator) fn light_reads(&self) -> impl Iterator<Item = (Origin, &Key)> {
         self.rounds.all().flat_map(|round| &round.reads).map(|read| (read.origin, &read.request.key))
-    }
-
-    /// Returns the key of a light read of `partition` that waits in a round.
-    pub(crate) fn key_in_round(&self, round: Ticket, partition: Partition) -> Option<&Key> {
-        self.rounds.get(round)?.reads.iter().find(|read| read.partition == partition).map(|read| &read.request.key)
     }
 }
