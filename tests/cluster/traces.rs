@@ -198,6 +198,11 @@ fn one_quorum_write_has_spans_from_all_three_nodes() {
         for wanted in ["post /v1/traces ", "content-type: application/x-protobuf", "x-token: t0ken"] {
             assert!(heads.contains(wanted), "no {wanted} in {heads}");
         }
+
+        let script = traced(4, "TIMEOUT 10000 -- EVAL return(redis.call(ARGV[1],KEYS[1])) 1 counted INCR");
+        assert_eq!(cluster.resp(1).await.line(&script).await, ":1");
+        let writes = || collector.spans(|span| span.trace == trace_id(4) && span.name == "replica write").len();
+        until("the script's write has spans on both replicas", WAIT_MAX, async || writes() >= 2).await;
     });
 }
 

@@ -19,12 +19,16 @@ use crate::data::op::{Key, Request, Response};
 use crate::host::clock;
 use crate::host::reply::ReplyTo;
 use crate::host::telemetry::{BatchHistory, BatchTime, Phases, Span, SpanKind, Telemetry, op_name};
+use crate::node::coordinator::unit::trial::derived;
 use crate::node::effects::{Effects, Outgoing};
 use crate::node::event::{ClientRequest, Received};
 use crate::node::io::RequestTicket;
+use crate::wire::bundle::{COMMANDS_MAX, Work};
+use crate::wire::carriers::op::Decoded;
 use crate::wire::message::{Body, Role, Ticket};
 use crate::wire::shard_message::Message;
 use crate::wire::trace::{TraceContext, TracedTicket};
+use crate::wire::unit::Action;
 
 /// The most requests, and the most messages to peers, that one lane traces at a time.
 const OPEN_MAX: usize = 1_024;
@@ -50,6 +54,8 @@ struct Served {
     started_us: u64,
     key: Option<Key>,
     op_id: Option<OpId>,
+    /// The operation IDs that the writes of a bundle may have.
+    bundled: Vec<OpId>,
     /// The partition of a request that this lane coordinates, leads or forwards, and true if the request is serial.
     place: Option<(Partition, bool)>,
 }
@@ -77,6 +83,15 @@ pub(super) struct Observer {
     op_ids: HashMap<OpId, Origin>,
     calls: HashMap<(NodeId, Ticket), Call>,
     sweep_us: u64,
+}
+
+fn bundled_ids(request: &Request) -> Vec<OpId> {
+    let action = Decoded::open(&request.op).ok().and_then(|(_, action)| action);
+    let (Some(Action::Bundle(bundle)), Some(op_id)) = (action.as_deref(), request.op_id) else { return Vec::new() };
+    match &bundle.work {
+        Work::Commands(commands) => commands.iter().filter_map(|command| command.op_id).collect(),
+        Work::Script { .. } => (0..COMMANDS_MAX).map(|index| derived(op_id, index)).collect(),
+    }
 }
 
 impl Observer {
@@ -168,7 +183,17 @@ impl Observer {
         if let Some(Body::Replicate { role: Role::StandInFor(owner), .. }) = message.body() {
             span.set("tidewater.hint_for", self.telemetry.view().name_of(*owner));
         }
-        self.serve(origin, Served { span, started_us: batch_us, key: asked.key.cloned(), op_id: None, place: None });
+        self.serve(
+            origin,
+            Served {
+                span,
+                started_us: batch_us,
+                key: asked.key.cloned(),
+                op_id: None,
+                bundled: Vec::new(),
+                place: None,
+            },
+        );
         None
     }
 
@@ -185,7 +210,8 @@ impl Observer {
         span.set("tidewater.partition", u64::from(partition.0));
         self.telemetry.describe_key(&mut span, &request.key.bytes);
         let (key, place) = (Some(request.key.clone()), Some((partition, is_serial)));
-        let served = Served { span, started_us: batch_us, key, op_id: request.op_id, place };
+        let served =
+            Served { span, started_us: batch_us, key, op_id: request.op_id, bundled: bundled_ids(request), place };
         self.serve(origin, served).then_some(Cause { origin, sends: out.sends.len() })
     }
 
@@ -195,7 +221,7 @@ impl Observer {
             self.telemetry.count_dropped_span();
             return false;
         }
-        self.op_ids.extend(served.op_id.map(|op_id| (op_id, origin)));
+        self.op_ids.extend(served.op_id.iter().chain(&served.bundled).map(|op_id| (*op_id, origin)));
         self.served.insert(origin, served);
         true
     }
@@ -321,8 +347,8 @@ impl Observer {
     }
 
     fn end_served(&mut self, origin: Origin, outcome: Outcome<'_>, now_us: u64) {
-        let Some(Served { mut span, started_us, op_id, .. }) = self.served.remove(&origin) else { return };
-        if let Some(op_id) = op_id {
+        let Some(Served { mut span, started_us, op_id, bundled, .. }) = self.served.remove(&origin) else { return };
+        for op_id in op_id.into_iter().chain(bundled) {
             self.op_ids.remove(&op_id);
         }
         self.tickets.retain(|_, owner| *owner != origin);
