@@ -27,6 +27,7 @@ use crate::wire::admin::AdminFrame;
 use crate::wire::client::{ClientMessage, ClientMessageV7, ServerMessage};
 use crate::wire::codec;
 use crate::wire::frame::Class;
+use crate::wire::levels::LevelBody;
 use crate::wire::peer_frame::{MessageBatch, PeerFrame};
 use crate::wire::shard_message::Message;
 use crate::wire::trace::TracedTicket;
@@ -273,6 +274,11 @@ struct Share {
     bytes: usize,
 }
 
+/// Estimates the memory of a message beyond its encoded size.
+fn decoded_bytes(message: &Message) -> usize {
+    MESSAGE_BYTES * if let Some(LevelBody::Writes(batch)) = message.level() { batch.writes.len() } else { 1 }
+}
+
 impl<'a> Sorted<'a> {
     fn new(map: &'a LaneMap) -> Self {
         Self { map, epoch: 0, by_lane: (0..map.count()).map(|_| Share::default()).collect() }
@@ -283,18 +289,18 @@ impl<'a> Sorted<'a> {
         if let [only] = &mut self.by_lane[..]
             && only.messages.is_empty()
         {
-            *only = Share { bytes: frame_bytes + messages.len() * MESSAGE_BYTES, messages };
+            *only = Share { bytes: frame_bytes + messages.iter().map(decoded_bytes).sum::<usize>(), messages };
             return;
         }
         // Peers usually have the same number of lanes and each lane builds its own frames, so a frame rarely splits.
-        let each_bytes = frame_bytes / messages.len().max(1) + MESSAGE_BYTES;
+        let each_bytes = frame_bytes / messages.len().max(1);
         for message in messages {
             let mut rest = Some(message);
             while let Some(mut message) = rest {
                 rest = message.split_off_other_lanes(|partition| self.map.lane_of(partition));
                 let share = &mut self.by_lane[self.map.lane_of(message.partition())];
+                share.bytes += each_bytes + decoded_bytes(&message);
                 share.messages.push(message);
-                share.bytes += each_bytes;
             }
         }
     }
