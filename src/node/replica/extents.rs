@@ -6,7 +6,7 @@ use super::Replica;
 use super::cache::object_cache::{Held, Mask};
 use super::keys::{after_components, component_start, upper_bound};
 use super::ordered::score_index::sorted_section;
-use crate::data::op::{Key, Request};
+use crate::data::op::{Key, Op, Request};
 use crate::data::path::{Component, Path, field_prefix, key_prefix, place_start, row_key};
 use crate::node::types::facts::Reach;
 use crate::node::types::needs::Handling;
@@ -16,6 +16,7 @@ use crate::wire::carriers::op::Decoded;
 use crate::wire::carriers::scope::Window;
 use crate::wire::carriers::stretch::Stretch;
 use crate::wire::message::{Body, GLANCE, Scope};
+use crate::wire::unit::{Action, Envelope};
 
 /// The most single rows, and the most rows of one range, in a prediction.
 const ROWS_MAX: usize = 1_024;
@@ -32,9 +33,22 @@ struct Prediction {
 
 impl Replica {
     pub(crate) fn request_extents(&self, request: &Request) -> Vec<Extent> {
-        self.predict(&request.key, |prediction| {
-            let Ok((decoded, _)) = Decoded::open(&request.op) else { return };
-            let operation = decoded.operation(&request.op);
+        if Envelope::is_in(&request.op)
+            && let Ok((_, Some(action))) = Decoded::open(&request.op)
+            && let Action::Bundle(bundle) = &*action
+        {
+            // A script's commands are unknown, so only the strings and the first rows of its keys are predicted.
+            let (commands, get) = (bundle.work.commands(), Op::Get);
+            let ops = commands.iter().map(|command| &command.op).chain(std::iter::repeat(&get));
+            return bundle.work.keys().zip(ops).flat_map(|(key, op)| self.op_extents(key, op)).take(ROWS_MAX).collect();
+        }
+        self.op_extents(&request.key, &request.op)
+    }
+
+    fn op_extents(&self, key: &Key, op: &Op) -> Vec<Extent> {
+        self.predict(key, |prediction| {
+            let Ok((decoded, _)) = Decoded::open(op) else { return };
+            let operation = decoded.operation(op);
             let needs = operation.needs();
             match operation.walk(WalkLimits::default()) {
                 _ if needs.handling == Handling::Counts && self.count_cache.has(&prediction.prefix) => {}
