@@ -319,6 +319,32 @@ fn a_command_waits_only_for_the_transactions_that_were_queued_before_it() {
 }
 
 #[test]
+fn a_bundle_on_two_keys_does_not_see_half_of_a_queued_transaction() {
+    let mut cluster = Cluster::new();
+    cluster.queue_for_key(1);
+    let read = cluster.send_bundle(0, cluster.probed(), vec![("k", Op::Get), (NEAR, Op::Get)]);
+    cluster.tick(1);
+    cluster.queue_for_key(2);
+    cluster.act_and_wait(NEAR, Action::Propose { unit: 2 }).unwrap();
+    let half =
+        cluster.send_bundle(0, Turn::Held { lock_id: cluster.lock_id(2), stamp: Some(9) }, vec![(NEAR, append())]);
+    assert_eq!(cluster.verdict(half), replies([Reply::Integer(1)]));
+    cluster.act(0, "k", Action::End(cluster.lock_id(1)), Op::Exists);
+    assert_eq!(cluster.verdict(read), NOT_NOW);
+}
+
+#[test]
+fn a_queued_transaction_keeps_its_bundle_and_its_confirmation_during_a_long_wait() {
+    let mut cluster = Cluster::new();
+    let [_, second] = [1, 2].map(|unit| cluster.queue_for_key(unit));
+    let ticket = cluster.send_bundle(0, second, vec![("k", append())]);
+    (0..300).for_each(|_| cluster.tick(1));
+    assert_eq!(cluster.act_and_wait("k", Action::Renew(cluster.lock_id(2))), Ok(Reply::Bool(true)));
+    cluster.act(0, "k", Action::End(cluster.lock_id(1)), Op::Exists);
+    assert_eq!(cluster.verdict(ticket), replies([Reply::Integer(1)]));
+}
+
+#[test]
 fn a_queue_excludes_other_locks_until_its_silent_driver_expires() {
     let mut cluster = Cluster::new();
     let [silent, next] = [1, 2].map(|unit| cluster.queue_for_key(unit));

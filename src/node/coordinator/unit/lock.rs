@@ -37,6 +37,9 @@ const UNCONTESTED_LOCK_TIMEOUT_US: u64 = 10_000_000;
 /// A forwarded request waits at most this long for a locked key before this node replies that it is still waiting.
 /// Without that reply, the sender would take the silence for a failure and try the next owner.
 pub(in crate::node::coordinator) const REPORT_AFTER_US: u64 = 150_000;
+/// The bundle of a queued transaction waits this long. Its queue stands still while it is sent again, so with a shorter wait a
+/// long queue would never catch up.
+const QUEUED_WAIT_US: u64 = 350_000;
 /// A transaction or script does not begin shortly before its key expires. These bound that margin ([`expires_within`]).
 const EXPIRY_MARGIN_US_MIN: u64 = 20_000;
 const EXPIRY_MARGIN_US_MAX: u64 = 100_000;
@@ -276,6 +279,10 @@ impl UnitLocks {
         Some(lock)
     }
 
+    fn is_queued(&mut self, key: &Key, unit: u64) -> bool {
+        self.keys.get_mut(key).is_some_and(|lock| lock.queue.get_mut(unit).is_some())
+    }
+
     fn holder(&mut self, key: &Key, unit: u64) -> Option<&mut Holder> {
         self.keys.get_mut(key)?.holder.as_mut().filter(|holder| holder.unit == unit)
     }
@@ -294,6 +301,10 @@ impl UnitLocks {
     pub(super) fn admits(&self, key: &Key, bundle: &InFlightRequest) -> bool {
         let precedes = |queue: &StampQueue| bundle.unit.arrival.is_some_and(|ticket| ticket < queue.first_arrival());
         self.keys.get(key).is_none_or(|lock| lock.holder.is_none() && (lock.queue.is_empty() || precedes(&lock.queue)))
+    }
+
+    pub(super) fn has_queue(&self, key: &Key) -> bool {
+        self.keys.get(key).is_some_and(|lock| !lock.queue.is_empty())
     }
 
     /// Records the final stamp of a queued transaction, which all later proposals must exceed.
@@ -412,7 +423,10 @@ impl Coordinator {
                 self.confirm_probe(cx, &running, unit)?;
                 Ok(DONE)
             }
-            Some(Action::Renew(lock_id)) => self.units.renew(key, *lock_id, now_us).map(|_| DONE).ok_or_else(lost),
+            Some(Action::Renew(lock_id)) => {
+                let is_held = self.units.renew(key, *lock_id, now_us).is_some();
+                if is_held || self.units.is_queued(key, lock_id.unit) { Ok(DONE) } else { Err(lost()) }
+            }
             Some(Action::Blocked { lock_id, by }) => {
                 self.units.schedule(key, Some(now_us));
                 let holder = self.units.renew(key, *lock_id, now_us).and_then(|lock| lock.holder.as_mut());
@@ -505,7 +519,7 @@ impl Coordinator {
         let missing = bundle.work.keys().find(is_missing).cloned();
         let Some(key) = missing else { return Ok(Some(running)) };
         if let Turn::Held { lock_id, .. } = turn
-            && self.units.keys.get_mut(&key).is_none_or(|lock| lock.queue.get_mut(lock_id.unit).is_none())
+            && !self.units.is_queued(&key, lock_id.unit)
         {
             let error = lost_lock(cx.view.name_of(cx.options.me));
             return self.finish(cx, running, Err(error)).map(|()| None);
@@ -536,8 +550,9 @@ impl Coordinator {
         running.wake_us = match action {
             Some(Action::Lock { wait_us, .. } | Action::Visit { wait_us }) => now_us + report_us.min(*wait_us),
             // A bundle's writes must still count as first attempts. One whose time is over still gets a key that is due now.
-            Some(Action::Bundle(_)) => {
-                (now_us + 1).max(running.started_us + report_us.min(running.request.timeout_us / 8))
+            Some(Action::Bundle(bundle)) => {
+                let wait_us = if matches!(bundle.turn, Turn::Held { .. }) { QUEUED_WAIT_US } else { report_us };
+                (now_us + 1).max(running.started_us + wait_us.min(running.request.timeout_us / 5))
             }
             Some(Action::Propose { .. }) => now_us + report_us,
             _ if running.is_forwarded() => now_us + report_us,

@@ -182,6 +182,12 @@ impl Trial<'_> {
         }
         (self.commands, self.reads) = (index + 1, self.reads + usize::from(op.is_read()));
         if !self.keys.contains(&key) {
+            // A transaction that is queued for one key may already have written and released another.
+            let has_queue = |key: &Key| self.coordinator.units.has_queue(key);
+            let is_free = bundle.bundle().is_some_and(|bundle| matches!(bundle.turn, Turn::Free { .. }));
+            if is_free && self.keys.first().is_some_and(|first| has_queue(first) || has_queue(&key)) {
+                return Err(NOT_NOW);
+            }
             self.keys.push(key.clone());
         }
         let Request { consistency, timeout_us, .. } = bundle.request;
