@@ -19,6 +19,7 @@ use crate::data::choices::Choices;
 use crate::data::consistency::{Level, Receipt};
 use crate::data::op::{Key, Op, Outcome, Request, RequestError, Response};
 use crate::host::clock::mono_us;
+use crate::host::runtime;
 use crate::node::coordinator::unit::lock_set::TIMEOUTS_MAX;
 use crate::node::coordinator::waited_too_long;
 use crate::node::injected_bugs::InjectedBug;
@@ -191,13 +192,13 @@ impl Runner {
         if at < remaining.bundled_from || !remaining.answers.is_empty() || self.is_serial() {
             return Ok(());
         }
-        let (began_us, stamp, mut announces) = (mono_us(), remaining.stamp, at == 0);
+        let (began_us, stamp, mut announces) = (mono_us(), remaining.stamp, false);
         loop {
             let (mut commands, sent_us) = (self.next_commands(remaining, &locks.dispensable), mono_us());
             let Some(lock_id) = commands.first().and_then(|first| locks.lock_id(&first.key)) else { return Ok(()) };
             self.mark_releases(&mut commands, remaining);
             match stamp {
-                Some(stamp) if announces => locks.announce(&self.backend, stamp, &commands),
+                Some(stamp) if announces => runtime::spawn(locks.announce(&self.backend, stamp, &commands[0].key)),
                 None if matches!(&commands[..], [only] if !only.releases) => return Ok(()),
                 _ => {}
             }

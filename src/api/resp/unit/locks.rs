@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::sync::oneshot;
 
@@ -24,7 +25,6 @@ use crate::node::coordinator::LOCK_TIMEOUT_US;
 use crate::node::coordinator::unit::lock_set::{LockSet, TIMEOUTS_MAX};
 use crate::ring::record::{RECORD_VERSION, SNAPSHOTS_VERSION};
 use crate::ring::slot::slot;
-use crate::wire::bundle::Command;
 use crate::wire::unit::{Action, LockId};
 
 const RENEW_INTERVAL: Duration = Duration::from_micros(LOCK_TIMEOUT_US / 4);
@@ -135,11 +135,11 @@ impl LockRoute {
         busy
     }
 
-    /// Sends the unit's stamp to its keys, except those of the `commands` that carry it themselves.
-    pub fn announce(&self, backend: &DynBackend, stamp: u64, commands: &[Command]) {
+    /// Sends the unit's stamp to its keys, except the `next` one, whose bundle carries it.
+    pub fn announce(&self, backend: &DynBackend, stamp: u64, next: &Key) -> BoxFuture<'static, ()> {
         let mut requests = lock(&self.shared.lock_set).for_locks(|lock_id| Action::Stamp { lock_id, stamp });
-        requests.retain(|(key, _)| commands.iter().all(|command| command.key != *key));
-        runtime::spawn(self.shared.send(backend, requests).count().map(drop));
+        requests.retain(|(key, _)| key != next);
+        self.shared.send(backend, requests).count().map(drop).boxed()
     }
 
     /// Makes the unit use the sorted `keys` without their locks.
