@@ -142,7 +142,7 @@ impl Node {
     }
 }
 
-fn read(connection: &mut DuplexStream) -> String {
+pub(super) fn read(connection: &mut DuplexStream) -> String {
     let mut output = Vec::with_capacity(CONNECTION_BYTES);
     connection.read_buf(&mut output).now_or_never().transpose().unwrap();
     String::from_utf8(output).unwrap()
@@ -156,6 +156,10 @@ pub(super) struct Cluster {
     unanswered: BTreeMap<u64, Reply>,
     allocations: AllocationCounter,
     counts: Counts,
+    /// The delay of a message, by its sender and its receiver.
+    pub delays_us: [[u64; 3]; 3],
+    /// The delayed messages, each with its receiver.
+    delayed: Vec<(usize, Received)>,
 }
 
 impl Cluster {
@@ -169,8 +173,8 @@ impl Cluster {
         let view = Arc::new(View::of_record(&Record { version: LATEST_VERSION, epoch: 1, ..first }).all_up());
         let now = Now { mono_us: 0, wall_ms: WALL_START_MS };
         let nodes = (0..names.len()).map(|at| Node::start(at, &view, now)).collect();
-        let (unanswered, allocations, counts) = Default::default();
-        let mut cluster = Self { view, nodes, now, tickets: 0, unanswered, allocations, counts };
+        let (unanswered, allocations, counts, delays_us, delayed) = Default::default();
+        let mut cluster = Self { view, nodes, now, tickets: 0, unanswered, allocations, counts, delays_us, delayed };
         cluster.rest(START_US);
         cluster
     }
@@ -182,6 +186,25 @@ impl Cluster {
 
     pub fn owners(&self, key: &str) -> Vec<NodeId> {
         self.view.owners(self.view.partition_of(key.as_bytes())).collect()
+    }
+
+    /// Returns a key whose first owner is the node `at`.
+    pub fn key_at(&self, at: usize) -> String {
+        let first_owner = |key: &String| self.view.owners(self.view.partition_of(key.as_bytes())).next();
+        (0..100).map(|number| format!("key{number}")).find(|key| first_owner(key) == Some(self.nodes[at].id)).unwrap()
+    }
+
+    /// Sends `input` on a new connection to the node `at`.
+    pub fn submit(&mut self, at: usize, input: &str) -> DuplexStream {
+        let (mut client, server) = tokio::io::duplex(CONNECTION_BYTES);
+        client.write_all(input.as_bytes()).now_or_never().expect("the input fits into the buffer").unwrap();
+        self.nodes[at].frontend.accept(server);
+        self.nodes[at].has_input = true;
+        client
+    }
+
+    pub fn now_us(&self) -> u64 {
+        self.now.mono_us
     }
 
     pub fn connect(&self) -> DuplexStream {
@@ -232,7 +255,7 @@ impl Cluster {
         self.nodes.iter().any(|node| node.has_input || !node.inbox.is_empty())
     }
 
-    /// Runs the nodes with their background work, and leaves no message in flight.
+    /// Runs the nodes with their background work, and leaves only delayed messages in flight.
     pub fn rest(&mut self, duration_us: u64) {
         let until_us = self.now.mono_us + duration_us;
         while self.now.mono_us < until_us {
@@ -248,6 +271,9 @@ impl Cluster {
     fn tick(&mut self, elapsed_us: u64) {
         let mono_us = self.now.mono_us + elapsed_us;
         self.now = Now { mono_us, wall_ms: WALL_START_MS + mono_us / 1_000 };
+        for (to, received) in self.delayed.extract_if(.., |(_, received)| received.arrived_us <= mono_us) {
+            self.nodes[to].inbox.push(Event::Peer(received));
+        }
         for at in 0..self.nodes.len() {
             self.run_frontend(at);
             self.run_foreground(at);
@@ -345,9 +371,13 @@ impl Cluster {
                 let bytes = self.nodes[at].lane.encode(&frame);
                 PeerFrame::decode_shared(&bytes, MESSAGE_BYTES_MAX).unwrap().into_batch()
             });
-            let (arrived_us, peer) = (self.now.mono_us, self.nodes.iter_mut().find(|node| node.id == to).unwrap());
-            let receive = |message| Event::Peer(Received { from, epoch, arrived_us, message });
-            peer.inbox.extend(messages.into_iter().map(receive));
+            let to = self.nodes.iter().position(|node| node.id == to).unwrap();
+            let arrived_us = self.now.mono_us + self.delays_us[at][to];
+            let received = messages.into_iter().map(|message| Received { from, epoch, arrived_us, message });
+            match self.delays_us[at][to] {
+                0 => self.nodes[to].inbox.extend(received.map(Event::Peer)),
+                _ => self.delayed.extend(received.map(|received| (to, received))),
+            }
         }
     }
 }

@@ -2,6 +2,7 @@
 //! the method and the columns.
 
 mod cluster;
+mod stamps;
 
 use crate::wire::write_batch::WRITES_MAX;
 use cluster::{Cluster, Counts};
