@@ -104,6 +104,19 @@ fn every_owner_gets_a_small_reply_and_only_cluster_version_8_needs_a_message_for
 }
 
 #[test]
+fn a_repeated_pop_is_answered_only_once_a_quorum_has_the_string_for_its_recovery() {
+    // The second case follows the trimming of the log.
+    for seconds in [0, 30] {
+        let mut cluster = Cluster::distant();
+        let (mut retry, reply) = pop(&mut cluster, 100);
+        cluster.wait(seconds);
+        retry.repeat_after_unknown();
+        assert_eq!(cluster.call(0, retry, Terms::default()).0.result, Ok(reply));
+        assert!((0..3).filter(|node| cluster.rows(*node) > cluster.key_rows(*node)).count() >= 2);
+    }
+}
+
+#[test]
 fn a_log_page_carries_the_reply() {
     for planted in [InjectedBug::None, InjectedBug::RepliesLeftBehind] {
         let mut cluster = Cluster::distant_with_bug(planted);

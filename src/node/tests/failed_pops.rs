@@ -49,7 +49,9 @@ fn pop_alone(cluster: &mut Cluster, pop: Op) -> Request {
 
 /// Returns the positions of the elements that the recovery of `pop` puts back.
 fn restored(cluster: &mut Cluster, pop: &Request) -> Vec<usize> {
-    cluster.call(0, Request { fresh: false, ..pop.clone() }, Terms::default()).0.result.unwrap();
+    let mut again = pop.clone();
+    again.repeat_after_unknown();
+    cluster.call(0, again, Terms::default()).0.result.unwrap();
     let (row, wall_ms) = (ReplyRow::of(pop, None, &cluster.view).unwrap(), cluster.now.wall_ms);
     let mut read = |key: Key, op| cluster.call(0, Request::new(key, op), Terms::default()).0.result.unwrap();
     let Reply::Value(Some(reply)) = read(row.key, Op::Get) else { panic!("no stored reply") };

@@ -14,7 +14,7 @@ use crate::data::mutation::Delta;
 use crate::data::op::{Key, Reply};
 use crate::node::coordinator::node_set::NodeSet;
 use crate::node::coordinator::request::{InFlightRequest, Payload, Stage};
-use crate::node::coordinator::{Coordinator, RequestContext};
+use crate::node::coordinator::{Coordinator, ROUNDS_MAX, RequestContext};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::Replica;
 use crate::node::replies::{NewestReply, ReplyRow, StoredReply, expiring_string, id_reused, reply_lost, until_ms};
@@ -43,6 +43,8 @@ pub(in crate::node::coordinator) enum FirstReply {
     Recent(Box<RecentReply>),
     /// The request is a duplicate. It looks the reply up once it has replicated the first attempt's effect.
     Wanted(Box<Recall>),
+    /// The request is a duplicate that has found the reply, and this delta stores it as a string.
+    Restored(Arc<Delta>),
 }
 
 /// The nodes that one round of the search asks.
@@ -67,6 +69,8 @@ pub(in crate::node::coordinator) struct Recall {
     /// The fingerprint of the request, if the reply has one to compare.
     fingerprint: Option<u64>,
     found: NewestReply,
+    /// The effect of a pop that a node repeats after an unknown outcome. Its recovery can read the reply only as a string.
+    recovered: Option<Payload>,
 }
 
 impl Recall {
@@ -123,8 +127,16 @@ impl InFlightRequest {
         let mut witnesses = NodeSet::default();
         witnesses.extend(self.receipt.acks.iter().map(|ack| ack.node));
         let (awaited, found) = Default::default();
-        let recall =
-            Recall { keeping, asked: Asked::Owners, reconstructed, witnesses, awaited, fingerprint: None, found };
+        let recall = Recall {
+            keeping,
+            asked: Asked::Owners,
+            reconstructed,
+            witnesses,
+            awaited,
+            fingerprint: None,
+            found,
+            recovered: None,
+        };
         self.first_reply = Some(FirstReply::Wanted(Box::new(recall)));
     }
 }
@@ -160,7 +172,14 @@ impl Coordinator {
         reply: &Reply,
         round: u8,
     ) -> Result<(), StoreError> {
+        if matches!(running.first_reply, Some(FirstReply::Restored(_))) {
+            return Ok(());
+        }
+        let is_stored_pop = running.request.remember && running.operation().is_pop();
+        // The recovery of a pop repeats it after an unknown outcome, and then reads the string.
+        let may_be_recovery = is_stored_pop && running.earlier == Earlier::Unanswered;
         if let Some(FirstReply::Wanted(recall)) = &mut running.first_reply {
+            recall.recovered = (may_be_recovery && cx.view.version() >= PROVENANCE_VERSION).then(|| payload.clone());
             // The duplicate may have found the first attempt only as a hint.
             if let Payload::Delta(hint) = payload
                 && hint.remember == (keeping == Keeping::Row)
@@ -176,9 +195,7 @@ impl Coordinator {
         let reply = StoredReply { result: Ok(reply.clone()), unchanged: false, place: None };
         let value = reply.encode_with(row.as_ref().and_then(|row| row.fingerprint), &running.popped, options);
         let stamp = Stamp { hlc: Hlc(round.into()), incarnation: cx.replica.incarnation };
-        // The recovery of a pop repeats it after an unknown outcome, and then reads the string.
-        let has_record =
-            owner && request.remember && running.earlier != Earlier::Unanswered && running.operation().is_pop();
+        let has_record = owner && is_stored_pop && !may_be_recovery;
         let may_be_rebuilt = matches!(payload, Payload::ExistingState(_));
         if (row.is_none() || has_record && !may_be_rebuilt)
             && value.len() <= CARRIED_BYTES_MAX
@@ -204,10 +221,15 @@ impl Coordinator {
             cx.replica.recent.replies.insert(op_id, copy.clone(), now.mono_us);
             running.first_reply = Some(FirstReply::Recent(Box::new(RecentReply::Keep { op_id, copy })));
         }
-        for node in view.holders(running.partition).filter(|node| *node != options.me && view.is_up(*node)) {
+        self.send_reply_to_holders(cx, running);
+        Ok(())
+    }
+
+    fn send_reply_to_holders(&mut self, cx: &mut RequestContext, running: &InFlightRequest) {
+        let (view, me) = (cx.view, cx.options.me);
+        for node in view.holders(running.partition).filter(|node| *node != me && view.is_up(*node)) {
             self.send_first_reply(cx, running, node, Role::Owner);
         }
-        Ok(())
     }
 
     /// Sends the request's reply to a node that gets the write, if the reply is kept.
@@ -219,7 +241,7 @@ impl Coordinator {
         role: Role,
     ) {
         match &running.first_reply {
-            Some(FirstReply::Stored(delta)) => {
+            Some(FirstReply::Stored(delta) | FirstReply::Restored(delta)) => {
                 let body = Body::Replicate { ticket: self.ticket(), delta: delta.clone(), role, sync: false };
                 self.send(cx, to, running.partition, body);
             }
@@ -434,23 +456,30 @@ impl Coordinator {
     pub(in crate::node::coordinator) fn finish_recall(
         &mut self,
         cx: &mut RequestContext,
-        running: Box<InFlightRequest>,
-        Recall { reconstructed, fingerprint, found, .. }: Recall,
+        mut running: Box<InFlightRequest>,
+        Recall { reconstructed, fingerprint, found, recovered, .. }: Recall,
     ) -> Result<(), StoreError> {
-        let may_be_recorded =
-            fingerprint.is_some() && running.operation().is_pop() && cx.view.version() >= PROVENANCE_VERSION;
-        let recorded = found.value().filter(|_| may_be_recorded);
+        let recorded = found.value().filter(|value| fingerprint.is_some() && value.len() <= CARRIED_BYTES_MAX);
         let result = match found.decode(fingerprint).map(|first| first.result) {
-            Some(Ok(reply)) => {
-                // The recovery of a pop can read only a string.
-                if let Some(value) = recorded
-                    && let Some(row) = ReplyRow::of(&running.request, None, cx.view)
-                {
-                    let delta = reply_delta(cx, &running, &row.key, value)?;
-                    self.spread(cx, &running, delta)?;
+            Some(Ok(reply)) => match recovered.zip(recorded) {
+                // The recovery reads the string next, even if this node is down by then. As in a first attempt, the string goes
+                // ahead of the pop and only the pop is awaited, because a full disk refuses the string.
+                Some((payload, value)) => {
+                    if let Some(row) = ReplyRow::of(&running.request, None, cx.view)
+                        && !running.has_expired(cx)
+                    {
+                        let delta = reply_delta(cx, &running, &row.key, value)?;
+                        let owner = cx.view.is_owner(running.partition, cx.options.me);
+                        if self.store_locally(cx, &running, &delta, owner)? {
+                            running.first_reply = Some(FirstReply::Restored(Arc::new(delta)));
+                            self.send_reply_to_holders(cx, &running);
+                            return self.replicate(cx, running, payload, reply, ROUNDS_MAX);
+                        }
+                    }
+                    Err(reply_lost())
                 }
-                Ok(reply)
-            }
+                None => Ok(reply),
+            },
             Some(Err(error)) if error == id_reused() => Err(error),
             _ => reconstructed.filter(|reply| running.is_exact(reply)).ok_or_else(reply_lost),
         };
