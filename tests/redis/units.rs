@@ -138,7 +138,9 @@ fn a_script_has_the_same_effect_in_a_lane_and_after_a_rollback() {
             let id = resp.ask(&["SCRIPT", "LOAD", &format!("{BODY} {ending} return replies")]);
             runs += 1;
             let expected = format!("[:{runs}, [a, b, c], :3, :1, :2, [y, x], WRONGTYPE]");
-            assert_eq!(resp.line(&format!("EVALSHA {id} 1 {{lane}}")), expected, "{ending}");
+            // The receipt of `LMOVE` is the weakest of its read and its writes.
+            let prefix = if ending.contains("LMOVE") { "TW.WITH READ all -- " } else { "" };
+            assert_eq!(resp.line(&format!("{prefix}EVALSHA {id} 1 {{lane}}")), expected, "{ending}");
             assert_eq!(resp.receipt_entry("needed"), Some(3), "{ending}");
             assert_eq!(resp.line("GET {lane}"), runs.to_string());
         }
