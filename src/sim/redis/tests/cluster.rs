@@ -156,7 +156,7 @@ pub(super) struct Cluster {
     unanswered: BTreeMap<u64, Reply>,
     allocations: AllocationCounter,
     counts: Counts,
-    /// The delay of a message, by its sender and its receiver.
+    /// The delay of a message, by its sender and its receiver. Further nodes have none.
     pub delays_us: [[u64; 3]; 3],
     /// The delayed messages, each with its receiver.
     delayed: Vec<(usize, Received)>,
@@ -372,9 +372,10 @@ impl Cluster {
                 PeerFrame::decode_shared(&bytes, MESSAGE_BYTES_MAX).unwrap().into_batch()
             });
             let to = self.nodes.iter().position(|node| node.id == to).unwrap();
-            let arrived_us = self.now.mono_us + self.delays_us[at][to];
+            let delay_us = self.delays_us.get(at).and_then(|row| row.get(to)).copied().unwrap_or(0);
+            let arrived_us = self.now.mono_us + delay_us;
             let received = messages.into_iter().map(|message| Received { from, epoch, arrived_us, message });
-            match self.delays_us[at][to] {
+            match delay_us {
                 0 => self.nodes[to].inbox.extend(received.map(Event::Peer)),
                 _ => self.delayed.extend(received.map(|received| (to, received))),
             }
