@@ -172,8 +172,16 @@ end
 -- Each run brings the Rust function that executes its commands.
 local run_command
 
+-- Calls with up to four arguments share this table.
+local few = { false, false, false, false }
+
 local function call(...)
-  return run_command({ ... }, select("#", ...))
+  local count = select("#", ...)
+  if count > 4 then return run_command({ ... }, count) end
+  few[1], few[2], few[3], few[4] = ...
+  local reply = run_command(few, count)
+  few[1], few[2], few[3], few[4] = false, false, false, false
+  return reply
 end
 
 redis = {

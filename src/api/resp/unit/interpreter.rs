@@ -2,7 +2,7 @@
 //!
 //! The lane rolls a declined script back. Nothing here may therefore have an effect outside the lane, as a `PUBLISH` would.
 
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -34,7 +34,7 @@ use crate::wire::bundle::Decline;
 use crate::wire::carriers::op::quick_length;
 use crate::wire::codec;
 use crate::wire::message::Collection;
-use crate::wire::proxy::ScriptCall;
+use crate::wire::proxy::{Delegation, ScriptCall};
 use crate::wire::unit::ScriptId;
 
 /// The longest time for which a script occupies a real lane. Nearly all reach their limit of instructions much sooner.
@@ -67,7 +67,14 @@ pub(crate) fn lane_interpreter<B: Backend>(
     node: impl Fn() -> Option<B> + Send + Sync + 'static,
     limit_us: u64,
 ) -> Arc<dyn Interpreter> {
-    Arc::new(LaneInterpreter { server: Arc::downgrade(server), node: Box::new(node), pool: Arc::default(), limit_us })
+    Arc::new(LaneInterpreter {
+        server: Arc::downgrade(server),
+        node: Box::new(node),
+        pool: Arc::default(),
+        limit_us,
+        latest_client: Mutex::default(),
+        reply_buffer: Mutex::default(),
+    })
 }
 
 struct LaneInterpreter<B> {
@@ -75,6 +82,26 @@ struct LaneInterpreter<B> {
     node: Box<dyn Fn() -> Option<B> + Send + Sync>,
     pool: Arc<Pool>,
     limit_us: u64,
+    latest_client: Mutex<Option<(Delegation, Arc<Client>)>>,
+    reply_buffer: Mutex<BytesMut>,
+}
+
+impl<B: Backend> LaneInterpreter<B> {
+    /// Returns a client with this login, unless this node has other rules for its user. Only an unrestricted one is reused.
+    fn client_for(&self, login: &Delegation, server: &Server, node: &B) -> Option<Arc<Client>> {
+        let mut latest = lock(&self.latest_client);
+        if let Some((known, client)) = &*latest
+            && known == login
+            && client.caller().is_some_and(|caller| caller.is_unrestricted() && !caller.has_unrecorded_refusal())
+        {
+            return Some(client.clone());
+        }
+        let client = Arc::new(Client::new(0, String::new(), String::new(), 0));
+        let access = server.access.get_or_init(|| node.access().with_passwords(&server.options.passwords));
+        *lock(&client.login.caller) = Some(Caller::delegated(access, login, client.origin())?);
+        *latest = login.rules.is_none().then(|| (login.clone(), client.clone()));
+        Some(client)
+    }
 }
 
 impl<B: Backend> Interpreter for LaneInterpreter<B> {
@@ -91,10 +118,8 @@ impl<B: Backend> Interpreter for LaneInterpreter<B> {
             server.scripts.cache().insert(id, source);
         }
         let source = server.scripts.cache().get(&id).ok_or(Decline::NoSource)?;
-        let client = Arc::new(Client::new(0, String::new(), String::new(), wall_ms));
-        let access = server.access.get_or_init(|| node.access().with_passwords(&server.options.passwords));
-        let caller = Caller::delegated(access, &call.login, client.origin()).ok_or(Decline::NotNow)?;
-        *lock(&client.login.caller) = Some(caller.clone());
+        let client = self.client_for(&call.login, &server, &node).ok_or(Decline::NotNow)?;
+        let caller = client.caller().ok_or(Decline::NotNow)?;
         client.select(call.namespace);
         let job = Job {
             id,
@@ -120,9 +145,9 @@ impl<B: Backend> Interpreter for LaneInterpreter<B> {
             }
             Err(_) => return Err(Decline::Unfit),
         };
-        let mut encoded = BytesMut::new();
+        let mut encoded = lock(&self.reply_buffer);
         reply.encode(Version::Three, &mut encoded);
-        Ok(codec::encode(&ScriptResult { reply: encoded.freeze(), ..run.result }))
+        Ok(codec::encode(&ScriptResult { reply: encoded.split().freeze(), ..run.result }))
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! The node runs the script itself, under locks, only if the owner has declined it, so no script takes effect twice.
 
+use std::mem::take;
+
 use bytes::Bytes;
 
 use super::interpreter::ScriptResult;
@@ -29,7 +31,7 @@ impl Runner {
     /// Runs a default script at the owner of its keys. Returns `None` if the script has left no trace, and must run here.
     pub(super) async fn run_at_owner(
         &mut self,
-        invocation: &Invocation,
+        invocation: &mut Invocation,
         source: &Bytes,
         guarantees: &Guarantees,
     ) -> Option<Answer> {
@@ -37,8 +39,8 @@ impl Runner {
         let is_read_only = invocation.is_read_only;
         let mut call = ScriptCall {
             source: None,
-            keys: invocation.keys.clone(),
-            arguments: invocation.arguments.clone(),
+            keys: Vec::new(),
+            arguments: Vec::new(),
             is_read_only,
             is_serial: false,
             login: self.budget.caller()?.delegation()?,
@@ -52,7 +54,10 @@ impl Runner {
         let (mut turn, began_us) = (Turn::Free { probe: None }, mono_us());
         loop {
             self.check_client().ok()?;
+            // The invocation gets its inputs back, because the owner may decline the script.
+            (call.keys, call.arguments) = (take(&mut invocation.keys), take(&mut invocation.arguments));
             let encoded = codec::encode(&(invocation.id, &call));
+            (invocation.keys, invocation.arguments) = (take(&mut call.keys), take(&mut call.arguments));
             let work = Work::Script { declared: invocation.declared.clone(), is_read_only, call: encoded };
             let (verdict, receipt) = self.send_bundle(turn, work, terms).await;
             let cause = match verdict {

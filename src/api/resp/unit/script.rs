@@ -220,7 +220,7 @@ impl Runner {
         if invocation.may_move
             && !invocation.is_new
             && matches!(isolation, Some(Isolation::Locks(_)))
-            && let Some(reply) = self.run_at_owner(&invocation, &source, &guarantees).await
+            && let Some(reply) = self.run_at_owner(&mut invocation, &source, &guarantees).await
         {
             return reply;
         }
