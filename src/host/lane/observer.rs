@@ -25,10 +25,12 @@ use crate::node::event::{ClientRequest, Received};
 use crate::node::io::RequestTicket;
 use crate::wire::bundle::{COMMANDS_MAX, Work};
 use crate::wire::carriers::op::Decoded;
+use crate::wire::levels::{LevelBody, LevelMessage};
 use crate::wire::message::{Body, Role, Ticket};
 use crate::wire::shard_message::Message;
 use crate::wire::trace::{TraceContext, TracedTicket};
 use crate::wire::unit::Action;
+use crate::wire::write_batch::{Write, WriteBatch};
 
 /// The most requests, and the most messages to peers, that one lane traces at a time.
 const OPEN_MAX: usize = 1_024;
@@ -237,32 +239,28 @@ impl Observer {
         }
     }
 
-    /// Takes the writes of traced requests out of their batches, because a trace context belongs to one message.
+    /// Takes the writes of traced requests out of their batches, because a trace context belongs to one message. All writes
+    /// keep their order, or an owner would report a later timestamp for one that was overtaken.
     #[inline]
     pub(super) fn separate_traced_writes(&self, sends: &mut Vec<Outgoing>) {
         if self.op_ids.is_empty() {
             return;
         }
-        for mut send in std::mem::take(sends) {
-            let Outgoing { to, epoch, traffic, .. } = send;
-            let mut traced = Vec::new();
-            let has_others = send.message.write_batch_mut().is_none_or(|batch| {
-                let first = batch.first;
-                batch.writes.retain(|write| {
-                    let is_traced = write.delta.op_id.is_some_and(|op_id| self.op_ids.contains_key(&op_id));
-                    traced.extend(is_traced.then(|| Outgoing {
-                        to,
-                        epoch,
-                        traffic,
-                        message: write.alone(first).into(),
-                    }));
-                    !is_traced
-                });
-                !batch.writes.is_empty()
-            });
-            // The batch's later reads and rounds must stay behind the traced writes.
-            sends.extend(has_others.then_some(send));
-            sends.append(&mut traced);
+        let is_traced = |write: &Write| write.delta.op_id.is_some_and(|op_id| self.op_ids.contains_key(&op_id));
+        for send in std::mem::take(sends) {
+            let Some(LevelBody::Writes(batch)) = send.message.level() else {
+                sends.push(send);
+                continue;
+            };
+            for run in batch.writes.chunk_by(|one, next| !is_traced(one) && !is_traced(next)) {
+                let message = if is_traced(&run[0]) {
+                    Message::from(run[0].alone(batch.first))
+                } else {
+                    let body = LevelBody::Writes(WriteBatch { first: batch.first, writes: run.into() });
+                    Message::from(LevelMessage { partition: run[0].partition, body })
+                };
+                sends.push(Outgoing { to: send.to, epoch: send.epoch, traffic: send.traffic, message });
+            }
         }
     }
 
