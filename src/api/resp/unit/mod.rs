@@ -47,6 +47,7 @@ use crate::data::consistency::Consistency;
 use crate::data::id::hash64;
 use crate::data::op::Key;
 use crate::host::runtime;
+use crate::host::telemetry::in_current_scope;
 use crate::node::flush::barrier::Databases;
 use crate::node::injected_bugs::InjectedBug;
 pub(super) use confinement::may_compute_keys;
@@ -137,7 +138,7 @@ impl Unit {
             return running;
         }
         let (ended, task) = oneshot::channel();
-        runtime::spawn(async move { drop(ended.send(running.await)) });
+        runtime::spawn(in_current_scope(async move { drop(ended.send(running.await)) }));
         Box::pin(async move {
             task.await.unwrap_or_else(|_| {
                 let error = ErrorReply::incomplete("the node stopped the transaction or script; any part may have run");
