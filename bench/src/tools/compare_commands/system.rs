@@ -22,7 +22,8 @@ const CONNECTIONS: usize = 64;
 /// The time after the replicas have caught up during which the servers' deferred work still counts.
 const SETTLE_FOR: Duration = Duration::from_secs(1);
 /// The servers are idle once they have used less CPU than this in each of [`IDLE_SECONDS`] consecutive seconds.
-const IDLE_CPU_US: f64 = 100_000.0;
+/// The timers of the 15 processes alone take about half of it.
+const IDLE_CPU_US: f64 = 250_000.0;
 const IDLE_SECONDS: u32 = 3;
 const MOST_SECONDS_UNTIL_IDLE: u32 = 30;
 const RUN_TIMEOUT: Duration = Duration::from_secs(1_800);
