@@ -216,6 +216,10 @@ impl Control {
             body @ ControlBody::RelayedAnswer { route, .. } => self.send(route.asker, body, out),
             ControlBody::Founder { may_vote } => self.take_founder(from, may_vote, out),
             ControlBody::NotFounder => self.stop_founding(out),
+            // In epoch 0, a node that was wiped after the first survey has no other reason to restore its vote.
+            ControlBody::Prepare { .. } if !self.state.may_vote && self.state.record.is_active(self.me) => {
+                self.start_survey(out)
+            }
             ControlBody::Prepare { ballot } => self.vote(now_us, &Quorum::Majority, ballot, None, out),
             ControlBody::Accept { ballot, record } => self.vote(now_us, &Quorum::Majority, ballot, Some(*record), out),
             ControlBody::Recover { ballot, lost, record } => {

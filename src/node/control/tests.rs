@@ -109,6 +109,18 @@ fn an_empty_store_waits_for_the_record_or_for_a_majority_without_one() {
 }
 
 #[test]
+fn the_first_vote_ends_although_a_majority_was_wiped_during_it() {
+    let first = || ControlState::new(Record::first(layout(3, &NAMES)));
+    let ballot = Ballot { round: 1, proposer: id("a") };
+    let vote = Vote { promised: Some(ballot), accepted: Some((ballot, finalized(3, &NAMES))) };
+    let mut cluster = Cluster::default();
+    cluster.start("b", first(), false);
+    cluster.start("c", first(), false);
+    cluster.start("a", ControlState { may_vote: true, vote, ..first() }, false);
+    assert_eq!(NAMES.map(|name| cluster.state(name).record.epoch), [1; 3]);
+}
+
+#[test]
 fn only_a_release_without_policies_proves_that_an_empty_store_lacks_none() {
     for (version, is_known) in [(5, true), (6, true), (7, false)] {
         let first = ControlState::new(Record::first(layout(3, &NAMES)));
