@@ -58,7 +58,7 @@ const WRAPPERS: &[(&str, &[&str])] = &[
     ("rocksdb", &["storage/rocks"]),
     ("rustls", &["net", "host/backup/s3.rs"]),
     ("serde_json", &["api/resp/lua/json.rs", "api/http", "admin", "transfer", "cli", "host/backup/manifest.rs"]),
-    ("smallvec", &["node/coordinator", "node/replica/cache/object_cache.rs", "data/path.rs", "api/resp/queue.rs"]),
+    ("smallvec", &["data", "wire", "node", "api/resp/queue.rs"]),
     ("tikv_jemallocator", &["main.rs"]),
     ("tokio_rustls", &["net", "api/resp"]),
     ("toml", &["config", "devcluster"]),
