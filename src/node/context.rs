@@ -33,6 +33,15 @@ pub(super) struct ShardContext<'a, 'b> {
 }
 
 impl ShardContext<'_, '_> {
+    /// Returns true if this owner must keep bootstrapping until it has copied the other owners' serial votes. After a
+    /// lost disk, one of those may be the only copy of an acknowledged write. A new owner is exempt, because the layout
+    /// change waits for its vote.
+    pub fn bootstrap_awaits_vote(&self, partition: Partition) -> bool {
+        self.serial.lacks_vote(partition)
+            && self.view.is_owner(partition, self.options.me)
+            && self.replica.loaded(partition).is_some_and(|state| state.novice)
+    }
+
     /// Returns true if this node still stores data of a partition that it does not own, not even as an old or new owner
     /// in a layout change.
     pub fn has_old_copy(&self, partition: Partition) -> bool {

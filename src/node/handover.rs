@@ -192,16 +192,17 @@ impl Handover {
     }
 
     fn finish_catch_ups(&mut self, cx: &mut ShardContext) {
-        let (replica, is_final) = (&mut *cx.replica, cx.view.phase() == Some(Phase::CatchUp));
+        let is_final = cx.view.phase() == Some(Phase::CatchUp);
         self.incoming.retain(|partition, sources| {
-            let Some(state) = replica.loaded(*partition).filter(|_| !replica.is_replaying(*partition)) else {
+            let Some(state) = cx.replica.loaded(*partition).filter(|_| !cx.replica.is_replaying(*partition)) else {
                 return true;
             };
             let is_covered = |source: &Peer| source.target.as_ref().is_some_and(|target| state.seen.covers(target));
             let is_complete =
                 !state.unsure && sources.values().all(|source| source.operations_from.is_none() && is_covered(source));
             if is_complete && is_final {
-                replica.mark_in_sync(*partition, true);
+                let awaits_vote = cx.bootstrap_awaits_vote(*partition);
+                cx.replica.mark_in_sync(*partition, !awaits_vote);
                 cx.out.sync_if(true);
             }
             !is_complete

@@ -128,7 +128,8 @@ impl Repair {
             let state =
                 cx.replica.loaded(partition).filter(|_| was_awaited && cx.view.is_holder(partition, cx.options.me));
             if state.is_some_and(|state| self.has_caught_up(cx, partition, state, false)) {
-                cx.replica.mark_in_sync(partition, true);
+                let awaits_vote = cx.bootstrap_awaits_vote(partition);
+                cx.replica.mark_in_sync(partition, !awaits_vote);
             }
         }
         self.operation_sync.step_at_us.get_or_insert(cx.now.mono_us);

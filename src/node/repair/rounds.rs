@@ -112,7 +112,8 @@ impl Repair {
         for (partition, all) in caught_up {
             let is_bootstrapping = cx.replica.is_bootstrapping(cx.overlay, partition)?;
             let all = all && (!is_bootstrapping || self.has_caught_up_on_operations(cx, partition));
-            cx.replica.mark_in_sync(partition, all);
+            let awaits_vote = cx.bootstrap_awaits_vote(partition);
+            cx.replica.mark_in_sync(partition, all && !awaits_vote);
         }
         if !self.trims.is_empty() {
             self.trim_at_us = self.trim_at_us.min(cx.now.mono_us);

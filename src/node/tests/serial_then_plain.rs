@@ -4,6 +4,7 @@ use super::serial::{serial, typed_writes};
 use super::*;
 use crate::data::id::Partition;
 use crate::data::op::{Outcome, ScanRequest};
+use crate::wire::levels::LevelBody;
 
 fn strict() -> Consistency {
     Consistency { owners_only: true, ..Consistency::default() }
@@ -128,4 +129,29 @@ fn a_coordinator_does_not_count_its_own_copy_before_the_decision() {
         let mut cluster = lose_decision(Cluster::of(&["a", "b", "c"], 1).with_bug_everywhere(planted), put("v"));
         assert_eq!(cluster.plainly(1, Op::Get, strict()).result, Ok(value));
     }
+}
+
+#[test]
+fn a_wiped_owner_counts_only_once_it_has_its_vote() {
+    let mut cluster = Cluster { compares_ids: true, ..after_lost_decision(put("v")) };
+    cluster.wipe(0);
+    cluster.cut.clear();
+    // The replica catches up, but all serial messages are lost, so the write stays only in the vote of node 1.
+    for _ in 0..500 {
+        cluster.queue.retain(|_, (_, event)| match event {
+            Some(Event::Peer(received)) => !matches!(received.message.level(), Some(LevelBody::Serial(_))),
+            _ => true,
+        });
+        cluster.tick(10);
+    }
+    cluster.queue.clear();
+    cluster.isolated = Some(1);
+    for node in [0, 2] {
+        let reply = cluster.plainly(node, Op::Get, strict()).result;
+        assert!(reply.is_err(), "{reply:?} at node {node}");
+    }
+    cluster.isolate(None);
+    cluster.wait(10);
+    cluster.isolate(Some(1));
+    assert_eq!(cluster.plainly(0, Op::Get, strict()).result, Ok(text("v")));
 }
