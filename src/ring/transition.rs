@@ -79,7 +79,9 @@ impl View {
     /// Returns a copy with the liveness and store IDs that `earlier` has for the members that both views share.
     pub(crate) fn with_liveness_of(&self, earlier: &View) -> Self {
         let copy = |view: View, node| view.with_up(node, earlier.is_up(node)).with_store(node, earlier.store_of(node));
-        self.members().map(|member| member.id).fold(self.clone(), copy)
+        let mut view = self.members().map(|member| member.id).fold(self.clone(), copy);
+        view.yielding = earlier.yielding.iter().copied().filter(|node| self.member(*node).is_some()).collect();
+        view
     }
 
     /// Returns the epoch: the revision number of the cluster record, which rises with every operator command and every

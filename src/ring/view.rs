@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::layout::{Layout, Member};
+use super::record::PROVENANCE_VERSION;
 use super::slot;
 use super::table::Table;
 use super::transition::Epoch;
@@ -21,6 +22,8 @@ pub struct View {
     up: Vec<bool>,
     /// The ID of each member's data directory, which changes when it is wiped, or 0 if it is unknown.
     stores: Vec<StoreId>,
+    /// The members that have asked the other owners to coordinate in their place.
+    pub(super) yielding: Vec<NodeId>,
 }
 
 /// Lookup tables derived from the layout.
@@ -49,7 +52,7 @@ impl View {
         up.resize(layout.members.len(), false);
         let lookup = Arc::new(Lookup::new(&layout));
         let stores = vec![StoreId::default(); up.len()];
-        Self { layout, lookup, epoch: Arc::new(Epoch::FIRST), up, stores }
+        Self { layout, lookup, epoch: Arc::new(Epoch::FIRST), up, stores, yielding: Vec::new() }
     }
 
     pub(super) fn with_epoch(mut self, epoch: Epoch) -> Self {
@@ -97,6 +100,32 @@ impl View {
     /// Returns the owners of a partition in order of preference, or none if the partition does not exist.
     pub fn owners(&self, partition: Partition) -> impl ExactSizeIterator<Item = NodeId> + Clone + '_ {
         self.owner_ids(partition).iter().copied()
+    }
+
+    /// Returns a copy in which `node` yields or does not.
+    pub(crate) fn with_yielding(&self, node: NodeId, yields: bool) -> Self {
+        let mut view = self.clone();
+        view.yielding.retain(|other| *other != node);
+        view.yielding.extend(yields.then_some(node));
+        view
+    }
+
+    /// Returns true if `node` has announced that it yields, whether or not the cluster version honours that.
+    pub(crate) fn asks_to_yield(&self, node: NodeId) -> bool {
+        self.yielding.contains(&node)
+    }
+
+    /// Returns true if `node` coordinates only what no other owner can, because it is catching up, stopping or slow.
+    #[inline]
+    pub(crate) fn yields(&self, node: NodeId) -> bool {
+        self.asks_to_yield(node) && self.version() >= PROVENANCE_VERSION
+    }
+
+    /// Returns the owners of a partition in the order in which they act as its first owner. Those that yield come last.
+    #[inline]
+    pub(crate) fn coordinators(&self, partition: Partition) -> impl Iterator<Item = NodeId> + Clone + '_ {
+        let owners = self.owners(partition);
+        owners.clone().filter(move |node| !self.yields(*node)).chain(owners.filter(move |node| self.yields(*node)))
     }
 
     /// Returns the number of owners of each partition: N, or the number of members if that is smaller.
