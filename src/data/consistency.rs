@@ -55,6 +55,11 @@ impl Consistency {
         self.zones > 1 || exceeds(self.write) || self.durable.is_some_and(exceeds)
     }
 
+    /// Returns true if neither level asks for an owner in another zone, so that each zone orders its own clients' requests.
+    pub(crate) fn stays_in_zone(&self) -> bool {
+        self.write == Level::LocalQuorum && matches!(self.read, Level::LocalQuorum | Level::Count(1))
+    }
+
     /// Reads and writes wait for a single replica.
     pub const ONE: Self =
         Self { read: Level::Count(1), write: Level::Count(1), durable: None, zones: 1, owners_only: false };

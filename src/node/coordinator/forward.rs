@@ -153,8 +153,7 @@ impl Coordinator {
         }
     }
 
-    /// Returns the first untried owner that is reachable, for a request that needs one coordinator per key. A
-    /// `LocalQuorum` removal must not wait for another zone, so it has one coordinator per key and zone.
+    /// Returns the first untried owner that is reachable, for a request that needs one coordinator per key.
     fn first_owner(&self, cx: &RequestContext, running: &InFlightRequest, tried: &NodeSet) -> Option<NodeId> {
         let me = cx.options.me;
         // An unanswered pop fails, so it must not be the request that finds out whether an owner is still unreachable.
@@ -164,10 +163,7 @@ impl Coordinator {
                     && running.operation().rerun() == Rerun::Irreversible
         };
         let responds = |node| cx.view.is_up(node) && !is_unresponsive(node);
-        let stays_near = running.needs.is_plain_removal() && running.request.consistency.write == Level::LocalQuorum;
-        let owners =
-            cx.view.owners(running.partition).filter(|node| *node == me || !tried.contains(*node) && responds(*node));
-        owners.min_by_key(|node| stays_near && cx.view.zone_of(*node) != cx.view.zone_of(me))
+        running.owners_in_order(cx).into_iter().find(|node| *node == me || !tried.contains(*node) && responds(*node))
     }
 
     /// Returns the untried, responsive owner whose replica this node's clients use at `READ one`: one in this zone if

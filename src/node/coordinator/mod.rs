@@ -43,6 +43,7 @@ mod retry;
 mod timers;
 pub(crate) mod unit;
 pub(crate) mod write;
+mod zone;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -15,6 +15,7 @@ use crate::api::dyn_backend::DynBackend;
 use crate::api::resp::booking::Reservations;
 use crate::api::resp::execute::send_action;
 use crate::api::resp::plan::RequestOptions;
+use crate::data::choices::Choices;
 use crate::data::collect::CollectTree;
 use crate::data::op::{Key, Reply, Request, RequestError, Response};
 use crate::host::clock::mono_us;
@@ -45,6 +46,18 @@ pub(super) fn has_multi_key_units(backend: &DynBackend) -> bool {
     cluster_version(backend) >= SNAPSHOTS_VERSION
 }
 
+/// Returns the options of the requests for the lock of `key`. The key's policy applies if it decides whether the lock is
+/// in the client's zone, because the owner that grants the lock coordinates the commands.
+pub(super) fn lock_terms(backend: &DynBackend, key: &Key, terms: RequestOptions, own: Choices) -> RequestOptions {
+    let Some(node) = backend.member().filter(|node| node.has_policies()) else { return terms };
+    let (consistency, _) = node.levels_of(key, terms.consistency, own);
+    if consistency.stays_in_zone() == terms.consistency.stays_in_zone() {
+        terms
+    } else {
+        RequestOptions { consistency, ..terms }
+    }
+}
+
 /// The locks of one unit. Dropping this value releases them.
 pub(super) struct Locks {
     pub route: LockRoute,
@@ -61,6 +74,7 @@ impl Locks {
         keys: Vec<Key>,
         booked: Option<Reservations>,
         terms: RequestOptions,
+        own: Choices,
     ) -> Self {
         let mut slots: BTreeSet<u16> = keys.iter().map(|key| slot(&key.bytes)).collect_tree();
         if !backend.has_version_8() || slots.len() > 1 && keys.len() > CONFIRMED_KEYS_MAX {
@@ -72,24 +86,31 @@ impl Locks {
             Some(key) if !has_multi_key_units(backend) => lock_set.begin(key.clone()),
             _ => lock_set.declare(keys, mono_us()),
         }
-        Self::start(backend, lock_set, slots, terms)
+        Self::start(backend, lock_set, slots, terms, own)
     }
 
     /// Prepares to reserve sorted, distinct `keys`, with a wait of about a quarter of a request timeout.
-    pub fn book(backend: &DynBackend, keys: Vec<Key>, terms: RequestOptions) -> Self {
+    pub fn book(backend: &DynBackend, keys: Vec<Key>, terms: RequestOptions, own: Choices) -> Self {
         let mut lock_set =
             LockSet::new(backend.random_u64(), terms.timeout_us / (4 * TIMEOUTS_MAX), injected_bug(backend));
         lock_set.book(keys, mono_us());
-        Self::start(backend, lock_set, BTreeSet::new(), terms)
+        Self::start(backend, lock_set, BTreeSet::new(), terms, own)
     }
 
     pub fn into_reservations(self) -> Reservations {
         Reservations { lock_set: self.route.shared.lock_set.clone(), _renewing: self._renewing }
     }
 
-    fn start(backend: &DynBackend, lock_set: LockSet, confirmed_slots: BTreeSet<u16>, terms: RequestOptions) -> Self {
+    fn start(
+        backend: &DynBackend,
+        lock_set: LockSet,
+        confirmed_slots: BTreeSet<u16>,
+        terms: RequestOptions,
+        own: Choices,
+    ) -> Self {
         let (reaching, grows) = (Default::default(), has_multi_key_units(backend));
-        let shared = Arc::new(Shared { lock_set: Arc::new(Mutex::new(lock_set)), reaching, terms, confirmed_slots });
+        let shared =
+            Arc::new(Shared { lock_set: Arc::new(Mutex::new(lock_set)), reaching, terms, own, confirmed_slots });
         let (renewing, released) = oneshot::channel();
         runtime::spawn(shared.clone().keep(backend.clone(), released));
         let route = LockRoute { shared, grows, dispensable: Arc::default() };
@@ -191,6 +212,8 @@ struct Shared {
     /// Makes the concurrent requests of one command take their locks one after another.
     reaching: tokio::sync::Mutex<()>,
     terms: RequestOptions,
+    /// The options that the client has named, which override those of a key's policy.
+    own: Choices,
     /// The slots of the declared keys. An owner confirms each key of these slots once, instead of reading it for each command.
     confirmed_slots: BTreeSet<u16>,
 }
@@ -208,9 +231,9 @@ impl Shared {
                 *action = Action::LockAndConfirm { unit, claim, waited_us, wait_us };
             }
         }
-        let (backend, terms) = (backend.clone(), self.terms);
+        let (backend, terms, own) = (backend.clone(), self.terms, self.own);
         let replies = stream::iter(requests).map(move |(key, action)| {
-            let backend = backend.clone();
+            let (backend, terms) = (backend.clone(), lock_terms(&backend, &key, terms, own));
             async move { (key.clone(), send_action(&backend, &key, action, terms).await) }
         });
         replies.buffer_unordered(KEYS_AT_ONCE).boxed()

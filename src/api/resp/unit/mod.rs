@@ -43,6 +43,7 @@ use super::session::Session;
 use super::{dispatch, namespace};
 use crate::api::backend::{Backend, has_bug};
 use crate::api::dyn_backend::DynBackend;
+use crate::data::choices::Choices;
 use crate::data::consistency::Consistency;
 use crate::data::id::hash64;
 use crate::data::op::Key;
@@ -110,12 +111,16 @@ impl Unit {
 
     /// Returns the consistency that the policy of the unit's first key gives a request that has `asked` for one by default.
     pub fn consistency(&self, backend: &DynBackend, asked: Consistency) -> Consistency {
-        let own = match &self.body {
+        let covered = backend.member().filter(|node| node.has_policies()).zip(self.keys.first());
+        covered.map_or(asked, |(node, key)| node.levels_of(key, asked, self.own()).0)
+    }
+
+    /// Returns the options that the client has named for the whole unit.
+    fn own(&self) -> Choices {
+        match &self.body {
             Body::Single(step) => step.guarantees.own,
             Body::Transaction(exec) => exec.own,
-        };
-        let covered = backend.member().filter(|node| node.has_policies()).zip(self.keys.first());
-        covered.map_or(asked, |(node, key)| node.levels_of(key, asked, own).0)
+        }
     }
 
     /// Returns the slot of the unit's keys, if they share one.
@@ -132,8 +137,8 @@ impl Unit {
         ticket: u64,
         budget: Budget,
     ) -> Pin<Box<dyn Future<Output = Outcome> + Send>> {
-        let is_one_command = self.plan().is_some();
-        let running = Box::pin(self.run(Runner::new(backend, server, client, budget, is_one_command), ticket));
+        let (is_one_command, own) = (self.plan().is_some(), self.own());
+        let running = Box::pin(self.run(Runner::new(backend, server, client, budget, is_one_command, own), ticket));
         if is_one_command {
             return running;
         }

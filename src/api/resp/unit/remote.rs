@@ -108,7 +108,8 @@ impl Runner {
         let (view, consistency) = (node.view(), read.consistency);
         let owner = view.owners(view.partition_of(&key.bytes)).find(|owner| view.is_up(*owner))?;
         // A local quorum is one in the zone of the node that has received the script.
-        let keeps_zone = ![consistency.read, consistency.write].contains(&Level::LocalQuorum)
+        let keeps_zone = consistency.stays_in_zone()
+            || ![consistency.read, consistency.write].contains(&Level::LocalQuorum)
             || view.zone_of(owner) == view.zone_of(self.backend.me());
         let is_plain = terms.fallback.is_none() && terms.max_age_ms.is_none();
         // The owner would decline the bundle, because it could not confirm its copy.

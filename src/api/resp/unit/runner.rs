@@ -19,6 +19,7 @@ use crate::api::resp::protocol::frame::Frame;
 use crate::api::resp::protocol::outcome::{self, Answer, ErrorReply, Outcome, cluster_failure};
 use crate::api::resp::pubsub;
 use crate::api::resp::sender::{Findings, Sender};
+use crate::data::choices::Choices;
 use crate::data::consistency::Receipt;
 use crate::data::op::{Key, RequestError, Response};
 use crate::host::locks::lock_anyway as lock;
@@ -55,6 +56,8 @@ pub(super) struct Runner {
     pub budget: Budget,
     /// True if the unit is one ordinary command, which stops like any other when its client disconnects.
     is_one_command: bool,
+    /// The options that the client has named for the whole unit.
+    pub own: Choices,
     pub locks: Option<Locks>,
     /// The open serial unit. It may run under `locks`, but never waits for one, so it cannot deadlock.
     pub serial: Option<SerialUnit>,
@@ -75,6 +78,7 @@ impl Runner {
         client: Arc<Client>,
         budget: Budget,
         is_one_command: bool,
+        own: Choices,
     ) -> Self {
         Self {
             backend,
@@ -82,6 +86,7 @@ impl Runner {
             client,
             budget,
             is_one_command,
+            own,
             locks: None,
             serial: None,
             held_messages: Vec::new(),
@@ -174,7 +179,7 @@ impl Runner {
     }
 
     pub(super) fn declare(&self, keys: Vec<Key>, booked: Option<Reservations>, terms: RequestOptions) -> Locks {
-        Locks::declare(&self.backend, self.backend.random_u64(), keys, booked, terms)
+        Locks::declare(&self.backend, self.backend.random_u64(), keys, booked, terms, self.own)
     }
 
     /// Isolates the following plans. Returns false if a watched key has changed. None of the plans may then run, nor after

@@ -231,6 +231,9 @@ impl Coordinator {
             None if running.request.fresh => Asker::Write,
             None => Asker::Retry,
         };
+        if by == Asker::Retry && running.seeks_attempt_in_zone(cx) {
+            return Ok(Confirmation::Refused);
+        }
         let ([needed, write], alone) = (quorums(cx, running), acks_of(cx, &[]));
         let is_write = matches!(by, Asker::Write | Asker::Retry);
         if needed.met(&alone) {
@@ -317,7 +320,10 @@ impl Coordinator {
                 self.rounds.contest(round, partition, now_us);
                 waits = waiter.insists && (round.widen(cx, &self.peers, partition) || waits);
             }
-            if waits && now_us < round.until_us {
+            // No answer from another zone can complete a local quorum.
+            let counts =
+                |node| waiter.by == Asker::Retry || waiter.needed.depends_on(node) || waiter.wanted.depends_on(node);
+            if waits && now_us < round.until_us && round.subject(partition).awaited().any(counts) {
                 return None;
             }
         }

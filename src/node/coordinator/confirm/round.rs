@@ -79,6 +79,11 @@ impl Subject {
         self.own.as_ref().map(|(_, context)| &**context)
     }
 
+    /// Returns the peers that have yet to answer.
+    pub fn awaited(&self) -> impl Iterator<Item = NodeId> {
+        self.answers.iter().filter(|(_, it)| matches!(it, Answer::Unsent | Answer::Awaited(_))).map(|(node, _)| *node)
+    }
+
     /// Returns true if the local replica has applied no write since the question.
     pub fn is_unchanged(&self, replica: &mut Replica) -> bool {
         self.own.as_ref().is_some_and(|(digest, _)| replica.context_digest(self.partition) == Some(*digest))

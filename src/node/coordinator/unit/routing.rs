@@ -62,8 +62,9 @@ impl Coordinator {
                 && cx.view.is_up(node)
                 && !self.peers.is_silent_for(node, now_us, UNRESPONSIVE_US)
         };
-        let has_successor = cx.view.owners(running.partition).skip_while(|node| *node != me).any(is_usable);
-        cx.view.owners(running.partition).find(|node| has_successor && is_usable(*node))
+        let owners = running.owners_in_order(cx);
+        let has_successor = owners.iter().copied().skip_while(|node| *node != me).any(is_usable);
+        owners.into_iter().find(|node| has_successor && is_usable(*node))
     }
 
     /// If `response` reports that a forwarded request still waits for its key, sends the request to the same owner again,
