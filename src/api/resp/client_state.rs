@@ -50,6 +50,8 @@ pub(super) struct ClientState {
     namespace: AtomicU16,
     /// True if the client is known to scan every master separately, so its scans must cover only this node's slots.
     asks_every_master: AtomicBool,
+    /// True if the client has connected to the port for cluster clients, and so can follow a `MOVED`.
+    pub is_on_cluster_port: AtomicBool,
     /// The number of subscriptions, indexed by [`Topic`](crate::api::resp::pubsub::Topic).
     pub subscriptions: [AtomicUsize; 3],
     /// The bytes of input that have been received and not yet parsed.
@@ -170,6 +172,12 @@ impl Client {
     /// Restricts the connection's key scans to the slots of which this node is the master.
     pub(super) fn scan_own_slots(&self) {
         self.state.asks_every_master.store(true, Ordering::Relaxed);
+    }
+
+    /// Records that the client has connected to the port for cluster clients.
+    pub(super) fn use_cluster_port(&self) {
+        self.scan_own_slots();
+        self.state.is_on_cluster_port.store(true, Ordering::Relaxed);
     }
 
     /// Returns the keys that the connection's key scans cover.

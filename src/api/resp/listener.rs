@@ -161,7 +161,7 @@ async fn serve_one<A: Accept, B: Backend>(
     };
     let _registration = Registration { server: &server, id: client.id };
     if stream.local_addr().is_ok_and(|local| local.port() != server.port) {
-        client.scan_own_slots();
+        client.use_cluster_port();
     }
     // Replies are already batched, so Nagle's algorithm would only delay them.
     let _ = stream.set_nodelay(true);

@@ -24,6 +24,8 @@ const SLOTS_SAMPLED: usize = 16;
 /// A cut-off node closes a connection only if it has been open, with no write applied, for at least this long. A client
 /// that has just reconnected thus gets the real error, and one that resends its pipeline repeats no write.
 const QUIET_MS: u64 = 1_000;
+/// The least time between the redirects of two different slots on one connection.
+const REDIRECT_SPACING_MS: u64 = 1_000;
 
 /// Returns true if clients at level `consistency` should use other nodes.
 ///
@@ -45,6 +47,13 @@ pub(in crate::api::resp) fn is_cut_off(node: &dyn NodeInfo, consistency: &Consis
     coverage(&layout, &unreachable, other.id, |partition| node.nodes(partition), consistency).is_sufficient()
 }
 
+/// Returns true if the node does not offer itself to clients: it is cut off at `consistency` and at every fallback level.
+/// A node that can still serve some keys may be the only survivor.
+pub(in crate::api::resp) fn sends_clients_away(node: &dyn NodeInfo, consistency: &Consistency) -> bool {
+    let is_cut_off_at = |level| is_cut_off(node, &consistency.lowered(level, node.layout().0.replicas));
+    is_cut_off(node, consistency) && node.fallback_levels().into_iter().all(is_cut_off_at)
+}
+
 /// Returns one flag per member: true for each unreachable peer, or for every peer if this node is misconfigured.
 fn other_side(node: &dyn NodeInfo) -> Vec<bool> {
     let (layout, up) = node.layout();
@@ -57,7 +66,7 @@ fn other_side(node: &dyn NodeInfo) -> Vec<bool> {
 /// A cut-off node offers the members on the other side of the partition. Replying with an error instead would also make
 /// clients ask another node, but only if they already know another node.
 pub(in crate::api::resp) fn advertised_liveness(node: &dyn NodeInfo, consistency: &Consistency) -> Vec<bool> {
-    if is_cut_off(node, consistency) { other_side(node) } else { node.layout().1 }
+    if sends_clients_away(node, consistency) { other_side(node) } else { node.layout().1 }
 }
 
 /// Caches [`is_cut_off`] for the default consistency, because it visits every partition and is needed for every error.
@@ -143,11 +152,13 @@ pub(in crate::api::resp) struct ClusterClient {
     quiet_since_ms: u64,
     /// Time of the first rejected command since `quiet_since_ms`.
     rejected_since_ms: Option<u64>,
+    /// The slot and the time of the latest `MOVED` for an outdated slot map.
+    redirected: Option<(u16, u64)>,
 }
 
 impl ClusterClient {
     pub fn new(opened_ms: u64) -> Self {
-        Self { slots: Vec::new(), quiet_since_ms: opened_ms, rejected_since_ms: None }
+        Self { slots: Vec::new(), quiet_since_ms: opened_ms, rejected_since_ms: None, redirected: None }
     }
 
     pub fn slots(&self) -> &[u16] {
@@ -159,6 +170,17 @@ impl ClusterClient {
         if let Some(slot) = slot.filter(|slot| self.slots.len() < SLOTS_SAMPLED && !self.slots.contains(slot)) {
             self.slots.push(slot);
         }
+    }
+
+    /// Records a command for another master's slot, and returns true if it gets `MOVED`. One slot is enough to renew the
+    /// client's map. All commands on that slot are redirected, so that none overtakes an earlier one.
+    pub fn record_misrouted(&mut self, slot: u16, now_ms: u64) -> bool {
+        let is_due =
+            self.redirected.is_none_or(|(last, at_ms)| last == slot || now_ms.abs_diff(at_ms) >= REDIRECT_SPACING_MS);
+        if is_due {
+            self.redirected = Some((slot, now_ms));
+        }
+        is_due
     }
 
     /// Records the reply to a write that may have been applied.

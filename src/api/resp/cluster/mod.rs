@@ -1,7 +1,7 @@
 //! Steers Redis cluster clients to the right nodes.
 //!
 //! `node_info` gives command handlers a `placement`, from which they build the slot map. `failover` moves clients away from
-//! a node that is cut off from its peers, and `redirect` from a node that is not in the layout.
+//! a node that is cut off from its peers, and `redirect` from a node that is not in the layout or no longer a slot's master.
 
 pub(super) mod failover;
 pub(super) mod node_info;

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use crate::api::backend::{Backend, injected_bug, nodes_of};
+use crate::data::choices::Rule;
+use crate::data::consistency::Level;
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, KeyLocation};
 use crate::node::availability::PartitionNodes;
@@ -27,6 +29,12 @@ pub trait NodeInfo {
     /// Returns true if the node rejects all requests because of a configuration error.
     fn is_misconfigured(&self) -> bool {
         false
+    }
+
+    /// Returns the distinct fallback levels of the node's settings and of the policies.
+    #[doc(hidden)]
+    fn fallback_levels(&self) -> Vec<Level> {
+        Vec::new()
     }
 
     /// Returns the bug that the simulator has injected into the node.
@@ -67,6 +75,20 @@ impl<B: Backend> NodeInfo for B {
 
     fn is_misconfigured(&self) -> bool {
         Backend::misfit(self).is_some()
+    }
+
+    fn fallback_levels(&self) -> Vec<Level> {
+        let Some(node) = Backend::member(self) else { return Vec::new() };
+        let (view, mut levels) = (node.view(), Vec::from_iter(node.fallback()));
+        for policy in view.policies() {
+            if let Rule::Levels(chosen) = policy.rule
+                && let Some(level) = chosen.fallback.value()
+                && !levels.contains(&level)
+            {
+                levels.push(level);
+            }
+        }
+        levels
     }
 
     fn injected_bug(&self) -> InjectedBug {

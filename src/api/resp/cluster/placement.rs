@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use crate::api::resp::cluster::node_info::NodeInfo;
+use crate::data::consistency::Level;
 use crate::data::id::{NodeId, Partition};
 use crate::data::op::{Key, KeyLocation};
 use crate::node::availability::PartitionNodes;
@@ -99,6 +100,10 @@ impl NodeInfo for Placement<'_> {
 
     fn is_misconfigured(&self) -> bool {
         self.node.is_misconfigured()
+    }
+
+    fn fallback_levels(&self) -> Vec<Level> {
+        self.node.fallback_levels()
     }
 }
 

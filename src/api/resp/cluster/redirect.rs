@@ -1,7 +1,7 @@
-//! Sends Redis cluster clients to an owner with `MOVED` if this node is not in the layout.
+//! Sends Redis cluster clients to an owner with `MOVED` if this node is not in the layout, or their map is outdated.
 //!
-//! A member forwards any request, so it never redirects. A node that has left keeps forwarding for plain clients, which
-//! cannot follow a redirect. A node that waits to join runs no request.
+//! A member forwards any request, and redirects only on its port for cluster clients. A node that has left keeps forwarding
+//! for plain clients, which cannot follow a redirect. A node that waits to join runs no request.
 
 use crate::api::backend::Backend;
 use crate::api::resp::cluster::failover::ClusterClient;
@@ -29,6 +29,26 @@ pub(in crate::api::resp) fn for_client<B: Backend>(
     let is_served =
         backend.takes_requests() || backend.as_handle().is_some_and(|node| node.proxies_for(client.slots()));
     if is_served { None } else { moved(backend, slot) }
+}
+
+/// Returns the `MOVED` reply that renews the slot map of a client of the port `offset` above the RESP port. Scans on that
+/// port cover only the node's own slots, so a client that does not know a master misses its keys.
+///
+/// The reply names only a first owner, which never redirects its slot, so nodes that disagree on liveness form no loop.
+pub(in crate::api::resp) fn for_outdated_map<B: Backend>(
+    backend: &B,
+    slot: u16,
+    offset: u16,
+    client: &mut ClusterClient,
+) -> Option<ErrorReply> {
+    let view = backend.member()?.view();
+    let first = view.owners(slot::partition_of_slot(slot, view.layout.partitions)).next()?;
+    if first == Backend::me(backend) || !view.is_up(first) || view.is_changing() || backend.misfit().is_some() {
+        return None;
+    }
+    let (host, port) = address(view.member(first)?);
+    let port = port.checked_add(offset)?;
+    client.record_misrouted(slot, Backend::wall_ms(backend)).then(|| format!("MOVED {slot} {host}:{port}").into())
 }
 
 /// Returns the `MOVED` reply for a command on `slot` if this node takes no requests. It names the first owner that is

@@ -86,7 +86,7 @@ fn cluster(call: &mut Call<'_>) -> Result<Plan, Refusal> {
         }
         ("INFO", []) => {
             let placement = Placement::of(call.facts);
-            Frame::Verbatim(info(&placement, failover::is_cut_off(&placement, &call.session.consistency)))
+            Frame::Verbatim(info(&placement, failover::sends_clients_away(&placement, &call.session.consistency)))
         }
         ("MYID" | "MYSHARDID", []) => Frame::text(node_id(call.facts.me())),
         ("KEYSLOT", [key]) => Frame::Integer(i64::from(call.facts.whereabouts(&Key::new(key.clone())).slot)),

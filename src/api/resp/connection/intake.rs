@@ -233,6 +233,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.cluster_client.record_command(style.slot);
         let refusal = redirect::for_client(backend, style.slot, &self.cluster_client)
             .or_else(|| self.pipeline.refusal(self.next_ticket(), style.role))
+            .or_else(|| {
+                let slot =
+                    style.slot.filter(|_| self.session.client.state.is_on_cluster_port.load(Ordering::Relaxed))?;
+                redirect::for_outdated_map(
+                    backend,
+                    slot,
+                    self.server.settings.cluster_port_offset,
+                    &mut self.cluster_client,
+                )
+            })
             .or_else(|| self.pacing.shed_error().map(ErrorReply::from));
         if refusal.is_none() && matches!(plan, Some(Plan::One(_, op, _)) if op.is_read()) {
             self.pacing.record_read();

@@ -1,7 +1,7 @@
 //! Tests of how a cut-off node steers cluster clients away.
 
 use super::*;
-use crate::api::resp::cluster::failover::{advertised_liveness, retry_prefix};
+use crate::api::resp::cluster::failover::{ClusterClient, advertised_liveness, retry_prefix};
 use crate::api::resp::cluster::redirect;
 use crate::api::resp::{ServerSettings, commands};
 use crate::data::consistency::Level;
@@ -178,4 +178,11 @@ fn a_refusal_becomes_a_redirect_only_after_leaving_and_if_nothing_was_applied() 
     node.state().has_left_layout = true;
     assert!(reply(&refusal).starts_with("-MOVED 0 "));
     assert!(reply(&refusal.in_part()).contains("may have happened"));
+}
+
+#[test]
+fn an_outdated_map_is_redirected_for_one_slot_at_a_time() {
+    let mut client = ClusterClient::new(0);
+    let commands = [(7, 0), (8, 1), (7, 900), (8, 1_899), (8, 1_900)];
+    assert_eq!(commands.map(|(slot, now_ms)| client.record_misrouted(slot, now_ms)), [true, false, true, false, true]);
 }
