@@ -2,7 +2,7 @@
 //! the [`Server`], and the server holds the table of commands.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -159,6 +159,8 @@ pub struct Server {
     pub(super) tick: Duration,
     pub(super) settings: ServerSettings,
     cut_off: CutOffCache,
+    /// True once a client has used this node as a Sentinel.
+    pub(super) has_sentinel_clients: AtomicBool,
     pub(super) scripts: Scripts,
     pub(super) broker: Arc<Broker>,
     /// Each blocking command holds a permit per key.
@@ -200,6 +202,7 @@ impl Server {
             tick: Duration::from_secs(1),
             settings,
             cut_off: CutOffCache::default(),
+            has_sentinel_clients: AtomicBool::new(false),
             scripts: Scripts::new(settings.units, memory),
             broker: Arc::default(),
             awaited_keys: Arc::new(Semaphore::new(AWAITED_KEYS_MAX as usize)),

@@ -129,7 +129,7 @@ const ROWS: &[(Base, &str, &str)] = &[
     ),
 ];
 
-/// The second edition's commands. Rules that were stored under the first edition do not name them.
+/// The commands that the first edition lacks. Rules that were stored under that edition do not name them.
 const ADDED_ROWS: &[(Base, &str, &str)] = &[
     (WRITE, "list fast", "lpush rpush lpushx rpushx lpop rpop"),
     (WRITE, "list slow", "lset linsert lrem ltrim lmpop lmove rpoplpush"),
@@ -143,6 +143,8 @@ const ADDED_ROWS: &[(Base, &str, &str)] = &[
     (WRITE, "bitmap slow", "setbit bitfield bitop"),
     (READ, "bitmap fast", "getbit bitfield_ro"),
     (READ, "bitmap slow", "bitcount bitpos"),
+    (Base::Login, "fast", "role"),
+    (Base::Login, "slow", "sentinel"),
 ];
 
 /// The commands that no rule can remove: those that need no login, and the prefixes of other commands.

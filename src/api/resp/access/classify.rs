@@ -51,7 +51,7 @@ pub(super) fn need(command: &Command, arguments: &[Bytes]) -> Need {
         "auth" | "hello" | "quit" | "reset" | "ping" | "echo" | "select" | "readonly" | "readwrite" | "asking"
         | "wait" | "time" | "command" | "multi" | "exec" | "discard" | "unsubscribe" | "punsubscribe"
         | "sunsubscribe" | "tw.consistency" | "tw.with" | "tw.id" | "tw.receipt" | "tw.help" | "tw.session"
-        | "unwatch" => Need::Connect,
+        | "unwatch" | "role" | "sentinel" => Need::Connect,
         "acl" if is_one_of(&["whoami", "cat", "genpass", "help"]) => Need::Connect,
         "acl" => Need::Admin { is_audited: false },
         "client" if is_one_of(&["list", "kill"]) => Need::Admin { is_audited: false },

@@ -194,7 +194,7 @@ impl ClusterClient {
         let now_ms = node.wall_ms();
         let rejected_since_ms = *self.rejected_since_ms.get_or_insert(now_ms);
         let is_old = |since_ms: u64| now_ms.saturating_sub(since_ms) >= QUIET_MS;
-        if !is_old(self.quiet_since_ms) || client.texts().library.is_empty() {
+        if !self.is_quiet(now_ms) || client.texts().library.is_empty() {
             return false;
         }
         match self.worst_rank(node) {
@@ -205,6 +205,11 @@ impl ClusterClient {
             Some(_) => client.reads_replicas.load(Ordering::Relaxed),
             None => false,
         }
+    }
+
+    /// Returns true if the connection is old enough to be closed in place of an error, and has applied no recent write.
+    pub fn is_quiet(&self, now_ms: u64) -> bool {
+        now_ms.saturating_sub(self.quiet_since_ms) >= QUIET_MS
     }
 
     /// Returns the largest index that this node has in the owner lists of the sampled slots (0 is the first owner), or

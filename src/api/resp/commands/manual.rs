@@ -86,6 +86,7 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ),
     ("config", "Covers only the settings that clients and monitoring tools ask for."),
     ("cluster", "Only [describes the layout](redis-cluster-clients.md)."),
+    ("sentinel", "Only [discovery](redis-cluster-clients.md#sentinel-clients)."),
     ("hello", "Always reports the mode `cluster`."),
     ("acl", "See [Access control](access-control.md)."),
     (

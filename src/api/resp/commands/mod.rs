@@ -25,6 +25,7 @@ mod pubsub;
 pub mod refused;
 pub mod scan;
 pub(crate) mod scripting;
+mod sentinel;
 pub mod server;
 mod setrange;
 pub mod sets;

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::{
     acl, bits, client, cluster, copy, counters, databases, hashes, hyperloglog, info, keys, lists, observability, pops,
-    pubsub, refused, scan, scripting, server, setrange, sets, sorted_algebra, sorted_sets, strings, tidewater,
-    transactions,
+    pubsub, refused, scan, scripting, sentinel, server, setrange, sets, sorted_algebra, sorted_sets, strings,
+    tidewater, transactions,
 };
 use crate::api::resp::context::{Command, find_in};
 use crate::api::resp::protocol::error::Refusal;
@@ -38,6 +38,7 @@ static ALL: LazyLock<Vec<&'static Command>> = LazyLock::new(|| {
         client::COMMANDS,
         acl::COMMANDS,
         cluster::COMMANDS,
+        sentinel::COMMANDS,
         tidewater::COMMANDS,
         transactions::COMMANDS,
         scripting::COMMANDS,

@@ -1,5 +1,7 @@
 //! Records the results of commands in the queue, and encodes them in command order.
 
+use std::sync::atomic::Ordering;
+
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::in_flight::RequestTag;
@@ -176,12 +178,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// the default consistency and timeout, because an automatic reconnect would silently lose any other setting.
     fn should_fail_over<B: Backend>(&mut self, backend: &B) -> bool {
         let defaults = &self.server.options;
+        // A Sentinel client seeks a master only when it connects, and nothing marks its connections to that master.
+        let may_rediscover =
+            self.server.has_sentinel_clients.load(Ordering::Relaxed) && self.cluster_client.is_quiet(backend.wall_ms());
         !self.server.settings.retry_prefixes
             && self.queue.is_empty()
             && self.overflow.is_none()
             && (self.session.consistency, self.session.timeout_ms) == (defaults.consistency, defaults.timeout_ms)
             && !self.session.client.state.guarantees.would_be_lost()
             && self.server.is_cut_off(backend)
-            && self.cluster_client.record_rejection(backend, &self.session.client)
+            && (may_rediscover || self.cluster_client.record_rejection(backend, &self.session.client))
     }
 }

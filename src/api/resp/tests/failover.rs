@@ -186,3 +186,43 @@ fn an_outdated_map_is_redirected_for_one_slot_at_a_time() {
     let commands = [(7, 0), (8, 1), (7, 900), (8, 1_899), (8, 1_900)];
     assert_eq!(commands.map(|(slot, now_ms)| client.record_misrouted(slot, now_ms)), [true, false, true, false, true]);
 }
+
+#[tokio::test]
+async fn a_sentinel_names_itself_while_it_can_serve() {
+    let at = |port: u16| format!("*2\r\n$9\r\n127.0.0.1\r\n$4\r\n{port}\r\n");
+    for (up, master) in [("+++", at(7001)), ("+-+", at(7001)), ("-++", at(7002)), ("+--", "*-1\r\n".to_owned())] {
+        TestClient::with(&node_seeing(up)).expect("SENTINEL get-master-addr-by-name any\r\n", master).await;
+    }
+}
+
+#[tokio::test]
+async fn a_sentinel_describes_the_members_and_refuses_other_subcommands() {
+    for (up, command, present, absent) in [
+        ("+++", "ROLE", "*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n", "ERR"),
+        ("+++", "SENTINEL masters", "mymaster", "s_down"),
+        ("+--", "SENTINEL masters", "master,s_down", "\n7002\r"),
+        ("+++", "SENTINEL master shop", "shop", "mymaster"),
+        ("++-", "SENTINEL sentinels shop", "sentinel,s_down", "\n7001\r"),
+        ("+++", "SENTINEL replicas shop", "127.0.0.1:7003", "127.0.0.1:7001"),
+        ("++-", "SENTINEL slaves shop", "slave,s_down", "127.0.0.1:7001"),
+        ("+++", "SENTINEL master", "-ERR wrong number of arguments", "flags"),
+        ("+++", "SENTINEL failover shop", "-ERR unknown subcommand", "flags"),
+    ] {
+        let mut client = TestClient::with(&node_seeing(up));
+        client.expect(format!("{command}\r\nQUIT\r\n"), "").await;
+        let mut reply = String::new();
+        within(client.stream.read_to_string(&mut reply)).await.unwrap();
+        assert!(reply.contains(present) && !reply.contains(absent), "{command}: {reply}");
+    }
+}
+
+#[tokio::test]
+async fn a_cut_off_sentinel_disconnects_plain_clients_unless_they_are_new() {
+    let node = node_seeing("+--");
+    let mut discovery = TestClient::with(&node);
+    discovery.expect("SENTINEL get-master-addr-by-name any\r\n", "*-1\r\n").await;
+    let mut client = TestClient::on(&discovery.server, &node);
+    client.expect(set_with_rank(2), no_replicas()).await;
+    node.state().wall_ms = 1_000;
+    assert_eq!(client.ask(set_with_rank(2)).await, "");
+}

@@ -1,0 +1,143 @@
+//! `SENTINEL` and `ROLE`: presents every node as a Sentinel and as a master, so that a Sentinel client finds a live node.
+//!
+//! A node names itself while it can serve, so clients spread as their lists of Sentinels do. A node that is cut off cannot
+//! tell which of its peers are alive. It names no master, which makes the client ask its next Sentinel.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+
+use super::cluster::node_id;
+use super::prelude::*;
+use crate::api::resp::cluster::failover::sends_clients_away;
+use crate::api::resp::cluster::node_info::NodeInfo;
+use crate::api::resp::cluster::placement::{Placement, address};
+use crate::ring::layout::Member;
+
+pub const COMMANDS: &[Command] = &[
+    plain("role", 1, NOSCRIPT | LOADING | STALE | FAST, "cluster", "Report the role `master`", role),
+    plain("sentinel", -2, NOSCRIPT | LOADING | STALE, "cluster", "Name a live node", sentinel),
+];
+
+/// The service that `SENTINEL MASTERS` lists. The other subcommands accept any name.
+const SERVICE: &[u8] = b"mymaster";
+
+fn role(_: &mut Call<'_>) -> Result<Plan, Refusal> {
+    Ok(Plan::Now(Frame::Array(vec![Frame::text("master"), Frame::Integer(0), Frame::Array(Vec::new())])))
+}
+
+fn sentinel(call: &mut Call<'_>) -> Result<Plan, Refusal> {
+    let frame = match (word(&call.arguments[1]).as_str(), &call.arguments[2..]) {
+        ("GET-MASTER-ADDR-BY-NAME", [_]) => Service::discover(call).master_address(),
+        ("MASTERS", []) => {
+            Frame::Array(Vec::from_iter(Service::discover(call).master_entry(Bytes::from_static(SERVICE))))
+        }
+        ("MASTER", [name]) => {
+            Service::discover(call).master_entry(name.clone()).ok_or("ERR No such master with that name")?
+        }
+        ("SENTINELS", [_]) => Service::discover(call).sentinel_entries(),
+        ("REPLICAS" | "SLAVES", [_]) => Service::discover(call).replica_entries(),
+        ("HELP", _) => Frame::lines(&[
+            "SENTINEL GET-MASTER-ADDR-BY-NAME <name>",
+            "SENTINEL MASTER <name>",
+            "SENTINEL MASTERS",
+            "SENTINEL REPLICAS <name>",
+            "SENTINEL SENTINELS <name>",
+        ]),
+        ("GET-MASTER-ADDR-BY-NAME" | "MASTERS" | "MASTER" | "SENTINELS" | "REPLICAS" | "SLAVES", _) => {
+            return Err(wrong_subcommand_arity(call));
+        }
+        _ => return Err(unknown_subcommand(call)),
+    };
+    Ok(Plan::Now(frame))
+}
+
+/// One member, as a Sentinel describes it.
+struct Instance {
+    id: String,
+    host: String,
+    port: u16,
+    is_me: bool,
+    can_serve: bool,
+}
+
+impl Instance {
+    fn entry(&self, name: Frame, kind: &str, further: Vec<(&'static str, String)>) -> Frame {
+        let flags = if self.can_serve { kind.to_owned() } else { format!("{kind},s_down") };
+        let common =
+            [("ip", self.host.clone()), ("port", self.port.to_string()), ("runid", self.id.clone()), ("flags", flags)];
+        let mut fields = vec![("name", name)];
+        fields.extend(common.into_iter().chain(further).map(|(field, value)| (field, Frame::text(value))));
+        Frame::map(fields)
+    }
+}
+
+/// All members. The first is the master, and the others are its replicas.
+struct Service(Vec<Instance>);
+
+impl Service {
+    /// Describes the cluster to a Sentinel client, and records that the server has such clients.
+    fn discover(call: &Call<'_>) -> Self {
+        call.server.has_sentinel_clients.store(true, Ordering::Relaxed);
+        let placement = Placement::of(call.facts);
+        let (layout, up) = placement.layout();
+        let is_cut_off = sends_clients_away(&placement, &call.session.consistency);
+        let is_stopping = call.server.node().is_some_and(|node| node.is_draining() || node.failure().is_some());
+        let describe = |(member, is_up): (&Member, bool)| {
+            let (is_me, (mut host, port)) = (member.id == placement.me(), address(member));
+            // Unlike a cluster client, a Sentinel client does not replace the empty host of a wildcard address.
+            if host.is_empty() {
+                host = host_of(if is_me { &call.session.client.local } else { &member.quic });
+            }
+            let is_unfit = is_cut_off || is_me && is_stopping;
+            Instance { id: node_id(member.id), host, port, is_me, can_serve: is_up && !is_unfit }
+        };
+        let mut instances: Vec<Instance> = layout.members.iter().zip(up).map(describe).collect();
+        instances.sort_by_key(|instance| (!instance.can_serve, !instance.is_me));
+        Self(instances)
+    }
+
+    fn master_address(&self) -> Frame {
+        let Some(master) = self.0.first().filter(|master| master.can_serve) else { return Frame::NullArray };
+        Frame::Array(vec![Frame::text(master.host.clone()), Frame::text(master.port.to_string())])
+    }
+
+    fn master_entry(&self, name: Bytes) -> Option<Frame> {
+        let (master, replicas) = self.0.split_first()?;
+        let further = vec![
+            ("role-reported", "master".to_owned()),
+            ("num-slaves", replicas.len().to_string()),
+            ("num-other-sentinels", self.others().count().to_string()),
+            ("quorum", "1".to_owned()),
+        ];
+        Some(master.entry(Frame::Bulk(name), "master", further))
+    }
+
+    fn others(&self) -> impl Iterator<Item = &Instance> {
+        self.0.iter().filter(|instance| !instance.is_me)
+    }
+
+    fn sentinel_entries(&self) -> Frame {
+        Frame::Array(
+            self.others().map(|other| other.entry(Frame::text(other.id.clone()), "sentinel", Vec::new())).collect(),
+        )
+    }
+
+    fn replica_entries(&self) -> Frame {
+        let Some((master, replicas)) = self.0.split_first() else { return Frame::Array(Vec::new()) };
+        let describe = |replica: &Instance| {
+            let further = vec![
+                ("master-link-status", if replica.can_serve { "ok" } else { "err" }.to_owned()),
+                ("master-host", master.host.clone()),
+                ("master-port", master.port.to_string()),
+            ];
+            replica.entry(Frame::text(format!("{}:{}", replica.host, replica.port)), "slave", further)
+        };
+        Frame::Array(replicas.iter().map(describe).collect())
+    }
+}
+
+/// Returns the host of `host:port`, without the brackets of an IPv6 address.
+fn host_of(endpoint: &str) -> String {
+    endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host).trim_matches(['[', ']']).to_owned()
+}
