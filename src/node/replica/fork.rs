@@ -21,9 +21,15 @@ impl Replica {
         let mut fork = Self::new(Incarnation::SERIAL, self.partitions.len() as u16, Objects::new(0, 0));
         fork.partitions[usize::from(partition.0)] = Some(Box::new(state));
         (fork.clock, fork.cluster_version) = (self.clock, self.cluster_version);
+        fork.op_id_window_ms = self.op_id_window_ms;
         fork.scores = self.scores.fork(partition);
         fork.journal = Some(Vec::new());
         Ok(fork)
+    }
+
+    /// Lends the known garbage to a fork, or takes it back with what the fork's reads have learned.
+    pub(crate) fn swap_clutter(&mut self, fork: &mut Self) {
+        std::mem::swap(&mut self.clutter, &mut fork.clutter);
     }
 
     /// Returns the deltas that this fork has built since the last call.

@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use super::garbage::Omit;
 use super::log::log_entry;
 use super::{Overlay, Replica};
 use crate::data::id::Partition;
@@ -60,7 +61,8 @@ impl Replica {
         key: &Key,
         ms: RangeInclusive<u64>,
     ) -> Result<bool, StoreError> {
-        let mut expiries = self.read(overlay, key, &Scope::Text)?.into_iter().filter_map(|(_, row)| match row {
+        let rows = self.read_live(overlay, key, &Scope::Text, (Omit::Expired, *ms.start()))?;
+        let mut expiries = rows.into_iter().filter_map(|(_, row)| match row {
             Row::Register(register) => register.deadline_ms,
             Row::Deadline(deadline) => deadline.at_ms,
             _ => None,

@@ -9,6 +9,7 @@ use std::cmp::Reverse;
 
 use bytes::Bytes;
 
+use super::garbage::Omit;
 use super::{Location, Overlay, Replica};
 use crate::data::clock::{AsOf, Now};
 use crate::data::id::Dot;
@@ -123,7 +124,11 @@ impl Replica {
         if news.is_none() && !gone && !valued {
             return Ok(None);
         }
-        let rows = if delta.puts_a_value() { Vec::new() } else { self.read(overlay, &delta.key, &Scope::Glance)? };
+        let rows = if delta.puts_a_value() {
+            Vec::new()
+        } else {
+            self.read_live(overlay, &delta.key, &Scope::Glance, (Omit::Expired, now.wall_ms))?
+        };
         let mut is_truncated = rows.len() >= GLANCE;
         let mut object = Object::new(delta.left_out(rows));
         object.end_by(as_of);

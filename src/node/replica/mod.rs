@@ -39,6 +39,8 @@ mod counter_dedup;
 mod direct;
 mod extents;
 mod fork;
+mod gaps;
+pub(crate) mod garbage;
 pub mod gc;
 mod key_dots;
 mod keys;
@@ -51,6 +53,7 @@ pub mod read;
 mod regroup;
 mod replaced;
 pub(crate) mod resume;
+mod rules;
 pub(crate) mod savepoint;
 mod state;
 pub mod sync;
@@ -123,6 +126,7 @@ pub struct Replica {
     kinds: KindIndex,
     scores: ScoreIndex,
     bookmarks: Bookmarks,
+    clutter: garbage::Clutter,
     regrouping: regroup::Regrouping,
     count_cache: cache::counts::CountCache,
     own_pages: sync::own_writes::OwnPages,
@@ -179,6 +183,7 @@ impl Replica {
             context_digests: Default::default(),
             scores: ScoreIndex::default(),
             bookmarks: Bookmarks::default(),
+            clutter: Default::default(),
             regrouping: Default::default(),
             count_cache: Default::default(),
             own_pages: Default::default(),
@@ -235,6 +240,7 @@ impl Replica {
     fn follow_rows(&mut self, overlay: &mut Overlay) {
         self.update_score_index(overlay);
         self.update_counts(overlay);
+        self.clutter.follow(overlay, self.planted);
         for (key, value) in overlay.written(Space::Rows) {
             let partition = key.first_chunk().map_or(0, |bytes| u16::from_be_bytes(*bytes));
             let Some((prefix, component, member)) = split_row_key(key) else { continue };

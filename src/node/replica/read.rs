@@ -7,7 +7,11 @@
 //! 4. If the key is small, one range scan reads all its rows and caches them.
 //! 5. Otherwise each component that the scope covers and the key has is scanned separately.
 //!
+//! [`Replica::read_live`] goes straight to step 5 for a key with much garbage, and leaves that out (`garbage`).
+//!
 //! Store accesses go through the current batch, so they see its uncommitted writes.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -15,9 +19,12 @@ use super::cache::lookup::with_changes;
 use super::cache::object_cache::{Held, Mask, STRING_BYTES};
 use super::cache::packed::{Packed, Piece};
 use super::cache::small_object::{covers, unpack};
+use super::garbage::{Abridgement, Omit, Skips};
 use super::keys::{after_components, component_start, upper_bound};
-use super::{Overlay, Replica, corrupt, decode, decode_row, try_scan};
+use super::rules::Rulebook;
+use super::{Overlay, Replica, corrupt, decode};
 use crate::data::clock::AsOf;
+use crate::data::id::{Incarnation, Partition};
 use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, field_prefix, key_prefix, lookup_key, place_start, row_key};
@@ -46,6 +53,10 @@ impl Replica {
         {
             return Ok(false);
         }
+        let skips = self.skips(overlay, &prefix, Omit::Removed, None);
+        if skips.is_active() {
+            return self.has_more_unskipped(overlay, &prefix, skips, count, bytes_max);
+        }
         let is_committed = !overlay.touches(Space::Rows, &prefix);
         if is_committed && self.objects.get(&prefix).is_some_and(|known| known.entries_min as usize > count) {
             return Ok(true);
@@ -63,6 +74,25 @@ impl Replica {
         Ok(rows > count || bytes > bytes_max)
     }
 
+    /// Like [`Replica::has_more_entries`], without the garbage of a cluttered key.
+    pub(super) fn has_more_unskipped(
+        &mut self,
+        overlay: &Overlay,
+        prefix: &[u8],
+        mut skips: Skips,
+        count: usize,
+        bytes_max: usize,
+    ) -> Result<bool, StoreError> {
+        let (from, mut rows, mut bytes) = (component_start(prefix, Component::Field as u8), 0, 0);
+        skips.scan(overlay, &from, &after_components(prefix), |path, row| {
+            rows += 1;
+            bytes += prefix.len() + row_bytes(&path, &row);
+            Ok(rows <= count && bytes <= bytes_max)
+        })?;
+        self.clutter.put_back(skips);
+        Ok(rows > count || bytes > bytes_max)
+    }
+
     /// Returns a key's cached rows if the cache is current and the key has at most a register row (a string value).
     pub fn plain_text(&self, overlay: &Overlay, key: &Key) -> Option<&Packed> {
         let prefix = key_prefix(self.partition_of(key), key);
@@ -73,10 +103,10 @@ impl Replica {
     /// Returns the rows of `key` that `scope` covers, sorted by path.
     pub fn read(&mut self, overlay: &Overlay, key: &Key, scope: &Scope) -> Result<Vec<(Path, Row)>, StoreError> {
         if let Some(window) = Window::of(scope) {
-            return self.read_window(overlay, key, &window);
+            return self.read_window(overlay, key, &window, None);
         }
         if let Some(stretch) = Stretch::of(scope) {
-            return self.read_stretch(overlay, key, &stretch);
+            return self.read_stretch(overlay, key, &stretch, None);
         }
         let partition = self.partition_of(key);
         let prefix = key_prefix(partition, key);
@@ -118,35 +148,135 @@ impl Replica {
                 None => self.find_mask(overlay, &prefix, Held::TooMuch)?,
             },
         };
-        let mut rows = Vec::new();
         if mask.is_empty() {
-            return Ok(rows);
+            return Ok(Vec::new());
         }
+        if *scope == Scope::Text && mask.is_plain() {
+            return self.read_register(overlay, &prefix, scope, touched);
+        }
+        self.scan_scope(overlay, partition, &prefix, scope, mask, &mut Skips::default())
+    }
+
+    /// Like [`Replica::read`], but may leave out the garbage of a cluttered key. The rows give the same value as all rows would.
+    /// They must not be merged with another replica's, because a missing row would count as removed.
+    #[inline]
+    pub(crate) fn read_live(
+        &mut self,
+        overlay: &Overlay,
+        key: &Key,
+        scope: &Scope,
+        how: Abridgement,
+    ) -> Result<Vec<(Path, Row)>, StoreError> {
+        if self.is_cluttered(key) {
+            return self.read_abridged(overlay, key, scope, how);
+        }
+        let rows = self.read(overlay, key, scope)?;
+        if self.shows_clutter(rows.iter().map(|(path, row)| (path, row)), how.1) {
+            let prefix = key_prefix(self.partition_of(key), key);
+            self.clutter.add(&prefix);
+        }
+        Ok(rows)
+    }
+
+    /// Like [`Replica::read_live`], for a key that this or another owner has found cluttered.
+    pub(crate) fn read_abridged(
+        &mut self,
+        overlay: &Overlay,
+        key: &Key,
+        scope: &Scope,
+        how: Abridgement,
+    ) -> Result<Vec<(Path, Row)>, StoreError> {
+        if let Some(window) = Window::of(scope) {
+            return self.read_window(overlay, key, &window, Some(how));
+        }
+        if let Some(stretch) = Stretch::of(scope) {
+            return self.read_stretch(overlay, key, &stretch, Some(how));
+        }
+        let partition = self.partition_of(key);
+        let prefix = key_prefix(partition, key);
+        let mask = self.mask_at(overlay, partition, &prefix)?;
+        self.clutter.add(&prefix);
+        let mut skips = self.skips(overlay, &prefix, how.0, Some(how.1));
+        let mut rows = BTreeMap::from_iter(self.scan_scope(overlay, partition, &prefix, scope, mask, &mut skips)?);
+        self.clutter.put_back(skips);
+        self.add_dependencies(overlay, key, &mut rows)?;
+        let mut rows = Vec::from_iter(rows);
+        scope.cut(&mut rows);
+        Ok(rows)
+    }
+
+    /// Adds the garbage on which `rows` depend: the tallies that may contain their retried increments, and their rules.
+    pub(crate) fn add_dependencies(
+        &self,
+        overlay: &Overlay,
+        key: &Key,
+        rows: &mut BTreeMap<Path, Row>,
+    ) -> Result<(), StoreError> {
+        let (prefix, mut tallies) = (key_prefix(self.partition_of(key), key), Vec::new());
+        let retries = rows.keys().filter(|path| path.op_id().is_some());
+        let counters = BTreeSet::from_iter(retries.filter_map(|path| Some((path.field(), path.generation()?))));
+        for (field, generation) in counters {
+            let at = |writer| row_key(&prefix, &Path::tally(field.as_deref(), generation, Incarnation(writer)));
+            collect(overlay, &mut Skips::default(), &at(0), &upper_bound(&at(u64::MAX)), usize::MAX, &mut tallies)?;
+        }
+        rows.extend(tallies);
+        let listed = rows.iter().filter(|(path, _)| path.component == Component::Deadline);
+        let mut rules = Rulebook::partial(Object::new(listed.map(|(path, row)| (path.clone(), row.clone()))));
+        rules.cover(overlay, &prefix, rows.iter())?;
+        rows.extend(rules.known.rows);
+        Ok(())
+    }
+
+    /// Returns the rules with which a read through an index begins: all of them, unless the read is abridged.
+    pub(super) fn listed_rules(
+        &mut self,
+        overlay: &Overlay,
+        key: &Key,
+        prefix: &[u8],
+        how: Option<Abridgement>,
+    ) -> Result<Rulebook, StoreError> {
+        if let Some(how) = how {
+            let rows = self.read_abridged(overlay, key, &Scope::Members(Vec::new()), how)?;
+            return Ok(Rulebook::partial(Object::new(rows)));
+        }
+        let mut rows = Vec::new();
+        deadlines(overlay, &mut Skips::default(), prefix, self.mask(overlay, key)?, &mut rows)?;
+        Ok(Rulebook::whole(Object::new(rows)))
+    }
+
+    /// Scans each component that `scope` covers and `mask` has.
+    fn scan_scope(
+        &mut self,
+        overlay: &Overlay,
+        partition: Partition,
+        prefix: &[u8],
+        scope: &Scope,
+        mask: Mask,
+        skips: &mut Skips,
+    ) -> Result<Vec<(Path, Row)>, StoreError> {
+        let mut rows = Vec::new();
         match scope {
-            Scope::Text if mask.is_plain() => {
-                return self.read_register(overlay, &prefix, scope, touched);
-            }
             Scope::Text => {
                 if mask.has_any(&[Component::Register, Component::Counter, Component::Retry, Component::Deadline]) {
-                    range(overlay, &prefix, Component::Register, Component::Retry, &mut rows)?;
+                    range(overlay, skips, prefix, Component::Register, Component::Retry, &mut rows)?;
                 }
             }
             Scope::Glance => {
                 // The counters come after the retried increments, which may refer to them.
                 for component in Component::ALL.into_iter().rev().filter(|component| mask.has_any(&[*component])) {
-                    if component == Component::FieldCounter {
-                        rows.extend(self.probe_counters(overlay, partition, &prefix, &rows)?);
+                    if component == Component::FieldCounter && !skips.is_active() {
+                        rows.extend(self.probe_counters(overlay, partition, prefix, &rows)?);
                         continue;
                     }
-                    let from = component_start(&prefix, component as u8);
-                    let to = component_start(&prefix, component as u8 + 1);
+                    let from = component_start(prefix, component as u8);
+                    let to = component_start(prefix, component as u8 + 1);
                     // All expiry rows are needed: a generation whose row was left out would appear never to expire.
                     let most = if component == Component::Deadline { usize::MAX } else { GLANCE };
-                    collect(overlay, &from, &to, most, &mut rows)?;
+                    collect(overlay, skips, &from, &to, most, &mut rows)?;
                 }
             }
-            Scope::Everything => range(overlay, &prefix, Component::Register, Component::Member, &mut rows)?,
-            Scope::Rest => range(overlay, &prefix, Component::Register, Component::Sibling, &mut rows)?,
+            Scope::Everything => range(overlay, skips, prefix, Component::Register, Component::Member, &mut rows)?,
+            Scope::Rest => range(overlay, skips, prefix, Component::Register, Component::Sibling, &mut rows)?,
             Scope::Flag | Scope::Siblings | Scope::AllFields | Scope::AllMembers => {
                 let (component, last) = match scope {
                     Scope::Flag => (Component::Flag, Component::Flag),
@@ -154,36 +284,36 @@ impl Replica {
                     Scope::AllFields => (Component::Field, Component::FieldRetry),
                     _ => (Component::Member, Component::Member),
                 };
-                self.deadlines(overlay, &prefix, mask, &mut rows)?;
-                range(overlay, &prefix, component, last, &mut rows)?;
+                deadlines(overlay, skips, prefix, mask, &mut rows)?;
+                range(overlay, skips, prefix, component, last, &mut rows)?;
             }
             Scope::Members(members) => {
-                self.deadlines(overlay, &prefix, mask, &mut rows)?;
+                deadlines(overlay, skips, prefix, mask, &mut rows)?;
                 if mask.has_any(&[Component::Member]) {
                     for member in members {
-                        self.point(overlay, &prefix, Path::new(Component::Member, member.clone()), &mut rows)?;
+                        self.point(overlay, prefix, Path::new(Component::Member, member.clone()), &mut rows)?;
                     }
                 }
             }
             Scope::Fields(fields) => {
-                self.deadlines(overlay, &prefix, mask, &mut rows)?;
+                deadlines(overlay, skips, prefix, mask, &mut rows)?;
                 for field in fields {
                     if mask.has_any(&[Component::Field]) {
-                        self.point(overlay, &prefix, Path::new(Component::Field, field.clone()), &mut rows)?;
+                        self.point(overlay, prefix, Path::new(Component::Field, field.clone()), &mut rows)?;
                     }
                     for component in [Component::FieldCounter, Component::FieldRetry] {
                         if mask.has_any(&[component]) {
-                            let from = row_key(&prefix, &Path::new(component, field_prefix(field)));
+                            let from = row_key(prefix, &Path::new(component, field_prefix(field)));
                             let to = upper_bound(&from);
-                            collect(overlay, &from, &to, usize::MAX, &mut rows)?;
+                            collect(overlay, skips, &from, &to, usize::MAX, &mut rows)?;
                         }
                     }
                 }
             }
             Scope::Page { of, from, upto, limit } => {
-                self.deadlines(overlay, &prefix, mask, &mut rows)?;
+                deadlines(overlay, skips, prefix, mask, &mut rows)?;
                 for component in of.components().iter().filter(|component| mask.has_any(&[**component])) {
-                    page(overlay, &prefix, *component, (*from, *upto), *limit, &mut rows)?;
+                    page(overlay, skips, prefix, *component, (*from, *upto), *limit, &mut rows)?;
                 }
                 scope.cut(&mut rows);
             }
@@ -215,20 +345,23 @@ impl Replica {
         examined_max: usize,
     ) -> Result<Vec<(Path, Row)>, StoreError> {
         let prefix = key_prefix(self.partition_of(key), key);
-        let mut object = Object::new(self.read(overlay, key, &Scope::Rest)?);
+        let rest = Object::new(self.read_live(overlay, key, &Scope::Rest, (Omit::Removed, wall_ms))?);
+        let mut skips = self.skips(overlay, &prefix, Omit::Expired, Some(wall_ms));
+        let mut rules = if skips.is_active() { Rulebook::partial(rest) } else { Rulebook::whole(rest) };
         let from = component_start(&prefix, Component::Field as u8);
         let (mut visible, mut examined) = (Vec::new(), 0);
-        try_scan(overlay, Space::Rows, &from, &after_components(&prefix), |at, value| {
-            let (path, mut row) = decode_row(at, value)?;
-            if object.path_is_visible(&path, &row, wall_ms) {
+        skips.scan(overlay, &from, &after_components(&prefix), |path, mut row| {
+            rules.cover(overlay, &prefix, [(&path, &row)])?;
+            if rules.known.path_is_visible(&path, &row, wall_ms) {
                 row.empty_fields();
                 visible.push((path, row));
             }
             examined += 1;
             Ok(visible.len() < most && examined < examined_max)
         })?;
-        object.rows.extend(visible);
-        Ok(object.rows.into_iter().collect())
+        self.clutter.put_back(skips);
+        rules.known.rows.extend(visible);
+        Ok(rules.known.rows.into_iter().collect())
     }
 
     /// Reads a key that is known to have at most a register row (a string value), with one point lookup. `touched` is
@@ -285,19 +418,19 @@ impl Replica {
         rows.extend(row.map(|row| (path, row)));
         Ok(())
     }
+}
 
-    pub(super) fn deadlines(
-        &self,
-        overlay: &Overlay,
-        prefix: &[u8],
-        mask: Mask,
-        rows: &mut Vec<(Path, Row)>,
-    ) -> Result<(), StoreError> {
-        if mask.has_any(&[Component::Deadline]) {
-            range(overlay, prefix, Component::Deadline, Component::Deadline, rows)?;
-        }
-        Ok(())
+fn deadlines(
+    overlay: &Overlay,
+    skips: &mut Skips,
+    prefix: &[u8],
+    mask: Mask,
+    rows: &mut Vec<(Path, Row)>,
+) -> Result<(), StoreError> {
+    if mask.has_any(&[Component::Deadline]) {
+        range(overlay, skips, prefix, Component::Deadline, Component::Deadline, rows)?;
     }
+    Ok(())
 }
 
 /// Returns true if `scope` covers at most one row of a key with the row kinds in `mask`.
@@ -325,18 +458,27 @@ pub fn text(packed: &Packed, as_of: AsOf) -> Result<Option<Bytes>, StoreError> {
 
 fn range(
     overlay: &Overlay,
+    skips: &mut Skips,
     prefix: &[u8],
     first: Component,
     last: Component,
     rows: &mut Vec<(Path, Row)>,
 ) -> Result<(), StoreError> {
-    collect(overlay, &component_start(prefix, first as u8), &component_start(prefix, last as u8 + 1), usize::MAX, rows)
+    collect(
+        overlay,
+        skips,
+        &component_start(prefix, first as u8),
+        &component_start(prefix, last as u8 + 1),
+        usize::MAX,
+        rows,
+    )
 }
 
 /// Appends one page of a key's rows of the kind `component` to `rows`. The page covers up to `limit` distinct member or
 /// field hashes in `from..upto`. If the range has more rows, the next one is appended too, to signal that.
 pub(super) fn page(
     overlay: &Overlay,
+    skips: &mut Skips,
     prefix: &[u8],
     component: Component,
     (from, upto): (u64, Option<u64>),
@@ -347,7 +489,7 @@ pub(super) fn page(
     let Some(start) = at(from) else { return Ok(()) };
     let end = upto.and_then(at).unwrap_or_else(|| component_start(prefix, component as u8 + 1));
     let (mut places, mut bytes, mut last) = (0, 0, None);
-    collect_while(overlay, &start, &end, rows, |path, row| {
+    collect_while(overlay, skips, &start, &end, rows, |path, row| {
         let place = path.place();
         if last != place {
             if places >= limit || bytes >= PAGE_BYTES {
@@ -363,13 +505,14 @@ pub(super) fn page(
 
 fn collect(
     overlay: &Overlay,
+    skips: &mut Skips,
     from: &[u8],
     to: &[u8],
     limit: usize,
     rows: &mut Vec<(Path, Row)>,
 ) -> Result<(), StoreError> {
     let mut left = limit;
-    collect_while(overlay, from, to, rows, |_, _| {
+    collect_while(overlay, skips, from, to, rows, |_, _| {
         left -= 1;
         left > 0
     })
@@ -378,13 +521,13 @@ fn collect(
 /// Appends the rows in `from..to` in order, up to and including the first for which `keep_going` returns false.
 fn collect_while(
     overlay: &Overlay,
+    skips: &mut Skips,
     from: &[u8],
     to: &[u8],
     rows: &mut Vec<(Path, Row)>,
     mut keep_going: impl FnMut(&Path, &Row) -> bool,
 ) -> Result<(), StoreError> {
-    try_scan(overlay, Space::Rows, from, to, |at, value| {
-        let (path, row) = decode_row(at, value)?;
+    skips.scan(overlay, from, to, |path, row| {
         let more = keep_going(&path, &row);
         rows.push((path, row));
         Ok(more)
@@ -393,14 +536,12 @@ fn collect_while(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use proptest::prelude::*;
 
     use super::super::cache::object_cache::Objects;
     use super::super::cache::packed::digest;
     use super::*;
-    use crate::data::id::{Dot, Incarnation, OpId};
+    use crate::data::id::{Dot, OpId};
     use crate::data::path::PLACES;
     use crate::data::row::{AddTag, Generation};
     use crate::storage::{MemoryStore, Storage};

@@ -10,21 +10,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::garbage::Omit;
 use super::keys::{after_components, component_start};
-use super::{Overlay, Replica, decode_row, try_scan};
+use super::{Overlay, Replica};
 use crate::data::clock::{Hlc, Now, Stamp};
 use crate::data::id::{OpId, Partition};
 use crate::data::lifetime::ExpiryCopy;
 use crate::data::mutation::{Effect, Mutation};
 use crate::data::object::Object;
 use crate::data::op::Key;
-use crate::data::path::{Component, Path, expiry_key, key_prefix, lookup_key, parse_row_key};
+use crate::data::path::{Component, Path, expiry_key, key_prefix, lookup_key, parse_row_key, row_key};
 use crate::data::provenance::Written;
 use crate::data::row::{Generation, Put, Row};
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::record::PROVENANCE_VERSION;
 use crate::storage::{Space, StoreError};
-use crate::wire::carriers;
+use crate::wire::{carriers, codec};
 
 /// What the current delta or page leaves to do, by row-key prefix.
 #[derive(Default)]
@@ -37,39 +38,7 @@ struct Pending {
     copy: Option<ExpiryCopy>,
 }
 
-/// Reads the expiry rows and markers of the key with this row-key prefix from the store.
-pub(super) fn stored_rules(overlay: &Overlay, prefix: &[u8]) -> Result<Object, StoreError> {
-    let ([from, to], mut rules) =
-        ([0, 1].map(|next| component_start(prefix, Component::Deadline as u8 + next)), Object::default());
-    try_scan(overlay, Space::Rows, &from, &to, |at, value| {
-        rules.rows.extend([decode_row(at, value)?]);
-        Ok(true)
-    })?;
-    Ok(rules)
-}
-
-/// A key's expiry rows and markers before and after the current batch.
-#[derive(Default)]
-pub(super) struct Rules {
-    pub current: Object,
-    /// `None` if the batch has changed none of them.
-    former: Option<Object>,
-}
-
-impl Rules {
-    pub fn committed(&self) -> &Object {
-        self.former.as_ref().unwrap_or(&self.current)
-    }
-}
-
 impl Replica {
-    pub(super) fn rules(&self, overlay: &Overlay, prefix: &[u8]) -> Result<Rules, StoreError> {
-        let has_changed = overlay.touches(Space::Rows, &lookup_key(prefix, &Path::new(Component::Deadline, "")));
-        let former = has_changed.then(|| stored_rules(&Overlay::new(overlay.store()), prefix)).transpose()?;
-        let may_have = self.known_mask(overlay, prefix).is_none_or(|mask| mask.has_any(&[Component::Deadline]));
-        Ok(Rules { current: if may_have { stored_rules(overlay, prefix)? } else { Object::default() }, former })
-    }
-
     /// Returns the generations that a read with the list `expired` skips, given the key's `rules`.
     pub(super) fn skipped(&self, expired: &[Generation], rules: &Object) -> Vec<Generation> {
         if self.cluster_version >= PROVENANCE_VERSION {
@@ -84,7 +53,9 @@ impl Replica {
         let newest_ms = self.loaded(partition).map_or(u64::MAX, |state| state.newest.wall_ms());
         let may_have_survivors =
             |row: &Row| matches!(row, Row::Deadline(expiry) if expiry.cutoff_ms().is_some_and(|ms| ms <= newest_ms));
-        if path.marked_operation().is_some() || versions.into_iter().flatten().any(may_have_survivors) {
+        // A serial command that makes an expiry final keeps its cutoff.
+        let is_same = matches!(versions, [Some(Row::Deadline(old)), Some(Row::Deadline(new))] if old.cutoff_ms() == new.cutoff_ms());
+        if path.marked_operation().is_some() || !is_same && versions.into_iter().flatten().any(may_have_survivors) {
             self.regrouping.0.entry(prefix.to_vec()).or_default().needs_scan = true;
         }
     }
@@ -162,24 +133,36 @@ impl Replica {
         prefix: &[u8],
         pending: Pending,
     ) -> Result<(), StoreError> {
-        let rules = self.rules(overlay, prefix)?;
-        let successor_of = |entry: Written| rules.current.generation_of_entry(entry).filter(|now| *now != entry.life);
+        let mut rules = self.rules(overlay, prefix)?;
+        let successor_of =
+            |rules: &Object, entry: Written| rules.generation_of_entry(entry).filter(|now| *now != entry.life);
         let (mut successors, mut moved) = (BTreeSet::new(), Vec::new());
-        successors.extend(pending.survivors.into_iter().filter_map(successor_of));
+        for entry in pending.survivors {
+            rules.current.cover_entry(overlay, prefix, entry)?;
+            successors.extend(successor_of(&rules.current.known, entry));
+        }
+        rules.current.cover_generations(overlay, prefix, pending.copy.as_ref().map(|copy| &copy.generation))?;
         if pending.needs_scan && self.planted != InjectedBug::IndexesNotRegrouped {
-            let from = component_start(prefix, Component::Counter as u8);
-            try_scan(overlay, Space::Rows, &from, &after_components(prefix), |at, value| {
-                let (path, row) = decode_row(at, value)?;
-                successors.extend(row.unremoved_entries(&path).filter_map(successor_of));
+            let (overlay, from) = (&*overlay, component_start(prefix, Component::Counter as u8));
+            let mut skips = self.skips(overlay, prefix, Omit::Removed, None);
+            if !skips.is_active() {
+                rules.complete(overlay, prefix)?;
+            }
+            skips.scan(overlay, &from, &after_components(prefix), |path, row| {
+                rules.cover(overlay, prefix, [(&path, &row)])?;
+                let (current, committed) = (&rules.current.known, rules.committed());
+                successors.extend(row.unremoved_entries(&path).filter_map(|entry| successor_of(current, entry)));
                 if path.component >= Component::Field
-                    && row.entries(&path).any(|entry| {
-                        rules.current.generation_of_entry(entry) != rules.committed().generation_of_entry(entry)
-                    })
+                    && row.entries(&path).any(|it| current.generation_of_entry(it) != committed.generation_of_entry(it))
                 {
-                    moved.push((at.to_vec(), value.to_vec()));
+                    moved.push((row_key(prefix, &path), codec::encode(&row)));
                 }
                 Ok(true)
             })?;
+            self.clutter.put_back(skips);
+            if self.shows_clutter(rules.current.known.rows.iter(), now.wall_ms) {
+                self.clutter.add(prefix);
+            }
         }
         moved.into_iter().for_each(|(at, value)| overlay.put(Space::Rows, at, value));
 
@@ -187,12 +170,12 @@ impl Replica {
         if self.journal.is_some() {
             return Ok(());
         }
-        if let Some(copy) = pending.copy.filter(|copy| rules.current.expiry(copy.generation).is_none())
+        if let Some(copy) = pending.copy.filter(|copy| rules.current.known.expiry(copy.generation).is_none())
             && let Some((.., key, _)) = parse_row_key(&lookup_key(prefix, &Path::deadline(copy.generation)))
         {
             self.build_and_apply(overlay, now, &key, None, false, Hlc(0), |mint| vec![copy.mutation(mint.dot())])?;
         }
-        successors.retain(|generation| rules.current.expiry(*generation).is_none());
+        successors.retain(|generation| rules.current.known.expiry(*generation).is_none());
         for path in successors.into_iter().map(Path::deadline) {
             let Some((.., key, _)) = parse_row_key(&lookup_key(prefix, &path)) else { continue };
             self.build_and_apply(overlay, now, &key, None, false, Hlc(0), |mint| {

@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 
+use super::garbage::Omit;
 use super::log::log_entry;
 use super::{Location, Overlay, Replica};
 use crate::data::clock::Now;
@@ -133,7 +134,7 @@ impl Replica {
         let valued: Vec<&Effect> = valued.collect();
         let fields: Vec<Bytes> = valued.iter().filter_map(|effect| effect.path.field()).collect();
         let scope = if fields.is_empty() { Scope::Text } else { Scope::Fields(fields) };
-        let mut object = Object::new(self.read(overlay, &delta.key, &scope)?);
+        let mut object = Object::new(self.read_live(overlay, &delta.key, &scope, (Omit::Expired, now.wall_ms))?);
         let is_string = scope == Scope::Text;
         if is_string && self.mask(overlay, &delta.key)?.has_any(&NON_STRING) {
             let others = self.read_visible(overlay, &delta.key, now.wall_ms, COUNTED_MAX + 1)?;

@@ -16,9 +16,10 @@ use crate::data::path::{Component, Path, key_prefix, row_key, split_row_key};
 use crate::data::row::{Generation, Row, tally_is_live};
 use crate::data::types::Type;
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::garbage::{Omit, Skips};
 use crate::node::replica::ordered::score_index::member_rows;
 use crate::node::replica::read::page;
-use crate::node::replica::regroup::Rules;
+use crate::node::replica::rules::Rules;
 use crate::node::replica::{Overlay, Replica, get_row};
 use crate::storage::{Space, StoreError};
 use crate::wire::message::{Collection, PAGE_BYTES, Scope};
@@ -93,27 +94,42 @@ impl CachedCount {
     /// Counts the next page of committed entries.
     fn advance(
         &mut self,
-        committed: &Overlay,
+        overlay: &Overlay,
         prefix: &[u8],
         of: Collection,
-        rules: &Rules,
+        rules: &mut Rules,
     ) -> Result<bool, StoreError> {
         let Some(from) = self.cursor else { return Ok(true) };
         let (scope, mut rows) = (Scope::Page { of, from, upto: None, limit: STEP_ENTRIES }, Vec::new());
         for component in of.components() {
-            page(committed, prefix, *component, (from, None), STEP_ENTRIES, &mut rows)?;
+            page(
+                &Overlay::new(overlay.store()),
+                &mut Skips::default(),
+                prefix,
+                *component,
+                (from, None),
+                STEP_ENTRIES,
+                &mut rows,
+            )?;
         }
         self.cursor = scope.end(rows.iter().map(|(path, row)| (path, row)));
         scope.cut(&mut rows);
         let mut entries: BTreeMap<Bytes, Object> = BTreeMap::new();
         for (path, row) in rows {
+            rules.cover(overlay, prefix, [(&path, &row)])?;
             entries.entry(name_of(&path)).or_default().rows.insert(path, row);
         }
         Ok(entries.into_iter().all(|(name, rows)| self.add(of, &name, &rules.committed().regrouped(rows), 1)))
     }
 
     /// Applies the changes of the current batch.
-    fn follow(&mut self, overlay: &Overlay, prefix: &[u8], of: Collection, rules: &Rules) -> Result<bool, StoreError> {
+    fn follow(
+        &mut self,
+        overlay: &Overlay,
+        prefix: &[u8],
+        of: Collection,
+        rules: &mut Rules,
+    ) -> Result<bool, StoreError> {
         let mut names = BTreeSet::new();
         for (_, component, member) in overlay.written_keys(Space::Rows, prefix).filter_map(split_row_key) {
             let path = Path::new(component, Bytes::copy_from_slice(member));
@@ -124,14 +140,16 @@ impl CachedCount {
         }
         let committed = Overlay::new(overlay.store());
         for name in names {
-            for (rows, rules, change) in [(&committed, rules.committed(), -1), (overlay, &rules.current, 1)] {
+            for (rows, change) in [(&committed, -1), (overlay, 1)] {
                 let rows = match of {
-                    Collection::Fields => member_rows(rows, prefix, &name, self.has_counters)?,
+                    Collection::Fields => member_rows(rows, &mut Skips::default(), prefix, &name, self.has_counters)?,
                     Collection::Members => {
                         let path = Path::new(Component::Member, name.clone());
                         Object::new(get_row(rows, &row_key(prefix, &path))?.map(|row| (path, row)))
                     }
                 };
+                rules.cover(overlay, prefix, &rows.rows)?;
+                let rules = if change < 0 { rules.committed() } else { &rules.current.known };
                 if !self.add(of, &name, &rules.regrouped(rows), change) {
                     return Ok(false);
                 }
@@ -173,7 +191,8 @@ impl CountCache {
         written.dedup();
         for (prefix, of) in written.into_iter().flat_map(|it| [(it, Collection::Members), (it, Collection::Fields)]) {
             if self.by_prefix[of as usize].get_mut(prefix).is_some_and(|it| {
-                replica.rules(overlay, prefix).and_then(|rules| it.follow(overlay, prefix, of, &rules)) != Ok(true)
+                replica.rules(overlay, prefix).and_then(|mut rules| it.follow(overlay, prefix, of, &mut rules))
+                    != Ok(true)
             }) {
                 self.take(prefix, of);
             }
@@ -198,13 +217,18 @@ impl Replica {
             return Ok(Counted::Unknown);
         }
         let prefix = key_prefix(partition, key);
-        let mut count = match self.count_cache.take(&prefix, of) {
+        let cached = self.count_cache.take(&prefix, of);
+        let skips = self.skips(overlay, &prefix, Omit::Expired, Some(as_of.wall_ms));
+        if skips.is_active() && !self.has_more_unskipped(overlay, &prefix, skips, small, PAGE_BYTES)? {
+            return Ok(Counted::Unknown);
+        }
+        let mut count = match cached {
             Some(count) => count,
             None if !self.has_more_entries(overlay, key, small, PAGE_BYTES)? => return Ok(Counted::Unknown),
             None => CachedCount { cursor: Some(0), groups: BTreeMap::new(), has_counters: false, last_use: 0 },
         };
-        let rules = self.rules(overlay, &prefix)?;
-        if !count.advance(&Overlay::new(overlay.store()), &prefix, of, &rules)? {
+        let mut rules = self.rules(overlay, &prefix)?;
+        if !count.advance(overlay, &prefix, of, &mut rules)? {
             return Ok(Counted::Unknown);
         }
         self.count_cache.uses += 1;
@@ -212,10 +236,11 @@ impl Replica {
         if count.cursor.is_some() {
             return Ok(Counted::Unfinished);
         }
-        if !count.follow(overlay, &prefix, of, &rules)? {
+        if !count.follow(overlay, &prefix, of, &mut rules)? {
             return Ok(Counted::Unknown);
         }
-        let mut expiries = rules.current;
+        rules.current.cover_generations(overlay, &prefix, count.groups.keys().flat_map(|group| group.1.iter()))?;
+        let mut expiries = rules.current.known;
         expiries.end_by(as_of);
         let is_live = |generations: &[Generation]| {
             generations.iter().any(|generation| expiries.is_alive(*generation, None, as_of.wall_ms))

@@ -12,13 +12,17 @@ use crate::data::mutation::{Effect, Mutation};
 use crate::data::op::Key;
 use crate::data::path::{Component, Path, key_prefix, parse_row_key, row_key};
 use crate::data::row::{Generation, Put, Row};
+use crate::data::types::Type;
 use crate::node::gc_watermark::GcBounds;
+use crate::node::replica::garbage::Omit;
 use crate::node::replica::keys::{after_components, component_start};
 use crate::node::replica::log::log_entry;
-use crate::node::replica::regroup::stored_rules;
-use crate::node::replica::{Overlay, Replica, decode_row, get_row, try_scan};
+use crate::node::replica::rules::Rulebook;
+use crate::node::replica::{Overlay, Replica, get_row};
 use crate::node::types::generation_pool::started_generation;
+use crate::node::types::mutations::Mutations;
 use crate::storage::{Space, StoreError};
+use crate::wire::message::row_bytes;
 
 /// One step of a sweep visits at most this many notes.
 const NOTES_MAX: usize = 16;
@@ -201,20 +205,25 @@ impl Replica {
             |removes| Pass { removes, from: component_start(&prefix, Component::Flag as u8), has_entries: false };
         let Pass { removes, from, mut has_entries } = pass.unwrap_or_else(|| start(false));
         let (mut rows, mut bytes, mut next) = (Vec::new(), 0, None);
-        try_scan(overlay, Space::Rows, &from, &after_components(&prefix), |at, value| {
+        let mut skips = self.skips(overlay, &prefix, Omit::Removed, None);
+        skips.scan(overlay, &from, &after_components(&prefix), |path, row| {
             if rows.len() >= ROWS_MAX || bytes >= BYTES_MAX {
-                next = Some(at.to_vec());
+                next = Some(row_key(&prefix, &path));
             } else {
-                bytes += at.len() + value.len();
-                rows.push(decode_row(at, value)?);
+                bytes += prefix.len() + row_bytes(&path, &row);
+                rows.push((path, row));
             }
             Ok(next.is_none())
         })?;
-        let (mut effects, mut traced) = (Vec::new(), 0);
-        let rules = stored_rules(overlay, &prefix)?;
+        self.clutter.put_back(skips);
+        let (mut effects, mut resets, mut traced) = (Vec::new(), Vec::new(), 0);
+        let mut rules = Rulebook::partial(Default::default());
+        rules.cover_generations(overlay, &prefix, [&generation])?;
         for (path, row) in rows {
-            // Counter rows stay, so they matter only as evidence about the fields before them.
-            if path.component.counts() && !has_entries {
+            // The increments of a score are reset, which takes them out of the score index. Other counter rows matter only as
+            // evidence about the fields before them.
+            let is_score = path.component == Component::FieldCounter && Type::of_path(&path) == Some(Type::SortedSet);
+            if path.component.counts() && !is_score && !has_entries {
                 next = Some(component_start(&prefix, Component::Member as u8));
                 break;
             }
@@ -224,10 +233,16 @@ impl Replica {
             }
             let mut dots = content_of(&path, &row, generation);
             if removes {
-                let survives =
-                    |dot: Dot| row.entries(&path).any(|entry| entry.dot == dot && rules.lineage(entry).count() > 1);
+                let survives = |dot: Dot| {
+                    row.entries(&path).any(|entry| entry.dot == dot && rules.known.lineage(entry).count() > 1)
+                };
+                let count = dots.len();
                 dots.retain(|dot| sweep.may_remove(*dot) && !survives(*dot));
-                effects.extend((!dots.is_empty()).then_some(Effect { path, removes: dots, put: None }));
+                if !is_score {
+                    effects.extend((!dots.is_empty()).then_some(Effect { path, removes: dots, put: None }));
+                } else if count > 0 && dots.len() == count {
+                    resets.extend(Effect::reset(&path, &row));
+                }
             } else if !dots.is_empty() {
                 has_entries = true;
                 if !sweep.is_new(overlay, &path, &row, dots, &mut traced)? {
@@ -235,10 +250,13 @@ impl Replica {
                 }
             }
         }
-        if !effects.is_empty() {
-            sweep.removed += effects.len() as u64;
+        if !effects.is_empty() || !resets.is_empty() {
+            sweep.removed += (effects.len() + resets.len()) as u64;
             self.build_and_apply(overlay, now, key, None, false, Hlc(0), |mint| {
-                vec![Mutation { dot: mint.dot(), effects }]
+                let mut out = Mutations::new(mint);
+                out.chunked(effects);
+                out.floors(resets);
+                out.list
             })?;
         }
         Ok(next.map(|from| Pass { removes, from, has_entries }).or_else(|| has_entries.then(|| start(true))))

@@ -22,7 +22,7 @@ use crate::data::row::{Deadline, Generation, Put, Row, tally_is_live};
 use crate::node::gc_watermark::GcBounds;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::keys::upper_bound;
-use crate::node::replica::regroup::stored_rules;
+use crate::node::replica::rules::stored_rules;
 use crate::node::replica::{Overlay, Replica, decode_row, get_row, try_scan};
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;

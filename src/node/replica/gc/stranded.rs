@@ -14,7 +14,7 @@ use crate::data::op::Key;
 use crate::data::path::{Path, key_prefix, row_key};
 use crate::data::row::{Generation, Put, Row};
 use crate::node::gc_watermark::GcBounds;
-use crate::node::replica::regroup::stored_rules;
+use crate::node::replica::rules::stored_rules;
 use crate::node::replica::{Overlay, Replica, get_row};
 use crate::storage::{Space, StoreError};
 

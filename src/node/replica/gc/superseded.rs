@@ -9,7 +9,7 @@ use crate::data::path::{Component, row_key};
 use crate::data::row::Row;
 use crate::node::gc_watermark::GcBounds;
 use crate::node::replica::keys::{after_components, component_start};
-use crate::node::replica::regroup::stored_rules;
+use crate::node::replica::rules::stored_rules;
 use crate::node::replica::{Overlay, decode_row, get_row, try_scan};
 use crate::storage::{Space, StoreError};
 use crate::wire::codec;

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::heads::Head;
 use super::list_index::row_in;
 use super::score_index::{generation_start, has_entries, sorted_section};
 use super::score_read::Found;
@@ -13,6 +14,7 @@ use crate::data::path::{Component, key_prefix, split_row_key};
 use crate::data::sorted::{Range, Selection};
 use crate::data::types::Type;
 use crate::node::replica::direct::only_value;
+use crate::node::replica::rules::Rulebook;
 use crate::node::replica::{Overlay, Replica};
 use crate::storage::{Space, StoreError};
 use crate::wire::carriers::scope::Window;
@@ -21,14 +23,24 @@ use crate::wire::carriers::scope::Window;
 const ENTRIES_MAX: u64 = 1_024;
 
 impl Replica {
-    /// Returns the key's expiry rows as they apply, or the error that has left the indexes incomplete.
-    fn expiries(&mut self, overlay: &Overlay, key: &Key, prefix: &[u8], as_of: AsOf) -> Result<Object, StoreError> {
+    /// Returns the expiry rows of the generations in `head` as they apply, or the error that has left the indexes incomplete.
+    fn expiries(
+        &mut self,
+        overlay: &Overlay,
+        key: &Key,
+        prefix: &[u8],
+        head: &Head,
+        as_of: AsOf,
+    ) -> Result<Object, StoreError> {
         self.scores.failure.clone().map_or(Ok(()), Err)?;
-        let (mask, mut rows) = (self.mask(overlay, key)?, Vec::new());
-        self.deadlines(overlay, prefix, mask, &mut rows)?;
-        let mut expiries = Object::new(rows);
-        expiries.end_by(as_of);
-        Ok(expiries)
+        if !self.mask(overlay, key)?.has_any(&[Component::Deadline]) {
+            return Ok(Object::default());
+        }
+        let mut rules = Rulebook::load(overlay, prefix)?;
+        let chained = head.chains().iter().flat_map(|chain| chain.generations.iter());
+        rules.cover_generations(overlay, prefix, chained.chain(head.generations()))?;
+        rules.known.end_by(as_of);
+        Ok(rules.known)
     }
 
     pub(in crate::node::replica) fn answer_from_list_index(
@@ -45,7 +57,8 @@ impl Replica {
             _ => return Ok(None),
         };
         let prefix = key_prefix(self.partition_of(key), key);
-        let (expiries, head) = (self.expiries(overlay, key, &prefix, as_of)?, self.list_head(overlay, &prefix)?);
+        let head = self.list_head(overlay, &prefix)?;
+        let expiries = self.expiries(overlay, key, &prefix, &head, as_of)?;
         let mut live = head
             .chains()
             .iter()
@@ -97,7 +110,8 @@ impl Replica {
             return Ok(None);
         }
         let prefix = key_prefix(self.partition_of(key), key);
-        let (expiries, head) = (self.expiries(overlay, key, &prefix, as_of)?, self.sorted_head(overlay, &prefix)?);
+        let head = self.sorted_head(overlay, &prefix)?;
+        let expiries = self.expiries(overlay, key, &prefix, &head, as_of)?;
         let mut live = head.generations().iter().filter(|it| expiries.is_alive(**it, None, as_of.wall_ms));
         let (Some(generation), None, false) = (live.next(), live.next(), head.has_unsorted()) else { return Ok(None) };
         let (range, reverse, limit) = (selection.range.clone(), selection.reverse, ranks.end.min(ENTRIES_MAX) as u32);

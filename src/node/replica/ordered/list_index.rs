@@ -27,6 +27,7 @@ use crate::data::object::Object;
 use crate::data::row::{Generation, Row};
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replica::arena::Arena;
+use crate::node::replica::rules::Rulebook;
 use crate::node::replica::{Overlay, Replica, corrupt, decode};
 use crate::ring::record::PROVENANCE_VERSION;
 use crate::storage::{Space, StoreError};
@@ -196,16 +197,19 @@ impl Replica {
         overlay: &mut Overlay,
         prefix: &[u8],
         changed: &[(Bytes, Bytes)],
-        rules: &Object,
+        rules: &mut Rulebook,
     ) -> Result<(), StoreError> {
         let mut chains = self.list_head(overlay, prefix)?.chains().to_vec();
         for chain in &mut chains {
             self.unindex(overlay, prefix, chain, changed)?;
         }
         for (id, at) in changed {
-            if let Some(row) = overlay.get(Space::Rows, at)?
-                && let Some(indexed) = Indexed::of(&decode(&row, "a row")?, rules)
-            {
+            let Some(row) = overlay.get(Space::Rows, at)? else { continue };
+            let decoded: Row = decode(&row, "a row")?;
+            if !rules.is_whole() {
+                rules.cover(overlay, prefix, [(&list::path(id), &decoded)])?;
+            }
+            if let Some(indexed) = Indexed::of(&decoded, &rules.known) {
                 let (key, value) = add(&mut self.arena, &mut chains, prefix, id, indexed, &row);
                 overlay.put(Space::Meta, key, value);
             }

@@ -11,12 +11,13 @@ use crate::data::collect::CollectTree;
 use crate::data::context::{Context, Interval};
 use crate::data::id::Dot;
 use crate::data::list::{self, End};
-use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::path::{Path, key_prefix, row_key};
 use crate::data::row::{Generation, Row};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::garbage::Abridgement;
 use crate::node::replica::log::log_entry;
+use crate::node::replica::rules::Rulebook;
 use crate::node::replica::{Overlay, Replica, decode};
 use crate::storage::StoreError;
 use crate::wire::carriers::stretch::{Change, Outline, Stretch};
@@ -32,15 +33,15 @@ impl Replica {
         overlay: &Overlay,
         key: &Key,
         stretch: &Stretch,
+        how: Option<Abridgement>,
     ) -> Result<Vec<(Path, Row)>, StoreError> {
         if let Some(failure) = &self.scores.failure {
             return Err(failure.clone());
         }
-        let (prefix, mask) = (key_prefix(self.partition_of(key), key), self.mask(overlay, key)?);
-        let mut reply = Vec::new();
-        self.deadlines(overlay, &prefix, mask, &mut reply)?;
-        let rules = &Object::new(reply.clone());
-        let stretch = &Stretch { expired: self.skipped(&stretch.expired, rules), ..stretch.clone() };
+        let prefix = key_prefix(self.partition_of(key), key);
+        let rules = &mut self.listed_rules(overlay, key, &prefix, how)?;
+        rules.cover_generations(overlay, &prefix, &stretch.expired)?;
+        let stretch = &Stretch { expired: self.skipped(&stretch.expired, &rules.known), ..stretch.clone() };
         let (entries, mut outline) = self.first_entries(overlay, &prefix, stretch, rules)?;
         let (mut rows, mut bytes) = (BTreeMap::new(), 0);
         for (ListEntry { id, value }, count) in entries.iter().zip(1..) {
@@ -70,6 +71,7 @@ impl Replica {
             rows.extend(element);
         }
         outline.changes.take_if(|_| changed_bytes > PAGE_BYTES);
+        let mut reply = Vec::from_iter(std::mem::take(&mut rules.known.rows));
         reply.push(outline.row());
         reply.extend(rows);
         Ok(reply)
@@ -82,11 +84,12 @@ impl Replica {
         overlay: &Overlay,
         prefix: &[u8],
         stretch: &Stretch,
-        rules: &Object,
+        rules: &mut Rulebook,
     ) -> Result<(Vec<ListEntry>, Outline), StoreError> {
         let changed: BTreeSet<Bytes> = pending_elements(overlay, prefix).map(|(id, _)| id).collect_tree();
         let (mut entries, mut length, mut digest) = (Vec::new(), 0, 0);
         let head = self.list_head(overlay, prefix)?;
+        rules.cover_generations(overlay, prefix, head.chains().iter().flat_map(|chain| chain.generations.iter()))?;
         for chain in head.chains().iter().filter(|chain| is_live(&chain.generations, stretch)) {
             (length, digest) = (length + chain.length, digest ^ chain.digest);
             let mut count = stretch.limit.max(1) as usize + 1;
@@ -106,7 +109,8 @@ impl Replica {
         }
         for id in changed {
             if let Some((_, row)) = self.element(overlay, prefix, &id, None, stretch, rules)? {
-                (length, digest) = (length + 1, digest ^ Indexed::of(&row, rules).map_or(0, |indexed| indexed.hash));
+                (length, digest) =
+                    (length + 1, digest ^ Indexed::of(&row, &rules.known).map_or(0, |indexed| indexed.hash));
                 entries.extend(stretch.contains(&id, None).then_some(ListEntry { id, value: Bytes::new() }));
             }
         }
@@ -125,13 +129,15 @@ impl Replica {
         id: &[u8],
         copy: Option<&[u8]>,
         stretch: &Stretch,
-        rules: &Object,
+        rules: &mut Rulebook,
     ) -> Result<Option<(Path, Row)>, StoreError> {
         let path = list::path(id);
         let row: Option<Row> = match copy {
             Some(copy) => Some(decode(copy, "a row")?),
             None => self.row(overlay, &row_key(prefix, &path))?,
         };
+        rules.cover(overlay, prefix, row.as_ref().map(|row| (&path, row)))?;
+        let rules = &rules.known;
         Ok(row
             .filter(|row| {
                 stretch.expired.is_empty() && rules.rows.is_empty()

@@ -31,15 +31,16 @@ use crate::data::id::{Dot, Incarnation, Partition};
 use crate::data::object::Object;
 use crate::data::op::Key;
 use crate::data::path::{
-    Component, KeyPrefix, Path, field_prefix, key_prefix, lookup_key, parse_row_key, row_key, row_prefix, split_row_key,
+    Component, KeyPrefix, Path, field_prefix, key_prefix, lookup_key, row_key, row_prefix, split_row_key,
 };
 use crate::data::row::{Deadline, Generation, Row, tally_is_live};
 use crate::data::sorted::{self, Position};
 use crate::data::types::{FIELD_COMPONENTS, RESERVED, Type};
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::replica::garbage::{Omit, Skips};
 use crate::node::replica::keys::{tagged, upper_bound};
-use crate::node::replica::regroup::Rules;
-use crate::node::replica::{Overlay, Replica, corrupt, decode, get_row};
+use crate::node::replica::rules::Rules;
+use crate::node::replica::{Overlay, Replica, get_row};
 use crate::ring::record::PROVENANCE_VERSION;
 use crate::storage::{INDEX_TAG, Space, StoreError};
 
@@ -142,7 +143,7 @@ impl Replica {
             }
             // After an error of the engine, the store refuses the commit. A damaged row fails the next read of the
             // index, and must not keep the other members from being indexed.
-            if let Err(error) = self.index_field(overlay, &prefix, &field, paths, &rules.1) {
+            if let Err(error) = self.index_field(overlay, &prefix, &field, paths, &mut rules.1) {
                 self.scores.failure = Some(error);
             }
         }
@@ -151,8 +152,8 @@ impl Replica {
             ids.sort_unstable();
             let Some(prefix) = row_prefix(&ids[0].1) else { continue };
             self.scores.in_use.insert(Partition(u16::from_be_bytes([prefix[0], prefix[1]])), true);
-            let rules = self.rules_to_index(overlay, prefix);
-            if let Err(error) = self.index_list(overlay, prefix, ids, &rules.current) {
+            let mut rules = self.rules_to_index(overlay, prefix);
+            if let Err(error) = self.index_list(overlay, prefix, ids, &mut rules.current) {
                 self.scores.failure = Some(error);
             }
         }
@@ -170,12 +171,20 @@ impl Replica {
         prefix: &[u8],
         field: &Bytes,
         paths: Paths,
-        rules: &Rules,
+        rules: &mut Rules,
     ) -> Result<(), StoreError> {
         let may_count = paths.iter().any(|path| path.component.counts())
             || self.known_mask(overlay, prefix).is_none_or(|mask| mask.has_any(&FIELD_COMPONENTS[1..]));
-        let mut object = member_rows(overlay, prefix, field, may_count)?;
-        let regrouped = (!rules.current.rows.is_empty()).then(|| rules.current.regrouped(object.clone()));
+        let changes_retry = paths.iter().any(|path| path.component == Component::FieldRetry);
+        let mut skips = if changes_retry { Skips::default() } else { self.skips(overlay, prefix, Omit::Removed, None) };
+        let mut object = member_rows(overlay, &mut skips, prefix, field, may_count)?;
+        self.clutter.put_back(skips);
+        if self.shows_clutter(object.rows.iter(), 0) {
+            self.clutter.add(prefix);
+        }
+        rules.cover(overlay, prefix, &object.rows)?;
+        let current = &rules.current.known;
+        let regrouped = (!current.rows.is_empty()).then(|| current.regrouped(object.clone()));
         let new = entries(prefix, field, regrouped.as_ref().unwrap_or(&object));
         for path in paths {
             let at = lookup_key(prefix, &path);
@@ -188,6 +197,7 @@ impl Replica {
                 None => object.rows.remove(&path),
             };
         }
+        rules.cover(overlay, prefix, &object.rows)?;
         let old = entries(prefix, field, &rules.committed().regrouped(object));
         let is_legacy = self.cluster_version < PROVENANCE_VERSION;
         let twin = |key: &[u8]| if is_legacy { legacy::descending(prefix, key) } else { None };
@@ -252,6 +262,7 @@ pub(super) fn pending(overlay: &Overlay, within: &[u8]) -> BTreeMap<(KeyPrefix, 
 /// Reads the rows of one field. `may_count` is false if the key certainly has no increments.
 pub(in crate::node::replica) fn member_rows(
     overlay: &Overlay,
+    skips: &mut Skips,
     prefix: &[u8],
     field: &Bytes,
     may_count: bool,
@@ -259,17 +270,16 @@ pub(in crate::node::replica) fn member_rows(
     let path = Path::new(Component::Field, field.clone());
     let (row, mut object) = (get_row(overlay, &lookup_key(prefix, &path))?, Object::default());
     object.rows.extend(row.map(|row| (path, row)));
-    for component in FIELD_COMPONENTS[1..].iter().filter(|_| may_count) {
-        let from = row_key(prefix, &Path::new(*component, field_prefix(field)));
-        let mut stored = Vec::new();
-        overlay.scan(Space::Rows, &from, &upper_bound(&from), &mut |at, value| {
-            stored.push((parse_row_key(at), decode::<Row>(value, "a row")));
-            true
+    let mut none = Skips::default();
+    for component in [Component::FieldRetry, Component::FieldCounter].into_iter().filter(|_| may_count) {
+        let from = row_key(prefix, &Path::new(component, field_prefix(field)));
+        // A retried increment may depend on a removed tally.
+        let has_retries = object.of(Component::FieldRetry).next().is_some();
+        let skips = if has_retries { &mut none } else { &mut *skips };
+        skips.scan(overlay, &from, &upper_bound(&from), |path, row| {
+            object.rows.insert(path, row);
+            Ok(true)
         })?;
-        for (parsed, row) in stored {
-            let (.., path) = parsed.ok_or_else(|| corrupt("a row key"))?;
-            object.rows.insert(path, row?);
-        }
     }
     Ok(object)
 }

@@ -17,6 +17,7 @@ use crate::data::path::{Path, key_prefix};
 use crate::data::row::Row;
 use crate::data::sorted::{self, Position, Range};
 use crate::data::types::FIELD_COMPONENTS;
+use crate::node::replica::garbage::{Abridgement, Omit};
 use crate::node::replica::keys::upper_bound;
 use crate::node::replica::{Overlay, Replica, corrupt};
 use crate::storage::{Space, StoreError};
@@ -47,18 +48,19 @@ impl Replica {
         overlay: &Overlay,
         key: &Key,
         window: &Window,
+        how: Option<Abridgement>,
     ) -> Result<Vec<(Path, Row)>, StoreError> {
         if let Some(failure) = &self.scores.failure {
             return Err(failure.clone());
         }
         let prefix = key_prefix(self.partition_of(key), key);
-        let rules = self.rules(overlay, &prefix)?.current;
-        let expired = self.skipped(&window.expired, &rules);
+        let (mut rules, head) = (self.listed_rules(overlay, key, &prefix, how)?, self.sorted_head(overlay, &prefix)?);
+        rules.cover_generations(overlay, &prefix, head.generations().iter().chain(&window.expired))?;
+        let expired = self.skipped(&window.expired, &rules.known);
         let changed: BTreeSet<Bytes> = pending(overlay, &prefix).into_keys().map(|(_, field)| field).collect_tree();
         // Members that the current batch has changed may have left the window, so the scan lists as many more.
         let wider = Window { limit: window.limit.saturating_add(changed.len() as u32), ..window.clone() };
         let mut found = Found { unsure: changed, ..Found::default() };
-        let head = self.sorted_head(overlay, &prefix)?;
         for generation in head.generations().iter().filter(|generation| !expired.contains(generation)) {
             found.scan(overlay, &generation_start(&prefix, *generation), &wider)?;
         }
@@ -74,13 +76,13 @@ impl Replica {
             positions.retain(|position| !unsure.contains(&sorted::field(&position.member)));
         }
         let may_count = self.mask(overlay, key)?.has_any(&FIELD_COMPONENTS[1..]);
+        let mut skips = self.skips(overlay, &prefix, Omit::Removed, None);
         for field in &unsure {
-            positions.extend(position_without(
-                &rules.regrouped(member_rows(overlay, &prefix, field, may_count)?),
-                field,
-                &expired,
-            ));
+            let rows = member_rows(overlay, &mut skips, &prefix, field, may_count)?;
+            rules.cover(overlay, &prefix, &rows.rows)?;
+            positions.extend(position_without(&rules.known.regrouped(rows), field, &expired));
         }
+        self.clutter.put_back(skips);
         let mut end = window.earliest(ends.into_iter());
         positions.retain(|position| window.contains(position, end.as_ref()));
         window.sort(&mut positions);
@@ -91,7 +93,14 @@ impl Replica {
         }
         let listed = positions.iter().filter(|_| !window.counts_only);
         let fields = listed.map(|position| sorted::field(&position.member)).collect();
-        let mut rows = self.read(overlay, key, &Scope::Fields(fields))?;
+        let mut rows = match how {
+            // The reader must learn of every expiry on which the positions depend.
+            Some(how) => {
+                rules.known.rows.extend(self.read_abridged(overlay, key, &Scope::Fields(fields), how)?);
+                Vec::from_iter(rules.known.rows)
+            }
+            None => self.read(overlay, key, &Scope::Fields(fields))?,
+        };
         let names = positions.iter().fold(0, |names, position| names ^ hash64(&position.member));
         rows.push(Summary { count: positions.len() as u64, names, end }.row());
         rows.sort_by(|(one, _), (two, _)| one.cmp(two));

@@ -159,7 +159,7 @@ impl Replica {
             self.objects.forget(partitions);
             partitions.iter().for_each(|partition| self.kinds.forget(*partition));
             self.scores.forget(partitions);
-            (self.bookmarks, self.count_cache) = Default::default();
+            (self.bookmarks, self.clutter, self.count_cache) = Default::default();
         }
     }
 
