@@ -48,8 +48,13 @@ impl Request {
 
     /// Returns the reply for `caller`, who sees only the channels that it may use.
     pub async fn run(self, server: &Server, caller: Option<Caller>, terms: RequestOptions) -> Answer {
+        Ok(self.start(server, terms).await?.reply(caller, terms).await)
+    }
+
+    /// Sends the request once the node's links have capacity for it.
+    pub async fn start(self, server: &Server, terms: RequestOptions) -> Result<Sent, ErrorReply> {
         pace(server.node(), terms).await;
-        Ok(self.send(&server.broker, server.node())?.reply(caller, terms).await)
+        self.send(&server.broker, server.node())
     }
 
     pub fn send(self, broker: &Broker, node: Option<Handle>) -> Result<Sent, ErrorReply> {

@@ -15,6 +15,7 @@ use crate::api::resp::keys::{paged_read, paged_removal};
 use crate::api::resp::plan::{Plan, RequestOptions};
 use crate::api::resp::pop::Source;
 use crate::api::resp::protocol::outcome::{Answer, ErrorReply, cluster_failure};
+use crate::api::resp::pubsub;
 use crate::data::choices::Choices;
 use crate::data::consistency::{Level, Receipt};
 use crate::data::op::{Key, Op, Outcome, Request, RequestError, Response};
@@ -38,6 +39,8 @@ pub(super) struct Remaining {
     /// Each command comes with its index in the transaction, and so does each answer.
     pub steps: VecDeque<(usize, ReadyCommand)>,
     pub answers: VecDeque<(usize, Answer)>,
+    /// The messages that have been sent. Their receivers are counted at the end, so that they share one round trip.
+    pub published: Vec<(usize, pubsub::request::Sent, RequestOptions)>,
     /// Set if the transaction is queued at its keys, and gets each with its first bundle there.
     pub stamp: Option<u64>,
     /// The commands with a lower index are sent one by one.
@@ -46,7 +49,7 @@ pub(super) struct Remaining {
 
 impl Remaining {
     pub fn new(steps: Vec<(usize, ReadyCommand)>) -> Self {
-        Self { steps: steps.into(), answers: VecDeque::new(), stamp: None, bundled_from: 0 }
+        Self { steps: steps.into(), answers: VecDeque::new(), published: Vec::new(), stamp: None, bundled_from: 0 }
     }
 }
 
@@ -230,7 +233,8 @@ impl Runner {
     /// needs all keys, so that messages leave in the order of their transactions.
     fn mark_releases(&self, commands: &mut [Command], remaining: &Remaining) {
         let (Some(locks), Some(first), count) = (&self.locks, commands.first(), commands.len()) else { return };
-        let may_release = remaining.stamp.is_some() || locks.route.may_release(slot(&first.key.bytes));
+        let may_release = remaining.published.is_empty()
+            && (remaining.stamp.is_some() || locks.route.may_release(slot(&first.key.bytes)));
         for command in commands {
             let is_finished = remaining.steps.iter().skip(count).all(|(_, later)| match &later.work {
                 Work::Plan(Plan::Now(_)) => true,

@@ -1,5 +1,7 @@
 //! Decides the isolation of a transaction, and runs its commands.
 
+use futures_util::future::join_all;
+
 use super::bundle::Remaining;
 use super::locks::has_multi_key_units;
 use super::order::{self, CANNOT_OPT_OUT, Leeway, Order, common_slot, cross_slot, has_policy};
@@ -21,6 +23,8 @@ use crate::host::clock::mono_us;
 /// A transaction on several keys takes no locks if it has more keys or more commands than this. Clients load data with such
 /// transactions, and other commands on their keys would time out.
 const ISOLATED_MAX: usize = 256;
+/// The most messages of one transaction that await their counts together. Each further one takes its own round trip.
+const PUBLISHED_MAX: usize = 1_024;
 /// A reply of at most this size is kept even if the transaction's reply is over its size limit.
 const SMALL_REPLY_BYTES: usize = 1 << 10;
 
@@ -219,6 +223,17 @@ impl Runner {
                         self.held_messages.push(HeldMessage { request, terms, reply_at: Some(at) });
                         (at, Ok(Frame::Null))
                     }
+                    Some((at, ReadyCommand { work: Work::Publish(request), terms, .. }))
+                        if request.publication().is_some() && remaining.published.len() < PUBLISHED_MAX =>
+                    {
+                        match Box::pin(request.start(&self.server, terms)).await {
+                            Ok(sent) => {
+                                remaining.published.push((at, sent, terms));
+                                (at, Ok(Frame::Null))
+                            }
+                            Err(error) => (at, Err(error)),
+                        }
+                    }
                     Some((at, step)) => (at, Box::pin(self.step(step)).await),
                     None => break,
                 },
@@ -238,6 +253,13 @@ impl Runner {
                     Frame::error(format!("ERR not executed, because command {} of the transaction failed", at + 1));
                 remaining.steps.drain(..).for_each(|(later, _)| replies[later] = skipped.clone());
             }
+        }
+        let mut counts = Vec::new();
+        for (at, sent, terms) in remaining.published {
+            counts.push(async move { (at, sent.reply(None, terms).await) });
+        }
+        for (at, count) in join_all(counts).await {
+            replies[at] = count;
         }
         Ok(Frame::Array(replies))
     }
