@@ -269,6 +269,7 @@ injected_bugs! {
     SentRoundsJoined = 187, "sent_rounds_joined": "a request uses only a question that was sent after its arrival";
     RollbacksKeepDots = 132, "rollbacks_keep_dots": "a bundle that is rolled back leaves no dot";
     OwnersNotProbed = 133, "owners_not_probed": "a bundle goes only to an owner that was just heard";
+    LocalQuorumsLeaveZone = 239, "local_quorums_leave_zone": "a request at local-quorum has its first owner in its client's zone";
     StampsIgnored = 134, "stamps_ignored": "transactions get all their keys in the order of their final stamps";
     TurnsUnordered = 210, "turns_unordered": "a unit waits for its declared keys in one fixed order";
     CyclesKept = 211, "cycles_kept": "units that wait for each other's computed keys break the cycle";

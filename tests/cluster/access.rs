@@ -18,7 +18,7 @@ const LONGEST: Duration = Duration::from_secs(240);
 /// The commands that a user without rights may run. They concern only the connection or the layout.
 const OPEN_COMMANDS: &str = "asking auth command discard echo exec hello multi ping punsubscribe quit readonly \
      readwrite reset select sunsubscribe time tw.consistency tw.help tw.id tw.receipt tw.session tw.with unsubscribe \
-     unwatch wait";
+     unwatch wait role sentinel";
 
 /// Starts a finalized cluster in which `default` has the password `root`.
 async fn start(nodes: u16) -> Cluster {

@@ -28,3 +28,17 @@ fn cluster_clients_recover_with_the_default_error_codes() {
 fn cluster_clients_recover_with_retry_prefixes() {
     assert_starts(&fail_over("retry_prefixes = true"), "-CLUSTERDOWN NOREPLICAS ");
 }
+
+#[test]
+fn a_node_that_a_fallback_level_lets_serve_offers_itself() {
+    let cluster = Cluster::start_with_faults("");
+    cluster.operate("policy add --prefix cart: --fallback one");
+    cluster.operate("faults cut n1 n2,n3 --for 120s");
+    let mut resp = cluster.resp(1);
+    until("n1 sees its peers as down", || resp.line("CLUSTER NODES").matches(",fail").count() == 2);
+    assert!(resp.line("CLUSTER INFO").contains("cluster_state:ok"));
+    let port = cluster.port(1);
+    assert_starts(&resp.line("CLUSTER SLOTS"), &format!("[[:0, :16383, [127.0.0.1, :{port},"));
+    assert_eq!(resp.line("SENTINEL get-master-addr-by-name mymaster"), format!("[127.0.0.1, {port}]"));
+    assert_eq!(resp.line("SADD cart:ada milk"), ":1");
+}

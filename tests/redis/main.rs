@@ -22,6 +22,7 @@
 //!  pipelines    ordering within a connection, inline commands
 //!  clients      redis-py and redis-benchmark
 //!  failover     cluster clients and a node that is cut off
+//!  zones        transactions at `local-quorum`
 //!  resize       cluster clients and a layout change
 //!  manual       the `redis` examples in README.md and docs/
 //!  access       TLS, passwords, the connection limit
@@ -63,3 +64,4 @@ mod tables;
 mod tidewater;
 mod unit_options;
 mod units;
+mod zones;

@@ -35,6 +35,7 @@ const DETECTED_BY_SCRIPT: &[InjectedBug] = &[
     InjectedBug::OldVouchersTrusted,
     InjectedBug::RollbacksKeepDots,
     InjectedBug::OwnersNotProbed,
+    InjectedBug::LocalQuorumsLeaveZone,
     InjectedBug::StampsIgnored,
     InjectedBug::EarlyRepliesUnchecked,
     InjectedBug::DoubtfulAnchorsTrusted,

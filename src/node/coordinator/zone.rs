@@ -29,7 +29,7 @@ impl InFlightRequest {
 
     /// Returns the key's owners in the order in which they coordinate this request.
     pub(super) fn owners_in_order(&self, cx: &RequestContext) -> SmallVec<[NodeId; 8]> {
-        let mut owners: SmallVec<[NodeId; 8]> = cx.view.owners(self.partition).collect();
+        let mut owners: SmallVec<[NodeId; 8]> = cx.view.coordinators(self.partition).collect();
         owners.sort_by_key(|owner| self.is_remote_owner(cx, *owner));
         owners
     }

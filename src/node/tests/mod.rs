@@ -39,6 +39,7 @@ mod vouchers;
 mod wear;
 mod whole_retries;
 mod write_batches;
+mod zones;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};

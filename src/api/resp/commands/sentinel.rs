@@ -59,6 +59,8 @@ struct Instance {
     port: u16,
     is_me: bool,
     can_serve: bool,
+    /// True if the member is catching up, stopping or slow, so that any other is a better master.
+    yields: bool,
 }
 
 impl Instance {
@@ -83,6 +85,7 @@ impl Service {
         let (layout, up) = placement.layout();
         let is_cut_off = sends_clients_away(&placement, &call.session.consistency);
         let is_stopping = call.server.node().is_some_and(|node| node.is_draining() || node.failure().is_some());
+        let view = call.server.node().map(|node| node.as_member().view());
         let describe = |(member, is_up): (&Member, bool)| {
             let (is_me, (mut host, port)) = (member.id == placement.me(), address(member));
             // Unlike a cluster client, a Sentinel client does not replace the empty host of a wildcard address.
@@ -90,10 +93,11 @@ impl Service {
                 host = host_of(if is_me { &call.session.client.local } else { &member.quic });
             }
             let is_unfit = is_cut_off || is_me && is_stopping;
-            Instance { id: node_id(member.id), host, port, is_me, can_serve: is_up && !is_unfit }
+            let yields = view.as_ref().is_some_and(|view| view.yields(member.id));
+            Instance { id: node_id(member.id), host, port, is_me, can_serve: is_up && !is_unfit, yields }
         };
         let mut instances: Vec<Instance> = layout.members.iter().zip(up).map(describe).collect();
-        instances.sort_by_key(|instance| (!instance.can_serve, !instance.is_me));
+        instances.sort_by_key(|instance| (!instance.can_serve, instance.yields, !instance.is_me));
         Self(instances)
     }
 

@@ -1,0 +1,20 @@
+//! A transaction at `local-quorum` runs in its client's zone.
+
+use crate::common;
+use crate::harness::{Cluster, NODES, block_on};
+
+#[test]
+fn a_policy_keeps_a_transaction_in_its_zone() {
+    let cluster = Cluster { nodes: block_on(common::Cluster::start_in_zones(NODES, NODES)) };
+    cluster.until_all_answer();
+    cluster.operate("policy add --prefix near: --read local-quorum --write local-quorum");
+    for number in 1..=NODES {
+        let mut resp = cluster.patient(number);
+        // All nodes use one slot, so its first owner is in another zone for two of them.
+        let (push, pop) = (format!("RPUSH near:{{a}}{number} job"), format!("LPOP near:{{a}}{number}"));
+        assert_eq!(resp.line(&format!("WATCH near:watched:{number}")), "+OK");
+        assert_eq!(resp.transaction(&[&push, "PUBLISH a 1", &pop, "PUBLISH a 2"]), "[:1, :0, job, :0]");
+        let receipt = resp.line("TW.RECEIPT");
+        assert!(receipt.contains(&format!("coordinator, n{number}")), "{receipt}");
+    }
+}
