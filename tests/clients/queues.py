@@ -3,7 +3,7 @@
 Each application connects to `REDIS_URL`. A job takes `JOB_SECONDS`, and appends its name and that URL to `JOB_LOG`.
 The job `flaky` then fails once, and the job `delayed` is scheduled a second ahead. The subcommand `produce` enqueues a
 job for each line of its input, and prints `ok` or `failed`. The subcommand `report` uses further features of the
-library, and prints their results as JSON.
+library, and prints their results as JSON. Celery and Sidekiq use the addresses in `SENTINELS` if there are any.
 """
 
 import contextlib
@@ -74,6 +74,7 @@ class Application:
         self.job_log = folder / "jobs.txt"
         self.job_log.write_text("")
         self.processes: list[subprocess.Popen[str]] = []
+        self.sentinel_ports: list[int] = []
 
     def close(self) -> None:
         for process in self.processes:
@@ -84,6 +85,7 @@ class Application:
             # Other variables, such as CELERY_BROKER_URL, could point the library at another server.
             "PATH": os.environ["PATH"],
             "REDIS_URL": servers.url(port),
+            "SENTINELS": " ".join(f"{servers.HOST}:{sentinel}" for sentinel in self.sentinel_ports),
             "JOB_LOG": str(self.job_log),
             "JOB_SECONDS": str(self.job_seconds),
             # arq needs an older redis-py, so it is installed in a directory of its own.

@@ -3,7 +3,11 @@
 import jobs
 from celery import Celery, chord
 
-app = Celery("celery_app", broker=jobs.URL, backend=jobs.URL)
+URL = ";".join(f"sentinel://{address}" for address in jobs.SENTINELS) or jobs.URL
+app = Celery("celery_app", broker=URL, backend=URL)
+if jobs.SENTINELS:
+    app.conf.broker_transport_options = {"master_name": "mymaster"}
+    app.conf.result_backend_transport_options = {"master_name": "mymaster"}
 
 
 @app.task(autoretry_for=[RuntimeError], default_retry_delay=1, ignore_result=True)

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 URL = os.environ["REDIS_URL"]
+SENTINELS = os.environ.get("SENTINELS", "").split()
 
 
 def perform(name: str) -> None:

@@ -9,6 +9,17 @@ require "sidekiq/api"
 URL = ENV.fetch("REDIS_URL")
 Redis.silence_deprecations = true if defined?(Redis) && Redis.respond_to?(:silence_deprecations=)
 
+SENTINELS = ENV.fetch("SENTINELS", "").split.map do |address|
+  host, port = address.split(":")
+  { host: host, port: Integer(port) }
+end
+unless SENTINELS.empty?
+  # With Sentinels, the URL's host is only the name of the service, and a node accepts any name.
+  options = { url: URL, sentinels: SENTINELS, role: :master }
+  Sidekiq.configure_client { |config| config.redis = options }
+  Sidekiq.configure_server { |config| config.redis = options }
+end
+
 class LoggedJob
   include Sidekiq::Worker
   sidekiq_retry_in { 1 }
