@@ -64,6 +64,25 @@ pub struct Details {
     pub sides_by_fault: Vec<SideFigures>,
     pub anomalies: Vec<Anomaly>,
     pub limits: Limits,
+    pub events: Vec<EventFigures>,
+}
+
+/// The cost of a fault's start or end to the requests of one kind and side, until the next such event.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct EventFigures {
+    pub at_s: f64,
+    /// For example, "start of kill n2" or "end of kill n2".
+    pub event: String,
+    pub side: String,
+    pub operation: String,
+    /// An error or a timeout also counts as a reply, here and in the next two fields.
+    pub replies: u64,
+    pub slowest_us: u64,
+    pub over_50_ms: u64,
+    pub errors: u64,
+    /// The time from the event to the first success of a request that was due after it.
+    pub first_success_us: Option<u64>,
 }
 
 /// The requests of one side in one state of the cluster. A request counts for the worst state between its due time and

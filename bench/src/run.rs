@@ -311,6 +311,7 @@ impl Ready {
             sides_by_fault: sum.sides.figures(&self.clients, |fault| fault.map(Some)),
             anomalies: self.clients.contended.as_ref().map(Contended::anomalies).unwrap_or_default(),
             limits: Limits { machine_cpu_share: measured.machine_cpu_share, ..sum.limits },
+            events: sum.events.figures(&self.world, |side| self.clients.side_name(side)),
         };
         let run = Run { results, details };
         self.report_leftovers(&run, progress);

@@ -61,7 +61,13 @@ fn run(port: &str, options: &str, code: i32) -> Run {
 
 #[test]
 fn a_node_is_killed_and_nothing_is_lost() {
-    let results = run("22100", "--duration 6s --delete-share 0.1 --fault 'at 1s kill n2 for 2s'", 0).results;
+    let ended =
+        Ended::with_report(&mut small_run("22100", "--duration 6s --delete-share 0.1 --fault 'at 1s kill n2 for 2s'"));
+    let Run { results, details } = ended.results::<Run>(0);
+    for event in ["start of kill n2", "end of kill n2"] {
+        assert!(details.events.iter().any(|one| one.event == event && one.slowest_us > 0), "{details:?}");
+        assert!(ended.output.contains(event) && ended.file("report.html").contains(event), "{}", ended.output);
+    }
     let check = &results.check;
     assert!(check.verified > 0 && check.keys_read_at_end == 300, "{check:?}");
     assert_eq!(check.lost + check.duplicated + check.resurrected + check.invented, 0, "{check:?}");

@@ -47,6 +47,7 @@ fn clients_are_cut_off_with_their_host() {
         "{store}"
     );
     for text in [&run.output, &run.file("report.md"), &run.file("report.html")] {
+        assert!(text.contains("start of partition n1") && text.contains("first success"), "{text}");
         assert!(text.contains(&format!("0 of {}", majority["acknowledged_writes"])), "{text}");
     }
 }
@@ -64,6 +65,7 @@ fn the_default_partition_shows_the_writes_that_redis_loses() {
         let answered = |side: &Value| number(&side["writes"]["seconds"][16]["answered"]);
         assert!(store["store"] == name && answered(majority) > 0.0, "{}", run.output);
         assert_eq!(answered(minority) > 0.0, available.contains(&name), "{}", run.output);
+        assert_eq!(store["events"].as_array().unwrap().len(), 8, "two events, sides and operations: {store}");
         assert_eq!(minority["lost_writes"] != 0, name == "redis", "{}", run.output);
     }
 }

@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use super::injector::{Injector, try_each};
 use super::schedule::Schedule;
 use crate::cluster::Outcome;
+use crate::load::events::Edge;
 use crate::load::world::World;
 use crate::results::{FaultSpan, Healing, Health};
 
@@ -201,9 +202,11 @@ impl<S: Injector> Player<S> {
         self.played.spans.push(FaultSpan { from_s, to_s: None, text: fault.text.clone() });
         self.active.push((at, self.played.spans.len() - 1));
         self.publish();
+        self.world.health.begin_event(self.world.now_us(), Edge::Start, &fault.text);
         if self.surgeon.begin(&fault).await? {
             self.awaited.push(at);
         }
+        self.world.health.finish_event(self.world.now_us());
         Ok(())
     }
 
@@ -211,7 +214,9 @@ impl<S: Injector> Player<S> {
     async fn end(&mut self, at: usize, is_due: bool) -> Outcome<()> {
         let Some(place) = self.active.iter().position(|(active, _)| *active == at) else { return Ok(()) };
         let fault = self.schedule.faults[at].clone();
+        self.world.health.begin_event(self.world.now_us(), Edge::End, &fault.text);
         self.surgeon.end(&fault, is_due).await?;
+        self.world.health.finish_event(self.world.now_us());
         let (_, span) = self.active.remove(place);
         self.awaited.retain(|awaited| *awaited != at);
         let now_s = self.now_s();

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-/// Name and text of each built-in scenario for one zone.
+/// Name and text of some built-in scenarios. The length is part of the released type, so [`built_in`] adds the others.
 pub const SHIPPED: [(&str, &str); 9] = [
     ("canonical", include_str!("../../scenarios/canonical.txt")),
     ("clocks", include_str!("../../scenarios/clocks.txt")),
@@ -17,7 +17,10 @@ pub const SHIPPED: [(&str, &str); 9] = [
 
 /// Returns the name and text of every built-in scenario.
 pub fn built_in() -> impl Iterator<Item = (&'static str, &'static str)> {
-    SHIPPED.into_iter().chain([("regions", include_str!("../../scenarios/regions.txt"))])
+    SHIPPED.into_iter().chain([
+        ("regions", include_str!("../../scenarios/regions.txt")),
+        ("stalls", include_str!("../../scenarios/stalls.txt")),
+    ])
 }
 
 /// Help text for the scenario syntax.
@@ -67,7 +70,7 @@ mod tests {
     #[test]
     fn built_in_scenarios_are_valid_for_three_nodes() {
         let nodes: Vec<String> = ["n1", "n2", "n3"].map(String::from).into();
-        for (name, text) in SHIPPED {
+        for (name, text) in built_in().filter(|(name, _)| *name != "regions") {
             let schedule = parse(text).unwrap_or_else(|error| panic!("{name}: {error}"));
             schedule.check(&nodes, true).unwrap_or_else(|error| panic!("{name}: {error}"));
             let ends = schedule.faults.iter().all(|fault| fault.lasts.is_some() || fault.action.resizes());

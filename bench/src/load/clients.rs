@@ -45,6 +45,6 @@ impl Clients {
     /// Names a side by its homes, such as "z2,z3".
     pub fn side_name(&self, side: usize) -> String {
         let names: Vec<_> = self.homes.iter().filter(|home| home.side == side).map(|home| home.name.as_str()).collect();
-        names.join(",")
+        if names.is_empty() { "all".to_owned() } else { names.join(",") }
     }
 }

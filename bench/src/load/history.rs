@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
+use super::events::{Edge, Event};
 use crate::results::Health;
 
 /// The most combinations of active faults that get figures of their own.
@@ -20,12 +21,14 @@ pub struct History {
     faults: RwLock<Vec<(u64, Arc<str>)>>,
     /// The replication backlog at the latest poll, as far as the nodes that replied knew.
     backlog: RwLock<Option<u64>>,
+    /// The starts and ends of the faults, in order.
+    events: RwLock<Vec<Event>>,
 }
 
 impl Default for History {
     fn default() -> Self {
-        let (changes, faults, backlog) = Default::default();
-        Self { states: RwLock::new(vec![(0, Health::Calm)]), changes, faults, backlog }
+        let (changes, faults, backlog, events) = Default::default();
+        Self { states: RwLock::new(vec![(0, Health::Calm)]), changes, faults, backlog, events }
     }
 }
 
@@ -50,6 +53,22 @@ impl History {
         let faults = self.faults.read().unwrap_or_else(PoisonError::into_inner);
         let first = faults.partition_point(|(from_us, _)| *from_us <= at_us).saturating_sub(1);
         faults[first..].iter().find(|(_, name)| !name.is_empty()).map(|(_, name)| name.clone())
+    }
+
+    pub(crate) fn begin_event(&self, now_us: u64, edge: Edge, fault: &str) {
+        let event = Event { edge, fault: fault.to_owned(), at_us: now_us, applied_us: None };
+        self.events.write().unwrap_or_else(PoisonError::into_inner).push(event);
+    }
+
+    /// Records that the latest event has taken effect.
+    pub(crate) fn finish_event(&self, now_us: u64) {
+        if let Some(event) = self.events.write().unwrap_or_else(PoisonError::into_inner).last_mut() {
+            event.applied_us = Some(now_us);
+        }
+    }
+
+    pub(super) fn events(&self) -> RwLockReadGuard<'_, Vec<Event>> {
+        self.events.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(crate) fn note_backlog(&self, backlog: Option<u64>) {

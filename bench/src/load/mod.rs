@@ -8,6 +8,7 @@
 //!   clients                  where the workers are, and which guarantees they ask for
 //!   pace, open_loop          the open-loop schedule, and the dispatcher that finds a worker for each request
 //!   recorder, side_counts    histograms per operation kind, second, cluster state and side
+//!   events                   the cost of each fault's start and end
 //!   history, world           the cluster's health over time, and the other state that workers share
 //! ```
 //!
@@ -16,6 +17,7 @@
 
 pub(crate) mod clients;
 pub mod contended;
+pub(crate) mod events;
 pub mod history;
 pub mod keys;
 pub(crate) mod open_loop;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use hdrhistogram::Histogram;
 
+use super::events::EventCounts;
 use super::side_counts::SideCounts;
 use super::workload::{Kind, Label};
 use crate::check::tally::Tally;
@@ -120,6 +121,7 @@ pub struct Recorder {
     pub second: Second,
     pub tally: Tally,
     pub(crate) sides: SideCounts,
+    pub(crate) events: EventCounts,
     pub(crate) limits: Limits,
     /// The failed requests by the second of the measured period in which they were due.
     pub(super) errors_by_second: BTreeMap<u64, u64>,
@@ -187,6 +189,7 @@ impl Recorder {
             mine.add(other);
         }
         self.sides.add(&other.sides);
+        self.events.add(&other.events);
         other.errors_by_second.iter().for_each(|(at, errors)| *self.errors_by_second.entry(*at).or_default() += errors);
         let Limits { in_flight, schedule, no_free_key, .. } = &mut self.limits;
         *no_free_key += other.limits.no_free_key;

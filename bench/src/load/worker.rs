@@ -165,7 +165,9 @@ impl<T: Target> Worker<T> {
         }
         let kind: Label = kind.into();
         if is_due {
-            let side = recorder.sides.of(&self.world.health, intended_us, self.clients.side_of(self.number));
+            let side = self.clients.side_of(self.number);
+            recorder.events.record(&self.world, (side, kind.name), intended_us..now_us, told.is_ok());
+            let side = recorder.sides.of(&self.world.health, intended_us, side);
             let outcomes = if kind.is_read { &mut side.reads } else { &mut side.writes };
             match told {
                 Ok(()) => outcomes.histogram.saturating_record(took_us.max(1)),

@@ -8,6 +8,7 @@
 
 mod changes;
 mod compare;
+pub(crate) mod events;
 pub(crate) mod facts;
 pub(crate) mod figures;
 pub(crate) mod format;

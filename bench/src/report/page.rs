@@ -3,6 +3,7 @@
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 
 use super::changes;
+use super::events;
 use super::facts::{self, Fact};
 use super::figures::{self, Figure};
 use super::format;
@@ -54,6 +55,13 @@ pub(super) fn page(runs: &[Run], labels: &[String]) -> String {
                     h2 { "Sides" @if runs.len() > 1 { ": " (label) } }
                     (table.html())
                     p class="note" { (sides::NOTE) }
+                }
+            }
+            @if !run.details.events.is_empty() {
+                section {
+                    h2 { (events::TITLE) @if runs.len() > 1 { ": " (label) } }
+                    (events::table(&run.details.events).html())
+                    p class="note" { (events::NOTE) }
                 }
             }
         }

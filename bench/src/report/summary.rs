@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use super::table::Table;
 use super::verdict::Verdict;
-use super::{changes, facts, format, sides};
+use super::{changes, events, facts, format, sides};
 use crate::results::{Health, Latency, Results, Run, Setting};
 
 /// Maximum entries in each list, such as error causes or recoveries. The HTML report has more.
@@ -23,6 +23,7 @@ pub fn run_summary(run: &Run) -> String {
     throughput(&mut text, results);
     latency(&mut text, results);
     text.extend(sides::of_run(&run.details).map(|table| table.text() + "\n"));
+    text.extend(events::text(&run.details.events).map(|table| table + "\n"));
     staleness(&mut text, results);
     layout_changes(&mut text, results);
     healing(&mut text, results);

@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 
 use super::results::{Counts, Requests, Results, Side, Trial};
+use crate::report::events;
 use crate::report::figures::{Drawing, Figure, HALF_WIDTH};
 use crate::report::format::{self, count, share};
 use crate::report::page::{frame, verdict_box};
@@ -48,6 +49,13 @@ fn figures(results: &Results) -> Table {
     Table { heads: headings.into(), names: 2, rows: rows.collect() }
 }
 
+/// Lists each store's table of events, as `show` renders it.
+fn event_tables(results: &Results, show: fn(&Trial) -> String) -> String {
+    let mut parts = vec![format!("{}. {}", events::TITLE, events::NOTE).replace(". ", ".\n")];
+    parts.extend(results.stores.iter().map(|trial| format!("{}:\n\n{}", trial.store.name(), show(trial).trim_end())));
+    parts.join("\n\n")
+}
+
 fn scenario(results: &Results) -> String {
     format!(
         "Three hosts held three copies of the data. Each had its own clients, and together they sent {} requests a second for {}.",
@@ -81,6 +89,7 @@ pub(super) fn text(results: &Results) -> String {
         scenario(results),
         figures(results).text().trim_end().to_owned(),
         COLUMNS_NOTE.replace(". ", ".\n"),
+        event_tables(results, |trial| events::text(&trial.events).unwrap_or_default()),
         findings(results),
     ]
     .join("\n\n")
@@ -94,6 +103,7 @@ pub(super) fn markdown(results: &Results) -> String {
         code(&results.schedule.join("\n")),
         figures(results).markdown().trim_end().to_owned(),
         COLUMNS_NOTE.to_owned(),
+        event_tables(results, |trial| events::table(&trial.events).markdown()),
         findings(results),
         provenance(results),
         code(&results.made.command),
@@ -111,6 +121,11 @@ pub(super) fn page(results: &Results) -> String {
         @if let Some(first) = results.stores.first() {
             section { h2 { "Lost writes and outages" } (figures(results).html()) p class="note" { (COLUMNS_NOTE) } }
             section { h2 { "Over time" } (timelines(results, first).draw(None)) }
+            section {
+                h2 { (events::TITLE) }
+                p class="note" { (events::NOTE) }
+                @for trial in &results.stores { h3 { (trial.store.name()) } (events::table(&trial.events).html()) }
+            }
         }
         section {
             h2 { "Did each store keep its promise?" }

@@ -11,7 +11,7 @@ use crate::median;
 use crate::network::HOSTS;
 use crate::report::format::{count, plural, time};
 use crate::report::{State, Verdict};
-use crate::results::{Check, FaultSpan, Made};
+use crate::results::{Check, EventFigures, FaultSpan, Made};
 
 /// A shorter interval between two successful replies is not an outage.
 const OUTAGE_MIN_S: f64 = 0.5;
@@ -36,6 +36,7 @@ pub(super) struct Trial {
     pub(super) settings: String,
     pub(super) faults: Vec<FaultSpan>,
     pub(super) sides: Vec<Side>,
+    pub(super) events: Vec<EventFigures>,
     pub(super) late_requests: u64,
     pub(super) check: Check,
     /// The reason why not all keys were read back, or empty.

@@ -12,13 +12,14 @@ use tokio::sync::{oneshot, watch};
 
 use super::client::Client;
 use super::deployment::{self, Deployment};
-use super::journal::Journal;
+use super::journal::{Entry, Journal};
 use super::results::{Side, Trial};
 use super::store::Store;
 use super::testbed::Testbed;
 use crate::cluster::Outcome;
 use crate::faults::player::Player;
 use crate::faults::schedule::Schedule;
+use crate::load::events::EventCounts;
 use crate::load::open_loop::Slots;
 use crate::load::pace::Pace;
 use crate::load::recorder::Recorder;
@@ -87,17 +88,33 @@ impl Plan {
         let mut check = tally.check.clone();
         check.unread = check.keys - check.keys_read_at_end;
         let late = entries.iter().filter(|entry| entry.due_s >= 0.0 && entry.sent_s > entry.due_s + LATE_S);
+        let sides: Vec<Side> =
+            self.sides.iter().map(|hosts| Side::of(hosts, entries, &player.played.spans, duration_s)).collect();
+        let events = self.count_events(&world, entries).figures(&world, |side| sides[side].hosts.clone());
         Ok(Trial {
             store,
             version,
             promise: store.promise(),
             settings: deployment::settings(store, &self.redis_flags),
-            sides: self.sides.iter().map(|hosts| Side::of(hosts, entries, &player.played.spans, duration_s)).collect(),
+            sides,
+            events,
             faults: player.played.spans.clone(),
             late_requests: late.count() as u64 + lock(&load.recorder).limits.schedule.unsent,
             check,
             cut_short: cut_short.unwrap_or_default(),
         })
+    }
+
+    fn count_events(&self, world: &World, entries: &[Entry]) -> EventCounts {
+        let us = |at_s: f64| ((self.warm_up.as_secs_f64() + at_s) * 1e6).round() as u64;
+        let mut counts = EventCounts::default();
+        for (side, hosts) in self.sides.iter().enumerate() {
+            for entry in entries.iter().filter(|entry| hosts.contains(&entry.host)) {
+                let operation = if entry.is_write { "write" } else { "read" };
+                counts.record(world, (side, operation), us(entry.due_s)..us(entry.ended_s), entry.error.is_none());
+            }
+        }
+        counts
     }
 }
 
