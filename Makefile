@@ -170,7 +170,7 @@ bench-overload: bench-build ## goodput and recovery when clients offer more than
 bench-scale: bench-build ## idle cost, and CPU and packets per request, on 3 to 50 nodes (about 8 minutes)
 	$(BENCH) scale $(ARGS)
 
-bench-soak: bench-build ## CPU, memory and disk while keys are emptied and refilled and nodes restart (40 minutes)
+bench-soak: bench-build ## CPU, memory and disk while keys are emptied and refilled, nodes restart and one stays down (50 minutes)
 	$(BENCH) soak $(ARGS)
 
 clean: ## remove build output

@@ -180,6 +180,7 @@ fn invalid_arguments_are_rejected_before_the_run() {
         ("levels --fault 'at 1m kill z1'", "make it longer"),
         ("soak --patterns cache,stack", "the patterns are limiter, cache-string"),
         ("soak --duration 0s", "raise --rate or --duration"),
+        ("soak --duration 1m --outage 2h", "at most 100 times --duration"),
         ("soak --duration 2d", "the maximum is one day"),
         ("soak --restart-every 1ms", "at least one pattern's turn"),
     ] {
@@ -208,7 +209,7 @@ fn scale_plots_the_cost_of_each_command() {
 }
 
 #[test]
-fn soak_keeps_the_live_data_of_every_pattern_constant_across_a_restart() {
+fn soak_keeps_the_live_data_of_every_pattern_constant_across_a_restart_and_an_outage() {
     let mut command = bench("soak --port 22920 --duration 4s --rate 400 --restart-every 3s");
     let ended = Ended::with_report(command.env("TIDEWATER_OP_ID_WINDOW", "5m"));
     let output = &ended.output;
@@ -217,6 +218,7 @@ fn soak_keeps_the_live_data_of_every_pattern_constant_across_a_restart() {
     // A run of seconds has no steady state, so it passes or is inconclusive.
     let results: serde_json::Value = ended.results(if output.contains("Passed") { 0 } else { 1 });
     assert!(results["op_id_window_s"] == 300.0 && !output.contains("Failed: above"), "{output}");
+    assert!(results["outage"].as_array().map(Vec::len) == Some(5) && output.contains("n3 is down"), "{output}");
     let samples = results["samples"].as_array().expect("samples");
     let sum = |field: &str| samples.iter().filter_map(|sample| sample[field].as_f64()).sum::<f64>();
     assert!(samples.len() == 20 && (1_600.0..1_606.0).contains(&sum("commands")), "{results}");

@@ -27,13 +27,15 @@ const DURATION_MAX: Duration = Duration::from_secs(86_400);
 const INTERVAL: Duration = Duration::from_secs(10);
 /// A short run shortens its intervals to have this many.
 const INTERVALS_MIN: u32 = 20;
+/// The outage has intervals of the same length, so this multiple of the duration limits their number.
+const OUTAGE_FACTOR_MAX: u32 = 100;
 /// The run ends when the load is this far behind its schedule.
 const LAG_MAX: Duration = Duration::from_secs(60);
 
 /// Check that CPU per command, memory and disk stay constant while keys are emptied and refilled and nodes restart
 #[derive(Parser)]
 struct Options {
-    /// Length of the run, at most a day; judging the plateau needs twice the nodes' `op_id_window` plus 6m
+    /// Length of the run before the outage, at most a day; judging the plateau needs twice the nodes' `op_id_window` plus 6m
     #[arg(long, default_value = "40m", value_parser = time)]
     duration: Duration,
     /// Commands per second
@@ -42,6 +44,9 @@ struct Options {
     /// How often the next node is killed and restarted; 0s for never
     #[arg(long, default_value = "1m", value_name = "DURATION", value_parser = time)]
     restart_every: Duration,
+    /// How long the load then continues with one node down; 0s for no outage [default: a quarter of --duration]
+    #[arg(long, value_name = "DURATION", value_parser = time)]
+    outage: Option<Duration>,
     /// Families (limiter, cache, queue, leaderboard, counter) or single patterns, such as cache-hash [default: all]
     #[arg(long, value_name = "NAME,...", value_delimiter = ',', value_parser = pattern_name)]
     patterns: Vec<String>,
@@ -67,6 +72,10 @@ impl Options {
         self.duration / self.intervals()
     }
 
+    fn outage_intervals(&self) -> u32 {
+        self.outage.map_or(self.intervals() / 4, |outage| outage.div_duration_f64(self.interval()).ceil() as u32)
+    }
+
     /// The time that one pattern has in each interval.
     fn turn(&self) -> Duration {
         self.interval() / self.patterns().len() as u32
@@ -74,11 +83,14 @@ impl Options {
 
     fn validate(&self) -> Result<(), String> {
         let turn = self.turn();
-        if turn.as_secs_f64() * f64::from(self.rate) < STEP_COMMANDS_MAX as f64 {
+        if (turn.as_secs_f64() * f64::from(self.rate)).round() < STEP_COMMANDS_MAX as f64 {
             return Err(format!(
                 "a pattern's turn of {turn:.1?} has fewer than {STEP_COMMANDS_MAX} commands: raise --rate or \
                  --duration, or choose fewer --patterns"
             ));
+        }
+        if self.outage.is_some_and(|outage| outage > self.duration * OUTAGE_FACTOR_MAX) {
+            return Err(format!("--outage may be at most {OUTAGE_FACTOR_MAX} times --duration"));
         }
         if !self.restart_every.is_zero() && self.restart_every < turn {
             return Err(format!("--restart-every must be at least one pattern's turn, which is {turn:.1?}"));
@@ -87,9 +99,10 @@ impl Options {
     }
 
     /// Returns true if the restart that follows `done` earlier ones is due at `now`. The first comes after half a
-    /// period, so that no restart falls on the edge of a window.
+    /// period, so that no restart falls on the edge of a window. No node restarts during the outage.
     fn is_restart_due(&self, done: u32, now: Duration) -> bool {
-        !self.restart_every.is_zero() && now >= self.restart_every * done + self.restart_every / 2
+        let due = self.restart_every * done + self.restart_every / 2;
+        !self.restart_every.is_zero() && (due..self.interval() * self.intervals()).contains(&now)
     }
 }
 
@@ -142,6 +155,9 @@ async fn run(options: &Options, results: &mut Results) -> Outcome<()> {
         eprintln!("{}", output::progress(&sample, &results.patterns));
         results.samples.push(sample);
     }
+    if options.outage_intervals() > 0 {
+        soak.outage(options, results).await?;
+    }
     soak.until_all_answer().await?;
     soak.cluster.until_level().await?;
     let live_data = soak.load.check().await.map_err(|error| format!("the live data could not be read: {error}"))?;
@@ -167,7 +183,8 @@ impl Soak {
             let (now, cpu_before) = (start + options.turn() * at as u32, self.cpu_us());
             if options.is_restart_due(results.restarts, now) {
                 let node = results.restarts as usize % self.cluster.nodes.len();
-                self.restart(node).await?;
+                self.kill(node).await?;
+                self.cluster.spawn(node)?;
                 results.restarts += 1;
                 sample.restarted.push(self.cluster.nodes[node].name.clone());
             }
@@ -191,17 +208,28 @@ impl Soak {
         Ok(sample)
     }
 
+    /// Continues the load while one node is down, so that the others can collect no garbage.
+    async fn outage(&mut self, options: &Options, results: &mut Results) -> Outcome<()> {
+        let node = self.cluster.nodes.len() - 1;
+        self.kill(node).await?;
+        for number in options.intervals()..options.intervals() + options.outage_intervals() {
+            let sample = self.interval(options, options.interval() * number, results).await?;
+            eprintln!("{}  {} is down", output::progress(&sample, &results.patterns), self.cluster.nodes[node].name);
+            results.outage.push(sample);
+        }
+        self.cluster.spawn(node)
+    }
+
     fn cpu_us(&mut self) -> f64 {
         self.meter.look(&self.cluster.pids());
         self.meter.used_us() as f64
     }
 
-    /// Kills and restarts a node. The load uses the other nodes until it answers again.
-    async fn restart(&mut self, node: usize) -> Outcome<()> {
+    /// Kills a node once all are up. The load uses the other nodes until it answers again.
+    async fn kill(&mut self, node: usize) -> Outcome<()> {
         self.until_all_answer().await?;
         self.load.disconnect(node);
-        self.cluster.kill(node)?;
-        self.cluster.spawn(node)
+        self.cluster.kill(node)
     }
 
     async fn until_all_answer(&self) -> Outcome<()> {

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use maud::{Markup, html};
 
-use super::results::{RESOURCES, Results, Sample};
+use super::results::{Cost, RESOURCES, Results, Sample};
 use crate::cluster::Outcome;
 use crate::report::figures::{Drawing, Figure, HALF_WIDTH, NARROW_WIDTH, WIDE_WIDTH};
 use crate::report::format;
@@ -14,6 +14,7 @@ use crate::report::table::Table;
 use crate::tools::files::{provenance, save};
 
 const MIB: f64 = (1 << 20) as f64;
+const OUTAGE_TITLE: &str = "The first and the last fifth of the outage";
 
 pub(super) fn progress(sample: &Sample, patterns: &[&str]) -> String {
     let mut parts = vec![format!("{:>6.1} s", sample.at_s)];
@@ -28,7 +29,10 @@ pub(super) fn progress(sample: &Sample, patterns: &[&str]) -> String {
 }
 
 pub(super) fn print_summary(results: &Results) {
-    print!("\n{}\n{}", resource_table(results).text(), pattern_table(results).text());
+    print!("\n{}\n{}", resource_table(results).text(), pattern_table(results, Results::medians).text());
+    if !results.outage.is_empty() {
+        print!("\n{OUTAGE_TITLE}:\n{}", pattern_table(results, Results::outage_medians).text());
+    }
     let verdict = results.verdict();
     println!("\n{}", [vec![verdict.headline], verdict.details, verdict.examples].concat().join("\n"));
 }
@@ -57,12 +61,12 @@ fn resource_table(results: &Results) -> Table<String> {
     Table { heads: vec!["All nodes".to_owned(), early, late, "Ratio".to_owned()], names: 1, rows: rows.collect() }
 }
 
-fn pattern_table(results: &Results) -> Table {
+fn pattern_table(results: &Results, medians: fn(&Results, usize, Cost) -> [f64; 2]) -> Table {
     let heads = vec!["Pattern", "Early CPU", "Late CPU", "Ratio", "Early latency", "Late latency", "Ratio"];
     let mut rows = Vec::new();
     for (at, name) in results.patterns.iter().enumerate() {
-        let cpu = growth_cells(results.medians(at, |cost| cost.cpu_us_per_command), format::time);
-        let latency = growth_cells(results.medians(at, |cost| cost.step_p50_us), format::time);
+        let cpu = growth_cells(medians(results, at, |cost| cost.cpu_us_per_command), format::time);
+        let latency = growth_cells(medians(results, at, |cost| cost.step_p50_us), format::time);
         rows.push([vec![(*name).to_owned()], cpu, latency].concat());
     }
     Table { heads, names: 1, rows }
@@ -75,8 +79,11 @@ fn page(results: &Results) -> Markup {
         section { h2 { "Verdict" } (verdict_box(&results.verdict(), None)) (resource_table(results).html()) }
         @if !results.samples.is_empty() {
             section { h2 { "Over time" } (resource_figure(results).draw(None)) }
-            section { h2 { "Patterns" } (pattern_table(results).html()) }
+            section { h2 { "Patterns" } (pattern_table(results, Results::medians).html()) }
             section { h2 { "CPU per command of each pattern" } (pattern_figure(results).draw(None)) }
+        }
+        @if !results.outage.is_empty() {
+            section { h2 { (OUTAGE_TITLE) } (pattern_table(results, Results::outage_medians).html()) }
         }
     }
 }

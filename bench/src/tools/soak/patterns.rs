@@ -9,6 +9,8 @@ use tidewater::data::id::{hash64, mix64};
 const LONG_TTL_S: u64 = 2 * 86_400;
 /// The TTL of the keys that are left to expire.
 pub(super) const SHORT_TTL: Duration = Duration::from_secs(1);
+/// The window of a fixed-window limiter. At the default rate, the key expires between any two of its steps.
+const WINDOW_MS: u64 = 5;
 /// The most commands that a step has.
 pub(super) const STEP_COMMANDS_MAX: u64 = 6;
 
@@ -27,10 +29,11 @@ pub(super) enum Pattern {
     CounterReset,
     CounterHash,
     CounterUnique,
+    CounterWindow,
 }
 
 impl Pattern {
-    pub(super) const ALL: [Self; 13] = [
+    pub(super) const ALL: [Self; 14] = [
         Self::Limiter,
         Self::CacheString,
         Self::CacheHash,
@@ -44,6 +47,7 @@ impl Pattern {
         Self::CounterReset,
         Self::CounterHash,
         Self::CounterUnique,
+        Self::CounterWindow,
     ];
 
     pub(super) fn name(self) -> &'static str {
@@ -61,6 +65,7 @@ impl Pattern {
             Self::CounterReset => "counter-reset",
             Self::CounterHash => "counter-hash",
             Self::CounterUnique => "counter-unique",
+            Self::CounterWindow => "counter-window",
         }
     }
 
@@ -105,7 +110,11 @@ impl Key {
             Pattern::CacheHash | Pattern::CacheSet if large => 80,
             Pattern::CacheHash | Pattern::CacheSet | Pattern::CounterHash | Pattern::CounterUnique => 10,
             Pattern::QueueSorted | Pattern::QueueSet | Pattern::QueueHash | Pattern::Leaderboard => 100,
-            Pattern::Limiter | Pattern::CounterTotal | Pattern::CounterReset | Pattern::CacheExpiring => 1,
+            Pattern::Limiter
+            | Pattern::CounterTotal
+            | Pattern::CounterReset
+            | Pattern::CounterWindow
+            | Pattern::CacheExpiring => 1,
         };
         Self { pattern, name: format!("{}:{number}", pattern.name()), size, steps: 0, uncertain: false }
     }
@@ -115,7 +124,7 @@ impl Key {
         let Self { name: key, size, steps, .. } = self;
         let window = *steps..steps + size;
         let write = match self.pattern {
-            Pattern::CacheExpiring => return Vec::new(),
+            Pattern::CacheExpiring | Pattern::CounterWindow => return Vec::new(),
             Pattern::CacheString => format!("SET {key} {} EX {LONG_TTL_S}", self.value(0, *size)),
             Pattern::CacheHash => format!("HSET {key} {}", list(0..*size, |n| format!("m{n} {}", self.value(n, 32)))),
             Pattern::CacheSet => format!("SADD {key} {}", self.members(*steps)),
@@ -140,6 +149,9 @@ impl Key {
         let refill_and = |rest: Vec<String>| [self.refill(), rest].concat();
         match self.pattern {
             Pattern::CacheExpiring => self.expiring_key(),
+            Pattern::CounterWindow => {
+                vec!["MULTI".to_owned(), format!("INCR {key}"), format!("PEXPIRE {key} {WINDOW_MS}"), "EXEC".to_owned()]
+            }
             _ if self.uncertain => self.refill(),
             Pattern::Limiter => vec![
                 "MULTI".to_owned(),
@@ -178,7 +190,7 @@ impl Key {
     /// Returns a command that reads the key's size or count, and the right reply. Returns `None` for keys that expire.
     pub(super) fn check(&self) -> Option<(String, u64)> {
         let (command, expected) = match self.pattern {
-            Pattern::CacheExpiring => return None,
+            Pattern::CacheExpiring | Pattern::CounterWindow => return None,
             Pattern::CacheString => ("STRLEN", self.size),
             Pattern::CacheHash | Pattern::QueueHash | Pattern::CounterHash => ("HLEN", self.size),
             Pattern::CacheSet | Pattern::QueueSet => ("SCARD", self.size),

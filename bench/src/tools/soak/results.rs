@@ -12,6 +12,10 @@ use crate::results::Made;
 
 /// The factor by which the late window may exceed the early one.
 pub(super) const GROWTH_MAX: f64 = 1.25;
+/// The factor by which one pattern's CPU per command may grow during the outage. One pattern varies more than their sum.
+const OUTAGE_GROWTH_MAX: f64 = 1.5;
+/// In a shorter outage, growth cannot be told from noise.
+const OUTAGE_MIN_S: f64 = 120.0;
 /// The time after `op_id_window` for garbage collection and compaction to catch up with the expiring operation IDs.
 const SETTLE_S: f64 = 180.0;
 /// A run with more failed steps per command than this did not apply the intended load.
@@ -27,6 +31,8 @@ pub(super) struct Results {
     pub(super) op_id_window_s: f64,
     pub(super) patterns: Vec<&'static str>,
     pub(super) samples: Vec<Sample>,
+    /// The intervals after `samples`, in which one node was down.
+    pub(super) outage: Vec<Sample>,
     pub(super) restarts: u32,
     /// The number of failed steps by pattern and error code.
     pub(super) errors: BTreeMap<String, u64>,
@@ -57,6 +63,13 @@ pub(super) struct Sample {
 pub(super) struct PatternCost {
     pub(super) cpu_us_per_command: f64,
     pub(super) step_p50_us: f64,
+}
+
+/// Selects one of a pattern's costs.
+pub(super) type Cost = fn(&PatternCost) -> f64;
+
+fn median_cost(samples: &[Sample], pattern: usize, cost: Cost) -> f64 {
+    median(samples.iter().map(|sample| cost(&sample.patterns[pattern])).filter(|cost| cost.is_finite()).collect())
 }
 
 #[derive(Serialize)]
@@ -123,26 +136,46 @@ impl Results {
     }
 
     /// The median of a pattern's cost in each window. A mean would charge a restart to the pattern that follows it.
-    pub(super) fn medians(&self, pattern: usize, cost: fn(&PatternCost) -> f64) -> [f64; 2] {
-        self.windows().map(|window| {
-            let costs = self.samples[window].iter().map(|sample| cost(&sample.patterns[pattern]));
-            median(costs.filter(|cost| cost.is_finite()).collect())
-        })
+    pub(super) fn medians(&self, pattern: usize, cost: Cost) -> [f64; 2] {
+        self.windows().map(|window| median_cost(&self.samples[window], pattern, cost))
+    }
+
+    /// The median of a pattern's cost in the first and the last fifth of the outage.
+    pub(super) fn outage_medians(&self, pattern: usize, cost: Cost) -> [f64; 2] {
+        let (count, length) = (self.outage.len(), self.outage.len().div_ceil(5));
+        [0..length, count - length..count].map(|window| median_cost(&self.outage[window], pattern, cost))
+    }
+
+    /// Names the patterns whose CPU per command grew during the outage. Memory and disk may grow, because garbage waits.
+    fn slowed_by_outage(&self) -> Vec<&'static str> {
+        let slowed = self.patterns.iter().enumerate().filter(|(at, _)| {
+            let [early, late] = self.outage_medians(*at, |cost| cost.cpu_us_per_command);
+            late > early * OUTAGE_GROWTH_MAX
+        });
+        slowed.map(|(_, name)| *name).collect()
     }
 
     pub(super) fn verdict(&self) -> Verdict {
         let grew = |[early, late]: [f64; 2]| late > early * GROWTH_MAX;
         let grown: Vec<_> = RESOURCES.iter().filter(|one| grew(self.means(one))).map(|one| one.name).collect();
         let too_short = self.too_short(self.measured_s()).filter(|_| !grown.is_empty());
-        let commands: u64 = self.samples.iter().map(|sample| sample.commands).sum();
+        let (slowed, outage_s) = (self.slowed_by_outage().join(", "), self.outage.len() as f64 * self.interval_s);
+        let commands: u64 = self.samples.iter().chain(&self.outage).map(|sample| sample.commands).sum();
         let errors: u64 = self.errors.values().sum();
         let differences = self.live_data.as_ref().map_or(&[][..], |live| &live.differences);
         let (state, headline) = if !differences.is_empty() {
             (State::Broken, "Failed: the live data differs from what the patterns wrote.".to_owned())
+        } else if !slowed.is_empty() && outage_s >= OUTAGE_MIN_S {
+            (
+                State::Broken,
+                format!("Failed: the outage raised CPU per command over {OUTAGE_GROWTH_MAX} times: {slowed}."),
+            )
         } else if let Some(reason) = self.cut_short.as_ref().or(too_short.as_ref()) {
             (State::Open, format!("Inconclusive: {reason}."))
         } else if !grown.is_empty() {
             (State::Broken, format!("Failed: above {GROWTH_MAX} times the early window: {}.", grown.join(", ")))
+        } else if !slowed.is_empty() {
+            (State::Open, format!("Inconclusive: an --outage below {OUTAGE_MIN_S}s cannot confirm growth: {slowed}."))
         } else if errors as f64 > commands as f64 * ERROR_SHARE_MAX {
             (State::Open, "Inconclusive: too many steps failed.".to_owned())
         } else {
@@ -157,6 +190,8 @@ impl Results {
             format::plural(self.restarts.into(), "restart", "restarts"),
             format::plural(errors, "failed step", "failed steps"),
         )];
+        details
+            .extend((outage_s > 0.0).then(|| format!("One node was down for the last {}.", format::seconds(outage_s))));
         details.extend(self.errors.iter().map(|(kind, count)| format!("Failed steps of {kind}: {count}.")));
         if let Some(live) = self.live_data.as_ref().filter(|_| differences.is_empty()) {
             details.push(format!("The live data stayed constant: {} keys, each of the expected size.", live.keys));
@@ -249,6 +284,17 @@ mod tests {
             let verdict = results.verdict();
             assert!(verdict.state == State::Broken && verdict.headline.contains(name), "{verdict:?}");
         }
+    }
+
+    #[test]
+    fn an_outage_may_cost_disk_but_must_not_slow_a_pattern() {
+        let verdict = |outage: Results, interval_s: f64| {
+            Results { outage: outage.samples, interval_s, ..run(0..0, |_| ()) }.verdict()
+        };
+        assert_eq!(verdict(run(20..40, |sample| sample.disk_bytes = 900), 60.0).state, State::Kept);
+        let slowed = verdict(growing(10, 10), 60.0);
+        assert!(slowed.state == State::Broken && slowed.headline.ends_with(": limiter."), "{slowed:?}");
+        assert_eq!(verdict(growing(10, 10), 1.0).state, State::Open);
     }
 
     #[test]
