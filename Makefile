@@ -22,7 +22,7 @@ export BENCH_COMMIT := $(COMMIT)$(if $(and $(COMMIT),$(shell git --no-optional-l
 .PHONY: help setup setup-build setup-test setup-compilers build fast optimized install release demo lint clean
 .PHONY: check test test-engine test-unit test-full test-pure test-others test-install test-upgrade
 .PHONY: bench bench-build bench-compare bench-micro bench-floor bench-outage bench-deletes bench-growth bench-overload
-.PHONY: bench-commands bench-levels bench-scale bench-soak
+.PHONY: bench-commands bench-levels bench-scale bench-soak bench-tail
 
 help: ## list the targets
 	@awk -F':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -157,6 +157,9 @@ bench-floor: bench-build ## lower bound on the CPU cost of a request
 
 bench-outage: bench-build ## cost of a 60 s outage by kill -9, SIGSTOP and a link cut (about 6 minutes; the cut needs root)
 	$(BENCH) outage $(ARGS)
+
+bench-tail: bench-build ## slowest reply of each kind of command under each fault, on 3 and 5 nodes (about 4 minutes)
+	$(BENCH) tail $(ARGS)
 
 bench-deletes: bench-build ## 100,000 deletes while an owner is down (about 3 minutes)
 	$(BENCH) deletes $(ARGS)

@@ -178,6 +178,8 @@ fn invalid_arguments_are_rejected_before_the_run() {
         ("levels --serial", "choose --levels"),
         ("levels --fault 'at 1s add n4'", "a fixed layout"),
         ("levels --fault 'at 1m kill z1'", "make it longer"),
+        ("tail --nodes 2", "3..=9"),
+        ("tail --faults flood", "one-way"),
         ("soak --patterns cache,stack", "the patterns are limiter, cache-string"),
         ("soak --duration 0s", "raise --rate or --duration"),
         ("soak --duration 1m --outage 2h", "at most 100 times --duration"),
@@ -225,6 +227,18 @@ fn soak_keeps_the_live_data_of_every_pattern_constant_across_a_restart_and_an_ou
     assert!(["cpu_us_per_command", "memory_bytes", "disk_bytes"].iter().all(|field| sum(field) > 0.0), "{results}");
     let page = ended.file("report.html");
     assert!(page.contains("Resident memory") && page.contains("leaderboard, µs") && !page.contains("NaN"));
+}
+
+#[test]
+fn tail_measures_every_command_through_a_cut() {
+    let ended = Ended::with_report(&mut bench("tail --port 22760 --nodes 4 --faults cut --rate 5"));
+    let output = &ended.output;
+    // A busy machine may miss a bound.
+    let results: serde_json::Value = ended.results(i32::from(output.contains("Missed by")));
+    let rows = results["trials"][0]["rows"].as_array().expect("rows");
+    assert!(rows.len() == 10 && rows[..9].iter().all(|row| row["slowest_ms"].is_f64()), "{output}");
+    assert!(!output.contains("failed: ERR") && !output.contains("WRONGTYPE"), "{output}");
+    assert!(ended.file("report.md").contains("| returned node | 250 ms |"), "{output}");
 }
 
 /// Returns the figures of one side while a fault was active.
@@ -350,6 +364,7 @@ fn each_developer_tool_has_its_own_help() {
         ("outage", "--away"),
         ("scale", "--fallbacks"),
         ("soak", "--restart-every"),
+        ("tail", "--faults"),
     ] {
         let ended = finish(&format!("{tool} --help"));
         let help = text(&ended);

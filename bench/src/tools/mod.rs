@@ -20,6 +20,7 @@ mod redis_cluster;
 mod scale;
 mod soak;
 mod stores;
+mod tail;
 
 use crate::cluster::Outcome;
 
@@ -42,6 +43,7 @@ const TOOLS: &[(&str, Main)] = &[
     ("scale", scale::main),
     ("soak", soak::main),
     ("stores", stores::main),
+    ("tail", tail::main),
 ];
 
 /// Runs the tool named by the first argument of the command line `words`. Returns `None` if it names no tool.
