@@ -139,6 +139,9 @@ pub async fn run(
                 }
             }
             Ok(Some(GossipInput::LinkUp(node))) => {
+                if let Some(path) = peers.path(node) {
+                    handle.tell_lanes(|| Arrival::News(News::RoundTrip(node, path.round_trip_us)));
+                }
                 membership.link_up(now_us, node);
                 publish_link(&handle, node, true);
                 handle.tell_lanes(|| Arrival::News(News::LinkUp(node)));

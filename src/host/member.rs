@@ -15,6 +15,7 @@ use crate::data::op::{Key, Op, Request, RequestError, Response, ScanPage};
 use crate::data::terms::{Proof, Terms, UnitAction};
 use crate::node::flush::FlushOrder;
 use crate::node::flush::barrier::Barrier;
+use crate::node::health::HealthBoard;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::policies::{self, Sources};
 use crate::ring::view::View;
@@ -43,6 +44,8 @@ pub(crate) trait Member: Send + Sync {
 
     /// Passes a flush to every lane, and returns their replies.
     fn flush(&self, order: Arc<FlushOrder>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>>;
+
+    fn health(&self) -> &HealthBoard;
 
     fn flush_barrier(&self) -> &Barrier;
 

@@ -271,6 +271,7 @@ injected_bugs! {
     OwnersNotProbed = 133, "owners_not_probed": "a bundle goes only to an owner that was just heard";
     LocalQuorumsLeaveZone = 239, "local_quorums_leave_zone": "a request at local-quorum has its first owner in its client's zone";
     StampsIgnored = 134, "stamps_ignored": "transactions get all their keys in the order of their final stamps";
+    SilenceLapses = 310, "silence_lapses": "only an answer makes an unresponsive peer responsive again";
     TurnsUnordered = 210, "turns_unordered": "a unit waits for its declared keys in one fixed order";
     CyclesKept = 211, "cycles_kept": "units that wait for each other's computed keys break the cycle";
     WatchedWritesMissed = 212, "watched_writes_missed": "a write to a watched key aborts a default transaction";

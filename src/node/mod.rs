@@ -4,6 +4,7 @@
 //! ```text
 //! lane ───> shard ──┬── coordinator    runs a request: route, read, decide, replicate, reply
 //!                   ├── serial         orders linearizable commands by a vote among the owners
+//!                   ├── health         knows which peers answer, and how fast
 //!                   ├── freshness      proves how stale this replica can be at most
 //!                   ├── session        compares session tokens with replicas, and extends them
 //!                   ├── types          the rules of each data type: what an operation reads, replies and writes
@@ -48,6 +49,7 @@ pub(crate) mod freshness;
 mod gc;
 pub mod gc_watermark;
 pub(crate) mod handover;
+pub(crate) mod health;
 pub mod hints;
 mod in_turn;
 pub mod injected_bugs;

@@ -187,6 +187,24 @@ impl CoordinatorContext<'_, '_> {
 }
 
 impl Coordinator {
+    /// Records that a peer has answered, which makes it responsive again.
+    pub fn heard(&mut self, node: NodeId, now_us: u64) {
+        self.note_message(node, now_us);
+        self.peers.answered(node, now_us);
+    }
+
+    /// Records that a peer has not replied to a message sent at `asked_us`.
+    pub fn missed(&mut self, node: NodeId, asked_us: u64, now_us: u64) {
+        if now_us.saturating_sub(asked_us) >= self.peers.patience_us(node) {
+            self.peers.give_up(node, asked_us);
+        }
+    }
+
+    /// Returns true if the peer is unresponsive, so that other nodes should be asked first.
+    pub fn is_silent(&self, node: NodeId, _now_us: u64) -> bool {
+        self.peers.is_unresponsive(node)
+    }
+
     /// Starts a request. The request is either answered in this batch or left in flight.
     pub fn handle_request(&mut self, cx: &mut CoordinatorContext, origin: Origin, request: Request) -> Done {
         cx.lend(|cx| self.start(cx, origin, request, Attachment::None, None))

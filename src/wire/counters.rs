@@ -153,6 +153,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("full_syncs_total", "full syncs started because another owner's log no longer had the missing entries"),
     ("handshakes_failed_total", "connections that failed during the handshake"),
     ("freshness_probes_total", "messages that asked other owners for their contexts, to prove this replica's age"),
+    ("health_probes_total", "probes sent to peers that owed an answer, or whose latency had to be measured"),
     ("hedges_total", "hedged requests sent because an owner was slow"),
     (
         "hints_collapsed_total",
@@ -191,6 +192,7 @@ pub const COUNTERS: &[(&str, &str)] = &[
     ("moved_over_total", "misplaced writes relocated to the correct TTL generation"),
     ("objects_read_total", "keys read from the store"),
     ("objects_remembered_total", "keys found in the object cache"),
+    ("peers_unresponsive_total", "times a lane stopped waiting for a peer that answered nothing"),
     ("prefetches_total", "requests and peer messages that waited while another thread loaded their rows"),
     ("op_ids_forgotten_total", "operation IDs dropped after their deduplication window"),
     ("page_bytes_received_total", "bytes received in pages of full syncs, replication logs and operation IDs"),

@@ -15,6 +15,7 @@ use crate::host::reply::Reply;
 use crate::host::wakeups::{Place, Wakeups};
 use crate::node::flush::FlushOrder;
 use crate::node::flush::barrier::Barrier;
+use crate::node::health::HealthBoard;
 use crate::ring::view::View;
 
 impl Member for Handle {
@@ -48,6 +49,10 @@ impl Member for Handle {
 
     fn flush(&self, order: Arc<FlushOrder>) -> BoxFuture<'_, Vec<Result<ScanPage, RequestError>>> {
         Box::pin(self.flush_lanes(order))
+    }
+
+    fn health(&self) -> &HealthBoard {
+        &self.inner.health
     }
 
     fn flush_barrier(&self) -> &Barrier {

@@ -39,6 +39,7 @@ use crate::host::{admission, clock};
 use crate::net::link::Link;
 use crate::node::event::News;
 use crate::node::flush::barrier::Barrier;
+use crate::node::health::HealthBoard;
 use crate::node::policies::{self, Sources};
 use crate::node::replies::REPLIES;
 use crate::node::shard::ShardStatus;
@@ -123,6 +124,7 @@ struct Inner {
     wakeups: Arc<Wakeups>,
     interpreters: Vec<Arc<interpreters::InterpreterSlot>>,
     flush_barrier: Barrier,
+    health: HealthBoard,
     proxy: proxy::Proxy,
     probes: probes::Probes,
 }
@@ -168,6 +170,7 @@ impl Handle {
             interests: interest::Interests::default(),
             wakeups: Arc::new(wakeups),
             flush_barrier: Barrier::default(),
+            health: HealthBoard::default(),
             proxy: proxy::Proxy::new(),
             probes: probes::Probes::default(),
         };

@@ -222,11 +222,12 @@ impl Lane {
         Self { observer: Some(Observer::new(telemetry)), ..self }
     }
 
-    /// Connects the lane to its node's blocked clients, interpreter and flush barrier.
+    /// Connects the lane to its node's blocked clients, interpreter, flush barrier and health board.
     pub(super) fn attach(&mut self, node: &Handle) {
         self.additions.wakeups = node.wakeups().clone();
         self.core.shard.set_interpreter(node.interpreters()[self.number].clone());
         self.core.shard.share_flush_barrier(node.as_member().flush_barrier().clone());
+        self.core.shard.share_health_board(node.as_member().health().clone());
     }
 
     /// Spawns the lane's task. The clock must be synchronised by now, because timestamps never decrease after the first

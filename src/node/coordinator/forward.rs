@@ -11,7 +11,6 @@ use crate::data::consistency::{Consistency, Level};
 use crate::data::id::{NodeId, Partition, mix64};
 use crate::data::op::{Outcome, Request, RequestError, Response};
 use crate::data::path::Component;
-use crate::data::rerun::Rerun;
 use crate::data::terms::Proof;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::replies::reply_lost;
@@ -70,7 +69,7 @@ impl Coordinator {
             return None;
         }
         let untried = cx.view.circle(running.partition).filter(|node| cx.view.is_up(*node) && !tried.contains(*node));
-        untried.min_by_key(|node| self.peers.is_silent(*node, cx.now.mono_us))
+        untried.min_by_key(|node| self.peers.is_unresponsive(*node))
     }
 
     /// Sends a request to an owner. The request is still in the stage `Forwarded` if that owner has sent it back as waiting.
@@ -156,12 +155,7 @@ impl Coordinator {
     /// Returns the first untried owner that is reachable, for a request that needs one coordinator per key.
     fn first_owner(&self, cx: &RequestContext, running: &InFlightRequest, tried: &NodeSet) -> Option<NodeId> {
         let me = cx.options.me;
-        // An unanswered pop fails, so it must not be the request that finds out whether an owner is still unreachable.
-        let is_unresponsive = |node| {
-            self.peers.is_silent_for(node, cx.now.mono_us, UNRESPONSIVE_US)
-                || self.peers.has_been_silent_for(node, UNRESPONSIVE_US)
-                    && running.operation().rerun() == Rerun::Irreversible
-        };
+        let is_unresponsive = |node| self.peers.is_silent_for(node, cx.now.mono_us, UNRESPONSIVE_US);
         let responds = |node| cx.view.is_up(node) && !is_unresponsive(node);
         running.owners_in_order(cx).into_iter().find(|node| *node == me || !tried.contains(*node) && responds(*node))
     }
@@ -171,7 +165,7 @@ impl Coordinator {
     /// choice, so that a hot key uses all its owners.
     fn usual_owner(&self, cx: &RequestContext, running: &InFlightRequest, tried: &NodeSet) -> Option<NodeId> {
         let me = cx.options.me;
-        let responds = |node| cx.view.is_up(node) && !self.peers.is_silent(node, cx.now.mono_us);
+        let responds = |node| cx.view.is_up(node) && !self.peers.is_unresponsive(node);
         let owners = cx.view.owners(running.partition).filter(|node| !tried.contains(*node) && responds(*node));
         owners.min_by_key(|node| (cx.view.zone_of(*node) != cx.view.zone_of(me), mix64(me.0 ^ node.0)))
     }
@@ -187,20 +181,19 @@ impl Coordinator {
         if level == Level::LocalQuorum || running.bounded.is_some() && (needs.is_read() || needs.replaces()) {
             let zone = cx.view.zone_of(cx.options.me);
             let is_near = |node: &NodeId| cx.view.zone_of(*node) == zone;
-            let answers = |node: &NodeId| !self.peers.is_silent(*node, cx.now.mono_us);
+            let answers = |node: &NodeId| !self.peers.is_unresponsive(*node);
             if let Some(near) = up.clone().find(|node| is_near(node) && answers(node)) {
                 return Some(near);
             }
         }
         let first = up.next()?;
-        if !self.peers.is_silent(first, cx.now.mono_us) {
+        if !self.peers.is_unresponsive(first) {
             return Some(first);
         }
-        let other = up.find(|node| !self.peers.is_silent(*node, cx.now.mono_us));
+        let other = up.find(|node| !self.peers.is_unresponsive(*node));
         cx.stats.add("silent_passed_over_total", u64::from(other.is_some()));
-        // If every owner has been unresponsive for long, this node coordinates: it then tries all owners at once.
-        let is_unreachable = self.peers.is_silent_for(first, cx.now.mono_us, cx.options.stand_in_after_us);
-        other.or((!is_unreachable).then_some(first))
+        // If every owner is unresponsive, this node coordinates: it then tries all owners at once.
+        other
     }
 
     /// Handles the reply to a forwarded request. It has a proof if the request has bounds, unless the owner is failing.

@@ -3,9 +3,8 @@
 //! Only the node that has received the request from its client decides this. A request that has written nothing starts again
 //! at the lower level. A write that is being replicated keeps its delta and its acknowledgements, and only needs fewer of them.
 
-use super::forward::{UNRESPONSIVE_US, is_outsider};
+use super::forward::is_outsider;
 use super::node_set::{NodeMap, NodeSet};
-use super::peer_latency::SILENT_US;
 use super::quorum::Quorum;
 use super::request::{InFlightRequest, Replicating, Stage};
 use super::restart::Restart;
@@ -113,11 +112,24 @@ impl Coordinator {
             false => Patience::UntilSilent,
         };
         running.lower_level = LowerLevel::Offered { lowered, patience };
+        self.review_lower_level(cx, running);
         let reads = running.needs.is_read() || running.needs.has_pre_read();
         if reads && !may_read(cx, running) || !running.needs.is_read() && self.check_reachable(cx, running).is_err() {
             running.take_lower_level(cx);
         }
         Ok(())
+    }
+
+    /// Stops a request from trying fallback nodes first if too few nodes respond for its level, even with their help.
+    pub(super) fn review_lower_level(&self, cx: &RequestContext, running: &mut InFlightRequest) {
+        let LowerLevel::Offered { lowered, patience: Patience::Half } = running.lower_level else { return };
+        let Consistency { read, write, .. } = running.request.consistency;
+        let level = if running.needs.is_read() { read } else { write };
+        let needed = usize::from(level.needed(cx.view.layout.replicas));
+        let responsive = cx.view.circle(running.partition).filter(|node| self.hears(cx, *node));
+        if responsive.take(needed).count() < needed {
+            running.lower_level = LowerLevel::Offered { lowered, patience: Patience::UntilSilent };
+        }
     }
 
     /// Returns the time at which a request that waits for other nodes settles for its fallback level, if it ever does.
@@ -128,19 +140,20 @@ impl Coordinator {
             Stage::Reading(reads)
                 if !reads.best_effort && !reads.is_met() && !reads.is_behind() && !reads.reread.is_waiting() =>
             {
-                reads.hedged
+                // Unresponsive owners are asked last.
+                reads.hedged || !reads.silent.is_empty() && reads.expected().next().is_none()
             }
             Stage::Replicating(writes) if writes.lost_to.is_empty() && !writes.quorum.met(&writes.acks) => true,
             _ => return None,
         };
         let half_us = running.deadline_us.saturating_sub(running.asked_us) / 2;
-        let is_silent = |node| self.peers.is_silent_for(node, self.batch_us, UNRESPONSIVE_US);
+        let is_silent = |node| self.peers.is_unresponsive(node);
         let wait_us = match patience {
             Patience::Endless => return None,
-            Patience::UntilSilent if has_asked_all && running.stage.awaited().into_iter().all(is_silent) => SILENT_US,
+            Patience::UntilSilent if has_asked_all && running.stage.awaited().into_iter().all(is_silent) => 0,
             Patience::UntilSilent | Patience::Half => half_us,
         };
-        Some(running.asked_us + wait_us.min(half_us))
+        Some(running.asked_us + wait_us)
     }
 
     /// Starts a request that has written nothing again at its fallback level.

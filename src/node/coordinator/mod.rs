@@ -33,7 +33,6 @@ mod forward;
 mod level_counts;
 mod lower_level;
 mod node_set;
-mod peer_latency;
 pub mod plan;
 pub mod quorum;
 pub(crate) mod read;
@@ -42,6 +41,7 @@ mod restart;
 mod retry;
 mod timers;
 pub(crate) mod unit;
+mod unresponsive;
 pub(crate) mod write;
 mod zone;
 
@@ -56,6 +56,7 @@ use crate::data::op::{Key, Reply, RequestError, Response};
 use crate::node::anti_entropy::AntiEntropy;
 use crate::node::effects::Effects;
 use crate::node::freshness::Freshness;
+use crate::node::health::Health;
 use crate::node::hints::Hints;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::{RequestTicket, ShardOptions, Stats, Traffic};
@@ -69,7 +70,6 @@ pub(crate) use admit::{Attachment, check_op_id};
 use errors::in_doubt;
 pub(crate) use errors::{not_in_layout, rejected_elsewhere, removals_lost};
 use level_counts::LevelCounts;
-use peer_latency::PeerLatency;
 use request::{InFlightRequest, Stage};
 pub(crate) use unit::lock::{LOCK_TIMEOUT_US, waited_too_long};
 use unit::lock::{Part, UnitLocks};
@@ -169,7 +169,7 @@ pub struct Coordinator {
     vouchers: confirm::voucher::Vouchers,
     /// The requests that wait for the decision about a serial write to their key.
     awaiting_decisions: Vec<Ticket>,
-    peers: PeerLatency,
+    pub(super) peers: Health,
     next: Ticket,
     forwards: ForwardDedup,
     rivals: retry::irreversible::Rivals,
@@ -205,7 +205,7 @@ impl Coordinator {
             ack_queue: Default::default(),
             vouchers: Default::default(),
             awaiting_decisions: Vec::new(),
-            peers: PeerLatency::default(),
+            peers: Health::default(),
             next: first,
             forwards: ForwardDedup::default(),
             rivals: Default::default(),
@@ -258,20 +258,10 @@ impl Coordinator {
             .min()
     }
 
-    /// Records that a message arrived from a peer, which makes the peer responsive again.
-    pub fn heard(&mut self, node: NodeId, now_us: u64) {
+    /// Records that a message arrived from a peer.
+    pub(super) fn note_message(&mut self, node: NodeId, now_us: u64) {
         self.peers.heard(node, now_us);
         self.unheard_since_us.remove(&node);
-    }
-
-    /// Records that a peer did not reply in time to a message sent at `asked_us`.
-    pub fn missed(&mut self, node: NodeId, asked_us: u64, now_us: u64) {
-        self.peers.missed(node, asked_us, now_us);
-    }
-
-    /// Returns true if the peer is unresponsive, so that other nodes should be asked first.
-    pub fn is_silent(&self, node: NodeId, now_us: u64) -> bool {
-        self.peers.is_silent(node, now_us)
     }
 
     /// Marks these client requests as cancelled, because their clients have disconnected.

@@ -6,7 +6,6 @@ use super::confirm::bounds::Bounded;
 use super::confirm::confirmation::{Confirmation, Confirmed};
 use super::lower_level::LowerLevel;
 use super::node_set::{NodeMap, NodeSet};
-use super::peer_latency::SILENT_US;
 use super::quorum::Quorum;
 use super::read::level::Breadth;
 use super::read::phase::ReadPhase;
@@ -222,7 +221,7 @@ impl InFlightRequest {
         self.remaining_us(cx) == 0 && cx.options.planted != InjectedBug::ExpiredRequestsRun
     }
 
-    /// How long to wait for an unresponsive node before a fallback node takes its place. The wait is normally at most a
+    /// How long to wait for a slow node before a fallback node takes its place. The wait is normally at most a
     /// third of the remaining time, which leaves time for both a pre-read and a write.
     pub fn fallback_after_us(&self, cx: &RequestContext) -> u64 {
         fallback_after_us(cx, self.remaining_us(cx))
@@ -279,9 +278,12 @@ impl InFlightRequest {
     }
 }
 
+/// Even a request with a short timeout waits this long for a responsive node before it asks a fallback node.
+pub(super) const REPLY_WAIT_MIN_US: u64 = 50_000;
+
 /// [`InFlightRequest::fallback_after_us`] for a request with this much time left.
 pub(super) fn fallback_after_us(cx: &RequestContext, remaining_us: u64) -> u64 {
-    (remaining_us / 3).max(SILENT_US).min(cx.options.stand_in_after_us)
+    (remaining_us / 3).max(REPLY_WAIT_MIN_US).min(cx.options.stand_in_after_us)
 }
 
 /// The state of an extra read that asks other replicas for the key's rows of other data types. The local replica may
@@ -372,7 +374,9 @@ impl Stage {
             Stage::Confirming | Stage::Settling => Vec::new(),
             Stage::Recalling(recall) => recall.awaited.iter().collect(),
             Stage::Forwarded { to, .. } => vec![*to],
-            Stage::Reading(reads) => reads.awaited().collect(),
+            Stage::Reading(reads) => {
+                reads.awaited().chain(reads.same.iter().filter(|node| reads.reread.waits_for(*node))).collect()
+            }
             Stage::Deduplicating(dedup) => dedup.awaited().collect(),
             Stage::Replicating(replicating) => replicating.pending.nodes().collect(),
         }

@@ -2,7 +2,6 @@
 
 use super::errors::timeout;
 use super::node_set::NodeMap;
-use super::peer_latency::SILENT_US;
 use super::read::gather;
 use super::request::{InFlightRequest, Stage};
 use super::restart::Restart;
@@ -61,9 +60,6 @@ impl Coordinator {
             self.wakes.remove(&(running.wake_us, *ticket));
             running.deadline_us += more_us;
             running.asked_us += more_us;
-            if let Stage::Reading(reads) = &mut running.stage {
-                reads.postpone(more_us);
-            }
             running.wake_us = running.wake_us.saturating_add(more_us);
             self.wakes.insert((running.wake_us, *ticket));
         }
@@ -87,9 +83,6 @@ impl Coordinator {
         if running.is_cancelled_read() {
             return self.finish(cx, running, Err(RequestError::given_up()));
         }
-        for node in running.stage.awaited() {
-            self.peers.missed(node, running.asked_us, cx.now.mono_us);
-        }
         if cx.now.mono_us >= running.deadline_us {
             return self.time_out(cx, ticket, running);
         }
@@ -97,14 +90,13 @@ impl Coordinator {
             Stage::Reading(reads) => self.nearer(cx, &running, &reads.failed),
             _ => None,
         };
-        let looks_again = nearer.is_some();
         if let Stage::Reading(reads) = &mut running.stage {
             if let Some(nearer) = nearer {
                 reads.quorum = nearer;
             }
             // An owner that is slow but responsive may hold data that the weak replies lack, so it gets half of the
             // time.
-            let is_silent = |node| self.peers.is_silent(node, cx.now.mono_us);
+            let is_silent = |node| self.peers.is_unresponsive(node);
             let half_us = running.asked_us + running.deadline_us.saturating_sub(running.asked_us) / 2;
             if cx.now.mono_us >= half_us || reads.expected().all(is_silent) {
                 reads.settle();
@@ -131,7 +123,7 @@ impl Coordinator {
                 // Hedge the slow read: ask all remaining owners too.
                 cx.stats.add("hedges_total", u64::from(!reads.hedged));
                 reads.hedged = true;
-                if self.mark_overdue(cx, &mut reads) {
+                if self.mark_overdue(cx, &running, &mut reads) {
                     return self.ask(cx, ticket, running, reads);
                 }
                 // Keep the ticket, so that replies in flight still match.
@@ -139,9 +131,9 @@ impl Coordinator {
                     reads.asked.insert(node, None);
                     self.send_read(cx, node, ticket, &running, &reads, reads.local_digest());
                 }
-                let again_us = if looks_again { cx.now.mono_us + SILENT_US } else { u64::MAX };
-                running.wake_us = running.deadline_us.min(again_us).min(reads.next_check_us(cx.now.mono_us));
-                self.wait_on(cx, ticket, running, reads);
+                running.wake_us = running.deadline_us.min(gather::next_check_us(cx, &running, &reads));
+                running.stage = Stage::Reading(reads);
+                self.park(ticket, running);
                 Ok(())
             }
             Stage::Deduplicating(dedup) => self.finish_dedup(cx, running, *dedup),

@@ -43,7 +43,7 @@ impl Shard {
         out: &mut Effects,
     ) -> Result<(), StoreError> {
         let partition = message.partition;
-        self.coordinator.heard(from, now.mono_us);
+        self.coordinator.note_message(from, now.mono_us);
         self.serial.heard(from, now.mono_us);
         // A member can return and fetch the values of its outage before the view shows it as up.
         if matches!(message.body, Body::Pull { .. }) && !self.view.is_up(from) {

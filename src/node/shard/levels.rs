@@ -122,7 +122,7 @@ impl Shard {
             }
             return Ok(());
         }
-        self.coordinator.heard(from, now.mono_us);
+        self.coordinator.note_message(from, now.mono_us);
         self.serial.heard(from, now.mono_us);
         let reply = match body {
             LevelBody::Serial(body) => {

@@ -11,12 +11,14 @@
 //! | `flushes` | runs the requests of flushes, and those that they have held back |
 //! | `replay` | keeps a partition out of quorums while it replays its writes after a snapshot |
 //! | `view` | reacts to peers going down, returning or losing their disk |
+//! | `health` | probes peers, and wakes the requests that await an unresponsive one |
 //! | `status` | reports statistics, alarms and per-key diagnostics |
 //! | `steps` | divides background work into steps for the scheduler |
 //! | `scans`, `key_listing` | list the keys of a partition |
 
 mod dispatch;
 mod flushes;
+mod health;
 mod key_listing;
 mod levels;
 mod replay;
@@ -96,6 +98,8 @@ pub struct Shard {
     scans: BTreeMap<Ticket, PendingScan>,
     key_lister: key_listing::KeyLister,
     tickets: Tickets,
+    /// The time at which the shard next looks for the peers that its requests await.
+    review_us: u64,
     stats: Stats,
 }
 
@@ -179,6 +183,7 @@ impl Shard {
             scans: BTreeMap::new(),
             key_lister: key_listing::KeyLister::new(options.objects_bytes / 8),
             tickets: Tickets::starting_at(tickets),
+            review_us: now.mono_us,
             stats: Stats::default(),
             view,
             options,
@@ -196,6 +201,7 @@ impl Shard {
         self.replica.unshared.now_us = now.mono_us;
         // A host without admission control never asks for these.
         self.take_waiting_requests();
+        self.begin_health(now);
         if self.coordinator.stood_still(now.mono_us, self.options.settle_us) {
             self.stats.add("stood_still_total", 1);
         }
@@ -230,6 +236,9 @@ impl Shard {
             }
             refuse(event, self.view.name_of(self.options.me), Refusal::StoreFailed { cause: FENCED_OUT.into() }, out);
             return Ok(());
+        }
+        if let Event::Peer(Received { from, message, .. }) = &event {
+            self.coordinator.peers.receive(*from, message, now.mono_us);
         }
         match event {
             Event::Request(call) if self.background.flushes.is_idle() => self.handle_request(now, call, overlay, out),
@@ -278,6 +287,10 @@ impl Shard {
                 scrubber.begin(cx, now.mono_us);
                 Ok(())
             }
+            Event::News(News::RoundTrip(node, round_trip_us)) => {
+                self.handle_round_trip(node, round_trip_us);
+                Ok(())
+            }
             Event::News(News::LinkUp(node)) => {
                 self.background.flushes.hurry();
                 self.handle_peer_up(now, node, overlay, out);
@@ -317,6 +330,7 @@ impl Shard {
         if self.fenced_out {
             return Ok(());
         }
+        self.check_health(now, overlay, out)?;
         self.background.flushes.collect(out);
         if self.background.flushes.due_us <= now.mono_us {
             self.step_flushes(now, overlay, out)?;
@@ -340,7 +354,11 @@ impl Shard {
         let due_us =
             requests.chain(self.replica.recent.forwarded.due_us()).fold(self.background.flushes.due_us, u64::min);
         let levels_due_us = self.serial.due_us().min(self.coordinator.freshness.due_us()).min(self.held.due_us());
-        if self.fenced_out { u64::MAX } else { due_us.min(levels_due_us).min(self.replay_due_us()) }
+        if self.fenced_out {
+            u64::MAX
+        } else {
+            due_us.min(levels_due_us).min(self.replay_due_us()).min(self.health_due_us())
+        }
     }
 
     /// Returns the settings for the log record of the current batch.
@@ -394,7 +412,8 @@ impl Shard {
         self.key_lister.finish(overlay);
         self.background.scrubber.save(&self.options, &self.replica.share, &self.view, overlay);
         self.replica.finish(overlay);
-        self.coordinator.send_rounds(&mut self.replica, self.options.lanes, out);
+        self.coordinator.send_rounds(&mut self.replica, &self.view, &self.options, out);
+        self.coordinator.peers.note_sends(&out.sends);
     }
 
     /// Fails every in-flight request and scan, because the store failed or the node is stopping. The argument of

@@ -130,7 +130,7 @@ impl Shard {
         // Ask responsive owners first. Among them prefer the local replica, unless it is still bootstrapping.
         let me = self.options.me;
         let is_bootstrapping = up.contains(&me) && self.replica.is_bootstrapping(overlay, partition)?;
-        up.sort_by_key(|node| (self.coordinator.is_silent(*node, now.mono_us), (*node != me) != is_bootstrapping));
+        up.sort_by_key(|node| (self.coordinator.peers.is_unresponsive(*node), (*node != me) != is_bootstrapping));
         let owners = match self.options.planted {
             InjectedBug::PagesOfOne => 1,
             _ => self.view.owners(partition).count(),
@@ -277,6 +277,25 @@ impl Shard {
         Ok(())
     }
 
+    /// Keeps the clocks of the owners running whose pages are outstanding.
+    pub(super) fn expect_pages(&mut self) {
+        for scanning in self.scans.values() {
+            let Stage::Collecting(collector) = &scanning.stage else { continue };
+            for node in collector.awaited().iter().filter(|node| **node != self.options.me) {
+                self.coordinator.peers.expect(*node, scanning.scan.partition, scanning.asked_us);
+            }
+        }
+    }
+
+    /// Makes the timer of every scan due that awaits a page from this node.
+    pub(super) fn wake_scans(&mut self, now: Now, node: NodeId) {
+        for scanning in self.scans.values_mut() {
+            if matches!(&scanning.stage, Stage::Collecting(collector) if collector.awaits(node)) {
+                scanning.due_us = now.mono_us;
+            }
+        }
+    }
+
     /// Handles scan timers. When an owner is slow, another one is asked. If none is left and the awaited owners are
     /// unresponsive, or the deadline has passed, the scan proceeds with the pages that it has.
     pub(super) fn handle_scan_timeouts(
@@ -292,11 +311,8 @@ impl Shard {
             let late = scanning.deadline_us <= now.mono_us;
             match &mut scanning.stage {
                 Stage::Collecting(collector) => {
-                    for node in collector.awaited().iter().filter(|node| **node != self.options.me) {
-                        self.coordinator.missed(*node, scanning.asked_us, now.mono_us);
-                    }
                     // Keep waiting for an owner that is slow but responsive: it may hold keys that no other page lists.
-                    let is_silent = |node: &NodeId| self.coordinator.is_silent(*node, now.mono_us);
+                    let is_silent = |node: &NodeId| self.coordinator.peers.is_unresponsive(*node);
                     // A scan whose level is not met yet could only fail, so it uses all of its timeout.
                     let is_unmet = scanning.scan.owners_min() > 1 && collector.falls_short().is_some();
                     let must_end = collector.hurry() && !is_unmet && collector.awaited().iter().all(is_silent) || late;

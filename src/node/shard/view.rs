@@ -31,6 +31,7 @@ impl Shard {
         out.epoch = self.view.epoch();
         self.replica.cluster_version = self.view.version();
         self.coordinator.view_number += 1;
+        self.coordinator.peers.retain(|node| self.view.member(node).is_some());
         self.background.gc.change_view(&self.options);
         self.fences.observe(&self.view, self.options.me, now.mono_us);
         if before.epoch() != self.view.epoch() {
@@ -96,7 +97,7 @@ impl Shard {
         if !self.view.is_up(peer) {
             return;
         }
-        self.coordinator.heard(peer, now.mono_us);
+        self.coordinator.note_message(peer, now.mono_us);
         self.serial.handle_peer_up(peer);
         let (Background { repair, handoff, gc, .. }, cx) = &mut self.split_background(now, overlay, out);
         cx.replica.may_lack(|partition| cx.view.is_holder(partition, peer));

@@ -29,6 +29,7 @@ use crate::node::coordinator::unit::bundle::Interpreter;
 use crate::node::effects::ClientReply;
 use crate::node::flush::FlushOrder;
 use crate::node::flush::barrier::Barrier;
+use crate::node::health::HealthBoard;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::layout::Layout;
 use crate::ring::view::View;
@@ -88,6 +89,7 @@ impl Frontend {
                 injected_bug,
                 wakeups: Arc::default(),
                 barrier: process.barrier.clone(),
+                health: process.health.clone(),
                 state: Mutex::new(state),
             })),
             server: Arc::new(Server::new(RespOptions::default(), 7000).allowing_flushes()),
@@ -210,6 +212,7 @@ struct Shared {
     injected_bug: InjectedBug,
     wakeups: Arc<Wakeups>,
     barrier: Barrier,
+    health: HealthBoard,
     state: Mutex<State>,
 }
 
@@ -268,6 +271,10 @@ impl Member for Node {
         let (reply, pages) = oneshot::channel();
         lock(&self.0.state).flushes.push((order, reply));
         Box::pin(async { pages.await.expect("a frontend outlives its tasks") })
+    }
+
+    fn health(&self) -> &HealthBoard {
+        &self.0.health
     }
 
     fn flush_barrier(&self) -> &Barrier {

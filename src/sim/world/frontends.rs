@@ -16,6 +16,7 @@ use crate::node::coordinator::unit::trial::derived;
 use crate::node::effects::ClientReply;
 use crate::node::event::{ClientRequest, Event as Input};
 use crate::node::flush::barrier::Barrier;
+use crate::node::health::HealthBoard;
 use crate::node::injected_bugs::InjectedBug;
 use crate::ring::view::View;
 use crate::sim::check::units::Isolation;
@@ -43,6 +44,7 @@ pub(crate) struct Process {
     pub paused_until_us: u64,
     pub failure: Option<RequestError>,
     pub barrier: Barrier,
+    pub health: HealthBoard,
 }
 
 #[derive(Default)]
@@ -85,7 +87,15 @@ impl World {
         });
         let (now, view) = (self.now_of(at), core.shard.view().clone());
         let barrier = core.shard.flush_barrier().clone();
-        Some(Process { number: node.process, now, view, paused_until_us: node.paused_until, failure, barrier })
+        Some(Process {
+            number: node.process,
+            now,
+            view,
+            paused_until_us: node.paused_until,
+            failure,
+            barrier,
+            health: core.shard.health_board().clone(),
+        })
     }
 
     /// Returns true if the run has no faults, no unreliable network and no layout changes, so that all nodes always

@@ -93,6 +93,7 @@ impl World {
             shard.set_shortcuts(Shortcuts::declining(self.shortcut_seed, incarnation.0 ^ (u64::from(lane) << 32)));
             if let Some(first) = node.lanes.first() {
                 shard.share_flush_barrier(first.core.shard.flush_barrier().clone());
+                shard.share_health_board(first.core.shard.health_board().clone());
             }
             if let Some(keep_us) = self.plan.short_id_cache_us() {
                 shard.limit_recent_operations(keep_us);

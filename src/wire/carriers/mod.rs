@@ -15,6 +15,7 @@
 //! | `attempt` | an earlier attempt with an unknown outcome | `Request::alike` together with `Request::mixes` |
 //! | `first_reply` | the reply to a write, for its retries | a delta's anchor, a log entry's row, or further operation IDs |
 //! | `scan` | the namespace of a key scan; `SCAN TYPE zset` | the top bytes of the limit; the top bit of the count |
+//! | `probe` | a probe of a peer's health | `Body::AskTallied` without operation IDs |
 //! | `error` | a denial, a feature that is not finalized, or invalid input | the text of `RequestError::BadConsistency` |
 
 mod attempt;
@@ -22,6 +23,7 @@ mod error;
 pub(crate) mod expired;
 pub(crate) mod first_reply;
 pub(crate) mod op;
+pub(crate) mod probe;
 mod reply;
 pub(crate) mod scan;
 pub(crate) mod scope;

@@ -18,15 +18,17 @@ use crate::data::context::Context;
 use crate::data::id::{NodeId, OpId, Partition};
 use crate::data::op::Op;
 use crate::node::coordinator::node_set::NodeMap;
-use crate::node::coordinator::peer_latency::PeerLatency;
 use crate::node::coordinator::quorum::Quorum;
 use crate::node::coordinator::{Coordinator, RequestContext, ack};
 use crate::node::effects::Effects;
+use crate::node::health::Health;
 use crate::node::injected_bugs::InjectedBug;
+use crate::node::io::ShardOptions;
 use crate::node::probes::{PeerLanes, Probed};
 use crate::node::replica::Replica;
 use crate::node::shortcuts::Shortcut;
 use crate::ring::record::PROVENANCE_VERSION;
+use crate::ring::view::View;
 use crate::storage::StoreError;
 use crate::wire::levels::{AskedOperation, LevelBody, Probe, ProbeReply};
 use crate::wire::message::Ticket;
@@ -140,18 +142,6 @@ impl Round {
         self.peers = self.peers.nodes().map(|node| (node, now_us)).collect();
     }
 
-    /// Records the latency of `from`, and that of the peers which it has overtaken. Their answers may come after the round or
-    /// never, and without a sample they would remain the first choice.
-    fn measure(&self, latency: &mut PeerLatency, from: NodeId, now_us: u64) {
-        let is_awaited =
-            |peer: NodeId| self.answers().any(|(node, it)| *node == peer && matches!(it, Answer::Awaited(_)));
-        for (node, asked_us) in self.peers.iter() {
-            if node == from || Some(asked_us) < self.peers.get(from) && is_awaited(node) {
-                latency.answered(node, now_us.saturating_sub(*asked_us));
-            }
-        }
-    }
-
     fn place(&self, partition: Partition) -> Result<usize, usize> {
         self.subjects.binary_search_by_key(&partition, |subject| subject.partition)
     }
@@ -186,9 +176,9 @@ impl Round {
     }
 
     /// Asks the partition's remaining responsive owners too. Returns false if none is left.
-    pub fn widen(&mut self, cx: &RequestContext, latency: &PeerLatency, partition: Partition) -> bool {
+    pub fn widen(&mut self, cx: &RequestContext, health: &Health, partition: Partition) -> bool {
         let (Ok(at), mut has_grown) = (self.place(partition), false) else { return false };
-        let responds = |node| cx.view.is_up(node) && !latency.is_silent(node, cx.now.mono_us);
+        let responds = |node| cx.view.is_up(node) && !health.is_unresponsive(node);
         for node in cx.view.owners(partition).filter(|node| *node != cx.options.me && responds(*node)) {
             has_grown |= self.ask(at, node, cx.now.mono_us);
         }
@@ -237,6 +227,17 @@ pub(in crate::node::coordinator) struct Rounds {
 impl Rounds {
     pub fn due_us(&self) -> Option<u64> {
         self.timers.first().map(|(at_us, _)| *at_us)
+    }
+
+    /// Reports the peers that the rounds which were sent by `until_us` still await.
+    pub fn expect_answers(&self, health: &mut Health, until_us: u64) {
+        for round in self.sent.values().filter(|round| round.asked_us <= until_us) {
+            for (node, answer) in round.answers() {
+                if let (Answer::Awaited(address), Some(asked_us)) = (answer, round.peers.get(*node)) {
+                    health.expect(*node, *address, *asked_us);
+                }
+            }
+        }
     }
 
     pub(super) fn is_contested(&self, partition: Partition, now_us: u64) -> bool {
@@ -312,13 +313,14 @@ impl Coordinator {
         let answers = |node: &NodeId| {
             *node != cx.options.me
                 && cx.view.is_up(*node)
-                && self.peers.answers_within(*node, cx.now.mono_us, patience_us)
+                && !self.peers.is_unresponsive(*node)
+                && self.peers.high_us(*node) < patience_us
         };
         let is_asked = |node| self.rounds.joining.as_ref().is_some_and(|round| round.peers.contains(node));
         let mut peers: SmallVec<[NodeId; 4]> = cx.view.owners(partition).filter(answers).collect();
         peers.sort_by_key(|node| {
-            let is_late = self.peers.is_late(*node, cx.now.mono_us);
-            (quorum.is_far(*node), is_late, !is_asked(*node), self.peers.hedge_us([*node]))
+            let is_late = self.peers.is_late(*node) || self.peers.is_slow(*node, cx.view.owners(partition));
+            (quorum.is_far(*node), is_late, !is_asked(*node), self.peers.hedge_us([*node], []))
         });
         peers
     }
@@ -356,10 +358,23 @@ impl Coordinator {
     }
 
     /// Sends the questions of the batch that ends. They must follow its writes, which their digests include.
-    pub(crate) fn send_rounds(&mut self, replica: &mut Replica, own_lanes: u16, out: &mut Effects) {
+    pub(crate) fn send_rounds(
+        &mut self,
+        replica: &mut Replica,
+        view: &View,
+        options: &ShardOptions,
+        out: &mut Effects,
+    ) {
         if let Some(mut round) = self.rounds.joining.take() {
             round.subjects.iter_mut().for_each(|subject| subject.own = replica.context_snapshot(subject.partition));
-            round.hedge_us = round.asked_us + self.peers.hedge_us(round.peers.nodes());
+            let delay_us = |subject: &Subject| {
+                let asked = || subject.answers.iter().map(|(node, _)| *node);
+                let is_spare =
+                    |node: &NodeId| *node != options.me && view.is_up(*node) && asked().all(|it| it != *node);
+                self.peers.hedge_us(asked(), view.owners(subject.partition).filter(is_spare))
+            };
+            let asking = round.subjects.iter().filter(|subject| !subject.answers.is_empty());
+            round.hedge_us = round.asked_us + asking.map(delay_us).max().unwrap_or(0);
             let ticket = self.ticket();
             self.rounds.keep(ticket, round);
         }
@@ -370,7 +385,7 @@ impl Coordinator {
                 let due = round.subjects.iter().filter(|subject| subject.answers.contains(&(peer, Answer::Unsent)));
                 scratch.clear();
                 scratch.extend(due.map(|subject| (subject.partition, subject.own.as_ref().map(|own| own.0))));
-                for digests in lanes.divide(peer, own_lanes, scratch) {
+                for digests in lanes.divide(peer, options.lanes, scratch) {
                     let address = digests[0].0;
                     for (partition, _) in digests {
                         *round.answer_mut(*partition, peer).expect("listed above") = Answer::Awaited(address);
@@ -395,9 +410,6 @@ impl Coordinator {
         let (ticket, now_us) = (reply.round, cx.now.mono_us);
         let Some(mut round) = self.rounds.take(ticket) else { return Ok(()) };
         self.rounds.lanes.learn(from, &reply);
-        if !reply.contexts.is_empty() {
-            round.measure(&mut self.peers, from, now_us);
-        }
         round.known.extend(known);
         // A late answer would not show that a write has since been retried at another node.
         let is_in_time = now_us < round.until_us;
@@ -415,13 +427,8 @@ impl Coordinator {
         let now_us = cx.now.mono_us;
         while let Some((_, ticket)) = self.rounds.timers.first().copied().filter(|(at_us, _)| *at_us <= now_us) {
             let mut round = self.rounds.take(ticket).expect("a timer belongs to a sent round");
-            let mut slow = Vec::new();
-            for subject in &round.subjects {
-                for (node, _) in subject.answers.iter().filter(|(_, answer)| matches!(answer, Answer::Awaited(_))) {
-                    self.peers.missed(*node, round.peers.get(*node).copied().unwrap_or(now_us), now_us);
-                    slow.push(subject.partition);
-                }
-            }
+            let is_slow = |it: &&Subject| it.answers.iter().any(|(_, answer)| matches!(answer, Answer::Awaited(_)));
+            let slow: Vec<Partition> = round.subjects.iter().filter(is_slow).map(|it| it.partition).collect();
             round.hedge_us = u64::MAX;
             if now_us < round.until_us {
                 cx.stats.add("hedges_total", 1);
@@ -434,7 +441,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Stops waiting for a peer whose link has broken.
+    /// Stops waiting for a peer that is unresponsive, or whose link has broken.
     pub(in crate::node::coordinator) fn leave_out_of_rounds(
         &mut self,
         cx: &mut RequestContext,

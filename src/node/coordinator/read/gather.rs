@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 use super::emptying;
 use super::level::Breadth;
 use super::merge::ReplicaRows;
-use super::phase::{LocalRead, OverdueTimes, ReadPhase, Reread, is_owner};
+use super::phase::{LocalRead, ReadPhase, Reread, is_owner};
 use super::plan::{Counts, Purpose, ReadPlan};
 use super::ranges::Phases;
 use crate::data::consistency::{Consistency, Level};
@@ -17,9 +17,8 @@ use crate::node::coordinator::confirm::bounds::Coverage;
 use crate::node::coordinator::errors::too_many_entries;
 use crate::node::coordinator::forward::is_outsider;
 use crate::node::coordinator::node_set::{NodeMap, NodeSet};
-use crate::node::coordinator::peer_latency::SILENT_US;
 use crate::node::coordinator::quorum::Quorum;
-use crate::node::coordinator::request::{InFlightRequest, ProbeState, Stage};
+use crate::node::coordinator::request::{InFlightRequest, ProbeState, REPLY_WAIT_MIN_US, Stage};
 use crate::node::coordinator::restart::Restart;
 use crate::node::coordinator::{Coordinator, ENTRIES_BYTES_MAX, RequestContext, ack, owners};
 use crate::node::injected_bugs::InjectedBug;
@@ -192,7 +191,6 @@ impl Coordinator {
             counts_empty: cx.options.planted != InjectedBug::EmptyFallbacksIgnored,
             has_own_hints: false,
             overdue: NodeSet::default(),
-            overdue_at: OverdueTimes::default(),
             local: None,
             same: NodeSet::default(),
             replies: NodeMap::default(),
@@ -230,11 +228,26 @@ impl Coordinator {
         if alone {
             return self.decide(cx, running, reads);
         }
+        if is_lagging && running.undecided.is_none() {
+            self.skip_distant_owners(cx, partition, &mut reads);
+        }
         let ticket = self.ticket();
         if needs.handling == Handling::DeletesAll {
             self.seek_missed_string(cx, ticket, &running, &mut reads);
         }
         self.ask(cx, ticket, running, reads)
+    }
+
+    /// Keeps a lagging owner's read at `one` from waiting for any but nearby owners, because its client has chosen speed.
+    fn skip_distant_owners(&mut self, cx: &RequestContext, partition: Partition, reads: &mut ReadPhase) {
+        for node in unasked_owners(cx, partition, reads) {
+            if !self.peers.is_near(node) {
+                reads.asked.insert(node, None);
+                reads.failed.insert(node);
+                // No read would correct an outdated round trip.
+                self.peers.expect(node, partition, cx.now.mono_us);
+            }
+        }
     }
 
     /// Returns the read quorum. If no owner in the client's zone responds, `LocalQuorum` uses this node's zone instead.
@@ -244,8 +257,7 @@ impl Coordinator {
         let at = |zone| Quorum::read(consistency, owners(cx.view, running.partition), zone);
         let (zone, mine) = (running.zone(cx), cx.view.zone_of(cx.options.me));
         let quorum = at(zone);
-        let answers =
-            |node| cx.view.is_up(node) && !failed.contains(node) && !self.peers.is_silent(node, cx.now.mono_us);
+        let answers = |node| cx.view.is_up(node) && !failed.contains(node) && !self.peers.is_unresponsive(node);
         let is_near = |node| !quorum.is_far(node) && answers(node);
         let stays = zone == mine || consistency.owners_only || cx.view.owners(running.partition).any(is_near);
         // A write without effect is acknowledged from its pre-read, which must then satisfy the write level.
@@ -280,9 +292,6 @@ impl Coordinator {
             // An owner has failed, so a `DEL` needs its tombstone whatever the fallback nodes hold.
             reads.searching = NodeSet::default();
         }
-        let silence_us = running.fallback_after_us(cx);
-        let all_nodes_us = now_us + silence_us.max(running.remaining_us(cx) / 2);
-        reads.overdue_at = OverdueTimes { silence_us, silent_nodes_us: now_us + silence_us, all_nodes_us };
         let (mut targets, owners_suffice) = self.choose_owners(cx, &running, &mut reads);
         if !owners_suffice && !running.request.consistency.owners_only {
             targets.extend(self.choose_fallbacks(cx, &running, &mut reads));
@@ -315,20 +324,22 @@ impl Coordinator {
         }
         let digest = reads.local_digest();
         for node in targets {
-            // The owner that left this very request unanswered is the most likely to have applied it.
-            if self.peers.is_silent(node, now_us) && running.unanswered_forward != Some(node) {
+            if self.peers.is_unresponsive(node) {
                 reads.silent.insert(node);
                 cx.stats.add("silent_asked_total", 1);
             }
             self.send_read(cx, node, ticket, &running, &reads, digest);
         }
-        if reads.is_enough() {
+        if reads.is_enough() || reads.best_effort && reads.expected().next().is_none() {
             return self.decide(cx, running, reads);
         }
         running.asked_us = now_us;
-        let hedge = self.peers.hedge_us(reads.asked.nodes());
-        running.wake_us = running.deadline_us.min(if reads.hedged {
-            reads.next_check_us(now_us)
+        // The timer of an optional read ends it, so a faster owner that it has not asked is no reason to hurry.
+        let others = unasked_owners(cx, running.partition, &reads).into_iter().filter(|_| !reads.best_effort);
+        let hedge = self.peers.hedge_us(reads.awaited(), others);
+        let all_respond = || reads.expected().all(|node| !self.peers.is_unresponsive(node));
+        running.wake_us = running.deadline_us.min(if reads.hedged && all_respond() {
+            next_check_us(cx, &running, &reads)
         } else if reads.find_prior_attempt {
             // A fruitless search must leave time for the write.
             now_us + running.last_owner_wait_us(hedge).min(running.remaining_us(cx) / 2)
@@ -368,13 +379,13 @@ impl Coordinator {
         running: &InFlightRequest,
         reads: &mut ReadPhase,
     ) -> (SmallVec<[NodeId; 4]>, bool) {
-        let now_us = cx.now.mono_us;
         let mut candidates = unasked_owners(cx, running.partition, reads);
         // An owner that is catching up prefers the owners that have, or may have, the writes that it lacks.
         let mine = cx.replica.loaded(running.partition).filter(|_| reads.bootstrapping.contains(cx.options.me));
         let is_no_better = |node| Some(mine?.seen.covers(cx.exchange.told_by(node, running.partition)?));
         candidates.sort_by_key(|node| {
-            (self.peers.is_silent(*node, now_us), reads.quorum.is_far(*node), is_no_better(*node) == Some(true))
+            let is_slow = self.peers.is_late(*node) || self.peers.is_slow(*node, cx.view.owners(running.partition));
+            (self.peers.is_unresponsive(*node), reads.quorum.is_far(*node), is_no_better(*node) == Some(true), is_slow)
         });
         let mut expected_acks = reads.acks.clone();
         expected_acks.extend(reads.expected().map(|node| (node, reads.ack_of(cx, node))));
@@ -385,11 +396,7 @@ impl Coordinator {
             }
             chosen.push(node);
             reads.asked.insert(node, None);
-            // The owner that left this very request unanswered may have applied it, so it always gets a chance to
-            // reply.
-            let is_unreachable = running.unanswered_forward != Some(node)
-                && self.peers.is_silent_for(node, now_us, reads.overdue_at.silence_us);
-            if is_unreachable && !reads.strict {
+            if self.peers.is_unresponsive(node) && !reads.strict {
                 reads.overdue.insert(node);
             } else {
                 expected_acks.insert(node, ack(cx, node, None, false));
@@ -443,10 +450,14 @@ impl Coordinator {
 
     /// Stops expecting read replies from nodes that are unresponsive or too slow. Returns true if there were any such
     /// nodes.
-    pub(in crate::node::coordinator) fn mark_overdue(&self, cx: &RequestContext, reads: &mut ReadPhase) -> bool {
-        let (now_us, times) = (cx.now.mono_us, reads.overdue_at);
+    pub(in crate::node::coordinator) fn mark_overdue(
+        &self,
+        cx: &RequestContext,
+        running: &InFlightRequest,
+        reads: &mut ReadPhase,
+    ) -> bool {
         let is_overdue =
-            |node: &NodeId| now_us >= times.all_nodes_us || self.peers.is_silent_for(*node, now_us, times.silence_us);
+            |node: &NodeId| cx.now.mono_us >= half_time_us(cx, running) || self.peers.is_unresponsive(*node);
         let overdue: Vec<NodeId> = reads.expected().filter(|node| !reads.strict && is_overdue(node)).collect();
         reads.overdue.extend(overdue.iter().copied());
         !overdue.is_empty()
@@ -517,9 +528,6 @@ impl Coordinator {
                 return Ok(());
             }
         };
-        if result.is_ok() {
-            self.peers.answered(from, cx.now.mono_us.saturating_sub(running.asked_us));
-        }
         let was_searched = reads.searching.remove(from);
         if was_searched && matches!(&result, Ok(Reading { rows: Rows::Hinted { deltas }, .. }) if deltas.is_empty()) {
             running.probe.without_hints.insert(from);
@@ -613,28 +621,27 @@ impl Coordinator {
         }
         let open = reads.expected().next().is_some() || !reads.searching.is_empty() && reads.is_met();
         if open && (reads.failed.is_empty() || unasked_owners(cx, running.partition, &reads).is_empty()) {
-            self.wait_on(cx, ticket, running, reads);
+            running.stage = Stage::Reading(reads);
+            self.park(ticket, running);
             return Ok(());
         }
         self.ask(cx, ticket, running, reads)
     }
+}
 
-    /// Waits for more read replies. If some replies count only as a last resort (from owners that are catching up, or
-    /// fallback nodes without hints), sets an early timer to check whether the missing nodes are still responsive.
-    pub(in crate::node::coordinator) fn wait_on(
-        &mut self,
-        cx: &RequestContext,
-        ticket: Ticket,
-        mut running: Box<InFlightRequest>,
-        reads: Box<ReadPhase>,
-    ) {
-        let has_weak_replies = !reads.bootstrapping.is_empty() || !reads.empty.is_empty();
-        if has_weak_replies && !reads.strict && reads.expected().next().is_some() {
-            running.wake_us = running.wake_us.min(cx.now.mono_us + SILENT_US);
-        }
-        running.stage = Stage::Reading(reads);
-        self.park(ticket, running);
-    }
+/// Returns the time at which a sloppy read stops expecting even responsive nodes, which may never have received it.
+fn half_time_us(cx: &RequestContext, running: &InFlightRequest) -> u64 {
+    running.asked_us.midpoint(cx.now.mono_us + running.remaining_us(cx)).max(running.asked_us + REPLY_WAIT_MIN_US)
+}
+
+/// Returns the next time at which a hedged read may give up on a responsive node; `u64::MAX` if there is none.
+pub(in crate::node::coordinator) fn next_check_us(
+    cx: &RequestContext,
+    running: &InFlightRequest,
+    reads: &ReadPhase,
+) -> u64 {
+    let at_us = half_time_us(cx, running);
+    if at_us > cx.now.mono_us && !reads.strict { at_us } else { u64::MAX }
 }
 
 /// Returns true for the first attempt of a strict write that must read before it takes its timestamp.

@@ -29,8 +29,6 @@ pub struct ReadPhase {
     pub has_own_hints: bool,
     /// Nodes that were asked and are no longer expected to reply. A late reply still counts.
     pub overdue: NodeSet,
-    /// The times at which the read stops expecting replies: first from unresponsive nodes, then from all nodes.
-    pub overdue_at: OverdueTimes,
     pub scope: Scope,
     /// The rows of the local replica; `None` if the coordinator is not an owner.
     pub local: Option<LocalRead>,
@@ -48,7 +46,7 @@ pub struct ReadPhase {
     /// Fallback nodes that replied without hints for the key. They count toward the quorum only as a last resort
     /// ([`ReadPhase::settle`]).
     pub empty: NodeMap<Ack>,
-    /// The nodes that were already unresponsive when asked. A retried write that looks for its earlier attempt does not
+    /// The asked nodes that were found unresponsive. A retried write that looks for its earlier attempt does not
     /// wait for them.
     pub silent: NodeSet,
     /// What the replicas know of an earlier attempt of this operation.
@@ -117,18 +115,6 @@ impl Reread {
             Reread::NotSent => false,
         }
     }
-}
-
-/// When a read phase stops expecting replies from the nodes that it has asked.
-#[derive(Clone, Copy, Default)]
-pub struct OverdueTimes {
-    /// A read stops expecting a reply from a node that has sent nothing at all for this long.
-    pub silence_us: u64,
-    /// The time at which the read checks for nodes that have sent nothing for `silence_us`, and stops expecting their
-    /// replies.
-    pub silent_nodes_us: u64,
-    /// The time at which the read stops expecting a reply from any node.
-    pub all_nodes_us: u64,
 }
 
 impl ReadPhase {
@@ -223,18 +209,6 @@ impl ReadPhase {
     /// The nodes that were asked and have not replied, except those that the read has given up on as too slow.
     pub(in crate::node::coordinator) fn expected(&self) -> impl Iterator<Item = NodeId> {
         self.awaited().filter(|node| !self.overdue.contains(*node))
-    }
-
-    /// The next time at which the read may give up on a slow node; `u64::MAX` if there is none.
-    pub(in crate::node::coordinator) fn next_check_us(&self, now_us: u64) -> u64 {
-        let times = [self.overdue_at.silent_nodes_us, self.overdue_at.all_nodes_us];
-        times.into_iter().filter(|at_us| *at_us > now_us && !self.strict).min().unwrap_or(u64::MAX)
-    }
-
-    /// Gives the asked nodes more time, because this node was stalled for `by_us`.
-    pub(in crate::node::coordinator) fn postpone(&mut self, by_us: u64) {
-        self.overdue_at.silent_nodes_us += by_us;
-        self.overdue_at.all_nodes_us += by_us;
     }
 
     /// Returns the digest of the local rows to offer to other owners, or `None` if they must send their rows.

@@ -101,7 +101,7 @@ impl InFlightRequest {
 
 impl Coordinator {
     pub(in crate::node::coordinator) fn hears(&self, cx: &RequestContext, node: NodeId) -> bool {
-        cx.view.is_up(node) && !self.peers.is_silent(node, cx.now.mono_us)
+        cx.view.is_up(node) && !self.peers.is_unresponsive(node)
     }
 
     /// Returns the marker that a write needs if it runs here. `object` holds the rows of its pre-read.

@@ -92,7 +92,7 @@ impl Coordinator {
             };
             let unknown = dedup.doubts.iter().filter(|(_, path)| !knows(path)).map(|(op_id, _)| *op_id);
             let mut unknown: Vec<OpId> = unknown.collect();
-            if !merges || !cx.view.is_up(node) {
+            if !merges || !cx.view.is_up(node) || self.peers.is_unresponsive(node) {
                 dedup.unheard.extend(unknown);
                 continue;
             }

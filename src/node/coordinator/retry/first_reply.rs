@@ -326,7 +326,7 @@ impl Coordinator {
         recall: &Recall,
     ) -> impl Iterator<Item = NodeId> {
         let is_unasked = |node: NodeId| node != cx.options.me && !recall.witnesses.contains(node);
-        let answers = |node: NodeId| cx.view.is_up(node) && !self.peers.is_silent(node, cx.now.mono_us);
+        let answers = |node: NodeId| cx.view.is_up(node) && !self.peers.is_unresponsive(node);
         cx.view.stand_ins(partition).filter(move |node| is_unasked(*node) && answers(*node))
     }
 

@@ -99,7 +99,7 @@ impl Coordinator {
             && bundle.turn == (Turn::Free { probe: None })
         {
             bundle.turn = Turn::Free { probe: Some(LockId { unit: 0, node: to }) };
-            let since_us = cx.now.mono_us.saturating_sub(HEARD_US + self.peers.hedge_us([to]));
+            let since_us = cx.now.mono_us.saturating_sub(HEARD_US + self.peers.hedge_us([to], []));
             let is_heard = self.bundles.answered_us.get(&to).is_some_and(|at_us| *at_us >= since_us);
             let may_send = is_heard && bundle.is_script();
             if !may_send && cx.options.planted != InjectedBug::OwnersNotProbed {

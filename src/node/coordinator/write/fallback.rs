@@ -146,7 +146,7 @@ impl Coordinator {
     ) -> Vec<(NodeId, u16)> {
         let me = cx.options.me;
         let free = cx.view.stand_ins(partition).filter(|node| (*node == me || cx.view.is_up(*node)) && is_free(*node));
-        let doubts = |node| [self.peers.is_silent(node, cx.now.mono_us), self.peers.is_late(node, cx.now.mono_us)];
+        let doubts = |node| [self.peers.is_unresponsive(node), self.peers.is_late(node)];
         let zone_of = |node| if !needs_zones && doubts(node).contains(&true) { NO_ZONE } else { cx.view.zone_of(node) };
         let mut free: Vec<(NodeId, u16)> = free.map(|node| (node, zone_of(node))).collect();
         free.sort_by_key(|(node, _)| (*node != me, doubts(*node)));
@@ -216,7 +216,7 @@ impl Coordinator {
         let is_spare = |node| is_near(node) && cx.view.is_up(node) && is_free(cx, replicating, node);
         let needs_near = replicating.quorum.needs_zones() && cx.view.stand_ins(running.partition).any(is_spare);
         let is_expected =
-            |node| now_us < running.asked_us.midpoint(running.deadline_us) && !self.peers.is_silent(node, now_us);
+            |node| now_us < running.asked_us.midpoint(running.deadline_us) && !self.peers.is_unresponsive(node);
         let stored = replicating.acks.values().filter(|ack| ack.stand_in_for.unwrap_or(ack.node) == owner);
         let asked = replicating.pending.iter().filter(|(node, place)| **place == Some(owner) && is_expected(*node));
         stored.map(|ack| ack.node).chain(asked.map(|(node, _)| node)).any(|node| !needs_near || is_near(node))
@@ -282,14 +282,14 @@ impl Coordinator {
     }
 
     /// Asks fallback nodes at once for owners that are already unresponsive, if the quorum cannot be met without them.
-    pub(super) fn replace_unresponsive_owners(
+    pub(in crate::node::coordinator) fn replace_unresponsive_owners(
         &mut self,
         cx: &mut RequestContext,
         ticket: Ticket,
         running: &InFlightRequest,
         replicating: &mut Replicating,
     ) -> Result<(), StoreError> {
-        let is_silent = |node: NodeId| self.peers.is_silent(node, cx.now.mono_us);
+        let is_silent = |node: NodeId| self.peers.is_unresponsive(node);
         let asked = replicating.pending.iter();
         let silent: Vec<NodeId> =
             asked.filter(|(node, place)| place.is_none() && is_silent(*node)).map(|(node, _)| node).collect();

@@ -17,7 +17,6 @@ use std::collections::btree_map::Entry;
 
 use crate::data::extended::Access;
 use crate::node::coordinator::forward::UNRESPONSIVE_US;
-use crate::node::coordinator::peer_latency::SILENT_US;
 use crate::node::coordinator::read::phase::ReadPhase;
 use crate::node::coordinator::request::{InFlightRequest, Paging, ProbeState, Stage};
 use crate::node::coordinator::restart::Restart;
@@ -26,6 +25,9 @@ use crate::node::coordinator::{Coordinator, RequestContext};
 use crate::ring::record::RECORD_VERSION;
 use crate::storage::StoreError;
 use crate::wire::message::Ticket;
+
+/// A conditional write checks at this interval whether the holder of its lock is stuck.
+const HOLDER_CHECK_US: u64 = 50_000;
 
 #[derive(Default)]
 pub(in crate::node::coordinator) struct KeyLock {
@@ -47,7 +49,7 @@ impl InFlightRequest {
         } else if self.request.consistency.owners_only {
             return self.deadline_us;
         } else if self.needs.is_conditional() {
-            SILENT_US
+            HOLDER_CHECK_US
         } else {
             // The write has no condition to evaluate in sequence, so it then runs without the lock.
             self.fallback_after_us(cx)
@@ -163,7 +165,7 @@ impl Coordinator {
         let (ticket, now_us) = (self.busy.get(&waiter.request.key)?.holder?, cx.now.mono_us);
         let holder = self.running.get(&ticket).filter(|holder| holder.holds_key_lock)?;
         let Stage::Reading(reads) = &holder.stage else { return None };
-        let is_unresponsive = |node| self.peers.is_silent_for(node, now_us, UNRESPONSIVE_US);
+        let is_unresponsive = |node| self.peers.is_unresponsive(node);
         let is_stuck = now_us >= holder.asked_us + UNRESPONSIVE_US
             || reads.awaited().next().is_some() && reads.awaited().all(is_unresponsive);
         let gives_way = holder.request.consistency.owners_only || holder.deadline_us > waiter.deadline_us;

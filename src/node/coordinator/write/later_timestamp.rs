@@ -44,7 +44,7 @@ impl Coordinator {
         let may_leave_out = replicating.replaced.is_empty()
             && running.counter_reset.counts.is_empty()
             && !running.provisional.await_all_owners;
-        let will_count = |node| running.has_exceeded(cx, node) && !self.peers.is_silent(node, cx.now.mono_us);
+        let will_count = |node| running.has_exceeded(cx, node) && !self.peers.is_unresponsive(node);
         if may_leave_out && replicating.quorum.met(&replicating.acks) {
             replicating.lost_to = Default::default();
             self.acknowledged(cx, ticket, running, replicating)

@@ -21,6 +21,7 @@ use crate::node::coordinator::read::gather::is_blind;
 use crate::node::coordinator::request::{InFlightRequest, Payload, Replicating, Stage, fallback_after_us};
 use crate::node::coordinator::{AWAITED_US, Coordinator, Origin, RequestContext, ack, missing, owners, push_answer};
 use crate::node::effects::Effects;
+use crate::node::health::Health;
 use crate::node::injected_bugs::InjectedBug;
 use crate::node::io::RequestTicket;
 use crate::node::shortcuts::Shortcut;
@@ -107,6 +108,16 @@ impl LightWrites {
 
     pub fn due_us(&self) -> Option<u64> {
         self.0.front().map(|write| write.started_us + LIGHT_US)
+    }
+
+    /// Reports the owners that the writes which began by `until_us` still await.
+    pub fn expect_answers(&self, health: &mut Health, me: NodeId, until_us: u64) {
+        for write in self.0.iter().take_while(|write| write.started_us <= until_us) {
+            let is_awaited = |node: &NodeId| *node != me && write.stored.iter().all(|(other, _)| other != node);
+            for node in write.owners.iter().map(|(node, _)| *node).filter(is_awaited) {
+                health.expect(node, write.partition, write.started_us);
+            }
+        }
     }
 
     pub fn cancel(&mut self, tickets: &BTreeSet<RequestTicket>) {

@@ -361,7 +361,7 @@ impl Coordinator {
             || replaced
             || running.provisional.await_all_owners
         {
-            let is_silent = |node: NodeId| self.peers.is_silent(node, cx.now.mono_us);
+            let is_silent = |node: NodeId| self.peers.is_unresponsive(node);
             let may_tell = replicating.pending.iter().any(|(node, place)| place.is_none() && !is_silent(node));
             let until_us = *replicating.extra_wait_until_us.get_or_insert(cx.now.mono_us + EXTRA_WAIT_US);
             if may_tell && cx.now.mono_us < until_us && until_us < running.deadline_us {

@@ -86,9 +86,13 @@ impl Coordinator {
             Row::Counter { .. } | Row::Retried(_) => fallbacks > 0 && Effect::reset(path, row).is_some(),
             _ => fallbacks > 0,
         });
+        let is_slow = |node| self.peers.has_slowed(node) && self.peers.is_slow(node, view.circle(partition));
         let can_read_circle = fallbacks <= FALLBACKS_MAX
             && !view.is_changing()
-            && view.owners(partition).chain(view.stand_ins(partition)).all(|node| view.is_up(node));
+            && view
+                .owners(partition)
+                .chain(view.stand_ins(partition))
+                .all(|node| self.hears(cx, node) && !is_slow(node));
         if has_free_tombstone
             || !can_read_circle
             || !running.request.fresh

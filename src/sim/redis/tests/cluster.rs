@@ -126,7 +126,15 @@ impl Node {
         let mut shard = Shard::start(options, view.clone(), Incarnation(id.0), now, &mut overlay).unwrap();
         store.commit(&overlay.into_batch(), false).unwrap();
         let barrier = shard.flush_barrier().clone();
-        let process = Process { number: 1, now, view: view.clone(), paused_until_us: 0, failure: None, barrier };
+        let process = Process {
+            number: 1,
+            now,
+            view: view.clone(),
+            paused_until_us: 0,
+            failure: None,
+            barrier,
+            health: shard.health_board().clone(),
+        };
         let frontend = Frontend::new((at, id), InjectedBug::None, &process, Random::new(id.0));
         shard.set_interpreter(frontend.interpreter());
         Self {
