@@ -30,8 +30,6 @@ const DRAWS: u32 = 8;
 const SCAN_MOST: u32 = 100;
 /// Number of siblings written concurrently by one operation.
 const RIVALS: usize = 2;
-/// A forwarding node retries at another owner after 300 ms, so a request answered sooner was applied exactly once.
-pub(super) const DONE_ONCE_US: u64 = 300_000;
 const NO_KEY: Refusal = Refusal { why: "every key was being written", may_have_happened: false };
 
 /// The checker state saved when a request is sent, and needed to process its reply.
@@ -359,7 +357,7 @@ impl<T: Target> Worker<T> {
         }
         let (pending, call) = (&self.pending[at], &self.calls[at]);
         let end = answer.end(now_us, world.owners_unseen(pending.began_us));
-        let done_once = answer.sent_once && now_us < pending.began_us + DONE_ONCE_US;
+        let done_once = answer.sent_once && !world.may_have_retried(pending.began_us, now_us);
         let ledger = &world.ledger;
         match pending.expected {
             Expected::Write { sequence, deletes } => {

@@ -15,6 +15,9 @@ use crate::check::ledger::Ledger;
 use crate::results::Health;
 use crate::target::ReceiptSummary;
 
+/// The shortest time for which a forwarding node waits for a running owner.
+const PATIENCE_MIN_US: u64 = 100_000;
+
 /// The run's parameters, clock and checker ledger, shared by all workers.
 pub struct World {
     pub began: Instant,
@@ -120,6 +123,13 @@ impl World {
         }
     }
 
+    /// Returns true if a node may have sent a request that has just ended to a second owner. A node need not wait for an
+    /// owner that was killed meanwhile.
+    pub(super) fn may_have_retried(&self, began_us: u64, now_us: u64) -> bool {
+        now_us >= began_us + PATIENCE_MIN_US
+            || self.health.events().last().is_some_and(|event| event.applied_us.is_none_or(|at_us| at_us > began_us))
+    }
+
     pub fn length(&self, random: &mut SmallRng) -> u32 {
         let (least, most) = self.sizes;
         if least == most { least } else { random.random_range(least..=most) }
@@ -155,6 +165,17 @@ impl World {
 mod tests {
     use super::*;
     use crate::check::register::{End, Register, Wrong};
+    use crate::load::events::Edge;
+
+    #[test]
+    fn only_a_slow_request_or_one_in_flight_at_an_event_may_have_been_retried() {
+        let world = World::sample(Workload::named("mix", None, 0.0).expect("known"), 1);
+        assert!(!world.may_have_retried(0, 99_999) && world.may_have_retried(0, 100_000));
+        world.health.begin_event(10, Edge::Start, "kill n2");
+        assert!(world.may_have_retried(11, 12));
+        world.health.finish_event(20);
+        assert!(world.may_have_retried(19, 30) && !world.may_have_retried(20, 30));
+    }
 
     #[test]
     fn a_write_to_new_owners_must_replace_a_write_to_the_old_ones() {

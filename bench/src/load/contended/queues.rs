@@ -11,7 +11,6 @@ use rand::rngs::SmallRng;
 use super::{Key, MALFORMED, Step, lock};
 use crate::check::anomalies::WriteOutcome;
 use crate::check::queues::Queue;
-use crate::load::worker::DONE_ONCE_US;
 use crate::load::workload::Label;
 use crate::target::{Commands, Refusal, Reply};
 
@@ -41,7 +40,11 @@ pub(super) async fn step(
     }
     let (job, began_us) = (lock(model).begin_push(), key.world.now_us());
     let reply = key.write(target, &["RPUSH", &key.name, &key.value(job)]).await;
-    key.report(lock(model).end_push(job, WriteOutcome::of(&reply), key.world.now_us() < began_us + DONE_ONCE_US));
+    key.report(lock(model).end_push(
+        job,
+        WriteOutcome::of(&reply),
+        !key.world.may_have_retried(began_us, key.world.now_us()),
+    ));
     (Label::write("push"), reply.map(drop))
 }
 
