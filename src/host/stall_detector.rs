@@ -25,6 +25,16 @@ pub struct Absence {
     pub over_us: u64,
 }
 
+impl Absence {
+    /// Returns true if a client whose previous input arrived `idle_us` ago has reached this node during the outage, so that
+    /// the network holds back none of its commands. The first second proves nothing, because the outage may have begun
+    /// that long after the last datagram from a peer.
+    pub(crate) fn spared_client(&self, idle_us: u64) -> bool {
+        let before_end_us = idle_us.checked_sub(self.over_us);
+        before_end_us.is_some_and(|us| us < PARTITION_US && us + PARTITION_US <= self.lasted_us)
+    }
+}
+
 /// Tracks heartbeats and peer traffic to detect stalls and partitions. Times are microseconds on a clock that keeps
 /// running while the machine is suspended; 0 means never.
 #[derive(Debug)]
@@ -113,6 +123,15 @@ mod tests {
     use super::*;
 
     const SECOND: u64 = 1_000_000;
+
+    #[test]
+    fn only_input_near_the_end_of_an_outage_shows_that_its_client_was_spared() {
+        let spared = |lasted_us, idle_us| Absence { since_us: 1, lasted_us, over_us: SECOND }.spared_client(idle_us);
+        assert!(spared(5 * SECOND, SECOND + 1));
+        assert!(!spared(5 * SECOND, SECOND - 1), "after the outage");
+        assert!(!spared(5 * SECOND, 3 * SECOND), "the client may have been cut off later");
+        assert!(!spared(SECOND, SECOND + 1), "perhaps before the outage");
+    }
 
     #[test]
     fn a_stall_is_reported_for_as_long_as_it_lasted() {

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::os::fd::{AsRawFd, RawFd};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -29,6 +30,8 @@ pub(super) struct Connection {
     accepted_us: u64,
     /// The start time of the latest node outage for which this connection has already waited for the client's FIN.
     waited_for_us: Mutex<u64>,
+    /// The monotonic time of the latest write that found no outage, or 0.
+    wrote_us: AtomicU64,
     api_slot: OnceLock<OwnedSemaphorePermit>,
 }
 
@@ -42,6 +45,7 @@ impl Connection {
             socket,
             accepted_us,
             waited_for_us: Mutex::new(0),
+            wrote_us: AtomicU64::new(0),
             api_slot: OnceLock::new(),
         }
     }
@@ -70,9 +74,15 @@ impl Connection {
     ///
     /// That client may have retried on another node and written again; executing its old request now would overwrite
     /// the newer write. A client that is still connected is delayed by at most [`FIN_DELAY_MAX`], once per outage.
-    pub async fn was_abandoned(&self, outage: Absence) -> bool {
+    pub async fn was_abandoned(&self, outage: Option<Absence>) -> bool {
+        let Some(outage) = outage else {
+            self.wrote_us.store(clock::mono_us(), Ordering::Relaxed);
+            return false;
+        };
+        let wrote_us = self.wrote_us.load(Ordering::Relaxed);
+        let was_spared = wrote_us > 0 && outage.spared_client(clock::mono_us().saturating_sub(wrote_us));
         let age_us = clock::mono_us().saturating_sub(self.accepted_us);
-        let may_be_late = outage.over_us < age_us + BACKLOG_DRAINED_US;
+        let may_be_late = outage.over_us < age_us + BACKLOG_DRAINED_US && !was_spared;
         // The lock makes every write of a batch wait, not only the first.
         let mut waited_for_us = self.waited_for_us.lock().await;
         if may_be_late && outage.lasted_us >= PARTITION_MIN_US && *waited_for_us != outage.since_us {

@@ -155,10 +155,8 @@ impl Call {
 
     /// Fails if the client gave up on this request while the node was stalled or partitioned.
     pub async fn check_not_abandoned(&self) -> Result<(), RequestError> {
-        match self.api.node.last_away() {
-            Some(outage) if self.connection.was_abandoned(outage).await => Err(RequestError::given_up()),
-            _ => Ok(()),
-        }
+        let outage = self.api.node.last_away();
+        if self.connection.was_abandoned(outage).await { Err(RequestError::given_up()) } else { Ok(()) }
     }
 
     /// Returns true if the request or a policy makes the operations on this key serial.

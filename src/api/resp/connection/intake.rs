@@ -67,6 +67,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     if resolved.as_ref().is_ok_and(|resolved| self.runs_write(resolved)) {
                         style.role = Role::Write;
                     }
+                    let has_waited = has_waited || style.role == Role::Write && self.awaits_fin();
                     match resolved {
                         // The client may have timed out and retried elsewhere. Check for that before running it.
                         Ok(resolved) if has_waited => {

@@ -29,7 +29,6 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Duration;
 
 use futures_util::stream::StreamExt;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -70,7 +69,7 @@ where
         if std::mem::take(&mut connection.has_new_input) && connection.was_abandoned(&backend).await {
             in_flight.hung_up.give_up();
         }
-        if std::mem::take(&mut connection.was_delayed) && connection.reaches_eof(Duration::ZERO).await {
+        if std::mem::take(&mut connection.was_delayed) && connection.has_left_meanwhile().await {
             in_flight.hung_up.give_up();
         }
         connection.dispatch(&backend, &mut started);

@@ -151,7 +151,11 @@ pub(super) struct Connection<S> {
     pub has_new_input: bool,
     /// Start time of the last node outage after which the connection was checked for abandoned commands.
     pub checked_outage_us: Option<u64>,
-    /// True if the command in `held` waited for memory, so its client may have given up in the meantime.
+    /// The monotonic time of the latest input.
+    pub input_us: Option<u64>,
+    /// The monotonic time by which the FIN arrives, if the client has disconnected during the outage.
+    pub fin_due_us: Option<u64>,
+    /// True if the command in `held` waited for memory or for the end of an outage, so its client may have given up.
     pub was_delayed: bool,
     pub backpressure: Backpressure,
     pub pacing: Pacing,
@@ -213,6 +217,8 @@ impl<S> Connection<S> {
             reply_estimate: IN_FLIGHT_BYTES_MAX / 64,
             auth_deadline: None,
             has_new_input: false,
+            input_us: None,
+            fin_due_us: None,
             was_delayed: false,
             backpressure,
             pacing: Pacing::new(),

@@ -24,8 +24,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Returns true if the latest input was sent during an outage of this node by a client that has since disconnected.
     ///
     /// That client may have retried on another node and written again; executing the old command now would overwrite
-    /// the newer write. A client that is still connected is delayed by at most [`FIN_DELAY_MAX`], once per outage.
+    /// the newer write. If its FIN may still be in transit, the writes of the next [`FIN_DELAY_MAX`] wait for it.
     pub(super) async fn was_abandoned<B: Backend>(&mut self, backend: &B) -> bool {
+        let now_us = clock::mono_us();
+        let previous_us = self.input_us.replace(now_us);
         let Some(outage) = backend.last_away() else { return false };
         let since_us = Some(outage.since_us);
         if self.checked_outage_us.replace(outage.since_us) == since_us {
@@ -33,8 +35,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         // After a partition the retransmitted data arrives first, and the FIN follows only once that data is
         // acknowledged.
-        let wait = if outage.lasted_us >= PARTITION_MIN_US { FIN_DELAY_MAX } else { Duration::ZERO };
-        self.reaches_eof(wait).await
+        let was_spared = previous_us.is_some_and(|at_us| outage.spared_client(now_us.saturating_sub(at_us)));
+        if outage.lasted_us >= PARTITION_MIN_US && !was_spared {
+            self.fin_due_us = Some(now_us + FIN_DELAY_MAX.as_micros() as u64);
+        }
+        self.reaches_eof(Duration::ZERO).await
+    }
+
+    /// Returns true if the client of a delayed command has disconnected.
+    pub(super) async fn has_left_meanwhile(&mut self) -> bool {
+        let wait_us = self.fin_due_us.take().map_or(0, |due_us| due_us.saturating_sub(clock::mono_us()));
+        self.reaches_eof(Duration::from_micros(wait_us)).await
+    }
+
+    /// Returns true if a write must wait, because its client's FIN may still be in transit.
+    #[inline]
+    pub(super) fn awaits_fin(&mut self) -> bool {
+        self.fin_due_us.take_if(|due_us| *due_us <= clock::mono_us());
+        self.fin_due_us.is_some()
     }
 
     /// Reads more input. Returns true if the stream ends or fails before `wait` elapses and before the buffer is full.
