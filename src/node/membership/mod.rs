@@ -23,15 +23,20 @@
 //! 4. The same inputs and seed produce the same outputs, byte for byte.
 //!
 //! The transport must authenticate the sender and deliver each datagram whole or not at all. Loss, delay, duplication
-//! and reordering are expected, and every datagram is validated. This module does not detect slow nodes, reach
-//! consensus or know network addresses.
+//! and reordering are expected, and every datagram is validated. This module does not reach consensus or know
+//! network addresses. A slow node stays up, and yields (`yielding`).
 
 mod options;
 mod packet;
 mod swim;
+mod yielding;
 
 #[cfg(test)]
 mod tests;
 
 pub use options::{SwimOptions, SwimOptionsError};
 pub use swim::{Membership, MembershipEvent, MembershipStats};
+pub(crate) use yielding::{Condition, Yielding};
+
+/// The interval at which a node decides whether it yields. A node without a quorum also announces itself and dials this often.
+pub(crate) const TICK_US: u64 = 100_000;

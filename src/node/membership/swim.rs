@@ -408,7 +408,8 @@ impl Membership {
         self.foca.iter_membership_state().find(|member| member.id().node == node)
     }
 
-    fn announce(&mut self, node: NodeId) {
+    /// Announces this node to a member now, whatever the period of the announcement rounds.
+    pub(crate) fn announce(&mut self, node: NodeId) {
         if self.left || !self.peers.contains_key(&node) {
             return;
         }
