@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{
-    AsyncUdpSocket, ClientConfig, Connection, ConnectionError, EndpointConfig, Incoming, RecvStream, ServerConfig,
-    TokioRuntime, TransportErrorCode, VarInt,
+    AsyncUdpSocket, ClientConfig, Connecting, Connection, ConnectionError, EndpointConfig, Incoming, RecvStream,
+    ServerConfig, TokioRuntime, TransportErrorCode, VarInt,
 };
 use quinn_proto::HashedConnectionIdGenerator;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::timeout;
 
+use super::closed_ports::ClosedPorts;
 use super::fault::{FaultControl, FaultSocket};
 use super::handshake_limit::{Admission, HandshakeLimit};
 use super::link::{CloseCode, Link, Negotiated, Sink, WELCOME};
@@ -118,6 +119,21 @@ impl Endpoint {
         Self::bind_with_socket(socket, identity, options)
     }
 
+    /// Like [`bind`](Self::bind), with the faults of `control` if there is one. Also reports the closed ports of peers.
+    pub(crate) fn bind_node(
+        addr: SocketAddr,
+        identity: Identity,
+        options: NetOptions,
+        control: Option<Arc<FaultControl>>,
+    ) -> Result<(Self, ClosedPorts), NetError> {
+        let unusable = |source| NetError::Socket { source };
+        let socket = socket::bind_udp(addr).map_err(|source| NetError::Bind { addr, source })?;
+        let closed_ports = ClosedPorts::of(&socket).map_err(unusable)?;
+        let Some(control) = control else { return Ok((Self::bind_socket(socket, identity, options)?, closed_ports)) };
+        let socket = FaultSocket::wrap(socket, options.socket_buffer_bytes, control).map_err(unusable)?;
+        Ok((Self::bind_with_socket(socket, identity, options)?, closed_ports))
+    }
+
     /// Listens on a socket implementation supplied by the caller.
     pub fn bind_with_socket(
         socket: Arc<dyn AsyncUdpSocket>,
@@ -194,17 +210,25 @@ impl Endpoint {
     /// Opens a link to the node named `expect` at `addr` (`host:port`). On success the peer has also verified this
     /// side's certificate and accepted the link.
     pub async fn dial(&self, addr: &str, expect: &str, sink: Arc<dyn Sink>) -> Result<Link, NetError> {
-        self.dial_expecting(addr, Some(expect), sink).await
+        self.dial_expecting(addr, Some(expect), None, sink).await
     }
 
     /// Opens a link to any node of this cluster at `addr`. Clients use this for seed addresses, before they know node
     /// names.
     pub async fn dial_any(&self, addr: &str, sink: Arc<dyn Sink>) -> Result<Link, NetError> {
-        self.dial_expecting(addr, None, sink).await
+        self.dial_expecting(addr, None, None, sink).await
     }
 
-    async fn dial_expecting(&self, addr: &str, expect: Option<&str>, sink: Arc<dyn Sink>) -> Result<Link, NetError> {
-        match self.try_addresses(addr, expect).await {
+    /// Opens a link. With `repeat`, a new handshake begins at that interval until the peer answers one, because QUIC repeats
+    /// its first packet ever more rarely.
+    pub(crate) async fn dial_expecting(
+        &self,
+        addr: &str,
+        expect: Option<&str>,
+        repeat: Option<Duration>,
+        sink: Arc<dyn Sink>,
+    ) -> Result<Link, NetError> {
+        match self.try_addresses(addr, expect, repeat).await {
             Ok((authenticated, foreground)) => {
                 add(&self.0.stats.links_dialled, 1);
                 Ok(self.start(authenticated, Some(foreground), sink))
@@ -271,7 +295,12 @@ impl Endpoint {
 
     /// Tries each address of the host name in turn. If all fail, returns the last error. The addresses share the
     /// dial timeout, which starts after the name lookup.
-    async fn try_addresses(&self, addr: &str, expect: Option<&str>) -> Result<(Authenticated, RecvStream), NetError> {
+    async fn try_addresses(
+        &self,
+        addr: &str,
+        expect: Option<&str>,
+        repeat: Option<Duration>,
+    ) -> Result<(Authenticated, RecvStream), NetError> {
         let resolve = |why: String| NetError::Resolve { addr: addr.to_owned(), why };
         let own = self.local_addr()?;
         let mut addresses = self.0.resolver.resolve(addr).await.map_err(resolve)?;
@@ -285,7 +314,7 @@ impl Endpoint {
             false => "it has only IPv6 addresses, and this machine has no IPv6".to_owned(),
         });
         for address in addresses {
-            match timeout(Duration::from_millis(share_ms), self.try_address(addr, address, expect)).await {
+            match timeout(Duration::from_millis(share_ms), self.try_address(addr, address, expect, repeat)).await {
                 Ok(Ok(link)) => return Ok(link),
                 // The right node answered. A timeout at one of its other addresses must not hide the layout mismatch.
                 Ok(Err(error @ NetError::Tls(TlsError::OtherLayout { .. }))) => return Err(error),
@@ -301,6 +330,7 @@ impl Endpoint {
         addr: &str,
         address: SocketAddr,
         expect: Option<&str>,
+        repeat: Option<Duration>,
     ) -> Result<(Authenticated, RecvStream), NetError> {
         let unreachable = |why: String| NetError::Unreachable { addr: addr.to_owned(), why };
         let (identity, listens) = (&self.0.identity, self.0.listens);
@@ -313,8 +343,11 @@ impl Endpoint {
         config.transport_config(Arc::new(self.0.options.transport()));
         // TLS requires a server name even where the any-node verifier ignores it.
         let server_name = identity.server_name(expect.unwrap_or("any"))?;
-        let connecting = self.0.quinn.connect_with(config, address, &server_name);
-        let connecting = connecting.map_err(|error| unreachable(error.to_string()))?;
+        let connect = || self.0.quinn.connect_with(config.clone(), address, &server_name);
+        let mut connecting = connect().map_err(|error| unreachable(error.to_string()))?;
+        if let Some(interval) = repeat {
+            connecting = first_answered(connecting, interval, || connect().ok()).await;
+        }
         let expected = expect.unwrap_or(ANY);
         let lost = |error: ConnectionError| self.dial_error(addr, expected, error);
         let connection = connecting.await.map_err(lost)?;
@@ -400,6 +433,35 @@ impl Arrival {
     fn authenticated(&self) -> &Authenticated {
         self.authenticated.as_ref().expect("taken only by the methods that consume the arrival")
     }
+}
+
+/// Returns the handshake that the peer answers or refuses first. Each further one is abandoned after `interval`, but `first`
+/// stays, so that a peer that needs longer is reached too.
+async fn first_answered(
+    mut first: Connecting,
+    interval: Duration,
+    connect: impl Fn() -> Option<Connecting>,
+) -> Connecting {
+    let further = async {
+        tokio::time::sleep(interval).await;
+        loop {
+            let mut next = connect()?;
+            if timeout(interval, await_answer(&mut next)).await.is_ok() {
+                break Some(next);
+            }
+        }
+    };
+    let answered = tokio::select! {
+        biased;
+        () = await_answer(&mut first) => None,
+        next = further => next,
+    };
+    answered.unwrap_or(first)
+}
+
+async fn await_answer(connecting: &mut Connecting) {
+    // The rest of the handshake reports any error again.
+    let _ = connecting.handshake_data().await;
 }
 
 /// Runs incoming handshakes, a bounded number at a time, until the endpoint is closed.

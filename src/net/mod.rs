@@ -22,6 +22,7 @@
 //! timeout only cleans up links to dead peers; after a one-way partition that can take twice the timeout.
 
 pub(crate) mod admin;
+pub(crate) mod closed_ports;
 #[doc(hidden)]
 pub mod endpoint;
 #[doc(hidden)]

@@ -18,6 +18,10 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
+/// The most system calls for one send. On a socket that reports closed ports, the error of an earlier packet fails the next
+/// send, whatever its destination.
+const SENDS_MAX: usize = 4;
+
 pub(super) struct Udp {
     socket: AsyncFd<UdpSocket>,
     state: UdpSocketState,
@@ -35,7 +39,7 @@ impl Udp {
     }
 }
 
-fn watch(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
+pub(super) fn watch(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
     // SAFETY: a standard library socket owns its descriptor until it is dropped, and this module never replaces the
     // socket.
     Ok(unsafe { AsyncFd::register_with_interest(socket, interest) }?)
@@ -53,6 +57,9 @@ impl AsyncUdpSocket for Udp {
     }
 
     fn try_send(&self, transmit: &Transmit) -> io::Result<()> {
+        if (1..SENDS_MAX).any(|_| self.state.try_send(self.socket.get_ref().into(), transmit).is_ok()) {
+            return Ok(());
+        }
         let result = self.state.send(self.socket.get_ref().into(), transmit);
         if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
             self.is_full.store(true, Ordering::Relaxed);
@@ -77,8 +84,7 @@ impl AsyncUdpSocket for Udp {
                     return Poll::Ready(Ok(count));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => ready.clear_ready(),
-                // The error concerns an earlier send, for example to a closed port. The affected link detects that
-                // itself.
+                // The error concerns an earlier send, for example to a closed port. `closed_ports` reports that.
                 Err(_) => {}
             }
         }
@@ -145,6 +151,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::net::closed_ports::ClosedPorts;
 
     fn packet(to: SocketAddr, contents: &[u8]) -> Transmit<'_> {
         Transmit { destination: to, ecn: None, contents, segment_size: None, src_ip: None }
@@ -156,6 +163,22 @@ mod tests {
         let mut meta = [RecvMeta::default(); 4];
         let received = poll_fn(|context| socket.poll_recv(context, &mut buffers, &mut meta));
         tokio::time::timeout(Duration::from_secs(10), received).await.expect("a packet comes").unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_closed_port_is_reported_and_costs_no_packet_to_another() {
+        let [own, live, closed] = [(); 3].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
+        // A connected socket keeps its port, which is closed to all other senders.
+        closed.connect(live.local_addr().unwrap()).unwrap();
+        let ports = ClosedPorts::of(&own).unwrap();
+        let (own, live) = (Udp::new(own).unwrap(), Udp::new(live).unwrap());
+        for _ in 0..3 {
+            own.try_send(&packet(closed.local_addr().unwrap(), b"lost")).unwrap();
+            own.try_send(&packet(live.local_addr().unwrap(), b"hello")).unwrap();
+            assert_eq!(receive(&live).await, 1);
+            let reported = tokio::time::timeout(Duration::from_secs(10), ports.next()).await.expect("a report comes");
+            assert_eq!(reported.unwrap(), closed.local_addr().unwrap());
+        }
     }
 
     #[tokio::test]

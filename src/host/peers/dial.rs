@@ -55,7 +55,8 @@ pub(super) async fn maintain_link(inner: Weak<Inner>, peer: Arc<Peer>) {
             continue;
         }
         let Some(peers) = inner.upgrade() else { return };
-        let courtesy_ms = if peer.dials_first { 0 } else { peers.options.courtesy_ms };
+        let is_sought = lock(&peer.search).interval.is_some();
+        let courtesy_ms = if peer.dials_first || is_sought { 0 } else { peers.options.courtesy_ms };
         let turns = peers.dial_turns.clone();
         drop(peers);
         // A kick ends the wait early. An incoming link is noticed after the wait.
@@ -85,7 +86,9 @@ pub(super) async fn maintain_link(inner: Weak<Inner>, peer: Arc<Peer>) {
 async fn dial(peers: &Arc<Inner>, peer: &Peer) -> u64 {
     // The backoff has already elapsed; this call only marks the dial as the breaker's trial.
     let _ = lock(&peer.breaker).admit(clock::mono_us());
-    match peers.endpoint.dial(&peer.member.addr, &peer.member.name, peers.clone()).await {
+    let repeat = lock(&peer.search).interval;
+    match peers.endpoint.dial_expecting(&peer.member.addr, Some(peer.member.name.as_str()), repeat, peers.clone()).await
+    {
         Ok(link) => {
             peers.join(peer, link);
             0
@@ -109,7 +112,8 @@ async fn dial(peers: &Arc<Inner>, peer: &Peer) -> u64 {
             let random = clock::random_u64();
             let mut breaker = lock(&peer.breaker);
             breaker.fail(clock::mono_us(), random);
-            peers.options.backoff.wait_ms(breaker.failures(), random)
+            let goes_on = repeat.is_some() && matches!(error, NetError::Silent { .. });
+            if goes_on { 0 } else { peers.options.backoff.wait_ms(breaker.failures(), random) }
         }
     }
 }

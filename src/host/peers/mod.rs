@@ -21,6 +21,7 @@ mod links;
 mod loss;
 mod non_members;
 mod peer;
+mod search;
 mod silence;
 
 use std::collections::BTreeMap;
@@ -316,6 +317,13 @@ impl Peers {
         let Some(peer) = self.0.peer(node) else { return Vec::new() };
         let links = lock(&peer.links);
         [&links.dialled, &links.accepted].into_iter().flatten().map(Link::remote).collect()
+    }
+
+    /// Returns the member whose current link leads to `address`.
+    pub(super) fn member_at(&self, address: SocketAddr) -> Option<NodeId> {
+        let peers = self.0.peers.read().expect("no code panics under the lock");
+        let leads_there = |link: Link| peer::is_same_address(link.remote(), address);
+        peers.values().find(|peer| peer.current().is_some_and(leads_there)).map(|peer| peer.member.id)
     }
 
     /// Closes the member's circuit and dials it without waiting for the backoff.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use super::loss::LossWindow;
+use super::search::Search;
 use super::silence::Silence;
 use crate::data::id::NodeId;
 use crate::host::breaker::{Breaker, Circuit};
@@ -102,6 +103,7 @@ pub(super) struct Peer {
     pub dials_failed: AtomicU64,
     pub trouble: Mutex<String>,
     pub loss: Mutex<LossWindow>,
+    pub search: Mutex<Search>,
 }
 
 /// The links to one member.
@@ -140,6 +142,7 @@ impl Peer {
             dials_failed: AtomicU64::new(0),
             trouble: Mutex::default(),
             loss: Mutex::default(),
+            search: Mutex::default(),
         }
     }
 
