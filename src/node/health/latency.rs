@@ -117,7 +117,7 @@ impl Latency {
 
 /// Returns the least 99th percentile that is assumed for this round trip.
 pub(super) fn with_margin(round_trip_us: u64) -> u64 {
-    round_trip_us + round_trip_us / 4
+    round_trip_us + round_trip_us / 8
 }
 
 pub(super) fn is_much_slower(one_us: u64, other_us: u64) -> bool {

@@ -53,7 +53,7 @@ fn a_short_stall_of_the_first_owner_hands_out_no_job_twice() {
         let mut cluster = zoned(&["a", "b", "c"], create);
         let until_us = cluster.now.mono_us + 100_000;
         cluster.stalled = Some((0, until_us));
-        // The hedge of this read marks the first owner as unresponsive.
+        // This read starts the first owner's clock.
         cluster.run(1, "other", Op::Get);
         cluster.tick((until_us - cluster.now.mono_us) / 1_000 - 5);
         assert_eq!(winners(&mut cluster, &[0, 1, 2], &claim), 1, "{claim:?}");

@@ -52,7 +52,7 @@ fn a_write_into_an_unnoticed_partition_settles_in_time_and_counts_once() {
         assert_eq!((result, receipt.is_degraded()), (Ok(Reply::Integer(sum)), true));
         took_ms
     });
-    assert!(waits[0] <= 1_000 && waits[2] <= 50, "only the first requests wait for the silent owners: {waits:?}");
+    assert!(waits[0] <= 250 && waits[1..] == [0, 0], "only the first request waits for the silent owners: {waits:?}");
     cluster.cut.clear();
     cluster.wait(10);
     assert_eq!(cluster.run(0, "k", Op::Get), text("3"));

@@ -14,6 +14,7 @@ mod fences;
 mod first_owner;
 mod flushes;
 mod freshness;
+mod health;
 mod indexes;
 mod late_attempts;
 mod limits;

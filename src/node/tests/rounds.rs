@@ -158,10 +158,9 @@ fn rounds_learn_to_avoid_a_peer_that_receives_nothing() {
         let mut cluster = Cluster::distant();
         cluster.cut.insert((0, lost));
         for number in 0..30 {
-            // The pause outlasts the time for which a peer counts as unresponsive.
             cluster.wait(2);
             let took_us = get(&mut cluster).receipt.took_us;
-            assert!(number < 25 || took_us == ROUND_TRIP_US, "read {number} took {took_us} µs");
+            assert!(number < 2 || took_us == ROUND_TRIP_US, "read {number} took {took_us} µs");
         }
     }
 }
@@ -187,7 +186,8 @@ fn pre_reads_skip_rounds_after_one_has_got_no_answer() {
     cluster.submit(0, unanswered, Terms::default());
     (0..30).for_each(|_| cluster.tick(10));
     cluster.cut.clear();
-    // The write shows that its sender is responsive.
+    // The next probes show that the peers are responsive.
+    (0..5).for_each(|_| cluster.tick(10));
     cluster.run(1, "k", put("v"));
     for confirmed in [0, 1] {
         cluster.run(0, "second", remove());

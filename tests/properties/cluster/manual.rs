@@ -11,6 +11,9 @@ use super::{Cluster, Envelope, three_nodes};
 fn is_request_traffic(PeerMessage { body, .. }: &PeerMessage) -> bool {
     matches!(body, Body::Replicate { .. } | Body::ReplicateAck { .. } | Body::Repair { .. })
         || matches!(body, Body::Read { .. } | Body::ReadReply { .. } | Body::Forward { .. } | Body::ForwardReply { .. })
+        // A probe and its answer.
+        || matches!(body, Body::AskTallied { op_ids, .. } if op_ids.is_empty())
+        || matches!(body, Body::Tallied { .. })
 }
 
 impl Cluster {

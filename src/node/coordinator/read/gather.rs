@@ -240,13 +240,21 @@ impl Coordinator {
 
     /// Keeps a lagging owner's read at `one` from waiting for any but nearby owners, because its client has chosen speed.
     fn skip_distant_owners(&mut self, cx: &RequestContext, partition: Partition, reads: &mut ReadPhase) {
-        for node in unasked_owners(cx, partition, reads) {
+        let (owners, mine) = (unasked_owners(cx, partition, reads), cx.replica.loaded(partition));
+        if owners.iter().all(|node| self.peers.is_near(*node)) {
+            return;
+        }
+        // The reply of a nearby owner that lacks the same writes would hide that the read is degraded.
+        let is_no_better = |node| Some(mine?.seen.covers(cx.exchange.told_by(node, partition)?));
+        for node in owners {
             if !self.peers.is_near(node) {
-                reads.asked.insert(node, None);
-                reads.failed.insert(node);
                 // No read would correct an outdated round trip.
                 self.peers.expect(node, partition, cx.now.mono_us);
+            } else if is_no_better(node) != Some(true) {
+                continue;
             }
+            reads.asked.insert(node, None);
+            reads.failed.insert(node);
         }
     }
 
