@@ -41,6 +41,8 @@ impl Cluster {
         (0..20).for_each(|number| drop(self.run(0, &format!("other {number}"), put("x"))));
         self.wait(15);
         self.isolated = None;
+        // The next probes show that the peers are responsive.
+        self.tick(50);
     }
 
     fn members_at(&mut self, node: usize) -> usize {
